@@ -25,7 +25,13 @@ def test_the_fence_stops_every_write_and_no_read(migration: Migration, database:
         for write in ["UPDATE items SET n = 1", "DELETE FROM parts", "INSERT INTO low VALUES (0)", "TRUNCATE high",
                       "INSERT INTO later VALUES (100)", "TRUNCATE later", "DROP TABLE later", "ALTER TABLE items DROP n",
                       "ALTER TABLE items ALTER n TYPE bigint", "ALTER TABLE items DISABLE TRIGGER ALL",
-                      "ALTER TABLE parts DETACH PARTITION low",
+                      "ALTER TABLE parts DETACH PARTITION low", "DROP FUNCTION borough_migrate_shop.fence CASCADE",
+                      "DROP SCHEMA borough_migrate_shop CASCADE", "ALTER SCHEMA borough_migrate_shop RENAME TO gone",
+                      "ALTER TRIGGER borough_migrate_shop ON items RENAME TO gone",
+                      """CREATE OR REPLACE TRIGGER borough_migrate_shop BEFORE INSERT ON low
+                         EXECUTE FUNCTION borough_migrate_shop.fence()""",
+                      """CREATE OR REPLACE FUNCTION borough_migrate_shop.fence() RETURNS trigger LANGUAGE plpgsql
+                         AS 'BEGIN RETURN NULL; END'""",
                       """CREATE TABLE filled (LIKE parts); INSERT INTO filled VALUES (-1);
                          ALTER TABLE parts ATTACH PARTITION filled FOR VALUES FROM (-9) TO (0)"""]:
             with pytest.raises(psycopg.errors.ReadOnlySqlTransaction, match="moved to Borough"):
@@ -40,8 +46,9 @@ def test_the_fence_stops_every_write_and_no_read(migration: Migration, database:
     assert database.sql("TABLE pg_replication_slots") == []
     borough.run("subscription", "delete", "shop.items")
     borough.api("PATCH", "/v1/items/1", {"n": 7})
-    for repeated in ["cutover", "run", "status"]:
+    for repeated in ["cutover", "run"]:
         migration.run(repeated)
+    assert re.findall(r"(\S+) has lost all or part of its fence", migration.run("status").stderr) == ["public.items"]
     assert "--go-back" in migration.refused("abort")
     message = migration.refused("abort", "--go-back")
     assert 'differs from its collection at "1"' in message
@@ -115,15 +122,30 @@ def test_going_back_sets_sequences_and_names_broken_constraints(
                             editor int REFERENCES authors);
         CREATE TABLE orders (id int PRIMARY KEY, author int REFERENCES authors);
         INSERT INTO authors VALUES (1, '{1}'), (5, '{5}'), (100, NULL); INSERT INTO books VALUES (1, 1, 5), (2, 5, NULL);
-        INSERT INTO orders VALUES (1, 1); SELECT nextval('invoices')""")
+        INSERT INTO orders VALUES (1, 1); SELECT nextval('invoices');
+        ALTER TABLE orders ALTER id SET DEFAULT nextval('few'), ADD CONSTRAINT late FOREIGN KEY (id) REFERENCES authors NOT VALID;
+        CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+        CREATE SEQUENCE by_domain; CREATE DOMAIN number AS int DEFAULT nextval('by_domain'); CREATE SEQUENCE by_text;
+        CREATE DOMAIN body AS jsonb NOT NULL;
+        CREATE TABLE notes (id number PRIMARY KEY, n int DEFAULT nextval('by_text'::text), body body, title text,
+                            place int UNIQUE NULLS NOT DISTINCT DEFERRABLE,
+                            CONSTRAINT titles EXCLUDE (title COLLATE caseless WITH =) DEFERRABLE);
+        INSERT INTO notes (body, title) VALUES ('null', 'a')""")
+    assert "Not carried over: MAXVALUE 9 of sequence public.few" in plan
+    assert "public.authors, public.orders share the sequence public.few" in plan
+    assert "does not survive" not in plan
     assert "Not carried over: increment 10 of sequence public.invoices" in plan
     migration.file.write_text(plan.split("[collections.orders]")[0])
     migration.edit('"public.stays",', "")
     migration.follow()
     cutover = migration.run("cutover")
     assert re.findall(r"the sequence (\S+) is not in the plan", cutover.stderr) == ["public.stays"]
+    assert "public.few gets a counter, but public.orders stays" in cutover.stderr
     counters = {counter["id"]: counter["value"] for counter in borough.documents("shop-sequences")}
-    assert counters == {"public.few": 0, "public.invoices": 1}
+    assert counters == {"public.few": 0, "public.invoices": 1, "public.by_domain": 1, "public.by_text": 1}
+    database.sql("ALTER TABLE authors ADD flag boolean NOT NULL DEFAULT false, ADD at timestamptz NOT NULL DEFAULT now()")
+    borough.api("PUT", "/v1/authors/2", {})
+    borough.api("PUT", "/v1/notes/7", {"n": 8, "body": None, "title": "A"})
     borough.api("PUT", "/v1/shop-sequences/public.invoices", {"value": 21})
     borough.api("DELETE", "/v1/authors/1")
     borough.api("PATCH", "/v1/authors/100", {"tags": [5]})
@@ -132,8 +154,10 @@ def test_going_back_sets_sequences_and_names_broken_constraints(
     borough.start("sink", "run", "--config", sinks)
     message = migration.run("abort", "--go-back").stderr
     assert sorted(re.findall(r"(\w+) of \S+ no longer holds for (\d+) of its rows, such as \((.*)\)", message)) == [
-        ("authors_tags_key", "2", "{5}"), ("books_author_fkey", "1", "1"), ("orders_author_fkey", "1", "1")]
-    assert database.sql("SELECT nextval('invoices'), nextval('few')") == [(31, 6)]
+        ("authors_tags_key", "2", "{5}"), ("books_author_fkey", "1", "1"), ("late", "1", "1"),
+        ("notes_place_key", "2", ""), ("orders_author_fkey", "1", "1"), ("titles", "2", "A")]
+    assert database.sql("SELECT nextval('invoices'), nextval('few'), nextval('by_domain'), nextval('by_text')") == [(31, 6, 8, 9)]
+    assert database.sql("SELECT count(*), count(DISTINCT at), bool_or(flag) FROM authors") == [(3, 2, False)]
 
 
 def test_a_way_back_without_a_sink_is_reported(migration: Migration, borough: Borough) -> None:

@@ -73,6 +73,16 @@ def test_a_pooler_that_alternates_is_noticed(borough: Borough, database: Databas
         assert "goes through a pooler" in Migration(borough, pooled).plan()
 
 
+@pytest.mark.parametrize(("mode", "cause"), [("statement", "pool_mode = statement"), ("session", "Raise its pool_size")])
+def test_a_pool_that_cannot_serve_a_plan_is_explained(
+    borough: Borough, database: Database, postgres: Postgres, mode: str, cause: str
+) -> None:
+    with pgbouncer(postgres, database, f"pool_mode = {mode}", "default_pool_size = 1") as pooled:
+        # Only the full pool makes the command wait.
+        url = pooled.url + ("?connect_timeout=2" if mode == "session" else "")
+        wait_until(lambda: cause in borough.run("migrate", "plan", "--from", url, check=False).stderr)
+
+
 @pytest.mark.slow
 def test_a_migration_works_through_a_session_pooler(borough: Borough, database: Database, postgres: Postgres) -> None:
     # This pooler hands settings on to its next client, as one in transaction mode would.

@@ -1,6 +1,7 @@
 //! Moves tables from a running PostgreSQL into Borough.
 
 pub mod connection;
+pub mod fallback;
 pub mod hstore;
 pub mod key;
 pub mod migration;

@@ -11,16 +11,21 @@ use super::table::Table;
 pub async fn violations(source: &Source, tables: &[Table]) -> Result<Vec<String>> {
     let oids: Vec<_> = tables.iter().map(|table| table.shape.oid).collect();
     let rows = source.client.query(include_str!("constraints.sql"), &[&oids]).await?;
-    let found = try_join_all(rows.iter().map(|row| check(source, row.get(0), row.get(1)))).await?;
+    let found =
+        try_join_all(rows.iter().map(|row| check(source, row.get(0), row.get(1), row.get(2)))).await?;
     Ok(found.into_iter().flatten().collect())
 }
 
-async fn check(source: &Source, name: &str, query: &str) -> Result<Option<String>> {
+async fn check(source: &Source, name: &str, query: &str, is_validated: bool) -> Result<Option<String>> {
+    let advice = if is_validated {
+        "Correct them, or a dump of the database will not restore"
+    } else {
+        "It is NOT VALID, so some of them may be older than the migration"
+    };
     match source.client.query_one(query, &[]).await {
         Ok(row) => Ok(row.get::<_, Option<&str>>(1).map(|example| {
             format!(
-                "{name} no longer holds for {} of its rows, such as {example:.80}. \
-                 Correct them, or a dump of the database will not restore",
+                "{name} no longer holds for {} of its rows, such as {example:.80}. {advice}",
                 row.get::<_, i64>(0)
             )
         })),

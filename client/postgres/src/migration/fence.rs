@@ -3,6 +3,7 @@
 use anyhow::{Result, bail};
 use tokio_postgres::error::SqlState;
 
+use super::plan::Plan;
 use super::source::Source;
 use super::table::list;
 use crate::sql::{TableName, quote_literal};
@@ -34,6 +35,15 @@ pub async fn is_raised(source: &Source) -> Result<bool> {
     Ok(source.client.query_opt(&RAISED.replace("{object}", &source.object), &[]).await?.is_some())
 }
 
+/// Those of the plan's tables that still exist, and whose triggers are missing, disabled or replaced.
+pub async fn gaps(source: &Source, plan: &Plan) -> Result<Vec<TableName>> {
+    let tables = plan.collections.values().map(|mapping| &mapping.table);
+    let (schemas, names): (Vec<_>, Vec<_>) = tables.map(|table| (&table.schema, &table.name)).unzip();
+    let query = include_str!("gaps.sql").replace("{raised}", RAISED).replace("{object}", &source.object);
+    let rows = source.client.query(&query, &[&schemas, &names]).await?;
+    Ok(rows.iter().map(|row| TableName::new(row.get::<_, &str>(0), row.get::<_, &str>(1))).collect())
+}
+
 /// Fences all tables, or none if one is busy. That one is returned and moved to the front, so that the next attempt takes the locks
 /// in the same order as the application.
 pub async fn try_raise(source: &Source, tables: &mut [TableName]) -> Result<Option<TableName>> {
@@ -58,7 +68,11 @@ pub async fn try_raise(source: &Source, tables: &mut [TableName]) -> Result<Opti
 /// Lets writes through again. It waits for no lock, because it leaves the triggers in place.
 pub async fn lift(source: &Source) -> Result<()> {
     if exists(source).await? {
-        source.client.batch_execute(&function(source, "")).await?;
+        // The setting gets it past the schema guard.
+        source
+            .client
+            .batch_execute(&format!("SET LOCAL borough.sink = on; {}", function(source, "")))
+            .await?;
     }
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! The event triggers of `guard-schema`, which do what a table's own triggers cannot.
 //!
 //! Until the switch, they stop publishing a table in the transaction that takes its replica identity away, so that its
-//! updates keep working. While the fence is raised, they refuse the schema changes that remove or rewrite rows, and fence
-//! new partitions.
+//! updates keep working. While the fence is raised, they refuse the schema changes that remove or rewrite rows or
+//! undo the fence, and fence new partitions.
 
 use anyhow::{Result, bail};
 use tokio_postgres::error::SqlState;

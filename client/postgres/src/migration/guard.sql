@@ -12,6 +12,12 @@ BEGIN
   -- Raising a fence alters every table while writes wait.
   IF current_setting('borough.fencing', true) <> '' THEN RETURN; END IF;
 
+  -- The command may drop or replace the function, and then nothing else tells that the fence was raised.
+  IF TG_EVENT = 'ddl_command_start' THEN
+    PERFORM set_config('borough.{object}', concat(({raised})), true);
+    RETURN;
+  END IF;
+
   IF TG_EVENT = 'ddl_command_end' AND TG_TAG ~ '^(ALTER TABLE|DROP (?!TABLE))' THEN
     FOR command IN
 {keyless}
@@ -20,7 +26,7 @@ BEGIN
     END LOOP;
   END IF;
 
-  fence := ({raised});
+  fence := coalesce(({raised}), nullif(current_setting('borough.{object}', true), '')::oid);
   IF fence IS NULL THEN
     RETURN;
   ELSIF TG_EVENT = 'sql_drop' THEN
@@ -32,6 +38,13 @@ BEGIN
     -- 4 stands for the change of a column's type.
     SELECT relname INTO harmed FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid
     WHERE tgrelid = pg_event_trigger_table_rewrite_oid() AND tgfoid = fence AND pg_event_trigger_table_rewrite_reason() & 4 > 0;
+  ELSIF TG_TAG IN ('CREATE TRIGGER', 'ALTER TRIGGER') THEN
+    SELECT relname INTO harmed FROM pg_event_trigger_ddl_commands() JOIN pg_trigger t ON t.oid = objid JOIN pg_class c ON c.oid = tgrelid
+    WHERE tgfoid = fence OR tgname IN ('{object}', '{object}-rows');
+  ELSIF TG_TAG IN ('CREATE FUNCTION', 'ALTER FUNCTION', 'ALTER ROUTINE', 'ALTER SCHEMA') THEN
+    SELECT relname INTO harmed FROM pg_event_trigger_ddl_commands() JOIN pg_proc p ON objid IN (p.oid, pronamespace)
+      JOIN pg_trigger ON tgfoid = p.oid JOIN pg_class c ON c.oid = tgrelid
+    WHERE p.oid = fence AND NOT EXISTS ({raised});
   ELSIF TG_TAG IN ('CREATE TABLE', 'ALTER TABLE', 'CREATE SCHEMA') THEN
     -- Whatever state the fence is in, it must not stand in the way of other tables.
     PERFORM 1 FROM pg_event_trigger_ddl_commands() JOIN pg_trigger ON tgrelid = objid WHERE tgfoid = fence;
@@ -50,7 +63,8 @@ BEGIN
       HINT = 'To change its schema anyway, first run: SET borough.sink = on;';
   END IF;
 
-  -- Altering comes last, because it calls this function again.
+  -- These commands call this function again, which must let them pass.
+  PERFORM set_config('borough.fencing', 'partitions', true);
   FOR command IN
     SELECT format('DROP TRIGGER {object} ON %s', part) FROM unnest(detached::regclass[]) part
     UNION ALL SELECT format('CREATE TRIGGER {object} BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s
@@ -59,10 +73,13 @@ BEGIN
   LOOP
     EXECUTE command;
   END LOOP;
+  PERFORM set_config('borough.fencing', '', true);
 END $$;
+CREATE EVENT TRIGGER "{object}-start" ON ddl_command_start EXECUTE FUNCTION "{object}-guard".guard();
 CREATE EVENT TRIGGER "{object}-end" ON ddl_command_end EXECUTE FUNCTION "{object}-guard".guard();
 CREATE EVENT TRIGGER "{object}-drop" ON sql_drop EXECUTE FUNCTION "{object}-guard".guard();
 CREATE EVENT TRIGGER "{object}-rewrite" ON table_rewrite EXECUTE FUNCTION "{object}-guard".guard();
+ALTER EVENT TRIGGER "{object}-start" ENABLE ALWAYS;
 ALTER EVENT TRIGGER "{object}-end" ENABLE ALWAYS;
 ALTER EVENT TRIGGER "{object}-drop" ENABLE ALWAYS;
 ALTER EVENT TRIGGER "{object}-rewrite" ENABLE ALWAYS

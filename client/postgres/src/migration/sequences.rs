@@ -1,6 +1,6 @@
 //! Reads and sets the sequences that fill the tables' columns, and those that the plan lists.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use anyhow::{Result, bail, ensure};
 
@@ -8,17 +8,12 @@ use super::source::Source;
 use super::table::Table;
 use crate::sql::{TableName, quote_identifier};
 
-/// A column uses a sequence if it owns it, or if its default names it.
-const USES: &str = "WITH uses (seqrelid, attrelid, attnum) AS (
-        SELECT objid, refobjid, refobjsubid FROM pg_depend
-        WHERE classid = 'pg_class'::regclass AND refclassid = classid AND refobjid = ANY ($1)
-        UNION SELECT refobjid, adrelid, adnum FROM pg_attrdef a JOIN pg_depend ON classid = a.tableoid AND objid = a.oid
-        WHERE refclassid = 'pg_class'::regclass AND adrelid = ANY ($1))";
+const USES: &str = include_str!("uses.sql");
 const SEQUENCES: &str =
     "pg_sequence JOIN pg_class c ON c.oid = seqrelid JOIN pg_namespace s ON s.oid = relnamespace";
 /// Leaves out partitions, because a sequence that only one of them uses belongs to no collection.
-const TABLES: &str =
-    "SELECT ARRAY(SELECT oid FROM pg_class WHERE relkind IN ('r', 'p') AND NOT relispartition)";
+const TABLES: &str = "SELECT ARRAY(SELECT oid FROM pg_class
+    WHERE relkind IN ('r', 'p') AND NOT relispartition AND relpersistence <> 't')";
 
 /// One column's use of a sequence, or a sequence that the plan lists.
 pub struct Sequence {
@@ -27,6 +22,8 @@ pub struct Sequence {
     min: i64,
     max: i64,
     cycles: bool,
+    /// Whether it ends before its type does.
+    is_bounded: bool,
     /// A query for the column's values, if they are integers.
     values: Option<String>,
 }
@@ -48,7 +45,9 @@ impl Sequence {
         let query = format!(
             "{USES} SELECT nspname, relname, seqincrement, seqmin, seqmax, seqcycle, attrelid, attname,
                 has_sequence_privilege(seqrelid, 'SELECT') AND has_sequence_privilege(seqrelid, 'UPDATE'),
-                quote_ident(current_user)
+                quote_ident(current_user),
+                CASE WHEN seqincrement > 0 THEN seqmax ELSE -1 - seqmin END
+                    < (SELECT 2::numeric ^ (8 * typlen - 1) - 1 FROM pg_type WHERE oid = seqtypid)
             FROM {SEQUENCES} LEFT JOIN (uses JOIN pg_attribute USING (attrelid, attnum)) USING (seqrelid)
             WHERE attrelid IS NOT NULL OR (nspname, relname) IN (SELECT * FROM unnest($2::name[], $3::name[]))
             ORDER BY 1, 2"
@@ -71,7 +70,7 @@ impl Sequence {
                 values = Some(format!("SELECT {column} FROM {}", table.mapping.table.quoted()));
             }
             let (increment, min, max, cycles) = (row.get(2), row.get(3), row.get(4), row.get(5));
-            sequences.push(Self { name, increment, min, max, cycles, values });
+            sequences.push(Self { name, increment, min, max, cycles, is_bounded: row.get(10), values });
         }
         if let Some(name) = listed.iter().find(|name| sequences.iter().all(|found| found.name != **name)) {
             bail!("the sequence {name} does not exist. If it was dropped or renamed, correct the plan");
@@ -84,23 +83,33 @@ impl Sequence {
         Ok(sequences)
     }
 
-    /// The sequences that no table uses, so that only the application's own calls of `nextval` advance them.
-    pub async fn standalone(source: &Source) -> Result<BTreeSet<TableName>> {
+    /// Every sequence, with the tables that use it. Without any, only the application's own calls of `nextval` advance it.
+    pub async fn users(source: &Source) -> Result<BTreeMap<TableName, BTreeSet<TableName>>> {
         let oids: Vec<u32> = source.client.query_one(TABLES, &[]).await?.get(0);
         let query = format!(
-            "{USES} SELECT nspname, relname FROM {SEQUENCES}
-            WHERE relpersistence <> 't' AND seqrelid NOT IN (SELECT seqrelid FROM uses) AND NOT EXISTS (
-                SELECT FROM pg_depend WHERE classid = c.tableoid AND objid = c.oid AND deptype = 'e')"
+            "{USES} SELECT s.nspname, c.relname, n.nspname, t.relname FROM {SEQUENCES}
+            LEFT JOIN (uses JOIN pg_class t ON t.oid = attrelid JOIN pg_namespace n ON n.oid = t.relnamespace)
+                USING (seqrelid)
+            WHERE c.relpersistence <> 't' AND (attrelid IS NOT NULL OR c.oid NOT IN (
+                SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e'))"
         );
-        let rows = source.client.query(&query, &[&oids]).await?;
-        Ok(rows.iter().map(|row| TableName::new(row.get::<_, &str>(0), row.get::<_, &str>(1))).collect())
+        let mut users: BTreeMap<TableName, BTreeSet<TableName>> = BTreeMap::new();
+        for row in source.client.query(&query, &[&oids]).await? {
+            let sequence = TableName::new(row.get::<_, &str>(0), row.get::<_, &str>(1));
+            let table =
+                row.get::<_, Option<&str>>(2).map(|schema| TableName::new(schema, row.get::<_, &str>(3)));
+            users.entry(sequence).or_default().extend(table);
+        }
+        Ok(users)
     }
 
     /// What the application must do itself, because a counter is only a number.
     pub(super) fn features(&self) -> impl Iterator<Item = String> {
-        let Self { name, increment, cycles, .. } = self;
+        let Self { name, increment, min, max, cycles, is_bounded, .. } = self;
         let step = (*increment != 1).then(|| format!("increment {increment} of sequence {name}"));
-        step.into_iter().chain(cycles.then(|| format!("cycling of sequence {name}")))
+        let (end, value) = if *increment > 0 { ("MAXVALUE", max) } else { ("MINVALUE", min) };
+        let bound = is_bounded.then(|| format!("{end} {value} of sequence {name}"));
+        step.into_iter().chain(bound).chain(cycles.then(|| format!("cycling of sequence {name}")))
     }
 
     /// The value before the next one.

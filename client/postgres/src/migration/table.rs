@@ -16,6 +16,7 @@ use tokio_postgres::types::ToSql;
 use super::catalog::{Column, Shape, shapes};
 use super::plan::{Mapping, Plan};
 use super::source::Source;
+use crate::fallback::{self, Fallback, Fallbacks};
 use crate::hstore::Hstores;
 use crate::key::Key;
 use crate::sql::quote_identifier;
@@ -44,6 +45,7 @@ pub struct Table {
     page_rows: Cell<usize>,
     /// Only the way back needs them.
     hstores: OnceCell<Hstores>,
+    fallbacks: OnceCell<Fallbacks>,
 }
 
 impl Table {
@@ -86,6 +88,7 @@ impl Table {
             fields: fields(mapping, &shape)?,
             page_rows: Cell::new(PAGE_ROWS_FIRST),
             hstores: OnceCell::new(),
+            fallbacks: OnceCell::new(),
             key,
             shape,
         })
@@ -160,19 +163,44 @@ impl Table {
         let members: BTreeMap<String, &RawValue> = serde_json::from_str(document)?;
         let columns =
             self.shape.columns.iter().filter(|column| !column.generated && !self.key.contains(column));
-        let row: BTreeMap<_, _> =
-            columns.map(|column| (&column.name, members.get(self.mapping.field(&column.name)))).collect();
+        let (fallbacks, mut row, mut conditions) =
+            (self.fallbacks(source).await?, BTreeMap::new(), String::new());
+        for found in columns {
+            let (value, stored) = (members.get(self.mapping.field(&found.name)), column(&found.name));
+            match (fallbacks.get(&found.name), value.map(|value| value.get())) {
+                (Some(Fallback { default: None, .. }), None | Some("null")) => {
+                    conditions += &format!(" AND to_jsonb({stored}) = 'null'");
+                }
+                (Some(Fallback { default: Some(default), is_constant: true, .. }), None) => {
+                    conditions += &format!(" AND to_jsonb({stored}) = to_jsonb({default})");
+                }
+                // The row keeps what a default such as `now()` gave it.
+                (Some(_), None) => {}
+                _ => {
+                    row.insert(&found.name, value);
+                }
+            }
+        }
         let Ok(row) = self.hstores(source).await?.convert_members(&serde_json::to_string(&row)?) else {
             return Ok(false);
         };
         let mut values = self.valid_values(source, std::slice::from_ref(key)).await?;
         values.push(vec![row]);
         let row = format!("json_populate_record(t.*, (${}::text[])[1]::json)", values.len());
-        let clauses = format!("{} AND to_jsonb(t.*) = to_jsonb({row})", self.by_keys());
+        let clauses = format!("{}{conditions} AND to_jsonb(t.*) = to_jsonb({row})", self.by_keys());
         match self.select(source, "", &clauses, &values).await {
             Err(error) if is_refusal(&error) => Ok(false),
             found => Ok(!found?.0.is_empty()),
         }
+    }
+
+    async fn fallbacks(&self, source: &Source) -> Result<&Fallbacks> {
+        if let Some(fallbacks) = self.fallbacks.get() {
+            return Ok(fallbacks);
+        }
+        let row = source.client.query_one(fallback::QUERY, &[&self.mapping.table.quoted()]).await?;
+        let fallbacks: Fallbacks = serde_json::from_str(row.try_get(0)?)?;
+        Ok(self.fallbacks.get_or_init(|| fallbacks))
     }
 
     async fn hstores(&self, source: &Source) -> Result<&Hstores> {
@@ -211,11 +239,12 @@ impl Table {
 
     /// Converts the values as the sink does.
     async fn survive(&self, source: &Source, columns: &[&Column], keys: &[Key]) -> Result<bool> {
+        let is_strict = |found: &Column| self.shape.strict_json.contains(&found.name);
         let before = list(columns.iter().map(|found| column(&found.name)));
         let after = list(columns.iter().map(|found| {
             let value = format!("r.{}", quote_identifier(&found.name));
             let is_json = found.required && matches!(found.kind.as_str(), "json" | "jsonb");
-            if is_json { format!("coalesce({value}, 'null')") } else { value }
+            if is_json || is_strict(found) { format!("coalesce({value}, 'null')") } else { value }
         }));
         // Without the CASE, the server may convert other rows too, and fail on one of those.
         let clauses = format!(
@@ -227,7 +256,7 @@ impl Table {
         );
         let values = self.valid_values(source, keys).await?;
         let hstores = self.hstores(source).await?;
-        let is_intact = if columns.iter().any(|column| hstores.has(&column.name)) {
+        let is_intact = if columns.iter().any(|column| hstores.has(&column.name) || is_strict(column)) {
             self.survive_outside(source, columns, &before, &after, &values).await
         } else {
             self.select(source, "", &clauses, &values).await.map(|(changed, _)| changed.is_empty())
@@ -238,7 +267,8 @@ impl Table {
         }
     }
 
-    /// The server cannot convert an `hstore` back, so such values make the trip to this process.
+    /// The server cannot convert an `hstore` back, so such values make the trip to this process. They return
+    /// without their domains, which also lets a JSON `null` pass one that is `NOT NULL`.
     async fn survive_outside(
         &self,
         source: &Source,

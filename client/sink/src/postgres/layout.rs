@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, Result, bail, ensure};
 use borough_client::Json;
 use borough_client::http_api::Record;
+use borough_postgres::fallback::{self, Fallback, Fallbacks};
 use borough_postgres::hstore::Hstores;
 use borough_postgres::key::Key;
-use borough_postgres::sql::{TableName, quote_identifier};
+use borough_postgres::sql::{TableName, quote_identifier, quote_literal};
 use serde::Deserialize;
 use serde_json::value::to_raw_value;
 use tokio_postgres::Client;
@@ -61,6 +62,8 @@ struct Column {
     is_required: bool,
     /// `GENERATED ALWAYS AS IDENTITY`, which only an insert can give a value.
     is_fixed: bool,
+    #[serde(skip)]
+    fallback: Option<Fallback>,
 }
 
 impl Column {
@@ -68,8 +71,37 @@ impl Column {
     fn value(&self) -> String {
         let name = quote_identifier(&self.name);
         // A document cannot tell SQL's NULL from JSON's, but such a column holds only the latter.
-        let is_json = self.is_required && matches!(self.output.as_str(), "json_out" | "jsonb_out");
-        if is_json { format!("coalesce(r.{name}, 'null')") } else { format!("r.{name}") }
+        let is_required = self.is_required || self.fallback.is_some();
+        if is_required && matches!(self.output.as_str(), "json_out" | "jsonb_out") {
+            return format!("coalesce(r.{name}, 'null')");
+        }
+        match &self.fallback {
+            Some(Fallback { default: Some(default), .. }) => self.unless_missing(default),
+            Some(_) | None => format!("r.{name}"),
+        }
+    }
+
+    /// Its value for the row `t` that exists.
+    fn new_value(&self) -> String {
+        match &self.fallback {
+            Some(Fallback { default: Some(_), is_constant: false, .. }) => {
+                self.unless_missing(&self.stored())
+            }
+            Some(_) | None => self.value(),
+        }
+    }
+
+    fn unless_missing(&self, otherwise: &str) -> String {
+        let (name, field) = (quote_identifier(&self.name), quote_literal(&self.name));
+        format!(
+            "CASE WHEN r.{name} IS NULL AND k.text::json -> {field} IS NULL THEN {otherwise} ELSE r.{name} END"
+        )
+    }
+
+    /// Its name and type in the record `r`.
+    fn definition(&self) -> String {
+        let sql_type = self.fallback.as_ref().map_or(&self.sql_type, |fallback| &fallback.nullable_type);
+        format!("{} {sql_type}", quote_identifier(&self.name))
     }
 
     /// Its value in the table `t`.
@@ -99,8 +131,10 @@ pub struct Layout {
 impl Layout {
     pub async fn read(session: &Client, table: &TableName, mapping: &Mapping) -> Result<Self> {
         let hstores = Hstores::read(session, table).await?;
-        let row = session.query_one(CATALOG, &[&table.quoted()]).await?;
-        let Catalog { is_partitioned, is_referenced, may_update, columns, unique } =
+        let query = format!("SELECT ({CATALOG}), ({})", fallback::QUERY);
+        let row = session.query_one(&query, &[&table.quoted()]).await?;
+        let mut fallbacks: Fallbacks = serde_json::from_str(row.try_get(1)?)?;
+        let Catalog { is_partitioned, is_referenced, may_update, mut columns, unique } =
             serde_json::from_str(row.try_get(0)?)?;
         let find = |name: &String| {
             let found = columns.iter().find(|column| column.name == *name);
@@ -116,6 +150,9 @@ impl Layout {
             "the table needs a primary key, or a `key` with all columns of a unique index"
         );
         mapping.rename.keys().try_for_each(|name| find(name).map(drop))?;
+        for column in columns.iter_mut().filter(|column| !names.contains(&column.name)) {
+            column.fallback = fallbacks.remove(&column.name);
+        }
         let field = |column: &Column| mapping.rename.get(&column.name).unwrap_or(&column.name).clone();
         let by_field: BTreeMap<_, _> = columns.iter().map(|column| (field(column), column.clone())).collect();
         ensure!(by_field.len() == columns.len(), "`rename` gives two columns the same field");
@@ -189,7 +226,7 @@ fn has_key(key: &[Column]) -> String {
 /// Turns `k.text`, which is a [`Layout::row`], into the record `r`.
 fn record(columns: &[Column]) -> String {
     let written = columns.iter().filter(|column| !column.is_generated);
-    let types = list(written.map(|column| format!("{} {}", quote_identifier(&column.name), column.sql_type)));
+    let types = list(written.map(Column::definition));
     format!("json_to_record(k.text::json) r({types})")
 }
 
@@ -221,7 +258,7 @@ fn update(target: &str, columns: &[Column], key: &[Column]) -> String {
         if column.is_fixed {
             is_same += &format!(" AND {} = {}", column.stored(), column.value());
         } else {
-            assignments.push(format!("{} = {}", quote_identifier(&column.name), column.value()));
+            assignments.push(format!("{} = {}", quote_identifier(&column.name), column.new_value()));
         }
     }
     let given = key.iter().map(|column| if column.is_generated { column.stored() } else { column.value() });

@@ -151,7 +151,8 @@ async fn verify_row(
         Some(record) if table.matches(source, &key, &record.text).await? => Ok(()),
         Some(_) | None => bail!(
             "{} differs from its collection at {key}. \
-             Write or delete that document again while the sink runs, or use --force",
+             While the sink runs, write that document again with a field for each NOT NULL column, or delete it. \
+             Or use --force",
             table.mapping.table
         ),
     }

@@ -6,6 +6,7 @@ use borough_postgres::migration::sequences::Sequence;
 use borough_postgres::migration::source::{Lock, Source};
 use borough_postgres::migration::table::Table;
 use borough_postgres::migration::{fence, slot};
+use borough_postgres::sql::TableName;
 use borough_proto::http_api::parse_time;
 use indicatif::HumanBytes;
 
@@ -33,6 +34,12 @@ pub async fn run(migration: &Migration) -> Result<()> {
             "switched, but the slot may remain; repeat `borough migrate cutover`"
         );
         print("switched to Borough\n")?;
+        // Only a warning, because whoever stays for good may remove the fence.
+        for table in fence::gaps(&source, &migration.plan).await? {
+            migration.note(&format!(
+                "warning: {table} has lost all or part of its fence, so it can accept writes that never reach Borough"
+            ));
+        }
         return way_back(migration, &state, source.now().await?).await;
     }
     let (now, tables) = (source.now().await?, Table::load(&source, &migration.plan).await?);
@@ -137,14 +144,25 @@ pub async fn index_obstacles(migration: &Migration) -> Result<Vec<String>> {
 
 /// What the database has and the plan has not, and the reverse.
 pub async fn warn_of_differences(migration: &Migration, source: &Source, tables: &[&Table]) -> Result<()> {
+    let plan = &migration.plan;
+    let is_planned = |table: &TableName| plan.collections.values().any(|mapping| mapping.table == *table);
     for table in source.tables().await? {
-        if !migration.plan.collections.values().any(|mapping| mapping.table == table) {
+        if !is_planned(&table) {
             migration.note(&format!("warning: {table} is not in the plan"));
         }
     }
-    for sequence in Sequence::standalone(source).await?.difference(&migration.plan.standalone_sequences) {
-        migration
-            .note(&format!("warning: the sequence {sequence} is not in the plan, so it gets no counter"));
+    for (sequence, users) in Sequence::users(source).await? {
+        if plan.standalone_sequences.contains(&sequence) || users.iter().any(is_planned) {
+            for table in users.iter().filter(|table| !is_planned(table)) {
+                migration.note(&format!(
+                    "warning: the sequence {sequence} gets a counter, but {table} stays and uses it too, so Borough and \
+                     PostgreSQL will issue the same numbers. Add the table to the plan, or give it another sequence"
+                ));
+            }
+        } else if users.is_empty() {
+            migration
+                .note(&format!("warning: the sequence {sequence} is not in the plan, so it gets no counter"));
+        }
     }
     for table in tables {
         for index in table.stricter_indexes() {
