@@ -1,10 +1,12 @@
 """A value survives a write and a read, or is refused with its path. An update keeps what it does not change."""
 
 import dataclasses
+import enum
 import math
 import pickle
 import re
 import time
+import uuid
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from datetime import datetime, timedelta, timezone
@@ -13,7 +15,7 @@ from typing import Annotated, Any, Literal, Union, cast
 
 import pydantic
 import pytest
-from pydantic import AliasChoices, AliasPath, BaseModel, ConfigDict, Field, SecretBytes, SecretStr
+from pydantic import AliasChoices, AliasPath, Base64Bytes, BaseModel, ConfigDict, Field, Secret, SecretBytes, SecretStr
 from typing_extensions import TypedDict
 
 import borough
@@ -39,6 +41,25 @@ class Pet(BaseModel):
 
 class Dog(Pet):
     breed: str
+
+
+class Toy(BaseModel):
+    name: str = ""
+
+
+class Size(enum.Enum):
+    SMALL = (1, 2)
+
+
+class Wrapped(BaseModel):
+    x: list[Pet | float | None]
+
+    @pydantic.model_serializer(mode="wrap")
+    def write(self, handler: Any) -> Any:
+        return handler(self)
+
+
+PASS = pydantic.WrapSerializer(lambda x, handler: handler(x))
 
 
 class Counted(BaseModel):
@@ -90,6 +111,16 @@ def test_a_dictionary_names_the_value_that_json_cannot_hold(value: Any, field: s
         (model(Annotated[list[SecretStr], pydantic.WrapSerializer(lambda x, f: f(x)[::-1])]), [SecretStr("a")], "x"),
         (model(datetime), datetime(1890, 1, 1, tzinfo=timezone(timedelta(seconds=3208))), "x"),
         (model(re.Pattern), re.compile("a", re.IGNORECASE), "x"),
+        (model(Iterable[SecretStr]), iter([SecretStr("a")]), "x"),
+        (model(Any), {"a": map(Login, [SecretStr("a")])}, "x.a"),
+        (model(tuple[Secret[bytes], Secret[Base64Bytes]]), (Secret(b"abcd"), Secret(b"abcd")), "x[0]"),
+        (Wrapped, [1.0, math.nan], "x[1]"),
+        (model(Annotated[dict[str, float], PASS]), {"a": math.inf}, "x.a"),
+        (model(Annotated[list[Pet], PASS]), [Dog(breed="collie")], "x[0].breed"),
+        (model(list[Pet | Toy]), [Pet(), Toy()], "x[1]"),
+        (model(dict[tuple[int, int], int] | int), {(1, 2): 3}, "x.1,2"),
+        (model(Size), Size.SMALL, "x"),
+        (model(pydantic.Json), {"a": math.nan}, "x.a"),
     ],
 )
 def test_a_model_names_the_value_that_pydantic_would_lose(kind: Any, value: Any, field: str) -> None:
@@ -120,6 +151,38 @@ def test_values_keep_their_stored_form(db: borough.Client, docs: Docs, id: str) 
         db.collection("docs", kind).put(id, kind(x=value))
         assert docs.get_stored(id).data == stored | {"n": 0}
     assert db.collection("docs", kind).get(id).data.x == value
+
+
+def test_a_value_that_reads_back_is_not_refused(db: borough.Client, id: str) -> None:
+    pair = Annotated[tuple[int, int], pydantic.BeforeValidator(lambda x: x.split(",") if isinstance(x, str) else x)]
+    unbounded = Annotated[float, PASS, pydantic.BeforeValidator(lambda x: math.inf if x is None else x)]
+    cases = [
+        (Secret[Base64Bytes], b"YWJjZA=="),
+        (list[Secret[Base64Bytes]], [b"/wA="]),
+        (dict[pair, int], {(1, 2): 3}),
+        (unbounded, math.inf),
+        (Annotated[list[Pet | Dog], PASS], [Dog(breed="collie"), Pet()]),
+    ]
+    for annotation, value in cases:
+        kind = model(annotation)
+        models = db.collection("docs", kind)
+        models.put(id, kind(x=value))
+        assert models.update(id, changing(n=1)).data == kind(x=value, n=1)
+    kind = model(Iterable[str])
+    assert list(db.collection("docs", kind).put(id, kind(x=["*" * 10])).data.x) == ["*" * 10]
+
+
+def test_the_key_fills_a_renamed_id_only_if_that_is_empty(db: borough.Client, docs: Docs, id: str) -> None:
+    class Order(BaseModel):
+        id: str = Field(default="", serialization_alias="ref")
+        n: int = 0
+
+    orders = db.collection("docs", Order)
+    orders.put(id, Order())
+    assert orders.get(id).data.id == id
+    orders.put(id, Order(id="mine"))
+    assert orders.update(id, changing(n=1)).data == Order(id="mine", n=1)
+    assert docs.get_stored(id).data == {"ref": "mine", "n": 1}
 
 
 def test_a_collection_can_hold_a_union(db: borough.Client, id: str) -> None:
@@ -155,6 +218,11 @@ def test_update_keeps_the_fields_that_it_does_not_change(db: borough.Client, doc
         (model(list[float]), {"x": [fine, 1], "n": 0}),
         (model(datetime), {"x": nanoseconds}),
         (model(set[int]), {"x": [3, 1, 2, 1]}),
+        (model(dict[float, int]), {"x": {"1": 7, "2.5": 8}}),
+        (model(dict[float, int]), {"x": {"1": 7, "1.00": 8}}),
+        (model(dict[str, int], str_to_lower=True), {"x": {"A": 7}}),
+        (model(dict[datetime, Pet]), {"x": {nanoseconds: {"name": "a", "age": 1}}}),
+        (model(Annotated[list[dict[uuid.UUID, int]], PASS]), {"x": [{"A" * 32: 1}]}),
         (model(Iterable[int]), {"x": [1, 2]}),
         (model(Annotated[list[Pet], by_name]), {"x": [{"name": "b", "age": 2}, {"name": "a", "age": 1}]}),
         (model(Annotated[str, pydantic.AfterValidator(lambda x: x + "!")]), {"x": "a"}),
@@ -186,6 +254,8 @@ def test_update_stores_a_change_where_the_model_reads_it(db: borough.Client, doc
         (model(Decimal), {"x": "1"}, Decimal(2), {"x": "2"}),
         (model(Any), {"x": 1}, True, {"x": True}),
         (model(dict[str, int]), {"x": {"a": 1, "b": 2}}, {"b": 2}, {"x": {"b": 2}}),
+        (model(dict[float, int]), {"x": {"1": 1, "2": 2}}, {2.0: 5, 3.0: 6}, {"x": {"2": 5, "3.0": 6}}),
+        (model(dict[float, int]), {"x": {"1": 1, "1.00": 2}}, {1.0: 5}, {"x": {"1.0": 5}}),
         (model(set[int]), {"x": [3, 1, 2]}, {1}, {"x": [1]}),
         (model(Pet), {"x": {"name": "a", "age": 1}}, Pet(name="b"), {"x": {"name": "b", "age": 1}}),
         (model(Dog | Pet), {"x": {"breed": "a", "age": 1}}, Pet(name="b"), {"x": {"name": "b"}}),

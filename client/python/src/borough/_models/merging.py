@@ -17,7 +17,7 @@ from pydantic import BaseModel
 from .._json import ExactFloat, Json, dumps
 from .._paths import MISSING, Path, refusal, value_at, with_value
 from .schema import Field
-from .writing import DecimalText, Object, Unordered, differences
+from .writing import DecimalText, Object, Unordered, differences, objects
 
 
 class _Marked(set[str]):
@@ -40,6 +40,10 @@ class Old:
         """The stored fields that the model does not write."""
         self.moved: list[tuple[Field, Path]] = []
         """The fields that are stored under another name than the model writes."""
+        self.respelled: dict[str, str] = {}
+        """The stored spelling of a mapping's keys, by the one that the model writes, such as "1" by "1.0"."""
+        self.is_opaque = False
+        """It is a mapping whose keys cannot be matched with the stored ones, so it is kept or replaced whole."""
         self.excluded: list[tuple[Field, Path, Any]] = []
         self.in_order = False
         """It is an array with the stored elements, in their order."""
@@ -58,9 +62,16 @@ class Old:
             elif source != (field.written,) and field.written in dumped:
                 self.moved.append((field, source))
         sources = {field.written: source for field, source in self.moved}
+        if isinstance(dumped, Object) and (ours := [n for n in dumped if n in dumped.data_keys and n not in stored]):
+            theirs = [name for name in stored if name not in dumped]
+            if (order := _order([dumped[name] for name in ours], [stored[name] for name in theirs])) is not None:
+                self.respelled = {name: theirs[position] for name, position in zip(ours, order, strict=True)}
+            self.is_opaque = order is None and bool(theirs)
+        sources |= {name: (source,) for name, source in self.respelled.items()}
         for name, member in dumped.items():
             self.members[name] = Old(member, value_at(stored, sources.get(name, (name,))), origins)
-        self.hidden = [name for name in stored if name not in dumped and (name,) not in sources.values()]
+        used = set(sources.values())
+        self.hidden = [name for name in stored if name not in dumped and (name,) not in used]
         if isinstance(dumped, Object):
             origins[id(dumped.value)] = self
             if isinstance(dumped.value, BaseModel):
@@ -89,7 +100,7 @@ class Merge:
 
     def __init__(self, origins: dict[object, Old], new: Any, allowed: Collection[Path] | None) -> None:
         self._origins, self._allowed = origins, allowed
-        self._survivors = {self._origin(part) for part in _objects(new)}
+        self._survivors = {self._origin(part) for part in objects(new)}
         self.taken: list[Path] = []
 
     def _takes(self, path: Path) -> bool:
@@ -111,7 +122,12 @@ class Merge:
             old = self._origin(new) or (None if is_replaced else old)
         if old is None or old.stored is MISSING:
             old = _NOTHING
-        if isinstance(new, dict) and isinstance(old.dumped, dict) and isinstance(old.stored, dict):
+        if (
+            isinstance(new, dict)
+            and isinstance(old.dumped, dict)
+            and isinstance(old.stored, dict)
+            and not old.is_opaque
+        ):
             return self.object(old, new, path)
         if not old.in_order and _same(old.dumped, new):
             return old.stored if not _same(old.stored, new) and self._takes(path) else new
@@ -130,11 +146,14 @@ class Merge:
         self._refuse_changes_of_excluded(old, new, path)
         members = {name: self._value(old.members.get(name), member, (*path, name)) for name, member in new.items()}
         needed = {source[0] for _, source, _ in old.excluded} | {source[0] for _, source in old.moved}
-        result = {}
+        for name, spelling in old.respelled.items():
+            if name in members and spelling not in members and self._takes((*path, spelling)):
+                members[spelling] = members.pop(name)
+        result, respelled = {}, set(old.respelled.values())
         for name, stored in old.stored.items():
             if name in members:
                 result[name] = members[name]
-            elif name not in old.dumped and (name in needed or self._takes((*path, name))):
+            elif name not in old.dumped and name not in respelled and (name in needed or self._takes((*path, name))):
                 result[name] = stored
         result |= members
         for field, source in old.moved:
@@ -232,14 +251,6 @@ def _identity(element: Any) -> bytes:
 
 def _names(items: list[Any]) -> set[str]:
     return {name for item in items if isinstance(item, dict) for name in item}
-
-
-def _objects(value: Any) -> Iterator[Object]:
-    if isinstance(value, Object):
-        yield value
-    if isinstance(value, (dict, list)):
-        for part in value.values() if isinstance(value, dict) else value:
-            yield from _objects(part)
 
 
 def _class(dumped: Any) -> type | None:

@@ -14,7 +14,7 @@ from .._paths import MISSING, Path, refusal, value_at
 from .merging import Merge, Old
 from .reading import prepared
 from .schema import Schema
-from .writing import Writer, differences, parts
+from .writing import Object, Place, Writer, differences, parts
 
 
 class Model:
@@ -50,14 +50,15 @@ class Model:
         return _without_empty_id(document)
 
     def _settle_doubts(self, document: Json, writer: Writer) -> None:
-        if writer.doubts or self._schema.is_ambiguous:
+        if writer.doubts or writer.omissions or self._schema.is_ambiguous:
             try:
                 self._refuse_losses(document, self._reread(document), writer)
             except ValueError as error:
                 # A model need not read what it writes: it may exclude a required field, or only ever write.
-                for path, kind in _faults(error):
-                    if path in writer.doubts and kind != "missing":
-                        raise refusal(path, f"it could not be read back; {writer.doubts[path]}") from error
+                for location, kind in _faults(error):
+                    for path, remedy in writer.doubts.items():
+                        if kind != "missing" and _is_within(location, path):
+                            raise refusal(path, f"it could not be read back; {remedy}") from error
 
     def reviser(self, stored: Json, value: Any) -> tuple[Any, Callable[[Any], Any]]:
         """Takes a document and its value. Returns the value to change, and what makes a document of the result."""
@@ -152,6 +153,8 @@ class Model:
                     raise refusal(doubt, f"it would read back as another value; {remedy}")
             if self._schema.is_ambiguous and value_at(reread, path) is MISSING:
                 raise refusal(path, "it would be lost to another member of the union; give the union a discriminator")
+        if isinstance(reread, Object):
+            writer.refuse_lost_traits(reread.traits)
 
     def _dump(self, value: Any, *, strict: bool) -> tuple[Any, Writer]:
         if strict and not isinstance(value, self._class):
@@ -162,7 +165,10 @@ class Model:
             dumped = self._json(value, None, strict)
         except ValueError as error:
             raise refusal(self._fault(value), f"the value does not fit the model: {error}") from error
-        return writer.repaired(value, dumped, (), {}, self._schema.custom), writer
+        document = writer.repaired(value, dumped, (), Place(self._schema.root, {}, self._schema.custom))
+        if isinstance(document, Object):
+            document.traits = writer.traits
+        return document, writer
 
     def _json(self, value: Any, include: Any, strict: bool) -> Any:
         options: dict[str, Any] = {"include": include, "warnings": "error" if strict else "none"}
@@ -196,6 +202,12 @@ class Model:
 def _faults(error: ValueError) -> list[tuple[Path, str]]:
     """The paths and types of a `ValidationError`."""
     return [(fault["loc"], fault["type"]) for fault in getattr(error, "errors", list)()]
+
+
+def _is_within(location: Path, path: Path) -> bool:
+    """The location of a fault has further steps, such as the member of a union."""
+    steps = iter(location)
+    return location[:1] == path[:1] and all(step in steps for step in path)
 
 
 def _is_as_written(stored: Json, dumped: Any) -> bool:

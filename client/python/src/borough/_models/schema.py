@@ -5,7 +5,10 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
+from enum import IntEnum
 from typing import Any
+
+from pydantic_core import SchemaSerializer
 
 from .._json import Json
 from .._paths import MISSING, Path, value_at
@@ -18,10 +21,21 @@ _CHILDREN = (
     *("schema", "json_schema", "lax_schema", "steps", "choices", "fields"),
     *("items_schema", "keys_schema", "values_schema", "arguments_schema"),
 )
+_SECRET_SERIALIZERS = ("_serialize_secret", "_serialize_secret_field")
+"""Pydantic's, for `Secret`, and for `SecretStr` and `SecretBytes`."""
 _SCALARS = {
     *("none", "bool", "int", "float", "decimal", "str", "bytes", "literal", "enum"),
     *("date", "time", "datetime", "timedelta", "uuid"),
 }
+
+
+class Custom(IntEnum):
+    """How far the program's own serializers decide a stored form."""
+
+    NO = 0
+    WRAP = 1
+    """They can pass on what pydantic makes, with its losses."""
+    PLAIN = 2
 
 
 @dataclass
@@ -35,10 +49,11 @@ class Field:
     excluded: bool
     optional: bool
     """`exclude_if` can leave it out."""
-    custom: bool
-    """A serializer of the program's own decides its stored form."""
+    custom: Custom
     restorable: bool = False
     """Pydantic does not read the name that it writes, but the value can be moved to one that it reads."""
+    shadowed: bool = False
+    """It is restorable, but responses put the key under the name that pydantic reads."""
 
     @property
     def misnamed(self) -> bool:
@@ -46,6 +61,8 @@ class Field:
 
     def source(self, document: Json) -> Path | None:
         """Where this document has the field."""
+        if self.shadowed and document.get(self.written) not in (None, "", self.node.get("default")):
+            return (self.written,)
         for path in self.read:
             if path[0] in document and (len(path) == 1 or value_at(document, path) is not MISSING):
                 return path
@@ -57,8 +74,9 @@ class Shape:
     """The fields of a model or a dataclass."""
 
     fields: list[Field]
+    node: Node
     config: Json
-    custom: bool
+    custom: Custom
     is_root: bool
     """A `RootModel`, which is written as its one value."""
 
@@ -75,11 +93,16 @@ class Schema:
         for node in nodes:
             if node["type"] in ("model", "dataclass"):
                 self.declared.setdefault(node["cls"], self._shape(node))
-        self.custom = self._is_custom(root)
+        for node in self._walk(root, FIELD_LISTS):
+            for field in self.fields(node) if node["type"] in FIELD_LISTS else ():
+                field.shadowed = field.restorable and field.read[0] in (("id",), ("sort",))
+        self._serializers: dict[int, SchemaSerializer | None] = {}
+        self.custom = self._custom(root)
         self.dict_fields = [field for node in nodes if node["type"] == "typed-dict" for field in self.fields(node)]
         misnamed = any(field.restorable for fields in self._fields.values() for field in fields)
         self.needs_preparing = misnamed or any(node["type"] == "decimal" for node in nodes)
-        self.is_ambiguous = any(map(self._is_ambiguous, nodes))
+        self._unions = [{part.get("cls") for part in self._walk(node)} for node in nodes if self._is_ambiguous(node)]
+        self.is_ambiguous = bool(self._unions)
         """Somewhere, only pydantic can tell which class an object is read as."""
 
     def shape(self, kind: type) -> Shape | None:
@@ -94,7 +117,7 @@ class Schema:
                 fields = [
                     self._field(field.name, {"schema": {"type": "any"}}, {}) for field in dataclasses.fields(kind)
                 ]
-                shape = Shape(fields, {}, False, False)
+                shape = Shape(fields, {"type": "any"}, {}, Custom.NO, False)
             self._others[kind] = shape
         return self._others[kind]
 
@@ -129,6 +152,29 @@ class Schema:
         tags = [value_at(value, path) for path in _paths(union["discriminator"])]
         return next((node for tag, node in union["choices"].items() if getattr(tag, "value", tag) in tags), None)
 
+    def are_rivals(self, one: Any, other: Any) -> bool:
+        """Whether two classes are in one union that has no discriminator."""
+        return any({one, other} <= classes for classes in self._unions)
+
+    def may_hold_secrets(self, node: Node) -> bool:
+        return any(part["type"] == "any" or _serializer_name(part) in _SECRET_SERIALIZERS for part in self._walk(node))
+
+    def secret_serializer(self, node: Node) -> SchemaSerializer | None:
+        """Writes the `T` of a `Secret[T]` in `node`, if that has a stored form of its own, as `Base64Bytes` does."""
+        if id(node) not in self._serializers:
+            self._serializers[id(node)] = None
+            for part in self._walk(node, FIELD_LISTS[:2]):
+                if _serializer_name(part) == _SECRET_SERIALIZERS[0] and (inner := self.inner(part)):
+                    inside = self._walk(inner, FIELD_LISTS[:2])
+                    if any("serialization" in one or one["type"] == "json" for one in inside):
+                        whole = {
+                            "type": "definitions",
+                            "schema": inner,
+                            "definitions": self.root.get("definitions", []),
+                        }
+                        self._serializers[id(node)] = SchemaSerializer(whole)
+        return self._serializers[id(node)]
+
     def _is_ambiguous(self, node: Node) -> bool:
         is_open = node["type"] == "union" and self.choice(node, {}) is None
         # A call is a named tuple.
@@ -139,7 +185,7 @@ class Schema:
         config, is_root = node.get("config") or {}, bool(node.get("root_model"))
         lists = (part for part in self._walk(node, FIELD_LISTS) if part["type"] in FIELD_LISTS)
         listed = None if is_root else next(lists, None)
-        return Shape(self.fields(listed, config) if listed else [], config, self._is_custom(node), is_root)
+        return Shape(self.fields(listed, config) if listed else [], node, config, self._custom(node), is_root)
 
     def _field(self, name: str, node: Node, config: Json) -> Field:
         alias = node.get("validation_alias") if config.get("validate_by_alias", True) else None
@@ -149,13 +195,18 @@ class Schema:
         excluded = bool(node.get("serialization_exclude") or node.get("init_only"))
         optional = node.get("serialization_exclude_if") is not None
         written = node.get("serialization_alias") or name
-        return Field(name, written, read, node["schema"], excluded, optional, self._is_custom(node["schema"]))
+        return Field(name, written, read, node["schema"], excluded, optional, self._custom(node["schema"]))
 
-    def _is_custom(self, node: Node) -> bool:
-        functions = (part.get("serialization", {}).get("function") for part in self._walk(node, FIELD_LISTS[:2]))
-        modules = (getattr(getattr(function, "func", function), "__module__", "") for function in functions if function)
-        # Pydantic writes a pattern with `operator.attrgetter`.
-        return any(str(module).partition(".")[0] not in ("pydantic", "operator") for module in modules)
+    def _custom(self, node: Node) -> Custom:
+        custom = Custom.NO
+        for part in self._walk(node, FIELD_LISTS[:2]):
+            if function := part.get("serialization", {}).get("function"):
+                module = getattr(getattr(function, "func", function), "__module__", "")
+                # Pydantic writes a pattern with `operator.attrgetter`.
+                if str(module).partition(".")[0] not in ("pydantic", "operator"):
+                    wraps = part["serialization"]["type"] == "function-wrap"
+                    custom = max(custom, Custom.WRAP if wraps else Custom.PLAIN)
+        return custom
 
     def _walk(self, start: Node, stops: Collection[str] = ()) -> Iterator[Node]:
         """Each node from `start` on, but none below those of the types `stops`."""
@@ -168,6 +219,10 @@ class Schema:
                     waiting.append(target)
                 elif node["type"] not in stops:
                     waiting += _children(node)
+
+
+def _serializer_name(node: Node) -> str:
+    return str(getattr(node.get("serialization", {}).get("function"), "__name__", ""))
 
 
 def _children(node: Node) -> Iterator[Node]:

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import json
 import math
 import re
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from datetime import datetime, time, timedelta
 from decimal import Decimal
-from typing import Any
+from enum import Enum
+from typing import Any, NamedTuple
 
 from pydantic import Secret, SecretBytes, SecretStr
 from pydantic_core import to_jsonable_python
 
 from .._json import Json, dumps
 from .._paths import MISSING, Path, refusal
-from .schema import Field, Schema, Shape
+from .schema import Custom, Field, Node, Schema, Shape
 
 _SECRETS = (Secret, SecretStr, SecretBytes)
 _MASK = "**********"
@@ -31,6 +34,10 @@ class Object(dict[str, Any]):
 
     value: Any
     fields: list[Field]
+    data_keys: frozenset[str] = frozenset()
+    """The keys of a mapping that name no field. Pydantic may spell them otherwise than the stored document."""
+    traits: dict[Path, Any]
+    """Only on a whole document: see `Writer.traits`."""
 
 
 class Unordered(list[Any]):
@@ -41,6 +48,15 @@ class DecimalText(str):
     """A `Decimal`."""
 
 
+class Place(NamedTuple):
+    """The field that a value is in."""
+
+    node: Node
+    config: Json
+    custom: Custom
+    """A serializer of the program's own may give the value any form, so nothing is repaired."""
+
+
 class Writer:
     """Goes through one value. Without `strict`, it only describes one that will not be stored."""
 
@@ -48,40 +64,81 @@ class Writer:
         self._schema, self._strict = schema, strict
         self.doubts: dict[Path, str] = {}
         """The values that may not read back, each with the remedy."""
+        self.traits: dict[Path, Any] = {}
+        """What the JSON does not show: the class of each object, and each number that became null."""
+        self.omissions: dict[Path, list[Field]] = {}
+        """The fields that a wrap serializer left out. It may have been given the fields of a parent class."""
         self.used_iterator = False
         """Writing has used up an iterator in the value."""
 
-    def repaired(self, value: Any, dumped: Any, path: Path, config: Json, custom: bool) -> Any:
-        """With `custom`, the program's serializer made `dumped`. That may have any form, and only masks are refused."""
+    def repaired(self, value: Any, dumped: Any, path: Path, place: Place) -> Any:
         if type(value) in _SIMPLE or (type(value) is float and dumped is not None):
             return dumped
         if shape := self._schema.shape(type(value)):
+            inside = Place(shape.node, shape.config, max(place.custom, shape.custom))
             if shape.is_root:
-                return self.repaired(value.root, dumped, path, shape.config, custom or shape.custom)
+                return self.repaired(value.root, dumped, path, inside)
             if isinstance(dumped, dict):
-                return self._instance(value, shape, dumped, path, custom or shape.custom)
-        elif isinstance(value, Iterator):
-            self.used_iterator = True
-        elif not custom:
-            if isinstance(value, _SECRETS):
-                return self._secret(value, path, config)
-            if isinstance(value, Mapping) and isinstance(dumped, dict):
-                return self._mapping(value, dumped, path, config)
-            if isinstance(value, _ARRAYS) and isinstance(dumped, list) and len(value) == len(dumped):
-                pairs = enumerate(zip(value, dumped, strict=True))
-                items = [self.repaired(item, part, (*path, n), config, False) for n, (item, part) in pairs]
-                return Unordered(items) if isinstance(value, _SETS) else items
-            if isinstance(value, _SCALARS):
-                return self._scalar(value, dumped, path)
-        self._refuse_masks(value, dumped, path)
+                return self._instance(value, shape, dumped, path, inside)
+        elif place.custom:
+            self._refuse_masks(value, dumped, path, place)
+            if place.custom is Custom.WRAP and isinstance(value, float) and not math.isfinite(value) and dumped is None:
+                self.traits[path], self.doubts[path] = str(value), f"{value} is not a JSON number"
+            result = self._container(value, dumped, path, place)
+            # The serializer may have moved the parts, so a merge must not go by their identity.
+            for part in objects(result):
+                part.value, part.fields = object(), []
+            return result
+        elif isinstance(value, _SECRETS):
+            return self._secret(value, dumped, path, place)
+        elif isinstance(value, _SCALARS):
+            return self._scalar(value, dumped, path)
+        elif isinstance(value, Enum) and type(value.value) not in _SIMPLE:
+            self.doubts[path] = "give the enum strings or integers as values"
+        elif (result := self._container(value, dumped, path, place)) is not dumped:
+            return result
+        if isinstance(dumped, str) and not place.custom and parts(self._schema, value):
+            # A `Json` field is stored as text, which has the same losses.
+            with suppress(json.JSONDecodeError):
+                if isinstance(parsed := json.loads(dumped), (dict, list)):
+                    self.repaired(value, parsed, path, place)
+        self._refuse_masks(value, dumped, path, place)
+        return dumped
+
+    def refuse_lost_traits(self, reread: dict[Path, Any]) -> None:
+        """Takes the traits of the value that a read gives. They are counted, because a validator may move some."""
+        lost = Counter(self.traits.values()) - Counter(reread.values())
+        for path, trait in self.traits.items():
+            if trait not in lost:
+                continue
+            if isinstance(trait, str):
+                raise refusal(path, f"{trait} is not a JSON number")
+            if not isinstance(other := reread.get(path), type) or other is trait:
+                continue
+            reason, shape = f"{trait.__name__} would read back as {other.__name__}", self._schema.shape(other)
+            for field in self.omissions.get(path, ()):
+                if shape and issubclass(trait, other) and all(field.name != kept.name for kept in shape.fields):
+                    raise refusal((*path, field.written), f"{reason}, without this field")
+            if self._schema.are_rivals(trait, other):
+                raise refusal(path, f"{reason}; give the union a discriminator")
+
+    def _container(self, value: Any, dumped: Any, path: Path, place: Place) -> Any:
+        """Returns `dumped` itself unless it has the parts of the value."""
+        if isinstance(value, Mapping) and isinstance(dumped, dict) and (not place.custom or len(value) == len(dumped)):
+            return self._mapping(value, dumped, path, place)
+        if isinstance(value, _ARRAYS) and isinstance(dumped, list) and len(value) == len(dumped):
+            pairs = enumerate(zip(value, dumped, strict=True))
+            items = [self.repaired(item, part, (*path, n), place) for n, (item, part) in pairs]
+            return Unordered(items) if isinstance(value, _SETS) and not place.custom else items
         return dumped
 
     def _refuse(self, path: Path, reason: str) -> None:
         if self._strict:
             raise refusal(path, reason)
 
-    def _instance(self, value: Any, shape: Shape, dumped: Json, path: Path, custom: bool) -> Object:
-        fields = shape.fields if custom else self._written_fields(value, shape, dumped, path)
+    def _instance(self, value: Any, shape: Shape, dumped: Json, path: Path, place: Place) -> Object:
+        self.traits[path] = type(value)
+        fields = shape.fields if place.custom else self._written_fields(value, shape, dumped, path)
         result, others = _object(dumped, value, fields), []
         for field in fields:
             member, name = getattr(value, field.name, MISSING), field.written
@@ -89,18 +146,21 @@ class Writer:
                 continue
             if name not in dumped:
                 others.append(member)
+                if place.custom is Custom.WRAP and not self._schema.declared.keys().isdisjoint(type(value).__mro__[1:]):
+                    self.omissions.setdefault(path, []).append(field)
                 continue
-            result[name] = self.repaired(member, dumped[name], (*path, name), shape.config, custom or field.custom)
+            inside = Place(field.node, shape.config, max(place.custom, field.custom))
+            result[name] = self.repaired(member, dumped[name], (*path, name), inside)
             if field.misnamed and (self._schema.is_ambiguous or not field.restorable):
                 self.doubts[(*path, name)] = "give the field one alias for both writing and reading"
         for name, member in (getattr(value, "__pydantic_extra__", None) or {}).items():
             if name in dumped:
-                result[name] = self.repaired(member, dumped[name], (*path, name), shape.config, custom)
-            elif not custom:
+                result[name] = self.repaired(member, dumped[name], (*path, name), place)
+            elif not place.custom:
                 self._refuse((*path, name), f"{type(value).__name__} would be written without its extra fields")
         if others:
             # A serializer may have written these under other names.
-            self._refuse_masks(others, result, path)
+            self._refuse_masks(others, result, path, place)
         return result
 
     def _written_fields(self, value: Any, shape: Shape, dumped: Json, path: Path) -> list[Field]:
@@ -121,16 +181,22 @@ class Writer:
                 return base.fields
         return shape.fields
 
-    def _mapping(self, value: Mapping[Any, Any], dumped: Json, path: Path, config: Json) -> Object:
+    def _mapping(self, value: Mapping[Any, Any], dumped: Json, path: Path, place: Place) -> Object:
         result = _object(dumped, value, [])
-        if any(key is None or isinstance(key, _SECRETS) for key in value):
+        result.data_keys = frozenset(dumped).difference(field.written for field in self._schema.dict_fields)
+        if not place.custom and any(key is None or isinstance(key, _SECRETS) for key in value):
             self._refuse(path, "None or a secret cannot be the key of a dictionary")
-        if len(value) == len(dumped):
-            names = dict(zip(dumped, value.values(), strict=True))
+        if place.custom and value.keys() == dumped.keys():
+            keys = {key: key for key in value}
+        elif len(value) == len(dumped):
+            keys = dict(zip(dumped, value, strict=True))
         else:
-            names = {name: member for key, member in value.items() if (name := self._name(key, dumped, path)) in dumped}
-        for name, member in names.items():
-            result[name] = self.repaired(member, dumped[name], (*path, name), config, False)
+            keys = {name: key for key in value if (name := self._name(key, dumped, path)) in dumped}
+        for name, key in keys.items():
+            result[name] = self.repaired(value[key], dumped[name], (*path, name), place)
+            is_compound = type(key) is not str and (isinstance(key, _ARRAYS) or self._schema.shape(type(key)))
+            if is_compound and place.custom is not Custom.PLAIN:
+                self.doubts[(*path, name)] = "use strings as keys, or give the key's type a validator that parses one"
         return result
 
     def _name(self, key: Any, dumped: Json, path: Path) -> Any:
@@ -142,16 +208,20 @@ class Writer:
             self._refuse((*path, key), "the TypedDict has no such field")
         return key if key in dumped else next((field.written for field in fields if field.written in dumped), None)
 
-    def _secret(self, value: Any, path: Path, config: Json) -> Any:
-        secret = value.get_secret_value()
+    def _secret(self, value: Any, mask: Any, path: Path, place: Place) -> Any:
+        secret, options = value.get_secret_value(), dict[str, Any](by_alias=True, round_trip=True)
         try:
-            dumped = to_jsonable_python(
-                secret, by_alias=True, round_trip=True, bytes_mode=config.get("val_json_bytes", "utf8")
-            )
+            if isinstance(value, Secret) and (serializer := self._schema.secret_serializer(place.node)):
+                dumped = serializer.to_python(secret, mode="json", warnings=False, **options)
+                self.doubts[path] = "give each type of secret a field of its own"
+            else:
+                dumped = to_jsonable_python(secret, bytes_mode=place.config.get("val_json_bytes", "utf8"), **options)
         except ValueError:
+            if not self._strict:
+                return mask
             # The cause may quote the secret.
             raise refusal(path, "the secret is neither UTF-8 text nor another JSON value") from None
-        return self.repaired(secret, dumped, path, config, False)
+        return self.repaired(secret, dumped, path, place)
 
     def _scalar(self, value: Any, dumped: Any, path: Path) -> Any:
         if isinstance(value, float) and not math.isfinite(value) and dumped is None:
@@ -169,13 +239,18 @@ class Writer:
             self._refuse(path, "the flags would be lost; put them into the pattern, as in (?i)")
         return dumped
 
-    def _refuse_masks(self, value: Any, dumped: Any, path: Path) -> None:
+    def _refuse_masks(self, value: Any, dumped: Any, path: Path, place: Place) -> None:
         for secret in self._secrets(value, set()):
-            if secret.get_secret_value() not in ("", b"", _MASK) and _contains(dumped, {_MASK, str(secret)} - {""}):
+            if isinstance(secret, Iterator):
+                self.used_iterator = True
+                if _contains(dumped, {_MASK}) and self._schema.may_hold_secrets(place.node):
+                    self._refuse(path, "a secret in an iterator would be stored as its mask; use a list")
+            elif secret.get_secret_value() not in ("", b"", _MASK) and _contains(dumped, {_MASK, str(secret)} - {""}):
                 self._refuse(path, "a secret would be stored as its mask; have the serializer call get_secret_value")
 
     def _secrets(self, value: Any, seen: set[int]) -> Iterator[Any]:
-        if isinstance(value, _SECRETS):
+        """Also the iterators, which may have held some."""
+        if isinstance(value, (*_SECRETS, Iterator)):
             yield value
         elif type(value) not in _SIMPLE and id(value) not in seen:
             seen.add(id(value))
@@ -193,6 +268,14 @@ def parts(schema: Schema, value: Any) -> list[tuple[Any, Any]]:
     if isinstance(value, Mapping):
         return list(value.items())
     return list(enumerate(value)) if isinstance(value, _ARRAYS) else []
+
+
+def objects(value: Any) -> Iterator[Object]:
+    if isinstance(value, Object):
+        yield value
+    if isinstance(value, (dict, list)):
+        for part in value.values() if isinstance(value, dict) else value:
+            yield from objects(part)
 
 
 def differences(one: Any, other: Any, path: Path = ()) -> Iterator[Path]:
