@@ -9,7 +9,7 @@ import { isObject, parseJson, randomKey, stringifyJson } from "./json.js";
 import { changesBody, checkDocument, guarded, Op, Ops, tailsOf } from "./op.js";
 import { CALL, checkOptions, EXPIRY, GUARDS, KEYED, READ, type OptionNames } from "./options.js";
 import { list, query, type Cursor, type ListOptions, type QueryOptions } from "./query.js";
-import { fromStored, revived, rewritten, toStored, type Revive } from "./stored.js";
+import { fromStored, opened, revived, toStored, type Revive } from "./stored.js";
 import { checkHeader, readCall, readHeaders, send, writeCall, type Reply } from "./transport.js";
 import type { CallOptions, Changes, Data, Doc, Fields, Item, Key, KeyedOptions } from "./types.js";
 import type { Patch, Projected, ReadOptions, StoredOption, Ttl, WriteOptions, Written } from "./types.js";
@@ -19,7 +19,7 @@ import { checkCollection, duration, expect, queryString, segment } from "./wire.
 import { splitKey, withData, type KeyParts } from "./wire.js";
 
 const UNAPPLIED = [...GUARDS, ...EXPIRY, "orCreate"];
-const GET_OPTIONS: OptionNames = [[...READ, "refreshAheadMs", "stored"]];
+const GET_OPTIONS: OptionNames = [[...READ, "refreshAheadMs", "stored"], ["where"]];
 const CREATE_OPTIONS: OptionNames = [[...KEYED, "ttlMs", "ifAbsent"], UNAPPLIED];
 const WRITE_OPTIONS: OptionNames = [[...KEYED, "ttlMs", "ifMatch", "ifAbsent"], UNAPPLIED];
 const MODIFY_OPTIONS: OptionNames = [[...CALL, "ttlMs", "orCreate"], UNAPPLIED];
@@ -214,8 +214,8 @@ export class Collection<T> {
 
   /** Counts documents. One index must serve the whole filter, or narrow one that has `ne`, `noneOf`, `not` or `or`. */
   async count(where?: Filter<T>, options?: ReadOptions): Promise<number> {
-    checkOptions("count", options, [READ, ["partition", "start", "end"]]);
     const filter = filterText(where);
+    checkOptions("count", options, [READ, ["partition", "start", "end", ...(where ? [] : ["where"])]]);
     if (filter && needsQuery(filter)) {
       const { timeoutMs, signal, maxStaleMs } = options ?? {};
       const counted = this.query({ where, fields: [], limit: 0, totalSize: true, timeoutMs, signal, maxStaleMs });
@@ -346,18 +346,15 @@ export class Collection<T> {
       [call.key, call.unknown] = [undefined, false];
       const headers = { "cache-control": "no-cache" };
       const old = await this.#get<string>(call, key, "?view=stored", headers, ({ text }) => text);
-      const stored = old ? (parseJson(old.data) as Data) : {};
-      // `change` sees the key like any read. Once stored, it would stay behind when the document moves.
-      const added = old ? Object.entries(key).filter(([name]) => !Object.hasOwn(stored, name)) : [];
+      const read = old && opened(old.data, revive, key);
       // `change` may modify its argument, and may run again.
-      const start = old ? revived({ ...Object.fromEntries(added), ...stored } as T, revive) : copyOf(orCreate);
+      const start = read ? (read.data as T) : copyOf(orCreate);
       if (start === undefined) {
         const message = `${call.operation}: there is no such document`;
         throw new BoroughError("document-not-found", message, { status: 404 });
       }
       const data = checkDocument(await call.within(change(start)));
-      const document = old ? rewritten(old.data, data, revive) : (data as Data);
-      for (const [name, part] of added) if (document[name] === part) document[name] = undefined;
+      const document = read ? read.rewritten(data as Data) : data;
       [call.key, call.unknown] = [randomKey(), false];
       try {
         if (old && ttlMs === undefined) return { ...(await this.#replace(call, key, document, old)), data };

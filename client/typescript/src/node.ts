@@ -1,7 +1,7 @@
 /** `borough-client/node`: a `fetch` on Node's own HTTP client, which takes less CPU and can trust a private CA. */
 
 import http from "node:http";
-import https from "node:https";
+import https, { type AgentOptions } from "node:https";
 import { urlToHttpOptions } from "node:url";
 import { onAbort } from "./abort.js";
 import { shortcuts, type Fetch, type Incoming, type Outgoing } from "./exchange.js";
@@ -10,7 +10,7 @@ import { shortcuts, type Fetch, type Incoming, type Outgoing } from "./exchange.
 const IDLE_MS = 4000;
 
 /** Takes the options of `https.Agent`, such as `ca`, `cert`, `key` and `maxSockets`. */
-export function nodeFetch(options: https.AgentOptions = {}): Fetch {
+export function nodeFetch(options: AgentOptions = {}): Fetch {
   const all = { keepAlive: true, timeout: IDLE_MS, ...options };
   const [plain, secure] = [new http.Agent(all), new https.Agent(all)];
 

@@ -1,6 +1,6 @@
 /**
- * Refuses the options that a call would drop to its caller's harm: misspelt ones, and guards or filters that it cannot
- * apply. Other names are ignored, because programs pass one object, such as a request's context, to many calls.
+ * Refuses the options whose loss would change what a call writes or returns: misspelt ones, and guards or filters that
+ * it cannot apply. Other names are ignored, because programs pass one object, such as a request's context, to many calls.
  */
 
 import { invalid } from "./error.js";
@@ -15,6 +15,14 @@ export const KEYED = [...CALL, "idempotencyKey"];
 /** What a write may be given to restrict it, with the names that other libraries use. `if` stands for any `ifName`. */
 export const GUARDS = ["if", "ifMatch", "ifAbsent", "atLeast", "atMost", "etag", "where", "filter", "condition"];
 export const EXPIRY = ["ttlMs", "expires", "expiresIn", "expiresAt"];
+
+/** A name like one of these may be the program's own, such as `timeout` or `stores`, and ignoring it does no harm. */
+const LENIENT = [
+  ...[...READ, "refreshAheadMs", "waitMs", "pageSize", "concurrency", "onError", "explain", "stored"],
+  ...["fetch", "cacheBytes", "cacheEntries", "followLeader"],
+];
+/** The options that can hold an object or a function. */
+const COMPOUND = ["where", "if", "orderBy", "fields", "orCreate", "document", "url", "token", "slice", "revive", "userOf"];
 
 function letters(name: string): string {
   return name.toLowerCase().replace(/[_-]/g, "");
@@ -35,19 +43,26 @@ function within(edits: number, a: string, b: string): boolean {
 }
 
 function resembles(name: string, known: string): boolean {
-  // The shorter a name, the closer it is to unrelated words.
-  const edits = known.length > 8 ? 2 : known.length > 4 ? 1 : 0;
-  return stem(name) === stem(known) || within(edits, letters(name), letters(known));
+  if (stem(name) === stem(known)) return true;
+  const { length } = stem(known);
+  if (length > 4) return within(length > 8 ? 2 : 1, letters(name), letters(known));
+  // A short name is one letter away from unrelated words, as `end` is from `env`.
+  const alphabet = (word: string) => [...new Set(word)].sort().join();
+  return alphabet(letters(name)) === alphabet(stem(known));
 }
 
 export function checkOptions(call: string, options: unknown, [taken, refused = []]: OptionNames): void {
   if (!isObject(options)) return;
   for (const name of Object.keys(options)) {
-    // A request's context often has a `store`, which is no misspelling of `stored`.
-    if (taken.includes(name) || name === "store" || (options[name] ?? false) === false) continue;
-    const meant = refused.includes(name) ? undefined : taken.find((known) => resembles(name, known));
+    if (taken.includes(name) || (options[name] ?? false) === false) continue;
+    // These describe a document that was read, as in `{ ...doc, ifMatch: doc.etag }`.
+    if (["etag", "expires"].includes(name) && options.etag && (options.id ?? options.ifMatch)) continue;
+    const fits = (known: string) => Object(options[name]) !== options[name] || COMPOUND.includes(known);
+    const meant = taken.find(
+      (known) => options[known] === undefined && !LENIENT.includes(known) && fits(known) && resembles(name, known),
+    );
     const guard = refused.includes("if") && /^if[A-Z_-]/.test(name);
-    if (meant || guard || refused.some((known) => resembles(name, known))) {
+    if (meant || guard || refused.some((known) => letters(name) === letters(known))) {
       throw invalid(`${call} takes no option \`${name}\`${meant ? `; did you mean \`${meant}\`?` : ""}`, name);
     }
   }

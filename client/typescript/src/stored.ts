@@ -2,6 +2,7 @@
 
 import { isObject, parseExact, parseJson, Spelling, stringifyJson } from "./json.js";
 import type { Data } from "./types.js";
+import { kindOf, lossOf } from "./values.js";
 
 /** A collection's `revive`, without its types. */
 export type Revive = Record<string, ((stored: unknown) => unknown) | undefined> | undefined;
@@ -19,6 +20,7 @@ export function revived<D>(document: D, revive: Revive): D {
         get() {
           throw new TypeError(`cannot revive the field ${name}: ${String(cause)}`, { cause });
         },
+        set: (value: unknown) => Object.defineProperty(document, name, { value, writable: true }),
       });
     }
   }
@@ -35,66 +37,125 @@ function traits(element: unknown): string[] {
   return [seen([element]), ...(isObject(element) ? Object.entries(element).map(seen) : [])];
 }
 
-/** Returns a function that finds where an element was: at an equal one, or else by its rarest members, such as an id. */
-function finder(stored: unknown[]): (element: unknown) => number | undefined {
+/**
+ * Returns a function that guesses where a copied element was: at an equal one, or else by its rarest members, such as
+ * an id. The elements in `taken` are known to be elsewhere.
+ */
+function finder(stored: unknown[], taken: Set<unknown>): (element: unknown, now: number) => number | undefined {
   const owners = new Map<string, { positions: number[]; used: number }>();
   for (const [position, element] of stored.entries()) {
-    for (const trait of traits(element)) {
+    for (const trait of taken.has(element) ? [] : traits(element)) {
       if (!owners.get(trait)?.positions.push(position)) owners.set(trait, { positions: [position], used: 0 });
     }
   }
-  return (element) => {
+  return (element, now) => {
     const matches = traits(element).map((trait) => {
       const owner = owners.get(trait);
       return { position: owner?.positions[owner.used++], rivals: owner?.positions.length ?? Infinity };
     });
     if (matches[0]?.position !== undefined) return matches[0].position;
     const fewest = matches.reduce((least, { rivals }) => Math.min(least, rivals), Infinity);
+    const members = isObject(element) ? Object.values(element) : [];
     const votes = new Map<number, number>();
-    for (const { position, rivals } of matches) {
-      if (position !== undefined && rivals === fewest) votes.set(position, (votes.get(position) ?? 0) + 1);
+    for (const [n, { position, rivals }] of matches.slice(1).entries()) {
+      if (position === undefined || rivals !== fewest) continue;
+      // This settles ties: a whole number, such as a quantity, is the likeliest member to equal another's by chance.
+      const weight = Number.isInteger(members[n]) ? 0.99 : 1;
+      votes.set(position, (votes.get(position) ?? 0) + weight);
     }
-    return [...votes].sort(([, a], [, b]) => b - a)[0]?.[0];
+    return [...votes].sort(([, a], [, b]) => b - a)[0]?.[0] ?? (taken.has(stored[now]) ? undefined : now);
   };
 }
 
-/** `value`, with the stored digits of each number that is the same as before. */
-function withDigits(stored: unknown, value: unknown): unknown {
-  if (stored instanceof Spelling) return stored.toJSON() === value ? stored : value;
-  if (Array.isArray(stored) && Array.isArray(value)) {
-    const find = finder(stored);
-    return value.map((element, position) => withDigits(stored[find(element) ?? position], element));
+/** For each object and array that a program got, the same one with its stored digits. */
+const sources = new WeakMap<object, unknown>();
+
+function remember(value: unknown, stored: unknown): void {
+  if (typeof value !== "object" || value === null) return;
+  sources.set(value, stored);
+  for (const [name, member] of Object.entries(value)) remember(member, (stored as Data)[name]);
+}
+
+/** `value`, which is the JSON of the program's `own`, with the stored digits of each number that is the same as before. */
+function withDigits(guess: unknown, value: unknown, own: unknown): unknown {
+  const stored = sources.get(own as object) ?? guess;
+  if (stored instanceof Spelling && stored.toJSON() === value) return stored;
+  const ownAt = (name: string | number) => (own as Data | null | undefined)?.[name];
+  if (Array.isArray(value)) {
+    const old: unknown[] = Array.isArray(stored) ? stored : [];
+    const find = finder(old, new Set(value.map((_, at) => sources.get(ownAt(at) as object)).filter(Boolean)));
+    return value.map((element, at) => {
+      const from = sources.has(ownAt(at) as object) ? undefined : find(element, at);
+      return withDigits(old[from ?? -1], element, ownAt(at));
+    });
   }
-  if (!isObject(stored) || !isObject(value)) return value;
-  return Object.fromEntries(Object.entries(value).map(([name, member]) => [name, withDigits(stored[name], member)]));
+  if (!isObject(value)) return value;
+  const old = isObject(stored) ? stored : {};
+  return Object.fromEntries(Object.keys(value).map((name) => [name, withDigits(old[name], value[name], ownAt(name))]));
+}
+
+/** Something that is equal for as long as a revived field is unchanged, even one that JSON cannot hold. */
+function stateOf(document: Data, name: string): unknown {
+  // A field that could not be revived has a getter.
+  const { get } = (Object.getOwnPropertyDescriptor(document, name) ?? {}) as { get?: unknown };
+  function replace(this: Data, name: string, value: unknown): unknown {
+    const kind = kindOf(this[name]);
+    if (typeof value !== "bigint" && !lossOf(this[name], value)) return value;
+    if (kind === "Set" || kind === "Map") return { [`\0${kind}`]: [...(this[name] as Set<unknown>)] };
+    if (["Date", "Number", "BigInt"].includes(kind)) return `\0${kind}${String(value)}`;
+    throw new TypeError("its content is hidden");
+  }
+  try {
+    return get ?? JSON.stringify(document[name], replace);
+  } catch {
+    // It may have changed unseen.
+    return Symbol();
+  }
+}
+
+interface Opened {
+  data: Data;
+  /** What to write for `data`, or for what the program has made of it. */
+  rewritten: (changed: Data) => Data;
 }
 
 /**
- * What to write for `data`, which was read from `text` and may have changed since. Reading rounds long decimals, and
- * reviving can lose more, such as a time's microseconds. Neither may reach the fields that did not change.
+ * Reads a document for changing it. Reading rounds long decimals, and reviving can lose more, such as a time's
+ * microseconds. Neither may reach the fields that did not change.
+ *
+ * `data` has the members of `key`, like any read. They are not written, or they would stay behind when the document moves.
  */
-export function rewritten(text: string, data: unknown, revive: Revive): Data {
-  const stored = parseExact(text) as Data;
-  const plain = parseJson(stringifyJson(data));
-  const after = (stringifyJson(stored) === seen(stored) ? plain : withDigits(stored, plain)) as Data;
-  const before = revive ? revived(parseJson(text) as Data, revive) : {};
-  for (const name of Object.keys(revive ?? {})) {
-    if (!Object.hasOwn(before, name) || !Object.hasOwn(after, name)) continue;
-    if (seen(parseJson(stringifyJson(before[name]))) === seen(after[name])) after[name] = stored[name];
+export function opened(text: string, revive: Revive, key: object = {}): Opened {
+  const [stored, plain] = [parseExact(text) as Data, parseJson(text) as Data];
+  const rounded = stringifyJson(stored) !== seen(stored);
+  if (rounded) remember(plain, stored);
+  const added = Object.entries(key).filter(([name]) => !Object.hasOwn(stored, name));
+  const data = revived({ ...Object.fromEntries(added), ...plain }, revive);
+  const names = Object.keys(revive ?? {}).filter((name) => Object.hasOwn(stored, name));
+  const before = new Map(names.map((name) => [name, stateOf(data, name)]));
+  function rewritten(changed: Data): Data {
+    const own = typeof changed.toJSON === "function" ? (changed as { toJSON(): Data }).toJSON() : changed;
+    const kept = names.filter((name) => Object.hasOwn(own, name) && stateOf(own, name) === before.get(name));
+    const members = Object.keys(own).map((name): [string, unknown] => [name, kept.includes(name) ? null : own[name]]);
+    const rest = kept.length > 0 ? Object.fromEntries(members) : own;
+    const json = parseJson(stringifyJson(rest));
+    const after = (rounded ? withDigits(stored, json, rest) : json) as Data;
+    for (const name of kept) after[name] = stored[name];
+    for (const [name, part] of added) if (after[name] === part) after[name] = undefined;
+    return after;
   }
-  return after;
+  return { data, rewritten };
 }
 
-const origins = new WeakMap<object, { text: string; revive: Revive }>();
+const origins = new WeakMap<object, Opened["rewritten"]>();
 
 /** The document that `text` holds. Writing this very object keeps what did not change in it. */
 export function fromStored(text: string, revive: Revive): unknown {
-  const data = revived(parseJson(text) as Data, revive);
-  origins.set(data, { text, revive });
+  const { data, rewritten } = opened(text, revive);
+  origins.set(data, rewritten);
   return data;
 }
 
 export function toStored(document: unknown): unknown {
-  const origin = origins.get(document as object);
-  return origin ? rewritten(origin.text, document, origin.revive) : document;
+  return origins.get(document as object)?.(document as Data) ?? document;
 }

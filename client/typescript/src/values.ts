@@ -14,13 +14,18 @@ function isPlain(value: object): boolean {
   return prototype === null || Object.getPrototypeOf(prototype) === null;
 }
 
-/** Only a class's source shows them. */
+/** The source of an object's classes, which alone shows their private members. */
+function sourceOf(value: object): string {
+  if (isPlain(value)) return "";
+  const prototype = Object.getPrototypeOf(value) as object;
+  return `${String(prototype.constructor)}\n${sourceOf(prototype)}`;
+}
+
+/** Strings, comments, and each `#name` that does not declare an instance's field: uses, static members and methods. */
+const NO_FIELD = /(["'])(?:\\.|(?!\1).)*\1|`[^`]*`|\/\/.*|\/\*[^]*?\*\/|(?:\.|static\s+)#|#[\w$]+(?:\s*\(|\s+in\s)/g;
+
 function hasPrivateFields(value: object): boolean {
-  for (let own = value; !isPlain(own); ) {
-    own = Object.getPrototypeOf(own) as object;
-    if (String(own.constructor).includes("this.#")) return true;
-  }
-  return false;
+  return /[{};\s]#[\p{L}_$]/u.test(sourceOf(value).replace(NO_FIELD, ""));
 }
 
 function objectLoss(value: object): string | undefined {
@@ -65,7 +70,9 @@ export function copyOf<V>(value: V): V {
   if (kind !== "Object") return value;
   const members = Object.entries(value as object).map(([name, member]): [string, unknown] => [name, copyOf(member)]);
   const copy = { ...value, ...Object.fromEntries(members) };
-  // A copy lacks the private fields that the class's methods need.
-  if (hasPrivateFields(value as object)) return members.length === 0 || "toJSON" in (value as object) ? value : copy;
+  // A copy lacks the private members that the class's methods need.
+  if (hasPrivateFields(value as object) || sourceOf(value as object).includes(".#")) {
+    return members.length === 0 || "toJSON" in (value as object) ? value : copy;
+  }
   return Object.setPrototypeOf(copy, Object.getPrototypeOf(value) as object) as V;
 }

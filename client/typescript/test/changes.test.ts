@@ -1,7 +1,8 @@
 /** Watches and workers. */
 
 import assert from "node:assert/strict";
-import { Readable } from "node:stream";
+import { PassThrough, Readable } from "node:stream";
+import { pipeline } from "node:stream/promises";
 import { after, test } from "node:test";
 import type { Change, Job } from "borough-client";
 import { startCluster } from "borough-client/testing";
@@ -72,6 +73,28 @@ test("a watch ends with its consumer, and can be read again", async () => {
   polls = undefined;
   await posts.put(["d", "1"], {});
   assert.equal((await take(watch, 1))[0]?.id, "d");
+});
+
+test("a pipeline ends its watch through `Readable.from`, or through a signal", async () => {
+  const through = () => new PassThrough({ objectMode: true });
+  for (const form of ["stream", "direct", "mapped"]) {
+    const [response, left] = [through(), new AbortController()];
+    response.on("close", () => left.abort());
+    let polls: AbortSignal[] | undefined = undefined;
+    const silent = faulty(cluster.url, ({ signal }) => (polls?.push(signal) ? noReply : pass), { timeoutMs: 600_000 });
+    const watch = await silent.collection("posts").watch(form === "stream" ? {} : { signal: left.signal });
+    const sent: AbortSignal[] = (polls = []);
+    const source = form === "direct" ? watch : Readable.from(watch);
+    const piped =
+      form === "stream"
+        ? pipeline(source, through(), response)
+        : pipeline(source instanceof Readable ? source.map(String) : source, response);
+    await until(() => sent.length > 0);
+    response.destroy();
+    await piped.catch(() => undefined);
+    await until(() => sent.every(({ aborted }) => aborted));
+    assert.equal(sent.length, 1);
+  }
 });
 
 test("leases are released, extended and acknowledged", async () => {

@@ -11,6 +11,7 @@ import { checkPackage, createPackageFromTarballData } from "@arethetypeswrong/co
 import { startCluster } from "borough-client/testing";
 import { buildSync, type BuildOptions } from "esbuild";
 import { publint } from "publint";
+import ts from "typescript";
 import manifest from "../package.json" with { type: "json" };
 import { gzippedBytes } from "../scripts/size.js";
 
@@ -25,6 +26,15 @@ test("publint and are-the-types-wrong find no fault", async (t) => {
   assert.deepEqual((await publint({ pack: { tarball: tarball.buffer }, level: "warning" })).messages, []);
   const types = await checkPackage(createPackageFromTarballData(tarball));
   assert.deepEqual(types.types && types.problems, []);
+});
+
+test("the types of every entry point compile without `esModuleInterop` and `skipLibCheck`", () => {
+  const entries = [manifest.types, ...Object.values(manifest.typesVersions["*"]).flat()];
+  const options = { module: ts.ModuleKind.CommonJS, target: ts.ScriptTarget.ES2022, strict: true, types: ["node"] };
+  const program = ts.createProgram(entries, options);
+  const own = program.getSourceFiles().filter(({ fileName }) => !fileName.includes("node_modules"));
+  assert.ok(own.length > entries.length);
+  assert.deepEqual(own.flatMap((file) => program.getSemanticDiagnostics(file)).map(({ messageText }) => messageText), []);
 });
 
 test("import and require share one copy of the client, in Node.js and in bundles", async () => {

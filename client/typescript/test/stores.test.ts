@@ -154,6 +154,18 @@ test("a request in progress does not bring back a session that was ended", async
   assert.deepEqual(await store.findByUser("ada"), []);
 });
 
+test("a login in progress does not bring back the session that it has saved", async (t) => {
+  const store = new BoroughSessionStore({ client, collection: "logins", userOf: ({ user }) => user });
+  const app = sessionApp(store).get("/login", async (request, response) => {
+    await new Promise((done) => request.session.regenerate(done));
+    request.session.user = "eve";
+    await new Promise((done) => request.session.save(done));
+    response.json((request.session.views = await store.destroyByUser("eve")));
+  });
+  assert.equal((await (await serve(t, app))("/login", { "x-id": "fresh" })).text, "1");
+  assert.deepEqual(await store.findByUser("eve"), []);
+});
+
 test("session ids are stored only on request, and a session that JSON would damage is refused", async () => {
   const [plain, store] = [new BoroughSessionStore({ client }), new BoroughSessionStore({ client, storeIds: true })];
   const data = { cookie: {}, views: 1 } as SessionData;

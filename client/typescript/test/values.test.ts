@@ -57,7 +57,15 @@ class Secret {
   }
 }
 
+class Sealed {
+  readonly #text = "hidden";
+  static open(sealed: Sealed) {
+    return sealed.#text;
+  }
+}
+
 const LOST: unknown[] = [
+  new Sealed(),
   ...[NaN, -Infinity, Object(NaN) as unknown, new Date(NaN), Symbol(), new Secret()],
   ...[new ArrayBuffer(1), new DataView(new ArrayBuffer(1)), new Blob(["a"]), Readable.from([]), /a/],
   ...[Promise.resolve(1), { then() {} }, new Error("why"), Object.assign(new Error("why"), { code: 1 })],
@@ -88,6 +96,13 @@ test("a value that JSON would lose is refused with its path, wherever it is", ()
 test("only what holds no data is left out", async () => {
   class Empty {
     declare theme?: string;
+    static #shade = "a #fff";
+    #colour() {
+      return Empty.#shade;
+    }
+    paint() {
+      return this.#colour();
+    }
   }
   const kept = { empty: new Empty(), method() {}, boxed: Object("a") as unknown, url: new URL("http://a/") };
   assert.equal(stringifyJson(kept), '{"empty":{},"boxed":"a","url":"http://a/"}');
@@ -121,6 +136,48 @@ test("an update keeps the digits of generated numbers, also in elements that it 
     );
     assert.equal(await storedText(`docs/order${seed}`), text(edit(lines), rates.slice(1), 2));
   }));
+
+test("an update keeps each element's own digits when elements come to look alike", async () => {
+  type Line = { q: number; p: number };
+  const orders = db.collection<{ a: Line[]; b?: Line[] }>("docs");
+  const [one, two, seven] = ["0.10000000000000000001", "0.10000000000000000002", "7.50000000000000000002"];
+  const lines = (...all: [number, string][]) => `[${all.map(([q, p]) => `{"q":${q},"p":${p}}`).join()}]`;
+  async function updated(second: string, change: (a: Line[]) => { a: Line[]; b?: Line[] }) {
+    await putText("docs/alike", `{"a":${lines([1, one], [2, second])}}`);
+    await orders.update("alike", ({ a }) => change(a));
+    return storedText("docs/alike");
+  }
+  const raised = await updated(two, (a) => (a.forEach((line) => line.q++), { a }));
+  assert.equal(raised, `{"a":${lines([2, one], [3, two])}}`);
+  for (const copy of [false, true]) {
+    const swap = (line: Line) => Object.assign(copy ? { ...line } : line, { q: 3 - line.q });
+    assert.equal(await updated(seven, (a) => ({ a: a.map(swap) })), `{"a":${lines([2, one], [1, seven])}}`);
+  }
+  const grown = await updated(two, (a) => ({ a: [{ q: 1, p: 0.1 }, ...a] }));
+  assert.equal(grown, `{"a":${lines([1, "0.1"], [1, one], [2, two])}}`);
+  const moved = await updated(two, (a) => ({ a: a.slice(1), b: a.slice(0, 1) }));
+  assert.equal(moved, `{"a":${lines([2, two])},"b":${lines([1, one])}}`);
+});
+
+test("an update keeps or replaces a revived value that JSON cannot hold, and refuses a change inside it", async () => {
+  const revive = {
+    tags: (tags: unknown) => new Set(tags as string[]),
+    at: (text: unknown) => new Date(text as string),
+    odd: () => assert.fail(),
+  };
+  const entries = db.collection<Data>("docs", { revive });
+  await putText("docs/unfit", '{"tags":["a"],"at":"infinity","odd":1}');
+  await entries.update("unfit", (entry) => Object.assign(entry, { n: 1 }));
+  assert.equal(await storedText("docs/unfit"), '{"tags":["a"],"at":"infinity","odd":1,"n":1}');
+  const grown = entries.update("unfit", (entry) => ((entry.tags as Set<string>).add("b"), entry));
+  assert.equal((await fails(grown, "invalid-argument")).field, "tags");
+  await entries.update("unfit", (entry) => Object.assign(entry, { tags: ["b"], at: null, odd: 2 }));
+  assert.equal(await storedText("docs/unfit"), '{"tags":["b"],"at":null,"odd":2,"n":1}');
+
+  const hidden = db.collection<Data>("docs", { revive: { n: () => new Secret() } });
+  assert.equal((await fails(hidden.update("unfit", (entry) => entry), "invalid-argument")).field, "n");
+  await hidden.update("unfit", (entry) => ({ ...entry, n: 2 }));
+});
 
 test("an update's function cannot change the caller's `orCreate`", async () => {
   const orCreate = { list: [0], at: new Date(0), bytes: Buffer.from([0]) };
@@ -211,7 +268,7 @@ test("a misspelt option, a guard that cannot apply and an undefined bound are re
   const [target, work] = [offline.collection("docs"), offline.subscription("work")];
   const guards = ["ifMach", "if_match", "IfMatch", "ifNotExists", "etag", "where", "atLeast"];
   const calls: [call: (options: object) => unknown, names: string[]][] = [
-    [(options) => target.put("a", {}, options), [...guards, "if", "ttl", "expiresIn", "idempotenceKey"]],
+    [(options) => target.put("a", {}, options), [...guards, "if", "ttl", "tll", "expiresIn", "idempotenceKey"]],
     [(options) => target.patch("a", {}, options), guards],
     [(options) => target.create({}, options), [...guards, "ifMatch"]],
     [(options) => target.update("a", {}, options), [...guards, "orCreate"]],
@@ -221,17 +278,17 @@ test("a misspelt option, a guard that cannot apply and an undefined bound are re
     [(options) => target.deleteAll("a", options), [...guards, "start"]],
     [(options) => target.op.put("a", {}, options), [...guards, "ttl", "retrun"]],
     [(options) => offline.batchWrite([target.op.put("a", {})], options), ["ifMatch", "ttlMs"]],
-    [(options) => offline.transact([target.op.put("a", {})], options), ["ifAbsent", "singal"]],
-    [(options) => target.get("a", options), ["maxStale", "timeout"]],
-    [(options) => target.batchGet([], options), ["feilds", "stored"]],
-    [(options) => target.list(options), ["where", "partiton"]],
+    [(options) => offline.transact([target.op.put("a", {})], options), ["ifAbsent"]],
+    [(options) => target.get("a", options), ["where"]],
+    [(options) => target.batchGet([], options), ["feilds", "stored", "where"]],
+    [(options) => target.list(options), ["where", "partiton", "edn"]],
     [(options) => target.query(options), ["filter", "wher", "reverse", "offset"]],
-    [(options) => target.count({}, options), ["partition"]],
+    [(options) => target.count(undefined, options), ["partition", "where"]],
     [(options) => target.watch(options), ["tokne", "where"]],
-    [(options) => work.pull(options), ["lease"]],
+    [(options) => work.pull(options), ["lease", "where"]],
     [(options) => work.release([], options), ["delay"]],
-    [(options) => work.run(() => undefined, options), ["concurency"]],
-    [(options) => new Borough(options), ["urls"]],
+    [(options) => work.run(() => undefined, options), ["lease", "where"]],
+    [(options) => new Borough(options), ["urls", "ulr"]],
   ];
   for (const [call, names] of calls) {
     for (const name of names) {
@@ -253,4 +310,18 @@ test("one object of options serves many calls", async () => {
   await docs.update("shared", { add: { n: 1 }, atLeast: undefined }, shared);
   assert.equal((await docs.query({ ...shared, scan: true, where: { id: "shared" } }).first())?.data.n, 1);
   assert.equal(await docs.delete("shared", shared), true);
+});
+
+test("a document or a request's context can be among the options", async () => {
+  const doc = await docs.put("spread", {}, { ttlMs: 600_000 });
+  const guarded = { ...doc, ifMatch: doc.etag };
+  await docs.put("spread", { n: 1 }, guarded);
+  await fails(docs.put("spread", {}, guarded), "precondition-failed");
+  const context = { timeoutMs: 30_000, timeout: 1, stores: {}, filters: ["a"], limits: {}, env: "test", tls: true };
+  await docs.put("spread", {}, context);
+  assert.ok((await docs.get("spread", context)) && (await docs.list(context).first()));
+  const filtered = { timeoutMs: 30_000, where: {} };
+  assert.ok(await docs.count(filtered.where, filtered));
+  const both = { url: cluster.url, urls: [cluster.url] };
+  assert.ok(new Borough(both));
 });

@@ -1,6 +1,6 @@
 /** `borough-client/express-session`: a store for the sessions of `express-session`. */
 
-import session, { type SessionData } from "express-session";
+import session, { type SessionData, type Store } from "express-session";
 import { invalid } from "../error.js";
 import { isBoroughError, stringifyJson, type Borough, type Collection, type Item } from "../index.js";
 import { checkOptions } from "../options.js";
@@ -73,7 +73,10 @@ function settle<R>(work: Promise<R>, callback?: Callback<R>): void {
   );
 }
 
-export class BoroughSessionStore extends session.Store {
+/** With `session.Store` as the base, the type declarations would need `esModuleInterop`. */
+const Base: typeof Store = session.Store;
+
+export class BoroughSessionStore extends Base {
   readonly #client: Borough;
   readonly #sessions: Collection<Stored>;
   readonly #ttlMs: number;
@@ -81,8 +84,8 @@ export class BoroughSessionStore extends session.Store {
   readonly #userOf: SessionStoreOptions["userOf"];
   readonly #indexed: boolean;
   readonly #storeIds: boolean;
-  /** The requests' sessions that came from the store. */
-  readonly #loaded = new WeakSet<object>();
+  /** The requests' sessions that have been in the store: those that were loaded, and those that were saved. */
+  readonly #known = new WeakSet<object>();
 
   constructor(options: SessionStoreOptions) {
     super();
@@ -96,9 +99,9 @@ export class BoroughSessionStore extends session.Store {
     this.#storeIds = options.storeIds ?? false;
   }
 
-  override createSession(...args: Parameters<session.Store["createSession"]>) {
+  override createSession(...args: Parameters<Store["createSession"]>): ReturnType<Store["createSession"]> {
     const created = super.createSession(...args);
-    this.#loaded.add(created);
+    this.#known.add(created);
     return created;
   }
 
@@ -209,8 +212,9 @@ export class BoroughSessionStore extends session.Store {
     const session = JSON.stringify(data);
     const stored = { session, user: this.#userKeyOf(session), sid: this.#sidText(sid) };
     // A request that began before `destroyByUser` must not bring its session back.
-    const mustExist = this.#userOf && this.#loaded.has(data) && (data as { id?: string }).id === sid;
+    const mustExist = this.#userOf && this.#known.has(data) && (data as { id?: string }).id === sid;
     await this.#sessions.put(id, stored, { ttlMs, ...(mustExist && { ifMatch: "*" }) }).catch(unlessEnded);
+    this.#known.add(data);
   }
 
   async #touch(sid: string, data: SessionData): Promise<void> {
