@@ -137,8 +137,7 @@ impl Table {
         let values = after.and_then(|key| key.decode(&self.integers)).unwrap_or_default();
         let bound = |name: &String| self.key.iter().zip(&values).find(|(column, _)| column.name == *name);
         let (columns, values): (Vec<_>, Vec<_>) = self.order.iter().filter_map(bound).unzip();
-        let bounds = list(columns.iter().zip(1..).map(|(column, n)| format!("${n}::text::{}", column.kind)));
-        let filter = if values.is_empty() { String::new() } else { format!("WHERE ({order}) > ({bounds})") };
+        let filter = if values.is_empty() { String::new() } else { format!("WHERE {}", follows(&columns)) };
         let clauses = format!("{filter} ORDER BY {order} LIMIT {}", self.page_rows());
         Ok(self.select(source, &self.fields, &clauses, &values).await?.0)
     }
@@ -440,6 +439,20 @@ fn fields(mapping: &Mapping, shape: &Shape) -> Result<String> {
         }
     }
     Ok(fields.join(", "))
+}
+
+/// Whether the row `t` comes after the parameters in the order of these columns.
+fn follows(columns: &[&Column]) -> String {
+    let bounds = columns.iter().enumerate().map(|(n, found)| format!("${}::text::{}", n + 1, found.kind));
+    let is_hstore = |found: &Column| found.kind.rsplit('.').next() == Some("hstore");
+    if !columns.iter().any(|found| is_hstore(found)) {
+        return format!("({}) > ({})", list(columns.iter().map(|found| column(&found.name))), list(bounds));
+    }
+    // A comparison of rows needs the same operator for every column, but `hstore` calls its own `#>#`.
+    columns.iter().zip(bounds).rfold("false".to_owned(), |rest, (found, bound)| {
+        let (value, mark) = (column(&found.name), if is_hstore(found) { "#" } else { "" });
+        format!("{value} {mark}>={mark} {bound} AND ({value} {mark}>{mark} {bound} OR {rest})")
+    })
 }
 
 fn column(name: &str) -> String {
