@@ -59,7 +59,7 @@ function allResults(call: Call, ops: readonly Op[], reply: Reply): unknown[] {
 }
 
 export async function batchGet(core: Core, ops: readonly Op[], options?: ReadOptions) {
-  checkOptions("batchGet", options, [READ, ["stored", "where"]]);
+  checkOptions("batchGet", options, [READ, ["stored"]]);
   checkOps(ops);
   if (ops.some((op) => op.action !== "get" || op.options.if !== undefined)) {
     throw invalid("batchGet takes only `get` operations without `if`");

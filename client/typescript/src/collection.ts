@@ -19,7 +19,7 @@ import { checkCollection, duration, expect, queryString, segment } from "./wire.
 import { splitKey, withData, type KeyParts } from "./wire.js";
 
 const UNAPPLIED = [...GUARDS, ...EXPIRY, "orCreate"];
-const GET_OPTIONS: OptionNames = [[...READ, "refreshAheadMs", "stored"], ["where"]];
+const GET_OPTIONS: OptionNames = [[...READ, "refreshAheadMs", "stored"]];
 const CREATE_OPTIONS: OptionNames = [[...KEYED, "ttlMs", "ifAbsent"], UNAPPLIED];
 const WRITE_OPTIONS: OptionNames = [[...KEYED, "ttlMs", "ifMatch", "ifAbsent"], UNAPPLIED];
 const MODIFY_OPTIONS: OptionNames = [[...CALL, "ttlMs", "orCreate"], UNAPPLIED];

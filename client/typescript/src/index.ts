@@ -10,6 +10,7 @@ export { and, gt, gte, has, lt, lte, ne, noneOf, not, oneOf, or } from "./filter
 export type { Condition, Filter, OrderBy, Scalar, Test } from "./filter.js";
 export { parseJson, stringifyJson } from "./json.js";
 export type { Op, OpOptions, Ops, Results } from "./op.js";
+export { setStrictOptions } from "./options.js";
 export type { Cursor, ListOptions, Page, PageOptions, QueryOptions } from "./query.js";
 export type { Delivery, LeaseStatus, PullOptions, Subscription } from "./subscription.js";
 export type { ClientOptions, TokenProvider } from "./transport.js";

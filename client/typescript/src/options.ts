@@ -24,6 +24,13 @@ const LENIENT = [
 /** The options that can hold an object or a function. */
 const COMPOUND = ["where", "if", "orderBy", "fields", "orCreate", "document", "url", "token", "slice", "revive", "userOf"];
 
+let isStrict = false;
+
+/** Makes every client in this process also refuse misspellings that do no harm, such as `timeout` for `timeoutMs`. */
+export function setStrictOptions(strict: boolean): void {
+  isStrict = strict;
+}
+
 function letters(name: string): string {
   return name.toLowerCase().replace(/[_-]/g, "");
 }
@@ -58,9 +65,8 @@ export function checkOptions(call: string, options: unknown, [taken, refused = [
     // These describe a document that was read, as in `{ ...doc, ifMatch: doc.etag }`.
     if (["etag", "expires"].includes(name) && options.etag && (options.id ?? options.ifMatch)) continue;
     const fits = (known: string) => Object(options[name]) !== options[name] || COMPOUND.includes(known);
-    const meant = taken.find(
-      (known) => options[known] === undefined && !LENIENT.includes(known) && fits(known) && resembles(name, known),
-    );
+    const checked = taken.filter((known) => options[known] === undefined && (isStrict || !LENIENT.includes(known)));
+    const meant = checked.find((known) => fits(known) && resembles(name, known));
     const guard = refused.includes("if") && /^if[A-Z_-]/.test(name);
     if (meant || guard || refused.some((known) => letters(name) === letters(known))) {
       throw invalid(`${call} takes no option \`${name}\`${meant ? `; did you mean \`${meant}\`?` : ""}`, name);

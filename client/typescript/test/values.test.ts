@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Readable } from "node:stream";
 import { after, test } from "node:test";
 import { runInNewContext } from "node:vm";
-import { Borough, stringifyJson, type Data } from "borough-client";
+import { Borough, setStrictOptions, stringifyJson, type Data } from "borough-client";
 import { startCluster } from "borough-client/testing";
 import { fails, faulty, schema } from "./faults.js";
 import { bury, digits, forSeeds, object, pick, some } from "./generate.js";
@@ -279,8 +279,7 @@ test("a misspelt option, a guard that cannot apply and an undefined bound are re
     [(options) => target.op.put("a", {}, options), [...guards, "ttl", "retrun"]],
     [(options) => offline.batchWrite([target.op.put("a", {})], options), ["ifMatch", "ttlMs"]],
     [(options) => offline.transact([target.op.put("a", {})], options), ["ifAbsent"]],
-    [(options) => target.get("a", options), ["where"]],
-    [(options) => target.batchGet([], options), ["feilds", "stored", "where"]],
+    [(options) => target.batchGet([], options), ["feilds", "stored"]],
     [(options) => target.list(options), ["where", "partiton", "edn"]],
     [(options) => target.query(options), ["filter", "wher", "reverse", "offset"]],
     [(options) => target.count(undefined, options), ["partition", "where"]],
@@ -300,6 +299,23 @@ test("a misspelt option, a guard that cannot apply and an undefined bound are re
   assert.throws(() => target.op.update("a", { atMost: { n: undefined } }), { field: "atMost.n" });
 });
 
+test("strict options also refuse harmless misspellings", async (context) => {
+  const [target, work] = [offline.collection("docs"), offline.subscription("work")];
+  const calls: [call: (options: object) => unknown, name: string][] = [
+    [(options) => offline.transact([target.op.put("a", {})], options), "singal"],
+    [(options) => target.get("a", options), "maxStale"],
+    [(options) => target.get("a", options), "timeout"],
+    [(options) => work.run(() => undefined, options), "concurency"],
+  ];
+  setStrictOptions(true);
+  context.after(() => {
+    setStrictOptions(false);
+  });
+  for (const [call, name] of calls) {
+    await assert.rejects(async () => call({ [name]: "1" }), { code: "invalid-argument", field: name });
+  }
+});
+
 test("one object of options serves many calls", async () => {
   const shared = { timeoutMs: 30_000, maxStaleMs: 0, ifMatch: undefined, ifAbsent: false, etag: null, store: {} };
   await docs.put("shared", {}, shared);
@@ -308,7 +324,9 @@ test("one object of options serves many calls", async () => {
   const expiring = { ...shared, ttlMs: 600_000 };
   await db.batchWrite([docs.op.put("shared", {}, expiring)], expiring);
   await docs.update("shared", { add: { n: 1 }, atLeast: undefined }, shared);
-  assert.equal((await docs.query({ ...shared, scan: true, where: { id: "shared" } }).first())?.data.n, 1);
+  const search = { ...shared, scan: true, where: { id: "shared" } };
+  assert.equal((await docs.query(search).first())?.data.n, 1);
+  assert.equal((await docs.get("shared", search))?.data.n, 1);
   assert.equal(await docs.delete("shared", shared), true);
 });
 
