@@ -108,13 +108,17 @@ BASES = [base(sql, ORDERED.get(sql, []) + OTHERS.get(sql, [])) for sql in ORDERE
 class Schema:
     """`statements` create and fill the `tables`. Each has the columns `serial` and `seen`."""
 
-    def __init__(self, seed: int, tables: int) -> None:
+    def __init__(self, seed: int, tables: int | None) -> None:
+        """Without a number of `tables`, there is one for each type of key, and one for a domain of it."""
         self.random = random.Random(seed)
         self.statements = [SETUP, "CREATE SEQUENCE numbers", "SELECT setval('numbers', 41)"]
         self.tables: dict[str, dict[str, Type]] = {}
         every_type = [*BASES, *map(self.array, BASES), *map(self.composite, BASES)]
         self.add_table("public.every_type", [base("int", [str(row) for row in range(ROWS)])], every_type)
-        for number in range(tables):
+        if tables is None:
+            for number, key in enumerate([*KEYS, *map(self.domain, KEYS)]):
+                self.add_table(f"public.t{number}", [key], [])
+        for number in range(tables or 0):
             name = self.random.choice([f"public.t{number}", f'"My; Schema"."it\'s $$ {number}"'])
             keys = self.random.choices(KEYS, k=self.random.choice([1, 1, 2, 3]))
             keys = [self.domain(kind) if self.random.random() < 0.2 else kind for kind in keys]

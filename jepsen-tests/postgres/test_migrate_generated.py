@@ -37,9 +37,9 @@ def drop_named_columns(migration: Migration, schema: Schema) -> None:
 
 
 @pytest.mark.generated
-@pytest.mark.parametrize(("seed", "tables"), [(1, 3), *SLOW])
+@pytest.mark.parametrize(("seed", "tables"), [(1, 3), pytest.param(1, None, marks=pytest.mark.slow), *SLOW])
 def test_a_generated_schema_comes_back_unchanged(
-    migration: Migration, database: Database, borough: Borough, seed: int, tables: int
+    migration: Migration, database: Database, borough: Borough, seed: int, tables: int | None
 ) -> None:
     schema = Schema(seed, tables)
     drop_named_columns(migration, schema)

@@ -104,12 +104,12 @@ def test_keys_of_postgresql_18_come_with_a_remedy(migration: Migration, database
     plan = migration.plan("""
         CREATE TABLE stays (room int4range, during daterange, PRIMARY KEY (room, during WITHOUT OVERLAPS));
         INSERT INTO stays VALUES ('[1,2)', '[2026-01-01,2026-01-05)');
-        CREATE TABLE late (id int UNIQUE); INSERT INTO late VALUES (1), (NULL); ALTER TABLE late REPLICA IDENTITY FULL;
-        ALTER TABLE late ADD CONSTRAINT filled NOT NULL id NOT VALID""")
+        CREATE TABLE late (n int UNIQUE); INSERT INTO late VALUES (1), (NULL); ALTER TABLE late REPLICA IDENTITY FULL;
+        ALTER TABLE late ADD CONSTRAINT filled NOT NULL n NOT VALID""")
     assert "Left out: public.stays: its primary key is WITHOUT OVERLAPS" in plan
     assert "Left out: public.late" in plan
     assert "filled is NOT VALID, so its column cannot be in a key" in plan
-    database.sql("DELETE FROM late WHERE id IS NULL")
+    database.sql("DELETE FROM late WHERE n IS NULL")
     apply_remedies(database, plan)
     plan = migration.plan()
     assert "Left out" not in plan

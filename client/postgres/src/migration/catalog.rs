@@ -33,7 +33,7 @@ pub struct Column {
     /// The type as SQL, quoted by the server, without domains and modifiers.
     pub kind: String,
     /// `pg_type.typcategory`.
-    category: char,
+    pub(super) category: char,
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]

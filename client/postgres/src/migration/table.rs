@@ -296,11 +296,7 @@ impl Table {
     }
 
     fn by_keys(&self) -> String {
-        format!(
-            "WHERE ({}) IN ({})",
-            list(self.mapping.key.iter().map(|name| column(name))),
-            self.typed_keys()
-        )
+        format!("WHERE ({}) IN ({})", list(self.key.iter().map(comparable)), self.typed_keys())
     }
 
     /// A query that turns an array of text for each key column into keys.
@@ -446,13 +442,19 @@ fn follows(columns: &[&Column]) -> String {
     let bounds = columns.iter().enumerate().map(|(n, found)| format!("${}::text::{}", n + 1, found.kind));
     let is_hstore = |found: &Column| found.kind.rsplit('.').next() == Some("hstore");
     if !columns.iter().any(|found| is_hstore(found)) {
-        return format!("({}) > ({})", list(columns.iter().map(|found| column(&found.name))), list(bounds));
+        return format!("({}) > ({})", list(columns.iter().copied().map(comparable)), list(bounds));
     }
     // A comparison of rows needs the same operator for every column, but `hstore` calls its own `#>#`.
     columns.iter().zip(bounds).rfold("false".to_owned(), |rest, (found, bound)| {
-        let (value, mark) = (column(&found.name), if is_hstore(found) { "#" } else { "" });
+        let (value, mark) = (comparable(found), if is_hstore(found) { "#" } else { "" });
         format!("{value} {mark}>={mark} {bound} AND ({value} {mark}>{mark} {bound} OR {rest})")
     })
+}
+
+/// A domain of an enum has no operators, unless it is cast to the enum. The index still applies.
+fn comparable(found: &Column) -> String {
+    let value = column(&found.name);
+    if found.category == 'E' { format!("{value}::{}", found.kind) } else { value }
 }
 
 fn column(name: &str) -> String {

@@ -25,7 +25,11 @@ const CATALOG: &str = "
         'columns', ARRAY(
             SELECT json_build_object('name', attname, 'sql_type', format_type(atttypid, atttypmod), 'output', proname,
                                      'is_generated', attgenerated <> '', 'is_required', attnotnull,
-                                     'is_fixed', attidentity = 'a')
+                                     'is_fixed', attidentity = 'a', 'enum_type', (
+                WITH RECURSIVE types AS (
+                    SELECT t.oid, t.typbasetype WHERE proname = 'enum_out'
+                    UNION ALL SELECT b.oid, b.typbasetype FROM types JOIN pg_type b ON b.oid = types.typbasetype)
+                SELECT format_type(oid, -1) FROM types WHERE typbasetype = 0))
             FROM pg_attribute JOIN pg_type t ON t.oid = atttypid JOIN pg_proc p ON p.oid = typoutput
             WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum),
         'unique', ARRAY(
@@ -58,6 +62,8 @@ struct Column {
     name: String,
     sql_type: String,
     output: String,
+    /// A domain of an enum has no operators, unless it is cast to this type.
+    enum_type: Option<String>,
     is_generated: bool,
     is_required: bool,
     /// `GENERATED ALWAYS AS IDENTITY`, which only an insert can give a value.
@@ -218,7 +224,8 @@ impl Layout {
 fn has_key(key: &[Column]) -> String {
     let conditions = key.iter().enumerate().map(|(index, column)| {
         let (value, text, sql_type) = (column.stored(), format!("(k.value ->> {index})"), &column.sql_type);
-        format!(r#"{value} = {text}::{sql_type} AND format('%s', {value}) = {text} COLLATE "C""#)
+        let cast = column.enum_type.as_ref().map(|name| format!("::{name}")).unwrap_or_default();
+        format!(r#"{value}{cast} = {text}::{sql_type}{cast} AND format('%s', {value}) = {text} COLLATE "C""#)
     });
     conditions.collect::<Vec<_>>().join(" AND ")
 }
