@@ -138,6 +138,11 @@ class Load:
         for generation in itertools.count():
             ids = [f"{number}-{generation}-{index}" for index in range(DOCUMENTS)]
             await self.store.put(self.name, [{"id": key} for key in ids])
+            # The session did not write them, so a replica may lack them until it has read them.
+            for key in ids:
+                read = {"op": "get", "collection": self.name, "id": key}
+                while not is_over() and not (await self.driver.call(client, read)).get("ok"):
+                    await asyncio.sleep(PAUSE_SECONDS)
             for request in self.calls(ids, choices):
                 if is_over():
                     return
