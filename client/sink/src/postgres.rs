@@ -123,6 +123,7 @@ impl Postgres {
                     // A server that hangs must not keep the process from stopping.
                     () = stop.cancelled().then(|()| sleep(self.timeout)) => {
                         let ack_ids: Vec<_> = jobs.iter().map(|job| job.ack_id.clone()).collect();
+                        // If this fails, the events return when their leases end.
                         let _ = worker.subscription.extend_lease(&ack_ids, Duration::ZERO).boxed().await;
                         break;
                     }
