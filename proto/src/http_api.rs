@@ -8,6 +8,7 @@ use serde_json::value::RawValue;
 use crate::wire;
 
 mod access;
+mod aggregate;
 mod changes;
 mod collection_patch;
 mod engine;
@@ -27,6 +28,7 @@ mod upgrade;
 pub use access::{
     CreatedToken, Grant, TOKEN_PREFIX, Token, TokenList, TokenRequest, Whoami, check_token_name,
 };
+pub use aggregate::{AggregateItem, AggregateReply, AggregateRequest, Aggregation};
 pub use changes::{ChangeOptions, CollectionDetails, Images};
 pub use collection_patch::CollectionPatch;
 pub use engine::{SetEngine, StorageEngine};

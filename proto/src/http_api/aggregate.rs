@@ -1,0 +1,106 @@
+//! JSON types of `:aggregate`.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+/// The body of `POST /v1/{collection}:aggregate`. It needs `select`, `groupBy` or both.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct AggregateRequest {
+    /// As in `:query`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 65536))]
+    pub filter: Option<String>,
+    /// Fields whose distinct values form the groups. Without it, all matches form one group.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(max_items = 8))]
+    pub group_by: Vec<String>,
+    /// Up to 16 values to compute for each group, under names of your choice.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub select: BTreeMap<String, Aggregation>,
+    /// As in `:query`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub scan: Option<bool>,
+}
+
+/// One value to compute for each group. It has exactly one member.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Aggregation {
+    /// `true` counts the documents.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub count: Option<bool>,
+    /// The exact sum of the numbers in this field, or null if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub sum: Option<String>,
+    /// The mean of the numbers in this field, to 40 significant digits, or null if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub avg: Option<String>,
+    /// The first value of this field in ascending order, apart from null.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub min: Option<String>,
+    /// The last value of this field in ascending order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub max: Option<String>,
+}
+
+impl Aggregation {
+    /// The number of documents.
+    pub fn count() -> Self {
+        Self { count: Some(true), ..Self::default() }
+    }
+
+    /// The exact sum of the numbers in `field`.
+    pub fn sum(field: impl Into<String>) -> Self {
+        Self { sum: Some(field.into()), ..Self::default() }
+    }
+
+    /// The mean of the numbers in `field`.
+    pub fn avg(field: impl Into<String>) -> Self {
+        Self { avg: Some(field.into()), ..Self::default() }
+    }
+
+    /// The least value of `field`, apart from null.
+    pub fn min(field: impl Into<String>) -> Self {
+        Self { min: Some(field.into()), ..Self::default() }
+    }
+
+    /// The greatest value of `field`.
+    pub fn max(field: impl Into<String>) -> Self {
+        Self { max: Some(field.into()), ..Self::default() }
+    }
+}
+
+/// The result of `:aggregate`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct AggregateReply {
+    /// All groups, in ascending order.
+    pub items: Vec<AggregateItem>,
+}
+
+/// One group.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct AggregateItem {
+    /// Its value in each field of `groupBy`, named as in the request.
+    #[cfg_attr(feature = "openapi", schema(value_type = crate::openapi::Document))]
+    pub group: BTreeMap<String, Box<RawValue>>,
+    /// The result for each name in `select`.
+    #[cfg_attr(feature = "openapi", schema(value_type = crate::openapi::Document))]
+    pub values: BTreeMap<String, Box<RawValue>>,
+}
