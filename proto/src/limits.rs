@@ -12,8 +12,12 @@ pub const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Deepest nesting of arrays and objects in a document or patch.
 pub const DOCUMENT_DEPTH_MAX: usize = 100;
-/// Most operations in `:batchGet`, `:batchWrite` or `:transact`.
+/// Most operations in `:batchGet` or `:batchWrite`, and in `:transact` below data format 4.
 pub const BATCH_ITEMS_MAX: usize = 100;
+/// Most operations in `:transact`.
+pub const TRANSACTION_OPS_MAX: usize = 1000;
+/// Bytes of stored documents that a transaction of more than [`BATCH_ITEMS_MAX`] operations may read, or touch in one shard.
+pub const TRANSACTION_STORED_BYTES_MAX: usize = 32 << 20;
 /// Largest answer of a router, in bytes: a `:batchGet` of the largest documents, each with what is said about it.
 pub const ANSWER_BYTES_MAX: usize = BATCH_ITEMS_MAX * (DOCUMENT_BYTES_MAX + (16 << 10));
 /// Items of a page unless `pageSize` says otherwise.
@@ -90,6 +94,8 @@ pub const NUMBER_DIGITS_MAX: usize = 40;
 pub const ADD_FIELDS_MAX: usize = 16;
 /// Most arrays that one update changes.
 pub const UPDATE_ARRAYS_MAX: usize = 16;
+/// Most fields in the `set` of an update.
+pub const UPDATE_SET_MAX: usize = 64;
 /// Most values in one list of `append`, `addToSet` or `remove`.
 pub const UPDATE_VALUES_MAX: usize = 1000;
 /// Bytes of documents that a transaction's operations may return.

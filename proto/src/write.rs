@@ -24,6 +24,11 @@ use crate::problem::FullProblem;
 use crate::wire::{self, CollectionInfo, op::Action};
 use crate::{ClusterMap, ShardId, add, update};
 
+/// The `ttl` that removes the expiry time, and overrides the collection's default.
+pub const TTL_NONE: &str = "none";
+/// What stands for [`TTL_NONE`] in the result of [`ttl`] and in [`Write::ttl_ms`].
+pub const TTL_NONE_MS: u64 = u64::MAX;
+
 /// What a request does to one document.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -60,7 +65,7 @@ pub struct Write {
     pub id: String,
     pub sort: Option<String>,
     pub precondition: Option<wire::Precondition>,
-    /// As requested, without the collection's default.
+    /// As requested, without the collection's default. It can be [`TTL_NONE_MS`].
     pub ttl_ms: Option<u64>,
     action: Action,
     options: wire::OpOptions,
@@ -120,15 +125,19 @@ impl Write {
     }
 
     fn into_op(self, info: &CollectionInfo) -> Result<wire::Op, FullProblem> {
-        let Self { id, sort, precondition, ttl_ms, mut action, options, .. } = self;
+        let Self { id, sort, precondition, ttl_ms, mut action, mut options, .. } = self;
         require_precondition(info, precondition.is_some() || matches!(action, Action::Check(_)), "ifMatch")?;
+        let expires = |ttl_ms: &u64| *ttl_ms != TTL_NONE_MS;
         if let Action::Update(update) = &mut action
             && update.create.is_some()
         {
-            update.create_ttl_ms = update.create_ttl_ms.or(ttl_ms).or(info.default_ttl_ms);
+            update.create_ttl_ms = update.create_ttl_ms.or(ttl_ms).or(info.default_ttl_ms).filter(expires);
         }
+        // A put without a TTL clears the expiry time in every release.
+        let is_put = matches!(action, Action::Put(_));
+        options.no_expiry = !is_put && ttl_ms == Some(TTL_NONE_MS);
         let options = (options != wire::OpOptions::default()).then(|| Box::new(options));
-        let ttl_ms = ttl_ms.or(info.default_ttl_ms.filter(|_| matches!(action, Action::Put(_))));
+        let ttl_ms = ttl_ms.or(info.default_ttl_ms.filter(|_| is_put)).filter(expires);
         let action = Some(action);
         Ok(wire::Op {
             collection: info.id,
@@ -243,12 +252,13 @@ pub fn precondition(
     }
 }
 
-/// A `ttl` member in milliseconds.
+/// A `ttl` member in milliseconds, or [`TTL_NONE_MS`].
 ///
 /// # Errors
 /// 400 naming the field.
 pub fn ttl(text: Option<&str>) -> Result<Option<u64>, FullProblem> {
-    text.map(parse_ttl).transpose().map_err(|error| FullProblem::from(error).at("ttl"))
+    let parse = |text: &str| if text == TTL_NONE { Ok(TTL_NONE_MS) } else { parse_ttl(text) };
+    text.map(parse).transpose().map_err(|error| FullProblem::from(error).at("ttl"))
 }
 
 /// The text of a JSON value, without a copy.

@@ -25,6 +25,10 @@ macro_rules! with_changes {
             #[serde(default, skip_serializing_if = "Option::is_none")]
             #[cfg_attr(feature = "openapi", schema(value_type = crate::openapi::Document, required = false))]
             pub merge: Option<Box<RawValue>>,
+            /// The new value for each field path. It replaces the field whole, and `null` is stored as null.
+            #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+            #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, serde_json::Value>))]
+            pub set: BTreeMap<String, Box<RawValue>>,
             /// The amount to add, for each field path.
             #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
             #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, f64>))]
@@ -80,7 +84,7 @@ with_changes! {
 
 impl BatchUpdate {
     pub fn new(id: String, sort: Option<String>, request: UpdateRequest) -> Self {
-        let UpdateRequest { merge, add, at_least, at_most, append, add_to_set, remove, condition, or_create } =
+        let UpdateRequest { merge, set, add, at_least, at_most, append, add_to_set, remove, condition, or_create } =
             request;
         let (if_match, ttl) = (None, None);
         Self {
@@ -89,6 +93,7 @@ impl BatchUpdate {
             if_match,
             ttl,
             merge,
+            set,
             add,
             at_least,
             at_most,
@@ -101,9 +106,9 @@ impl BatchUpdate {
     }
 
     pub(crate) fn into_request(self) -> UpdateRequest {
-        let Self { merge, add, at_least, at_most, append, add_to_set, remove, condition, or_create, .. } =
+        let Self { merge, set, add, at_least, at_most, append, add_to_set, remove, condition, or_create, .. } =
             self;
-        UpdateRequest { merge, add, at_least, at_most, append, add_to_set, remove, condition, or_create }
+        UpdateRequest { merge, set, add, at_least, at_most, append, add_to_set, remove, condition, or_create }
     }
 }
 
@@ -117,7 +122,7 @@ pub struct OrCreate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = crate::openapi::Document, required = false))]
     pub document: Option<Box<RawValue>>,
-    /// Its time to live, such as `60s`. An existing document keeps its own.
+    /// Its time to live, such as `60s`, or `none`. An existing document keeps its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
 }

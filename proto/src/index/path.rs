@@ -1,11 +1,14 @@
 //! Field paths such as `address.city`, and finding them in JSON text without building a tree.
 
+mod steps;
+
 use std::fmt;
 
 use serde::Deserializer;
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+pub use self::steps::{Step, canonical, extended_len, has_each, is_extended, steps};
 use super::Invalid;
 use crate::limits::FIELD_PATH_BYTES_MAX;
 
@@ -14,7 +17,7 @@ use crate::limits::FIELD_PATH_BYTES_MAX;
 pub enum Found<'a> {
     /// The member or one of its parents is missing or null.
     Nothing,
-    /// A parent is neither an object nor null.
+    /// A parent is neither null nor what the next step needs: an object, or an array.
     NoObject,
     /// JSON text.
     Value(&'a str),
@@ -23,20 +26,54 @@ pub enum Found<'a> {
 /// Checks the path that the request has in `member`.
 ///
 /// # Errors
-/// When it is too long or has an empty name.
+/// When it is too long or malformed.
 pub fn validate(path: &str, member: &str) -> Result<(), Invalid> {
     if path.len() > FIELD_PATH_BYTES_MAX {
         let detail = format!("the field path has {} bytes; the limit is {FIELD_PATH_BYTES_MAX}", path.len());
         return Err(Invalid::new(member, detail).limit(FIELD_PATH_BYTES_MAX));
     }
-    if path.split('.').any(str::is_empty) || path.contains(char::is_control) {
-        return Err(Invalid::new(member, format!("{path:?} is not a field path such as address.city")));
+    let (is_malformed, examples) = if is_extended(path) {
+        (steps(path).is_empty(), r#".hits["example.org"], .items[0].qty or .items[].sku"#)
+    } else {
+        (path.split('.').any(str::is_empty), "address.city")
+    };
+    if is_malformed || path.contains(char::is_control) {
+        return Err(Invalid::new(member, format!("{path:?} is not a field path such as {examples}")));
     }
     Ok(())
 }
 
+/// Like [`validate`], where the path must name one value: to change it, or to sort or group by it.
+///
+/// # Errors
+/// Also when it has `[]`.
+pub fn validate_single(path: &str, member: &str) -> Result<(), Invalid> {
+    validate(path, member)?;
+    if has_each(path) {
+        let detail = format!("{path:?} names every element of an array; name one, as in .items[0].qty");
+        return Err(Invalid::new(member, detail));
+    }
+    Ok(())
+}
+
+/// Like [`validate`], where the path cannot start with a dot.
+///
+/// # Errors
+/// Also when it does.
+pub fn validate_plain(path: &str, member: &str) -> Result<(), Invalid> {
+    if is_extended(path) {
+        return Err(Invalid::new(member, format!("{path:?} cannot start with a dot here")));
+    }
+    validate(path, member)
+}
+
 /// Looks `path` up in a document. Of members with the same name, the last one counts.
+///
+/// A path with `[]` finds the array that the first `[]` goes through. [`elements`] takes the remaining steps.
 pub fn find<'a>(document: &'a [u8], path: &str) -> Found<'a> {
+    if is_extended(path) {
+        return follow(document, &steps(path));
+    }
     let ((name, rest), mut value) = (split(path), [None]);
     match (pick(document, &[name], &mut value), value) {
         (Err(_), _) => Found::NoObject,
@@ -45,8 +82,64 @@ pub fn find<'a>(document: &'a [u8], path: &str) -> Found<'a> {
     }
 }
 
-/// Like [`find`] for each path, but reads every object only once.
-pub(super) fn find_all<'a>(document: &'a [u8], paths: &[&str]) -> Vec<Found<'a>> {
+/// The JSON of each element of the array that was `found` at `path`. Empty if it is missing, and `None` if it is no
+/// array. With `[]`, these are the values that the whole path leads to, other than null.
+pub fn elements<'a>(found: Found<'a>, path: &str) -> Option<Vec<&'a str>> {
+    let Found::Value(json) = found else { return Some(Vec::new()) };
+    if !has_each(path) {
+        return array(json.as_bytes());
+    }
+    let (steps, mut values) = (steps(path), vec![json]);
+    for step in steps.iter().skip_while(|step| **step != Step::Each) {
+        let mut inner = Vec::new();
+        for json in values {
+            match (step, descend(json.as_bytes(), step)) {
+                (Step::Each, _) => inner.extend(array(json.as_bytes()).unwrap_or_default()),
+                (_, Found::Value(value)) => inner.push(value),
+                (_, Found::Nothing | Found::NoObject) => {}
+            }
+        }
+        values = inner;
+    }
+    values.retain(|json| *json != "null");
+    Some(values)
+}
+
+pub(super) fn array(json: &[u8]) -> Option<Vec<&str>> {
+    let elements: Vec<&RawValue> = serde_json::from_slice(json).ok()?;
+    Some(elements.into_iter().map(RawValue::get).collect())
+}
+
+/// Takes the steps before the first `[]`.
+fn follow<'a>(json: &'a [u8], steps: &[Step<'_>]) -> Found<'a> {
+    let Some((step, rest)) = steps.split_first() else { return Found::NoObject };
+    match (descend(json, step), rest.first()) {
+        (Found::Value(value), Some(Step::Each)) if !value.starts_with('[') => Found::NoObject,
+        (Found::Value(value), Some(Step::Member(_) | Step::Position(_))) => follow(value.as_bytes(), rest),
+        (found, _) => found,
+    }
+}
+
+/// Takes a step that leads to one value. The first byte is tested because an error is costly, once for each element.
+fn descend<'a>(json: &'a [u8], step: &Step<'_>) -> Found<'a> {
+    let value = match (step, json.trim_ascii_start().first()) {
+        (Step::Member(name), Some(b'{')) => {
+            let mut value = [None];
+            pick(json, &[&**name], &mut value).ok().and_then(|()| value.into_iter().next())
+        }
+        (Step::Position(position), Some(b'[')) => {
+            array(json).map(|all| all.get(*position as usize).copied().filter(|json| *json != "null"))
+        }
+        (Step::Member(_) | Step::Position(_) | Step::Each, _) => None,
+    };
+    value.map_or(Found::NoObject, |value| value.map_or(Found::Nothing, Found::Value))
+}
+
+/// Like [`find`] for each path. Unless one starts with a dot, it reads every object only once.
+pub(crate) fn find_all<'a>(document: &'a [u8], paths: &[&str]) -> Vec<Found<'a>> {
+    if paths.iter().any(|path| is_extended(path)) {
+        return paths.iter().map(|path| find(document, path)).collect();
+    }
     let mut names: Vec<_> = paths.iter().map(|path| split(path).0).collect();
     names.sort_unstable();
     names.dedup();
@@ -148,5 +241,37 @@ mod tests {
         }
         let paths = ["x.y", "a.b", "list.b", "a", "a.n.x", "a.b.c", "list", "a.b", "b"];
         assert_eq!(find_all(document, &paths), paths.map(|path| find(document, path)));
+    }
+
+    #[test]
+    fn a_leading_dot_reaches_quoted_names_and_elements() {
+        let document = br#" {"h":{"a.b":1,"":2}, "i[0]":3,
+            "i":[{"s":"x","t":[1,2]}, null, 7, {"s":null}, {"s":"y","t":[3]}]}"#;
+        for (path, expected) in [
+            (r#".h["a.b"]"#, Found::Value("1")),
+            (r#".h[""]"#, Found::Value("2")),
+            ("i[0]", Found::Value("3")),
+            (".i[0].t[1]", Found::Value("2")),
+            (".i[1].s", Found::Nothing),
+            (".i[5]", Found::Nothing),
+            (".x[].s", Found::Nothing),
+            (".i[2].s", Found::NoObject),
+            (".h[0]", Found::NoObject),
+            (".h[]", Found::NoObject),
+        ] {
+            assert_eq!(find_all(document, &[path, "x"]), [expected, Found::Nothing], "{path}");
+        }
+        for (path, expected) in [
+            (".i[].s", Some(r#""x" "y""#)),
+            (".i[].t", Some("[1,2] [3]")),
+            (".i[].t[]", Some("1 2 3")),
+            (".i[].t[0]", Some("1 3")),
+            (".i[0].t", Some("1 2")),
+            (".h[].s", Some("")),
+            (".i[2]", None),
+        ] {
+            let found = elements(find(document, path), path).map(|all| all.join(" "));
+            assert_eq!(found.as_deref(), expected, "{path}");
+        }
     }
 }
