@@ -1,11 +1,13 @@
 //! Secondary indexes: what may be defined, how documents become rows, and which rows a query reads.
 
 pub(crate) mod arrays;
+mod case_folding;
 pub mod conflict;
 pub mod definition;
 mod expression;
 pub mod filter;
 pub mod global;
+mod like;
 pub mod path;
 pub mod plan;
 mod projection;

@@ -112,6 +112,8 @@ pub const EXPRESSION_COMPARISONS_MAX: usize = 64;
 pub const EXPRESSION_DEPTH_MAX: usize = 16;
 /// Most values of an `IN`.
 pub const IN_VALUES_MAX: usize = 1000;
+/// Most characters between two `%` of a pattern, if one of them is the wildcard `_`.
+pub const PATTERN_PART_CHARS_MAX: usize = 128;
 /// Most `fields` of a read.
 pub const PROJECTION_FIELDS_MAX: usize = 64;
 /// Rows after which a `:query` ends its page, or refuses its `skip` or `totalSize`.

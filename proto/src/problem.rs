@@ -175,6 +175,7 @@ fn of_index(reply: &wire::OpReply, map: &ClusterMap) -> FullProblem {
     };
     let (size, limit) = match field.kind() {
         wire::FieldKind::Number => (format!(" of at most {NUMBER_DIGITS_MAX} digits"), NUMBER_DIGITS_MAX),
+        wire::FieldKind::Timestamp => (r#" such as "2026-03-01T09:00:00Z""#.to_owned(), INDEX_VALUE_BYTES_MAX),
         wire::FieldKind::String | wire::FieldKind::Boolean => (String::new(), INDEX_VALUE_BYTES_MAX),
     };
     let rule = if taken {

@@ -83,6 +83,11 @@ impl IndexField {
         Self { kind: FieldType::Boolean, ..Self::string(path) }
     }
 
+    /// A string that is a time, such as `2026-03-01T09:00:00+01:00`. The index orders by instant.
+    pub fn timestamp(path: impl Into<String>) -> Self {
+        Self { kind: FieldType::Timestamp, ..Self::string(path) }
+    }
+
     #[must_use]
     pub fn ignore_case(self) -> Self {
         Self { ignore_case: true, ..self }
@@ -100,7 +105,7 @@ impl IndexField {
     }
 }
 
-/// The JSON type of an indexed field.
+/// The type of an indexed field. A `timestamp` is a string that is a time, and orders by instant.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -110,6 +115,7 @@ pub enum FieldType {
     String,
     Number,
     Boolean,
+    Timestamp,
 }
 
 impl fmt::Display for FieldType {
@@ -195,6 +201,7 @@ impl From<FieldKind> for FieldType {
             FieldKind::String => Self::String,
             FieldKind::Number => Self::Number,
             FieldKind::Boolean => Self::Boolean,
+            FieldKind::Timestamp => Self::Timestamp,
         }
     }
 }
@@ -207,6 +214,7 @@ impl From<IndexDefinition> for wire::IndexInfo {
                     FieldType::String => FieldKind::String,
                     FieldType::Number => FieldKind::Number,
                     FieldType::Boolean => FieldKind::Boolean,
+                    FieldType::Timestamp => FieldKind::Timestamp,
                 };
                 wire::IndexField { path: field, kind: kind.into(), ignore_case, array, descending }
             },

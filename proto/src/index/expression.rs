@@ -1,19 +1,22 @@
-//! Conditions on a document's fields: the `filter` of a query and the `if` of a write.
+//! Conditions on a document's fields: the `filter` of a query, the `if` of a write, the `where` of an index, and rules.
 //!
 //! Apply tests conditions from their text, so the meaning of one that parses changes only with the data format (I5).
 //! Logic has two values, a missing field is null, and a comparison across types is false.
 
-use std::borrow::Cow;
+mod grammar;
+#[cfg(test)]
+mod tests;
+
 use std::cell::OnceCell;
 
-use super::Invalid;
-use super::filter::{Operator, Parser};
-use super::path;
+use super::filter::Operator;
+use super::like::Pattern;
 use super::row::{self, Source};
 use super::value::Value;
+use super::{Invalid, case_folding, path};
 use crate::decimal::Decimal;
 use crate::format;
-use crate::limits::{EXPRESSION_BYTES_MAX, EXPRESSION_COMPARISONS_MAX, EXPRESSION_DEPTH_MAX, IN_VALUES_MAX};
+use crate::wire::FieldKind;
 
 /// A parsed condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +30,8 @@ pub struct Expression {
 pub(super) struct Field {
     pub path: String,
     ignore_case: bool,
+    /// It was written with a leading dot, which `path` may have lost.
+    is_extended: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,19 +49,69 @@ pub(super) enum Test {
     /// Sorted.
     In(Vec<Value<'static>>),
     Has(Value<'static>),
+    /// One of the above, of the field as a timestamp index has it. Its values are instants or null.
+    Time(Box<Test>),
+    Like(Box<Pattern>),
+    Is(Type),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Type {
+    Number,
+    String,
+    Boolean,
+    Array,
+    Object,
+    Timestamp,
+}
+
+impl Test {
+    fn depends_on_case(&self) -> bool {
+        let is_text = |value: &Value<'_>| matches!(value, Value::Text(text) if !text.is_empty());
+        match self {
+            Self::Compare(_, value) | Self::Has(value) => is_text(value),
+            Self::In(values) => values.iter().any(is_text),
+            Self::Like(pattern) => !pattern.is_folded,
+            Self::Time(_) | Self::Is(_) => false,
+        }
+    }
 }
 
 impl Expression {
     /// # Errors
     /// Gives the position of a syntax error, or the limit that is exceeded. Its `field` is `filter`.
     pub fn parse(text: &str) -> Result<Self, Invalid> {
-        let parser = Parser::bounded("filter", text, EXPRESSION_BYTES_MAX)?;
-        let mut grammar = Grammar { parser, fields: Vec::new(), comparisons: 0 };
-        let root = grammar.any(0)?;
-        if !grammar.parser.rest.is_empty() {
-            return Err(grammar.parser.expected("AND, OR or the end"));
+        grammar::parse(text)
+    }
+
+    /// The lowest data format whose nodes can parse its text.
+    pub fn format(&self) -> u32 {
+        let is_new = self.fields.iter().any(|field| field.is_extended) || self.root.needs_format_4();
+        if is_new { format::V4 } else { format::V3 }
+    }
+
+    /// Whether each `AND` term of `other` is also one of its own, so that `other` holds wherever it does.
+    /// A term that [ignores the case](Self::ignoring_case) of text differs from one that does not.
+    pub fn implies(&self, other: &Self) -> bool {
+        let own = self.root.terms();
+        other.root.terms().into_iter().all(|term| own.iter().any(|node| self.is_same(node, other, term)))
+    }
+
+    /// Whether one of its nodes means the same as one of `other`, whose fields have other positions.
+    fn is_same(&self, own: &Node, other: &Self, theirs: &Node) -> bool {
+        match (own, theirs) {
+            (Node::All(own), Node::All(theirs)) | (Node::Any(own), Node::Any(theirs)) => {
+                own.len() == theirs.len()
+                    && own.iter().zip(theirs).all(|(own, theirs)| self.is_same(own, other, theirs))
+            }
+            (Node::Not(own), Node::Not(theirs)) => self.is_same(own, other, theirs),
+            (Node::Test(own, test), Node::Test(theirs, their_test)) if test == their_test => {
+                self.fields.get(*own).zip(other.fields.get(*theirs)).is_some_and(|(own, theirs)| {
+                    own.path == theirs.path && (own.ignore_case == theirs.ignore_case || !test.depends_on_case())
+                })
+            }
+            _ => false,
         }
-        Ok(Self { root, fields: grammar.fields })
     }
 
     /// Whether it holds for this JSON object.
@@ -83,7 +138,7 @@ impl Expression {
         let Self { root, mut fields } =
             earlier.unwrap_or(Self { root: Node::All(Vec::new()), fields: Vec::new() });
         let test = Node::Test(fields.len(), test);
-        fields.push(Field { path: path.to_owned(), ignore_case: false });
+        fields.push(Field { path: path.to_owned(), ignore_case: false, is_extended: path::is_extended(path) });
         Self { root: Node::All(vec![root, test]), fields }
     }
 
@@ -104,6 +159,14 @@ struct Found<'a> {
     document: Source<'a>,
     stored: path::Found<'a>,
     format: u32,
+    plain: Decoded<'a>,
+    as_time: Decoded<'a>,
+    /// For `ILIKE`.
+    case_folded: OnceCell<String>,
+}
+
+#[derive(Default)]
+struct Decoded<'a> {
     value: OnceCell<Option<Value<'a>>>,
     /// Sorted.
     elements: OnceCell<Vec<Value<'a>>>,
@@ -111,45 +174,86 @@ struct Found<'a> {
 
 impl<'a> Found<'a> {
     fn new(field: &'a Field, document: Source<'a>, stored: path::Found<'a>, format: u32) -> Self {
-        Self { field, document, stored, format, value: OnceCell::new(), elements: OnceCell::new() }
+        let (plain, as_time, case_folded) = Default::default();
+        Self { field, document, stored, format, plain, as_time, case_folded }
     }
 
     fn long_number(&self, json: &str) -> Option<Value<'a>> {
         Decimal::parse_to_compare(json).filter(|_| self.format >= format::V4).map(Value::Number)
     }
 
-    fn folded(&self, mut value: Value<'a>) -> Value<'a> {
+    /// What a test compares.
+    fn read(&self, mut value: Value<'a>, as_time: bool) -> Option<Value<'a>> {
+        if as_time {
+            return value.indexed_as(FieldKind::Timestamp);
+        }
         if self.field.ignore_case {
             fold(&mut value);
         }
-        value
+        Some(value)
     }
 
-    fn value(&self) -> Option<&Value<'a>> {
-        let find = || match (self.document.value_from(&self.field.path, || self.stored), self.stored) {
-            (Some(value), _) => Some(self.folded(value)),
-            (None, path::Found::Value(json)) => self.long_number(json),
-            (None, path::Found::Nothing | path::Found::NoObject) => None,
+    fn decoded(&self, as_time: bool) -> &Decoded<'a> {
+        if as_time { &self.as_time } else { &self.plain }
+    }
+
+    fn json(&self) -> Option<&'a str> {
+        match self.stored {
+            path::Found::Value(json) => Some(json),
+            path::Found::Nothing | path::Found::NoObject => None,
+        }
+    }
+
+    fn value(&self, as_time: bool) -> Option<&Value<'a>> {
+        let find = || {
+            let value = self.document.value_from(&self.field.path, || self.stored);
+            self.read(value.or_else(|| self.long_number(self.json()?))?, as_time)
         };
-        self.value.get_or_init(find).as_ref()
+        self.decoded(as_time).value.get_or_init(find).as_ref()
     }
 
-    fn elements(&self) -> &[Value<'a>] {
-        self.elements.get_or_init(|| {
+    fn elements(&self, as_time: bool) -> &[Value<'a>] {
+        self.decoded(as_time).elements.get_or_init(|| {
             let all = row::array_elements(self.stored).unwrap_or_default();
-            let decode = |json| Value::from_json(json).or_else(|| self.long_number(json));
-            let mut values: Vec<_> =
-                all.into_iter().filter_map(decode).map(|value| self.folded(value)).collect();
+            let decode = |json| self.read(Value::from_json(json).or_else(|| self.long_number(json))?, as_time);
+            let mut values: Vec<_> = all.into_iter().filter_map(decode).collect();
             values.sort_unstable();
             values
         })
     }
 
-    fn passes(&self, test: &Test) -> bool {
+    fn is_like(&self, pattern: &Pattern) -> bool {
+        let Some(Value::Text(text)) = self.value(false) else { return false };
+        if pattern.is_folded {
+            pattern.matches(self.case_folded.get_or_init(|| text.chars().map(case_folding::fold).collect()))
+        } else {
+            pattern.matches(text)
+        }
+    }
+
+    fn has_type(&self, wanted: Type) -> bool {
+        let json = self.document.added(&self.field.path).map_or_else(|| self.json(), |_| Some("\""));
+        let first = json.and_then(|json| json.bytes().next());
+        match wanted {
+            Type::Number => matches!(first, Some(b'-' | b'0'..=b'9')),
+            Type::String => first == Some(b'"'),
+            Type::Boolean => matches!(first, Some(b't' | b'f')),
+            Type::Array => first == Some(b'['),
+            Type::Object => first == Some(b'{'),
+            Type::Timestamp => self.value(true).is_some_and(|instant| *instant != Value::Null),
+        }
+    }
+
+    fn passes(&self, test: &Test, as_time: bool) -> bool {
         match test {
-            Test::Has(element) => contains(self.elements(), element),
-            Test::In(values) => self.value().is_some_and(|own| contains(values, own)),
-            Test::Compare(operator, value) => self.value().is_some_and(|own| compares(own, *operator, value)),
+            Test::Has(element) => contains(self.elements(as_time), element),
+            Test::In(values) => self.value(as_time).is_some_and(|own| contains(values, own)),
+            Test::Compare(operator, value) => {
+                self.value(as_time).is_some_and(|own| compares(own, *operator, value))
+            }
+            Test::Time(test) => self.passes(test, true),
+            Test::Like(pattern) => self.is_like(pattern),
+            Test::Is(wanted) => self.has_type(*wanted),
         }
     }
 }
@@ -174,7 +278,7 @@ impl Node {
             Self::All(nodes) => nodes.iter().all(|node| node.holds(found)),
             Self::Any(nodes) => nodes.iter().any(|node| node.holds(found)),
             Self::Not(node) => !node.holds(found),
-            Self::Test(field, test) => found.get(*field).is_some_and(|found| found.passes(test)),
+            Self::Test(field, test) => found.get(*field).is_some_and(|found| found.passes(test, false)),
         }
     }
 
@@ -188,209 +292,29 @@ impl Node {
                 values.iter_mut().for_each(fold);
                 values.sort_unstable();
             }
+            Self::Test(_, Test::Like(pattern)) if !pattern.is_folded => pattern.make_ascii_lowercase(),
+            Self::Test(_, Test::Like(_) | Test::Time(_) | Test::Is(_)) => {}
+        }
+    }
+
+    fn needs_format_4(&self) -> bool {
+        match self {
+            Self::All(nodes) | Self::Any(nodes) => nodes.iter().any(Self::needs_format_4),
+            Self::Not(node) => node.needs_format_4(),
+            Self::Test(_, Test::Compare(..) | Test::In(_) | Test::Has(_)) => false,
+            Self::Test(_, Test::Time(_) | Test::Like(_) | Test::Is(_)) => true,
+        }
+    }
+
+    /// What `AND` joins, through any parentheses.
+    fn terms(&self) -> Vec<&Self> {
+        match self {
+            Self::All(nodes) => nodes.iter().flat_map(Self::terms).collect(),
+            Self::Any(_) | Self::Not(_) | Self::Test(..) => vec![self],
         }
     }
 
     fn negated_if(self, negate: bool) -> Self {
         if negate { Self::Not(Box::new(self)) } else { self }
-    }
-}
-
-/// Recursive descent. `NOT`, `IN` and `:` can be part of field names, and are operators only where no field is meant.
-struct Grammar<'a> {
-    parser: Parser<'a>,
-    fields: Vec<Field>,
-    comparisons: usize,
-}
-
-impl<'a> Grammar<'a> {
-    fn any(&mut self, depth: usize) -> Result<Node, Invalid> {
-        self.joined("OR", Self::all, Node::Any, depth)
-    }
-
-    fn all(&mut self, depth: usize) -> Result<Node, Invalid> {
-        self.joined("AND", Self::term, Node::All, depth)
-    }
-
-    fn joined(
-        &mut self,
-        keyword: &str,
-        part: fn(&mut Self, usize) -> Result<Node, Invalid>,
-        join: fn(Vec<Node>) -> Node,
-        depth: usize,
-    ) -> Result<Node, Invalid> {
-        let mut nodes = vec![part(self, depth)?];
-        while self.parser.keyword(keyword) {
-            nodes.push(part(self, depth)?);
-        }
-        Ok(<[Node; 1]>::try_from(nodes).map_or_else(join, |[only]| only))
-    }
-
-    fn term(&mut self, depth: usize) -> Result<Node, Invalid> {
-        if depth > EXPRESSION_DEPTH_MAX {
-            return Err(too_many("levels of parentheses and NOT", EXPRESSION_DEPTH_MAX));
-        }
-        if self.parser.skip("(") {
-            let node = self.any(depth + 1)?;
-            return if self.parser.skip(")") { Ok(node) } else { Err(self.parser.expected("AND, OR or )")) };
-        }
-        if !self.is_at_whole_field() && self.parser.keyword("NOT") {
-            return Ok(self.term(depth + 1)?.negated_if(true));
-        }
-        self.comparison()
-    }
-
-    /// Whether an operator follows the next word.
-    fn is_at_whole_field(&self) -> bool {
-        let mut ahead = self.parser;
-        ahead.skip(self.parser.token());
-        ahead.rest.starts_with(['=', '<', '>', '!', ':']) || list_start(&mut ahead).is_some()
-    }
-
-    fn comparison(&mut self) -> Result<Node, Invalid> {
-        self.comparisons += 1;
-        if self.comparisons > EXPRESSION_COMPARISONS_MAX {
-            return Err(too_many("comparisons", EXPRESSION_COMPARISONS_MAX));
-        }
-        let field = self.field()?;
-        let (test, negate) = if self.parser.skip(":") {
-            if self.parser.token() == "null" {
-                return Err(self.parser.expected("an element other than null"));
-            }
-            (Test::Has(self.value(Operator::Equal)?), false)
-        } else if self.parser.skip("!=") {
-            (Test::Compare(Operator::Equal, self.value(Operator::Equal)?), true)
-        } else if let Some(negate) = list_start(&mut self.parser) {
-            (Test::In(self.list()?), negate)
-        } else {
-            let operator = self.parser.operator();
-            let operator =
-                operator.ok_or_else(|| self.parser.expected("one of =, !=, <, <=, >, >=, : and IN ("))?;
-            (Test::Compare(operator, self.value(operator)?), false)
-        };
-        Ok(Node::Test(field, test).negated_if(negate))
-    }
-
-    /// Returns its position in `fields`.
-    fn field(&mut self) -> Result<usize, Invalid> {
-        let word = self.parser.token();
-        let path: Cow<'a, str> = match word.rsplit_once(':') {
-            Some((path, _)) if !word.starts_with('"') && !self.is_at_whole_field() => {
-                path::validate(path, "filter")?;
-                self.parser.skip(path);
-                path.into()
-            }
-            _ => self.parser.field()?,
-        };
-        Ok(self.fields.iter().position(|field| field.path == path).unwrap_or_else(|| {
-            self.fields.push(Field { path: path.into_owned(), ignore_case: false });
-            self.fields.len() - 1
-        }))
-    }
-
-    fn value(&mut self, operator: Operator) -> Result<Value<'static>, Invalid> {
-        self.parser.value(operator).map(Value::into_owned)
-    }
-
-    fn list(&mut self) -> Result<Vec<Value<'static>>, Invalid> {
-        let mut values = Vec::new();
-        while !self.parser.skip(")") {
-            if !values.is_empty() && !self.parser.skip(",") {
-                return Err(self.parser.expected("a comma or )"));
-            }
-            if values.len() == IN_VALUES_MAX {
-                return Err(too_many("values after one IN", IN_VALUES_MAX));
-            }
-            values.push(self.value(Operator::Equal)?);
-        }
-        values.sort_unstable();
-        Ok(values)
-    }
-}
-
-/// Consumes `IN (` or `NOT IN (`, and says whether it was the latter.
-fn list_start(parser: &mut Parser<'_>) -> Option<bool> {
-    let mut ahead = *parser;
-    let negate = ahead.keyword("NOT");
-    (ahead.keyword("IN") && ahead.skip("(")).then(|| {
-        *parser = ahead;
-        negate
-    })
-}
-
-fn too_many(what: &str, limit: usize) -> Invalid {
-    Invalid::new("filter", format!("has too many {what}; the limit is {limit}")).limit(limit)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const DOCUMENT: &[u8] =
-        br#"{"a":1, "s":"Xy", "t":true, "z":null, "o":{"b":2.50}, "tags":["rust", 5, null, {}],
-        "og:title":"x", "og:tags":[1], "not":"y", "in":3, "or":4, "two words":[true]}"#;
-
-    #[test]
-    fn conditions_mean_what_the_manual_says() {
-        let holding = r#"a = 1.0; a != 2; missing != 1; a != "1"; z = null; missing = null; o != null; o.b >= 2.5; s < "x"
-            a IN (3, 1); missing IN (1, null); a NOT IN (); NOT a IN (2); tags:"rust"; tags : 5; tags:5e0; "two words":true
-            a = 1 OR a = 2 AND t = false; NOT a = 2 AND NOT(NOT (t = true)); (a=2 or a=1)and(t=true)
-            og:title="x"; og:title IN ("x"); og:tags:1; not="y"; not IN ("y"); NOT in = 4; in in (3); or = 5 OR or = 4"#;
-        let failing = r#"a = "1"; a > "0"; a < true; missing < 1; o = null; tags = "rust"; a:1; tags:"5"; a IN (); s = "xy"
-            (a = 1 OR a = 2) AND t = false; NOT a = 1 AND t = true; z != null; a.b = 1"#;
-        for (list, expected) in [(holding, true), (failing, false)] {
-            for text in list.split([';', '\n']) {
-                assert_eq!(Expression::parse(text).unwrap().matches(DOCUMENT), expected, "{text}");
-            }
-        }
-        let folded = Expression::parse(r#"s IN ("Z", "xY") AND tags:"RUST" AND not != "Y""#).unwrap();
-        assert!(folded.ignoring_case(&["s".to_owned(), "tags".to_owned()]).matches(DOCUMENT));
-    }
-
-    #[test]
-    fn stored_numbers_of_any_length_compare_exactly_from_format_4() {
-        for (number, text) in [
-            ("26.339999999999999857891452847979962825775146484375", "n > 20 AND n < 26.34 AND n != 26.34"),
-            ("-1.00000000000000000000000000000000000000000000000001", "n < -1 AND n > -1.0000001"),
-            ("1e-99999", "n > 0 AND n < 1e-32769"),
-            ("-1e-99999999999999999999", "n < 0 AND n > -1e-32769"),
-            ("1e99999", "n > 9e32766"),
-            ("0e99999999999999999999", "n IN (0)"),
-            ("[0e99999999999999999999]", "n:0"),
-        ] {
-            let (body, condition) = (format!(r#"{{"n":{number}}}"#), Expression::parse(text).unwrap());
-            let document = Source { id: "", sort: None, flags: 0, body: body.as_bytes() };
-            assert!(condition.matches_stored(document), "{number}: {text}");
-            assert!(!condition.matches_in_format(document, format::V3), "{number}: {text}");
-        }
-    }
-
-    #[test]
-    fn refusals_name_the_place_or_the_limit() {
-        let list = |count| format!("a IN ({})", vec!["1"; count].join(","));
-        assert!(Expression::parse(&list(IN_VALUES_MAX)).is_ok());
-        for (text, limit) in [
-            (list(IN_VALUES_MAX + 1), IN_VALUES_MAX),
-            ("(".repeat(60_000), EXPRESSION_DEPTH_MAX),
-            ("NOT ".repeat(10_000), EXPRESSION_DEPTH_MAX),
-            ("a=1 OR ".repeat(100), EXPRESSION_COMPARISONS_MAX),
-            (" ".repeat(EXPRESSION_BYTES_MAX + 1), EXPRESSION_BYTES_MAX),
-        ] {
-            assert_eq!(Expression::parse(&text).unwrap_err().limit, Some(limit));
-        }
-        for (text, cause) in [
-            ("", "a field name at character 1"),
-            ("(a = 1", "AND, OR or ) at character 7"),
-            ("a = 1)", "the end at character 6"),
-            ("a IN (1 2)", "a comma"),
-            ("a IN (1,)", "double quotes"),
-            ("tags:rust", "double quotes"),
-            ("tags:null", "other than null"),
-            ("a < null", "has an order"),
-            ("a ~ 1", "one of ="),
-        ] {
-            let detail = Expression::parse(text).unwrap_err().detail;
-            assert!(detail.contains(cause), "{text}: {detail}");
-        }
     }
 }

@@ -53,7 +53,9 @@ impl<'a> Operand<'a> {
     pub fn as_kind(&self, kind: FieldKind) -> Option<Value<'a>> {
         let value = match self {
             Self::Literal(value) => value.clone(),
-            Self::Parameter(text) if kind == FieldKind::String => Value::Text(Cow::Borrowed(text)),
+            Self::Parameter(text) if matches!(kind, FieldKind::String | FieldKind::Timestamp) => {
+                return Value::Text(Cow::Borrowed(*text)).indexed_as(kind);
+            }
             Self::Parameter(text) => Value::from_json(text).filter(|value| *value != Value::Null)?,
         };
         value.kind().is_none_or(|own| own == kind).then_some(value)
@@ -92,7 +94,7 @@ impl<'a> Criteria<'a> {
             path::validate(field, field)?;
             within(field, value.len(), FILTER_BYTES_MAX, "bytes")?;
             comparisons.push(Comparison {
-                field: field.into(),
+                field: path::canonical(field),
                 operator: Operator::Equal,
                 operand: Operand::Parameter(value),
             });
@@ -112,6 +114,10 @@ pub(super) fn within(parameter: &str, count: usize, limit: usize, unit: &str) ->
         return Err(Invalid::new(parameter, format!("has {count} {unit}; the limit is {limit}")).limit(limit));
     }
     Ok(())
+}
+
+pub(super) fn canonical(field: Cow<'_, str>) -> Cow<'_, str> {
+    if path::is_extended(&field) { Cow::Owned(path::canonical(&field).into_owned()) } else { field }
 }
 
 #[derive(Clone, Copy)]
@@ -148,10 +154,13 @@ impl<'a> Parser<'a> {
     }
 
     fn comparison(&mut self) -> Result<Comparison<'a>, Invalid> {
-        let field = self.field()?;
+        let field = canonical(self.field()?);
         let operator = self
             .operator()
             .ok_or_else(|| self.expected("one of =, <, <=, > and >=").because(BeyondRange::Operator))?;
+        if self.token().eq_ignore_ascii_case("TIMESTAMP") {
+            return Err(self.expected("a JSON literal").because(BeyondRange::Operator));
+        }
         Ok(Comparison { field, operator, operand: Operand::Literal(self.value(operator)?) })
     }
 
@@ -172,10 +181,11 @@ impl<'a> Parser<'a> {
     }
 
     fn order(&mut self) -> Result<Order<'a>, Invalid> {
-        let field = self.field()?;
+        let field = canonical(self.field()?);
         Ok(Order { field, descending: !self.keyword("asc") && self.keyword("desc") })
     }
 
+    /// A path as it is written.
     pub fn field(&mut self) -> Result<Cow<'a, str>, Invalid> {
         let token = self.token();
         let field = match Value::from_json(token) {
@@ -196,8 +206,11 @@ impl<'a> Parser<'a> {
         if self.skip(",") { Ok(()) } else { Err(self.expected("asc, desc or a comma")) }
     }
 
-    /// The next JSON string or bare word, without consuming it. Empty if there is neither.
+    /// The next JSON string, path with a leading dot or bare word, without consuming it. Empty if there is none.
     pub fn token(&self) -> &'a str {
+        if path::is_extended(self.rest) {
+            return self.rest.get(..path::extended_len(self.rest)).unwrap_or_default();
+        }
         if self.rest.starts_with('"') {
             let string = serde_json::Deserializer::from_str(self.rest).into_iter::<&RawValue>().next();
             return string.and_then(Result::ok).map_or("", RawValue::get);

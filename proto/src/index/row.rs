@@ -46,13 +46,18 @@ impl<'a> Source<'a> {
 
     /// The same, where `stored` gives what the body has at `path`.
     pub(super) fn value_from(&self, path: &str, stored: impl FnOnce() -> Found<'a>) -> Option<Value<'a>> {
-        match (path, self.sort) {
-            ("id", _) if self.flags & DOCUMENT_ADD_ID != 0 => Some(Value::Text(self.id.into())),
-            ("sort", Some(sort)) if self.flags & DOCUMENT_ADD_SORT != 0 => Some(Value::Text(sort.into())),
-            _ => match stored() {
-                Found::Value(json) => Value::from_json(json),
-                Found::Nothing | Found::NoObject => Some(Value::Null),
-            },
+        self.added(path).map(|text| Value::Text(text.into())).or_else(|| match stored() {
+            Found::Value(json) => Value::from_json(json),
+            Found::Nothing | Found::NoObject => Some(Value::Null),
+        })
+    }
+
+    /// The `id` or `sort` that a read adds at `path`.
+    pub(crate) fn added(&self, path: &str) -> Option<&'a str> {
+        match path {
+            "id" if self.flags & DOCUMENT_ADD_ID != 0 => Some(self.id),
+            "sort" if self.flags & DOCUMENT_ADD_SORT != 0 => self.sort,
+            _ => None,
         }
     }
 
@@ -109,9 +114,14 @@ impl wire::IndexInfo {
         !self.global && self.has_plain_fields()
     }
 
-    /// Whether it has neither array nor descending fields.
+    /// Whether it has no array, descending or timestamp field.
     pub fn has_plain_fields(&self) -> bool {
-        !self.fields.iter().any(|field| field.array || field.descending)
+        !self.has_times() && !self.fields.iter().any(|field| field.array || field.descending)
+    }
+
+    /// Whether it has a timestamp field, which a release before data format 4 would take for a string.
+    pub fn has_times(&self) -> bool {
+        self.fields.iter().any(|field| field.kind() == wire::FieldKind::Timestamp)
     }
 
     /// Whether its rows need claims, so that a write may involve other shards.
@@ -152,7 +162,6 @@ pub fn rows(index: &wire::IndexInfo, document: Source<'_>) -> Result<Vec<Placed>
     // Tags and terminators do not count.
     let (bytes_max, mut nulls) = (INDEX_VALUE_BYTES_MAX + 2 * index.fields.len(), 0);
     for (position, field) in (0..).zip(&index.fields) {
-        let fits = |value: &Value<'_>| value.kind().is_none_or(|kind| kind == field.kind());
         let extend = |placed: &mut Placed, add: &dyn Fn(&mut Vec<u8>)| {
             let start = placed.row.values.len();
             add(&mut placed.row.values);
@@ -172,7 +181,8 @@ pub fn rows(index: &wire::IndexInfo, document: Source<'_>) -> Result<Vec<Placed>
                 extend(placed, &|values| values.extend_from_slice(element))?;
             }
         } else {
-            let value = document.value(&field.path).filter(fits).ok_or(BadValue(position))?;
+            let value = document.value(&field.path).and_then(|value| value.indexed_as(field.kind()));
+            let value = value.ok_or(BadValue(position))?;
             nulls += usize::from(value == Value::Null);
             for placed in &mut rows {
                 placed.row.complete = nulls == 0;
@@ -192,9 +202,7 @@ fn elements(
     let mut elements = BTreeSet::new();
     for json in document.elements(&field.path)?.into_iter().filter(|&json| json != "null") {
         let mut encoding = Vec::new();
-        Value::from_json(json)
-            .filter(|value| value.kind() == Some(field.kind()))?
-            .encode(field.ignore_case, &mut encoding);
+        Value::from_json(json)?.indexed_as(field.kind())?.encode(field.ignore_case, &mut encoding);
         elements.insert(encoding);
         if elements.len() > index.elements_max() {
             return None;

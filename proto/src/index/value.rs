@@ -1,10 +1,11 @@
 //! Indexed values and their order-preserving encoding: null, false, true, numbers, then text by its bytes.
 //!
-//! The encoding is part of data format 2 and must never change.
+//! The encoding is part of data format 2 and must never change. An instant is the number of its Unix microseconds.
 
 use std::borrow::Cow;
 
 use crate::decimal::Decimal;
+use crate::time::Time;
 use crate::wire::FieldKind;
 
 /// The value of one field.
@@ -48,6 +49,16 @@ impl<'a> Value<'a> {
             Self::Boolean(_) => Some(FieldKind::Boolean),
             Self::Number(_) => Some(FieldKind::Number),
             Self::Text(_) => Some(FieldKind::String),
+        }
+    }
+
+    /// What a document's value is in an index field of this type. `None` if it does not fit.
+    pub(crate) fn indexed_as(self, kind: FieldKind) -> Option<Self> {
+        match (&self, kind) {
+            (Self::Text(text), FieldKind::Timestamp) => {
+                Decimal::parse(&Time::parse(text)?.unix_micros().to_string()).map(Self::Number)
+            }
+            _ => self.kind().is_none_or(|own| own == kind).then_some(self),
         }
     }
 

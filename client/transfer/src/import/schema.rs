@@ -32,7 +32,7 @@ impl Schema {
         for field in indexes(client, name).await?.into_iter().flatten().flat_map(|index| index.fields) {
             let kind = match field.kind {
                 _ if field.array => ColumnType::Json,
-                FieldType::String => ColumnType::Text,
+                FieldType::String | FieldType::Timestamp => ColumnType::Text,
                 FieldType::Number => ColumnType::Number,
                 FieldType::Boolean => ColumnType::Boolean,
                 _ => continue,

@@ -1,0 +1,194 @@
+//! The patterns of `LIKE` and `ILIKE`.
+//!
+//! The parts between `%` have fixed lengths, so the leftmost place of each is the best one. Matching therefore never
+//! backtracks, and takes time linear in the text.
+
+use std::collections::BTreeMap;
+
+use super::{Invalid, case_folding};
+use crate::limits::PATTERN_PART_CHARS_MAX;
+
+/// The characters before, between or after `%`. `None` stands for `_`.
+type Part = Vec<Option<char>>;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Pattern {
+    source: String,
+    /// It is of `ILIKE`, so the text must be [folded](case_folding::fold) as the parts are.
+    pub is_folded: bool,
+    /// What precedes the first wildcard.
+    prefix: String,
+    start: Part,
+    middle: Vec<Needle>,
+    /// `None` without `%`.
+    end: Option<Part>,
+}
+
+impl Pattern {
+    pub fn parse(source: &str, is_folded: bool) -> Result<Self, Invalid> {
+        let literal = |character| Some(if is_folded { case_folding::fold(character) } else { character });
+        let dangling = || Invalid::new("filter", "has a pattern that ends with a backslash; double it to match one");
+        let (mut parts, mut part, mut characters) = (Vec::new(), Part::new(), source.chars());
+        while let Some(character) = characters.next() {
+            match character {
+                '%' => parts.push(std::mem::take(&mut part)),
+                '_' => part.push(None),
+                '\\' => part.push(literal(characters.next().ok_or_else(dangling)?)),
+                _ => part.push(literal(character)),
+            }
+        }
+        let mut parts = parts.into_iter();
+        let (start, end) = match parts.next() {
+            Some(start) => (start, Some(part)),
+            None => (part, None),
+        };
+        let middle = parts.filter(|part| !part.is_empty()).map(|part| Needle::new(&part));
+        Ok(Self {
+            source: source.to_owned(),
+            is_folded,
+            prefix: start.iter().map_while(|character| *character).collect(),
+            start,
+            middle: middle.collect::<Result<_, _>>()?,
+            end,
+        })
+    }
+
+    /// For a field whose text has a-z in place of A-Z.
+    pub fn make_ascii_lowercase(&mut self) {
+        // Case is no syntax, so it parses again.
+        if let Ok(lower) = Self::parse(&self.source.to_ascii_lowercase(), self.is_folded) {
+            *self = lower;
+        }
+    }
+
+    /// What the row of every match starts with, in an index field that does or does not ignore case.
+    pub fn prefix(&self, index_ignores_case: bool) -> &str {
+        // Indexes fold only ASCII, but the Kelvin sign folds to k and the long s to s.
+        let has_other_rows = |character: char| match character {
+            'k' | 's' => true,
+            'a'..='z' => !index_ignores_case,
+            _ => !character.is_ascii(),
+        };
+        self.prefix.split(|character| self.is_folded && has_other_rows(character)).next().unwrap_or_default()
+    }
+
+    pub fn matches(&self, text: &str) -> bool {
+        let fits = |wanted: Option<char>, own: Option<char>| own.is_some() && (wanted.is_none() || wanted == own);
+        let mut rest = text.chars();
+        if !self.start.iter().all(|&wanted| fits(wanted, rest.next())) {
+            return false;
+        }
+        let Some(end) = &self.end else { return rest.next().is_none() };
+        end.iter().rev().all(|&wanted| fits(wanted, rest.next_back()))
+            && self.middle.iter().try_fold(rest.as_str(), |rest, needle| needle.after(rest)).is_some()
+    }
+}
+
+/// A part between two `%`, which must be searched for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Needle {
+    Text(String),
+    /// For the shift-and algorithm (Baeza-Yates and Gonnet, 1992). Each bit stands for a place in the part.
+    Places { of_character: BTreeMap<char, u128>, of_wildcards: u128, last: u128 },
+}
+
+const _: () = assert!(PATTERN_PART_CHARS_MAX <= u128::BITS as usize);
+
+impl Needle {
+    fn new(part: &[Option<char>]) -> Result<Self, Invalid> {
+        if let Some(text) = part.iter().copied().collect::<Option<String>>() {
+            return Ok(Self::Text(text));
+        }
+        if part.len() > PATTERN_PART_CHARS_MAX {
+            let detail = format!(
+                "has a pattern with _ among {} characters between two %; the limit is {PATTERN_PART_CHARS_MAX}",
+                part.len()
+            );
+            return Err(Invalid::new("filter", detail).limit(PATTERN_PART_CHARS_MAX));
+        }
+        let (mut of_character, mut of_wildcards, mut last) = (BTreeMap::<char, u128>::new(), 0_u128, 0_u128);
+        for (place, wanted) in part.iter().enumerate() {
+            last = 1 << place;
+            match wanted {
+                Some(character) => *of_character.entry(*character).or_default() |= last,
+                None => of_wildcards |= last,
+            }
+        }
+        Ok(Self::Places { of_character, of_wildcards, last })
+    }
+
+    /// What follows its first occurrence.
+    fn after<'a>(&self, text: &'a str) -> Option<&'a str> {
+        match self {
+            Self::Text(needle) => text.split_once(needle.as_str()).map(|(_, rest)| rest),
+            Self::Places { of_character, of_wildcards, last } => {
+                let (mut rest, mut reached) = (text.chars(), 0_u128);
+                while reached & last == 0 {
+                    let fitting = of_character.get(&rest.next()?).copied().unwrap_or(0) | of_wildcards;
+                    reached = ((reached << 1) | 1) & fitting;
+                }
+                Some(rest.as_str())
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// The definition, which takes exponential time.
+    fn backtracks(pattern: &[char], text: &[char]) -> bool {
+        match pattern {
+            [] => text.is_empty(),
+            ['%', rest @ ..] => (0..=text.len()).any(|skipped| backtracks(rest, &text[skipped..])),
+            ['_', rest @ ..] => !text.is_empty() && backtracks(rest, &text[1..]),
+            ['\\', wanted, rest @ ..] | [wanted, rest @ ..] => {
+                text.first() == Some(wanted) && backtracks(rest, &text[1..])
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn matching_agrees_with_backtracking(
+            source in r"(a|é|%|%|_|\\[a%_\\]){0,7}",
+            texts in prop::collection::vec(r"(a|a|é|é|[%_\\]){0,7}", 30)
+        ) {
+            let (pattern, characters) = (Pattern::parse(&source, false).unwrap(), Vec::from_iter(source.chars()));
+            for text in texts {
+                let expected = backtracks(&characters, &Vec::from_iter(text.chars()));
+                prop_assert_eq!(pattern.matches(&text), expected, "{}", text);
+                prop_assert!(!expected || text.starts_with(pattern.prefix(false)));
+            }
+        }
+    }
+
+    #[test]
+    fn patterns_that_defeat_backtracking_finish() {
+        let text = "a".repeat(100_000);
+        let longest = format!("%{}_b%", "a".repeat(PATTERN_PART_CHARS_MAX - 2));
+        for source in ["%a_".repeat(5000) + "%b%", format!("%{}b%", "a".repeat(30_000)), longest.clone()] {
+            let pattern = Pattern::parse(&source, false).unwrap();
+            assert!(!pattern.matches(&text) && pattern.matches(&format!("{text}b")));
+        }
+        let refusal = Pattern::parse(&longest.replace('_', "__"), false).unwrap_err();
+        assert_eq!(refusal.limit, Some(PATTERN_PART_CHARS_MAX));
+    }
+
+    #[test]
+    fn a_prefix_ends_where_matches_can_have_other_rows() {
+        for (source, is_folded, keeping_case, ignoring_case) in [
+            (r"És\%k_x%", false, "És%k", "És%k"),
+            ("%a", false, "", ""),
+            ("1-Ada%", true, "1-", "1-ada"),
+            ("MarK%", true, "", "mar"),
+            ("Zoé", true, "", "zo"),
+        ] {
+            let pattern = Pattern::parse(source, is_folded).unwrap();
+            assert_eq!((pattern.prefix(false), pattern.prefix(true)), (keeping_case, ignoring_case));
+        }
+    }
+}
