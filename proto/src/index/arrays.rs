@@ -3,7 +3,6 @@
 
 use super::Expression;
 use super::expression::{Node, Test};
-use super::value::Value;
 use crate::ClusterMap;
 use crate::wire::IndexState;
 
@@ -24,6 +23,10 @@ pub(super) fn explain(path: &str) -> String {
     )
 }
 
+fn is_has(test: &Test) -> bool {
+    matches!(test, Test::Has(_)) || matches!(test, Test::Time(inner) if is_has(inner))
+}
+
 /// The first field that is `wanted` and compared with a value other than null.
 fn compared(node: &Node, wanted: &dyn Fn(usize) -> bool) -> Option<usize> {
     match node {
@@ -31,18 +34,11 @@ fn compared(node: &Node, wanted: &dyn Fn(usize) -> bool) -> Option<usize> {
         // `tags = "a" OR tags:"a"` is how an application reads a field that is becoming an array.
         Node::Any(nodes) => {
             let has = |field| {
-                nodes.iter().any(|node| matches!(node, Node::Test(own, Test::Has(_)) if *own == field))
+                nodes.iter().any(|node| matches!(node, Node::Test(own, test) if *own == field && is_has(test)))
             };
             nodes.iter().find_map(|node| compared(node, &|field| wanted(field) && !has(field)))
         }
         Node::Not(node) => compared(node, wanted),
-        Node::Test(field, test) => {
-            let has_value = match test {
-                Test::Compare(_, value) => *value != Value::Null,
-                Test::In(values) => values.iter().any(|value| *value != Value::Null),
-                Test::Has(_) => false,
-            };
-            (has_value && wanted(*field)).then_some(*field)
-        }
+        Node::Test(field, test) => (test.needs_single_value() && wanted(*field)).then_some(*field),
     }
 }

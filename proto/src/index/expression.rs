@@ -11,7 +11,7 @@ use std::cell::OnceCell;
 
 use super::filter::Operator;
 use super::like::Pattern;
-use super::row::{self, Source};
+use super::row::Source;
 use super::value::Value;
 use super::{Invalid, case_folding, path};
 use crate::decimal::Decimal;
@@ -66,6 +66,17 @@ pub(super) enum Type {
 }
 
 impl Test {
+    /// Whether only a single value other than null can pass, so that it makes no sense for an array.
+    pub fn needs_single_value(&self) -> bool {
+        match self {
+            Self::Compare(_, value) => *value != Value::Null,
+            Self::In(values) => values.iter().any(|value| *value != Value::Null),
+            Self::Time(test) => test.needs_single_value(),
+            Self::Like(_) => true,
+            Self::Has(_) | Self::Is(_) => false,
+        }
+    }
+
     fn depends_on_case(&self) -> bool {
         let is_text = |value: &Value<'_>| matches!(value, Value::Text(text) if !text.is_empty());
         match self {
@@ -214,7 +225,7 @@ impl<'a> Found<'a> {
 
     fn elements(&self, as_time: bool) -> &[Value<'a>] {
         self.decoded(as_time).elements.get_or_init(|| {
-            let all = row::array_elements(self.stored).unwrap_or_default();
+            let all = path::elements(self.stored, &self.field.path).unwrap_or_default();
             let decode = |json| self.read(Value::from_json(json).or_else(|| self.long_number(json))?, as_time);
             let mut values: Vec<_> = all.into_iter().filter_map(decode).collect();
             values.sort_unstable();

@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use serde_json::value::RawValue;
 
 use super::value::Value;
-use super::{BeyondRange, Invalid, path};
+use super::{BeyondRange, Invalid, arrays, path};
 use crate::limits::{FILTER_BYTES_MAX, FILTER_COMPARISONS_MAX, INDEX_FIELDS_MAX, NUMBER_DIGITS_MAX};
 use crate::wire::FieldKind;
 
@@ -91,7 +91,7 @@ impl<'a> Criteria<'a> {
         let mut comparisons = Parser::new("filter", filter)?.list(Parser::comparison, Parser::and)?;
         let order = Parser::new("orderBy", order_by)?.list(Parser::order, Parser::comma)?;
         for (field, value) in equal {
-            path::validate(field, field)?;
+            path::validate_single(field, field)?;
             within(field, value.len(), FILTER_BYTES_MAX, "bytes")?;
             comparisons.push(Comparison {
                 field: path::canonical(field),
@@ -158,6 +158,9 @@ impl<'a> Parser<'a> {
         let operator = self
             .operator()
             .ok_or_else(|| self.expected("one of =, <, <=, > and >=").because(BeyondRange::Operator))?;
+        if path::has_each(&field) && self.token() != "null" {
+            return Err(Invalid::new(self.parameter, arrays::explain(&field)));
+        }
         if self.token().eq_ignore_ascii_case("TIMESTAMP") {
             return Err(self.expected("a JSON literal").because(BeyondRange::Operator));
         }
@@ -182,6 +185,7 @@ impl<'a> Parser<'a> {
 
     fn order(&mut self) -> Result<Order<'a>, Invalid> {
         let field = canonical(self.field()?);
+        path::validate_single(&field, self.parameter)?;
         Ok(Order { field, descending: !self.keyword("asc") && self.keyword("desc") })
     }
 

@@ -9,11 +9,10 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use prost::Message as _;
-use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 
 use super::global;
-use super::path::{Found, find};
+use super::path::{self, Found, find};
 use super::value::Value;
 use crate::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use crate::key::hash_id;
@@ -63,14 +62,8 @@ impl<'a> Source<'a> {
 
     /// The JSON of each element of the array at `path`. Empty if it is missing, and `None` if it is no array.
     pub(super) fn elements(&self, path: &str) -> Option<Vec<&'a str>> {
-        array_elements(find(self.body, path))
+        path::elements(find(self.body, path), path)
     }
-}
-
-pub(super) fn array_elements(array: Found<'_>) -> Option<Vec<&str>> {
-    let Found::Value(json) = array else { return Some(Vec::new()) };
-    let elements: Vec<&RawValue> = serde_json::from_str(json).ok()?;
-    Some(elements.into_iter().map(RawValue::get).collect())
 }
 
 /// A document's values in one index.

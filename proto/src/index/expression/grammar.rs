@@ -8,7 +8,7 @@ use super::{Expression, Field, Node, Test, Type};
 use crate::index::filter::{Operator, Parser, canonical};
 use crate::index::like::Pattern;
 use crate::index::value::Value;
-use crate::index::{Invalid, path};
+use crate::index::{Invalid, arrays, path};
 use crate::limits::{EXPRESSION_BYTES_MAX, EXPRESSION_COMPARISONS_MAX, EXPRESSION_DEPTH_MAX, IN_VALUES_MAX};
 use crate::wire::FieldKind;
 
@@ -105,7 +105,7 @@ impl<'a> Grammar<'a> {
             };
             self.parser.skip(self.parser.token());
             let pattern = Box::new(Pattern::parse(&source, is_folded)?);
-            return Ok(Node::Test(field, Test::Like(pattern)).negated_if(negate));
+            return Ok(self.test(field, Test::Like(pattern))?.negated_if(negate));
         }
         if let Some((negate, wanted)) = type_test(&mut self.parser) {
             return Ok(Node::Test(field, Test::Is(wanted)).negated_if(negate));
@@ -153,7 +153,17 @@ impl<'a> Grammar<'a> {
             Some(instant) => Test::Time(Box::new(test(instant))),
             None => test(self.parser.value(operator)?.into_owned()),
         };
-        Ok(Node::Test(field, test))
+        self.test(field, test)
+    }
+
+    /// Refuses to compare a path with `[]`, which is an array in every document, with a single value.
+    fn test(&self, field: usize, test: Test) -> Result<Node, Invalid> {
+        match self.fields.get(field) {
+            Some(Field { path, .. }) if path::has_each(path) && test.needs_single_value() => {
+                Err(Invalid::new("filter", arrays::explain(path)))
+            }
+            _ => Ok(Node::Test(field, test)),
+        }
     }
 
     /// `None` unless `TIMESTAMP` comes next.
@@ -189,15 +199,15 @@ impl<'a> Grammar<'a> {
             values.sort_unstable();
             Test::In(values)
         };
-        let at_one_of = |instants| Node::Test(field, Test::Time(Box::new(one_of(instants))));
-        Ok(if instants.is_empty() {
-            Node::Test(field, one_of(values))
+        let at_one_of = |instants| self.test(field, Test::Time(Box::new(one_of(instants))));
+        if instants.is_empty() {
+            self.test(field, one_of(values))
         } else if values.iter().all(|value| *value == Value::Null) {
             // As one test, a timestamp index serves it.
             at_one_of([values, instants].concat())
         } else {
-            Node::Any(vec![at_one_of(instants), Node::Test(field, one_of(values))])
-        })
+            Ok(Node::Any(vec![at_one_of(instants)?, Node::Test(field, one_of(values))]))
+        }
     }
 }
 
