@@ -2,6 +2,7 @@
 
 import dataclasses
 import enum
+import json
 import math
 import pickle
 import re
@@ -62,12 +63,26 @@ class Wrapped(BaseModel):
 PASS = pydantic.WrapSerializer(lambda x, handler: handler(x))
 
 
+class Pin(Secret[str]):
+    def _display(self) -> str:
+        return "hidden"
+
+
 class Counted(BaseModel):
     count: int = Field(0, serialization_alias="total")
 
 
 class Named(TypedDict):
     name: str
+
+
+class Aliased(TypedDict):
+    a: Annotated[int, Field(serialization_alias="b")]
+    b: int
+
+
+class Open(Counted, extra="allow"):
+    pass
 
 
 @dataclasses.dataclass
@@ -111,8 +126,18 @@ def test_a_dictionary_names_the_value_that_json_cannot_hold(value: Any, field: s
         (model(Annotated[list[SecretStr], pydantic.WrapSerializer(lambda x, f: f(x)[::-1])]), [SecretStr("a")], "x"),
         (model(datetime), datetime(1890, 1, 1, tzinfo=timezone(timedelta(seconds=3208))), "x"),
         (model(re.Pattern), re.compile("a", re.IGNORECASE), "x"),
-        (model(Iterable[SecretStr]), iter([SecretStr("a")]), "x"),
-        (model(Any), {"a": map(Login, [SecretStr("a")])}, "x.a"),
+        (model(Iterable[Pet]), iter([Pet(), Dog(breed="collie")]), "x[1].breed"),
+        (model(Iterable[Iterable[Pet]]), (iter([Dog(breed="collie")]) for _ in "a"), "x[0][0].breed"),
+        (model(Any), {"a": map(float, ["1", "nan"])}, "x.a[1]"),
+        (model(Iterable[int]), map(int, ["1", "a"]), "x"),
+        (model(Any), [iter([1])] * 2, "x[1]"),
+        (model(Annotated[Iterable[Pin], pydantic.PlainSerializer(lambda x: list(x))]), iter([Pin("a")]), "x"),
+        (model(Annotated[dict[int | str, int], PASS]), {1: 1, "1": 2}, "x"),
+        (model(Annotated[Any, pydantic.WrapSerializer(lambda x, f: [f(x)])]), {"a": {1: 1, "1": 2}}, "x.a"),
+        (model(dict[int | str, Annotated[int, pydantic.PlainSerializer(lambda x: x)]]), {1: 1, "1": 2}, "x"),
+        (model(dict[Annotated[str, pydantic.PlainSerializer(lambda x: x.lower())], int]), {"a": 1, "A": 2}, "x"),
+        (model(Aliased), {"a": 1, "b": 2}, "x"),
+        (model(Open), Open.model_validate({"count": 1, "total": 2}), "x.total"),
         (model(tuple[Secret[bytes], Secret[Base64Bytes]]), (Secret(b"abcd"), Secret(b"abcd")), "x[0]"),
         (Wrapped, [1.0, math.nan], "x[1]"),
         (model(Annotated[dict[str, float], PASS]), {"a": math.inf}, "x.a"),
@@ -143,6 +168,13 @@ def test_values_keep_their_stored_form(db: borough.Client, docs: Docs, id: str) 
             {"x": {"name": ""}},
         ),
         (model(masked), "ab", {"x": "ba"}),
+        (model(Iterable[Pin]), ["a"], {"x": ["a"]}),
+        (model(Any), {"a": map(Login, [SecretStr("a")])}, {"x": {"a": [{"password": "a", "tries": 0}]}}),
+        (
+            model(Annotated[Any, pydantic.PlainSerializer(lambda x: [*x.items()])]),
+            {1: 1, "1": 2},
+            {"x": [[1, 1], ["1", 2]]},
+        ),
         (model(bytes, Field(exclude=True)), b"\xff", {}),
         (model(Counted), Counted(count=5), {"x": {"total": 5}}),
         (model(Login), Login(SecretStr("a"), 2), {"x": {"password": "a", "attempts": 2}}),
@@ -255,7 +287,7 @@ def test_update_stores_a_change_where_the_model_reads_it(db: borough.Client, doc
         (model(Any), {"x": 1}, True, {"x": True}),
         (model(dict[str, int]), {"x": {"a": 1, "b": 2}}, {"b": 2}, {"x": {"b": 2}}),
         (model(dict[float, int]), {"x": {"1": 1, "2": 2}}, {2.0: 5, 3.0: 6}, {"x": {"2": 5, "3.0": 6}}),
-        (model(dict[float, int]), {"x": {"1": 1, "1.00": 2}}, {1.0: 5}, {"x": {"1.0": 5}}),
+        (model(dict[float, int]), {"x": {"1": 1, "1.00": 2}}, {2.0: 5}, {"x": {"2.0": 5}}),
         (model(set[int]), {"x": [3, 1, 2]}, {1}, {"x": [1]}),
         (model(Pet), {"x": {"name": "a", "age": 1}}, Pet(name="b"), {"x": {"name": "b", "age": 1}}),
         (model(Dog | Pet), {"x": {"breed": "a", "age": 1}}, Pet(name="b"), {"x": {"name": "b"}}),
@@ -268,6 +300,32 @@ def test_update_stores_a_change_where_the_model_reads_it(db: borough.Client, doc
         docs.put(id, before | {"n": 0})
         assert db.collection("docs", kind).update(id, changing(x=value)).data.x == value
         assert docs.get_stored(id).data == after | {"n": 0}
+
+
+def revised(kind: Any, stored: borough.Json, change: Callable[[Any], Any]) -> Any:
+    """What `update` would write."""
+    value, encode = OFFLINE.collection("docs", kind)._codec.open({"id": "a"}, stored)
+    return json.loads(encode(change(value)))
+
+
+@pytest.mark.parametrize("keys", [("1", "1.00"), ("1.0", "1")])
+def test_update_refuses_a_dictionary_whose_keys_it_cannot_tell_apart(keys: tuple[str, str]) -> None:
+    kind, stored = model(dict[float, Pet]), {"x": {key: {"name": key, "age": key} for key in keys}}
+    assert revised(kind, stored, changing(n=1)) == stored | {"n": 1}
+    with pytest.raises(borough.InvalidRequest) as refused:
+        revised(kind, stored, changing(x={1.0: Pet(name="b")}))
+    assert refused.value.field == "x"
+
+
+def test_update_keeps_the_elements_of_an_iterator() -> None:
+    kind, stored = model(Iterable[Pet]), {"x": [{"name": "a", "age": 1}]}
+    renamed = revised(kind, stored, lambda old: kind(x=map(changing(name="b"), old.x)))
+    assert renamed == {"x": [{"name": "b", "age": 1}], "n": 0}
+    assert revised(model(Iterable[Pin]), {"x": ["a"]}, changing(n=1)) == {"x": ["a"], "n": 1}
+    for counted in (kind, model(Annotated[Iterable[Pet], PASS])):
+        with pytest.raises(borough.InvalidRequest) as refused:
+            revised(counted, stored, lambda old: old.model_copy(update={"n": len(list(old.x))}))
+        assert refused.value.field == "x"
 
 
 class Member(BaseModel):
