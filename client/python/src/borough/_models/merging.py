@@ -19,6 +19,8 @@ from .._paths import MISSING, Path, refusal, value_at, with_value
 from .schema import Field
 from .writing import DecimalText, Object, Unordered, differences, objects
 
+UNMATCHED_KEYS = "the model's keys cannot be matched with the stored ones, so values would be lost; use `patch`"
+
 
 class _Marked(set[str]):
     """A `model_fields_set` with a mark. `model_copy` copies it, which tells a changed copy from a new model."""
@@ -102,6 +104,8 @@ class Merge:
         self._origins, self._allowed = origins, allowed
         self._survivors = {self._origin(part) for part in objects(new)}
         self.taken: list[Path] = []
+        self.unread_entries: list[Path] = []
+        """The stored entries that the model does not show, of the mappings that are changed rather than replaced."""
 
     def _takes(self, path: Path) -> bool:
         if takes := self._allowed is None or path in self._allowed:
@@ -122,13 +126,10 @@ class Merge:
             old = self._origin(new) or (None if is_replaced else old)
         if old is None or old.stored is MISSING:
             old = _NOTHING
-        if (
-            isinstance(new, dict)
-            and isinstance(old.dumped, dict)
-            and isinstance(old.stored, dict)
-            and not old.is_opaque
-        ):
-            return self.object(old, new, path)
+        if isinstance(new, dict) and isinstance(old.dumped, dict) and isinstance(old.stored, dict):
+            if not old.is_opaque:
+                return self.object(old, new, path)
+            _refuse_unmatched_keys(old, new, path)
         if not old.in_order and _same(old.dumped, new):
             return old.stored if not _same(old.stored, new) and self._takes(path) else new
         if isinstance(new, dict):
@@ -144,6 +145,8 @@ class Merge:
 
     def object(self, old: Old, new: Json, path: Path) -> Json:
         self._refuse_changes_of_excluded(old, new, path)
+        if isinstance(old.dumped, Object) and not old.dumped.data_keys.isdisjoint(new):
+            self.unread_entries += [(*path, name) for name in old.hidden if name not in new]
         members = {name: self._value(old.members.get(name), member, (*path, name)) for name, member in new.items()}
         needed = {source[0] for _, source, _ in old.excluded} | {source[0] for _, source in old.moved}
         for name, spelling in old.respelled.items():
@@ -214,6 +217,12 @@ class Merge:
             yield from old.hidden
             for part in (*old.members.values(), *old.items):
                 yield from self._hidden(part)
+
+
+def _refuse_unmatched_keys(old: Old, new: Json, path: Path) -> None:
+    """Such a mapping can be kept, or replaced by one with other keys."""
+    if not old.dumped.data_keys.isdisjoint(new) and not _same(old.dumped, new):
+        raise refusal(path, UNMATCHED_KEYS)
 
 
 def _order(dumped: list[Any], stored: list[Any]) -> list[int] | None:

@@ -11,7 +11,8 @@ from pydantic import TypeAdapter
 from .._errors import InvalidRequest
 from .._json import Json, dumps
 from .._paths import MISSING, Path, refusal, value_at
-from .merging import Merge, Old
+from .iterators import Recording
+from .merging import UNMATCHED_KEYS, Merge, Old
 from .reading import prepared
 from .schema import Schema
 from .writing import Object, Place, Writer, differences, parts
@@ -62,7 +63,9 @@ class Model:
 
     def reviser(self, stored: Json, value: Any) -> tuple[Any, Callable[[Any], Any]]:
         """Takes a document and its value. Returns the value to change, and what makes a document of the result."""
-        dumped, writer = self._dump(value, strict=False)
+        recording = Recording(self._schema)
+        dumped, _ = self._dump(value := recording.of(value), strict=False)
+        recording.rewind()
 
         def rewrite(changed: Any) -> Any:
             if not isinstance(new := self.write(changed), dict):
@@ -71,7 +74,7 @@ class Model:
 
         # Most documents were written by their model. They have nothing for a merge to keep, and that is slow.
         revise = rewrite if _is_as_written(stored, dumped) else self._merging(stored, dumped)
-        return self.read(stored) if writer.used_iterator else value, revise
+        return value, revise
 
     def _merging(self, stored: Json, dumped: Any) -> Callable[[Any], Any]:
         origins: dict[object, Old] = {}
@@ -82,10 +85,10 @@ class Model:
             if not isinstance(new, dict) or not isinstance(dumped, dict):
                 return new
 
-            def merge(allowed: set[Path] | None) -> tuple[Json, list[Path]]:
+            def merge(allowed: set[Path] | None) -> tuple[Json, Merge]:
                 merger = Merge(origins, new, allowed)
                 document = merger.object(old, new, ())
-                return document if stored.get("id", "") is None else _without_empty_id(document), merger.taken
+                return document if stored.get("id", "") is None else _without_empty_id(document), merger
 
             document, reread = self._faithful(new, merge)
             if reread is MISSING:
@@ -96,12 +99,12 @@ class Model:
 
         return revise
 
-    def _faithful(self, new: Json, merge: Callable[[set[Path] | None], tuple[Json, list[Path]]]) -> tuple[Json, Any]:
+    def _faithful(self, new: Json, merge: Callable[[set[Path] | None], tuple[Json, Merge]]) -> tuple[Json, Any]:
         """Keeps as much of the stored document as does not hide the change. Also returns how that reads, or `MISSING`.
 
         A validator may prefer a field that the model does not write, such as the earlier name of a renamed one.
         """
-        whole, taken = merge(None)
+        whole, merger = merge(None)
         reread = self._try_reread(whole)
         if reread is not MISSING and next(differences(new, reread), None) is None:
             return whole, reread
@@ -110,7 +113,7 @@ class Model:
         if expected is MISSING:
             return whole, reread
         allowed: set[Path] = set()
-        groups = [taken] if taken else []
+        groups = [merger.taken] if merger.taken else []
         while groups:
             group = groups.pop()
             document, _ = merge(allowed.union(group))
@@ -125,6 +128,9 @@ class Model:
                 best, best_reread = document, reread
             elif len(group) > 1:
                 groups += [group[len(group) // 2 :], group[: len(group) // 2]]
+        for path in merger.unread_entries:
+            if path not in allowed:
+                raise refusal(path[:-1], UNMATCHED_KEYS)
         return best, best_reread
 
     def _reread(self, document: Json) -> Any:
@@ -160,11 +166,13 @@ class Model:
         if strict and not isinstance(value, self._class):
             # Pydantic would write an object of another class as an empty document.
             raise InvalidRequest(f"expected {self._class.__name__}, not {type(value).__name__}")
-        writer = Writer(self._schema, strict=strict)
+        writer, recording = Writer(self._schema, strict=strict), Recording(self._schema)
         try:
-            dumped = self._json(value, None, strict)
+            dumped = self._json(value := recording.of(value), None, strict)
+        except RecursionError as error:
+            raise InvalidRequest("the value is nested too deeply") from error
         except ValueError as error:
-            raise refusal(self._fault(value), f"the value does not fit the model: {error}") from error
+            raise refusal(self._fault(value, recording), f"the value does not fit the model: {error}") from error
         document = writer.repaired(value, dumped, (), Place(self._schema.root, {}, self._schema.custom))
         if isinstance(document, Object):
             document.traits = writer.traits
@@ -174,13 +182,14 @@ class Model:
         options: dict[str, Any] = {"include": include, "warnings": "error" if strict else "none"}
         return self._adapter.dump_python(value, mode="json", by_alias=True, round_trip=True, **options)
 
-    def _fault(self, whole: Any) -> Path:
+    def _fault(self, whole: Any, recording: Recording) -> Path:
         """Pydantic does not say which part it cannot write, so this writes ever smaller parts."""
 
         def fails(names: list[Any]) -> bool:
             include: Any = dict.fromkeys(names, True)
             for step in reversed(path):
                 include = {step: include}
+            recording.rewind()
             try:
                 self._json(whole, include, True)
             except (ValueError, TypeError):

@@ -21,8 +21,8 @@ _CHILDREN = (
     *("schema", "json_schema", "lax_schema", "steps", "choices", "fields"),
     *("items_schema", "keys_schema", "values_schema", "arguments_schema"),
 )
-_SECRET_SERIALIZERS = ("_serialize_secret", "_serialize_secret_field")
-"""Pydantic's, for `Secret`, and for `SecretStr` and `SecretBytes`."""
+_SECRET_SERIALIZER = "_serialize_secret"
+"""Pydantic's, for `Secret`."""
 _SCALARS = {
     *("none", "bool", "int", "float", "decimal", "str", "bytes", "literal", "enum"),
     *("date", "time", "datetime", "timedelta", "uuid"),
@@ -156,15 +156,17 @@ class Schema:
         """Whether two classes are in one union that has no discriminator."""
         return any({one, other} <= classes for classes in self._unions)
 
-    def may_hold_secrets(self, node: Node) -> bool:
-        return any(part["type"] == "any" or _serializer_name(part) in _SECRET_SERIALIZERS for part in self._walk(node))
+    def has_custom_keys(self, node: Node) -> bool:
+        """Whether a serializer of the program's own spells the keys of a dictionary in this field."""
+        nodes = self._walk(node, FIELD_LISTS[:2])
+        return any(self._custom(part["keys_schema"]) for part in nodes if "keys_schema" in part)
 
     def secret_serializer(self, node: Node) -> SchemaSerializer | None:
         """Writes the `T` of a `Secret[T]` in `node`, if that has a stored form of its own, as `Base64Bytes` does."""
         if id(node) not in self._serializers:
             self._serializers[id(node)] = None
             for part in self._walk(node, FIELD_LISTS[:2]):
-                if _serializer_name(part) == _SECRET_SERIALIZERS[0] and (inner := self.inner(part)):
+                if _serializer_name(part) == _SECRET_SERIALIZER and (inner := self.inner(part)):
                     inside = self._walk(inner, FIELD_LISTS[:2])
                     if any("serialization" in one or one["type"] == "json" for one in inside):
                         whole = {

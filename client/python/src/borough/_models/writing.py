@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime, time, timedelta
@@ -18,13 +18,14 @@ from pydantic_core import to_jsonable_python
 
 from .._json import Json, dumps
 from .._paths import MISSING, Path, refusal
+from .iterators import ARRAYS, SIMPLE, Recorded
 from .schema import Custom, Field, Node, Schema, Shape
 
 _SECRETS = (Secret, SecretStr, SecretBytes)
 _MASK = "**********"
-_SIMPLE = {str, int, bool, type(None)}
+_COLLISION = "two keys of the dictionary are the same in JSON"
+_USED_UP = "elements of the iterator were taken before it was written; use a list"
 _SETS = (set, frozenset)
-_ARRAYS = (list, tuple, deque, *_SETS)
 _SCALARS = (float, Decimal, bytes, datetime, time, re.Pattern)
 """Those that pydantic can alter."""
 
@@ -68,11 +69,9 @@ class Writer:
         """What the JSON does not show: the class of each object, and each number that became null."""
         self.omissions: dict[Path, list[Field]] = {}
         """The fields that a wrap serializer left out. It may have been given the fields of a parent class."""
-        self.used_iterator = False
-        """Writing has used up an iterator in the value."""
 
     def repaired(self, value: Any, dumped: Any, path: Path, place: Place) -> Any:
-        if type(value) in _SIMPLE or (type(value) is float and dumped is not None):
+        if type(value) in SIMPLE or (type(value) is float and dumped is not None):
             return dumped
         if shape := self._schema.shape(type(value)):
             inside = Place(shape.node, shape.config, max(place.custom, shape.custom))
@@ -81,7 +80,7 @@ class Writer:
             if isinstance(dumped, dict):
                 return self._instance(value, shape, dumped, path, inside)
         elif place.custom:
-            self._refuse_masks(value, dumped, path, place)
+            self._refuse_hidden_losses(value, dumped, path, place)
             if place.custom is Custom.WRAP and isinstance(value, float) and not math.isfinite(value) and dumped is None:
                 self.traits[path], self.doubts[path] = str(value), f"{value} is not a JSON number"
             result = self._container(value, dumped, path, place)
@@ -93,7 +92,7 @@ class Writer:
             return self._secret(value, dumped, path, place)
         elif isinstance(value, _SCALARS):
             return self._scalar(value, dumped, path)
-        elif isinstance(value, Enum) and type(value.value) not in _SIMPLE:
+        elif isinstance(value, Enum) and type(value.value) not in SIMPLE:
             self.doubts[path] = "give the enum strings or integers as values"
         elif (result := self._container(value, dumped, path, place)) is not dumped:
             return result
@@ -102,7 +101,7 @@ class Writer:
             with suppress(json.JSONDecodeError):
                 if isinstance(parsed := json.loads(dumped), (dict, list)):
                     self.repaired(value, parsed, path, place)
-        self._refuse_masks(value, dumped, path, place)
+        self._refuse_hidden_losses(value, dumped, path, place)
         return dumped
 
     def refuse_lost_traits(self, reread: dict[Path, Any]) -> None:
@@ -124,9 +123,16 @@ class Writer:
 
     def _container(self, value: Any, dumped: Any, path: Path, place: Place) -> Any:
         """Returns `dumped` itself unless it has the parts of the value."""
-        if isinstance(value, Mapping) and isinstance(dumped, dict) and (not place.custom or len(value) == len(dumped)):
-            return self._mapping(value, dumped, path, place)
-        if isinstance(value, _ARRAYS) and isinstance(dumped, list) and len(value) == len(dumped):
+        if isinstance(value, Mapping) and isinstance(dumped, dict):
+            if not place.custom or len(value) == len(dumped):
+                return self._mapping(value, dumped, path, place)
+            if len(value) > len(dumped) and (self._schema.has_custom_keys(place.node) or _keys_collide(value)):
+                self._refuse(path, _COLLISION)
+        if isinstance(value, Recorded):
+            if value.was_used or (not place.custom and isinstance(dumped, list) and len(value.elements) > len(dumped)):
+                self._refuse(path, _USED_UP)
+            value = value.elements
+        if isinstance(value, ARRAYS) and isinstance(dumped, list) and len(value) == len(dumped):
             pairs = enumerate(zip(value, dumped, strict=True))
             items = [self.repaired(item, part, (*path, n), place) for n, (item, part) in pairs]
             return Unordered(items) if isinstance(value, _SETS) and not place.custom else items
@@ -139,13 +145,13 @@ class Writer:
     def _instance(self, value: Any, shape: Shape, dumped: Json, path: Path, place: Place) -> Object:
         self.traits[path] = type(value)
         fields = shape.fields if place.custom else self._written_fields(value, shape, dumped, path)
-        result, others = _object(dumped, value, fields), []
+        result, others = _object(dumped, value, fields), {}
         for field in fields:
             member, name = getattr(value, field.name, MISSING), field.written
             if field.excluded or member is MISSING:
                 continue
             if name not in dumped:
-                others.append(member)
+                others[name] = member
                 if place.custom is Custom.WRAP and not self._schema.declared.keys().isdisjoint(type(value).__mro__[1:]):
                     self.omissions.setdefault(path, []).append(field)
                 continue
@@ -154,13 +160,15 @@ class Writer:
             if field.misnamed and (self._schema.is_ambiguous or not field.restorable):
                 self.doubts[(*path, name)] = "give the field one alias for both writing and reading"
         for name, member in (getattr(value, "__pydantic_extra__", None) or {}).items():
+            if place.custom is not Custom.PLAIN and any(f.written == name and not f.excluded for f in fields):
+                self._refuse((*path, name), "a field and an extra field are written under this one name")
             if name in dumped:
                 result[name] = self.repaired(member, dumped[name], (*path, name), place)
             elif not place.custom:
                 self._refuse((*path, name), f"{type(value).__name__} would be written without its extra fields")
-        if others:
-            # A serializer may have written these under other names.
-            self._refuse_masks(others, result, path, place)
+        for name, member in others.items():
+            # A serializer may have written it under another name.
+            self._refuse_hidden_losses(member, result, (*path, name), place)
         return result
 
     def _written_fields(self, value: Any, shape: Shape, dumped: Json, path: Path) -> list[Field]:
@@ -192,9 +200,11 @@ class Writer:
             keys = dict(zip(dumped, value, strict=True))
         else:
             keys = {name: key for key in value if (name := self._name(key, dumped, path)) in dumped}
+            if len(keys) < sum(self._name(key, dumped, path) in dumped for key in value):
+                self._refuse(path, _COLLISION)
         for name, key in keys.items():
             result[name] = self.repaired(value[key], dumped[name], (*path, name), place)
-            is_compound = type(key) is not str and (isinstance(key, _ARRAYS) or self._schema.shape(type(key)))
+            is_compound = type(key) is not str and (isinstance(key, ARRAYS) or self._schema.shape(type(key)))
             if is_compound and place.custom is not Custom.PLAIN:
                 self.doubts[(*path, name)] = "use strings as keys, or give the key's type a validator that parses one"
         return result
@@ -203,7 +213,7 @@ class Writer:
         """The name of a key in a mapping that has lost some. Only a `TypedDict` may do so, by excluding them."""
         fields = [field for field in self._schema.dict_fields if field.name == key]
         if not isinstance(key, str):
-            self._refuse(path, "two keys of the dictionary are the same in JSON")
+            self._refuse(path, _COLLISION)
         elif key not in dumped and not fields:
             self._refuse((*path, key), "the TypedDict has no such field")
         return key if key in dumped else next((field.written for field in fields if field.written in dumped), None)
@@ -239,23 +249,25 @@ class Writer:
             self._refuse(path, "the flags would be lost; put them into the pattern, as in (?i)")
         return dumped
 
-    def _refuse_masks(self, value: Any, dumped: Any, path: Path, place: Place) -> None:
-        for secret in self._secrets(value, set()):
-            if isinstance(secret, Iterator):
-                self.used_iterator = True
-                if _contains(dumped, {_MASK}) and self._schema.may_hold_secrets(place.node):
-                    self._refuse(path, "a secret in an iterator would be stored as its mask; use a list")
-            elif secret.get_secret_value() not in ("", b"", _MASK) and _contains(dumped, {_MASK, str(secret)} - {""}):
-                self._refuse(path, "a secret would be stored as its mask; have the serializer call get_secret_value")
+    def _refuse_hidden_losses(self, value: Any, dumped: Any, path: Path, place: Place) -> None:
+        """For a value whose parts may be anywhere in its JSON."""
+        for inner, part in self._within(value, path, set()):
+            if isinstance(part, _SECRETS):
+                secret = part.get_secret_value()
+                if secret not in ("", b"", _MASK) and _contains(dumped, {_MASK, str(part)} - {""}):
+                    reason = "a secret would be stored as its mask; have the serializer call get_secret_value"
+                    self._refuse(path, reason)
+            elif isinstance(part, Recorded) and part.was_used:
+                self._refuse(inner, _USED_UP)
+            elif place.custom is Custom.WRAP and isinstance(part, Mapping) and _keys_collide(part):
+                self._refuse(inner, _COLLISION)
 
-    def _secrets(self, value: Any, seen: set[int]) -> Iterator[Any]:
-        """Also the iterators, which may have held some."""
-        if isinstance(value, (*_SECRETS, Iterator)):
-            yield value
-        elif type(value) not in _SIMPLE and id(value) not in seen:
+    def _within(self, value: Any, path: Path, seen: set[int]) -> Iterator[tuple[Path, Any]]:
+        if type(value) not in SIMPLE and id(value) not in seen:
             seen.add(id(value))
-            for _, part in parts(self._schema, value):
-                yield from self._secrets(part, seen)
+            yield path, value
+            for step, part in parts(self._schema, value):
+                yield from self._within(part, (*path, step), seen)
 
 
 def parts(schema: Schema, value: Any) -> list[tuple[Any, Any]]:
@@ -267,7 +279,9 @@ def parts(schema: Schema, value: Any) -> list[tuple[Any, Any]]:
         return [*fields, *(getattr(value, "__pydantic_extra__", None) or {}).items()]
     if isinstance(value, Mapping):
         return list(value.items())
-    return list(enumerate(value)) if isinstance(value, _ARRAYS) else []
+    if isinstance(value, Recorded):
+        value = value.elements
+    return list(enumerate(value)) if isinstance(value, ARRAYS) else []
 
 
 def objects(value: Any) -> Iterator[Object]:
@@ -297,6 +311,17 @@ def _object(dumped: Json, value: Any, fields: list[Field]) -> Object:
     result = Object(dumped)
     result.value, result.fields = value, fields
     return result
+
+
+def _keys_collide(mapping: Mapping[Any, Any]) -> bool:
+    """Whether pydantic's own spelling would make one key of two."""
+    if all(type(key) is str for key in mapping):
+        return False
+    try:
+        return len(to_jsonable_python(dict.fromkeys(mapping))) < len(mapping)
+    except (TypeError, ValueError):
+        # Only the program's serializer can write these keys.
+        return False
 
 
 def _contains(dumped: Any, texts: set[str]) -> bool:
