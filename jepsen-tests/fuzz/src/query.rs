@@ -1,8 +1,10 @@
 //! Conditions, orders and the page tokens of queries. The input has four lines: `filter`, `orderBy`, a document and a token.
 //!
 //! The planned range holds the document's row exactly if its values match the filter, and no token widens that range.
+//! The second line also serves as a pattern, and the fourth as the text to match.
 
 use std::cmp::Ordering;
+use std::iter::successors;
 
 use borough_proto::http_api::{IndexDefinition, IndexField, QueryRequest};
 use borough_proto::index::Expression;
@@ -13,6 +15,7 @@ use borough_proto::index::row::{Source, row, rows};
 use borough_proto::index::search::{Search, Selection};
 use borough_proto::index::value::Value;
 use borough_proto::{ClusterMap, wire};
+use serde_json::json;
 
 /// # Panics
 /// When a plan or a token is wrong.
@@ -21,6 +24,7 @@ pub fn run(bytes: &[u8]) {
     let mut lines = text.splitn(4, '\n');
     let [filter, order_by, document, token] = std::array::from_fn(|_| lines.next().unwrap_or_default());
     check_expression(filter, order_by, document);
+    check_pattern(order_by, token);
     let Ok(criteria) = Criteria::parse(filter, order_by, &[]) else { return };
     let Ok(plan) = Plan::new(&map(), &wire::CollectionInfo::default(), None, &criteria) else { return };
     let source = Source { id: "a", sort: None, flags: 0, body: document.as_bytes() };
@@ -47,6 +51,10 @@ fn check_expression(filter: &str, order_by: &str, document: &str) {
     let matches = expression.matches(document.as_bytes());
     if let Ok(negated) = Expression::parse(&format!("NOT ({filter})")) {
         assert_ne!(negated.matches(document.as_bytes()), matches);
+        assert!(negated.format() == expression.format() && !negated.implies(&expression));
+    }
+    if let Ok(narrower) = Expression::parse(&format!("other = 1 AND ({filter})")) {
+        assert!(narrower.implies(&expression), "a term is not implied");
     }
     if let Some(criteria) = plain {
         assert_eq!(criteria.comparisons.iter().all(|comparison| holds(comparison, document)), matches);
@@ -69,6 +77,28 @@ fn check_expression(filter: &str, order_by: &str, document: &str) {
     assert!(is_read || !matches, "a match is not read");
 }
 
+/// `LIKE` agrees with a matcher that tries everything, and `ILIKE` matches at least as much.
+fn check_pattern(pattern: &str, text: &str) {
+    let document = json!({"s": text}).to_string();
+    let test = |operator: &str| {
+        Expression::parse(&format!("s {operator} {}", json!(pattern))).map(|like| like.matches(document.as_bytes()))
+    };
+    let Ok(matches) = test("LIKE") else { return };
+    // The ends of the text that can remain after the pattern so far, longest first.
+    let (mut rests, mut symbols) = (vec![text], pattern.chars());
+    while let Some(symbol) = symbols.next() {
+        rests = if symbol == '%' {
+            successors(rests.first().copied(), |&rest| rest.strip_prefix(|_: char| true)).collect()
+        } else {
+            let wanted = if symbol == '\\' { symbols.next() } else { Some(symbol) };
+            let fits = |own: char| symbol == '_' || wanted == Some(own);
+            rests.into_iter().filter_map(|rest| rest.strip_prefix(fits)).collect()
+        };
+    }
+    assert_eq!(matches, rests.contains(&""));
+    assert!(!matches || test("ILIKE") != Ok(false));
+}
+
 fn map() -> ClusterMap {
     let (text, number, flag) = (IndexField::string("s"), IndexField::number("n"), IndexField::boolean("o.b"));
     let index = |(id, fields)| wire::IndexInfo {
@@ -80,6 +110,9 @@ fn map() -> ClusterMap {
         (1, vec![number.clone()]),
         (2, vec![text, number.clone(), flag]),
         (3, vec![IndexField::string("t").array(), number.descending()]),
+        (4, vec![IndexField::timestamp("at").descending()]),
+        (5, vec![IndexField::timestamp(".items[].at").array()]),
+        (6, vec![IndexField::string(r#".hits["a.b"][0]"#)]),
     ]
     .map(index)
     .to_vec();

@@ -12,6 +12,7 @@ mod global;
 mod long;
 mod queries;
 mod search;
+mod times;
 mod transactions;
 mod unique;
 mod updates;

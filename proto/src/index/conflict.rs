@@ -1,13 +1,13 @@
 //! Fields on which two indexes of one collection disagree.
 
-use crate::http_api::{IndexDefinition, IndexField};
+use crate::http_api::{FieldType, IndexDefinition, IndexField};
 
 /// A field that two indexes define differently.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Conflict {
     pub field: String,
-    /// No value fits both indexes. Otherwise they disagree only on case.
+    /// No value fits both indexes. Otherwise they disagree only on case, or on whether a string is a time.
     pub is_of_type: bool,
     /// Names both indexes, the field and the effect.
     pub message: String,
@@ -18,11 +18,18 @@ pub fn between(one: (&str, &IndexDefinition), other: (&str, &IndexDefinition)) -
     let conflict = |own: &IndexField| {
         let theirs = other.1.fields.iter().find(|theirs| theirs.field == own.field)?;
         let (field, one, other) = (own.field.clone(), one.0, other.0);
-        let is_of_type = (own.kind, own.array) != (theirs.kind, theirs.array);
+        let in_json = |kind| if kind == FieldType::Timestamp { FieldType::String } else { kind };
+        let is_of_type = (in_json(own.kind), own.array) != (in_json(theirs.kind), theirs.array);
         let message = if is_of_type {
             let (own, theirs) = (type_of(own), type_of(theirs));
             format!(
                 "index {one} needs {field:?} to be {own}, but {other} needs {theirs}, so no value fits both"
+            )
+        } else if own.kind != theirs.kind {
+            let (times, texts) = if own.kind == FieldType::Timestamp { (one, other) } else { (other, one) };
+            format!(
+                "index {times} orders {field:?} by instant and {texts} as text, so the order of a query depends on \
+                 the index that serves it"
             )
         } else if own.ignore_case != theirs.ignore_case {
             let (ignores, keeps) = if own.ignore_case { (one, other) } else { (other, one) };

@@ -112,6 +112,17 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_time_is_indexed_as_its_unix_microseconds() {
+        let instant = |json: &'static str| Value::from_json(json).unwrap().indexed_as(FieldKind::Timestamp);
+        assert_eq!(instant(r#""1970-01-01 01:00:01.5+01""#), Value::from_json("1500000"));
+        assert_eq!(instant(r#""1969-12-31""#), Value::from_json("-864e8"));
+        assert_eq!(instant("null"), Some(Value::Null));
+        for json in ["1930118400", r#""1930118400""#, r#""infinity""#, r#""""#, "true"] {
+            assert_eq!(instant(json), None, "{json}");
+        }
+    }
+
     proptest! {
         #[test]
         fn tuples_of_text_sort_like_their_encodings(texts in prop::array::uniform4("[\0ab\u{10ffff}]{0,3}")) {

@@ -41,6 +41,7 @@ async fn contract() -> Result<()> {
     cases.run("refusals say what to do", refusals(http)).await;
     cases.run("the work of a request is bounded", bounded(http)).await;
     cases.run("elements are unique", unique_elements(http)).await;
+    cases.run("times order by instant", super::times::run(http)).await;
     cases.run("partitions and batch reads in the client", in_client(cluster)).await;
     cases.run("the command line", commands(http)).await;
     cases.run("all indexes match their documents", super::commands::check(http)).await;
@@ -347,5 +348,8 @@ async fn lifecycle(cluster: &Cluster) -> Result<()> {
     borough(http, &format!("restore --from {location} --collection aliases --as copies"), "", 0).await?;
     check_eq!(members(&query(http, "copies", &json!({"filter": r#"names:"Y""#})).await?, "id"), ["heir"]);
     http.put("/v1/copies/late", &json!({"names": ["z", "y"]})).refused(ProblemKind::UNIQUE_VIOLATION).await?;
+    borough(http, &format!("restore --from {location} --collection talks --as slots"), "", 0).await?;
+    let respelled = json!({"at": "2026-03-01T08:30:00Z"});
+    http.put("/v1/slots/late", &respelled).refused(ProblemKind::UNIQUE_VIOLATION).await?;
     borough(http, "cluster check --indexes --wait-seconds 60", "", 0).await.map(drop)
 }

@@ -68,3 +68,78 @@ fn refusals_name_the_place_or_the_limit() {
         assert!(detail.contains(cause), "{text}: {detail}");
     }
 }
+
+#[test]
+fn patterns_times_and_types_mean_what_the_manual_says() {
+    let body = r#"{"s":"Émile 5%", "n":-1e99999, "t":false, "z":null, "o":{"a.b":1}, "like":"x", "is":1, "not":"y",
+        "timestamp":2, "og:title":"x", "at":"2026-03-01 09:00:00.0000019 +0100 CET", "unix":1930118400,
+        "days":["2026-03-01", 5, "soon"], "items":[{"sku":"a"}, {"sku":"b", "at":"2026-03-01"}]}"#;
+    let holding = r#"s LIKE "_mile%"; s like "%5\\%"; s ILIKE "éMILE __"; s NOT LIKE "é%"; missing NOT ILIKE "%"; id LIKE "k_"
+        at = TIMESTAMP "2026-03-01T08:00:00.000001Z"; at > timestamp "1969-12-31"; missing != TIMESTAMP "2026-03-01"
+        days:TIMESTAMP "2026-03-01T01:00+01"; z IN (TIMESTAMP "2026-03-01", null); is IN (TIMESTAMP "2026-03-01", 1)
+        at IN ("x", TIMESTAMP "2026-03-01T08:00:00.000001Z"); at >= TIMESTAMP "2026-03-01" AND at LIKE "% CET"
+        s IS STRING; n IS NUMBER; t is boolean; days IS ARRAY; o IS OBJECT; at IS TIMESTAMP; id IS STRING; z IS NOT OBJECT
+        like = "x"; like LIKE "x"; NOT like LIKE "y"; NOT is = 2; NOT is IN (2); NOT is NOT IN (1); is IS NUMBER; timestamp = 2
+        not LIKE "y"; not IS STRING; og:title LIKE "x"; og:title IS STRING
+        .o["a.b"]=1; .items[1].sku = "b"; .items[].sku:"b"; .items[].at:TIMESTAMP "2026-03-01"; .items[].sku IS ARRAY; .id = "k1""#;
+    let failing = r#"s LIKE "mile"; s LIKE "%5\\_"; s ILIKE "e%"; n LIKE "%"; days LIKE "%"; z LIKE "%"
+        at = TIMESTAMP "2026-03-01T08:00:00Z"; s < TIMESTAMP "9999-12-31"; z < TIMESTAMP "9999-12-31"
+        unix < TIMESTAMP "9999-12-31"; days:TIMESTAMP "1970-01-01T00:00:00.000005Z"; s IN (TIMESTAMP "2026-03-01", null)
+        s IS TIMESTAMP; unix IS TIMESTAMP; z IS TIMESTAMP; missing IS NUMBER; days IS OBJECT; s IS NOT STRING; .items[].sku:"c""#;
+    let flags = crate::document::DOCUMENT_ADD_ID;
+    let document = Source { id: "k1", sort: None, flags, body: body.as_bytes() };
+    for (list, expected) in [(holding, true), (failing, false)] {
+        for text in list.split([';', '\n']) {
+            assert_eq!(Expression::parse(text).unwrap().matches_stored(document), expected, "{text}");
+        }
+    }
+    let folded = Expression::parse(r#"s LIKE "ÉMI%" AND s NOT LIKE "é%" AND s ILIKE "é%" AND at IS TIMESTAMP"#);
+    assert!(folded.unwrap().ignoring_case(&["s".to_owned(), "at".to_owned()]).matches_stored(document));
+}
+
+#[test]
+fn refusals_of_patterns_times_and_types_say_what_to_write() {
+    for (text, cause) in [
+        (r#"a LIKE "x\\""#, "ends with a backslash"),
+        ("a LIKE 'x'", "a pattern in double quotes"),
+        (r#"a > TIMESTAMP "1930118400""#, r#"09:00:00Z" at character 15"#),
+        ("a = TIMESTAMP null", "a time such as"),
+        ("a IS NOT NULL", "!= null"),
+        (r#".a[].b = "x""#, "is an array"),
+        (r#".a[].b NOT LIKE "x""#, "is an array"),
+        (".a[x] = 1", "not a field path"),
+    ] {
+        let detail = Expression::parse(text).unwrap_err().detail;
+        assert!(detail.contains(cause), "{text}: {detail}");
+    }
+}
+
+#[test]
+fn only_what_release_0_3_cannot_parse_needs_format_4() {
+    let old = r#"like = "LIKE"; is:1 OR NOT timestamp IN (1); a[0] = ".5""#;
+    let new = r#"a = 1 OR NOT a LIKE "x"; a IS NUMBER; a IN (1, TIMESTAMP "2026-03-01"); a = 1 AND .a = 1; ".a" = 1"#;
+    for (list, expected) in [(old, format::V3), (new, format::V4)] {
+        for text in list.split(';') {
+            assert_eq!(Expression::parse(text).unwrap().format(), expected, "{text}");
+        }
+    }
+}
+
+#[test]
+fn a_condition_implies_its_own_terms() {
+    let parse = |text: &str| Expression::parse(text).unwrap();
+    let filter = parse(r#"s = "x" AND (n IN (2, 1) AND .o.b != null) AND (a = 1 OR b = 2)"#);
+    for (text, expected) in [
+        ("o.b != null AND n IN (1.0, 2)", true),
+        (r#"(a = 1 OR b = 2) AND s = "x""#, true),
+        ("a = 1", false),
+        ("b = 1 OR a = 2", false),
+        ("o.b = null", false),
+        (r#"s = "x" AND t = "x""#, false),
+    ] {
+        assert_eq!(filter.implies(&parse(text)), expected, "{text}");
+    }
+    // It now also holds for "X".
+    let folded = filter.ignoring_case(&["s".to_owned(), "o.b".to_owned()]);
+    assert!(!folded.implies(&parse(r#"s = "x""#)) && folded.implies(&parse("o.b != null")));
+}
