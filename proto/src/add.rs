@@ -31,14 +31,16 @@ pub(crate) fn with_bounds(request: &AddRequest) -> Result<Vec<wire::AddField>, I
     Ok(fields.collect())
 }
 
-/// The fields that `op` adds to, and then the arrays that it changes. Its sender keeps them to explain a refusal.
+/// The fields that `op` adds to, then the arrays that it changes, then the fields that it sets. Its sender keeps them to
+/// explain a refusal.
 pub fn fields(op: &wire::Op) -> Vec<wire::AddField> {
     match &op.action {
         Some(wire::op::Action::Add(add)) => add.fields.clone(),
         Some(wire::op::Action::Update(update)) => {
-            let named =
-                |array: &wire::ArrayChange| wire::AddField { path: array.path.clone(), ..Default::default() };
-            update.add.iter().cloned().chain(update.arrays.iter().map(named)).collect()
+            let arrays = update.arrays.iter().map(|array| &array.path);
+            let others = arrays.chain(update.set.iter().map(|field| &field.path));
+            let named = |path: &String| wire::AddField { path: path.clone(), ..Default::default() };
+            update.add.iter().cloned().chain(others.map(named)).collect()
         }
         _ => Vec::new(),
     }
@@ -58,8 +60,9 @@ pub(crate) fn validate_fields(fields: &[wire::AddField]) -> Result<(), Invalid> 
         return Err(Invalid::new("add", detail).limit(ADD_FIELDS_MAX));
     }
     for (position, field) in fields.iter().enumerate() {
-        path::validate(&field.path, "add")?;
-        if fields.iter().take(position).any(|earlier| earlier.path == field.path) {
+        path::validate_single(&field.path, "add")?;
+        let own = path::canonical(&field.path);
+        if fields.iter().take(position).any(|earlier| path::canonical(&earlier.path) == own) {
             return Err(Invalid::new("add", format!("{:?} is listed twice", field.path)));
         }
         let number = |member: &str, text: &String| {

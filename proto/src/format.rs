@@ -4,7 +4,10 @@
 //! format, which rises with `borough cluster upgrade` or when a newer feature is first used, and never falls. Until
 //! then an upgrade can be rolled back.
 
-use crate::{ClusterMap, ShardId, wire};
+use crate::index::Expression;
+use crate::index::path::is_extended;
+use crate::limits::BATCH_ITEMS_MAX;
+use crate::{ClusterMap, ShardId, add, wire};
 
 /// The newest format that this build supports.
 pub const CURRENT: u32 = V4;
@@ -66,7 +69,22 @@ pub fn must_rise(map: &ClusterMap, shard: ShardId, units: &[wire::Unit]) -> bool
 
 /// The format that the cluster must rise to before `shard` applies `units`, if it is not there yet.
 pub fn rise_for(map: &ClusterMap, shard: ShardId, units: &[wire::Unit]) -> Option<u32> {
+    if must_rise_to_v4(map, units) {
+        return Some(V4);
+    }
     if must_rise_to_v3(map, units) { Some(V3) } else { must_rise(map, shard, units).then_some(V2) }
+}
+
+fn must_rise_to_v4(map: &ClusterMap, units: &[wire::Unit]) -> bool {
+    let is_new = |op: &wire::Op| {
+        let condition = op.options.as_ref().and_then(|options| options.condition.as_deref());
+        op.clears_expiry()
+            || matches!(&op.action, Some(wire::op::Action::Update(update)) if !update.set.is_empty())
+            || add::fields(op).iter().any(|field| is_extended(&field.path))
+            || condition.is_some_and(|text| Expression::parse(text).is_ok_and(|parsed| parsed.format() >= V4))
+    };
+    map.wire().format < V4
+        && units.iter().any(|unit| unit.ops.len() > BATCH_ITEMS_MAX || unit.ops.iter().any(is_new))
 }
 
 fn must_rise_to_v3(map: &ClusterMap, units: &[wire::Unit]) -> bool {
@@ -76,18 +94,24 @@ fn must_rise_to_v3(map: &ClusterMap, units: &[wire::Unit]) -> bool {
     map.wire().format < V3 && units.iter().flat_map(|unit| &unit.ops).any(is_new)
 }
 
-/// Makes older nodes refuse a request that needs [`V3`]. Until the format has risen a node can be rolled back at any
-/// moment, and would then apply an operation without its condition. Every release refuses a caller's sweep.
+/// Makes older nodes refuse a request that needs [`V3`] or [`V4`]. Until the format has risen a node can be rolled back
+/// at any moment, and would then apply an operation without its new part. Every release refuses a caller's sweep, except
+/// that 0.3 removes an empty one.
 pub fn guard(map: &ClusterMap, mut command: wire::Command) -> wire::Command {
-    if must_rise_to_v3(map, &command.units) {
+    if must_rise_to_v4(map, &command.units) {
+        (command.intact, command.sweep) = (true, Some(wire::Sweep { expire_max: 1, ..Default::default() }));
+    } else if must_rise_to_v3(map, &command.units) {
         (command.format, command.sweep) = (V3, Some(wire::Sweep::default()));
     }
     command
 }
 
-/// Undoes [`guard`]. An older node that relayed the request has dropped its format, so that one stays refused.
+/// Undoes [`guard`]. An older node that relayed the request has dropped `intact` or the format, so that one stays
+/// refused.
 pub fn unguard(command: &mut wire::Command) {
-    if command.format >= V3 {
+    if std::mem::take(&mut command.intact) {
+        command.sweep = None;
+    } else if command.format >= V3 {
         command.sweep.take_if(|sweep| *sweep == wire::Sweep::default());
     }
 }

@@ -16,8 +16,10 @@ pub const DOCUMENT_DEPTH_MAX: usize = 100;
 pub const BATCH_ITEMS_MAX: usize = 100;
 /// Most operations in `:transact`.
 pub const TRANSACTION_OPS_MAX: usize = 1000;
-/// Bytes of stored documents that a transaction of more than [`BATCH_ITEMS_MAX`] operations may read, or touch in one shard.
+/// Bytes that a transaction of more than [`BATCH_ITEMS_MAX`] operations may get, or read and write in one shard.
 pub const TRANSACTION_STORED_BYTES_MAX: usize = 32 << 20;
+/// Values in unique and global indexes that the documents of such a transaction may have.
+pub const TRANSACTION_CLAIMS_MAX: usize = 10_000;
 /// Largest answer of a router, in bytes: a `:batchGet` of the largest documents, each with what is said about it.
 pub const ANSWER_BYTES_MAX: usize = BATCH_ITEMS_MAX * (DOCUMENT_BYTES_MAX + (16 << 10));
 /// Items of a page unless `pageSize` says otherwise.

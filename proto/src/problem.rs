@@ -159,6 +159,13 @@ impl FullProblem {
                 let path = &added.get(reply.field as usize)?.path;
                 Some(Self::new(ProblemKind::NOT_AN_ARRAY, format!("{path:?} is not an array")).at(path))
             }
+            OpStatus::NoSuchPlace => {
+                let path = &added.get(reply.field as usize)?.path;
+                let detail = format!(
+                    "{path:?} cannot be changed: a parent has another type, or an array has no element at that position"
+                );
+                Some(Self::new(ProblemType::InvalidMerge, detail).at(path))
+            }
             _ => None,
         }
     }

@@ -7,11 +7,19 @@ use serde_json::value::RawValue;
 use crate::document::{flags, inspect};
 use crate::error::ProblemType;
 use crate::http_api::{AddRequest, UpdateRequest};
-use crate::index::{Expression, Invalid, arrays, path};
-use crate::limits::{UPDATE_ARRAYS_MAX, UPDATE_VALUES_MAX};
+use crate::index::path::{self, Step};
+use crate::index::{Expression, Invalid, arrays};
+use crate::limits::{UPDATE_ARRAYS_MAX, UPDATE_SET_MAX, UPDATE_VALUES_MAX};
 use crate::problem::FullProblem;
 use crate::write::{raw_bytes, ttl};
 use crate::{ClusterMap, add, wire};
+
+impl wire::Op {
+    /// Whether it removes the expiry time that a patch, an add or an update would keep.
+    pub fn clears_expiry(&self) -> bool {
+        self.options.as_ref().is_some_and(|options| options.no_expiry)
+    }
+}
 
 /// Parses the `if` of a write.
 ///
@@ -62,7 +70,9 @@ pub(crate) fn from_request(
     for (path, values) in request.remove {
         arrays.entry(path).or_default().remove = texts(values);
     }
+    let set = request.set.into_iter().map(|(path, value)| wire::SetField { path, value: value.get().to_owned() });
     let mut update = wire::Update {
+        set: set.collect(),
         merge: request.merge.map(raw_bytes).unwrap_or_default(),
         add: add::with_bounds(&AddRequest::new(request.add, request.at_least, request.at_most))?,
         arrays: arrays.into_iter().map(|(path, array)| wire::ArrayChange { path, ..array }).collect(),
@@ -94,19 +104,22 @@ pub fn validate(update: &wire::Update) -> Result<(), FullProblem> {
         return Err(Invalid::new(member_of(extra), detail).limit(UPDATE_ARRAYS_MAX).into());
     }
     for array in &update.arrays {
-        path::validate(&array.path, member_of(array))?;
+        path::validate_single(&array.path, member_of(array))?;
         validate_values(member_of(array), &array.path, &array.append)?;
         validate_values("remove", &array.path, &array.remove)?;
     }
+    validate_set(&update.set)?;
     let added = update.add.iter().map(|field| ("add", field.path.as_str()));
     let paths = added.chain(update.arrays.iter().map(|array| (member_of(array), array.path.as_str())));
-    for (position, (member, path)) in paths.clone().enumerate() {
-        let clashes = |(_, other): (&str, &str)| lies_in(path, other) || lies_in(other, path);
-        if paths.clone().take(position).any(clashes)
-            || (!update.merge.is_empty() && touches(&update.merge, path))
+    let mut earlier = Vec::<Vec<Step<'_>>>::new();
+    for (member, path) in paths.chain(update.set.iter().map(|field| ("set", field.path.as_str()))) {
+        let steps = path::steps(path);
+        if earlier.iter().any(|other| steps.starts_with(other) || other.starts_with(&steps))
+            || (!update.merge.is_empty() && touches(&update.merge, &steps))
         {
             return Err(overlap(member, path));
         }
+        earlier.push(steps);
     }
     Ok(())
 }
@@ -114,6 +127,7 @@ pub fn validate(update: &wire::Update) -> Result<(), FullProblem> {
 /// The bytes of JSON that an update carries, without its counters.
 pub fn payload_bytes(update: &wire::Update) -> usize {
     let values = update.arrays.iter().flat_map(|array| array.append.iter().chain(&array.remove));
+    let values = values.chain(update.set.iter().map(|field| &field.value));
     let created = update.create.as_ref().map_or(0, |put| put.document.len());
     update.merge.len() + created + values.map(|value| value.len() + 1).sum::<usize>()
 }
@@ -126,7 +140,22 @@ fn member_of(array: &wire::ArrayChange) -> &'static str {
     }
 }
 
-/// The values must be valid at their depth in a document.
+fn validate_set(fields: &[wire::SetField]) -> Result<(), FullProblem> {
+    if fields.len() > UPDATE_SET_MAX {
+        let detail = format!("has {} fields; the limit is {UPDATE_SET_MAX}", fields.len());
+        return Err(Invalid::new("set", detail).limit(UPDATE_SET_MAX).into());
+    }
+    for wire::SetField { path, value } in fields {
+        path::validate_single(path, "set")?;
+        let field = format!("set.{path}");
+        if serde_json::from_str::<&RawValue>(value).is_err() {
+            return Err(Invalid::new(field, "is not one JSON value").into());
+        }
+        validate_at(&field, path, value)?;
+    }
+    Ok(())
+}
+
 fn validate_values(member: &str, path: &str, values: &[String]) -> Result<(), FullProblem> {
     if values.is_empty() {
         return Ok(());
@@ -136,23 +165,21 @@ fn validate_values(member: &str, path: &str, values: &[String]) -> Result<(), Fu
         let detail = format!("has {} values; the limit is {UPDATE_VALUES_MAX}", values.len());
         return Err(Invalid::new(field, detail).limit(UPDATE_VALUES_MAX).into());
     }
-    let depth = path.split('.').count();
-    let document = format!("{}[{}]{}", "{\"a\":".repeat(depth), values.join(","), "}".repeat(depth));
-    inspect(document.as_bytes()).map(drop).map_err(|error| FullProblem::from(error).at(&field))
+    validate_at(&field, path, &format!("[{}]", values.join(",")))
 }
 
-/// Whether `path` is `outer` or one of its members.
-fn lies_in(path: &str, outer: &str) -> bool {
-    path.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+/// The value must be valid at the depth of `path` in a document.
+fn validate_at(field: &str, path: &str, value: &str) -> Result<(), FullProblem> {
+    let depth = path::steps(path).len();
+    let document = format!("{}{value}{}", "{\"a\":".repeat(depth), "}".repeat(depth));
+    inspect(document.as_bytes()).map(drop).map_err(|error| FullProblem::from(error).at(field))
 }
 
-/// Whether a merge patch names `path`, or replaces or removes one of its parents.
-fn touches(patch: &[u8], path: &str) -> bool {
+/// Whether a merge patch names the path of `steps`, or replaces or removes one of its parents.
+fn touches(patch: &[u8], steps: &[Step<'_>]) -> bool {
+    let Some((Step::Member(name), rest)) = steps.split_first() else { return true };
     let Ok(members) = serde_json::from_slice::<BTreeMap<String, &RawValue>>(patch) else { return true };
-    match path.split_once('.') {
-        Some((name, rest)) => members.get(name).is_some_and(|inner| touches(inner.get().as_bytes(), rest)),
-        None => members.contains_key(path),
-    }
+    members.get(&**name).is_some_and(|inner| touches(inner.get().as_bytes(), rest))
 }
 
 fn overlap(member: &str, path: &str) -> FullProblem {
@@ -183,6 +210,11 @@ mod tests {
             (r#"{"append":{"a":[1]},"remove":{"a":[2]}}"#, Some("append.a")),
             (r#"{"addToSet":{"a":[1]},"remove":{"a":[2]}}"#, None),
             (r#"{"merge":{"a":{"b":1}},"add":{"a.c":1,"a.cd":1},"append":{"ab":[]}}"#, None),
+            (r#"{"add":{"a.b":1},"set":{"a":{}}}"#, Some("set.a")),
+            (r#"{"add":{"a.b":1},"set":{".a.b":1}}"#, Some("set..a.b")),
+            (r#"{"merge":{"a":{"b":1}},"set":{".a[0]":1}}"#, Some("set..a[0]")),
+            (r#"{"add":{".a[0].n":1},"remove":{"a":[1]}}"#, Some("remove.a")),
+            (r#"{"add":{".a[0]":1,"b.c":1},"set":{".a[1]":1,".[\"b.c\"]":1}}"#, None),
             ("{}", None),
         ] {
             assert_eq!(refused_field(json).as_deref(), field, "{json}");
@@ -201,6 +233,10 @@ mod tests {
             (r#"{"append":{"a..b":[1]}}"#, "append"),
             (r#"{"orCreate":{"document":{"id":"2"}}}"#, "orCreate.document.id"),
             (r#"{"orCreate":{"ttl":"soon"}}"#, "orCreate.ttl"),
+            (r#"{"set":{"a":1e999}}"#, "set.a"),
+            (r#"{"set":{".a[].b":1}}"#, "set"),
+            (r#"{"add":{".a[].b":1}}"#, "add"),
+            (r#"{"append":{".a[]":[1]}}"#, "append"),
             (&deep, "append.a.b"),
             (&many, "remove.a"),
         ] {

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use borough_proto::ShardId;
+use borough_proto::limits::{BATCH_ITEMS_MAX, TRANSACTION_CLAIMS_MAX};
 use borough_proto::wire::{self, Fault, FaultCode, Outcome, Txn};
 use futures::future::join_all;
 use tokio::time::Instant;
@@ -55,6 +56,20 @@ fn is_plain(host: &impl Host, command: &wire::Command) -> bool {
                 || !unit.ops.iter().any(|op| indexes.of(op.collection).any(|index| index.info.has_claims())))
             && (!locks.in_use() || locks.is_free(&locks_of(unit)))
     })
+}
+
+/// Each shard bounds its own part of a large transaction, but the claims of all parts can meet in one message.
+fn admit_claims(unit: &wire::Unit, attempt: &Attempt) -> Result<(), Fault> {
+    let steps = attempt.prepares.values().chain([&attempt.home]).filter_map(|part| part.step.as_ref());
+    if unit.ops.len() > BATCH_ITEMS_MAX
+        && steps.map(|step| step.claims.len()).sum::<usize>() > TRANSACTION_CLAIMS_MAX
+    {
+        let detail = format!(
+            "the transaction has more than {TRANSACTION_CLAIMS_MAX} values in unique and global indexes; split it"
+        );
+        return Err(Fault::new(FaultCode::Invalid, detail));
+    }
+    Ok(())
 }
 
 struct Coordinator<'h, H> {
@@ -215,6 +230,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
                 };
                 let attempt =
                     transaction.plan(&map, txn, own, rehearsed.map_err(|error| unreadable(&error))?);
+                admit_claims(&transaction.unit, &attempt)?;
                 keys.extend(merge_locks(attempt.prepares.values().chain([&attempt.home])));
                 transaction.attempt = (!keys.keys().any(|key| used.contains_key(key))).then_some(attempt);
             }

@@ -16,6 +16,8 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 const REPLY_MARGIN: Duration = Duration::from_millis(50);
 /// Locked documents above which a shard refuses prepares (I8), times its factor.
 const LOCKS_MAX: u64 = 16_384;
+/// Locks that one entry resolves. Each takes one of the entry's 65,536 positions for change records.
+const RESOLVED_LOCKS_MAX: usize = 32_768;
 
 pub(super) fn contended() -> Fault {
     Fault::new(FaultCode::Contended, "a document is locked by another transaction")
@@ -96,19 +98,48 @@ pub async fn serve(host: &impl Host, steps: wire::Steps, deadline: Instant) -> R
         .zip(&replies)
         .filter_map(|(unit, reply)| reply.is_none().then_some(unit))
         .collect();
-    let mut command = wire::Command { units, ..Default::default() };
-    let (applied, index) = if command.units.is_empty() {
-        Entry::default()
-    } else {
-        host.propose(&mut command, deadline).await?
-    };
+    let (applied, index) = propose_steps(host, units, deadline).await?;
     drop(tickets);
-    debug_assert_eq!(applied.units.len(), command.units.len(), "replies to entry {index}");
-    let mut applied = applied.units.into_iter();
+    let mut applied = applied.into_iter();
     let units = replies.into_iter().filter_map(|reply| reply.or_else(|| applied.next())).collect();
     let mut reply = wire::CommandReply { units, ..Default::default() };
     reply.omit_merged_documents();
     Ok((reply, index))
+}
+
+/// Proposes `units` in one entry, or in several if they resolve many locks. Returns the replies and the last index.
+pub(super) async fn propose_steps(
+    host: &impl Host,
+    units: Vec<wire::Unit>,
+    deadline: Instant,
+) -> Result<(Vec<wire::UnitReply>, u64), Fault> {
+    let (mut entries, mut locks) = (Vec::<Vec<wire::Unit>>::new(), 0);
+    for unit in units {
+        let own = resolved_locks(host, &unit);
+        locks += own;
+        match entries.last_mut() {
+            Some(entry) if locks <= RESOLVED_LOCKS_MAX => entry.push(unit),
+            Some(_) | None => {
+                locks = own;
+                entries.push(vec![unit]);
+            }
+        }
+    }
+    let (mut replies, mut last) = (Vec::new(), 0);
+    for units in entries {
+        let mut command = wire::Command { units, ..Default::default() };
+        let (applied, index) = host.propose(&mut command, deadline).await?;
+        debug_assert_eq!(applied.units.len(), command.units.len(), "replies to entry {index}");
+        replies.extend(applied.units);
+        last = index;
+    }
+    Ok((replies, last))
+}
+
+fn resolved_locks(host: &impl Host, unit: &wire::Unit) -> usize {
+    let step = unit.step.as_ref().filter(|step| matches!(step.kind, Some(Kind::Resolve(_))));
+    let Some(txn) = step.and_then(|step| step.txn) else { return 0 };
+    host.machine().locks.table().prepared.get(&txn).map_or(0, |prepared| prepared.locks.len())
 }
 
 /// The replies of a shard that was split or merged. It was sealed without a prepare or a commit record (I16).

@@ -8,6 +8,7 @@ use borough_proto::wire::step_reply::State;
 use borough_proto::wire::{self, Fault, Txn, step::Kind};
 use futures::future::join_all;
 
+use super::participant::propose_steps;
 use super::{Host, background_deadline};
 use crate::fault::defect::{self, Defect};
 use crate::fault::{crash, planted};
@@ -88,16 +89,14 @@ pub async fn inquire(host: &impl Host, coordinator: ShardId, orphans: &[Arc<Prep
     } else {
         host.send(coordinator, steps, background_deadline()).await?.0.units
     };
-    let mut command = wire::Command::default();
+    let mut units = Vec::new();
     for (orphan, state) in orphans.iter().zip(answers.iter().map(state_of)) {
         if matches!(state, State::Committed | State::Aborted) {
             let resolve = wire::Resolve { commit: state == State::Committed, entry: orphan.entry };
-            command.units.push(step_unit(orphan.txn, Kind::Resolve(resolve)));
+            units.push(step_unit(orphan.txn, Kind::Resolve(resolve)));
         }
     }
-    if !command.units.is_empty() {
-        report(host.id(), &host.propose(&mut command, background_deadline()).await?.0.units);
-    }
+    report(host.id(), &propose_steps(host, units, background_deadline()).await?.0);
     Ok(())
 }
 

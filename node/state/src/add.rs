@@ -1,7 +1,7 @@
 //! Atomic counters: exact sums with bounds, written as merge patches so that the rest of the document keeps its bytes.
 
 use borough_proto::decimal::Decimal;
-use borough_proto::index::path::{Found, find};
+use borough_proto::index::path::{Found, find, is_extended};
 use borough_proto::wire::{self, OpStatus};
 
 use super::merge::{self, Merged};
@@ -14,10 +14,15 @@ pub(super) fn document(live: &Record, add: &wire::Add, op: &wire::Op) -> Result<
     for (position, field) in (0..).zip(&add.fields) {
         let refuse = |why| wire::OpReply { field: position, ..status(why) };
         let sum = sum(&document.body, field).map_err(refuse)?;
-        let nest = |value: String, name: &str| format!("{{{}:{value}}}", serde_json::Value::from(name));
-        let patch = field.path.rsplit('.').fold(sum.to_string(), nest);
-        document = merge::document(&document.body, patch.as_bytes(), &op.id, op.sort.as_deref())
-            .map_err(|error| refuse(error.into()))?;
+        let merged = if is_extended(&field.path) {
+            let body = merge::set(&document.body, &field.path, &sum.to_string()).map_err(refuse)?;
+            merge::all(&body, std::iter::empty::<&[u8]>(), &op.id, op.sort.as_deref())
+        } else {
+            let nest = |value: String, name: &str| format!("{{{}:{value}}}", serde_json::Value::from(name));
+            let patch = field.path.rsplit('.').fold(sum.to_string(), nest);
+            merge::document(&document.body, patch.as_bytes(), &op.id, op.sort.as_deref())
+        };
+        document = merged.map_err(|error| refuse(error.into()))?;
     }
     Ok(document)
 }

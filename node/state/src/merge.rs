@@ -4,6 +4,8 @@
 //! Each text is read once, and recursion is bounded by the depth limit. Both texts come from the network, so the
 //! patch is validated before the merge and the result after it. Nothing malformed is ever stored (I10).
 
+mod set;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -13,6 +15,8 @@ use borough_proto::format::V4;
 use borough_proto::limits;
 use borough_proto::wire::OpStatus;
 use bytes::Bytes;
+
+pub(super) use self::set::set;
 
 /// A document after a merge.
 #[derive(Debug, PartialEq, Eq)]

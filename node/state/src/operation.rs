@@ -14,16 +14,23 @@ use crate::store::StoreError;
 impl<V: View + ?Sized> Apply<'_, V> {
     /// Runs `ops` until one fails. The caller then rolls the unit back.
     pub(super) fn run(&mut self, ops: &[wire::Op]) -> Result<Vec<wire::OpReply>, StoreError> {
-        let mut replies = Vec::with_capacity(ops.len());
+        let (mut replies, mut touched_bytes) = (Vec::with_capacity(ops.len()), 0);
         for (op, slot) in ops.iter().zip(self.position..) {
             let reply =
-                if slot <= SLOT_MAX { self.run_one(slot, op)? } else { status(OpStatus::Unspecified) };
+                if slot <= SLOT_MAX { self.run_one(slot, op, &mut touched_bytes)? } else { status(OpStatus::Unspecified) };
             // An index holds the write back, so the whole unit is tried again.
             if reply.status() == OpStatus::Blocked && reply.index != 0 {
                 return Ok(vec![status(OpStatus::Blocked); ops.len()]);
             }
             if !reply.succeeded() {
                 return Ok(refused_at(ops.len(), replies.len(), reply));
+            }
+            // Up to this many operations, the limits of one document bound the work. Larger units need format 4.
+            if ops.len() > limits::BATCH_ITEMS_MAX
+                && (touched_bytes > limits::TRANSACTION_STORED_BYTES_MAX
+                    || self.changes.len() > limits::TRANSACTION_CLAIMS_MAX)
+            {
+                return Ok(refused_at(ops.len(), replies.len(), status(OpStatus::TooMuchWork)));
             }
             replies.push(reply);
         }
@@ -39,13 +46,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(replies)
     }
 
-    fn run_one(&mut self, slot: usize, op: &wire::Op) -> Result<wire::OpReply, StoreError> {
+    /// Adds the bytes of the old and the new document, and of changed index rows, to `touched_bytes`.
+    fn run_one(&mut self, slot: usize, op: &wire::Op, touched_bytes: &mut usize) -> Result<wire::OpReply, StoreError> {
         let version = self.header.position(self.entry, slot);
         let Some(action) = op.action.as_ref().filter(|_| is_well_formed(&op.id, op.sort.as_deref())) else {
             return Ok(status(OpStatus::Unspecified));
         };
         let key = keys::document_key(op.collection, &op.id, op.sort.as_deref());
         let old = self.stored(&key)?;
+        *touched_bytes += old.as_ref().map_or(0, |record| record.body.len());
         let live = old.as_ref().filter(|record| record.is_visible(self.header.time_ms));
         let format = self.header.format;
         if let Some(reply) = unmet(op, action, live, format) {
@@ -53,7 +62,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         let deadline = op.ttl_ms.map(|ttl_ms| self.header.time_ms.saturating_add(ttl_ms));
         let patched = |live: &Record, merged: merge::Merged| {
-            let expires_ms = deadline.or(live.expires_ms);
+            let expires_ms = deadline.or(live.expires_ms.filter(|_| !op.clears_expiry()));
             (OpStatus::Merged, Some(Record { flags: merged.flags, version, expires_ms, body: merged.body }))
         };
         let result = match (action, live) {
@@ -115,7 +124,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
                     );
                 }
                 self.note_growth(slot - self.position, &key, old.as_ref(), record.as_ref());
+                let changed_before = self.overlay.changed_bytes;
                 let violation = self.replace(key, old.as_ref(), record.as_ref())?;
+                *touched_bytes += self.overlay.changed_bytes - changed_before;
                 let shown = record.as_ref().or(live);
                 Ok(violation.unwrap_or_else(|| with_document(success(done, record.as_ref()), op, shown)))
             }

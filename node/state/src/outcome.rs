@@ -94,7 +94,8 @@ fn merged_bytes<V: View + ?Sized>(
         Some(Action::Merge(merge)) => merge.patch.len(),
         Some(Action::Add(add)) => add.fields.len() * ADD_FIELD_BYTES,
         Some(Action::Update(changes)) => {
-            update::payload_bytes(changes) + (changes.add.len() + changes.arrays.len()) * ADD_FIELD_BYTES
+            let fields = changes.add.len() + changes.arrays.len() + changes.set.len();
+            update::payload_bytes(changes) + fields * ADD_FIELD_BYTES
         }
         Some(Action::Delete(_) | Action::DeleteAll(_) | Action::Check(_) | Action::Reindex(_)) | None => {
             return Ok(0);

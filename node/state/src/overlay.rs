@@ -21,11 +21,13 @@ pub(super) struct Overlay<'v, V: View + ?Sized> {
     pub in_unit: bool,
     /// While it is set, collects the changed keys, including those that are rolled back.
     pub changed: Option<Vec<Bytes>>,
+    /// Of all keys and values that were changed. It depends on the batch, so apply may use only differences.
+    pub changed_bytes: usize,
 }
 
 impl<'v, V: View + ?Sized> Overlay<'v, V> {
     pub fn new(view: &'v V) -> Self {
-        Self { view, changes: BTreeMap::new(), undo_log: Vec::new(), in_unit: false, changed: None }
+        Self { view, changes: BTreeMap::new(), undo_log: Vec::new(), in_unit: false, changed: None, changed_bytes: 0 }
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
@@ -44,6 +46,7 @@ impl<'v, V: View + ?Sized> Overlay<'v, V> {
     }
 
     fn change(&mut self, key: Bytes, value: Option<Bytes>) {
+        self.changed_bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
         let before = self.changes.insert(key.clone(), value);
         if let Some(changed) = &mut self.changed {
             changed.push(key.clone());

@@ -1,12 +1,14 @@
-//! Updates and conditions. Counters and arrays become one merge patch, so the rest of the document keeps its bytes.
+//! Updates and conditions. Counters and arrays with plain paths become one merge patch, and other values are set one by
+//! one, so the rest of the document keeps its bytes.
 
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use borough_proto::index::Expression;
-use borough_proto::index::path::{Found, find};
+use borough_proto::index::path::{Found, find, is_extended};
 use borough_proto::index::row::Source;
 use borough_proto::wire::{self, OpStatus};
 
@@ -32,14 +34,21 @@ pub(super) fn document(
         .iter()
         .map(|field| (&field.path, add::sum(before, field).map(|sum| Some(sum.to_string()))));
     let arrays = update.arrays.iter().map(|change| (&change.path, array(before, change, format)));
-    let mut values = Vec::<(&str, String)>::new();
-    for (field, (path, value)) in (0..).zip(sums.chain(arrays)) {
-        let value = value.map_err(|why| wire::OpReply { field, ..status(why) })?;
-        values.extend(value.map(|value| (path.as_str(), value)));
+    let sets = update.set.iter().map(|set| (&set.path, Ok(Some(set.value.clone()))));
+    let first_set = update.add.len() + update.arrays.len();
+    let (mut body, mut values) = (Cow::Borrowed(before), Vec::<(&str, String)>::new());
+    for (field, (path, value)) in (0_u32..).zip(sums.chain(arrays).chain(sets)) {
+        let refuse = |why: OpStatus| wire::OpReply { field, ..status(why) };
+        let Some(value) = value.map_err(refuse)? else { continue };
+        if is_extended(path) || field as usize >= first_set {
+            body = Cow::Owned(merge::set(&body, path, &value).map_err(refuse)?);
+        } else {
+            values.push((path.as_str(), value));
+        }
     }
     let patch = if values.is_empty() { String::new() } else { patch_of(&mut values) };
     let patches = [&update.merge[..], patch.as_bytes()].into_iter().filter(|patch| !patch.is_empty());
-    merge::all(before, patches, &op.id, op.sort.as_deref()).map_err(|error| status(error.into()))
+    merge::all(&body, patches, &op.id, op.sort.as_deref()).map_err(|error| status(error.into()))
 }
 
 /// The new text of an array. `None` if it is missing and stays so.

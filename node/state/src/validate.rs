@@ -12,7 +12,7 @@ use borough_proto::{limits, update};
 /// Most units in one command.
 pub const UNITS_MAX: usize = 1024;
 /// Most operations in one unit.
-pub const OPS_MAX: usize = limits::BATCH_ITEMS_MAX;
+pub const OPS_MAX: usize = limits::TRANSACTION_OPS_MAX;
 
 /// Checks a command that was received, before the leader stamps and proposes it. Sweeps are the leader's own and
 /// do not come here.
@@ -54,6 +54,9 @@ pub fn validate(command: &wire::Command) -> Result<(), String> {
     }
     if command.units.len() > 1 && ops.any(wire::Op::has_return) {
         return Err("only a command of one unit can return documents".to_owned());
+    }
+    if command.units.len() > 1 && command.units.iter().any(|unit| unit.ops.len() > limits::BATCH_ITEMS_MAX) {
+        return Err(format!("a unit of more than {} operations must be alone", limits::BATCH_ITEMS_MAX));
     }
     let claims =
         |unit: &wire::Unit| unit.idempotency.as_ref().filter(|key| key.with_claim).map(|key| key.position);

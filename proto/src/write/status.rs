@@ -4,7 +4,10 @@ use bytes::Bytes;
 
 use super::delete_all::protected;
 use crate::error::{Outcome, ProblemType};
-use crate::limits::{DOCUMENT_BYTES_MAX, RETURNED_BYTES_MAX};
+use crate::limits::{
+    BATCH_ITEMS_MAX, DOCUMENT_BYTES_MAX, RETURNED_BYTES_MAX, TRANSACTION_CLAIMS_MAX,
+    TRANSACTION_STORED_BYTES_MAX,
+};
 use crate::problem::{FullProblem, ProblemKind};
 use crate::wire::{AddField, OpReply, OpStatus};
 use crate::{ClusterMap, CollectionId};
@@ -98,6 +101,14 @@ impl<'a> Named<'a> {
                     format!("the returned documents would have more than {RETURNED_BYTES_MAX} bytes");
                 FullProblem::new(Kind::TooLarge, detail).at("return").over(RETURNED_BYTES_MAX)
             }
+            OpStatus::TooMuchWork => {
+                let detail = format!(
+                    "a transaction of more than {BATCH_ITEMS_MAX} operations can read and write at most \
+                     {TRANSACTION_STORED_BYTES_MAX} bytes of documents and index rows in one shard, and \
+                     {TRANSACTION_CLAIMS_MAX} values of unique and global indexes; split it"
+                );
+                FullProblem::new(Kind::TooLarge, detail).at("ops")
+            }
             OpStatus::Protected => protected(
                 map.collection_by_id(CollectionId(reply.index)).map_or("", |info| &info.name),
                 self.id,
@@ -156,6 +167,7 @@ impl<'a> Named<'a> {
             | OpStatus::BadValue
             | OpStatus::OutOfBounds
             | OpStatus::NotAnArray
+            | OpStatus::NoSuchPlace
             | OpStatus::NotANumber => FullProblem::of_reply(reply, map, self.added).unwrap_or_else(unknown),
             OpStatus::Unspecified => unknown(),
         };

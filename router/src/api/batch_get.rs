@@ -204,9 +204,13 @@ pub fn put_problem(out: &mut BytesMut, problem: &FullProblem) {
 /// # Errors
 /// 400 naming the field and the limit.
 pub fn check_count(field: &'static str, count: usize) -> Result<(), Refusal> {
-    if (1..=BATCH_ITEMS_MAX).contains(&count) {
+    check_count_within(field, count, BATCH_ITEMS_MAX)
+}
+
+pub(super) fn check_count_within(field: &'static str, count: usize, limit: usize) -> Result<(), Refusal> {
+    if (1..=limit).contains(&count) {
         return Ok(());
     }
-    let detail = format!("{field:?} has {count} items; it must have 1 to {BATCH_ITEMS_MAX}");
-    Err(Refusal::new(ProblemType::BadRequest, detail).field(field).limit(BATCH_ITEMS_MAX))
+    let detail = format!("{field:?} has {count} items; it must have 1 to {limit}");
+    Err(Refusal::new(ProblemType::BadRequest, detail).field(field).limit(limit))
 }

@@ -7,12 +7,12 @@ use axum::response::Response;
 use borough_proto::ClusterMap;
 use borough_proto::http_api::TransactionOp;
 use borough_proto::http_api::headers::BODY;
-use borough_proto::limits::BATCH_BYTES_MAX;
+use borough_proto::limits::{BATCH_BYTES_MAX, TRANSACTION_OPS_MAX};
 use borough_proto::write::status::Item;
 use borough_proto::write::transaction::{Transaction, resolve_ids};
 use http::{HeaderValue, StatusCode};
 
-use super::batch_get::check_count;
+use super::batch_get::check_count_within;
 use super::batch_write::render;
 use super::call::{Call, shard_of};
 use super::snapshot;
@@ -72,7 +72,7 @@ fn committed(call: &Call<'_>, items: &[Item]) -> Response {
 /// The request's operations, each with a valid `id`.
 fn operations(body: &[u8], partition: Option<&str>) -> Result<Vec<TransactionOp>, Refusal> {
     let request: TransactBody = parse(body)?;
-    check_count("ops", request.ops.len())?;
+    check_count_within("ops", request.ops.len(), TRANSACTION_OPS_MAX)?;
     let mut ops: Vec<_> = request.ops.into_iter().map(|Object(op)| op).collect();
     resolve_ids(&mut ops, partition)?;
     Ok(ops)

@@ -3,6 +3,7 @@
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::parse_ttl;
 use borough_proto::limits::{FILTER_COMPARISONS_MAX, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, SORT_BYTES_MAX};
+use borough_proto::write;
 
 use super::path::unescape;
 use super::refusal::Refusal;
@@ -62,7 +63,7 @@ impl Param {
 /// What a query asks for. Defaults where it says nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Query {
-    /// Time to live, in milliseconds.
+    /// Time to live in milliseconds, or [`write::TTL_NONE_MS`].
     pub ttl_ms: Option<u64>,
     /// How long before its expiry a document should be refreshed, in milliseconds.
     pub refresh_ahead_ms: Option<u64>,
@@ -176,10 +177,7 @@ impl Query {
             Param::Wait => self.watch.wait = watch_query::wait(&value).map_err(invalid)?,
             Param::Slice => self.watch.slice = Some(watch_query::slice(&value).map_err(invalid)?),
             Param::Images => self.watch.images = Some(value.parse().map_err(invalid)?),
-            Param::Ttl => {
-                let parsed = parse_ttl(&value);
-                self.ttl_ms = Some(parsed.map_err(|error| Refusal::from(error).field("ttl"))?);
-            }
+            Param::Ttl => self.ttl_ms = write::ttl(Some(value.as_str()))?,
             Param::RefreshAhead => {
                 let detail =
                     || format!("refreshAhead must be seconds above 0, such as \"10s\", not {value:?}");

@@ -93,7 +93,7 @@ fn get_partition_size() {}
 #[derive(serde::Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TransactionRequest {
-    #[schema(min_items = 1, max_items = 100)]
+    #[schema(min_items = 1, max_items = 1000)]
     ops: Vec<TransactionOp>,
 }
 

@@ -89,16 +89,16 @@ pub struct ValidateOnly {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct Ttl {
-    /// Time to live in seconds, such as `60s`. Default: the collection's `defaultTtl`.
-    #[param(pattern = "^[0-9]+(\\.[0-9]{1,3})?s$", example = json!("3600s"), required = false)]
+    /// Time to live in seconds, such as `60s`, or `none`. Default: the collection's `defaultTtl`.
+    #[param(pattern = "^([0-9]+(\\.[0-9]{1,3})?s|none)$", example = json!("3600s"), required = false)]
     ttl: String,
 }
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct NewTtl {
-    /// New time to live, counted from now. Default: keep the current expiry.
-    #[param(pattern = "^[0-9]+(\\.[0-9]{1,3})?s$", example = json!("3600s"), required = false)]
+    /// New time to live, counted from now, or `none` to remove it. Default: keep the current expiry.
+    #[param(pattern = "^([0-9]+(\\.[0-9]{1,3})?s|none)$", example = json!("3600s"), required = false)]
     ttl: String,
 }
 

@@ -102,13 +102,15 @@ fn bounds_are_those_of_the_contract() {
         assert_eq!(bound["schema"]["maxLength"], limits::SORT_BYTES_MAX);
     }
     let schemas = &document["components"]["schemas"];
-    for (name, field) in
-        [("BatchGetRequest", "ids"), ("BatchWriteRequest", "writes"), ("TransactRequest", "ops")]
-    {
+    for (name, field, limit) in [
+        ("BatchGetRequest", "ids", limits::BATCH_ITEMS_MAX),
+        ("BatchWriteRequest", "writes", limits::BATCH_ITEMS_MAX),
+        ("TransactRequest", "ops", limits::TRANSACTION_OPS_MAX),
+    ] {
         let list = &schemas[name]["properties"][field];
         assert_eq!(
             (&list["minItems"], &list["maxItems"]),
-            (&json!(1), &json!(limits::BATCH_ITEMS_MAX)),
+            (&json!(1), &json!(limit)),
             "{name}"
         );
         assert_eq!(schemas[name]["additionalProperties"], false);

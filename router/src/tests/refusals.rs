@@ -17,7 +17,7 @@ async fn a_400_names_its_field_and_limit() {
     let deep = format!("{{\"a\":{}{}}}", "[".repeat(101), "]".repeat(101));
     let many = json!({"ids": vec!["a"; 101]}).to_string();
     let writes = json!({"writes": vec![json!({"delete": {"id": "a"}}); 101]}).to_string();
-    let ops = json!({"ops": vec![json!({"collection": "users", "delete": true}); 101]}).to_string();
+    let ops = json!({"ops": vec![json!({"collection": "users", "delete": true}); 1001]}).to_string();
     let depth = json!(limits::DOCUMENT_DEPTH_MAX);
     let ttl_max = json!(limits::TTL_MAX.as_secs());
     let key = "k".repeat(257);

@@ -262,7 +262,7 @@ impl Plan {
             not_before: Some(field.to_owned()),
             ..Default::default()
         };
-        let checked = path::validate(field, "notBefore").map_err(|invalid| invalid.to_string());
+        let checked = path::validate_plain(field, "notBefore").map_err(|invalid| invalid.to_string());
         if let Err(mistake) = checked.and_then(|()| info.fit_to_jobs().map_err(str::to_owned)) {
             self.obstacles.push(format!("{subject}: {mistake}"));
         }

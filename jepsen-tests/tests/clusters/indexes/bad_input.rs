@@ -108,8 +108,8 @@ async fn writes(http: &Http) -> Result<()> {
 async fn transactions(http: &Http) -> Result<()> {
     let put = |id: usize| json!({"collection": "strict", "id": id.to_string(), "put": {}});
     let second = |op| http.post("/v1:transact", &json!({"ops": [put(0), op]}));
-    let many: Vec<_> = (0..101).map(put).collect();
-    names(http.post("/v1:transact", &json!({"ops": many})), ProblemType::BadRequest, "ops", Some(100))
+    let many: Vec<_> = (0..1001).map(put).collect();
+    names(http.post("/v1:transact", &json!({"ops": many})), ProblemType::BadRequest, "ops", Some(1000))
         .await?;
     names(second(put(0)), ProblemType::BadRequest, "ops[1]", Some(1)).await?;
     names(second(put(1)).header("if-match", "*"), ProblemType::BadRequest, "if-match", None).await?;

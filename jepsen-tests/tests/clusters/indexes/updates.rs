@@ -73,7 +73,8 @@ async fn documents(http: &Http) -> Result<()> {
         (json!({"add": {"n": 1}, "append": {"email": [1]}}), 422, "email"),
         (json!({"add": {"n": 1}, "merge": {"n": 1}}), 400, "add.n"),
         (json!({"orCreate": []}), 400, "orCreate"),
-        (json!({"set": {}}), 400, "set"),
+        (json!({"unset": {}}), 400, "unset"),
+        (json!({"set": {".log[1]": 1}}), 422, ".log[1]"),
     ] {
         check_eq!(update("1", changes).send().await?.problem(status)?.field.as_deref(), Some(field));
     }
@@ -88,6 +89,51 @@ async fn documents(http: &Http) -> Result<()> {
     check_eq!(members(&reply, "status"), [200, 412, 200, 201, 400]);
     check_eq!(reply["items"][4]["problem"]["field"], "writes[4].update.atMost.n");
     check_eq!(read(http, "/v1/subscribers?email=b", "items").await?[0]["log"], json!(["joined", "moved"]));
+    Ok(())
+}
+
+async fn dotted_paths(http: &Http) -> Result<()> {
+    indexed(http, "carts", &json!({"fields": [{"field": ".items[].sku", "array": true}]})).await?;
+    let cart = json!({"items": [{"sku": "a", "qty": 1}, {"sku": "b"}], "hits": {"x.org": 1}, "note": {"a": 1}});
+    http.put("/v1/carts/1?ttl=3600s", &cart).expect(201).await?;
+    let changes = json!({
+        "set": {".items[1].sku": "c", "note": {"b": null}},
+        "add": {".hits[\"x.org\"]": 1},
+        "if": ".items[0].qty = 1 AND .items[].sku:\"b\"",
+    });
+    let changed = http.post("/v1/carts/1:update?ttl=none", &changes).expect(200).await?;
+    check_eq!(changed.need("borough-expires").is_ok(), false);
+    check_eq!(changed.json()?["note"], json!({"b": null}));
+    let query = json!({"filter": ".items[].sku:\"c\"", "fields": [".items[].sku", ".hits[\"x.org\"]"]});
+    let page = http.post("/v1/carts:query", &query).expect(200).await?.json()?;
+    check_eq!(page["items"][0]["document"], json!({"items": [{"sku": "a"}, {"sku": "c"}], "hits": {"x.org": 2}}));
+    for query in [
+        json!({"filter": ".items[].sku != \"a\"", "scan": true}),
+        json!({"orderBy": ".items[].sku", "scan": true}),
+    ] {
+        http.post("/v1/carts:query", &query).refused(ProblemType::BadRequest).await?;
+    }
+    Ok(())
+}
+
+async fn large_transactions(http: &Http) -> Result<()> {
+    indexed(http, "seats", &unique_email()).await?;
+    let all = |op: fn(String) -> Value| json!({"ops": Vec::from_iter((0..1000).map(|n| op(n.to_string())))});
+    let puts = all(|id| json!({"collection": "seats", "id": id, "put": {"email": id}}));
+    let mut refused = puts.clone();
+    refused["ops"][999]["ifMatch"] = json!("*");
+    check_eq!(http.post("/v1:transact", &refused).send().await?.problem(412)?.op, Some(999));
+    // The second is a repeat.
+    for _ in 0..2 {
+        let reply = http.post("/v1:transact", &puts).key("seats").expect(200).await?.json()?;
+        check_eq!(members(&reply, "status"), vec![201; 1000]);
+    }
+    let mut gets = all(|id| json!({"collection": "seats", "id": id, "get": true}));
+    // An absent document calls for a locked read.
+    gets["ops"][0]["id"] = json!("absent");
+    let reply = http.post("/v1:transact", &gets).expect(200).await?.json()?;
+    check_eq!(reply["items"][0]["status"], 404);
+    check_eq!(reply["items"][999]["document"]["email"], "999");
     Ok(())
 }
 

@@ -83,9 +83,9 @@ async fn refused(http: &Http) -> anyhow::Result<()> {
 async fn malformed(http: &Http) -> anyhow::Result<()> {
     let good = || json!({"collection": "users", "put": {"v": 1}});
     let many: Vec<Value> =
-        (0..101).map(|n| json!({"collection": "orders", "sort": n.to_string(), "put": {}})).collect();
+        (0..1001).map(|n| json!({"collection": "orders", "sort": n.to_string(), "put": {}})).collect();
     let answer = transact(http, "txm", json!(many)).await?;
-    check_eq!(answer.refused_as(&[P::BadRequest, P::BadParameter])?.limit, Some(100), "limit named");
+    check_eq!(answer.refused_as(&[P::BadRequest, P::BadParameter])?.limit, Some(1000), "limit named");
     let kinds = [P::BadRequest, P::MalformedJson, P::BadParameter, P::BadId];
     for bad in [
         json!({"collection": "users"}),

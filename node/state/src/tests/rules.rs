@@ -372,7 +372,8 @@ fn invalid_commands_are_not_proposed() {
     };
     refused("units", command(1, vec![]));
     refused("operations, not 0", command(1, vec![unit(vec![])]));
-    refused("operations, not 101", command(1, vec![unit(vec![check("a"); 101])]));
+    refused("operations, not 1001", command(1, vec![unit(vec![check("a"); 1001])]));
+    refused("must be alone", command(1, vec![unit(vec![check("a"); 101]); 2]));
     refused("sweep", sweep(1, KEEP_KEYS));
     refused("acknowledged", in_session(1, 1, vec![check("a")]));
     refused("acknowledged", in_session(0, 0, vec![check("a")]));

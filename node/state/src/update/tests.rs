@@ -4,7 +4,7 @@ use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::step::Kind;
 use borough_proto::wire::{self, ChangeKind, OpStatus};
-use borough_proto::write::{Change, Write};
+use borough_proto::write::{Change, TTL_NONE_MS, Write};
 use borough_proto::{ClusterMap, format};
 
 use crate::tests::{Shard, check, command, delete, merge, op, put, statuses, ttl, unit};
@@ -97,6 +97,16 @@ fn changes_apply_together_and_other_members_keep_their_bytes() {
         (r#"{"s":[["a","b"],["ab"]]}"#, r#"{"remove":{"s":[["ab"]],"t.u":[1]}}"#, r#"{"s":[["a","b"]]}"#),
         (r#"{"s":null}"#, r#"{"addToSet":{"s":[null]}}"#, r#"{"s":[null]}"#),
         (r#"{ "s":1 }"#, "{}", r#"{ "s":1 }"#),
+        (
+            r#"{"p": {"a":1} ,"z":null,"e":{},"d":1,"\u0064":2}"#,
+            r#"{"set":{"p":{"b":null},"z.y":1.50,"e.f.g":[],"d":null,"new":true}}"#,
+            r#"{"p": {"b":null} ,"z":{"y":1.50},"e":{"f":{"g":[]}},"d":1,"\u0064":null,"new":true}"#,
+        ),
+        (
+            r#"{"h":{"a.b":1},"i":[ {"n":1}, {"l":[1]}, 7 ]}"#,
+            r#"{"add":{".h[\"a.b\"]":1,"h.c":1,".i[0].n":2},"append":{".i[1].l":[2]},"set":{".i[2]":"x"}}"#,
+            r#"{"h":{"a.b":2,"c":1},"i":[ {"n":3}, {"l":[1,2]}, "x" ]}"#,
+        ),
     ] {
         let mut shard = Shard::default();
         shard.op(0, put("a", before));
@@ -115,6 +125,10 @@ fn a_refused_update_changes_nothing() {
         (r#"{"remove":{"s.t":[1]}}"#, OpStatus::NotAnArray, 0),
         (r#"{"add":{"n":1},"if":"s = \"y\"","orCreate":{}}"#, OpStatus::ConditionFailed, 0),
         (r#"{"append":{"id":[1]}}"#, OpStatus::InvalidMerge, 0),
+        (r#"{"set":{"id":"b"}}"#, OpStatus::InvalidMerge, 0),
+        (r#"{"add":{"n":1},"set":{"s.t":1}}"#, OpStatus::NoSuchPlace, 1),
+        (r#"{"set":{".s[0]":1}}"#, OpStatus::NoSuchPlace, 0),
+        (r#"{"add":{".missing[0]":1}}"#, OpStatus::NoSuchPlace, 0),
     ] {
         let reply = shard.op(0, update("a", json));
         assert_eq!((reply.status(), reply.field, reply.document.len()), (status, field, 0), "{json}");
@@ -237,4 +251,56 @@ fn below_format_3_only_a_node_that_knows_conditions_accepts_them() {
     format::unguard(&mut sent);
     format::unguard(&mut relayed);
     assert!(validate(&sent).is_ok() && validate(&relayed).is_err());
+}
+
+/// 0.3 removes an empty sweep, and keeps the format but not `intact` when it relays a command.
+#[test]
+fn below_format_4_only_a_node_that_knows_the_new_writes_accepts_them() {
+    let map = ClusterMap::default();
+    for ops in [
+        vec![update("a", r#"{"set":{"n":1}}"#)],
+        vec![update("a", r#"{"add":{".n":1}}"#)],
+        vec![update("a", r#"{"remove":{".l[0]":[1]}}"#)],
+        vec![update("a", r#"{"if":".n[0] = 1"}"#)],
+        vec![with(merge("a", "{}"), |options| options.no_expiry = true)],
+        vec![check("a"); 101],
+    ] {
+        let mut sent = format::guard(&map, command(0, vec![unit(ops)]));
+        assert_eq!(format::rise_for(&map, borough_proto::ShardId(0), &sent.units), Some(format::V4));
+        let mut relayed = wire::Command { intact: false, format: format::V4, ..sent.clone() };
+        format::unguard(&mut sent);
+        format::unguard(&mut relayed);
+        assert!(validate(&sent).is_ok() && validate(&relayed).is_err(), "{sent:?}");
+    }
+}
+
+#[test]
+fn the_ttl_none_removes_the_expiry_time_and_overrides_the_default() {
+    let info = wire::CollectionInfo { id: 1, default_ttl_ms: Some(500), ..Default::default() };
+    for (id, change) in [
+        ("a", Change::Put("{}".into())),
+        ("a", Change::Patch("{}".into())),
+        ("a", Change::add(serde_json::from_str(r#"{"add":{".h[\"a.b\"]":1}}"#).unwrap())),
+        ("a", Change::update(serde_json::from_str(r#"{"set":{"n":1}}"#).unwrap())),
+        ("new", Change::update(serde_json::from_str(r#"{"set":{"n":1},"orCreate":{}}"#).unwrap())),
+    ] {
+        let (mut shard, mut write) = (Shard::default(), Write::new(id.to_owned(), None, change).unwrap());
+        shard.op(0, ttl(put("a", "{}"), 10));
+        write.ttl_ms = Some(TTL_NONE_MS);
+        let sent = command(0, vec![write.into_unit(&info, None).unwrap()]);
+        validate(&sent).unwrap();
+        let reply = shard.op(0, sent.units[0].ops[0].clone());
+        assert!(reply.succeeded() && reply.expires_ms.is_none(), "{reply:?}");
+        assert!(shard.read(id, 1000).is_some());
+    }
+}
+
+#[test]
+fn a_large_transaction_touches_a_bounded_number_of_bytes() {
+    let mut shard = Shard::default();
+    shard.op(0, put("large", &format!(r#"{{"l":"{}"}}"#, "x".repeat(DOCUMENT_BYTES_MAX / 2))));
+    let mut run = |ops| statuses(&shard.apply(command(0, vec![unit(ops)])).units[0]);
+    assert_eq!(run(vec![check("large"); 100]), vec![OpStatus::Checked; 100]);
+    assert_eq!(run(vec![check("large"); 101])[63], OpStatus::TooMuchWork);
+    assert_eq!(run((0..1000).map(|n| put(&n.to_string(), "{}")).collect()), vec![OpStatus::Created; 1000]);
 }

@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::{ForwardError, ReadContext, Reader, Why, failure};
 use crate::exchange::forward::nothing_applied;
-use crate::limits::{DOCUMENT_BYTES_MAX, LOCKED_READ_BYTES_MAX};
-use crate::{ShardId, wire};
+use crate::limits::{
+    BATCH_ITEMS_MAX, DOCUMENT_BYTES_MAX, LOCKED_READ_BYTES_MAX, TRANSACTION_STORED_BYTES_MAX,
+};
+use crate::{ShardId, format, wire};
 
 /// Even the largest documents then fit into one message.
 pub(super) const READ_KEYS_MAX: usize = 32;
@@ -26,6 +28,13 @@ impl<C: ReadContext> Reader<'_, C> {
         &mut self,
         keys: &[wire::DocumentKey],
     ) -> Result<Vec<Option<wire::Document>>, ForwardError> {
+        // The locked read would raise the format, which a mere reader must not do.
+        if keys.len() > BATCH_ITEMS_MAX && format::of(self.map) < format::V4 {
+            let detail = format!(
+                "reading more than {BATCH_ITEMS_MAX} documents needs data format 4; run `borough cluster upgrade`"
+            );
+            return Err(failure(self.first_shard(keys)?, Why::OutdatedNode, &detail));
+        }
         let mut seen = Seen::new();
         let mut versions = self.pass(keys, &mut seen).await?;
         let mut proven =
@@ -47,8 +56,34 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(versions.into_iter().enumerate().map(|key| seen.remove(&key)).collect())
     }
 
-    /// Reads each document once. Returns the versions, 0 for an absent document.
+    fn first_shard(&self, keys: &[wire::DocumentKey]) -> Result<ShardId, ForwardError> {
+        self.shard_of(keys.first().map_or("", |key| &key.id))
+    }
+
+    /// Reads each document once, a batch at a time to bound the memory. Returns the versions, 0 for an absent document.
     async fn pass(&mut self, keys: &[wire::DocumentKey], seen: &mut Seen) -> Result<Vec<u64>, ForwardError> {
+        let (mut versions, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+        for batch in keys.chunks(BATCH_ITEMS_MAX) {
+            let (found, found_bytes) = self.read_batch(batch, versions.len(), seen).await?;
+            versions.extend(found);
+            bytes += found_bytes;
+            if keys.len() > BATCH_ITEMS_MAX && bytes > TRANSACTION_STORED_BYTES_MAX {
+                let detail = format!(
+                    "a read of more than {BATCH_ITEMS_MAX} documents can return at most {TRANSACTION_STORED_BYTES_MAX} bytes"
+                );
+                return Err(failure(self.first_shard(keys)?, Why::Invalid, &detail));
+            }
+        }
+        Ok(versions)
+    }
+
+    /// The versions and the total size of the documents whose positions begin at `first`.
+    async fn read_batch(
+        &mut self,
+        keys: &[wire::DocumentKey],
+        first: usize,
+        seen: &mut Seen,
+    ) -> Result<(Vec<u64>, usize), ForwardError> {
         let mut by_shard: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
         for (position, key) in keys.iter().enumerate() {
             by_shard.entry(self.shard_of(&key.id)?).or_default().push(position);
@@ -62,7 +97,7 @@ impl<C: ReadContext> Reader<'_, C> {
             part.iter().filter_map(|&position| keys.get(position).cloned()).collect()
         };
         let answers = self.forwarder.read_many(&shards, keys_of, self.deadline).await;
-        let mut versions = vec![0; keys.len()];
+        let (mut versions, mut bytes) = (vec![0; keys.len()], 0);
         for (part, answer) in parts.iter().zip(answers) {
             let answer = answer?;
             self.context.observe(&answer);
@@ -71,10 +106,11 @@ impl<C: ReadContext> Reader<'_, C> {
                     continue;
                 };
                 *version = document.version;
-                self.keep(position, document, seen)?;
+                bytes += document.body.len();
+                self.keep(first + position, document, seen)?;
             }
         }
-        Ok(versions)
+        Ok((versions, bytes))
     }
 
     fn keep(&self, position: usize, document: wire::Document, seen: &mut Seen) -> Result<(), ForwardError> {
@@ -92,7 +128,7 @@ impl<C: ReadContext> Reader<'_, C> {
         large: &BTreeSet<usize>,
         seen: &mut Seen,
     ) -> Result<Vec<u64>, ForwardError> {
-        let shard = self.shard_of(keys.first().map_or("", |key| &key.id))?;
+        let shard = self.first_shard(keys)?;
         let share = (LOCKED_READ_BYTES_MAX - large.len() * DOCUMENT_BYTES_MAX) / keys.len();
         let check = |(position, key)| {
             check_of(key, if large.contains(&position) { DOCUMENT_BYTES_MAX } else { share })

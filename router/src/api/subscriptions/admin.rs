@@ -143,7 +143,7 @@ async fn definition(call: &Call<'_>, options: &SubscriptionOptions) -> Result<Su
         }
     };
     if let Some(Some(field)) = &options.not_before {
-        path::validate(field, "notBefore").map_err(|_| {
+        path::validate_plain(field, "notBefore").map_err(|_| {
             let rule = format!("must be a field path such as runAt, of at most {FIELD_PATH_BYTES_MAX} bytes");
             invalid("notBefore", &rule).limit(FIELD_PATH_BYTES_MAX)
         })?;
