@@ -3,6 +3,7 @@
 use borough_proto::http_api::{Images, format_ttl, parse_ttl};
 use borough_proto::limits::TTL_MAX;
 use borough_proto::units;
+use borough_proto::write::TTL_NONE;
 use clap::{Args, Subcommand};
 
 use super::Target;
@@ -167,8 +168,8 @@ pub struct PutArgs {
     /// Write only if the document does not exist
     #[arg(long, conflicts_with = "if_match")]
     pub if_absent: bool,
-    /// Time to live: 60 (seconds), 10m, 1h, 7d
-    #[arg(long, value_parser = ttl)]
+    /// Time to live: 60 (seconds), 10m, 1h, 7d or none
+    #[arg(long, value_parser = ttl_or_none)]
     pub ttl: Option<String>,
     #[command(flatten)]
     pub target: Target,
@@ -183,8 +184,8 @@ pub struct PatchArgs {
     pub merge: String,
     #[command(flatten)]
     pub write: WriteArgs,
-    /// New time to live: 60 (seconds), 10m, 1h, 7d (default: keep the current expiry)
-    #[arg(long, value_parser = ttl)]
+    /// New time to live: 60 (seconds), 10m, 1h, 7d or none (default: keep the current expiry)
+    #[arg(long, value_parser = ttl_or_none)]
     pub ttl: Option<String>,
     #[command(flatten)]
     pub target: Target,
@@ -196,12 +197,12 @@ pub struct PatchArgs {
 pub struct UpdateArgs {
     #[command(flatten)]
     pub key: Key,
-    /// A JSON object with merge, add, atLeast, atMost, append, addToSet, remove, if or orCreate; `@FILE`; or `-` for stdin
+    /// A JSON object with merge, set, add, atLeast, atMost, append, addToSet, remove, if or orCreate; `@FILE`; or `-` for stdin
     pub changes: String,
     #[command(flatten)]
     pub write: WriteArgs,
-    /// New time to live: 60 (seconds), 10m, 1h, 7d (default: keep the current expiry)
-    #[arg(long, value_parser = ttl)]
+    /// New time to live: 60 (seconds), 10m, 1h, 7d or none (default: keep the current expiry)
+    #[arg(long, value_parser = ttl_or_none)]
     pub ttl: Option<String>,
     #[command(flatten)]
     pub target: Target,
@@ -266,6 +267,10 @@ pub struct ListArgs {
     pub limit: Option<u64>,
     #[command(flatten)]
     pub target: Target,
+}
+
+fn ttl_or_none(text: &str) -> Result<String, String> {
+    if text == TTL_NONE { Ok(text.to_owned()) } else { ttl(text) }
 }
 
 /// Converts `60` or a duration such as `10m` to the API's form, which is in seconds.

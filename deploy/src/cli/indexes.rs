@@ -112,10 +112,12 @@ pub struct QueryArgs {
 }
 
 fn field(text: &str) -> Result<IndexField, String> {
-    if text.contains(',') {
+    // A quoted name can have commas and colons.
+    let rest = text.get(borough_proto::index::path::extended_len(text)..).unwrap_or_default();
+    if rest.contains(',') {
         return Err("repeat --field for each field instead of using commas".to_owned());
     }
-    match text.rsplit_once(':').unwrap_or((text, "string")) {
+    match text.rsplit_once(':').filter(|_| !rest.is_empty()).unwrap_or((text, "string")) {
         (path, "string") => Ok(IndexField::string(path)),
         (path, "number") => Ok(IndexField::number(path)),
         (path, "boolean") => Ok(IndexField::boolean(path)),

@@ -10,6 +10,7 @@ use borough_client::{Client, Error, Json, Listing, Written};
 use borough_proto::document::{DocumentError, inspect_unbounded};
 use borough_proto::http_api::{Object, UpdateRequest};
 use borough_proto::index::filter::Criteria;
+use borough_proto::write::TTL_NONE;
 use borough_transfer::export::{listing, one_line};
 use futures::TryStreamExt;
 
@@ -73,9 +74,11 @@ pub async fn put(args: PutArgs) -> Result<()> {
     if args.if_absent {
         put = put.if_absent();
     }
-    if let Some(ttl) = ttl(args.ttl.as_deref())? {
-        put = put.ttl(ttl);
-    }
+    put = match args.ttl.as_deref() {
+        Some(TTL_NONE) => put.no_ttl(),
+        Some(text) => put.ttl(ttl(text)?),
+        None => put,
+    };
     if let Some(key) = args.write.idempotency_key {
         put = put.idempotency_key(key);
     }
@@ -97,9 +100,11 @@ pub async fn patch(args: PatchArgs) -> Result<()> {
     if let Some(etag) = args.write.if_match {
         patch = patch.if_match(etag);
     }
-    if let Some(ttl) = ttl(args.ttl.as_deref())? {
-        patch = patch.ttl(ttl);
-    }
+    patch = match args.ttl.as_deref() {
+        Some(TTL_NONE) => patch.no_ttl(),
+        Some(text) => patch.ttl(ttl(text)?),
+        None => patch,
+    };
     if let Some(key) = args.write.idempotency_key {
         patch = patch.idempotency_key(key);
     }
@@ -122,9 +127,11 @@ pub(crate) async fn update(args: UpdateArgs) -> Result<()> {
     if let Some(etag) = args.write.if_match {
         update = update.if_match(etag);
     }
-    if let Some(ttl) = ttl(args.ttl.as_deref())? {
-        update = update.ttl(ttl);
-    }
+    update = match args.ttl.as_deref() {
+        Some(TTL_NONE) => update.no_ttl(),
+        Some(text) => update.ttl(ttl(text)?),
+        None => update,
+    };
     if let Some(key) = args.write.idempotency_key {
         update = update.idempotency_key(key);
     }
@@ -260,9 +267,8 @@ fn receipt(written: &Written) -> String {
     receipt.to_string()
 }
 
-fn ttl(text: Option<&str>) -> Result<Option<Duration>> {
-    let millis = text.map(borough_proto::http_api::parse_ttl).transpose().map_err(anyhow::Error::msg)?;
-    Ok(millis.map(Duration::from_millis))
+fn ttl(text: &str) -> Result<Duration> {
+    borough_proto::http_api::parse_ttl(text).map(Duration::from_millis).map_err(anyhow::Error::msg)
 }
 
 /// JSON from the argument itself, from `@FILE`, or from stdin (`-`).

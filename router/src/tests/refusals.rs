@@ -100,7 +100,7 @@ async fn a_400_names_its_field_and_limit() {
             json!("writes[0].put.document"),
             none.clone(),
         ),
-        ("POST", transact, &[], ops, "bad-request", json!("ops"), json!(100)),
+        ("POST", transact, &[], ops, "bad-request", json!("ops"), json!(1000)),
         (
             "POST",
             transact,

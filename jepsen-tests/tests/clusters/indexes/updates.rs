@@ -21,6 +21,8 @@ pub async fn run(cluster: &Cluster) -> Result<()> {
     cases.run("updates: fifty first hits admit exactly ten", limiter(http)).await;
     cases.run("updates: conditions, keys, unique values and batches", documents(http)).await;
     cases.run("updates: a unique array index follows its elements", arrays(http)).await;
+    cases.run("updates: dotted paths, set and ttl=none", dotted_paths(http)).await;
+    cases.run("updates: a transaction of 1,000 operations", large_transactions(http)).await;
     cases.run("updates: options in a transaction across shards", transactions(cluster)).await;
     cases.run("updates: returned documents are bounded", returned_bytes(cluster)).await;
     cases.run("updates: deleting a partition keeps indexes and feeds right", deletions(http)).await;
@@ -93,42 +95,42 @@ async fn documents(http: &Http) -> Result<()> {
 }
 
 async fn dotted_paths(http: &Http) -> Result<()> {
-    indexed(http, "carts", &json!({"fields": [{"field": ".items[].sku", "array": true}]})).await?;
+    indexed(http, "trolleys", &json!({"fields": [{"field": ".items[].sku", "array": true}]})).await?;
     let cart = json!({"items": [{"sku": "a", "qty": 1}, {"sku": "b"}], "hits": {"x.org": 1}, "note": {"a": 1}});
-    http.put("/v1/carts/1?ttl=3600s", &cart).expect(201).await?;
+    http.put("/v1/trolleys/1?ttl=3600s", &cart).expect(201).await?;
     let changes = json!({
         "set": {".items[1].sku": "c", "note": {"b": null}},
         "add": {".hits[\"x.org\"]": 1},
         "if": ".items[0].qty = 1 AND .items[].sku:\"b\"",
     });
-    let changed = http.post("/v1/carts/1:update?ttl=none", &changes).expect(200).await?;
+    let changed = http.post("/v1/trolleys/1:update?ttl=none", &changes).expect(200).await?;
     check_eq!(changed.need("borough-expires").is_ok(), false);
     check_eq!(changed.json()?["note"], json!({"b": null}));
     let query = json!({"filter": ".items[].sku:\"c\"", "fields": [".items[].sku", ".hits[\"x.org\"]"]});
-    let page = http.post("/v1/carts:query", &query).expect(200).await?.json()?;
+    let page = http.post("/v1/trolleys:query", &query).expect(200).await?.json()?;
     check_eq!(page["items"][0]["document"], json!({"items": [{"sku": "a"}, {"sku": "c"}], "hits": {"x.org": 2}}));
     for query in [
         json!({"filter": ".items[].sku != \"a\"", "scan": true}),
         json!({"orderBy": ".items[].sku", "scan": true}),
     ] {
-        http.post("/v1/carts:query", &query).refused(ProblemType::BadRequest).await?;
+        http.post("/v1/trolleys:query", &query).refused(ProblemType::BadRequest).await?;
     }
     Ok(())
 }
 
 async fn large_transactions(http: &Http) -> Result<()> {
-    indexed(http, "seats", &unique_email()).await?;
+    indexed(http, "berths", &unique_email()).await?;
     let all = |op: fn(String) -> Value| json!({"ops": Vec::from_iter((0..1000).map(|n| op(n.to_string())))});
-    let puts = all(|id| json!({"collection": "seats", "id": id, "put": {"email": id}}));
+    let puts = all(|id| json!({"collection": "berths", "id": id, "put": {"email": id}}));
     let mut refused = puts.clone();
     refused["ops"][999]["ifMatch"] = json!("*");
     check_eq!(http.post("/v1:transact", &refused).send().await?.problem(412)?.op, Some(999));
     // The second is a repeat.
     for _ in 0..2 {
-        let reply = http.post("/v1:transact", &puts).key("seats").expect(200).await?.json()?;
+        let reply = http.post("/v1:transact", &puts).key("berths").expect(200).await?.json()?;
         check_eq!(members(&reply, "status"), vec![201; 1000]);
     }
-    let mut gets = all(|id| json!({"collection": "seats", "id": id, "get": true}));
+    let mut gets = all(|id| json!({"collection": "berths", "id": id, "get": true}));
     // An absent document calls for a locked read.
     gets["ops"][0]["id"] = json!("absent");
     let reply = http.post("/v1:transact", &gets).expect(200).await?.json()?;
