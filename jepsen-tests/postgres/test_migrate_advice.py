@@ -10,10 +10,10 @@ from servers import PASSWORD, Borough, Database, Postgres
 
 
 def test_the_plan_names_values_that_the_way_back_would_alter(migration: Migration) -> None:
-    plan = migration.plan("""CREATE EXTENSION hstore;
+    plan = migration.plan("""CREATE EXTENSION hstore; CREATE DOMAIN filled AS jsonb CHECK (VALUE IS NOT NULL);
         CREATE TABLE t (id int PRIMARY KEY, nullable jsonb, nested jsonb[], ragged jsonb[], bounds int[],
                         required jsonb NOT NULL DEFAULT 'null', plain int[] DEFAULT '{1}', h hstore DEFAULT 'a=>b',
-                        maps hstore[] DEFAULT '{a=>b}');
+                        maps hstore[] DEFAULT '{a=>b}', filled filled DEFAULT 'null');
         INSERT INTO t (id) SELECT generate_series(1, 9);
         UPDATE t SET nullable = 'null' WHERE id = 1; UPDATE t SET nested = '{[1],[2]}' WHERE id = 4;
         UPDATE t SET ragged = '{[1],"[2,3]"}' WHERE id = 6; UPDATE t SET bounds = '[0:1]={5,6}' WHERE id = 9;

@@ -34,6 +34,19 @@ def test_every_type_comes_back_unchanged(borough: Borough, database: Database) -
         assert database.value('SELECT o::text = c::text FROM original o, "Copy; --" c')
 
 
+def test_json_null_is_kept_where_a_check_refuses_sql_null(borough: Borough, database: Database) -> None:
+    database.sql("""CREATE DOMAIN filled AS jsonb CHECK (VALUE IS NOT NULL); CREATE DOMAIN nested AS filled;
+        CREATE DOMAIN short AS json CHECK (length(VALUE::text) < 9 AND VALUE IS NOT NULL);
+        CREATE DOMAIN loose AS jsonb CHECK (VALUE IS NOT NULL OR true);
+        CREATE TABLE t (id int PRIMARY KEY, a filled, b nested, c short, d jsonb CHECK (d IS NOT NULL), e loose);
+        INSERT INTO t VALUES (1, '1', '1', '1', '1', '1')""")
+    subscribe(borough, "t")
+    start(borough, sink(database.url, "t", "columns"))
+    write(borough, "t", [(1, dict.fromkeys("abcde")), (2, {})])
+    drain(borough, "t")
+    assert database.sql("SELECT t::text FROM t ORDER BY id") == [(f"({n},null,null,null,null,)",) for n in (1, 2)]
+
+
 def test_foreign_keys_and_triggers_do_not_fire(borough: Borough, database: Database) -> None:
     database.sql("""CREATE TABLE parents (id int PRIMARY KEY, name text);
         CREATE TABLE children (id int PRIMARY KEY, parent int REFERENCES parents ON DELETE CASCADE);

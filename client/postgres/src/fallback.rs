@@ -19,4 +19,6 @@ pub struct Fallback {
     pub default: Option<String>,
     /// Otherwise the default is one like `now()`, and a row that exists keeps its value.
     pub is_constant: bool,
+    /// Whether a domain or a check refuses nulls.
+    pub(crate) is_strict: bool,
 }

@@ -1,6 +1,7 @@
 SELECT coalesce(json_object_agg(attname, json_build_object(
   'nullable_type', CASE WHEN is_strict THEN format_type(base, -1) ELSE format_type(atttypid, atttypmod) END,
   'default', CASE WHEN NOT is_json THEN format('(%s)::%s', pg_get_expr(tree, 0), format_type(atttypid, atttypmod)) END,
+  'is_strict', is_strict,
   'is_constant', is_immutable AND concat(tree) !~ 'SQLVALUEFUNCTION|COERCEVIAIO')), '{}')::text
 FROM pg_attribute JOIN pg_type t ON t.oid = atttypid LEFT JOIN pg_attrdef d ON (adrelid, adnum) = (attrelid, attnum),
   LATERAL (
@@ -8,7 +9,15 @@ FROM pg_attribute JOIN pg_type t ON t.oid = atttypid LEFT JOIN pg_attrdef d ON (
       SELECT t.oid, t.typbasetype, t.typnotnull
       UNION ALL SELECT b.* FROM types, LATERAL (
         SELECT oid, typbasetype, typnotnull FROM pg_type WHERE oid = types.typbasetype OFFSET 0) b)
-    SELECT min(oid) FILTER (WHERE typbasetype = 0) AS base, bool_or(typnotnull) AS is_strict FROM types) domains,
+    SELECT min(oid) FILTER (WHERE typbasetype = 0) AS base, bool_or(typnotnull) OR EXISTS (
+      -- A check says the same as NOT NULL if this is one of its terms.
+      SELECT FROM (
+        SELECT conbin, conrelid, 'VALUE' FROM pg_constraint WHERE contypid = ANY (ARRAY(SELECT oid FROM types WHERE typbasetype <> 0))
+        UNION ALL SELECT conbin, conrelid, quote_ident(attname) FROM pg_constraint WHERE conrelid = attrelid AND attnum = ANY (conkey)
+      ) checks (tree, relation, subject)
+      WHERE tree::text ~ '^.(NULLTEST|BOOLEXPR :boolop and) '
+        AND subject || ' IS NOT NULL' = ANY (string_to_array(pg_get_expr(tree, relation, true), ' AND '))
+    ) AS is_strict FROM types) domains,
   LATERAL (SELECT base IN ('json'::regtype, 'jsonb'::regtype) AS is_json, coalesce(adbin, typdefaultbin) AS tree) own,
   LATERAL (
     -- The next value of a sequence (function 1574) belongs to its counter.

@@ -13,8 +13,6 @@ pub struct Shape {
     pub partitioned: bool,
     inherits: bool,
     pub columns: Vec<Column>,
-    /// The JSON columns whose domain is `NOT NULL`.
-    pub(super) strict_json: Vec<String>,
     /// The primary key first, then the unique ones.
     pub indexes: Vec<Index>,
     /// The table and all its partitions.

@@ -17,12 +17,6 @@ SELECT (SELECT json_build_object(
           SELECT oid, typbasetype, typcategory FROM pg_type WHERE oid = types.typbasetype OFFSET 0) t)
       SELECT * FROM types WHERE typbasetype = 0) base
     WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum),
-  'strict_json', ARRAY(
-    SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND atttypid >= 16384 AND (
-      WITH RECURSIVE types AS (
-        SELECT atttypid AS base, false AS is_strict
-        UNION ALL SELECT t.* FROM types, LATERAL (SELECT typbasetype, typnotnull FROM pg_type WHERE oid = base OFFSET 0) t)
-      SELECT bool_or(is_strict) AND bool_or(base IN ('json'::regtype, 'jsonb'::regtype)) FROM types)),
   'indexes', ARRAY(
     SELECT json_build_object(
       'oid', x.oid::int8, 'name', x.relname, 'primary', i.indisprimary, 'unique', i.indisunique, 'immediate', i.indimmediate,

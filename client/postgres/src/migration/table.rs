@@ -238,7 +238,10 @@ impl Table {
 
     /// Converts the values as the sink does.
     async fn survive(&self, source: &Source, columns: &[&Column], keys: &[Key]) -> Result<bool> {
-        let is_strict = |found: &Column| self.shape.strict_json.contains(&found.name);
+        let fallbacks = self.fallbacks(source).await?;
+        let is_strict = |found: &Column| {
+            matches!(fallbacks.get(&found.name), Some(Fallback { default: None, is_strict: true, .. }))
+        };
         let before = list(columns.iter().map(|found| column(&found.name)));
         let after = list(columns.iter().map(|found| {
             let value = format!("r.{}", quote_identifier(&found.name));
