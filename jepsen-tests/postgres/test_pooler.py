@@ -1,6 +1,7 @@
 """Commands that are given the address of the application's PgBouncer."""
 
 import contextlib
+import re
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -81,6 +82,32 @@ def test_a_pool_that_cannot_serve_a_plan_is_explained(
         # Only the full pool makes the command wait.
         url = pooled.url + ("?connect_timeout=2" if mode == "session" else "")
         wait_until(lambda: cause in borough.run("migrate", "plan", "--from", url, check=False).stderr)
+
+
+def test_the_sink_explains_a_pooler_without_transactions(borough: Borough, database: Database, postgres: Postgres) -> None:
+    with pgbouncer(postgres, database, "pool_mode = statement") as pooled:
+        subscribe(borough, "seen")
+        start(borough, sink(pooled.url, "seen", "documents")).wait_for("pool_mode = statement")
+
+
+def test_no_setting_outlives_its_transaction_without_a_pooler_either(
+    migration: Migration, database: Database, postgres: Postgres
+) -> None:
+    log = postgres.home / "log"
+    database.sql(f"""{ITEMS} ALTER DATABASE {database.name} SET log_statement = 'all';
+        CREATE FUNCTION report() RETURNS event_trigger LANGUAGE plpgsql
+            AS $$ BEGIN RAISE LOG 'keepalive after % s', current_setting('tcp_keepalives_idle'); END $$;
+        CREATE EVENT TRIGGER report ON ddl_command_end WHEN TAG IN ('CREATE PUBLICATION') EXECUTE FUNCTION report()""")
+    before = log.stat().st_size
+    migration.plan()
+    migration.follow()
+    migration.run("cutover")
+    migration.run("abort", "--go-back")
+    statements = log.read_bytes()[before:].decode()
+    assert "SET LOCAL TimeZone" in statements
+    assert not re.findall(r"(?:statement:|;)\s*SET (?!LOCAL).*|set_config\(.*, false\)", statements)
+    # The login asked for this, so a dead worker still loses its lock.
+    assert "keepalive after 20 s" in statements
 
 
 @pytest.mark.slow

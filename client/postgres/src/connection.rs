@@ -1,15 +1,15 @@
 //! Connects to PostgreSQL with libpq's settings. No message contains a password.
 //!
-//! A pooler can pass a session on to the application, so behind one, the commands' settings end with their transaction.
+//! A pooler can pass a session on to the application, so every `SET` ends with its transaction.
 
 use std::error::Error as _;
 use std::path::PathBuf;
 use std::time::Duration;
 use std::{fmt, io};
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use tokio_postgres::config::SslMode;
-use tokio_postgres::error::DbError;
+use tokio_postgres::error::{DbError, SqlState};
 use tokio_postgres::{Client, Config, SimpleQueryMessage};
 
 mod password;
@@ -22,41 +22,42 @@ mod tls;
 use pooler::Pooling;
 use settings::Settings;
 
+use crate::sql::quote_literal;
+
 /// The text of a value must not depend on the defaults of the server or role. With `row_security` off, a policy that
 /// would hide rows raises an error.
-const SETTINGS: &[&str] = &[
-    "TimeZone = 'UTC'",
-    "DateStyle = 'ISO, YMD'",
-    "IntervalStyle = 'iso_8601'",
-    "extra_float_digits = 3",
-    "bytea_output = 'hex'",
-    "standard_conforming_strings = on",
-    "row_security = off",
+const SETTINGS: &[(&str, &str)] = &[
+    ("TimeZone", "UTC"),
+    ("DateStyle", "ISO, YMD"),
+    ("IntervalStyle", "iso_8601"),
+    ("extra_float_digits", "3"),
+    ("bytea_output", "hex"),
+    ("standard_conforming_strings", "on"),
+    ("row_security", "off"),
 ];
 
-/// How long a setting lasts.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Scope {
-    Transaction,
-    Session,
+/// The statements that make these settings for the current transaction.
+pub(crate) fn set_local(settings: &[(&str, &str)]) -> String {
+    settings.iter().map(|(name, value)| format!("SET LOCAL {name} = {};", quote_literal(value))).collect()
 }
 
-impl Scope {
-    /// The statements for settings of the form `name = value`.
-    pub(crate) fn set(self, settings: &[&str]) -> String {
-        let command = if self == Self::Transaction { "SET LOCAL" } else { "SET" };
-        settings.iter().map(|setting| format!("{command} {setting};")).collect()
+/// The statements that come first in every transaction.
+pub(crate) fn prelude() -> String {
+    format!("SET LOCAL transaction_isolation = 'read committed'; {}", set_local(SETTINGS))
+}
+
+/// Starts a transaction after [`Database::log_in`], and runs `statements` in the same round trip.
+///
+/// # Errors
+/// When a statement fails, or a pooler allows no transactions.
+pub async fn begin(client: &Client, statements: &str) -> Result<()> {
+    match client.batch_execute(&format!("BEGIN; {} {statements}", prelude())).await {
+        // PostgreSQL itself has no reason to answer a simple query with this code.
+        Err(error) if error.code() == Some(&SqlState::PROTOCOL_VIOLATION) => {
+            Err(error).context(pooler::NO_TRANSACTIONS)
+        }
+        result => Ok(result?),
     }
-}
-
-/// The statements that start a transaction after [`Database::log_in`]. They end with a semicolon.
-pub fn begin() -> String {
-    format!("BEGIN ISOLATION LEVEL READ COMMITTED; {}", Scope::Transaction.set(SETTINGS))
-}
-
-/// The settings of [`begin`] for a whole session.
-pub(crate) fn session_settings() -> String {
-    format!("SET default_transaction_isolation = 'read committed'; {}", Scope::Session.set(SETTINGS))
 }
 
 /// The first value of a query's result. It prepares no statement, so it works through any pooler without a transaction.
@@ -104,22 +105,38 @@ impl Database {
         self
     }
 
-    /// Opens a session that nobody shares. It has the settings of [`begin`], and ends when the client is dropped.
+    /// Opens a session that nobody shares, and that ends when the client is dropped. A direct connection logs in with
+    /// the settings of [`begin`]. Behind a pooler, only that function makes them.
     ///
     /// # Errors
     /// Why each attempt failed, or that a pooler shares its sessions.
     pub async fn connect(&self) -> Result<Client> {
-        let (client, _) = self.log_in_alone().await?;
-        client.batch_execute(&session_settings()).await?;
-        Ok(client)
+        let settings = [SETTINGS, &[("default_transaction_isolation", "read committed")]].concat();
+        self.log_in_alone(&settings).await
     }
 
-    /// Like [`Self::log_in`], but refuses a pooler that shares its sessions.
-    pub(crate) async fn log_in_alone(&self) -> Result<(Client, Pooling)> {
-        let client = self.log_in().await?;
-        let pooling = pooler::detect(self, &client).await?;
-        ensure!(pooling != Pooling::Transaction, "cannot use {self}: {}", pooler::EXPLANATION);
-        Ok((client, pooling))
+    /// Like [`Self::log_in`], but refuses a pooler that shares its sessions. Only a direct connection gets `options`,
+    /// as part of its login, so they cannot reach another client.
+    pub(crate) async fn log_in_alone(&self, options: &[(&str, &str)]) -> Result<Client> {
+        let client = Box::pin(self.log_in()).await?;
+        match Box::pin(pooler::detect(self, &client)).await? {
+            Pooling::Transaction => bail!("cannot use {self}: {}", pooler::EXPLANATION),
+            Pooling::Session => Ok(client),
+            // Some proxies pass a login on, but refuse one with options.
+            Pooling::Direct => Ok(Box::pin(self.with_options(options).log_in()).await.unwrap_or(client)),
+        }
+    }
+
+    fn with_options(&self, options: &[(&str, &str)]) -> Self {
+        let mut database = self.clone();
+        for server in &mut database.servers {
+            let mut all = server.config.get_options().unwrap_or_default().to_owned();
+            for (name, value) in options {
+                all += &format!(" -c {name}={}", value.replace(' ', "\\ "));
+            }
+            server.config.options(all.trim_start());
+        }
+        database
     }
 
     /// Opens a connection without any settings. It may go through a pooler, so use it only in transactions that start

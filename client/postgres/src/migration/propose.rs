@@ -13,7 +13,7 @@ use super::guard;
 use super::omissions::{Omissions, Remark};
 use super::plan::{Mapping, NAME_BYTES_MAX, Plan, collection_bytes_max};
 use super::sequences::Sequence;
-use super::source::{Source, is_database_error};
+use super::source::Source;
 use super::table::{Table, list};
 use crate::connection::pooler::{self, Pooling};
 use crate::connection::{self, Database};
@@ -38,9 +38,7 @@ pub async fn propose(database: &Database, name: Option<String>, rows_max: usize)
     let is_pooled = pooler::detect(database, &client).await? == Pooling::Transaction;
     let own_name = connection::value(&client, "SELECT current_database()").await?.unwrap_or_default();
     let name = name.unwrap_or_else(|| free_name(&own_name, NAME_BYTES_MAX, |_| false));
-    let source = Source::read_only(client, &name).await.map_err(|error| {
-        if is_pooled && is_database_error(&error) { error.context(pooler::NO_TRANSACTIONS) } else { error }
-    })?;
+    let source = Source::read_only(client, &name).await?;
     let from = toml::Value::from(database.to_string());
     let text = format!(
         "name = \"{name}\"\n# The password comes from PGPASSWORD or ~/.pgpass.\nfrom = {from}\n\

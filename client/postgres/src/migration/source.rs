@@ -6,21 +6,28 @@ use tokio_postgres::error::SqlState;
 
 use super::plan::{Plan, check_name};
 use super::session::Session;
-use crate::connection::pooler::Pooling;
-use crate::connection::{Database, Scope, begin, session_settings, value};
-use crate::sql::TableName;
+use crate::connection::{Database, begin, prelude, set_local, value};
+use crate::sql::{TableName, quote_literal};
 
+const COMMON: &[(&str, &str)] = &[("statement_timeout", "0"), ("lock_timeout", "0"), ("jit", "off")];
 /// A marker must be flushed, but must not wait for a standby.
-const WORKER: &[&str] = &["synchronous_commit = local"];
-/// The server must keep an idle worker's lock, and soon release a dead one's. Behind a pooler, that is the pooler's job.
-const LIVENESS: &[&str] = &[
-    "idle_session_timeout = 0",
-    "tcp_keepalives_idle = 20",
-    "tcp_keepalives_interval = 5",
-    "tcp_keepalives_count = 3",
+const WORKER: &[(&str, &str)] = &[("synchronous_commit", "local")];
+/// Between transactions, the server must keep an idle worker's lock, and soon release a dead one's. Behind a pooler, that
+/// is the pooler's job.
+const LIVENESS: &[(&str, &str)] = &[
+    ("idle_session_timeout", "0"),
+    ("tcp_keepalives_idle", "20"),
+    ("tcp_keepalives_interval", "5"),
+    ("tcp_keepalives_count", "3"),
 ];
 /// A suspended `plan` must not keep its locks for long.
-const READER: &[&str] = &["transaction_read_only = on", "idle_in_transaction_session_timeout = '1min'"];
+const READER: &[(&str, &str)] =
+    &[("transaction_read_only", "on"), ("idle_in_transaction_session_timeout", "1min")];
+/// Keys such as `citext` must compare with their extension's operators.
+const SEARCH_PATH: &str = "SET LOCAL search_path = pg_catalog;
+    SELECT concat_ws(',', 'pg_catalog', string_agg(DISTINCT extnamespace::regnamespace::text, ','))
+    FROM pg_extension e WHERE EXISTS (SELECT FROM pg_depend WHERE refclassid = e.tableoid AND refobjid = e.oid
+        AND classid = 'pg_opclass'::regclass)";
 
 const PROBLEMS: &str = "SELECT problem FROM (VALUES
     (pg_is_in_recovery(), 'the server is a standby. Connect to the primary'),
@@ -58,45 +65,51 @@ pub struct Source {
     pub(super) client: Session,
     /// The name of the slot, the publication and the fence. It needs no quotes.
     pub(super) object: String,
+    /// The statements that follow the [`prelude`].
+    settings: String,
 }
 
 impl Source {
     /// Refuses a pooler that shares its sessions, because the locks last as long as the session.
     pub async fn connect(database: &Database, migration: &str) -> Result<Self> {
-        let (client, pooling) = Box::pin(database.log_in_alone()).await?;
-        let mut source = Self::new(client, migration).await?;
-        if pooling != Pooling::Direct {
-            source.client.begin = Some(format!("{} {}", begin(), settings(Scope::Transaction, WORKER)));
-            return Ok(source);
-        }
-        let all = [session_settings(), Scope::Session.set(LIVENESS), settings(Scope::Session, WORKER)];
-        source.client.batch_execute(&all.concat()).await?;
+        let client = Box::pin(database.log_in_alone(LIVENESS)).await?;
+        let mut source = Self::new(client, migration, WORKER).await?;
         // Not every operating system supports this. Without it, a dead worker's last statement runs to its end.
-        drop(source.client.batch_execute("SET client_connection_check_interval = 500").await);
+        let check = set_local(&[("client_connection_check_interval", "500")]);
+        if source.client.batch_execute(&format!("{check} SELECT")).await.is_ok() {
+            source.settings += &check;
+        }
+        source.client.settings = Some(format!("{} {}", prelude(), source.settings));
         Ok(source)
     }
 
     /// A source for `plan`, which may go through any pooler. It is always in a read-only transaction.
     pub(super) async fn read_only(client: Client, migration: &str) -> Result<Self> {
-        let source = Self::new(client, migration).await?;
-        source.client.batch_execute(&format!("{} {}", begin(), settings(Scope::Transaction, READER))).await?;
+        let source = Self::new(client, migration, READER).await?;
+        begin(&source.client.bare, &source.settings).await?;
         Ok(source)
     }
 
     /// Only for [`Self::read_only`]: releases the locks on tables, and recovers from a failed statement. As a single
     /// message, it keeps a pooler from changing the session, which may have prepared statements of ours.
     pub(super) async fn next_transaction(&self) -> Result<()> {
-        let statements = format!("ROLLBACK; {} {}", begin(), settings(Scope::Transaction, READER));
+        let statements = format!("ROLLBACK; BEGIN; {} {}", prelude(), self.settings);
         Ok(self.client.batch_execute(&statements).await?)
     }
 
-    async fn new(client: Client, migration: &str) -> Result<Self> {
+    async fn new(client: Client, migration: &str, more: &[(&str, &str)]) -> Result<Self> {
         check_name(migration)?;
         let version: u32 = value(&client, "SHOW server_version_num").await?.unwrap_or_default().parse()?;
         ensure!(version >= 150_000, "a migration needs PostgreSQL 15 or later");
+        let path = quote_literal(&value(&client, SEARCH_PATH).await?.unwrap_or_default());
         Ok(Self {
-            client: Session { bare: client, begin: None },
+            client: Session { bare: client, settings: None },
             object: format!("borough_migrate_{migration}"),
+            settings: format!(
+                "{} {} SELECT pg_catalog.set_config('search_path', {path}, true);",
+                set_local(COMMON),
+                set_local(more)
+            ),
         })
     }
 
@@ -186,20 +199,6 @@ impl Source {
     async fn ask(&self, query: &str, lock: Lock) -> Result<bool> {
         Ok(self.client.query_one(query, &[&self.object, &(lock as i32)]).await?.get(0))
     }
-}
-
-/// Adds `more` to what every source needs. Keys such as `citext` must compare with their extension's operators.
-fn settings(scope: Scope, more: &[&str]) -> String {
-    let common = ["statement_timeout = 0", "lock_timeout = 0", "jit = off", "search_path = pg_catalog"];
-    format!(
-        "{} {} SELECT set_config('search_path', concat_ws(',', 'pg_catalog', \
-             string_agg(DISTINCT extnamespace::regnamespace::text, ',')), {})
-         FROM pg_extension e WHERE EXISTS (SELECT FROM pg_depend WHERE refclassid = e.tableoid AND refobjid = e.oid \
-             AND classid = 'pg_opclass'::regclass)",
-        scope.set(&common),
-        scope.set(more),
-        scope == Scope::Transaction
-    )
 }
 
 /// Whether a statement failed or a session broke, as opposed to a refusal of ours.

@@ -15,14 +15,13 @@ const RIGHTS: &[&str] = &["SELECT", "INSERT", "UPDATE", "DELETE"];
 
 pub async fn begin(session: &Client, table: &TableName, timeout: Duration) -> Result<()> {
     // Events are acknowledged after the commit, so that must be durable.
-    let begin = format!(
-        "{} SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {};
+    let settings = format!(
+        "SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {};
          SELECT set_config('synchronous_commit', 'local', true) WHERE current_setting('synchronous_commit') = 'off'",
-        connection::begin(),
         timeout.as_millis(),
         SILENCE_MAX.as_millis(),
     );
-    session.batch_execute(&begin).await?;
+    connection::begin(session, &settings).await?;
     lock(session, &table.quoted()).await
 }
 
