@@ -135,6 +135,19 @@ impl ClusterMap {
         self.wire.indexes.iter().filter(move |index| index.collection == collection)
     }
 
+    /// The map for a process that knows data formats up to `format`. Before format 4, it would drop what is new in an
+    /// index and plan wrong queries, so its map lacks such indexes.
+    #[doc(hidden)]
+    pub fn readable_in(self: Arc<Self>, format: u32) -> Arc<Self> {
+        let is_readable = |index: &wire::IndexInfo| index.format() <= format.max(crate::format::V3);
+        if self.wire.indexes.iter().all(is_readable) {
+            return self;
+        }
+        let mut map = Arc::unwrap_or_clone(self);
+        map.wire.indexes.retain(is_readable);
+        Arc::new(map)
+    }
+
     /// Whether `id` belonged to a collection or an index that was deleted.
     pub fn is_deleted(&self, id: u32) -> bool {
         id < self.wire.next_collection
@@ -349,6 +362,22 @@ mod tests {
             }
         }
         assert!(ClusterMap::default().shard_of_id("x").is_none());
+    }
+
+    #[test]
+    fn older_watchers_get_no_index_that_they_would_misread() {
+        use crate::http_api::{IndexDefinition, IndexField};
+        let on = |field| IndexDefinition::new([field]);
+        let definitions = [
+            on(IndexField::string(".a.b").array()).global(),
+            on(IndexField::string("a")).only_where("b = 1"),
+            on(IndexField::timestamp("a")),
+            on(IndexField::string(".a[0]")),
+        ];
+        let indexes = (2..).zip(definitions).map(|(id, index)| wire::IndexInfo { id, ..index.into() }).collect();
+        let map = Arc::new(ClusterMap::try_from(wire::ClusterMap { indexes, ..Default::default() }).unwrap());
+        let shown = |format| Arc::clone(&map).readable_in(format).wire().indexes.len();
+        assert_eq!([shown(0), shown(crate::format::CURRENT)], [1, 4]);
     }
 
     #[test]

@@ -12,6 +12,7 @@ pub mod path;
 pub mod plan;
 mod projection;
 pub mod row;
+pub mod rules;
 pub mod search;
 mod shape;
 pub mod value;

@@ -116,6 +116,12 @@ pub const EXPRESSION_DEPTH_MAX: usize = 16;
 pub const IN_VALUES_MAX: usize = 1000;
 /// Most characters between two `%` of a pattern, if one of them is the wildcard `_`.
 pub const PATTERN_PART_CHARS_MAX: usize = 128;
+/// Most rules of a collection.
+pub const RULES_MAX: usize = 16;
+/// Longest rule or `where` of an index, in bytes.
+pub const CONDITION_BYTES_MAX: usize = 4096;
+/// Bytes of all of those in a cluster. They travel with the cluster map.
+pub const CLUSTER_CONDITIONS_BYTES_MAX: usize = 4 << 20;
 /// Most `fields` of a read.
 pub const PROJECTION_FIELDS_MAX: usize = 64;
 /// Rows after which a `:query` ends its page, or refuses its `skip` or `totalSize`.

@@ -47,6 +47,7 @@ added! {
     INDEX_VALUE = "index-value", 422, "The value cannot be indexed";
     NOT_A_NUMBER = "not-a-number", 422, "The field is not a number";
     NOT_AN_ARRAY = "not-an-array", 422, "The field is not an array";
+    RULE_VIOLATION = "rule-violation", 422, "The document fails a rule";
     CHANGES_FULL = "changes-full", 503, "A subscription is full";
     INDEX_BUILDING = "index-building", 503, "The index is not ready";
     RESTORING = "restoring", 503, "The collection is being restored";
@@ -86,6 +87,9 @@ pub struct FullProblem {
     /// The name of the index involved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index: Option<String>,
+    /// The name of the rule that the document fails.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rule: Option<String>,
     /// For an expired position: the time from which changes are available, in RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest: Option<String>,
@@ -145,11 +149,16 @@ impl FullProblem {
         self.within(&place).and(&place)
     }
 
-    /// Explains a refusal caused by an index, a counter or a lock. `added` has the operation's [`crate::add::fields`].
+    /// Explains a refusal caused by an index, a rule, a counter or a lock. `added` has the operation's [`crate::add::fields`].
     pub fn of_reply(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Self> {
         match reply.status() {
             OpStatus::Blocked => {
                 Some(Self::new(ProblemKind::CONTENDED, "the document stayed locked until the deadline"))
+            }
+            OpStatus::BadValue if !reply.rule.is_empty() => {
+                // Without the condition, which only administrators may read.
+                let detail = format!("the document that the write would store fails the rule {}", reply.rule);
+                Some(Self { rule: Some(reply.rule.clone()), ..Self::new(ProblemKind::RULE_VIOLATION, detail) })
             }
             OpStatus::Taken | OpStatus::BadValue => Some(of_index(reply, map)),
             OpStatus::OutOfBounds | OpStatus::NotANumber => {
@@ -224,7 +233,7 @@ fn of_counter(reply: &wire::OpReply, field: &wire::AddField) -> FullProblem {
 
 impl From<Problem> for FullProblem {
     fn from(base: Problem) -> Self {
-        Self { base: Box::new(base), index: None, oldest: None, certificate_expired: None }
+        Self { base: Box::new(base), index: None, rule: None, oldest: None, certificate_expired: None }
     }
 }
 

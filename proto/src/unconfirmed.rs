@@ -33,6 +33,7 @@ pub fn subscription(name: &str) -> String {
 /// Whether two versions of a collection treat a write differently. Quotas and change feeds are confirmed separately.
 pub fn options_differ(one: &wire::CollectionInfo, other: &wire::CollectionInfo) -> bool {
     (one.default_ttl_ms, one.require_preconditions) != (other.default_ttl_ms, other.require_preconditions)
+        || one.rules != other.rules
 }
 
 /// Why a request has to wait for the deletion of `subject`.

@@ -137,6 +137,7 @@ impl Modify for AddedMembers {
         }
         if let Some(RefOr::T(Schema::Object(problem))) = schemas.get_mut("Problem") {
             problem.properties.insert("index".to_owned(), String::schema());
+            problem.properties.insert("rule".to_owned(), String::schema());
             problem.properties.insert("oldest".to_owned(), String::schema());
             problem.properties.insert("certificateExpired".to_owned(), bool::schema());
         }
@@ -147,11 +148,16 @@ impl Modify for AddedMembers {
                     .item(ObjectBuilder::new().schema_type(Type::Null))
                     .description(Some("Records changes; `null` stops that. A `PUT` without it keeps it, and a `PUT` with nothing else keeps the other options."));
                 collection.properties.insert("changes".to_owned(), changes.into());
+                let rules = ObjectBuilder::new()
+                    .schema_type(SchemaType::from_iter([Type::Object, Type::Null]))
+                    .additional_properties(Some(String::schema()))
+                    .description(Some("Up to 16 conditions, by name, on the document that a write would store. They are replaced as a whole, and `null` removes them. A `PUT` without them keeps them."));
+                collection.properties.insert("rules".to_owned(), rules.into());
                 for (name, what) in
                     [("maxBytes", "the collection"), ("maxPartitionBytes", "each id's documents")]
                 {
                     let description = format!(
-                        "A quota for {what}; `null` removes it. A `PUT` without it keeps it, and a `PUT` with only quotas and `changes` keeps the other options."
+                        "A quota for {what}; `null` removes it. A `PUT` without it keeps it, and a `PUT` with only quotas, `rules` and `changes` keeps the other options."
                     );
                     let quota = ObjectBuilder::new()
                         .schema_type(SchemaType::from_iter([Type::Integer, Type::Null]))

@@ -7,6 +7,7 @@ pub mod data;
 mod subscription;
 
 use anyhow::{Context as _, Result};
+use borough_proto::format::{V3, V4};
 use borough_proto::positions::Positions;
 use borough_proto::wire;
 use serde::de::DeserializeOwned;
@@ -17,8 +18,8 @@ pub use collection::{Collection, Index};
 pub use data::DataFile;
 pub use subscription::Subscription;
 
-/// The newest format. It adds subscriptions, and array and descending index fields, to format 1.
-pub const VERSION: u32 = 2;
+/// The newest format. Formats 2 and 3 add the definitions of data formats 3 and 4, and 2 also subscriptions.
+pub const VERSION: u32 = 3;
 /// No file is larger, compressed or not.
 pub const FILE_BYTES_MAX: u64 = 80 << 20;
 
@@ -114,6 +115,11 @@ impl Cut {
         Ok(())
     }
 
+    /// The oldest data format that has the rules and indexes of its collections.
+    pub(crate) fn data_format(&self) -> u32 {
+        self.collections.iter().map(Collection::data_format).max().unwrap_or(0)
+    }
+
     pub fn files(&self) -> impl Iterator<Item = &DataFile> {
         self.pages.iter().chain(&self.changes)
     }
@@ -134,10 +140,11 @@ impl Content for Head {
 
 impl Content for Cut {
     fn format(&self) -> u32 {
-        if self.subscriptions.is_some() || self.collections.iter().any(Collection::has_newer_indexes) {
-            2
-        } else {
-            1
+        match self.data_format() {
+            V4.. => 3,
+            V3 => 2,
+            _ if self.subscriptions.is_some() => 2,
+            _ => 1,
         }
     }
 }
@@ -151,8 +158,10 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
 }
 
 fn envelope(format: u32, content: &str) -> Vec<u8> {
-    format!("{{\"format\":{format},\"sha256\":\"{}\",\"content\":{content}}}\n", sha256(content.as_bytes()))
-        .into()
+    // From format 3 on the checksum covers the number, because one flipped bit can turn it into another valid one.
+    let covered = if format >= 3 { format!("{format}{content}") } else { content.to_owned() };
+    let checksum = sha256(covered.as_bytes());
+    format!("{{\"format\":{format},\"sha256\":\"{checksum}\",\"content\":{content}}}\n").into()
 }
 
 pub fn encode_json(content: &impl Serialize) -> Result<Vec<u8>> {

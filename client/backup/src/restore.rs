@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::exchange::backup::BackupClient;
 use borough_proto::positions::HashRange;
-use borough_proto::wire;
+use borough_proto::{format, wire};
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -170,9 +170,8 @@ impl Job<'_> {
         let name = format!("{}-{started_ms}-{}", cut.number, fingerprint(cut, self.options));
         let map = self.client.map().await?;
         // An older meta leader would drop the options that it does not know.
-        if self.collections.iter().any(Collection::has_newer_indexes) {
-            borough_proto::format::check_nodes_for(map.wire(), borough_proto::format::V3)
-                .map_err(anyhow::Error::msg)?;
+        if let Some(needed @ format::V3..) = self.collections.iter().map(Collection::data_format).max() {
+            format::check_nodes_for(map.wire(), needed).map_err(anyhow::Error::msg)?;
         }
         let affected: BTreeSet<_> =
             replaced.iter().flat_map(|&id| subscriptions_using(map.wire(), id)).collect();

@@ -163,7 +163,21 @@ fn every_bit_of_a_json_file_is_checked_and_a_newer_format_is_named() {
         bad[bit / 8] ^= 1 << (bit % 8);
         assert!(decode_json::<Cut>("f", &bad).is_err(), "bit {bit}");
     }
-    assert!(decode_json::<Cut>("f", br#"{"format":3}"#).unwrap_err().problem.contains("upgrade"));
+    assert!(decode_json::<Cut>("f", br#"{"format":4}"#).unwrap_err().problem.contains("upgrade"));
+}
+
+#[test]
+fn only_cuts_with_definitions_of_data_format_4_need_format_3() {
+    use crate::format::Content as _;
+    let rules = wire::Rules { names: vec!["r".into()], conditions: vec!["a = 1".into()] };
+    for (rules, condition, format) in [(None, "", 1), (Some(rules), "", 3), (None, "a = 1", 3)] {
+        let info = wire::CollectionInfo { rules, ..Default::default() };
+        let indexes = vec![wire::IndexInfo { condition: condition.into(), ..Default::default() }];
+        let collection = Collection::new(&info, &wire::ClusterMap { indexes, ..Default::default() });
+        assert_eq!(collection.info(), info);
+        assert_eq!(collection.indexes[0].info(0).condition, condition);
+        assert_eq!(Cut { collections: vec![collection], ..Cut::default() }.format(), format);
+    }
 }
 
 #[tokio::test]

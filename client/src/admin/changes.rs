@@ -1,5 +1,7 @@
 //! Changing single options of collections, and reading all of them.
 
+use std::collections::BTreeMap;
+
 use borough_proto::error::Outcome;
 use borough_proto::http_api::{ChangeOptions, CollectionDetails, CollectionPatch, Images};
 use http::header::IF_MATCH;
@@ -47,6 +49,15 @@ impl Admin {
         self.set_option(name, "maxPartitionBytes", bytes.into()).await
     }
 
+    /// Replaces a collection's rules: conditions, by name, on the document that a write would store. Stored documents
+    /// are not checked, and the other options stay as they are.
+    ///
+    /// # Errors
+    /// As for [`Self::set_changes`]; [`Error::Invalid`] for a name or a condition that is wrong.
+    pub async fn set_rules(&self, name: &str, rules: &BTreeMap<String, String>) -> Result<CollectionDetails> {
+        self.set_option(name, "rules", serde_json::json!(rules)).await
+    }
+
     async fn set_option(
         &self,
         name: &str,
@@ -60,7 +71,7 @@ impl Admin {
         self.typed(operation, out, Outcome::Applied).await
     }
 
-    /// Like [`Self::collection`], including `changes` and the quotas.
+    /// Like [`Self::collection`], including `changes`, the quotas and the rules.
     ///
     /// # Errors
     /// When the request fails or times out.
@@ -73,7 +84,7 @@ impl Admin {
         }
     }
 
-    /// Like [`Self::collections`], including `changes` and the quotas.
+    /// Like [`Self::collections`], including `changes`, the quotas and the rules.
     ///
     /// # Errors
     /// When the request fails or times out.

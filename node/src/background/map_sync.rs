@@ -112,7 +112,11 @@ async fn follow(node: &Arc<Node>, address: &str) {
     let Ok(mut client) = node.peers.cluster_client(address) else { return };
     let Some(identity) = node.identity.get() else { return };
     let held = node.map.get();
-    let request = wire::WatchRequest { epoch: held.epoch(), cluster_id: identity.cluster_id.clone() };
+    let request = wire::WatchRequest {
+        epoch: held.epoch(),
+        cluster_id: identity.cluster_id.clone(),
+        format: borough_proto::format::CURRENT,
+    };
     let request = node.addresses.signed(Headers::to_cluster(&identity.cluster_id)).request(request);
     let Ok(Ok(updates)) = tokio::time::timeout(CALL_MAX, client.watch(request)).await else { return };
     if let Err(status) = check_sender(updates.metadata(), &held) {

@@ -3,6 +3,7 @@
 //! `apply` is a pure function of the catalog and the command (I5). Epochs only grow (I6), and ids are never reused.
 
 use borough_proto::http_api::valid_collection_name;
+use borough_proto::index::rules::check_room;
 use borough_proto::{GroupId, ShardId, key, limits, wire};
 use wire::catalog_command::Change;
 
@@ -240,12 +241,19 @@ fn put_collection(catalog: &mut wire::Catalog, wanted: wire::CollectionInfo) -> 
     if !valid_collection_name(&wanted.name) {
         return refuse(format!("{:?} is not a valid collection name", wanted.name));
     }
+    if let Some(rules) = &wanted.rules {
+        let current = map.collections.iter().find(|info| info.name == wanted.name);
+        let growth = wanted.rule_bytes().saturating_sub(current.map_or(0, wire::CollectionInfo::rule_bytes));
+        if let Err(invalid) = rules.validate().and_then(|()| check_room(map, growth, "rules")) {
+            return refuse(invalid.to_string());
+        }
+    }
     if let Some(info) = map.collections.iter_mut().find(|info| info.name == wanted.name) {
         if info.sort_key != wanted.sort_key {
             return refuse("sortKey: cannot be changed after the collection was created");
         }
         let wanted =
-            wire::CollectionInfo { id: info.id, incarnation: info.incarnation, ..with_quotas(wanted, info) };
+            wire::CollectionInfo { id: info.id, incarnation: info.incarnation, ..with_limits(wanted, info) };
         if *info != wanted {
             *info = wanted.clone();
             map.epoch += 1;
@@ -260,7 +268,7 @@ fn put_collection(catalog: &mut wire::Catalog, wanted: wire::CollectionInfo) -> 
     }
     // Older replicas would drop it (I5).
     let incarnation = if map.format >= borough_proto::format::V3 { wanted.incarnation } else { 0 };
-    let wanted = with_quotas(wanted, &wire::CollectionInfo::default());
+    let wanted = with_limits(wanted, &wire::CollectionInfo::default());
     let info = wire::CollectionInfo { id: map.next_collection, incarnation, ..wanted };
     map.next_collection += 1;
     map.collections.push(info.clone());
@@ -268,12 +276,13 @@ fn put_collection(catalog: &mut wire::Catalog, wanted: wire::CollectionInfo) -> 
     wire::CatalogReply { collection: Some(info), ..changed() }
 }
 
-/// A quota that `wanted` leaves out stays as it is in `current`, and 0 removes it.
-fn with_quotas(wanted: wire::CollectionInfo, current: &wire::CollectionInfo) -> wire::CollectionInfo {
+/// The quotas and rules that `wanted` leaves out stay as they are in `current`. 0 or an empty set removes them.
+fn with_limits(wanted: wire::CollectionInfo, current: &wire::CollectionInfo) -> wire::CollectionInfo {
     let quota = |wanted: Option<u64>, current| wanted.or(current).filter(|&bytes| bytes > 0);
     wire::CollectionInfo {
         max_bytes: quota(wanted.max_bytes, current.max_bytes),
         max_partition_bytes: quota(wanted.max_partition_bytes, current.max_partition_bytes),
+        rules: wanted.rules.as_ref().or(current.rules.as_ref()).filter(|rules| !rules.conditions.is_empty()).cloned(),
         ..wanted
     }
 }

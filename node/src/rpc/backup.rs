@@ -67,6 +67,10 @@ impl BackupService {
     ) -> Result<wire::BackupReply, Fault> {
         let wire::BackupRequest { first, last, call, format, .. } = request;
         let (leader, done) = (|| self.leader(first, last), |()| wire::BackupReply::default());
+        let map = self.node.map.get();
+        if call.is_some() && map.standby().is_some() {
+            check_caller(map.wire(), format)?;
+        }
         let _permit = match call {
             Some(Call::Page(_) | Call::Changes(_)) => self.reads.acquire().await.ok(),
             _ => None,
@@ -75,7 +79,8 @@ impl BackupService {
             None => Ok(done(())),
             Some(Call::Catalog(change)) => {
                 if matches!(change.action, Some(wire::backup_change::Action::StartChain(_))) {
-                    refuse_standby(self.node.map.get().wire())?;
+                    refuse_standby(map.wire())?;
+                    check_caller(map.wire(), format)?;
                 }
                 self.propose(Change::Backup(wire::BackupChange { stamp_ms: now_ms(), ..change }), deadline)
                     .await
@@ -90,8 +95,13 @@ impl BackupService {
                 Ok(done(()))
             }
             Some(Call::Cut(chain)) => {
-                check_caller(self.node.map.get().wire(), format)?;
-                self.cuts.take(&self.node, &chain).await
+                check_caller(map.wire(), format)?;
+                let reply = self.cuts.take(&self.node, &chain).await?;
+                // They may have changed since the first check.
+                if let Some(definitions) = reply.cut.as_ref().and_then(|cut| cut.definitions.as_ref()) {
+                    check_caller(definitions, format)?;
+                }
+                Ok(reply)
             }
             Some(Call::Hold(hold)) => chains::hold(&self.node, &leader()?, hold, deadline).await,
             Some(Call::Page(page)) => self.paced(source::page(&leader()?, first..=last, page)).await,
@@ -135,16 +145,22 @@ impl BackupService {
     }
 }
 
-/// An older caller would drop the options of an index, and write a backup whose documents violate it.
+/// An older caller would drop rules and the options of indexes, from a backup or from a standby.
 fn check_caller(map: &wire::ClusterMap, format: u32) -> Result<(), Fault> {
-    let unknown = map.indexes.iter().find(|index| format < borough_proto::format::V3 && !index.is_plain());
-    unknown.map_or(Ok(()), |index| {
-        let detail = format!(
-            "index {} is global or has an array or descending field; upgrade borough to back it up",
-            index.name
-        );
-        Err(Fault::new(wire::FaultCode::Invalid, detail))
-    })
+    use borough_proto::format::{V2, V3, V4};
+    let planned = map.restores.iter().flat_map(|restore| &restore.standby).flat_map(|standby| &standby.indexes);
+    let index = map.indexes.iter().chain(planned).find(|index| index.format() > format.max(V2));
+    let unknown = match (index, map.collections.iter().find(|info| format < V4 && info.has_rules())) {
+        (Some(index), _) if index.format() == V3 => {
+            format!("index {} is global or has an array or descending field", index.name)
+        }
+        (Some(index), _) => {
+            format!("index {} is partial, or has a timestamp or a path that starts with a dot", index.name)
+        }
+        (None, Some(info)) => format!("collection {} has rules", info.name),
+        (None, None) => return Ok(()),
+    };
+    Err(Fault::new(FaultCode::Invalid, format!("{unknown}; upgrade borough to back it up or restore it")))
 }
 
 fn audit(actor: &str, request: &Request<wire::BackupRequest>) {

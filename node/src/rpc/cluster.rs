@@ -103,6 +103,7 @@ impl wire::cluster_server::Cluster for ClusterService {
             map: self.0.map.watch(),
             sent: Arc::default(),
             first: true,
+            format: request.format,
         };
         let updates = futures::stream::unfold(watching, |mut watching| async move {
             let update = watching.next().await?;
@@ -246,6 +247,8 @@ struct Watching {
     map: tokio::sync::watch::Receiver<Arc<ClusterMap>>,
     sent: Arc<ClusterMap>,
     first: bool,
+    /// The newest data format that it knows.
+    format: u32,
 }
 
 impl Watching {
@@ -263,6 +266,7 @@ impl Watching {
             }
         }
         let now = Arc::clone(&self.map.borrow_and_update());
+        let now = now.readable_in(self.format);
         let mut update = now.update_since(&self.sent);
         if now.epoch() == 0 {
             update.full = None;

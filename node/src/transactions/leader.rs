@@ -1,11 +1,12 @@
 //! A shard that this node leads: admits and proposes entries, and reaches other shards the way a router does.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use borough_proto::exchange::{ForwardError, Why};
 use borough_proto::wire::{self, Fault, FaultCode, Outcome};
-use borough_proto::{ClusterMap, ShardId};
+use borough_proto::{ClusterMap, CollectionId, ShardId};
 use tokio::time::Instant;
 
 use super::{Entry, Host, participant, reserve, shard_of, unreadable};
@@ -65,11 +66,15 @@ impl Leader {
 
     /// Why the shard has ignored `command`.
     fn ignored(&self, command: &wire::Command) -> Fault {
-        match self.shard.machine.indexes.load().closed().used_by(command) {
+        let indexes = self.shard.machine.indexes.load();
+        match indexes.closed().used_by(command) {
             Some(id) if self.map().is_deleted(id) => {
                 Fault::new(FaultCode::UnknownCollection, "there is no such collection")
             }
             Some(_) => Fault::new(FaultCode::NotFresh, CLOSED),
+            None if indexes.closed().may_lack_rules(command) => {
+                Fault::new(FaultCode::NotFresh, "this node has not received the latest rules yet")
+            }
             None => sealed(),
         }
     }
@@ -157,6 +162,8 @@ impl Host for Leader {
         let map = self.map();
         command.format = borough_proto::format::stamp(&map);
         command.quotas = crate::quotas::of_command(&self.node, &map, self.id(), command);
+        command.rules = rules_of(&map, command);
+        command.map_epoch = if command.format >= borough_proto::format::V4 { map.epoch() } else { 0 };
         resolve_expiry(&self.shard, command);
         let proposal = proposal(&*command);
         let proposed = ProposedBytes::take(&self.node, proposal.0.len() as u64 + COMMAND_OVERHEAD_BYTES);
@@ -283,6 +290,18 @@ fn admit_outcome(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
         )),
         Err(error) => Err(unreadable(&error)),
     }
+}
+
+/// The rules for what the command's units store. Restores, standbys and dead letters write without units, and callers
+/// can send nothing else.
+fn rules_of(map: &ClusterMap, command: &wire::Command) -> BTreeMap<u32, wire::Rules> {
+    let mut all = BTreeMap::new();
+    for op in command.units.iter().flat_map(|unit| &unit.ops).filter(|op| op.stores()) {
+        if let Some(rules) = map.collection_by_id(CollectionId(op.collection)).and_then(|info| info.rules.as_ref()) {
+            all.entry(op.collection).or_insert_with(|| rules.clone());
+        }
+    }
+    all
 }
 
 /// Converts absolute expiry times to TTLs, the only form that the log holds.

@@ -3,7 +3,7 @@
 //! An entry's effects form one batch (I4). Time comes from the entry's stamp and never goes backwards (I5). A
 //! duplicate gets its first outcome, or is reported as stale (I9).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use borough_proto::{format, wire};
@@ -37,6 +37,8 @@ pub struct Apply<'v, V: View + ?Sized> {
     pub(super) trimmed_keys: TrimmedKeys,
     pub(super) sizes: Sizes,
     pub(super) quotas: Quotas,
+    /// What the documents that the current entry's units store must meet, by collection.
+    pub(super) document_rules: BTreeMap<u32, wire::Rules>,
     /// Whether `indexes`, `transactions`, `queues` and `rules` were read from the view.
     loaded: bool,
     pub(super) indexes: Arc<Indexes>,
@@ -131,6 +133,7 @@ pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> App
         trimmed_keys: TrimmedKeys::default(),
         sizes: memory.sizes.for_next_batch(),
         quotas: Quotas::default(),
+        document_rules: BTreeMap::new(),
         loaded,
         indexes,
         indexes_before: None,
@@ -194,7 +197,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     fn apply_command(&mut self, command: &wire::Command) -> Result<wire::CommandReply, StoreError> {
         self.header.time_ms = self.header.time_ms.max(command.stamp_ms);
         command.forget.iter().for_each(|&txn| self.forget_decision(txn));
-        if self.indexes.closed().used_by(command).is_some() {
+        if self.indexes.closed().used_by(command).is_some() || self.indexes.closed().may_lack_rules(command) {
             return Ok(wire::CommandReply { sealed: true, ..Default::default() });
         }
         let mut earlier = Vec::new();
@@ -215,6 +218,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         let changes_bytes = self.header.changes_bytes;
         self.quotas.begin_entry(&command.quotas);
+        if self.document_rules != command.rules {
+            self.document_rules.clone_from(&command.rules);
+        }
         let mut reply =
             wire::CommandReply { units: self.apply_units(&command.units, earlier)?, ..Default::default() };
         if let Some(install) = &command.install {

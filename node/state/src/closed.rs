@@ -17,6 +17,10 @@ pub struct Closed {
     /// In order, and with gaps between them.
     #[prost(message, repeated, tag = "1")]
     pub ranges: Vec<IdRange>,
+    /// The epoch of the latest rules that the shard has confirmed. A split or merge need not pass it on: its targets
+    /// serve only by a later map.
+    #[prost(uint64, tag = "2")]
+    pub rules_epoch: u64,
 }
 
 impl Closed {
@@ -41,6 +45,11 @@ impl Closed {
         used.chain(dead_letters).find(|&id| self.contains(id))
     }
 
+    /// Whether `command` would store documents for a leader whose map is older than the confirmed rules.
+    pub fn may_lack_rules(&self, command: &wire::Command) -> bool {
+        command.map_epoch < self.rules_epoch && command.units.iter().flat_map(|unit| &unit.ops).any(wire::Op::stores)
+    }
+
     fn with(&self, more: &[IdRange]) -> Self {
         let mut ranges = [self.ranges.as_slice(), more].concat();
         ranges.retain(|range| range.start < range.end);
@@ -52,13 +61,14 @@ impl Closed {
             }
             touches
         });
-        Self { ranges }
+        Self { ranges, rules_epoch: self.rules_epoch }
     }
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    pub(super) fn close_deleted(&mut self, ids: &[IdRange]) {
-        let closed = self.indexes.closed().with(ids);
+    pub(super) fn close_deleted(&mut self, ids: &[IdRange], rules_epoch: u64) {
+        let mut closed = self.indexes.closed().with(ids);
+        closed.rules_epoch = closed.rules_epoch.max(rules_epoch);
         if closed != *self.indexes.closed() {
             self.header.has_tables = true;
             self.overlay.put(Bytes::from_static(&keys::CLOSED), closed.encode_to_vec().into());

@@ -59,6 +59,7 @@ mod quota;
 mod read;
 mod record;
 pub mod reshard;
+mod rules;
 mod sessions;
 #[doc(hidden)]
 pub mod size;

@@ -111,6 +111,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         };
         match result {
             Ok((done, record)) => {
+                if let Some(refusal) = record.as_ref().and_then(|record| self.check_rules(op, record)) {
+                    return Ok(refusal);
+                }
                 debug_assert!(
                     !self.transactions.conflicts(&key, true),
                     "entry {} writes {key:?}, which is locked by {:?}",

@@ -113,7 +113,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 Ok(in_state(State::Committed))
             }
             Some(Kind::CloseDeleted(close)) => {
-                self.close_deleted(&close.ids);
+                self.close_deleted(&close.ids, close.rules_epoch);
                 Ok(in_state(State::Committed))
             }
             // A placeholder for a unit that this entry does not attempt.

@@ -206,6 +206,7 @@ impl MapWatch {
         let request = wire::WatchRequest {
             epoch: if whole { 0 } else { map.epoch() },
             cluster_id: map.cluster_id().to_owned(),
+            format: crate::format::CURRENT,
         };
         let mut client = cluster_client(self.channel.lazy(addr)?);
         let opening = tokio::time::timeout(FIRST_ANSWER, client.watch(request))

@@ -1,5 +1,6 @@
 //! The `changes` option of collections.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -90,6 +91,9 @@ pub struct CollectionDetails {
     /// The quota of each of its partitions, if they have one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_partition_bytes: Option<u64>,
+    /// Conditions, by name, on the document that a write would store.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rules: BTreeMap<String, String>,
 }
 
 impl CollectionDetails {
@@ -99,12 +103,13 @@ impl CollectionDetails {
             changes: map.changes_of(info.id).map(|images| Images::from(images).into()),
             max_bytes: info.max_bytes,
             max_partition_bytes: info.max_partition_bytes,
+            rules: info.rules_by_name(),
         }
     }
 }
 
 impl From<Collection> for CollectionDetails {
     fn from(base: Collection) -> Self {
-        Self { base, changes: None, max_bytes: None, max_partition_bytes: None }
+        Self { base, changes: None, max_bytes: None, max_partition_bytes: None, rules: BTreeMap::new() }
     }
 }

@@ -1,5 +1,6 @@
 //! A change of some of a collection's options.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use serde::{Deserialize, Deserializer, Serialize};
@@ -37,6 +38,10 @@ pub struct CollectionPatch {
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>, minimum = 1))]
     pub max_partition_bytes: Option<Option<NonZeroU64>>,
+    /// Conditions, by name, on the document that a write would store. They are replaced as a whole.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<BTreeMap<String, String>>))]
+    pub rules: Option<Option<BTreeMap<String, String>>>,
 }
 
 fn present_object<'de, T: Deserialize<'de>, D: Deserializer<'de>>(

@@ -2,8 +2,9 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::index::path::canonical;
 use crate::wire::{self, FieldKind};
 
 /// The body of `PUT /admin/v1/collections/{name}/indexes/{index}`.
@@ -19,11 +20,30 @@ pub struct IndexDefinition {
     pub unique: bool,
     #[serde(default)]
     pub scope: IndexScope,
+    /// A condition such as `deletedAt = null`. Other documents are left out, also from `unique`.
+    #[serde(default, rename = "where", deserialize_with = "not_empty", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(min_length = 1))]
+    pub condition: Option<String>,
+}
+
+/// An empty condition would silently index every document.
+fn not_empty<'de, D: Deserializer<'de>>(member: D) -> Result<Option<String>, D::Error> {
+    match Option::<String>::deserialize(member)? {
+        Some(text) if text.is_empty() => Err(serde::de::Error::custom("the condition is empty")),
+        condition => Ok(condition),
+    }
 }
 
 impl IndexDefinition {
     pub fn new(fields: impl IntoIterator<Item = IndexField>) -> Self {
-        Self { fields: fields.into_iter().collect(), unique: false, scope: IndexScope::Collection }
+        let fields = fields.into_iter().collect();
+        Self { fields, unique: false, scope: IndexScope::Collection, condition: None }
+    }
+
+    /// Makes it a partial index, of the documents that meet `condition`.
+    #[must_use]
+    pub fn only_where(self, condition: impl Into<String>) -> Self {
+        Self { condition: Some(condition.into()), ..self }
     }
 
     #[must_use]
@@ -147,6 +167,9 @@ pub struct Index {
     pub fields: Vec<IndexField>,
     pub unique: bool,
     pub scope: IndexScope,
+    /// Of a partial index: the condition that its documents meet.
+    #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
+    pub condition: Option<String>,
     /// `building` or `ready`.
     pub state: String,
     /// The id of the operation that builds it.
@@ -163,7 +186,8 @@ impl Index {
     }
 
     pub fn definition(&self) -> IndexDefinition {
-        IndexDefinition { fields: self.fields.clone(), unique: self.unique, scope: self.scope }
+        let (fields, condition) = (self.fields.clone(), self.condition.clone());
+        IndexDefinition { fields, unique: self.unique, scope: self.scope, condition }
     }
 }
 
@@ -216,7 +240,8 @@ impl From<IndexDefinition> for wire::IndexInfo {
                     FieldType::Boolean => FieldKind::Boolean,
                     FieldType::Timestamp => FieldKind::Timestamp,
                 };
-                wire::IndexField { path: field, kind: kind.into(), ignore_case, array, descending }
+                let path = canonical(&field).into_owned();
+                wire::IndexField { path, kind: kind.into(), ignore_case, array, descending }
             },
         );
         let partition_scope = definition.scope == IndexScope::Partition;
@@ -226,6 +251,7 @@ impl From<IndexDefinition> for wire::IndexInfo {
             unique: definition.unique,
             partition_scope,
             global,
+            condition: definition.condition.unwrap_or_default(),
             ..Self::default()
         }
     }
@@ -249,6 +275,7 @@ impl From<&wire::IndexInfo> for Index {
                 (false, true) => IndexScope::Global,
                 (false, false) => IndexScope::Collection,
             },
+            condition: (!info.condition.is_empty()).then(|| info.condition.clone()),
             state: if info.state() == wire::IndexState::Ready { "ready" } else { "building" }.to_owned(),
             operation: info.operation.to_string(),
             warnings: Vec::new(),

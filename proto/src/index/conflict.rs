@@ -15,12 +15,17 @@ pub struct Conflict {
 
 /// The conflicts of two indexes, each given with its name.
 pub fn between(one: (&str, &IndexDefinition), other: (&str, &IndexDefinition)) -> Vec<Conflict> {
+    // Two partial indexes may never meet in a document.
+    let conditions = one.1.condition.as_ref().zip(other.1.condition.as_ref());
+    let may_be_apart = conditions.is_some_and(|(own, theirs)| own != theirs);
     let conflict = |own: &IndexField| {
         let theirs = other.1.fields.iter().find(|theirs| theirs.field == own.field)?;
         let (field, one, other) = (own.field.clone(), one.0, other.0);
         let in_json = |kind| if kind == FieldType::Timestamp { FieldType::String } else { kind };
         let is_of_type = (in_json(own.kind), own.array) != (in_json(theirs.kind), theirs.array);
-        let message = if is_of_type {
+        let message = if is_of_type && may_be_apart {
+            return None;
+        } else if is_of_type {
             let (own, theirs) = (type_of(own), type_of(theirs));
             format!(
                 "index {one} needs {field:?} to be {own}, but {other} needs {theirs}, so no value fits both"

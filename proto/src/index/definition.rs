@@ -1,22 +1,40 @@
 //! Validation of index definitions, shared by routers and the catalog.
 
-use super::{Invalid, path};
+use super::{Invalid, path, rules};
+use crate::format;
 use crate::limits::{
     ARRAY_INDEXES_MAX, GLOBAL_INDEXES_MAX, INDEX_FIELDS_MAX, INDEX_NAME_BYTES_MAX, INDEXES_MAX,
     UNIQUE_INDEXES_MAX,
 };
 use crate::wire::{self, FieldKind};
 
+impl wire::IndexInfo {
+    /// The oldest data format whose nodes, routers and backup jobs understand it.
+    pub fn format(&self) -> u32 {
+        let has_new_paths = self.fields.iter().any(|field| path::is_extended(&field.path));
+        if !self.condition.is_empty() || self.has_times() || has_new_paths {
+            format::V4
+        } else if self.is_plain() {
+            format::V2
+        } else {
+            format::V3
+        }
+    }
+}
+
 /// Checks that `index` may be added to `map`. An existing index of the same name is not compared.
 ///
 /// # Errors
 /// The first member of the definition that is wrong.
 pub fn validate(index: &wire::IndexInfo, map: &wire::ClusterMap) -> Result<(), Invalid> {
-    validate_name(&index.name)?;
+    validate_name(&index.name, "index")?;
     validate_fields(&index.fields)?;
     let Some(collection) = map.collections.iter().find(|info| info.id == index.collection) else {
         return Err(Invalid::new("collection", "does not exist"));
     };
+    if !index.condition.is_empty() {
+        rules::parse(&index.condition, "where")?;
+    }
     if index.partition_scope && index.global {
         return Err(Invalid::new("scope", "cannot be both \"partition\" and \"global\""));
     }
@@ -51,7 +69,8 @@ pub fn validate(index: &wire::IndexInfo, map: &wire::ClusterMap) -> Result<(), I
     Ok(())
 }
 
-fn validate_name(name: &str) -> Result<(), Invalid> {
+/// The name of an index or a rule.
+pub(super) fn validate_name(name: &str, member: &str) -> Result<(), Invalid> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
     let starts_well = name.starts_with(|first: char| first.is_ascii_alphabetic());
     if starts_well && name.len() <= INDEX_NAME_BYTES_MAX && name.bytes().all(allowed) {
@@ -60,7 +79,7 @@ fn validate_name(name: &str) -> Result<(), Invalid> {
     let detail = format!(
         "the name must be 1 to {INDEX_NAME_BYTES_MAX} letters, digits, _ or -, starting with a letter"
     );
-    Err(Invalid::new("index", detail).limit(INDEX_NAME_BYTES_MAX))
+    Err(Invalid::new(member, detail).limit(INDEX_NAME_BYTES_MAX))
 }
 
 fn validate_fields(fields: &[wire::IndexField]) -> Result<(), Invalid> {
@@ -71,6 +90,10 @@ fn validate_fields(fields: &[wire::IndexField]) -> Result<(), Invalid> {
     for (position, field) in fields.iter().enumerate() {
         let member = |name: &str| format!("fields[{position}].{name}");
         path::validate(&field.path, &member("field"))?;
+        if path::has_each(&field.path) && !field.array {
+            let detail = format!("must be true, because {:?} names every element of an array", field.path);
+            return Err(Invalid::new(member("array"), detail));
+        }
         if fields.iter().take(position).any(|earlier| earlier.path == field.path) {
             return Err(Invalid::new(member("field"), format!("{:?} is listed twice", field.path)));
         }

@@ -146,6 +146,9 @@ pub fn row(index: &wire::IndexInfo, document: Source<'_>) -> Result<Option<Row>,
 /// # Errors
 /// [`BadValue`].
 pub fn rows(index: &wire::IndexInfo, document: Source<'_>) -> Result<Vec<Placed>, BadValue> {
+    if !index.covers(document) {
+        return Ok(Vec::new());
+    }
     let inverted = index.fields.iter().any(|field| field.descending).then(Vec::new);
     let mut rows = vec![Placed {
         row: Row { values: Vec::with_capacity(48), complete: true },

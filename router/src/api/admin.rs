@@ -66,9 +66,14 @@ pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Respons
     }
 }
 
-/// Such a `PUT` keeps the other options, so that setting a feed or a quota never drops a default time to live.
-fn has_only_changes_or_quotas(options: &CollectionPatch) -> bool {
-    !has_basics(options) && (options.changes.is_some() || has_quotas(options))
+/// Such a `PUT` keeps the other options, so that setting a feed, a quota or rules never drops a default time to live.
+fn has_only_extras(options: &CollectionPatch) -> bool {
+    !has_basics(options) && has_extras(options)
+}
+
+/// Whether it has one of the options that a `PUT` keeps if it omits them.
+fn has_extras(options: &CollectionPatch) -> bool {
+    options.changes.is_some() || options.rules.is_some() || has_quotas(options)
 }
 
 /// Whether it has one of the options that a `PUT` sets together.
@@ -82,11 +87,14 @@ fn has_quotas(options: &CollectionPatch) -> bool {
 
 /// The data format that the request needs, if any.
 fn needed_format(options: &CollectionPatch) -> Option<u32> {
+    if matches!(&options.rules, Some(Some(rules)) if !rules.is_empty()) {
+        return Some(format::V4);
+    }
     let sets_quota = options.max_bytes.flatten().or(options.max_partition_bytes.flatten()).is_some();
     sets_quota.then_some(format::V3).or(matches!(options.changes, Some(Some(_))).then_some(format::V2))
 }
 
-/// `base` with the options. As the catalog expects, a quota is unset to keep it, and 0 to remove it.
+/// `base` with the options. As the catalog expects, quotas and rules are unset to keep them, and 0 or empty to remove them.
 fn with_options(
     base: &wire::CollectionInfo,
     options: &CollectionPatch,
@@ -102,8 +110,13 @@ fn with_options(
         require_preconditions: options.require_preconditions.unwrap_or(base.require_preconditions),
         max_bytes: quota(options.max_bytes),
         max_partition_bytes: quota(options.max_partition_bytes),
+        rules: rules_of(options),
         ..base.clone()
     })
+}
+
+fn rules_of(options: &CollectionPatch) -> Option<wire::Rules> {
+    options.rules.clone().map(|rules| rules.unwrap_or_default().into())
 }
 
 async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
@@ -119,12 +132,12 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
         with_options(&wire::CollectionInfo { name: name.to_owned(), ..Default::default() }, &options)?;
     confirm::name_is_free(call, name).await?;
     let guard = check_preconditions(call, name).await?;
-    if options.changes.is_some() || has_quotas(&options) {
+    if has_extras(&options) {
         call.app.catalog.catch_up(call.arrived, call.deadline).await?;
     }
-    check_format(call, &options).await?;
+    check_options(call, name, &options).await?;
     let existing = call.app.forwarder.watch().map().collection(name).cloned();
-    let (status, info) = match existing.as_ref().filter(|_| has_only_changes_or_quotas(&options)) {
+    let (status, info) = match existing.as_ref().filter(|_| has_only_extras(&options)) {
         Some(info) => patch_info(call, info, &options).await?,
         None => put_info(call, wanted, None).await?,
     };
@@ -141,7 +154,7 @@ async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response,
     let guard = call.app.catalog.begin_change(call.arrived, call.deadline).await?;
     let current = call.collection(name).await?;
     check_collection(&conditions, name, true)?;
-    check_format(call, &options).await?;
+    check_options(call, name, &options).await?;
     let map = call.map().await?;
     // The catalog would refuse this only after the other options had changed.
     if options.changes == Some(None)
@@ -156,10 +169,14 @@ async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response,
     confirm_options(call, Some(&current), &info).await.map(|()| response)
 }
 
-async fn check_format(call: &Call<'_>, options: &CollectionPatch) -> Result<(), Refusal> {
+/// Checks the rules, and that every node knows the options.
+async fn check_options(call: &Call<'_>, name: &str, options: &CollectionPatch) -> Result<(), Refusal> {
     let Some(needed) = needed_format(options) else { return Ok(()) };
-    format::check_nodes_for(call.map().await?.wire(), needed)
-        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))
+    let map = call.map().await?;
+    if let Some(rules) = rules_of(options) {
+        rules.validate_for(&map, map.collection(name).map_or(0, |info| info.id))?;
+    }
+    format::check_nodes_for(map.wire(), needed).map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))
 }
 
 /// Sets `changes`, which the catalog keeps apart from `info`, and waits for the shards.
@@ -183,7 +200,7 @@ async fn patch_info(
     current: &wire::CollectionInfo,
     options: &CollectionPatch,
 ) -> Result<(StatusCode, wire::CollectionInfo), Refusal> {
-    if !has_basics(options) && !has_quotas(options) {
+    if !has_basics(options) && !has_quotas(options) && options.rules.is_none() {
         return Ok((StatusCode::OK, current.clone()));
     }
     let kept = wire::KeptOptions {
@@ -206,7 +223,7 @@ async fn put_info(
     Ok((if reply.created { StatusCode::CREATED } else { StatusCode::OK }, reply.collection.unwrap_or(info)))
 }
 
-/// Routers apply these options. One that is cut off with a shard would go on writing with the old ones.
+/// A router or a leader that is cut off with a shard would go on writing with the old options.
 async fn confirm_options(
     call: &Call<'_>,
     before: Option<&wire::CollectionInfo>,

@@ -108,7 +108,7 @@ async fn put(
     let map = call.map().await?;
     definition::validate(&wanted, map.wire())?;
     // An older meta leader would drop the options that it does not know.
-    format::check_nodes_for(map.wire(), if wanted.is_plain() { format::V2 } else { format::V3 })
+    format::check_nodes_for(map.wire(), wanted.format())
         .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
     let until = end_of_waiting(call);
     let is_built = known(call, info, name).is_some_and(|index| index.state() == wire::IndexState::Ready);

@@ -1,7 +1,9 @@
 //! Collections and indexes as a cut file defines them.
 
+use std::collections::BTreeMap;
+
 use borough_proto::http_api::{self, IndexDefinition};
-use borough_proto::wire;
+use borough_proto::{format, wire};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -21,6 +23,8 @@ pub struct Collection {
     max_bytes: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     max_partition_bytes: Option<u64>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    rules: BTreeMap<String, String>,
     changes: Option<Images>,
     pub indexes: Vec<Index>,
 }
@@ -49,9 +53,10 @@ impl Index {
 }
 
 impl Collection {
-    /// Whether an index is global, or has an array or descending field.
-    pub(crate) fn has_newer_indexes(&self) -> bool {
-        self.indexes.iter().any(|index| !wire::IndexInfo::from(index.definition.clone()).is_plain())
+    /// The oldest data format that has its rules and indexes.
+    pub(crate) fn data_format(&self) -> u32 {
+        let least = if self.rules.is_empty() { format::V2 } else { format::V4 };
+        self.indexes.iter().map(|index| index.info(self.id).format()).fold(least, u32::max)
     }
 
     pub(crate) fn new(info: &wire::CollectionInfo, map: &wire::ClusterMap) -> Self {
@@ -65,6 +70,7 @@ impl Collection {
             incarnation,
             max_bytes,
             max_partition_bytes,
+            rules: _,
         } = info.clone();
         let images = map.changes.as_ref().and_then(|settings| settings.get_collections(id));
         let changes = images.map(|images| match images {
@@ -84,6 +90,7 @@ impl Collection {
             incarnation,
             max_bytes,
             max_partition_bytes,
+            rules: info.rules_by_name(),
             changes,
             indexes,
         }
@@ -100,6 +107,7 @@ impl Collection {
             incarnation,
             max_bytes: self.max_bytes,
             max_partition_bytes: self.max_partition_bytes,
+            rules: (!self.rules.is_empty()).then(|| self.rules.clone().into()),
         }
     }
 

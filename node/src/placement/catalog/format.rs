@@ -10,6 +10,7 @@ use super::refuse;
 /// alike in every build (I5), so the answer for a released command never changes.
 fn needed_by(command: &wire::CatalogCommand) -> u32 {
     match &command.change {
+        Some(change) if defines_format_4(change) => format::V4,
         Some(Change::RaiseFormat(to)) => (*to).clamp(format::V2, format::CURRENT),
         Some(Change::Subscription(wire::SubscriptionChange { action: Some(Action::Put(info)), .. }))
             if info.names_consumers() || info.delays_jobs() =>
@@ -46,6 +47,22 @@ fn needed_by(command: &wire::CatalogCommand) -> u32 {
             format::V2
         }
         _ => 0,
+    }
+}
+
+/// Whether `change` brings rules, or an index that older nodes would misread.
+fn defines_format_4(change: &Change) -> bool {
+    use wire::backup_change::Action::{BeginRestore, BeginRound};
+    let is_new = |index: &wire::IndexInfo| index.format() >= format::V4;
+    let have_rules = |all: &[wire::CollectionInfo]| all.iter().any(wire::CollectionInfo::has_rules);
+    match change {
+        Change::PutCollection(put) => have_rules(put.collection.as_slice()),
+        Change::Index(change) => !change.delete && change.index.as_ref().is_some_and(is_new),
+        Change::Backup(wire::BackupChange { action: Some(BeginRestore(begin)), .. }) => have_rules(&begin.collections),
+        Change::Backup(wire::BackupChange { action: Some(BeginRound(begin)), .. }) => {
+            have_rules(&begin.collections) || begin.indexes.iter().any(is_new)
+        }
+        _ => false,
     }
 }
 
@@ -97,6 +114,33 @@ mod tests {
                 assert_eq!(raise(&mut map, &command), None);
                 assert_eq!((map.format, map.epoch), (format::V3, 1));
             }
+        }
+    }
+
+    #[test]
+    fn rules_and_partial_indexes_need_format_4_and_only_an_empty_set_removes_rules() {
+        let put = |rules| {
+            let collection = Some(wire::CollectionInfo { name: "a".to_owned(), rules, ..Default::default() });
+            let change = Some(Change::PutCollection(wire::PutCollectionRequest { collection, kept: None }));
+            wire::CatalogCommand { change }
+        };
+        let rules = |condition: &str| Some(wire::Rules { names: vec!["r".into()], conditions: vec![condition.into()] });
+        let index = Some(wire::IndexInfo { condition: "a = 1".to_owned(), ..Default::default() });
+        let partial = Some(Change::Index(wire::IndexChange { index, ..Default::default() }));
+        assert_eq!(needed_by(&wire::CatalogCommand { change: partial }), format::V4);
+
+        let map = Some(wire::ClusterMap { format: format::V3, next_collection: 1, ..Default::default() });
+        let mut catalog = wire::Catalog { map, ..Default::default() };
+        for (wanted, expected, format, unconfirmed) in [
+            (Some(wire::Rules::default()), None, format::V3, 0),
+            (rules("a = 1"), rules("a = 1"), format::V4, 1),
+            (None, rules("a = 1"), format::V4, 1),
+            (rules("a ="), rules("a = 1"), format::V4, 1),
+            (Some(wire::Rules::default()), None, format::V4, 2),
+        ] {
+            super::super::apply(&mut catalog, put(wanted));
+            let map = catalog.map.as_ref().unwrap();
+            assert_eq!((&map.collections[0].rules, map.format, map.unconfirmed.len()), (&expected, format, unconfirmed));
         }
     }
 

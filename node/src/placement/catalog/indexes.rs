@@ -1,7 +1,7 @@
 //! Index definitions in the catalog, kept in step with the operations that build them.
 
 use borough_proto::format;
-use borough_proto::index::definition;
+use borough_proto::index::{definition, rules};
 use borough_proto::wire::{self, IndexState, OperationKind, OperationState};
 
 use super::{changed, operations, refuse};
@@ -21,7 +21,8 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> 
         None if change.delete => wire::CatalogReply::default(),
         Some(index)
             if (&index.fields, index.unique, index.partition_scope, index.global)
-                == (&wanted.fields, wanted.unique, wanted.partition_scope, wanted.global) =>
+                == (&wanted.fields, wanted.unique, wanted.partition_scope, wanted.global)
+                && index.condition == wanted.condition =>
         {
             wire::CatalogReply { operation: index.operation, ..Default::default() }
         }
@@ -30,7 +31,8 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> 
             index.name
         )),
         None => {
-            if let Err(invalid) = definition::validate(&wanted, map) {
+            let has_room = rules::check_room(map, wanted.condition.len(), "where");
+            if let Err(invalid) = definition::validate(&wanted, map).and(has_room) {
                 return refuse(invalid.to_string());
             }
             let (id, operation) = (map.next_collection, catalog.next_operation.max(1));

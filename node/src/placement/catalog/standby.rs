@@ -130,10 +130,11 @@ fn define(
     let first_new = map.next_collection;
     for wanted in begin.collections {
         let (old, images) = (wanted.id, begin.changes.get(&wanted.id).copied());
-        // A quota that is left out would stay.
+        // Quotas and rules that are left out would stay.
         let [max_bytes, max_partition_bytes] =
             [wanted.max_bytes, wanted.max_partition_bytes].map(|quota| quota.or(Some(0)));
-        let wanted = wire::CollectionInfo { max_bytes, max_partition_bytes, ..wanted };
+        let rules = Some(wanted.rules.clone().unwrap_or_default());
+        let wanted = wire::CollectionInfo { max_bytes, max_partition_bytes, rules, ..wanted };
         let collection = accepted(put_collection(catalog, wanted))?.collection.unwrap_or_default().id;
         accepted(changes::set(catalog, wire::SetChanges { collection, images }))?;
         ids.insert(old, collection);

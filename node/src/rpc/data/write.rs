@@ -88,7 +88,12 @@ pub(super) async fn serve_steps(
     steps: wire::Steps,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
-    let (reply, index) = participant::serve(&Leader::new(node, shard)?, steps, deadline).await?;
+    let (leader, map) = (Leader::new(node, shard)?, node.map.get());
+    // Only the coordinator has checked that the collections exist. One that is newer than this map may have rules.
+    if steps.units.iter().flat_map(|unit| &unit.ops).any(|op| op.collection >= map.wire().next_collection) {
+        return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
+    }
+    let (reply, index) = participant::serve(&leader, steps, deadline).await?;
     Ok((Answer::Write(reply), index))
 }
 

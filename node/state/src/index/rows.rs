@@ -108,6 +108,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if before.is_err() || computed.is_err() {
             self.list_misfit(state, subject.key, computed.is_err())?;
         }
+        // In a partial index, a change of other fields can bring a value in.
+        let may_be_old = index.condition.is_empty() || before.is_err();
         let (before, after) = (before.unwrap_or_default(), computed.as_deref().unwrap_or_default());
         for row in before.iter().filter(|row| !after.contains(row)) {
             self.remove_row(index, subject, row);
@@ -128,7 +130,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         };
         Ok(computed.err().and_then(|bad| match state.rule() {
             Rule::Accept => None,
-            Rule::Hold | Rule::Refuse if live.is_some_and(untouched) => None,
+            Rule::Hold | Rule::Refuse if may_be_old && live.is_some_and(untouched) => None,
             Rule::Hold => Some(wire::OpReply { index: index.id, ..status(OpStatus::Blocked) }),
             Rule::Refuse => Some(bad_value(index, bad)),
         }))

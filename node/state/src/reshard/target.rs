@@ -78,7 +78,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.header.time_ms = self.header.time_ms.max(source.time_ms);
             self.header.format = self.header.format.max(source.format);
             self.header.keys_evicted_ms = self.header.keys_evicted_ms.max(source.keys_evicted_ms);
-            self.close_deleted(&source.closed);
+            self.close_deleted(&source.closed, 0);
         }
         let hashes = finish.hashes.unwrap_or_default();
         self.inherit_changes(hashes, &finish.sources)?;

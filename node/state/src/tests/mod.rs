@@ -147,7 +147,7 @@ pub fn unit(ops: Vec<wire::Op>) -> wire::Unit {
 
 /// The entry that closes the ids from `start` to below `end`.
 pub fn close(start: u32, end: u32) -> wire::Command {
-    let close = wire::CloseDeleted { ids: vec![wire::IdRange { start, end }], map_epoch: 0 };
+    let close = wire::CloseDeleted { ids: vec![wire::IdRange { start, end }], ..Default::default() };
     command(0, vec![crate::txn::step_unit(wire::Txn::default(), wire::step::Kind::CloseDeleted(close))])
 }
 

@@ -1,0 +1,203 @@
+//! The conditions that definitions hold: a collection's rules, and the `where` of a partial index.
+//!
+//! Replicas test them in apply, so they always mean what they did in data format 4 (I5).
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use super::definition::validate_name;
+use super::row::Source;
+use super::{Expression, Invalid, arrays};
+use crate::limits::{CLUSTER_CONDITIONS_BYTES_MAX, CONDITION_BYTES_MAX, RULES_MAX};
+use crate::{ClusterMap, format, wire};
+
+/// Bytes of text whose parsed form a thread keeps (I8).
+const PARSED_BYTES_MAX: usize = 256 << 10;
+
+#[derive(Default)]
+struct Parsed {
+    by_text: BTreeMap<String, Option<Expression>>,
+    bytes: usize,
+}
+
+thread_local! {
+    /// Definitions are plain messages, copied into maps, log entries and backups, so they cannot hold this themselves.
+    static PARSED: RefCell<Parsed> = RefCell::default();
+}
+
+/// The catalog accepts no condition that does not parse. If a damaged one gets here, no document meets it.
+fn holds(condition: &str, document: Source<'_>) -> bool {
+    let test = |parsed: &Option<Expression>| {
+        parsed.as_ref().is_some_and(|parsed| parsed.matches_in_format(document, format::V4))
+    };
+    PARSED.with_borrow_mut(|parsed| {
+        if let Some(known) = parsed.by_text.get(condition) {
+            return test(known);
+        }
+        if parsed.bytes > PARSED_BYTES_MAX {
+            *parsed = Parsed::default();
+        }
+        parsed.bytes += condition.len();
+        test(parsed.by_text.entry(condition.to_owned()).or_insert(Expression::parse(condition).ok()))
+    })
+}
+
+/// Parses the condition that a definition has in `member`.
+pub(super) fn parse(condition: &str, member: &str) -> Result<Expression, Invalid> {
+    if condition.len() > CONDITION_BYTES_MAX {
+        let detail = format!("has {} bytes; the limit is {CONDITION_BYTES_MAX}", condition.len());
+        return Err(Invalid::new(member, detail).limit(CONDITION_BYTES_MAX));
+    }
+    Expression::parse(condition).map_err(|invalid| Invalid { field: member.to_owned(), ..invalid })
+}
+
+/// Checks that the conditions of `map` may grow by `bytes`.
+///
+/// # Errors
+/// Names `member` and the limit.
+pub fn check_room(map: &wire::ClusterMap, bytes: usize, member: &str) -> Result<(), Invalid> {
+    let rules = map.collections.iter().map(wire::CollectionInfo::rule_bytes);
+    let all = rules.chain(map.indexes.iter().map(|index| index.condition.len()));
+    if bytes == 0 || all.sum::<usize>() + bytes <= CLUSTER_CONDITIONS_BYTES_MAX {
+        return Ok(());
+    }
+    let detail = format!(
+        "the rules and index conditions of a cluster can have at most {CLUSTER_CONDITIONS_BYTES_MAX} bytes"
+    );
+    Err(Invalid::new(member, detail).limit(CLUSTER_CONDITIONS_BYTES_MAX))
+}
+
+impl wire::IndexInfo {
+    /// Whether the document belongs in the index.
+    pub fn covers(&self, document: Source<'_>) -> bool {
+        self.condition.is_empty() || holds(&self.condition, document)
+    }
+}
+
+impl wire::CollectionInfo {
+    /// Whether its writes are checked, which needs data format 4.
+    pub fn has_rules(&self) -> bool {
+        self.rules.as_ref().is_some_and(|rules| !rules.conditions.is_empty())
+    }
+
+    /// The size of its rules' names and conditions.
+    pub fn rule_bytes(&self) -> usize {
+        self.rules.iter().flat_map(wire::Rules::pairs).map(|(name, condition)| name.len() + condition.len()).sum()
+    }
+
+    /// Its rules' conditions, by name.
+    pub fn rules_by_name(&self) -> BTreeMap<String, String> {
+        let rules = self.rules.iter().flat_map(wire::Rules::pairs);
+        rules.map(|(name, condition)| (name.clone(), condition.clone())).collect()
+    }
+}
+
+impl wire::Op {
+    /// Whether it may store a document, to which rules apply.
+    pub fn stores(&self) -> bool {
+        use wire::op::Action;
+        match self.action {
+            Some(Action::Put(_) | Action::Merge(_) | Action::Add(_) | Action::Update(_)) => true,
+            Some(Action::Delete(_) | Action::DeleteAll(_) | Action::Check(_) | Action::Reindex(_)) | None => false,
+        }
+    }
+}
+
+impl From<BTreeMap<String, String>> for wire::Rules {
+    fn from(rules: BTreeMap<String, String>) -> Self {
+        let (names, conditions) = rules.into_iter().unzip();
+        Self { names, conditions }
+    }
+}
+
+impl wire::Rules {
+    fn pairs(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.names.iter().zip(&self.conditions)
+    }
+
+    /// The first rule, by name, that the document fails.
+    pub fn failed_by(&self, document: Source<'_>) -> Option<&str> {
+        self.pairs().find(|(_, condition)| !holds(condition, document)).map(|(name, _)| name.as_str())
+    }
+
+    /// # Errors
+    /// The first rule that is wrong, or the limit on their number.
+    pub fn validate(&self) -> Result<(), Invalid> {
+        if self.conditions.len() > RULES_MAX {
+            let detail = format!("a collection can have at most {RULES_MAX} rules");
+            return Err(Invalid::new("rules", detail).limit(RULES_MAX));
+        }
+        if self.names.len() != self.conditions.len() {
+            return Err(Invalid::new("rules", "each name needs one condition"));
+        }
+        self.pairs().try_for_each(|(name, condition)| {
+            validate_name(name, "rules")?;
+            parse(condition, &format!("rules.{name}")).map(drop)
+        })
+    }
+
+    /// Like [`Self::validate`], for an existing collection.
+    ///
+    /// # Errors
+    /// Also if a rule compares an indexed array with a value, which has the same result for every document.
+    pub fn validate_for(&self, map: &ClusterMap, collection: u32) -> Result<(), Invalid> {
+        self.validate()?;
+        self.pairs().try_for_each(|(name, condition)| {
+            let member = format!("rules.{name}");
+            let misuse = arrays::misuse(map, collection, &parse(condition, &member)?);
+            misuse.map_or(Ok(()), |detail| Err(Invalid::new(member, detail)))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http_api::{IndexDefinition, IndexField};
+    use crate::index::row::{claims_of, rows};
+
+    fn document(body: &str) -> Source<'_> {
+        Source { id: "a", sort: None, flags: 0, body: body.as_bytes() }
+    }
+
+    fn rules(all: impl IntoIterator<Item = (String, String)>) -> wire::Rules {
+        BTreeMap::from_iter(all).into()
+    }
+
+    #[test]
+    fn a_partial_index_has_no_row_claim_or_type_for_other_documents() {
+        let definition = IndexDefinition::new([IndexField::string("email")]).unique().global();
+        let index = wire::IndexInfo::from(definition.only_where("deletedAt = null"));
+        assert_eq!(claims_of(&index, document(r#"{"email":"x"}"#)).len(), 2);
+        assert!(rows(&index, document(r#"{"email":7}"#)).is_err());
+        for body in [r#"{"email":"x","deletedAt":1}"#, r#"{"email":7,"deletedAt":1}"#] {
+            assert_eq!(rows(&index, document(body)), Ok(Vec::new()));
+        }
+    }
+
+    #[test]
+    fn refusals_name_the_rule_or_the_limit() {
+        let one = |name: &str, condition: &str| rules([(name.to_owned(), condition.to_owned())]);
+        let many = |count: usize| rules((0..count).map(|number| (format!("r{number}"), "a = 1".to_owned())));
+        assert_eq!(many(RULES_MAX).validate(), Ok(()));
+        assert_eq!(many(RULES_MAX + 1).validate().unwrap_err().limit, Some(RULES_MAX));
+        assert_eq!(one("no name", "a = 1").validate().unwrap_err().field, "rules");
+        for condition in ["", "a >", &format!("a = 1{}", " ".repeat(CONDITION_BYTES_MAX))] {
+            assert_eq!(one("r", condition).validate().unwrap_err().field, "rules.r");
+        }
+        let info = wire::CollectionInfo { rules: Some(one("r", "a = 1")), ..Default::default() };
+        let map = wire::ClusterMap { collections: vec![info], ..Default::default() };
+        assert!(check_room(&map, CLUSTER_CONDITIONS_BYTES_MAX - 6, "rules").is_ok());
+        assert!(check_room(&map, CLUSTER_CONDITIONS_BYTES_MAX - 5, "rules").is_err());
+    }
+
+    #[test]
+    fn parsed_conditions_take_bounded_memory() {
+        for number in 0..200 {
+            let condition = format!("a = {number} OR b = \"{}\"", "x".repeat(4000));
+            assert_eq!(holds(&condition, document(r#"{"a":150}"#)), number == 150);
+        }
+        let kept = PARSED.with_borrow(|parsed| parsed.by_text.keys().map(String::len).sum::<usize>());
+        assert!(kept <= PARSED_BYTES_MAX + CONDITION_BYTES_MAX, "{kept}");
+    }
+}
