@@ -11,6 +11,7 @@ use borough_proto::http_api::{
     Record, UpdateRequest, format_ttl,
 };
 use borough_proto::problem::FullProblem;
+use borough_proto::write::TTL_NONE;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::Serialize;
@@ -164,7 +165,7 @@ struct Item {
     action: ItemAction,
     if_match: Option<Etag>,
     if_absent: bool,
-    ttl: Option<Duration>,
+    ttl: Option<String>,
 }
 
 #[derive(Debug)]
@@ -208,8 +209,8 @@ pub struct BatchWrite<T> {
 /// Names an item of a batch: an id, or an id and a sort key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ItemKey {
-    id: String,
-    sort: Option<String>,
+    pub(crate) id: String,
+    pub(crate) sort: Option<String>,
 }
 
 impl From<&str> for ItemKey {
@@ -318,10 +319,19 @@ impl<T> BatchWrite<T> {
     }
 
     /// What the write added last leaves vanishes after this long.
-    pub fn ttl(mut self, ttl: Duration) -> Self {
+    pub fn ttl(self, ttl: Duration) -> Self {
+        self.expiry(Some(ttl_text(ttl)))
+    }
+
+    /// What the write added last leaves never expires.
+    pub fn no_ttl(self) -> Self {
+        self.expiry(Some(no_ttl_text()))
+    }
+
+    pub(crate) fn expiry(mut self, ttl: Option<String>) -> Self {
         match self.items.last_mut() {
             Some(item) if !matches!(item.action, ItemAction::Delete | ItemAction::Restore { .. }) => {
-                item.ttl = Some(ttl)
+                item.ttl = ttl
             }
             Some(_) | None => self.misused("ttl", "a put, patch, add or update"),
         }
@@ -409,9 +419,13 @@ pub(crate) fn ttl_text(ttl: Duration) -> String {
     format_ttl(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
 }
 
+pub(crate) fn no_ttl_text() -> String {
+    TTL_NONE.to_owned()
+}
+
 fn wire(call: &Call, item: Item) -> Result<BatchOp> {
     let Item { id, sort, action, if_match, if_absent, ttl } = item;
-    let (if_match, ttl) = (if_match.map(|etag| etag.as_str().to_owned()), ttl.map(ttl_text));
+    let if_match = if_match.map(|etag| etag.as_str().to_owned());
     Ok(match action {
         ItemAction::Add(counters) => {
             let (request, mut write) = (counters.request(call)?, BatchAdd::default());

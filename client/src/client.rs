@@ -10,6 +10,8 @@ use crate::admin::Admin;
 use crate::builder::ClientBuilder;
 use crate::collection::{Collection, Sorted};
 use crate::document::Json;
+use crate::error::Error;
+use crate::optimistic::{self, Transaction};
 use crate::partition::Partition;
 use crate::session::SessionState;
 use crate::subscription::Subscription;
@@ -116,7 +118,7 @@ impl Client {
         Partition::new(self.core.clone(), id.into())
     }
 
-    /// Changes up to 100 documents atomically, in any collections and shards. Put the busiest document first.
+    /// Changes up to 1,000 documents atomically, in any collections and shards. Put the busiest document first.
     ///
     /// ```no_run
     /// # async fn run(client: borough_client::Client) -> borough_client::Result<()> {
@@ -132,6 +134,49 @@ impl Client {
         Transact::new(self.core.clone(), None, DocumentKey::operation)
     }
 
+    /// Runs `function`, and commits its writes if no document that it has read has changed. Otherwise the function runs
+    /// again, until the client's deadline, so it must have no other effects. Queries are no part of the transaction.
+    ///
+    /// ```no_run
+    /// # async fn run(client: borough_client::Client) -> borough_client::Result<()> {
+    /// let moved = client
+    ///     .transaction(|tx| async move {
+    ///         let Some(draft) = tx.get::<serde_json::Value>(("drafts", "1")).await? else { return Ok(false) };
+    ///         tx.put(("posts", "1"), &draft.value)?;
+    ///         tx.delete(("drafts", "1"))?;
+    ///         Ok::<_, borough_client::Error>(true)
+    ///     })
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// That of `function`, which commits nothing, or of the last commit. After an unknown outcome, the function does not
+    /// run again, and another call could apply its writes twice.
+    pub async fn transaction<R, E, F>(&self, function: impl FnMut(Transaction) -> F) -> Result<R, E>
+    where
+        F: Future<Output = Result<R, E>>,
+        E: From<Error>,
+    {
+        self.transaction_within(self.core.inner.deadline, function).await
+    }
+
+    /// [`Self::transaction`] with its own deadline for all runs.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn transaction_within<R, E, F>(
+        &self,
+        deadline: Duration,
+        function: impl FnMut(Transaction) -> F,
+    ) -> Result<R, E>
+    where
+        F: Future<Output = Result<R, E>>,
+        E: From<Error>,
+    {
+        optimistic::run(&self.core, deadline, function).await
+    }
+
     /// Reads up to 100 documents of any collections, each with a result of its own.
     pub fn batch_get<T>(
         &self,
@@ -140,7 +185,7 @@ impl Client {
         crate::BatchGetKeys::new(self.core.clone(), keys.into_iter().collect())
     }
 
-    /// Reads up to 100 documents as they were at one moment.
+    /// Reads up to 1,000 documents as they were at one moment.
     pub fn snapshot<T>(&self, keys: impl IntoIterator<Item = impl Into<DocumentKey>>) -> Snapshot<T> {
         Snapshot::new(self.core.clone(), keys.into_iter().map(Into::into).collect())
     }
@@ -212,6 +257,34 @@ impl Session {
     /// Like [`Client::transact`].
     pub fn transact(&self) -> Transact<DocumentKey> {
         self.client.transact()
+    }
+
+    /// Like [`Client::transaction`].
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn transaction<R, E, F>(&self, function: impl FnMut(Transaction) -> F) -> Result<R, E>
+    where
+        F: Future<Output = Result<R, E>>,
+        E: From<Error>,
+    {
+        self.client.transaction(function).await
+    }
+
+    /// Like [`Client::transaction_within`].
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn transaction_within<R, E, F>(
+        &self,
+        deadline: Duration,
+        function: impl FnMut(Transaction) -> F,
+    ) -> Result<R, E>
+    where
+        F: Future<Output = Result<R, E>>,
+        E: From<Error>,
+    {
+        self.client.transaction_within(deadline, function).await
     }
 
     /// Like [`Client::batch_get`].

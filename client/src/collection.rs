@@ -213,7 +213,7 @@ impl<T> Sorted<T> {
         Query::new(self.core.clone(), self.name.clone(), Some(id.into()))
     }
 
-    /// Finds items of one partition by any filter. It needs no index, unless it is ordered by a field other than `sort`.
+    /// Finds items of one partition by any filter. It needs no index.
     pub fn search_partition(&self, id: impl Into<String>) -> Search<T> {
         Search::new(self.core.clone(), self.name.clone(), Some(id.into()))
     }

@@ -36,6 +36,8 @@ pub struct Refusal {
     pub current: Option<Etag>,
     /// The name of the index involved, if any.
     pub index: Option<String>,
+    /// The name of the collection's rule that the write would break.
+    pub rule: Option<String>,
     /// When a router got no answer from the cluster: whether a node's expired certificate is the cause.
     pub certificate_expired: Option<bool>,
 }
@@ -174,6 +176,19 @@ pub enum Error {
     )]
     #[non_exhaustive]
     BodyDropped { operation: String, etag: Etag },
+    /// The document would break this rule of its collection.
+    #[error("{refusal}")]
+    #[non_exhaustive]
+    RuleViolation { rule: String, refusal: Box<Refusal> },
+    /// A [`WriteMany`](crate::WriteMany) failed after it had changed `count` documents, and perhaps more. Its outcome is
+    /// unknown, and [`Error::problem`] is that of `source`. Another update could change a document twice.
+    #[error("stopped after changing {count} documents")]
+    #[non_exhaustive]
+    Incomplete {
+        count: u64,
+        #[source]
+        source: Box<Error>,
+    },
 }
 
 /// Whether the problem has one of Borough's types, including those of newer versions.
@@ -225,6 +240,9 @@ impl Error {
                 Self::Taken { index: refusal.index.clone().unwrap_or_default(), field, refusal }
             }
             Some(ProblemKind::OUT_OF_BOUNDS) => Self::OutOfBounds { field, refusal },
+            Some(ProblemKind::RULE_VIOLATION) => {
+                Self::RuleViolation { rule: refusal.rule.clone().unwrap_or_default(), refusal }
+            }
             Some(ProblemKind::POSITION_EXPIRED) => Self::PositionExpired(refusal),
             Some(ProblemKind::COLLECTION_QUOTA_EXCEEDED | ProblemKind::PARTITION_QUOTA_EXCEEDED) => {
                 Self::QuotaExceeded(refusal)
@@ -275,6 +293,7 @@ impl Error {
             | Self::Decode { outcome, .. } => *outcome,
             Self::Encode { .. } | Self::NeedsRouter { .. } => Outcome::NotApplied,
             Self::BodyDropped { .. } => Outcome::Applied,
+            Self::Incomplete { .. } => Outcome::Unknown,
             other => other.refusal().map_or(Outcome::NotApplied, |refusal| refusal.problem.outcome),
         }
     }
@@ -305,6 +324,8 @@ impl Error {
             | Self::Decode { .. }
             | Self::Encode { .. }
             | Self::BodyDropped { .. }
+            | Self::RuleViolation { .. }
+            | Self::Incomplete { .. }
             | Self::NeedsRouter { .. } => false,
         }
     }
@@ -339,7 +360,9 @@ impl Error {
             | Self::RateLimited { refusal, .. }
             | Self::Unavailable { refusal, .. }
             | Self::NotBorough(refusal)
+            | Self::RuleViolation { refusal, .. }
             | Self::Unknown(refusal) => Some(refusal),
+            Self::Incomplete { source, .. } => source.refusal(),
             Self::DeadlineExceeded { .. }
             | Self::Transport { .. }
             | Self::Decode { .. }
@@ -355,6 +378,8 @@ impl Error {
             Self::DeadlineExceeded { idempotency_key, .. } | Self::Transport { idempotency_key, .. } => {
                 idempotency_key.as_deref()
             }
+            // No key covers the whole call.
+            Self::Incomplete { .. } => None,
             other => other.refusal().and_then(|refusal| refusal.idempotency_key.as_deref()),
         }
     }
@@ -402,6 +427,8 @@ impl Error {
             | Self::Decode { .. }
             | Self::Encode { .. }
             | Self::BodyDropped { .. }
+            | Self::RuleViolation { .. }
+            | Self::Incomplete { .. }
             | Self::NeedsRouter { .. } => {}
         }
         self
@@ -423,12 +450,13 @@ const RETRY_AFTER_DEFAULT: Duration = Duration::from_secs(1);
 impl Refusal {
     /// A refusal without an answer's headers; one that a retry helps says when to try again.
     pub(crate) fn new(operation: &str, problem: impl Into<FullProblem>) -> Self {
-        let FullProblem { base: problem, index, certificate_expired, .. } = problem.into();
+        let FullProblem { base: problem, index, rule, certificate_expired, .. } = problem.into();
         let retry_after = matches!(problem.status, 429 | 503).then_some(RETRY_AFTER_DEFAULT);
         Self {
             operation: operation.to_owned(),
             problem: *problem,
             index,
+            rule,
             certificate_expired,
             request_id: None,
             idempotency_key: None,

@@ -25,7 +25,8 @@
 //!
 //! # Features
 //!
-//! - **Queries and counts** ([`Query`], [`Search`]), **transactions** ([`Client::transact`]) and **counters** ([`Add`]).
+//! - **Queries, counts and aggregates** ([`Query`], [`Search`]), and **counters** ([`Add`]).
+//! - **Transactions** as a list of operations ([`Client::transact`]) or as a function ([`Client::transaction`]).
 //! - **Updates** of fields, counters and arrays in one write, with a condition or an upsert ([`Edit`]).
 //! - **Change feeds** as a stream ([`Watch`]).
 //! - **Deadlines.** One deadline covers a call and its retries, and is passed on to routers and nodes.
@@ -53,12 +54,15 @@ mod error;
 mod indexes;
 mod json;
 mod listing;
+mod many;
+mod optimistic;
 mod partition;
 mod query;
 mod request;
 mod search;
 mod session;
 mod subscription;
+mod syntax;
 mod transaction;
 mod transport;
 mod update;
@@ -82,11 +86,14 @@ pub use delete_all::DeleteAll;
 pub use document::{Doc, Etag, Json, Written};
 pub use error::{Cause, Error, Refusal, Result};
 pub use listing::{Keyed, Listing, Page};
+pub use many::WriteMany;
+pub use optimistic::Transaction;
 pub use partition::{Partition, Target};
 pub use query::Query;
 pub use request::{Create, Delete, Get, Patch, Put};
 pub use search::{Search, SearchPage};
 pub use subscription::{Job, Subscription};
+pub use syntax::{Case, Step, ValueType, path};
 pub use transaction::{DocumentKey, Snapshot, Transact};
 pub use update::{Edit, Update};
 pub use watch::Watch;

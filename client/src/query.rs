@@ -156,10 +156,16 @@ pub(crate) fn list(field: &str, values: impl IntoIterator<Item = impl Into<Value
 }
 
 pub(crate) fn range<V: Clone + Into<Value>>(field: &str, range: &impl RangeBounds<V>) -> String {
+    range_of(field, range, |value: &V| Into::<Value>::into(value.clone()).to_string())
+}
+
+/// `literal` writes a bound.
+pub(crate) fn range_of<V>(field: &str, range: &impl RangeBounds<V>, literal: impl Fn(&V) -> String) -> String {
+    let field = Value::from(field);
     let bounds = [(range.start_bound(), ">=", ">"), (range.end_bound(), "<=", "<")];
-    let comparisons = bounds.into_iter().filter_map(|(bound, inclusive, exclusive)| match bound.cloned() {
-        Bound::Included(value) => Some(comparison(field, inclusive, &value.into())),
-        Bound::Excluded(value) => Some(comparison(field, exclusive, &value.into())),
+    let comparisons = bounds.into_iter().filter_map(|(bound, inclusive, exclusive)| match bound {
+        Bound::Included(value) => Some(format!("{field}{inclusive}{}", literal(value))),
+        Bound::Excluded(value) => Some(format!("{field}{exclusive}{}", literal(value))),
         Bound::Unbounded => None,
     });
     comparisons.collect::<Vec<_>>().join(" AND ")

@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::batch::{no_ttl_text, ttl_text};
 use crate::client::Core;
 use crate::document::{Doc, Etag, RawDoc, Written};
 use crate::error::{Error, Result};
@@ -78,7 +79,13 @@ macro_rules! ttl {
         /// Sets the time to live. Without it, a put uses the collection's default, if any, and a patch keeps
         /// the current expiry.
         pub fn ttl(mut self, ttl: Duration) -> Self {
-            self.rule.ttl = Some(ttl);
+            self.rule.ttl = Some($crate::batch::ttl_text(ttl));
+            self
+        }
+
+        /// Removes the expiry time, whatever the collection's default is.
+        pub fn no_ttl(mut self) -> Self {
+            self.rule.ttl = Some($crate::batch::no_ttl_text());
             self
         }
     };
@@ -182,7 +189,7 @@ pub struct Create {
     call: Call,
     collection: String,
     body: Result<Bytes>,
-    ttl: Option<Duration>,
+    ttl: Option<String>,
 }
 
 impl Create {
@@ -205,7 +212,13 @@ impl Create {
 
     /// Sets the time to live.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.ttl = Some(ttl);
+        self.ttl = Some(ttl_text(ttl));
+        self
+    }
+
+    /// The document never expires, whatever the collection's default is.
+    pub fn no_ttl(mut self) -> Self {
+        self.ttl = Some(no_ttl_text());
         self
     }
 }
@@ -217,7 +230,7 @@ impl IntoFuture for Create {
     fn into_future(self) -> Self::IntoFuture {
         let Self { core, call, collection, body, ttl } = self;
         Box::pin(async move {
-            let raw = core.data().create(&call, &collection, &body?, ttl).await?;
+            let raw = core.data().create(&call, &collection, &body?, ttl.as_deref()).await?;
             // Both transports name the id of what they created.
             let id = raw.id.clone().unwrap_or_default();
             Ok(receipt(raw, Key { collection, id, sort: None }))

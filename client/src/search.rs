@@ -2,9 +2,12 @@
 
 use std::marker::PhantomData;
 use std::ops::RangeBounds;
+use std::time::SystemTime;
 
 use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::{QueryItem, QueryPlan, QueryRequest};
+use borough_proto::http_api::{
+    AggregateItem, AggregateRequest, Aggregation, QueryItem, QueryPlan, QueryRequest,
+};
 use borough_proto::index::Expression;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, TryStreamExt as _};
@@ -14,9 +17,12 @@ use serde_json::Value;
 use crate::client::Core;
 use crate::document::{Doc, RawDoc};
 use crate::error::{Error, Result};
-use crate::query::{comparison, list, range};
+use crate::many::WriteMany;
+use crate::query::{comparison, list, range, range_of};
 use crate::request::{call_options, read_options};
+use crate::syntax::{Case, ValueType, escaped, timestamp};
 use crate::transport::Call;
+use crate::update::Edit;
 
 /// Documents that meet all conditions. Unlike in a [`Query`](crate::Query), an index need only narrow them, and nodes
 /// test the rest. If none does, the call fails with [`Error::Invalid`], which names the index to create.
@@ -31,9 +37,9 @@ use crate::transport::Call;
 #[derive(Debug, Clone)]
 #[must_use = "nothing happens until it is read"]
 pub struct Search<T> {
-    core: Core,
-    call: Call,
-    collection: String,
+    pub(crate) core: Core,
+    pub(crate) call: Call,
+    pub(crate) collection: String,
     partition: Option<String>,
     conditions: Vec<String>,
     request: QueryRequest,
@@ -95,7 +101,56 @@ impl<T> Search<T> {
         self.filter(&range(field, &bounds))
     }
 
-    /// Sorts by this field, after those given before.
+    /// The field is a time, and this instant to the microsecond.
+    pub fn time_equals(self, field: &str, time: SystemTime) -> Self {
+        self.filter(&format!("{}={}", Value::from(field), timestamp(time)))
+    }
+
+    /// The field is a time in this range, whatever its spelling and offset.
+    pub fn time_range(self, field: &str, bounds: impl RangeBounds<SystemTime>) -> Self {
+        self.filter(&range_of(field, &bounds, |time: &SystemTime| timestamp(*time)))
+    }
+
+    /// The field is a string that matches a pattern with SQL's `%`, `_` and `\`. For text from users, call
+    /// [`Self::contains_text`], [`Self::starts_with`] or [`Self::ends_with`].
+    pub fn like(self, field: &str, pattern: &str) -> Self {
+        self.pattern(field, pattern, Case::Sensitive)
+    }
+
+    /// Likewise, in any case.
+    pub fn ilike(self, field: &str, pattern: &str) -> Self {
+        self.pattern(field, pattern, Case::Insensitive)
+    }
+
+    /// The field is a string with this text in it.
+    pub fn contains_text(self, field: &str, text: &str, case: Case) -> Self {
+        self.pattern(field, &format!("%{}%", escaped(text)), case)
+    }
+
+    /// The field is a string that starts with this text.
+    pub fn starts_with(self, field: &str, text: &str, case: Case) -> Self {
+        self.pattern(field, &format!("{}%", escaped(text)), case)
+    }
+
+    /// The field is a string that ends with this text.
+    pub fn ends_with(self, field: &str, text: &str, case: Case) -> Self {
+        self.pattern(field, &format!("%{}", escaped(text)), case)
+    }
+
+    fn pattern(self, field: &str, pattern: &str, case: Case) -> Self {
+        let operator = match case {
+            Case::Sensitive => " LIKE ",
+            Case::Insensitive => " ILIKE ",
+        };
+        self.filter(&comparison(field, operator, &Value::from(pattern)))
+    }
+
+    /// The field has this type.
+    pub fn is_type(self, field: &str, kind: ValueType) -> Self {
+        self.filter(&format!("{} IS {}", Value::from(field), kind.keyword()))
+    }
+
+    /// Sorts by this field, after those given before. Nodes sort if no index has that order.
     pub fn order_by(self, field: &str) -> Self {
         self.order(field, "")
     }
@@ -142,7 +197,7 @@ impl<T> Search<T> {
         self
     }
 
-    /// Reads the whole collection instead of an index. A scan cannot be ordered.
+    /// Reads the whole collection instead of an index.
     pub fn scan(mut self) -> Self {
         self.request.scan = Some(true);
         self
@@ -152,6 +207,75 @@ impl<T> Search<T> {
     pub fn explain(mut self) -> Self {
         self.request.explain = Some(true);
         self
+    }
+
+    /// Computes the named values for each group of matches, in the order of the groups. Without `group_by`, there is one.
+    ///
+    /// ```no_run
+    /// # async fn run(orders: borough_client::Collection<serde_json::Value>) -> borough_client::Result<()> {
+    /// use borough_client::http_api::Aggregation;
+    ///
+    /// let select = [("n", Aggregation::count()), ("revenue", Aggregation::sum("total"))];
+    /// for item in orders.search().equals("shop", "a").aggregate(&["status"], &select).await? {
+    ///     println!("{}: {}", item.group["status"], item.values["revenue"]);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Those of a read, and [`Error::Invalid`] for too many groups, or for a search with an order, `skip` or a page token.
+    pub async fn aggregate(
+        self,
+        group_by: &[&str],
+        select: &[(&str, Aggregation)],
+    ) -> Result<Vec<AggregateItem>> {
+        let request = self.aggregate_request(group_by, select)?;
+        let partition = self.partition.as_deref();
+        let reply = Box::pin(self.core.data().aggregate(&self.call, &self.collection, partition, request));
+        let reply = reply.await?;
+        Ok(reply.items)
+    }
+
+    fn aggregate_request(&self, group_by: &[&str], select: &[(&str, Aggregation)]) -> Result<AggregateRequest> {
+        let refused = |detail: &str| Error::refused(&self.call.operation, ProblemType::BadParameter, detail);
+        if self.request.order_by.is_some() || self.request.skip.is_some() || self.request.page_token.is_some() {
+            return Err(refused("an aggregate takes no order, skip or page token"));
+        }
+        let mut request = AggregateRequest::default();
+        (request.filter, request.scan) = (self.condition()?, self.request.scan);
+        request.group_by = group_by.iter().map(|&field| field.to_owned()).collect();
+        request.select = select.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
+        if request.select.len() < select.len() {
+            return Err(refused("two values have the same name"));
+        }
+        Ok(request)
+    }
+
+    /// Applies `edit` to every match. Without conditions, it needs a partition or [`Self::scan`].
+    pub fn update_many(self, edit: Edit) -> WriteMany {
+        WriteMany::new(self, Some(edit))
+    }
+
+    /// Deletes every match. Without conditions, it needs a partition or [`Self::scan`].
+    pub fn delete_many(self) -> WriteMany {
+        WriteMany::new(self, None)
+    }
+
+    /// Whether the caller has asked for a whole partition or collection.
+    pub(crate) fn names_its_scope(&self) -> bool {
+        self.partition.is_some() || self.request.scan == Some(true)
+    }
+
+    /// All conditions as one.
+    pub(crate) fn condition(&self) -> Result<Option<String>> {
+        if self.conditions.len() < 2 {
+            return Ok(self.conditions.first().cloned());
+        }
+        // Otherwise a condition with unbalanced parentheses could cancel the others.
+        if let Some(invalid) = self.conditions.iter().find_map(|text| Expression::parse(text).err()) {
+            return Err(Error::refused(&self.call.operation, ProblemType::BadParameter, invalid.to_string()));
+        }
+        Ok(Some(format!("({})", self.conditions.join(") AND ("))))
     }
 }
 
@@ -166,22 +290,7 @@ impl<T: DeserializeOwned + Send + 'static> Search<T> {
 
     async fn fetch(&self) -> Result<SearchPage<T>> {
         let mut request = self.request.clone();
-        request.filter = match self.conditions.as_slice() {
-            [] => None,
-            [only] => Some(only.clone()),
-            several => {
-                // Otherwise a condition with unbalanced parentheses could cancel the others.
-                if let Some(invalid) = several.iter().find_map(|condition| Expression::parse(condition).err())
-                {
-                    return Err(Error::refused(
-                        &self.call.operation,
-                        ProblemType::BadParameter,
-                        invalid.to_string(),
-                    ));
-                }
-                Some(format!("({})", several.join(") AND (")))
-            }
-        };
+        request.filter = self.condition()?;
         let page =
             self.core.data().search(&self.call, &self.collection, self.partition.as_deref(), request).await?;
         let typed = |QueryItem { id, sort, etag, document, .. }: QueryItem| {

@@ -12,11 +12,12 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
+use crate::batch::ttl_text;
 use crate::admin::Admin;
 use crate::client::Core;
 use crate::error::{Error, Result};
 use crate::request::encode;
-use crate::transport::rest::{Outgoing, ttl_text};
+use crate::transport::rest::Outgoing;
 
 mod worker;
 

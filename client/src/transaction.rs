@@ -10,14 +10,14 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::batch::{raw, read_item, ttl_text, written};
+use crate::batch::{no_ttl_text, raw, read_item, ttl_text, written};
 use crate::client::Core;
 use crate::counter::{Counters, counter_options};
 use crate::document::{Doc, Etag, Json, Written};
 use crate::error::{Error, Result};
 use crate::partition::Target;
 use crate::request::{call_options, write_options};
-use crate::transport::{Call, check_collection};
+use crate::transport::{Call, Key, check_collection};
 use crate::update::Edit;
 
 /// Names any document: `(collection, id)` or `(collection, id, sort)`.
@@ -43,6 +43,10 @@ impl<C: Into<String>, I: Into<String>, S: Into<String>> From<(C, I, S)> for Docu
 impl DocumentKey {
     pub(crate) fn operation(self) -> TransactionOp {
         operation_on(self.collection, Some(self.id), self.sort)
+    }
+
+    pub(crate) fn key(self) -> Key {
+        Key { collection: self.collection, id: self.id, sort: self.sort }
     }
 }
 
@@ -175,11 +179,16 @@ impl<K> Transact<K> {
         self.last("ttl", |op| op.ttl = Some(ttl_text(ttl)))
     }
 
+    /// Removes the document's expiry time.
+    pub fn no_ttl(self) -> Self {
+        self.last("no_ttl", |op| op.ttl = Some(no_ttl_text()))
+    }
+
     /// Applies all of it, or nothing.
     ///
     /// # Errors
-    /// [`Error::PreconditionFailed`], [`Error::Taken`] or [`Error::OutOfBounds`]. Nothing was applied then, and the
-    /// problem's `op` is the position of the operation that failed.
+    /// [`Error::PreconditionFailed`], [`Error::Taken`], [`Error::OutOfBounds`] or [`Error::RuleViolation`]. Nothing was
+    /// applied then, and the problem's `op` is the position of the operation that failed.
     pub async fn commit(self) -> Result<Vec<Written>> {
         let Self { core, call, partition, ops, fault, .. } = self;
         if let Some(fault) = fault {

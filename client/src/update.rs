@@ -18,7 +18,8 @@ use crate::error::{Error, Result};
 use crate::request::{call_options, conditions, named, ttl, update, write_options};
 use crate::transport::{Action, Call, Condition, Key, WriteRule};
 
-/// Changes to one document, which apply together or not at all. Fields are named by paths such as `stats.views`.
+/// Changes to one document, which apply together or not at all. Fields are named by paths such as `stats.views`;
+/// [`path`](crate::path()) makes one of any names.
 ///
 /// ```no_run
 /// # async fn run(limits: borough_client::Collection<serde_json::Value>) -> borough_client::Result<()> {
@@ -51,6 +52,13 @@ impl Edit {
     /// Applies a merge patch (RFC 7396). A second call replaces the first.
     pub fn merge<P: Serialize + ?Sized>(mut self, patch: &P) -> Self {
         self.request.merge = Some(self.json(patch));
+        self
+    }
+
+    /// Replaces a field whole. Unlike in a merge patch, `null` is stored.
+    pub fn set<V: Serialize + ?Sized>(mut self, field: &str, value: &V) -> Self {
+        let value = self.json(value);
+        self.request.set.insert(field.to_owned(), value);
         self
     }
 

@@ -118,7 +118,8 @@ pub(crate) enum Condition {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct WriteRule {
     pub condition: Condition,
-    pub ttl: Option<Duration>,
+    /// As the API spells it.
+    pub ttl: Option<String>,
 }
 
 /// What a write of one document answers.
@@ -224,7 +225,7 @@ impl Transport {
         call: &Call,
         collection: &str,
         body: &Bytes,
-        ttl: Option<Duration>,
+        ttl: Option<&str>,
     ) -> Result<RawWritten> {
         check_collection(&call.operation, collection)?;
         // Only the response tells the cache which document has changed.
@@ -262,8 +263,22 @@ impl Transport {
         either!(self.search(call, collection, partition, request))
     }
 
+    pub async fn aggregate(
+        &self,
+        call: &Call,
+        collection: &str,
+        partition: Option<&str>,
+        request: http_api::AggregateRequest,
+    ) -> Result<http_api::AggregateReply> {
+        check_collection(&call.operation, collection)?;
+        if let Some(id) = partition {
+            check_id(&call.operation, id)?;
+        }
+        either!(self.aggregate(call, collection, partition, request))
+    }
+
     pub async fn batch_get_keys(&self, call: &Call, keys: &[http_api::ReadKey]) -> Result<BatchReply> {
-        check_items(call, keys.len())?;
+        check_items(call, keys.len(), limits::BATCH_ITEMS_MAX)?;
         let reply = either!(self.batch_get_keys(call, keys))?;
         check_reply(call, keys.len(), reply)
     }
@@ -300,7 +315,7 @@ impl Transport {
 
     pub async fn batch_get(&self, call: &Call, collection: &str, keys: Vec<BatchKey>) -> Result<BatchReply> {
         check_collection(&call.operation, collection)?;
-        check_items(call, keys.len())?;
+        check_items(call, keys.len(), limits::BATCH_ITEMS_MAX)?;
         let asked = keys.len();
         let reply = either!(self.batch_get(call, collection, keys))?;
         check_reply(call, asked, reply)
@@ -313,7 +328,7 @@ impl Transport {
         writes: Vec<BatchOp>,
     ) -> Result<BatchReply> {
         check_collection(&call.operation, collection)?;
-        check_items(call, writes.len())?;
+        check_items(call, writes.len(), limits::BATCH_ITEMS_MAX)?;
         let asked = writes.len();
         let _writing = call.writing_batch(collection, &writes);
         let reply = either!(self.batch_write(call, collection, writes))?;
@@ -329,7 +344,7 @@ impl Transport {
         if let Some(id) = partition {
             check_id(&call.operation, id)?;
         }
-        check_items(call, ops.len())?;
+        check_items(call, ops.len(), limits::TRANSACTION_OPS_MAX)?;
         let asked = ops.len();
         let _writing = call.writing(ops.iter().filter(|op| !op.get && !op.check).map(|op| {
             let id = op.id.as_deref().or(partition).unwrap_or_default();
@@ -346,9 +361,9 @@ fn envelope<T: serde::Serialize>(call: &Call, name: &str, items: &[T]) -> Result
 }
 
 /// Refuses too large a batch before it is sent (I8).
-fn check_items(call: &Call, items: usize) -> Result<()> {
-    if items > limits::BATCH_ITEMS_MAX {
-        let detail = format!("{items} operations in one request; the limit is {}", limits::BATCH_ITEMS_MAX);
+fn check_items(call: &Call, items: usize, limit: usize) -> Result<()> {
+    if items > limit {
+        let detail = format!("{items} operations in one request; the limit is {limit}");
         return Err(Error::refused(&call.operation, ProblemType::TooLarge, detail));
     }
     Ok(())

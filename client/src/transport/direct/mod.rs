@@ -160,13 +160,13 @@ impl Direct {
         call: &Call,
         collection: &str,
         body: &Bytes,
-        ttl: Option<Duration>,
+        ttl: Option<&str>,
     ) -> Result<RawWritten> {
         let refused = |problem: FullProblem| call.refused(problem);
         let mut way = self.way(call).await?;
         let info = way.any_collection(collection).await?;
         let create = Create::new(&info, body, None, || uuid::Uuid::now_v7().to_string()).map_err(refused)?;
-        let planned = ops::ttl_ms(ttl).and_then(|ttl_ms| create.unit(ttl_ms, call.key().as_ref()));
+        let planned = write::ttl(ttl).and_then(|ttl_ms| create.unit(ttl_ms, call.key().as_ref()));
         let (mut unit, claim) = planned.map_err(refused)?;
         if let Some((id, unit)) = create.with_claim(&way.map, &unit, call.key().as_ref()) {
             let reply = way.write_one(unit).await?.ops.pop().unwrap_or_default();

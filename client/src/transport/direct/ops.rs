@@ -12,7 +12,6 @@ use borough_proto::write::{self, Change, Write};
 
 use crate::document::{Etag, RawDoc};
 use crate::error::{Error, Refusal};
-use crate::transport::rest::ttl_text;
 use crate::transport::{Action, BatchItem, Call, Condition, Key, RawWritten, WriteRule};
 
 impl Call {
@@ -44,10 +43,6 @@ fn tag(version: u64) -> Option<Etag> {
     (version != 0).then(|| Etag::from_version(version))
 }
 
-pub(super) fn ttl_ms(ttl: Option<Duration>) -> Result<Option<u64>, FullProblem> {
-    write::ttl(ttl.map(ttl_text).as_deref())
-}
-
 pub(super) fn write(key: &Key, action: &Action, rule: &WriteRule) -> Result<Write, FullProblem> {
     let change = match action {
         Action::Put(document) => Change::Put(document.clone()),
@@ -57,7 +52,7 @@ pub(super) fn write(key: &Key, action: &Action, rule: &WriteRule) -> Result<Writ
         Action::Delete => Change::Delete,
     };
     let mut write = Write::new(key.id.clone(), key.sort.clone(), change)?;
-    write.ttl_ms = ttl_ms(rule.ttl)?;
+    write.ttl_ms = write::ttl(rule.ttl.as_deref())?;
     write.precondition = match &rule.condition {
         Condition::None => None,
         Condition::Absent => write::precondition(None, true)?,

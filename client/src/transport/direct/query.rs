@@ -1,9 +1,12 @@
-//! Queries, counts and sizes, run by the same planner and reader as in a router.
+//! Queries, aggregates, counts and sizes, run by the same planner and reader as in a router.
 
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::Answer;
 use borough_proto::exchange::reader::{ReadContext, Reader};
-use borough_proto::http_api::{Page, QueryItem, QueryPage, QueryRequest, Size};
+use borough_proto::http_api::{
+    AggregateReply, AggregateRequest, Page, QueryItem, QueryPage, QueryRequest, Size,
+};
+use borough_proto::index::aggregate::Aggregate;
 use borough_proto::index::search::{Search, UrlPlan};
 use borough_proto::problem::FullProblem;
 use borough_proto::{ClusterMap, ShardId, wire};
@@ -56,6 +59,21 @@ impl Direct {
         (page.next_page_token, page.total_size) = (selected.found.next_page_token, selected.total_size);
         page.plan = explain.then_some(selected.plan);
         Ok(page)
+    }
+
+    pub async fn aggregate(
+        &self,
+        call: &Call,
+        collection: &str,
+        partition: Option<&str>,
+        request: AggregateRequest,
+    ) -> Result<AggregateReply> {
+        let aggregate = Aggregate::new(request).map_err(|problem| call.refused(problem))?;
+        let mut way = self.way(call).await?;
+        let info = way.any_collection(collection).await?;
+        let plan = way.plan(|map| aggregate.plan(map, &info, partition)).await?;
+        let reply = Box::pin(way.reader().aggregate(&plan)).await.map_err(|error| way.failed(error))?;
+        reply.map_err(|problem| call.refused(problem))
     }
 
     pub async fn count(&self, call: &Call, collection: &str, filter: &str) -> Result<u64> {

@@ -89,6 +89,8 @@ fn next(error: &Error, write: bool, repeatable: bool) -> Next {
         | Error::Decode { .. }
         | Error::Encode { .. }
         | Error::BodyDropped { .. }
+        | Error::RuleViolation { .. }
+        | Error::Incomplete { .. }
         | Error::NeedsRouter { .. } => Next::Stop,
     }
 }

@@ -7,13 +7,11 @@ mod exchange;
 mod records;
 mod reply;
 
-use std::time::Duration;
-
 use borough_proto::document::{KeyField, inspect_unbounded};
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{
-    BatchGetRequest, BatchKey, Count, Deletion, Page, QueryPage, QueryRequest, ReadKey, Size, TransactionOp,
-    format_ttl, headers,
+    AggregateReply, AggregateRequest, BatchGetRequest, BatchKey, Count, Deletion, Page, QueryPage,
+    QueryRequest, ReadKey, Size, TransactionOp, headers,
 };
 use bytes::Bytes;
 use http::Method;
@@ -57,13 +55,9 @@ fn target(operation: &str, key: &Key) -> Result<String> {
     }
 }
 
-pub(crate) fn ttl_text(ttl: Duration) -> String {
-    format_ttl(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
-}
-
 /// The query of a write.
-fn ttl_query(ttl: Option<Duration>) -> String {
-    ttl.map_or_else(String::new, |ttl| format!("?ttl={}", ttl_text(ttl)))
+fn ttl_query(ttl: Option<&str>) -> String {
+    ttl.map_or_else(String::new, |ttl| format!("?ttl={ttl}"))
 }
 
 /// A JSON body of our own types.
@@ -111,7 +105,7 @@ impl Rest {
             Action::Update(_) => ":update",
             Action::Put(_) | Action::Patch(_) | Action::Delete => "",
         };
-        let target = format!("{}{verb}{}", target(&call.operation, key)?, ttl_query(rule.ttl));
+        let target = format!("{}{verb}{}", target(&call.operation, key)?, ttl_query(rule.ttl.as_deref()));
         let mut out = match action {
             Action::Put(document) => Outgoing::write(Method::PUT, target).body(JSON, document.clone()),
             Action::Patch(merge) => Outgoing::write(Method::PATCH, target).body(MERGE_PATCH, merge.clone()),
@@ -149,7 +143,7 @@ impl Rest {
         call: &Call,
         collection: &str,
         body: &Bytes,
-        ttl: Option<Duration>,
+        ttl: Option<&str>,
     ) -> Result<RawWritten> {
         let target = format!("/v1/{collection}{}", ttl_query(ttl));
         let answer =
@@ -249,6 +243,19 @@ impl Rest {
     ) -> Result<QueryPage> {
         let id = partition.map(|id| format!("/{}", encoded(id))).unwrap_or_default();
         let out = read(call, Method::POST, format!("/v1/{collection}{id}:query"))
+            .json(body(&call.operation, &request)?);
+        decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)
+    }
+
+    pub async fn aggregate(
+        &self,
+        call: &Call,
+        collection: &str,
+        partition: Option<&str>,
+        request: AggregateRequest,
+    ) -> Result<AggregateReply> {
+        let id = partition.map(|id| format!("/{}", encoded(id))).unwrap_or_default();
+        let out = read(call, Method::POST, format!("/v1/{collection}{id}:aggregate"))
             .json(body(&call.operation, &request)?);
         decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)
     }

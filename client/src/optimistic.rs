@@ -1,0 +1,230 @@
+//! Transactions as functions: reads note their versions, writes wait, and one request commits both or starts over.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use borough_proto::error::{Outcome, ProblemType};
+use borough_proto::http_api::TransactionOp;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use crate::batch::{no_ttl_text, raw, ttl_text};
+use crate::client::Core;
+use crate::document::{Doc, RawDoc};
+use crate::error::{Error, Result};
+use crate::request::named;
+use crate::transaction::{DocumentKey, operation_on};
+use crate::transport::{Call, Key};
+use crate::update::Edit;
+
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// An attempt with less time would only turn a known outcome into an unknown one.
+const ATTEMPT_MIN: Duration = Duration::from_millis(100);
+
+/// One run of the function of [`Client::transaction`](crate::Client::transaction). Writes are sent when the function
+/// returns. Read a document before you write it, and write it only once.
+#[derive(Debug, Clone)]
+pub struct Transaction {
+    core: Core,
+    until: Instant,
+    /// `None` once the function has returned.
+    entries: Arc<Mutex<Option<Entries>>>,
+}
+
+type Entries = HashMap<Key, Entry>;
+
+#[derive(Debug, Default)]
+struct Entry {
+    /// Operations are sent in the order in which their documents were first named.
+    position: usize,
+    /// `Some(None)` if a read found no document.
+    read: Option<Option<RawDoc>>,
+    write: Option<TransactionOp>,
+}
+
+impl Transaction {
+    /// Reads a document, which must be unchanged at the commit. A second read gives the same result.
+    ///
+    /// # Errors
+    /// Those of a read, and [`Error::Invalid`] if the transaction has written this document.
+    pub async fn get<T: DeserializeOwned>(&self, key: impl Into<DocumentKey>) -> Result<Option<Doc<T>>> {
+        let key = Into::<DocumentKey>::into(key).key();
+        let earlier = self.entry(&key, |entry| match entry.write {
+            Some(_) => Err("read a document before you write it"),
+            None => Ok(entry.read.clone()),
+        })?;
+        // A session or the cache could give an old version, which would only conflict.
+        let call = Call { session: None, cache: None, ..self.timed(self.core.read(named("get", &key))) };
+        let found = match earlier {
+            Some(found) => found,
+            None => {
+                let found = Box::pin(self.core.data().get(&call, &key)).await?;
+                self.entry(&key, |entry| Ok(entry.read.get_or_insert(found).clone()))?
+            }
+        };
+        found.map(|found| found.typed(&call.operation, key.id, key.sort, Outcome::NotApplied)).transpose()
+    }
+
+    /// Creates or replaces a document.
+    ///
+    /// # Errors
+    /// If the value is not JSON, or the transaction has written this document.
+    pub fn put<T: Serialize + ?Sized>(&self, key: impl Into<DocumentKey>, value: &T) -> Result<()> {
+        let json = raw(&self.call(), value)?;
+        self.write(key.into(), |op| op.put = Some(json))
+    }
+
+    /// Applies a merge patch (RFC 7396) to a document that must exist.
+    ///
+    /// # Errors
+    /// If the patch is not JSON, or the transaction has written this document.
+    pub fn patch<P: Serialize + ?Sized>(&self, key: impl Into<DocumentKey>, merge: &P) -> Result<()> {
+        let json = raw(&self.call(), merge)?;
+        self.write(key.into(), |op| op.patch = Some(json))
+    }
+
+    /// Makes several changes to a document, like [`Collection::update`](crate::Collection::update).
+    ///
+    /// # Errors
+    /// If the edit is not valid, or the transaction has written this document.
+    pub fn update(&self, key: impl Into<DocumentKey>, edit: Edit) -> Result<()> {
+        let request = edit.request(&self.call())?;
+        self.write(key.into(), |op| op.update = Some(request))
+    }
+
+    /// Removes a document, if there is one.
+    ///
+    /// # Errors
+    /// If the transaction has written this document.
+    pub fn delete(&self, key: impl Into<DocumentKey>) -> Result<()> {
+        self.write(key.into(), |op| op.delete = true)
+    }
+
+    /// Sets the time to live of a document.
+    ///
+    /// # Errors
+    /// Unless the transaction has put, patched or updated it.
+    pub fn ttl(&self, key: impl Into<DocumentKey>, ttl: Duration) -> Result<()> {
+        self.expiry(key.into(), ttl_text(ttl))
+    }
+
+    /// Removes the expiry time of a document.
+    ///
+    /// # Errors
+    /// Unless the transaction has put, patched or updated it.
+    pub fn no_ttl(&self, key: impl Into<DocumentKey>) -> Result<()> {
+        self.expiry(key.into(), no_ttl_text())
+    }
+
+    fn expiry(&self, key: DocumentKey, ttl: String) -> Result<()> {
+        self.entry(&key.key(), |entry| {
+            let op = entry.write.as_mut().filter(|op| !op.delete);
+            op.ok_or("a TTL must follow a put, patch or update")?.ttl = Some(ttl);
+            Ok(())
+        })
+    }
+
+    fn write(&self, key: DocumentKey, set: impl FnOnce(&mut TransactionOp)) -> Result<()> {
+        let mut op = key.clone().operation();
+        set(&mut op);
+        self.entry(&key.key(), |entry| {
+            if entry.write.is_some() {
+                return Err("the document has been written already; make all changes in one update");
+            }
+            entry.write = Some(op);
+            Ok(())
+        })
+    }
+
+    fn entry<R>(&self, key: &Key, visit: impl FnOnce(&mut Entry) -> Result<R, &'static str>) -> Result<R> {
+        let operation = named("transaction on", key);
+        key.check(&operation)?;
+        let result = match self.lock().as_mut() {
+            Some(entries) => {
+                let position = entries.len();
+                visit(entries.entry(key.clone()).or_insert_with(|| Entry { position, ..Entry::default() }))
+            }
+            None => Err("the transaction's function has returned"),
+        };
+        result.map_err(|detail| Error::refused(&operation, ProblemType::BadRequest, detail))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Entries>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn call(&self) -> Call {
+        self.core.read("transaction".to_owned())
+    }
+
+    fn timed(&self, call: Call) -> Call {
+        Call { deadline: self.until.saturating_duration_since(Instant::now()), ..call }
+    }
+
+    /// Ends this run. Each operation comes with whether its failed precondition means that a read is outdated.
+    fn finish(&self) -> (Vec<TransactionOp>, Vec<bool>) {
+        let mut entries = Vec::from_iter(self.lock().take().unwrap_or_default());
+        entries.sort_by_key(|(_, entry)| entry.position);
+        entries.into_iter().filter_map(|(key, entry)| operation(key, entry)).unzip()
+    }
+}
+
+fn operation(key: Key, Entry { read, write, .. }: Entry) -> Option<(TransactionOp, bool)> {
+    let Some(read) = read else {
+        let mut op = write?;
+        op.if_exists = op.delete;
+        return Some((op, false));
+    };
+    let mut op = write.filter(|op| !op.delete || read.is_some()).unwrap_or_else(|| {
+        let mut op = operation_on(key.collection, Some(key.id), key.sort);
+        op.check = true;
+        op
+    });
+    (op.if_absent, op.if_match) = (read.is_none(), read.map(|found| found.etag.as_str().to_owned()));
+    // A change of a document that was read as missing would fail in every run.
+    let needs_document = op.patch.is_some() || op.update.as_ref().is_some_and(|edit| edit.or_create.is_none());
+    let can_conflict = !(op.if_absent && needs_document);
+    Some((op, can_conflict))
+}
+
+fn is_conflict(error: &Error, can_conflict: &[bool]) -> bool {
+    let Error::PreconditionFailed { op: Some(op), refusal, .. } = error else { return false };
+    refusal.problem.outcome == Outcome::NotApplied
+        && refusal.problem.field.as_deref() != Some("if")
+        && can_conflict.get(*op as usize) == Some(&true)
+}
+
+pub(crate) async fn run<R, E, F>(
+    core: &Core,
+    deadline: Duration,
+    mut function: impl FnMut(Transaction) -> F,
+) -> Result<R, E>
+where
+    F: Future<Output = Result<R, E>>,
+    E: From<Error>,
+{
+    let (until, mut pause) = (Instant::now() + deadline, PAUSE_MIN);
+    loop {
+        let entries = Arc::new(Mutex::new(Some(Entries::new())));
+        let transaction = Transaction { core: core.clone(), until, entries };
+        let (value, (ops, can_conflict)) = {
+            let result = function(transaction.clone()).await;
+            let finished = transaction.finish();
+            (result?, finished)
+        };
+        if ops.is_empty() {
+            return Ok(value);
+        }
+        let call = transaction.timed(core.write("transaction".to_owned()));
+        let Err(error) = Box::pin(core.data().transact(&call, None, ops)).await else { return Ok(value) };
+        if !is_conflict(&error, &can_conflict) || Instant::now() + pause + ATTEMPT_MIN >= until {
+            return Err(error.into());
+        }
+        let jittered = pause.mul_f32(rand::random_range(0.5..1.0));
+        tokio::time::sleep(jittered).await;
+        pause = PAUSE_MAX.min(pause * 2);
+    }
+}
