@@ -128,6 +128,12 @@ pub const PROJECTION_FIELDS_MAX: usize = 64;
 pub const QUERY_ROWS_MAX: u32 = 100_000;
 /// Likewise, the bytes of documents. A document counts once for each field of a filter that is tested on it.
 pub const QUERY_BYTES_MAX: u32 = 256 << 20;
+/// Rows after which a `:query` that the nodes sort is refused.
+pub const SORT_ROWS_MAX: u64 = 1_000_000;
+/// Likewise, the bytes of documents, counted as for [`QUERY_BYTES_MAX`].
+pub const SORT_BYTES_READ_MAX: u64 = 1 << 30;
+/// The bytes of a sorted row's values that a page token can hold.
+pub const SORT_RANK_BYTES_MAX: usize = 4096;
 /// Most indexes of a collection that have an array field.
 pub const ARRAY_INDEXES_MAX: usize = 4;
 /// Most distinct elements of an indexed array.

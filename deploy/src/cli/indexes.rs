@@ -83,10 +83,10 @@ pub struct QueryArgs {
     /// Query only the items with this id
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]
     pub partition: Option<String>,
-    /// Comparisons, IN and :, joined by AND, OR and NOT. An index must narrow it
+    /// Any condition. Without --scan, an index or an id must narrow it
     #[arg(long)]
     pub filter: Option<String>,
-    /// Sort by indexed fields, such as 'score desc, time'
+    /// Sort by these fields, such as 'score desc, time'
     #[arg(long, value_name = "FIELDS")]
     pub order_by: Option<String>,
     /// Print only these fields, separated by commas
@@ -102,9 +102,9 @@ pub struct QueryArgs {
     #[arg(long)]
     pub total_size: bool,
     /// Read the whole collection instead of an index
-    #[arg(long, conflicts_with = "order_by")]
+    #[arg(long)]
     pub scan: bool,
-    /// Print each page's index and the rows that it read to standard error
+    /// Print each page's index, the rows that it read and whether it sorted or scanned to standard error
     #[arg(long)]
     pub explain: bool,
     #[command(flatten)]

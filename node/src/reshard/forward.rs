@@ -285,15 +285,21 @@ impl<'a> Forward<'a> {
             (select.ranks_only, scan.limit) = (true, u32::MAX);
         }
         let order = |one: &Bytes, other: &Bytes| if reverse { other.cmp(one) } else { one.cmp(other) };
-        let mut all = wire::IndexScanReply { selected: true, ..Default::default() };
+        let (mut all, mut folds) = (wire::IndexScanReply { selected: true, ..Default::default() }, true);
         for (shard, hashes) in self.within(scan.hashes) {
             let part = self.rows(shard, wire::IndexScan { hashes, ..scan.clone() }).await?;
             all.selected &= part.selected;
             all.rows_read += part.rows_read;
             all.bytes_read += part.bytes_read;
+            folds &= part.folded;
+            if part.folded {
+                all.parts.push(wire::SuccessorReply { hashes, reply: Some(part) });
+                continue;
+            }
             all.resume = all.resume.into_iter().chain(part.resume).min_by(order);
             all.items.extend(part.items);
         }
+        all.folded = folds;
         all.items
             .retain(|item| all.resume.as_ref().is_none_or(|resume| order(&item.position, resume).is_le()));
         all.items.sort_by(|one, other| order(&one.position, &other.position));

@@ -182,8 +182,11 @@ async fn merge(selector: &Arc<Selector>, members: &[Member]) -> Result<Merge, Sh
     }
     let members = members.to_vec();
     let merging = blocking::spawn(move || {
-        let mut is_first = !inline;
-        while !advance_merge(&mut merge, &members, CHUNK_STEPS, std::mem::take(&mut is_first))? {}
+        let mut is_first = !inline && !merge.selector.is_long();
+        while !advance_merge(&mut merge, &members, CHUNK_STEPS, std::mem::take(&mut is_first))? {
+            // On a busy core, short requests would otherwise wait for the end of this thread's time slice.
+            std::thread::yield_now();
+        }
         Ok(merge)
     });
     merging.await.map_err(|error| ReadError::NotFresh(error.to_string()))?

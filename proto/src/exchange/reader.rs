@@ -13,6 +13,8 @@ use crate::{ClusterMap, ShardId, wire};
 mod query;
 mod select;
 mod snapshot;
+mod sort;
+mod walk;
 
 pub use query::Found;
 pub use select::Selected;
@@ -29,6 +31,9 @@ pub trait ReadContext: Send + Sync {
 
     /// Records an answer for the session token.
     fn observe<T>(&mut self, answer: &Answer<T>);
+
+    /// Records the rows that a node has read for a query, also if that fails later.
+    fn examined(&mut self, _rows: u64) {}
 
     /// Accounts for a buffered document. `false` ends the read as overloaded.
     fn reserve(&self, _document: &wire::Document) -> bool {

@@ -16,7 +16,7 @@ pub struct QueryRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 65536))]
     pub filter: Option<String>,
-    /// Indexed fields separated by commas, each optionally with `desc`.
+    /// Fields separated by commas, each optionally with `desc`. If no index serves them, the nodes sort the matches.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub order_by: Option<String>,
@@ -40,7 +40,7 @@ pub struct QueryRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub total_size: Option<bool>,
-    /// Reads the whole collection instead of an index. It cannot be combined with `orderBy`.
+    /// Reads the whole collection instead of an index.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub scan: Option<bool>,
@@ -102,7 +102,7 @@ impl TryFrom<wire::Document> for QueryItem {
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct QueryPlan {
-    /// Absent if the documents were read without an index.
+    /// Absent if the documents were read without an index, or for the branches of an `OR`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub index: Option<String>,
@@ -110,6 +110,15 @@ pub struct QueryPlan {
     pub shards: u32,
     /// Index rows or documents that the request read, including those for `skip` and `totalSize`.
     pub rows_read: u64,
+    /// The indexes that served the branches of an `OR`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub indexes: Vec<String>,
+    /// The nodes sorted the matches, because no index had their order.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sorted: bool,
+    /// Nothing narrowed the collection.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub scanned: bool,
 }
 
 /// The body of `POST /v1:batchGet`.

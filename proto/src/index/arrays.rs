@@ -11,7 +11,8 @@ pub(crate) fn misuse(map: &ClusterMap, collection: u32, condition: &Expression) 
     let path = |field: usize| condition.fields.get(field).map(|field| field.path.as_str());
     // Until the index is ready, documents may still have single values there.
     let ready = map.indexes_of(collection).filter(|index| index.state() == IndexState::Ready);
-    let arrays = ready.flat_map(|index| &index.fields).filter(|field| field.array);
+    let ready: Vec<_> = ready.filter(|index| index.is_complete_for(Some(condition))).collect();
+    let arrays = ready.iter().flat_map(|index| &index.fields).filter(|field| field.array);
     let is_array = |field| arrays.clone().any(|array| Some(array.path.as_str()) == path(field));
     path(compared(&condition.root, &is_array)?).map(explain)
 }

@@ -138,7 +138,12 @@ impl Expression {
     /// The same for a shard in this data format. Below 4, a number that no index could hold passes no test.
     pub fn matches_in_format(&self, document: Source<'_>, format: u32) -> bool {
         let paths: Vec<_> = self.fields.iter().map(|field| field.path.as_str()).collect();
-        let stored = self.fields.iter().zip(path::find_all(document.body, &paths));
+        self.matches_found(document, &path::find_all(document.body, &paths), format)
+    }
+
+    /// The same, where `stored` starts with what the body has in each of its fields.
+    pub(super) fn matches_found<'a>(&'a self, document: Source<'a>, stored: &[path::Found<'a>], format: u32) -> bool {
+        let stored = self.fields.iter().zip(stored.iter().copied());
         let found: Vec<_> =
             stored.map(|(field, stored)| Found::new(field, document, stored, format)).collect();
         self.root.holds(&found)
@@ -318,7 +323,7 @@ impl Node {
     }
 
     /// What `AND` joins, through any parentheses.
-    fn terms(&self) -> Vec<&Self> {
+    pub fn terms(&self) -> Vec<&Self> {
         match self {
             Self::All(nodes) => nodes.iter().flat_map(Self::terms).collect(),
             Self::Any(_) | Self::Not(_) | Self::Test(..) => vec![self],

@@ -45,7 +45,7 @@ impl Plan {
         let shape = Shape::of(criteria).map_err(bad)?;
         let indexes = map.indexes_of(collection.id);
         let fitting = indexes.filter(|index| {
-            index.is_plain() && index.partition_scope == partition.is_some() && shape.fits(index)
+            is_for_ranges(index) && index.partition_scope == partition.is_some() && shape.fits(index)
         });
         let plans = fitting.map(|index| Self::on(index, partition, criteria, &shape));
         let rank = |plan: &Self| (false, plan.index.state() != IndexState::Ready, plan.claim.is_none());
@@ -142,6 +142,11 @@ impl Plan {
         self.skip_past(position);
         Ok(())
     }
+}
+
+/// Whether a [`Plan`] may use it. Only a search can tell whether a partial index has all matches.
+pub(super) fn is_for_ranges(index: &wire::IndexInfo) -> bool {
+    index.is_plain() && index.condition.is_empty()
 }
 
 pub(super) fn building(index: &wire::IndexInfo) -> FullProblem {

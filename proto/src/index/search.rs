@@ -1,33 +1,45 @@
 //! Plans `:query`: chooses the index that narrows the filter most, and leaves the rest of the filter to the nodes.
+//! They also sort, if no index has the order.
 //!
 //! Rows are ordered by **rank** (see `Select` in `data.proto`). A page token holds a rank and no shard, so it survives
 //! splits and merges.
 
 mod advice;
 mod fit;
+mod fold;
+mod scope;
+mod sort;
 mod terms;
 #[cfg(test)]
 mod tests;
 mod url;
 
+use std::collections::BTreeSet;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub use self::fold::Fold;
+pub(crate) use self::sort::{Best, rounded_up};
 pub use self::url::UrlPlan;
 
 use self::fit::Fit;
-use self::terms::{Key, Terms};
+use self::scope::{Access, Scope};
+use self::terms::{Key, Terms, only_branch};
 use super::filter::Criteria;
+use super::path::{self, Found};
 use super::{Expression, Invalid, Projection, arrays, plan, row};
-use crate::ClusterMap;
 use crate::error::ProblemType;
-use crate::http_api::QueryRequest;
+use crate::http_api::{QueryPlan, QueryRequest};
 use crate::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 use crate::problem::{FullProblem, ProblemKind};
 use crate::wire::{self, IndexState};
+use crate::{ClusterMap, format};
+
+/// Takes the place of the index in the token of a page that the nodes have sorted.
+const SORTED: u32 = u32::MAX;
 
 /// A query that was checked, but not planned yet.
 #[derive(Debug, Clone)]
@@ -56,6 +68,16 @@ pub struct Selection {
     pub page_size: u32,
     pub skip: u32,
     pub total_size: bool,
+    /// If it scans or sorts: the index that would avoid that, as in "needs an index on ...". It has none of the values.
+    pub advice: Option<String>,
+    /// Only these documents are read, by key.
+    pub(crate) ids: Option<BTreeSet<String>>,
+    /// Those of an `OR`, which are read in its place. No two have the same match.
+    branches: Vec<Selection>,
+    /// The nodes sort the matches by these keys, and ranks are those of the sort.
+    pub(crate) sort: Option<wire::Sort>,
+    /// The data format that nodes must know for its filter and fields.
+    pub(crate) format: u32,
     /// Ties page tokens to the query.
     fingerprint: u64,
 }
@@ -82,9 +104,6 @@ impl Search {
             let invalid = Invalid::new("pageSize", format!("must be a number from 1 to {PAGE_SIZE_MAX}"));
             return Err(bad(invalid.limit(PAGE_SIZE_MAX as usize)));
         }
-        if request.scan == Some(true) && !order.is_empty() {
-            return Err(bad(Invalid::new("orderBy", "a scan cannot be ordered; remove orderBy or scan")));
-        }
         Ok(Self { request, filter, order, exact: false })
     }
 
@@ -103,21 +122,12 @@ impl Search {
         {
             return Err(FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new("filter", detail)));
         }
+        let scope = Scope::new(self, map, collection, partition);
         let terms = Terms::new(self.filter.as_ref(), &self.order);
-        let ideal = advice::ideal(map, collection, partition.is_some(), &terms);
-        // Reading a whole index for its order is the last resort, where no index could do better.
-        let must_narrow =
-            Fit::new(&ideal, &terms).is_some_and(|fit| fit.narrows) || !terms.allows_order_alone();
         let (scan, token) = (self.request.scan == Some(true), self.request.page_token.as_deref());
-        let indexes =
-            map.indexes_of(collection.id).filter(|index| index.partition_scope == partition.is_some());
-        let fits = indexes.filter(|_| !scan).filter_map(|index| Fit::new(index, &terms));
-        let fits = fits.filter(|fit| (fit.narrows || !must_narrow) && (fit.is_whole || !self.exact));
         let continued = token.and_then(decode).map(|(index, _)| index);
-        let best = fits.filter(|_| continued != Some(0)).min_by_key(|fit| {
-            let is_ready = fit.index.state() == IndexState::Ready;
-            std::cmp::Reverse((is_ready, continued == Some(fit.index.id), fit.merit()))
-        });
+        let wants_index = !scan && !matches!(continued, Some(0 | SORTED));
+        let best = wants_index.then(|| self.best(&scope, &terms, continued)).flatten();
         let by_key = match (self.order.as_slice(), partition) {
             _ if self.exact => None,
             ([], _) => (scan || partition.is_some() || self.filter.is_none()).then_some(false),
@@ -129,67 +139,58 @@ impl Search {
                 if self.exact {
                     terms.check_types(fit.index).map_err(bad)?;
                 }
-                self.selection(map, collection, partition, Some(fit), false)
+                // One document has no order and no second page, so reading it by key changes only the cost.
+                match scope.ids(&terms).filter(|ids| ids.len() <= 1 && token.is_none()) {
+                    Some(ids) => scope.selection(Access::Ids(ids), &[fit.index]),
+                    None => scope.selection(Access::Index(Box::new(fit)), &[]),
+                }
             }
-            (_, Some(reverse)) => self.selection(map, collection, partition, None, reverse),
-            (Some(fit), None) => return Err(plan::building(fit.index)),
-            (None, None) if continued == Some(0) => return Err(plan::bad_token()),
-            (None, None) => return Err(advice::no_index(map, collection, &ideal, &terms, self.exact)),
+            (_, Some(reverse)) => {
+                scope.selection(scope.ids(&terms).map_or(Access::Scan { reverse }, Access::Ids), &[])
+            }
+            (building, None) => {
+                let may_sort = !self.exact && advice::order_hint(&scope, &terms).is_none();
+                match (may_sort.then(|| scope.unordered()).flatten(), building) {
+                    (Some(found), _) if found.ids.is_some() && self.order.is_empty() && continued != Some(SORTED) => found,
+                    (Some(found), _) => scope.sorted(found),
+                    (None, Some(fit)) => return Err(plan::building(fit.index)),
+                    (None, None) if matches!(continued, Some(0 | SORTED)) => return Err(plan::bad_token()),
+                    (None, None) => return Err(advice::no_index(&scope, &terms)),
+                }
+            }
         };
+        if selection.scans() || (selection.sorts() && selection.ids.is_none()) {
+            selection.advice = advice::remedy(&scope, &terms);
+        }
         if let Some(token) = token {
             selection.resume(token)?;
         }
         Ok(selection)
     }
 
-    fn selection(
+    /// The index that serves the order and narrows the filter most. It may not be ready.
+    fn best<'a>(&self, scope: &Scope<'a>, terms: &Terms<'_>, continued: Option<u32>) -> Option<Fit<'a>> {
+        // Reading a whole index for its order is the last resort, where no index could do better.
+        let could_narrow = Fit::new(&advice::ideal(scope, terms), terms).is_some_and(|fit| fit.narrows);
+        let serves = |fit: &Fit<'_>| {
+            fit.narrows || (terms.allows_order_alone() && (!could_narrow || !fit.index.condition.is_empty()))
+        };
+        let fits = scope.fits(terms).into_iter().filter(|fit| serves(fit) && (fit.is_whole || !self.exact));
+        fits.min_by_key(|fit| {
+            let is_ready = fit.index.state() == IndexState::Ready;
+            std::cmp::Reverse((is_ready, continued == Some(fit.index.id), fit.merit()))
+        })
+    }
+
+    /// How its matches are ordered by the field at `path`, with the case and type that indexes give that.
+    pub(crate) fn sort_key(
         &self,
         map: &ClusterMap,
         collection: &wire::CollectionInfo,
         partition: Option<&str>,
-        fit: Option<Fit<'_>>,
-        reverse: bool,
-    ) -> Selection {
-        let (index, claim) = (fit.as_ref().map(|fit| fit.index), fit.as_ref().and_then(Fit::claim));
-        let mut scan = wire::IndexScan { collection: collection.id, reverse, ..Default::default() };
-        let mut select = wire::Select::default();
-        if let Some(id) = partition {
-            select
-                .choices
-                .push(wire::Choice { values: vec![row::partition_prefix(id).into()], ..Default::default() });
-        }
-        if let Some(filter) = self.filter.as_ref().filter(|_| !fit.as_ref().is_some_and(|fit| fit.is_whole)) {
-            select.filter = self.request.filter.clone().unwrap_or_default();
-            // A field's index decides on case even where it is not used, so that results do not depend on the plan.
-            let ready = || map.indexes_of(collection.id).filter(|index| index.state() == IndexState::Ready);
-            let ignores_case = |path: &String| {
-                let mut fields = index.into_iter().chain(ready()).flat_map(|index| &index.fields);
-                fields.find(|field| field.path == *path).is_some_and(|field| field.ignore_case)
-            };
-            select.ignore_case =
-                filter.fields.iter().map(|field| field.path.clone()).filter(ignores_case).collect();
-        }
-        if let Some(fit) = fit {
-            (scan.index, scan.reverse) = (fit.index.id, fit.reverse);
-            (scan.start, scan.end) = (fit.start.into(), fit.end.into());
-            select.choices.extend(fit.choices);
-        }
-        let fingerprint =
-            xxh3_64_with_seed(&select.encode_to_vec(), xxh3_64_with_seed(&scan.encode_to_vec(), 0));
-        select.projects = self.request.fields.is_some();
-        select.fields = self.request.fields.clone().unwrap_or_default();
-        Selection {
-            index: index.cloned(),
-            partition: partition.map(str::to_owned),
-            scan,
-            select,
-            claim,
-            after: None,
-            page_size: self.request.page_size.unwrap_or(PAGE_SIZE_DEFAULT),
-            skip: self.request.skip.unwrap_or(0),
-            total_size: self.request.total_size == Some(true),
-            fingerprint,
-        }
+        path: &str,
+    ) -> wire::SortKey {
+        Scope::new(self, map, collection, partition).sort_key(path)
     }
 }
 
@@ -206,7 +207,40 @@ impl Selection {
             page_size: PAGE_SIZE_DEFAULT,
             skip: 0,
             total_size: false,
+            advice: None,
+            ids: None,
+            branches: Vec::new(),
+            sort: None,
+            format: format::V3,
             fingerprint: 0,
+        }
+    }
+
+    /// Whether it reads the whole collection.
+    pub fn scans(&self) -> bool {
+        self.index.is_none() && self.partition.is_none() && self.ids.is_none() && self.branches.is_empty()
+    }
+
+    /// Whether the nodes sort for an `orderBy`.
+    pub fn sorts(&self) -> bool {
+        self.sort.as_ref().is_some_and(|sort| !sort.keys.is_empty())
+    }
+
+    /// What is read: its branches, or else itself.
+    pub(crate) fn sources(&self) -> &[Self] {
+        if self.branches.is_empty() { std::slice::from_ref(self) } else { &self.branches }
+    }
+
+    /// Its plan, before any work.
+    pub(crate) fn explain(&self) -> QueryPlan {
+        let name = |selection: &Self| selection.index.as_ref().map(|index| index.name.clone());
+        let indexes: BTreeSet<_> = self.branches.iter().filter_map(name).collect();
+        QueryPlan {
+            index: name(self),
+            indexes: indexes.into_iter().collect(),
+            sorted: self.sorts(),
+            scanned: self.scans(),
+            ..QueryPlan::default()
         }
     }
 
@@ -263,7 +297,8 @@ impl Selection {
     /// The token of the page after `rank`.
     pub fn token(&self, rank: &[u8]) -> String {
         let checksum = xxh3_64_with_seed(rank, self.fingerprint).to_be_bytes();
-        URL_SAFE_NO_PAD.encode([&self.scan.index.to_be_bytes()[..], rank, &checksum].concat())
+        let index = if self.sort.is_some() { SORTED } else { self.scan.index };
+        URL_SAFE_NO_PAD.encode([&index.to_be_bytes()[..], rank, &checksum].concat())
     }
 
     /// Nodes only narrow their ranges by a rank, so a forged token reveals nothing.
@@ -293,7 +328,11 @@ impl Refinement {
     /// # Errors
     /// When its filter or its fields are malformed.
     pub fn new(select: &wire::Select) -> Result<Self, Invalid> {
-        let filter = (!select.filter.is_empty()).then(|| Expression::parse(&select.filter)).transpose()?;
+        let mut filter = (!select.filter.is_empty()).then(|| Expression::parse(&select.filter)).transpose()?;
+        if let Some(branch) = select.branch {
+            let narrowed = filter.and_then(|filter| only_branch(filter, branch));
+            filter = Some(narrowed.ok_or_else(|| Invalid::new("filter", "has no such branch"))?);
+        }
         Ok(Self {
             filter: filter.map(|filter| filter.ignoring_case(&select.ignore_case)),
             projection: select.projects.then(|| Projection::new(&select.fields)).transpose()?,
@@ -307,6 +346,19 @@ impl Refinement {
 
     pub fn matches(&self, document: &wire::Document) -> bool {
         self.filter.as_ref().is_none_or(|filter| filter.matches_stored(document.into()))
+    }
+
+    /// If the document matches, what it has at each of `paths`. It is searched once, for those and for the filter.
+    #[doc(hidden)]
+    pub fn find<'a>(&self, document: row::Source<'a>, paths: &[String]) -> Option<Vec<Found<'a>>> {
+        let tested = self.filter.iter().flat_map(|filter| &filter.fields).map(|field| &field.path);
+        let all: Vec<_> = tested.chain(paths).map(String::as_str).collect();
+        let mut found = path::find_all(document.body, &all);
+        if self.filter.as_ref().is_some_and(|filter| !filter.matches_found(document, &found, format::CURRENT)) {
+            return None;
+        }
+        found.drain(..self.tested_fields().min(found.len()));
+        Some(found)
     }
 
     pub fn project(&self, mut document: wire::Document) -> wire::Document {

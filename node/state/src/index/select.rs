@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_proto::index::row::invert;
-use borough_proto::index::search::Refinement;
+use borough_proto::index::row::{self, invert};
+use borough_proto::index::search::{Fold, Refinement};
 use borough_proto::index::{Invalid, global};
 use borough_proto::limits::{IN_VALUES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
 use borough_proto::wire;
@@ -35,6 +35,9 @@ pub struct Selector {
     pub scan: wire::IndexScan,
     select: wire::Select,
     refinement: Refinement,
+    /// The empty fold that takes the matches in place of the reply, and the fields that it needs.
+    fold: Option<Fold>,
+    paths: Vec<String>,
     runs: Vec<Run>,
     /// The request had no `select`. Its work is not bounded, and its reply has `more` in place of `resume`.
     is_range: bool,
@@ -77,14 +80,16 @@ impl Selector {
             .collect();
         select.rows_max = select.rows_max.min(QUERY_ROWS_MAX);
         select.bytes_max = select.bytes_max.min(QUERY_BYTES_MAX);
-        Ok(Self { refinement: Refinement::new(&select)?, scan, select, runs, is_range: false })
+        let fold = Fold::of(&scan, &select)?;
+        let paths = fold.as_ref().map(Fold::paths).unwrap_or_default();
+        Ok(Self { refinement: Refinement::new(&select)?, scan, select, fold, paths, runs, is_range: false })
     }
 
     /// A page of the rows from `scan.start` to `scan.end`.
     pub fn of_range(scan: wire::IndexScan) -> Self {
         let runs = Run::new(&scan, Vec::new(), None).into_iter().collect();
         let select = wire::Select { rows_max: u32::MAX, bytes_max: u32::MAX, ..Default::default() };
-        Self { scan, select, refinement: Refinement::default(), runs, is_range: true }
+        Self { scan, select, refinement: Refinement::default(), fold: None, paths: Vec::new(), runs, is_range: true }
     }
 
     /// The number of ranges in each shard.
@@ -94,7 +99,13 @@ impl Selector {
 
     /// Whether its first steps are few and short enough for a thread of the runtime.
     pub fn is_light(&self) -> bool {
-        self.runs.len() <= 128 && self.refinement.tested_fields() <= 4
+        self.runs.len() <= 128 && self.refinement.tested_fields() + self.paths.len() <= 4 && !self.is_long()
+    }
+
+    /// Whether it continues a walk that has already read many rows.
+    #[doc(hidden)]
+    pub fn is_long(&self) -> bool {
+        self.fold.is_some() && self.select.after.is_some()
     }
 
     /// Whether a replica with these indexes can answer.
@@ -222,6 +233,7 @@ pub struct Merge {
     /// The rank of the last row that was taken.
     last: Option<Bytes>,
     reply_bytes: u64,
+    fold: Option<Fold>,
     pub reply: wire::IndexScanReply,
 }
 
@@ -230,7 +242,8 @@ impl Merge {
     pub fn new(selector: Arc<Selector>, times: impl IntoIterator<Item = u64>) -> Self {
         let parts = times.into_iter().map(|now_ms| Part { now_ms, ..Part::default() }).collect();
         let reply = wire::IndexScanReply { selected: !selector.is_range, ..Default::default() };
-        Self { selector, parts, started: 0, heads: BinaryHeap::new(), last: None, reply_bytes: 0, reply }
+        let fold = selector.fold.clone();
+        Self { selector, parts, started: 0, heads: BinaryHeap::new(), last: None, reply_bytes: 0, fold, reply }
     }
 
     /// Reads from one view for each shard while `may_go_on` accepts the number of steps taken, and says whether the
@@ -239,6 +252,18 @@ impl Merge {
     /// # Errors
     /// [`StoreError`] of the engine, or `Damaged`.
     pub fn advance<V: View + ?Sized>(
+        &mut self,
+        views: &[&V],
+        may_go_on: impl Fn(u64) -> bool,
+    ) -> Result<bool, StoreError> {
+        let is_complete = self.take_rows(views, may_go_on)?;
+        if let Some(fold) = self.fold.take_if(|_| is_complete) {
+            fold.finish(&mut self.reply);
+        }
+        Ok(is_complete)
+    }
+
+    fn take_rows<V: View + ?Sized>(
         &mut self,
         views: &[&V],
         may_go_on: impl Fn(u64) -> bool,
@@ -296,9 +321,10 @@ impl Merge {
         let Selector { scan, select, .. } = &*self.selector;
         let (items_max, bytes_max) = read::page_limits(scan.limit, scan.limit_bytes);
         let items_max = if select.ranks_only { scan.limit as usize } else { items_max };
+        let has_page = !scan.count && (self.reply.items.len() >= items_max || self.reply_bytes > bytes_max);
         self.reply.rows_read >= u64::from(select.rows_max)
             || self.reply.bytes_read >= u64::from(select.bytes_max)
-            || (!scan.count && (self.reply.items.len() >= items_max || self.reply_bytes > bytes_max))
+            || self.fold.as_ref().map_or(has_page, Fold::is_full)
     }
 
     /// Adds a row to the reply if its document matches.
@@ -330,6 +356,9 @@ impl Merge {
             self.reply.more = true;
             return Ok(());
         }
+        if self.fold.is_some() {
+            return self.add_to_fold(view, key, rest, record);
+        }
         let (tested, is_sent) = (refinement.tested_fields(), !scan.count && !select.ranks_only);
         let (mut document, mut owner) = (None, Bytes::new());
         if let Some(claim) = record.as_ref().filter(|_| scan.global) {
@@ -338,7 +367,7 @@ impl Merge {
             let stored = keys::scoped(keys::DOCUMENT, scan.collection, rest);
             let record = match record {
                 Some(record) => record,
-                None => view.get(&stored)?.ok_or_else(|| damaged("index row", &"its document is missing"))?,
+                None => document_of_row(view, &stored)?,
             };
             self.reply.bytes_read += bytes_u64(record.len() * tested.max(1));
             let whole = decode_document(&stored, &record)?;
@@ -358,4 +387,39 @@ impl Merge {
         }
         Ok(())
     }
+
+    /// Adds the document at this position among the keys if it matches. A row that is the document has its `record`.
+    fn add_to_fold<V: View + ?Sized>(
+        &mut self,
+        view: &V,
+        key: &Bytes,
+        position: &[u8],
+        record: Option<Bytes>,
+    ) -> Result<(), StoreError> {
+        let Selector { scan, refinement, paths, .. } = &*self.selector;
+        let Some(fold) = self.fold.as_mut().filter(|fold| !fold.skips(position)) else { return Ok(()) };
+        let (key, record) = match record {
+            Some(record) => (key.clone(), record),
+            None => {
+                let stored = keys::scoped(keys::DOCUMENT, scan.collection, position);
+                let record = document_of_row(view, &stored)?;
+                (stored, record)
+            }
+        };
+        self.reply.bytes_read += bytes_u64(record.len() * refinement.tested_fields().max(1));
+        let (id, sort) = keys::parse_document_key(&key).ok_or_else(|| damaged("document key", &"it is malformed"))?;
+        let Record { flags, version, expires_ms, body } = Record::decode(&record)?;
+        let document = row::Source { id, sort, flags, body: &body };
+        if let Some(found) = refinement.find(document, paths) {
+            fold.add(document, &found, || {
+                let (id, sort) = (id.to_owned(), sort.map(str::to_owned));
+                refinement.project(wire::Document { id, sort, version, expires_ms, flags, body: body.clone() })
+            });
+        }
+        Ok(())
+    }
+}
+
+fn document_of_row<V: View + ?Sized>(view: &V, key: &[u8]) -> Result<Bytes, StoreError> {
+    view.get(key)?.ok_or_else(|| damaged("index row", &"its document is missing"))
 }

@@ -56,7 +56,7 @@ struct Run<'a> {
     rows_read: u64,
     /// Of the current step.
     work: Work,
-    /// While global rows are read: the values of the first field, each with its shard.
+    /// While global rows or ids are read: the values of the first field, each with its shard.
     homes: Vec<(ShardId, Bytes)>,
     /// Rows are read linearizably, whatever the request allows.
     is_strict: bool,
@@ -86,7 +86,7 @@ impl<'a> Run<'a> {
             _ => self.selection.scan.clone(),
         };
         scan.others.clone_from(&group.others);
-        scan.global = !self.homes.is_empty();
+        scan.global = !self.homes.is_empty() && scan.index != 0;
         let ranks_only = match wanted {
             Wanted::Count => {
                 scan.count = true;
@@ -107,11 +107,13 @@ impl<'a> Run<'a> {
                 ..self.selection.select.clone()
             }));
         }
-        if scan.global
+        if !self.homes.is_empty()
             && let Some(select) = &mut scan.select
         {
-            // The reader tests the documents.
-            select.filter.clear();
+            if scan.global {
+                // The reader tests the documents.
+                select.filter.clear();
+            }
             if let Some(first) = select.choices.first_mut() {
                 let here = self.homes.iter().filter(|&&(shard, _)| group.contains(shard));
                 first.values = here.map(|(_, value)| value.clone()).collect();
@@ -211,7 +213,7 @@ impl<C: ReadContext> Reader<'_, C> {
                 let Some(ranges) = selection.ranges() else {
                     return Ok(self.total(&mut Run::new(selection), false).await?.unwrap_or_default());
                 };
-                self.check_nodes()?;
+                self.check_nodes(format::V3)?;
                 let scan =
                     wire::IndexScan { collection, index: selection.scan.index, ranges, ..Default::default() };
                 self.sum(self.shards(selection.partition.as_deref())?, scan).await
@@ -219,7 +221,7 @@ impl<C: ReadContext> Reader<'_, C> {
         }
     }
 
-    /// A page of a `:query`, or the problem if its `skip` or `totalSize` is past the bound.
+    /// A page of a `:query`, or the problem if its sort, `skip` or `totalSize` is past the bound.
     ///
     /// # Errors
     /// The first error of a shard; [`Why::OutdatedNode`] if a node is too old.
@@ -227,12 +229,16 @@ impl<C: ReadContext> Reader<'_, C> {
         &mut self,
         selection: &Selection,
     ) -> Result<Result<Selected, FullProblem>, ForwardError> {
-        let (mut run, mut selected) = (Run::new(selection), Selected::default());
+        if let Some(sort) = &selection.sort {
+            return Box::pin(self.sorted(selection, sort)).await;
+        }
+        let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
+        let mut selected = Selected::default();
         let (mut after, mut skipped) = (selection.after.clone(), 0);
         if selection.skip > 0 {
             let merged = self.merge(&mut run, None, selection.skip, true).await?;
             if merged.count < selection.skip && merged.after.is_some() {
-                return Ok(Err(too_much("skip", "use pageToken, or a filter that an index narrows further")));
+                return Ok(Err(too_much_skip()));
             }
             (after, skipped) = (merged.after, merged.count);
         }
@@ -253,9 +259,9 @@ impl<C: ReadContext> Reader<'_, C> {
             }
         }
         selected.plan = QueryPlan {
-            index: selection.index.as_ref().map(|index| index.name.clone()),
             shards: u32::try_from(run.asked.len()).unwrap_or(u32::MAX),
             rows_read: run.rows_read,
+            ..selection.explain()
         };
         Ok(Ok(selected))
     }
@@ -295,7 +301,7 @@ impl<C: ReadContext> Reader<'_, C> {
             return Ok(merged);
         }
         // Without an index, ranks start with the hash, so one shard follows another.
-        let in_turn = selection.index.is_none() && selection.partition.is_none();
+        let in_turn = selection.scans();
         let mut pending =
             if in_turn { self.in_hash_order(after.as_ref()) } else { self.pending(run, after)? };
         let mut rows: BTreeMap<Bytes, Option<wire::Document>> = BTreeMap::new();
@@ -346,7 +352,7 @@ impl<C: ReadContext> Reader<'_, C> {
         if selection.claim.is_some() {
             return Ok(Some(self.look_up(run).await?.is_some().into()));
         }
-        if selection.index.is_none() && selection.partition.is_none() && selection.select.filter.is_empty() {
+        if selection.scans() && selection.select.filter.is_empty() {
             run.asked.extend(self.shards(None)?);
             return self.count(selection.scan.collection, None).await.map(Some);
         }
@@ -372,7 +378,7 @@ impl<C: ReadContext> Reader<'_, C> {
         pending: &mut Vec<Pending>,
     ) -> Result<Vec<wire::IndexScanReply>, ForwardError> {
         if run.range.is_none() {
-            self.check_nodes()?;
+            self.check_nodes(run.selection.format)?;
         }
         let (asked, mut replies) = (due.len(), Vec::new());
         let mut groups = self.groups(run, due);
@@ -439,13 +445,13 @@ impl<C: ReadContext> Reader<'_, C> {
         groups
     }
 
-    fn check_nodes(&self) -> Result<(), ForwardError> {
-        format::check_nodes_for(self.map.wire(), format::V3)
+    pub(super) fn check_nodes(&self, needed: u32) -> Result<(), ForwardError> {
+        format::check_nodes_for(self.map.wire(), needed)
             .map_err(|detail| failure(ShardId(0), Why::OutdatedNode, &detail))
     }
 
     fn pending(&self, run: &Run<'_>, after: Option<Bytes>) -> Result<Vec<Pending>, ForwardError> {
-        let shards = self.shards(run.selection.partition.as_deref())?;
+        let shards = self.shards_of(run.selection)?;
         Ok(shards.into_iter().map(|shard| Pending { shard, through: after.clone(), last: None }).collect())
     }
 
@@ -463,7 +469,7 @@ impl<C: ReadContext> Reader<'_, C> {
 }
 
 /// The part of `total` that falls to `some` of `all` shards, rounded up.
-fn part(total: u32, some: usize, all: usize) -> u32 {
+pub(super) fn part(total: u32, some: usize, all: usize) -> u32 {
     u32::try_from((u64::from(total) * some as u64).div_ceil(all.max(1) as u64)).unwrap_or(u32::MAX)
 }
 
@@ -472,6 +478,10 @@ fn part(total: u32, some: usize, all: usize) -> u32 {
 fn share(total: u32, some: usize, all: usize) -> u32 {
     let mean = part(total, some, all);
     total.min(mean.saturating_add(mean.saturating_mul(4).isqrt() + 1))
+}
+
+pub(super) fn too_much_skip() -> FullProblem {
+    too_much("skip", "use pageToken, or a filter that an index narrows further")
 }
 
 fn too_much(member: &str, advice: &str) -> FullProblem {

@@ -3,30 +3,27 @@
 use serde_json::json;
 
 use super::fit::Fit;
-use super::terms::{Relation, Terms};
-use crate::ClusterMap;
+use super::scope::Scope;
+use super::terms::{Relation, Term, Terms, branches};
 use crate::http_api::FieldType;
 use crate::index::shape::{GUESSED_TYPES, suggested_name};
 use crate::index::{Invalid, arrays};
 use crate::limits::{IN_VALUES_MAX, INDEX_FIELDS_MAX};
 use crate::problem::{FullProblem, ProblemKind};
-use crate::wire::{self, IndexField};
+use crate::wire::{self, FieldKind, IndexField, IndexState};
 
-fn indexed<'a>(map: &'a ClusterMap, collection: &wire::CollectionInfo, path: &str) -> Option<&'a IndexField> {
-    map.indexes_of(collection.id).flat_map(|index| &index.fields).find(|field| field.path == path)
+fn indexed<'a>(scope: &Scope<'a>, path: &str) -> Option<&'a IndexField> {
+    scope.usable.iter().copied().flat_map(|index| &index.fields).find(|field| field.path == path)
 }
 
 /// Fields with listed values come first, then those of the order, or else one with a range.
-pub(super) fn ideal(
-    map: &ClusterMap,
-    collection: &wire::CollectionInfo,
-    partition_scope: bool,
-    terms: &Terms<'_>,
-) -> wire::IndexInfo {
+pub(super) fn ideal(scope: &Scope<'_>, terms: &Terms<'_>) -> wire::IndexInfo {
     let field = |path: &str| {
-        let compared = || terms.on(path).flat_map(|term| &term.values).find_map(|value| value.kind());
-        let kind = indexed(map, collection, path).map(IndexField::kind).or_else(compared);
-        IndexField { path: path.to_owned(), kind: kind.unwrap_or_default().into(), ..Default::default() }
+        let (known, compared) = (indexed(scope, path), terms.on(path).flat_map(|term| term.kinds()).next());
+        let time = compared.filter(|&kind| kind == FieldKind::Timestamp);
+        let kind = time.or(known.map(IndexField::kind)).or(compared).unwrap_or_default();
+        let ignore_case = kind == FieldKind::String && known.is_some_and(|field| field.ignore_case);
+        IndexField { path: path.to_owned(), kind: kind.into(), ignore_case, ..Default::default() }
     };
     let is_listed = |path: &str| terms.on(path).any(|term| term.relation == Relation::OneOf);
     let sorting: Vec<_> = terms.order.iter().skip_while(|key| is_listed(&key.path)).collect();
@@ -36,7 +33,8 @@ pub(super) fn ideal(
         .map(|key| IndexField { descending: key.descending != reverse, ..field(&key.path) })
         .collect();
     if last.is_empty() {
-        let range = terms.list.iter().find(|term| term.is_range() && !is_listed(term.path));
+        let narrows = |term: &Term<'_>| term.is_range() && term.is_served_by(&field(term.path));
+        let range = terms.list.iter().find(|term| narrows(term) && !is_listed(term.path));
         last.extend(range.filter(|_| terms.order.len() < INDEX_FIELDS_MAX).map(|term| field(term.path)));
     }
     let mut listed: Vec<_> = terms.list.iter().filter(|term| !term.is_range()).collect();
@@ -56,60 +54,106 @@ pub(super) fn ideal(
         }
     }
     fields.extend(last);
-    wire::IndexInfo { fields, partition_scope, ..Default::default() }
+    wire::IndexInfo { fields, partition_scope: scope.partition.is_some(), ..Default::default() }
 }
 
 /// The problem for a query that no index serves, with the best advice for it.
-pub(super) fn no_index(
-    map: &ClusterMap,
-    collection: &wire::CollectionInfo,
-    ideal: &wire::IndexInfo,
-    terms: &Terms<'_>,
-    exact: bool,
-) -> FullProblem {
-    let detail = if let Some(hint) = hint(map, collection, terms) {
-        hint
-    } else if let Some(creation) = creation(map, collection, ideal, terms, exact) {
-        let scan = if exact || !terms.order.is_empty() { "" } else { ", or set \"scan\": true" };
-        format!("{creation}{scan}")
-    } else if exact {
-        format!("no single index can serve all of it; use POST /v1/{}:query", collection.name)
-    } else if let Some(key) = terms.order.first().filter(|_| Fit::new(ideal, terms).is_some()) {
-        format!(
-            "no index can narrow it, and one for orderBy may lack documents without {0:?}; to leave those out, \
-             add the condition {0:?} != null",
-            key.path
-        )
-    } else {
-        "no index can narrow it; add a condition that one serves (=, IN, : or a range), \
-         or set \"scan\": true without orderBy to read the whole collection"
-            .to_owned()
+pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
+    let exact = scope.search.exact;
+    let advice = || {
+        let missing = if exact { creation(scope, terms) } else { missing(scope, terms) };
+        let partial = partial(scope, terms).map(|partial| format!("; {partial}")).unwrap_or_default();
+        match (missing, exact) {
+            (Some(missing), true) => format!("{missing}{partial}"),
+            (Some(missing), false) => format!("{missing}, or set \"scan\": true{partial}"),
+            (None, true) => {
+                format!("no single index can serve all of it; use POST /v1/{}:query{partial}", scope.collection.name)
+            }
+            (None, false) => "no index can narrow it; add a condition that one serves (=, IN, :, a range or a prefix), \
+                 or set \"scan\": true to read the whole collection"
+                .to_owned(),
+        }
     };
     let parameter = if terms.list.is_empty() && !terms.has_others { "orderBy" } else { "filter" };
-    FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, detail))
+    FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, hint(scope, terms).unwrap_or_else(advice)))
+}
+
+/// What a query that scans or sorts needs in order to do neither.
+pub(super) fn remedy(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+    let Some(index) = scope.search.best(scope, terms, None).map(|fit| fit.index) else {
+        return missing(scope, terms);
+    };
+    let needed = match (index.state() == IndexState::Ready, scope.search.request.scan == Some(true)) {
+        (false, _) => "when that is ready",
+        (true, true) => "without \"scan\"",
+        (true, false) => "from its first page",
+    };
+    Some(format!("can use index {} {needed}", index.name))
+}
+
+/// The index for the whole query, or else for a branch of an `OR`, or else for the order.
+fn missing(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+    let for_branch = |place: usize| {
+        let nodes = Some(branches(terms.nodes.get(place).copied()?)).filter(|nodes| nodes.len() > 1)?;
+        let all = nodes.into_iter().map(|node| terms.in_branch(place, node));
+        let unserved = all.filter(|branch| scope.narrowest(branch).is_none());
+        let needed: Vec<_> = unserved.map(|branch| creation(scope, &branch)).collect::<Option<_>>()?;
+        needed.first().map(|first| format!("has a branch of OR that {first}"))
+    };
+    let for_order = || {
+        let (path, index) = (&terms.order.first()?.path, ideal(scope, terms));
+        Fit::new(&index, terms)?;
+        Some(format!(
+            "{}, and since that may lack documents without {path:?}, add the condition {path:?} != null",
+            definition(scope, &index)
+        ))
+    };
+    creation(scope, terms).or_else(|| (0..terms.nodes.len()).find_map(for_branch)).or_else(for_order)
+}
+
+/// Names a partial index that would narrow the query, but may lack some of its matches.
+pub(super) fn partial(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+    let index = scope.map.indexes_of(scope.collection.id).find(|index| {
+        index.partition_scope == scope.partition.is_some()
+            && scope.usable.iter().all(|usable| usable.id != index.id)
+            && Fit::new(index, terms).is_some()
+    })?;
+    let (name, condition) = (&index.name, &index.condition);
+    Some(if index.is_complete_for(scope.search.filter.as_ref()) {
+        format!("index {name} is partial, and its condition heeds case in a field where queries ignore it")
+    } else {
+        format!("index {name} is partial, and serves only a filter that includes {condition}")
+    })
 }
 
 /// For a query that probably means something else, so that an index for it would find nothing.
-pub(super) fn hint(map: &ClusterMap, collection: &wire::CollectionInfo, terms: &Terms<'_>) -> Option<String> {
-    let is_array = |path: &str| indexed(map, collection, path).map(|field| field.array);
-    let (elements, values): (Vec<_>, Vec<_>) =
-        terms.list.iter().partition(|term| term.relation == Relation::Has);
-    let mut order = terms.order.iter().map(|key| key.path.as_str());
-    let mut compared = values.iter().map(|term| term.path).chain(order.clone());
-    if let Some(path) = compared.find(|&path| is_array(path) == Some(true)) {
-        return Some(arrays::explain(path));
-    }
-    if let Some(path) = elements.iter().map(|term| term.path).find(|&path| is_array(path) == Some(false)) {
-        return Some(format!(
-            "{path:?} is no array, so it has no elements; to compare it, write {path} = VALUE"
-        ));
-    }
-    order.find_map(|path| {
-        let meant = order_meant_by(path).filter(|_| is_array(path).is_none())?;
-        Some(format!(
-            "no index has a field named {path:?}; for a direction, write {meant:?}. \
-             If the field really has that name, create an index on it"
-        ))
+pub(super) fn hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+    let of_term = |term: &Term<'_>| {
+        let (path, field) = (term.path, indexed(scope, term.path)?);
+        let has_text = term.kinds().contains(&FieldKind::String);
+        match (term.relation == Relation::Has, field.array) {
+            (false, true) => Some(arrays::explain(path)),
+            (true, false) => {
+                Some(format!("{path:?} is no array, so it has no elements; to compare it, write {path} = VALUE"))
+            }
+            _ => (has_text && field.kind() == FieldKind::Timestamp).then(|| {
+                format!("{path:?} is indexed as a timestamp; to compare it as one, write TIMESTAMP before the string")
+            }),
+        }
+    };
+    terms.list.iter().find_map(of_term).or_else(|| order_hint(scope, terms))
+}
+
+/// Likewise for an order, which would leave the documents unsorted.
+pub(super) fn order_hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+    terms.order.iter().map(|key| key.path.as_str()).find_map(|path| match indexed(scope, path) {
+        Some(field) => field.array.then(|| arrays::explain(path)),
+        None => order_meant_by(path).map(|meant| {
+            format!(
+                "no index has a field named {path:?}; for a direction, write {meant:?}. \
+                 If the field really has that name, create an index on it"
+            )
+        }),
     })
 }
 
@@ -129,34 +173,33 @@ fn order_meant_by(path: &str) -> Option<String> {
     (!field.is_empty()).then(|| format!("{field} {direction}"))
 }
 
-/// The request that creates `ideal`, if that would serve the query.
-pub(super) fn creation(
-    map: &ClusterMap,
-    collection: &wire::CollectionInfo,
-    ideal: &wire::IndexInfo,
-    terms: &Terms<'_>,
-    exact: bool,
-) -> Option<String> {
-    Fit::new(ideal, terms)
-        .filter(|fit| (fit.is_whole || !exact) && (fit.narrows || terms.allows_order_alone()))?;
-    let paths: Vec<_> = ideal.fields.iter().map(|field| field.path.as_str()).collect();
-    let fields = ideal.fields.iter().map(|field| {
+/// The request that creates the ideal index, if that would serve the query.
+pub(super) fn creation(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+    let ideal = ideal(scope, terms);
+    Fit::new(&ideal, terms)
+        .filter(|fit| (fit.is_whole || !scope.search.exact) && (fit.narrows || terms.allows_order_alone()))?;
+    Some(definition(scope, &ideal))
+}
+
+fn definition(scope: &Scope<'_>, index: &wire::IndexInfo) -> String {
+    let paths: Vec<_> = index.fields.iter().map(|field| field.path.as_str()).collect();
+    let fields = index.fields.iter().map(|field| {
         let array = if field.array { r#","array":true"# } else { "" };
         let descending = if field.descending { r#","descending":true"# } else { "" };
+        let case = if field.ignore_case { r#","ignoreCase":true"# } else { "" };
         format!(
-            r#"{{"field":{},"type":"{}"{array}{descending}}}"#,
+            r#"{{"field":{},"type":"{}"{array}{descending}{case}}}"#,
             json!(field.path),
             FieldType::from(field.kind())
         )
     });
     let fields = fields.collect::<Vec<_>>().join(",");
-    let scope = if ideal.partition_scope { r#","scope":"partition""# } else { "" };
-    let caution =
-        if paths.iter().all(|path| indexed(map, collection, path).is_some()) { "" } else { GUESSED_TYPES };
-    Some(format!(
-        r#"needs an index on ({}); {caution}create it with PUT /admin/v1/collections/{}/indexes/{} {{"fields":[{fields}]{scope}}}"#,
+    let partition = if index.partition_scope { r#","scope":"partition""# } else { "" };
+    let caution = if paths.iter().all(|path| indexed(scope, path).is_some()) { "" } else { GUESSED_TYPES };
+    format!(
+        r#"needs an index on ({}); {caution}create it with PUT /admin/v1/collections/{}/indexes/{} {{"fields":[{fields}]{partition}}}"#,
         paths.join(", "),
-        collection.name,
+        scope.collection.name,
         suggested_name(&paths)
-    ))
+    )
 }

@@ -33,6 +33,7 @@ pub(super) struct Fit<'a> {
 
 impl<'a> Fit<'a> {
     pub fn new(index: &'a wire::IndexInfo, terms: &Terms<'_>) -> Option<Self> {
+        let terms = &terms.for_index(index);
         let (mut fixed, mut runs) = (Vec::new(), 1);
         for field in &index.fields {
             let Some(values) = values_of(field, terms) else { break };
@@ -141,7 +142,8 @@ fn stored(field: &IndexField, mut value: Vec<u8>) -> Vec<u8> {
 
 /// The values of `term` that are null or have the field's type. Others equal nothing.
 fn fitting(field: &IndexField, term: &Term<'_>) -> Values {
-    let values = term.values.iter().filter(|value| value.kind().is_none_or(|kind| kind == field.kind()));
+    let values =
+        term.values.iter().filter(|value| term.is_time || value.kind().is_none_or(|kind| kind == field.kind()));
     values.map(|value| encoded(value, field.ignore_case)).collect()
 }
 
@@ -154,7 +156,7 @@ fn values_of(field: &IndexField, terms: &Terms<'_>) -> Option<Values> {
     for term in terms.on(&field.path).filter(|_| !field.array) {
         let others = fitting(field, term);
         values.retain(|value| match term.relation {
-            Relation::Has => true,
+            Relation::Has | Relation::Prefix => true,
             Relation::OneOf => others.contains(value),
             Relation::Range(operator) => {
                 *value != null && others.iter().any(|bound| operator.holds(value.cmp(bound)))
@@ -171,6 +173,14 @@ fn range(field: &IndexField, ranges: &[&Term<'_>]) -> (Vec<u8>, Vec<u8>) {
     let (mut start, mut end) =
         if field.descending { (Vec::new(), null) } else { (after(&null), vec![u8::MAX]) };
     for term in ranges {
+        if let Some(prefix) = term.prefix(field) {
+            let mut at = stored(field, encoded(&Value::Text(prefix.into()), field.ignore_case));
+            // The terminator.
+            at.pop();
+            end = end.min(after(&at));
+            start = start.max(at);
+            continue;
+        }
         let (Relation::Range(operator), Some(bound)) = (term.relation, fitting(field, term).pop_first())
         else {
             return (end.clone(), end);

@@ -3,9 +3,10 @@
 use crate::http_api::FieldType;
 use crate::index::expression::{Node, Test};
 use crate::index::filter::Operator;
+use crate::index::like::Pattern;
 use crate::index::value::Value;
 use crate::index::{Expression, Invalid};
-use crate::wire;
+use crate::wire::{self, FieldKind};
 
 /// One field of an order.
 #[derive(Debug, Clone)]
@@ -22,6 +23,8 @@ pub(super) enum Relation {
     Has,
     /// The field lies on one side of the only value.
     Range(Operator),
+    /// The field starts like the pattern. That narrows it, but the nodes must still test it.
+    Prefix,
 }
 
 /// A condition on one field that every match meets.
@@ -30,10 +33,17 @@ pub(super) struct Term<'a> {
     pub path: &'a str,
     pub relation: Relation,
     pub values: Vec<&'a Value<'static>>,
+    /// The values are instants.
+    pub is_time: bool,
+    pattern: Option<&'a Pattern>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Terms<'a> {
+    filter: Option<&'a Expression>,
+    /// What `AND` joins.
+    pub nodes: Vec<&'a Node>,
+    keys: &'a [Key],
     pub list: Vec<Term<'a>>,
     /// The filter has further conditions, which no index serves.
     pub has_others: bool,
@@ -49,12 +59,22 @@ pub(super) struct Terms<'a> {
 
 impl<'a> Terms<'a> {
     pub fn new(filter: Option<&'a Expression>, order: &'a [Key]) -> Self {
-        let mut terms =
-            Self { descending: order.first().is_some_and(|key| key.descending), ..Self::default() };
+        Self::of(filter, filter.map(|filter| filter.root.terms()).unwrap_or_default(), order, |_| true)
+    }
+
+    fn of(
+        filter: Option<&'a Expression>,
+        nodes: Vec<&'a Node>,
+        keys: &'a [Key],
+        is_served: impl Fn(&Term<'_>) -> bool,
+    ) -> Self {
+        let descending = keys.first().is_some_and(|key| key.descending);
+        let mut terms = Self { filter, keys, descending, ..Self::default() };
         if let Some(filter) = filter {
-            terms.add(filter, &filter.root);
+            nodes.iter().for_each(|&node| terms.add(filter, node, &is_served));
         }
-        for key in order {
+        terms.nodes = nodes;
+        for key in keys {
             if !terms.is_constant(&key.path) && terms.order.iter().all(|earlier| earlier.path != key.path) {
                 terms.order.push(key);
             }
@@ -62,11 +82,10 @@ impl<'a> Terms<'a> {
         terms
     }
 
-    fn add(&mut self, filter: &'a Expression, node: &'a Node) {
-        if let Node::All(nodes) = node {
-            nodes.iter().for_each(|node| self.add(filter, node));
-        } else if let Some(term) = Term::of(filter, node) {
+    fn add(&mut self, filter: &'a Expression, node: &'a Node, is_served: &impl Fn(&Term<'_>) -> bool) {
+        if let Some(term) = Term::of(filter, node).filter(is_served) {
             self.has_or |= matches!(node, Node::Any(_));
+            self.has_others |= term.relation == Relation::Prefix;
             self.list.push(term);
         } else {
             self.has_others = true;
@@ -76,6 +95,29 @@ impl<'a> Terms<'a> {
                 self.required.extend(filter.fields.get(*field).map(|field| field.path.as_str()));
             }
         }
+    }
+
+    /// The terms as `index` can use them, without those that its condition settles.
+    pub fn for_index(&self, index: &wire::IndexInfo) -> Self {
+        let field = |path: &str| index.fields.iter().find(|field| field.path == path);
+        let mut nodes = self.nodes.clone();
+        if let Some(filter) = self.filter.filter(|_| !index.condition.is_empty())
+            && let Ok(condition) = Expression::parse(&index.condition)
+        {
+            nodes.retain(|&node| {
+                let has_field = Term::of(filter, node).is_some_and(|term| field(term.path).is_some());
+                has_field || !condition.implies(&Expression { root: node.clone(), fields: filter.fields.clone() })
+            });
+        }
+        Self::of(self.filter, nodes, self.keys, |term| {
+            field(term.path).map_or(!term.is_time, |field| term.is_served_by(field))
+        })
+    }
+
+    /// The terms of the matches of `branch`, which belongs to the `OR` in this place.
+    pub fn in_branch(&self, place: usize, branch: &'a Node) -> Self {
+        let others = self.nodes.iter().enumerate().filter(|&(own, _)| own != place).map(|(_, &node)| node);
+        Self::of(self.filter, branch.terms().into_iter().chain(others).collect(), &[], |_| true)
     }
 
     /// Whether an index may be read only for its order, which leaves out documents that lack the order's first field.
@@ -97,9 +139,7 @@ impl<'a> Terms<'a> {
     /// Refuses values of another type than the index's.
     pub fn check_types(&self, index: &wire::IndexInfo) -> Result<(), Invalid> {
         for field in &index.fields {
-            let mut kinds =
-                self.on(&field.path).flat_map(|term| &term.values).filter_map(|value| value.kind());
-            if kinds.any(|kind| kind != field.kind()) {
+            if self.on(&field.path).flat_map(|term| term.kinds()).any(|kind| kind != field.kind()) {
                 let (path, name, kind) = (&field.path, &index.name, FieldType::from(field.kind()));
                 let detail =
                     format!("{path:?} is a {kind} in index {name}, so it must be compared with a {kind}");
@@ -110,27 +150,36 @@ impl<'a> Terms<'a> {
     }
 }
 
+/// What `OR` joins, through any parentheses.
+pub(super) fn branches(node: &Node) -> Vec<&Node> {
+    match node {
+        Node::Any(nodes) => nodes.iter().flat_map(branches).collect(),
+        Node::All(_) | Node::Not(_) | Node::Test(..) => vec![node],
+    }
+}
+
+/// Narrows `filter` to the documents for which this branch is the first that holds.
+pub(super) fn only_branch(filter: Expression, branch: wire::Branch) -> Option<Expression> {
+    let all = branches(filter.root.terms().get(branch.term as usize).copied()?);
+    let (&own, earlier) = all.get(..=branch.number as usize)?.split_last()?;
+    let earlier = Node::Not(Box::new(Node::Any(earlier.iter().copied().cloned().collect())));
+    let root = Node::All(vec![own.clone(), earlier, filter.root.clone()]);
+    Some(Expression { root, ..filter })
+}
+
 impl<'a> Term<'a> {
     fn of(filter: &'a Expression, node: &'a Node) -> Option<Self> {
         match node {
             Node::All(_) | Node::Not(_) => None,
-            Node::Test(field, test) => {
-                let (relation, values) = match test {
-                    Test::Compare(Operator::Equal, value) => (Relation::OneOf, vec![value]),
-                    Test::Compare(operator, value) => (Relation::Range(*operator), vec![value]),
-                    Test::In(values) => (Relation::OneOf, values.iter().collect()),
-                    Test::Has(value) => (Relation::Has, vec![value]),
-                };
-                Some(Self { path: &filter.fields.get(*field)?.path, relation, values })
-            }
+            Node::Test(field, test) => Self::of_test(&filter.fields.get(*field)?.path, test),
             // `a = 1 OR a = 2` is `a IN (1, 2)`.
             Node::Any(nodes) => {
                 let mut terms =
                     nodes.iter().map(|node| Self::of(filter, node).filter(|term| !term.is_range()));
                 let mut joined = terms.next()??;
+                let first = (joined.path, joined.relation, joined.is_time);
                 for term in terms {
-                    let term =
-                        term.filter(|term| (term.path, term.relation) == (joined.path, joined.relation))?;
+                    let term = term.filter(|term| (term.path, term.relation, term.is_time) == first)?;
                     joined.values.extend(term.values);
                 }
                 Some(joined)
@@ -138,7 +187,42 @@ impl<'a> Term<'a> {
         }
     }
 
+    fn of_test(path: &'a str, test: &'a Test) -> Option<Self> {
+        let term = |relation, values| Self { path, relation, values, is_time: false, pattern: None };
+        match test {
+            Test::Compare(Operator::Equal, value) => Some(term(Relation::OneOf, vec![value])),
+            Test::Compare(operator, value) => Some(term(Relation::Range(*operator), vec![value])),
+            Test::In(values) => Some(term(Relation::OneOf, values.iter().collect())),
+            Test::Has(value) => Some(term(Relation::Has, vec![value])),
+            Test::Time(test) => Some(Self { is_time: true, ..Self::of_test(path, test)? }),
+            Test::Like(pattern) if !pattern.prefix(true).is_empty() => {
+                Some(Self { pattern: Some(&**pattern), ..term(Relation::Prefix, Vec::new()) })
+            }
+            Test::Like(_) | Test::Is(_) => None,
+        }
+    }
+
     pub fn is_range(&self) -> bool {
-        matches!(self.relation, Relation::Range(_))
+        matches!(self.relation, Relation::Range(_) | Relation::Prefix)
+    }
+
+    /// What the row of every match starts with in `field`.
+    pub fn prefix(&self, field: &wire::IndexField) -> Option<&'a str> {
+        Some(self.pattern?.prefix(field.ignore_case)).filter(|prefix| !prefix.is_empty())
+    }
+
+    /// The types of its values other than null.
+    pub fn kinds(&self) -> Vec<FieldKind> {
+        let kinds = self.values.iter().filter_map(|value| value.kind());
+        kinds.map(|kind| if self.is_time { FieldKind::Timestamp } else { kind }).collect()
+    }
+
+    /// Whether the rows of `field` say what it asks. Those of times say nothing about spelling, nor others about time.
+    pub fn is_served_by(&self, field: &wire::IndexField) -> bool {
+        match (self.relation == Relation::Prefix, field.kind() == FieldKind::Timestamp) {
+            (true, _) => field.kind() == FieldKind::String && self.prefix(field).is_some(),
+            (false, true) => self.is_time || self.kinds().is_empty(),
+            (false, false) => !self.is_time,
+        }
     }
 }

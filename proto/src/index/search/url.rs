@@ -2,12 +2,13 @@
 //!
 //! Whatever a single range serves is planned as one. Nodes of every release can read that, and its tokens stay valid.
 
+use super::scope::Scope;
 use super::terms::Terms;
 use super::{Search, Selection, advice, bad};
 use crate::http_api::QueryRequest;
 use crate::index::expression::Test;
 use crate::index::filter::{Criteria, Operator};
-use crate::index::plan::Plan;
+use crate::index::plan::{Plan, is_for_ranges};
 use crate::index::shape::Shape;
 use crate::index::value::Value;
 use crate::index::{BeyondRange, Expression, Invalid};
@@ -61,8 +62,9 @@ impl UrlPlan {
         if terms.has_others || terms.has_or || refusal.limit.is_some() {
             return Err(refusal.and(&elsewhere));
         }
+        let scope = Scope::new(&search, map, collection, partition);
         match search.plan(map, collection, partition) {
-            Ok(selection) if is_plain && selection.index.as_ref().is_some_and(wire::IndexInfo::is_plain) => {
+            Ok(selection) if is_plain && selection.index.as_ref().is_some_and(is_for_ranges) => {
                 Err(refusal)
             }
             Ok(selection) => Ok(Self::Selection(Box::new(selection))),
@@ -71,10 +73,11 @@ impl UrlPlan {
             }
             Err(problem) if is_no_index(&refusal) && !is_no_index(&problem) => Err(problem),
             // The first refusal would advise an index that does not help.
-            Err(problem) if advice::hint(map, collection, &terms).is_some() => Err(problem),
+            Err(problem) if advice::hint(&scope, &terms).is_some() || advice::partial(&scope, &terms).is_some() => {
+                Err(problem)
+            }
             Err(_) if reason == Some(BeyondRange::MixedDirections) => {
-                let ideal = advice::ideal(map, collection, partition.is_some(), &terms);
-                let advice = advice::creation(map, collection, &ideal, &terms, true);
+                let advice = advice::creation(&scope, &terms);
                 let advice = advice.as_deref().unwrap_or("needs an index with a descending field");
                 Err(refusal.and(&format!("mixing them {advice}")))
             }
@@ -117,6 +120,7 @@ fn search(
             bad(Invalid::new(&*comparison.field, "does not have the type of this field in its index"))
         })?;
         let test = Test::Compare(Operator::Equal, value);
+        let test = if kind == wire::FieldKind::Timestamp { Test::Time(Box::new(test)) } else { test };
         search.filter = Some(Expression::and(search.filter.take(), &comparison.field, test));
     }
     Ok(Search { exact: true, ..search })

@@ -1,0 +1,99 @@
+//! Serves a page that the nodes sort. Each page reads all matches, so it is complete or refused.
+
+use std::collections::BTreeSet;
+
+use super::select::too_much_skip;
+use super::{ForwardError, ReadContext, Reader, Selected};
+use crate::index::Invalid;
+use crate::index::search::{Best, Selection, rounded_up};
+use crate::limits::{PAGE_BYTES_MAX, PAGE_SIZE_MAX, SORT_BYTES_READ_MAX, SORT_RANK_BYTES_MAX, SORT_ROWS_MAX};
+use crate::problem::{FullProblem, ProblemKind};
+use crate::wire;
+
+impl<C: ReadContext> Reader<'_, C> {
+    /// Takes one pass over the matches, or up to three if what is skipped does not fit beside the page.
+    pub(super) async fn sorted(
+        &mut self,
+        selection: &Selection,
+        sort: &wire::Sort,
+    ) -> Result<Result<Selected, FullProblem>, ForwardError> {
+        let mut selected = Selected { plan: selection.explain(), ..Selected::default() };
+        let (mut after, mut skip, mut is_first) = (selection.after.clone(), selection.skip, true);
+        loop {
+            let ranks_only = skip > PAGE_SIZE_MAX || (skip > 0 && !is_first);
+            let limit = if ranks_only { skip } else { skip + selection.page_size };
+            let pass = wire::Sort { after, limit, counts: is_first && selection.total_size, ..sort.clone() };
+            let Some(Best { rows, cut, .. }) = self.best(selection, pass, ranks_only, &mut selected).await? else {
+                return Ok(Err(too_many_rows(selection)));
+            };
+            let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
+            after = rows.keys().next_back().filter(|_| cut.is_some()).map(rounded_up);
+            if after.is_some() && after >= cut {
+                return Ok(Err(too_long()));
+            }
+            if count > skip || after.is_none() {
+                // A document that moved in the index during the pass may have been seen with two ranks.
+                let mut seen = BTreeSet::new();
+                let page = rows.into_values().skip(skip as usize).flatten();
+                selected.found.documents =
+                    page.filter(|document| seen.insert((document.id.clone(), document.sort.clone()))).collect();
+                selected.found.next_page_token = after.map(|rank| selection.token(&rank));
+                return Ok(Ok(selected));
+            }
+            if ranks_only && count < skip {
+                return Ok(Err(too_much_skip()));
+            }
+            (skip, is_first) = (skip - count, false);
+        }
+    }
+
+    /// The first rows of all shards. `None` past the bound. It adds its work and its count to `selected`.
+    async fn best(
+        &mut self,
+        selection: &Selection,
+        mut sort: wire::Sort,
+        ranks_only: bool,
+        selected: &mut Selected,
+    ) -> Result<Option<Best>, ForwardError> {
+        let (mut walk, mut best, mut count) = (self.walk(selection)?, Best::new(sort.limit, PAGE_BYTES_MAX), 0);
+        loop {
+            let round = sort.clone();
+            let prepare = move |select: &mut wire::Select| {
+                (select.sort, select.ranks_only) = (Some(round.clone()), ranks_only);
+            };
+            let Some(replies) = self.step(&mut walk, prepare).await? else { break };
+            let is_spent = walk.rows_read >= SORT_ROWS_MAX || walk.bytes_read >= SORT_BYTES_READ_MAX;
+            if is_spent && !walk.is_done() {
+                return Ok(None);
+            }
+            for reply in replies {
+                count += reply.count;
+                best.merge(reply);
+            }
+            sort.before = best.cut.as_ref().map(rounded_up);
+        }
+        selected.plan.shards = u32::try_from(walk.asked.len()).unwrap_or(u32::MAX);
+        selected.plan.rows_read += walk.rows_read;
+        if sort.counts {
+            selected.total_size = Some(count);
+        }
+        Ok(Some(best))
+    }
+}
+
+fn too_many_rows(selection: &Selection) -> FullProblem {
+    let detail = format!(
+        "needs more than the {SORT_ROWS_MAX} rows or {} MiB of documents that a query may sort; {}",
+        SORT_BYTES_READ_MAX >> 20,
+        selection.advice.as_ref().map_or_else(|| "narrow the filter".to_owned(), |advice| format!("it {advice}"))
+    );
+    let member = if selection.sorts() { "orderBy" } else { "filter" };
+    FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, Invalid::new(member, detail).limit(SORT_ROWS_MAX as usize))
+}
+
+fn too_long() -> FullProblem {
+    let detail = format!(
+        "the page ends between values whose first {SORT_RANK_BYTES_MAX} bytes are equal; order by a shorter field"
+    );
+    FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, Invalid::new("orderBy", detail).limit(SORT_RANK_BYTES_MAX))
+}

@@ -1,0 +1,227 @@
+//! The ways to find a search's matches in one collection: an index, keys, the branches of an `OR`, or a scan.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use prost::Message as _;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::fit::Fit;
+use super::terms::{Relation, Terms, branches};
+use super::{Search, Selection};
+use crate::index::value::Value;
+use crate::index::{Expression, path, row};
+use crate::limits::{ID_BYTES_MAX, IN_VALUES_MAX, PAGE_SIZE_DEFAULT};
+use crate::wire::{self, IndexInfo, IndexState};
+use crate::{ClusterMap, format};
+
+impl IndexInfo {
+    /// Whether the documents that its condition leaves out cannot match `filter`.
+    pub(crate) fn is_complete_for(&self, filter: Option<&Expression>) -> bool {
+        self.condition.is_empty()
+            || filter.is_some_and(|filter| Expression::parse(&self.condition).is_ok_and(|own| filter.implies(&own)))
+    }
+}
+
+/// A search, and where it runs.
+pub(super) struct Scope<'a> {
+    pub search: &'a Search,
+    pub map: &'a ClusterMap,
+    pub collection: &'a wire::CollectionInfo,
+    pub partition: Option<&'a str>,
+    /// The indexes that are complete for the filter, oldest first. Others have no effect on the search.
+    pub usable: Vec<&'a IndexInfo>,
+}
+
+/// How the matches of some terms are found.
+pub(super) enum Access<'a> {
+    Ids(BTreeSet<String>),
+    Index(Box<Fit<'a>>),
+    /// All documents of the collection or the partition.
+    Scan { reverse: bool },
+}
+
+impl<'a> Scope<'a> {
+    pub fn new(
+        search: &'a Search,
+        map: &'a ClusterMap,
+        collection: &'a wire::CollectionInfo,
+        partition: Option<&'a str>,
+    ) -> Self {
+        let filter = search.filter.as_ref();
+        let mut usable: Vec<_> = map.indexes_of(collection.id).filter(|index| index.is_complete_for(filter)).collect();
+        // An index's condition heeds case, so it lacks some matches of the same words in a filter that ignores it.
+        if usable.iter().any(|index| !index.condition.is_empty()) {
+            let fields = usable.iter().flat_map(|index| &index.fields).filter(|field| field.ignore_case);
+            let paths: Vec<_> = fields.map(|field| field.path.clone()).collect();
+            let folded = filter.map(|filter| filter.clone().ignoring_case(&paths));
+            usable.retain(|index| index.is_complete_for(folded.as_ref()));
+        }
+        Self { search, map, collection, partition, usable }
+    }
+
+    /// The definition that decides on a field's case and type: that in an index which is `used`, or else the oldest.
+    /// An index decides even where it is not used, so that results do not depend on the plan.
+    fn field(&self, used: &[&'a IndexInfo], path: &str) -> Option<&'a wire::IndexField> {
+        let ready = self.usable.iter().filter(|index| index.state() == IndexState::Ready);
+        used.iter().chain(ready).copied().flat_map(|index| &index.fields).find(|field| field.path == path)
+    }
+
+    fn ignores_case(&self, used: &[&'a IndexInfo], path: &str) -> bool {
+        self.field(used, path).is_some_and(|field| field.ignore_case)
+    }
+
+    pub fn sort_key(&self, path: &str) -> wire::SortKey {
+        wire::SortKey {
+            path: path.to_owned(),
+            descending: false,
+            ignore_case: self.ignores_case(&[], path),
+            as_time: self.field(&[], path).is_some_and(|field| field.kind() == wire::FieldKind::Timestamp),
+        }
+    }
+
+    /// How the indexes that can serve `terms` do so.
+    pub fn fits(&self, terms: &Terms<'_>) -> Vec<Fit<'a>> {
+        let indexes = self.usable.iter().copied().filter(|index| index.partition_scope == self.partition.is_some());
+        indexes.filter_map(|index| Fit::new(index, terms)).collect()
+    }
+
+    /// The only ids that can match. Only in an unsorted collection is a document's own `id` always its key.
+    pub fn ids(&self, terms: &Terms<'_>) -> Option<BTreeSet<String>> {
+        let mut fields = self.usable.iter().flat_map(|index| &index.fields);
+        if self.collection.sort_key
+            || self.partition.is_some()
+            || self.search.exact
+            || fields.any(|field| field.path == "id" && field.ignore_case)
+        {
+            return None;
+        }
+        let listed = terms.on("id").filter(|term| term.relation == Relation::OneOf && !term.is_time);
+        let term = listed.min_by_key(|term| term.values.len()).filter(|term| term.values.len() <= IN_VALUES_MAX)?;
+        let ids = term.values.iter().filter_map(|&value| match value {
+            Value::Text(id) => (id.len() <= ID_BYTES_MAX).then(|| id.to_string()),
+            Value::Number(id) => id.fits_counter().then(|| id.to_string()),
+            Value::Null | Value::Boolean(_) => None,
+        });
+        Some(ids.collect())
+    }
+
+    /// The keys or the ready index that narrow `terms`, which have no order.
+    pub fn narrowest(&self, terms: &Terms<'_>) -> Option<Access<'a>> {
+        self.ids(terms).map(Access::Ids).or_else(|| {
+            let ready = self.fits(terms).into_iter().filter(|fit| fit.index.state() == IndexState::Ready);
+            ready.min_by_key(|fit| Reverse(fit.merit())).map(|fit| Access::Index(Box::new(fit)))
+        })
+    }
+
+    /// Finds the matches in some order, for the nodes to sort.
+    pub fn unordered(&self) -> Option<Selection> {
+        let (terms, whole) = (Terms::new(self.search.filter.as_ref(), &[]), Access::Scan { reverse: false });
+        if self.search.request.scan == Some(true) {
+            return Some(self.selection(self.ids(&terms).map_or(whole, Access::Ids), &[]));
+        }
+        let narrowed = self.narrowest(&terms).map(|access| self.selection(access, &[]));
+        narrowed
+            .or_else(|| (0..terms.nodes.len()).find_map(|place| self.union(&terms, place)))
+            .or_else(|| self.partition.map(|_| self.selection(whole, &[])))
+    }
+
+    /// Reads each branch of the `OR` that is the filter's term in this place.
+    fn union(&self, terms: &Terms<'_>, place: usize) -> Option<Selection> {
+        let nodes = Some(branches(terms.nodes.get(place).copied()?)).filter(|nodes| nodes.len() > 1)?;
+        let accesses = nodes.into_iter().map(|node| self.narrowest(&terms.in_branch(place, node)));
+        let accesses: Vec<_> = accesses.collect::<Option<_>>()?;
+        let used: Vec<_> = accesses.iter().filter_map(Access::index).collect();
+        // All branches must test the same filter, and each index must have all the matches of its branch.
+        let mut fields = used.iter().flat_map(|index| &index.fields);
+        if fields.any(|field| field.ignore_case != self.ignores_case(&used, &field.path)) {
+            return None;
+        }
+        let mut union = self.selection(Access::Scan { reverse: false }, &used);
+        for (number, access) in (0..).zip(accesses) {
+            let mut branch = self.selection(access, &used);
+            branch.select.filter.clone_from(&union.select.filter);
+            branch.select.ignore_case.clone_from(&union.select.ignore_case);
+            branch.select.branch = Some(wire::Branch { term: u32::try_from(place).ok()?, number });
+            union.branches.push(branch);
+        }
+        Some(union)
+    }
+
+    /// `used` has further indexes that decide on case.
+    pub fn selection(&self, access: Access<'a>, used: &[&'a IndexInfo]) -> Selection {
+        let Search { request, filter, .. } = self.search;
+        let index = access.index();
+        let (fit, ids, reverse) = match access {
+            Access::Ids(ids) => (None, Some(ids), false),
+            Access::Index(fit) => (Some(*fit), None, false),
+            Access::Scan { reverse } => (None, None, reverse),
+        };
+        let claim = fit.as_ref().and_then(Fit::claim);
+        let mut scan = wire::IndexScan { collection: self.collection.id, reverse, ..Default::default() };
+        let mut select = wire::Select::default();
+        if let Some(id) = self.partition {
+            select
+                .choices
+                .push(wire::Choice { values: vec![row::partition_prefix(id).into()], ..Default::default() });
+        }
+        if let Some(filter) = filter.as_ref().filter(|_| !fit.as_ref().is_some_and(|fit| fit.is_whole)) {
+            let used: Vec<_> = index.into_iter().chain(used.iter().copied()).collect();
+            let paths = filter.fields.iter().map(|field| field.path.clone());
+            select.filter = request.filter.clone().unwrap_or_default();
+            select.ignore_case = paths.filter(|path| self.ignores_case(&used, path)).collect();
+        }
+        if let Some(fit) = fit {
+            (scan.index, scan.reverse) = (fit.index.id, fit.reverse);
+            (scan.start, scan.end) = (fit.start.into(), fit.end.into());
+            select.choices.extend(fit.choices);
+        }
+        let fingerprint =
+            xxh3_64_with_seed(&select.encode_to_vec(), xxh3_64_with_seed(&scan.encode_to_vec(), 0));
+        // These have the ranks of a scan, and so its tokens. The reader gives each shard its own ids.
+        if ids.is_some() {
+            select.choices.push(wire::Choice { rank: Some(0), ..Default::default() });
+        }
+        select.projects = request.fields.is_some();
+        select.fields = request.fields.clone().unwrap_or_default();
+        let is_dotted = select.fields.iter().any(|field| path::is_extended(field));
+        Selection {
+            index: index.cloned(),
+            partition: self.partition.map(str::to_owned),
+            scan,
+            select,
+            claim,
+            after: None,
+            page_size: request.page_size.unwrap_or(PAGE_SIZE_DEFAULT),
+            skip: request.skip.unwrap_or(0),
+            total_size: request.total_size == Some(true),
+            advice: None,
+            ids,
+            branches: Vec::new(),
+            sort: None,
+            format: if is_dotted { format::V4 } else { filter.as_ref().map_or(format::V3, Expression::format) },
+            fingerprint,
+        }
+    }
+
+    /// Has the nodes sort. Its tokens do not depend on how the matches are found, which a new index may change.
+    pub fn sorted(&self, mut selection: Selection) -> Selection {
+        let order = self.search.order.iter();
+        let keys = order.map(|key| wire::SortKey { descending: key.descending, ..self.sort_key(&key.path) });
+        let sort = wire::Sort { keys: keys.collect(), ..Default::default() };
+        let texts = [self.search.request.filter.as_deref(), self.partition].map(Option::unwrap_or_default);
+        let seed = xxh3_64_with_seed(&sort.encode_to_vec(), self.collection.id.into());
+        selection.fingerprint = texts.iter().fold(seed, |seed, text| xxh3_64_with_seed(text.as_bytes(), seed));
+        selection.sort = Some(sort);
+        selection
+    }
+}
+
+impl<'a> Access<'a> {
+    fn index(&self) -> Option<&'a IndexInfo> {
+        match self {
+            Self::Index(fit) => Some(fit.index),
+            Self::Ids(_) | Self::Scan { .. } => None,
+        }
+    }
+}
