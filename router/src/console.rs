@@ -23,7 +23,7 @@ const ASSETS: &[(&str, &str, &str)] = assets! {
     "text/css; charset=utf-8": "console.css";
     "text/javascript; charset=utf-8": "api.js" "collections.js" "curl.js" "documents.js" "dom.js" "editor.js"
         "format.js" "header.js" "health.js" "json.js" "live.js" "main.js" "metrics.js" "operations.js" "overview.js"
-        "problems.js" "requests.js" "results.js" "shards.js" "standby.js" "store.js" "subscriptions.js" "tokens.js" "ui.js";
+        "problems.js" "requests.js" "results.js" "shards.js" "store.js" "subscriptions.js" "tokens.js" "ui.js";
 };
 
 /// `None` if the request is not for the console. Redirects are relative, to keep a proxy's path prefix.

@@ -1,5 +1,4 @@
 // Calls the router that served the page, with the signed-in user's token.
-/** @import { Identity, Problem, Request } from "./types.js" */
 
 /** Keeps the path prefix of a reverse proxy. */
 export const BASE = new URL("..", import.meta.url).href.slice(0, -1);
@@ -26,7 +25,7 @@ export class ApiError extends Error {
 /** @param {unknown} error @param {number[]} statuses */
 export const hasStatus = (error, ...statuses) => error instanceof ApiError && statuses.includes(error.status);
 
-/** Returns any response, including errors. @param {Request} request */
+/** Returns any response, including errors. @param {Call} request */
 export async function send({ method, path, headers, body }) {
   const all = new Headers(headers);
   if (session.token) all.set("authorization", `Bearer ${session.token}`);
@@ -35,12 +34,12 @@ export async function send({ method, path, headers, body }) {
     const response = await fetch(BASE + path, { method, headers: all, body, signal, cache: "no-store" });
     return { response, text: await response.text() };
   } catch {
-    const outcome = method === "GET" || path.includes(":batchGet") || path.endsWith(":query") ? undefined : "unknown";
+    const outcome = method === "GET" || /:(batchGet|query$|aggregate$)/.test(path) ? undefined : "unknown";
     throw new ApiError({ status: 0, detail: "The router did not respond", outcome });
   }
 }
 
-/** Returns the body of a successful response. @param {Request} request */
+/** Returns the body of a successful response. @param {Call} request */
 export async function fetchText(request) {
   const headers = request.body ? { "content-type": "application/json", ...request.headers } : request.headers;
   const { response, text } = await send({ ...request, headers });
@@ -52,9 +51,15 @@ export async function fetchText(request) {
   throw new ApiError(isProblem ? JSON.parse(text) : { status, detail: `A proxy responded with ${status}`, outcome });
 }
 
+/** @param {string} path @param {Values} [headers] */
+export const get = (path, headers) => fetchText({ method: "GET", path, headers });
+
+/** @param {string} path @param {string} [body] */
+export const post = (path, body) => fetchText({ method: "POST", path, body });
+
 /**
  * Calls a route under /admin/v1.
- * @param {string} method @param {string} path @param {object} [body] @param {Request["headers"]} [headers]
+ * @param {string} method @param {string} path @param {object} [body] @param {Values} [headers]
  */
 export async function admin(method, path, body, headers) {
   return JSON.parse((await fetchText({ method, path: `/admin/v1/${path}`, headers, body: JSON.stringify(body) })) || "{}");

@@ -1,16 +1,15 @@
 // Lists, measures, creates and deletes collections, and manages their quotas and indexes.
-/** @import { Collection, Index } from "./types.js" */
-import { admin, fetchText, may, query, session } from "./api.js";
-import { div, h, replace } from "./dom.js";
-import { bytes } from "./format.js";
-import { collectionPath } from "./store.js";
-import { ask, badge, button, card, checkbox, code, dialog, field, form, submit, table, toast } from "./ui.js";
+import { admin, get, may, query, session } from "./api.js";
+import { target } from "./store.js";
+import {
+  amount, ask, badge, button, bytes, card, checkbox, code, dialog, div, field, form, h, labelled, replace, split, submit, table, toast, warning,
+} from "./ui.js";
 
 /** @param {string} name */
 const path = (name) => `collections/${encodeURIComponent(name)}`;
 
-/** @param {string} collection */
-const link = (collection) => `#documents?${query({ collection })}`;
+/** @param {string} collection @param {Record<string, string | undefined>} [search] */
+export const link = (collection, search) => `#documents?${query({ collection, ...search })}`;
 
 /** Only admins can list collections; others see those that their token names. @returns {Promise<Collection[]>} */
 export async function listCollections() {
@@ -32,7 +31,7 @@ export function collectionPicker(all, current) {
 export function createCollection() {
   ask("New collection", [
     field("Name", "name", { required: true, placeholder: "orders" }),
-    field("Default TTL (seconds)", "ttl", { type: "number", min: 1, placeholder: "Documents never expire" }),
+    amount("Default TTL (seconds)", "ttl", "Documents never expire"),
     checkbox("Sorted: many documents per id, ordered by a sort key", "sorted"),
     checkbox("Require If-Match or If-None-Match on writes", "strict"),
   ], submit("Create"), async ({ name, ttl, sorted, strict }) => {
@@ -44,28 +43,34 @@ export function createCollection() {
 
 /** The sizes of a collection and of an id in it, as far as the token may read them. @param {string} name @param {string} [id] */
 export function sizeBadges(name, id) {
-  /** @param {string} label @param {string} target */
-  async function size(label, target) {
-    const { bytes: used, maxBytes } = JSON.parse(await fetchText({ method: "GET", path: `${target}:size` }));
-    return badge("", `${label}${bytes(used)}${maxBytes ? ` of ${bytes(maxBytes)}` : ""}`);
-  }
-  const sizes = [size("", collectionPath(name))];
-  if (id) sizes.push(size("This id: ", `${collectionPath(name)}/${encodeURIComponent(id)}`));
-  return Promise.all(sizes.map((result) => result.catch(() => null)));
+  return Promise.all((id ? ["", id] : [""]).map((part) => get(`${target(name, part)}:size`).then((text) => {
+    const { bytes: used, maxBytes } = JSON.parse(text);
+    return badge("", `${part && "This id: "}${bytes(used)}${maxBytes ? ` of ${bytes(maxBytes)}` : ""}`);
+  }).catch(() => null)));
 }
 
-/** @param {Collection} collection @param {() => unknown} changed */
+/** @param {Collection} collection @param {Record<string, unknown>} options */
+async function setOptions(collection, options) {
+  await admin("PUT", path(collection.name), options, { "if-match": "*" });
+  Object.assign(collection, options);
+}
+
+/** @param {Collection} collection */
+export function editRules(collection) {
+  const placeholder = '{"solvent": "balance >= 0"}';
+  ask(`Rules of ${collection.name}`,
+    labelled("Conditions that every write must meet, by name",
+      h("textarea", { name: "rules", rows: 8, placeholder }, collection.rules && JSON.stringify(collection.rules, null, 2))),
+    submit("Save"), ({ rules }) => setOptions(collection, { rules: JSON.parse(rules.trim() || "null") }));
+}
+
+/** @param {Collection} collection @param {Action} changed */
 export function editQuotas(collection, changed) {
-  const quota = { type: "number", min: 1, placeholder: "No limit" };
   ask(`Quotas of ${collection.name}`, [
-    field("Whole collection (bytes)", "total", { ...quota, value: collection.maxBytes }),
-    field("Documents of each id (bytes)", "each", { ...quota, value: collection.maxPartitionBytes }),
-  ], submit("Save"), async ({ total, each }) => {
-    const options = { maxBytes: Number(total) || null, maxPartitionBytes: Number(each) || null };
-    const { maxBytes, maxPartitionBytes } = await admin("PUT", path(collection.name), options, { "if-match": "*" });
-    Object.assign(collection, { maxBytes, maxPartitionBytes });
-    changed();
-  });
+    amount("Whole collection (bytes)", "total", "No limit", collection.maxBytes),
+    amount("Documents of each id (bytes)", "each", "No limit", collection.maxPartitionBytes),
+  ], submit("Save"), ({ total, each }) =>
+    setOptions(collection, { maxBytes: Number(total) || null, maxPartitionBytes: Number(each) || null }).then(changed));
 }
 
 /** @param {string} name */
@@ -83,14 +88,12 @@ export function deleteCollection(name) {
 const FIELD_OPTIONS = /** @type {const} */ ([["ignore-case", "ignoreCase"], ["array", "array"], ["desc", "descending"]]);
 
 /** @param {Index["fields"][number]} part */
-const spelled = (part) => [part.field, ...FIELD_OPTIONS.filter(([, member]) => part[member]).map(([option]) => option)].join(":");
-
-/** @param {string} text */
-const warning = (text) => h("p", { class: "notice warn", role: "alert" }, text);
+const spelled = (part) => [part.field, part.type !== "string" && part.type, ...FIELD_OPTIONS.map(([option, member]) => part[member] && option)]
+  .filter(Boolean).join(":");
 
 /** @param {string} text */
 function parseField(text) {
-  const [field, ...options] = text.trim().split(":");
+  const [field, ...options] = split(text, ":");
   const types = options.filter((option) => FIELD_OPTIONS.every(([known]) => option !== known));
   if (types.length > 1) throw new Error(`${field} can have one type, then ignore-case, array or desc.`);
   const chosen = FIELD_OPTIONS.filter(([option]) => options.includes(option));
@@ -102,8 +105,9 @@ export async function showIndexes(collection) {
   const base = `${path(collection)}/indexes`;
   const list = div("card");
   /** @param {Index} index */
-  const row = ({ name, fields, unique, scope, state }) => [
-    name, [code(fields.map(spelled).join(", ")), unique && " (unique)", scope === "global" && " (global)"], badge(state),
+  const row = ({ name, fields, unique, scope, where, state }) => [
+    name, div("wrap", code(fields.map(spelled).join(", "), where && ` where ${where}`), unique && " (unique)", scope === "global" && " (global)"),
+    badge(state),
     button("Delete…", () => ask(`Delete index ${name}?`, "Queries that need it will fail.", submit("Delete", "danger"),
       () => admin("DELETE", `${base}/${name}`).then(load))),
   ];
@@ -116,12 +120,12 @@ export async function showIndexes(collection) {
     list,
     div("fields",
       field("Name", "name", { required: true, placeholder: "byPrice" }),
-      field("Fields", "fields", { required: true, placeholder: "name:ignore-case, tags:array, price:number:desc" })),
+      field("Fields", "fields", { required: true, placeholder: "name:ignore-case, tags:array, at:timestamp:desc" })),
+    field("Only documents where", "where", { placeholder: "deletedAt = null" }),
     checkbox("Unique", "unique"),
     checkbox("Global: faster queries by the first field, slower writes", "global"),
-  ], submit("Create index"), async ({ name, fields, unique, global }) => {
-    const parts = fields.split(",").map(parseField);
-    const definition = { fields: parts, unique: Boolean(unique), scope: global ? "global" : undefined };
+  ], submit("Create index"), async ({ name, fields, unique, global, where }) => {
+    const definition = { fields: split(fields).map(parseField), unique: Boolean(unique), scope: global && "global", where: where || undefined };
     const index = await admin("PUT", `${base}/${encodeURIComponent(name)}`, definition);
     toast(index.state === "ready" ? `${name} is ready.` : `Building ${name}. Operations shows the progress.`);
     if (index.warnings) dialog(`${name} disagrees with another index`, index.warnings.map(warning));

@@ -1,10 +1,9 @@
 // Turns a request into a command for a POSIX shell.
-/** @import { Request } from "./types.js" */
 
 /** @param {string} text */
 const quote = (text) => `'${text.replaceAll("'", "'\\''")}'`;
 
-/** The token itself is never included. @param {string} base @param {Request} request @param {boolean} withToken */
+/** The token itself is never included. @param {string} base @param {Call} request @param {boolean} withToken */
 export function curl(base, { method, path, headers = {}, body }, withToken) {
   const lines = [`curl --globoff ${method === "HEAD" ? "--head" : `-X ${method}`} ${quote(new URL(base + path).href)}`];
   if (withToken) lines.push('-H "Authorization: Bearer $BOROUGH_TOKEN"');

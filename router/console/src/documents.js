@@ -1,16 +1,14 @@
 // The documents page. The collection and the search are in the URL, so that they can be shared.
-/** @import { Collection, Page } from "./types.js" */
-import { may, query, session } from "./api.js";
+import { may, session } from "./api.js";
 import {
-  collectionPicker, createCollection, deleteCollection, editQuotas, listCollections, showIndexes, sizeBadges,
+  collectionPicker, createCollection, deleteCollection, editQuotas, editRules, link, listCollections, showIndexes, sizeBadges,
 } from "./collections.js";
-import { div, replace } from "./dom.js";
 import { createDocument, deleteItems } from "./editor.js";
-import { results } from "./results.js";
-import { badge, button, card, checkbox, field, form, heading, submit } from "./ui.js";
+import { groups, results } from "./results.js";
+import { badge, button, card, checkbox, div, empty, field, form, heading, replace, submit } from "./ui.js";
 
-/** @param {Collection} collection @param {Record<string, string>} search */
-function searchFields({ sortKey }, { id, filter, orderBy, start, end, reverse, fields, scan }) {
+/** @param {Collection} collection @param {Values} search */
+function searchFields({ sortKey }, { id, filter, orderBy, start, end, reverse, fields, scan, groupBy, select }) {
   return [
     div("fields",
       field("Filter", "filter", { id: "search", value: filter, placeholder: 'city IN ("London", "Paris") AND age>=30' }, "grow"),
@@ -19,6 +17,8 @@ function searchFields({ sortKey }, { id, filter, orderBy, start, end, reverse, f
       submit("Search", "")),
     div("fields",
       field("Show only", "fields", { value: fields, placeholder: "name, address.city" }),
+      field("Group by", "groupBy", { value: groupBy }),
+      field("Compute", "select", { value: select, placeholder: "count, sum(total)" }),
       checkbox("Scan without an index", "scan", Boolean(scan))),
     sortKey !== false && div("fields",
       field("From sort key", "start", { value: start }),
@@ -36,18 +36,18 @@ function ownPartition(name) {
 /** @param {Collection} collection @param {URLSearchParams} params */
 function browser(collection, params) {
   const { name, sortKey, defaultTtl } = collection;
-  const output = div("", div("empty", "This token cannot read documents."));
+  const output = div("", empty("This token cannot read documents."));
   const sizes = div("row");
   const ofId = div("row");
   let reload = () => {};
 
-  /** @param {Record<string, string>} search */
+  /** @param {Values} search */
   function run(search) {
-    history.replaceState(null, "", `#documents?${query({ collection: name, ...search })}`);
+    history.replaceState(null, "", link(name, search));
     if (!may("read")) return;
     const canDelete = may("write") && sortKey !== false && Boolean(search.id);
     replace(ofId, canDelete && button("Delete all items…", () => deleteItems(name, search.id, () => reload())));
-    const found = results(collection, search);
+    const found = (search.groupBy || search.select ? groups : results)(collection, search);
     replace(output, found.element);
     const measure = async () => {
       const badges = await sizeBadges(name, search.id);
@@ -69,6 +69,7 @@ function browser(collection, params) {
     may("admin") && [
       button("Indexes", () => showIndexes(name)),
       button("Quotas", () => editQuotas(collection, () => reload())),
+      button("Rules", () => editRules(collection)),
       button("Delete collection…", () => deleteCollection(name)),
     ],
     ofId,

@@ -1,5 +1,4 @@
 // Builds and updates elements. Strings always become text nodes, never markup.
-/** @import { Child, Props } from "./types.js" */
 
 /** @template {Element} E @param {E} element @param {Props} props @param {Child} children @returns {E} */
 function fill(element, props, children) {

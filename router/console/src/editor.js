@@ -1,11 +1,10 @@
 // The document editor. Every save is conditional; on a conflict it shows both versions.
-/** @import { Collection, Key, Stored } from "./types.js" */
 import { hasStatus, may } from "./api.js";
-import { div, h, replace } from "./dom.js";
-import { time } from "./format.js";
 import { checkObject, compact, pretty } from "./json.js";
 import { load, remove, removeAll, save } from "./store.js";
-import { ask, button, code, dialog, field, form, labelled, muted, submit, toast } from "./ui.js";
+import {
+  amount, ask, button, checkbox, code, dialog, div, field, form, h, labelled, muted, plural, replace, submit, time, toast, warning,
+} from "./ui.js";
 
 /** @param {string} text @param {string} label */
 const textArea = (text, label, readonly = !may("write")) =>
@@ -15,7 +14,10 @@ const textArea = (text, label, readonly = !may("write")) =>
 const formatButton = (area) => button("Format", () => (area.value = pretty(checkObject(area.value))));
 
 /** @param {string} placeholder */
-const ttlField = (placeholder) => field("Expire after (seconds)", "ttl", { type: "number", min: 1, placeholder });
+const ttlField = (placeholder) => [amount("Expire after (seconds)", "ttl", placeholder), checkbox("Never expire", "never")];
+
+/** @param {Values} values */
+const ttlOf = ({ ttl, never }) => (never ? "none" : ttl && `${ttl}s`);
 
 /** Opens a dialog that asks before discarding edits. @param {string} title @param {HTMLTextAreaElement} area @param {Node} content */
 function open(title, area, content) {
@@ -29,12 +31,12 @@ function open(title, area, content) {
   return element;
 }
 
-/** @param {Collection} collection @param {() => unknown} changed */
+/** @param {Collection} collection @param {Action} changed */
 export function createDocument({ name, sortKey, defaultTtl }, changed) {
   const area = textArea("{}", "Document");
   const element = open(`New document in ${name}`, area, form(
-    async ({ id, sort, ttl }) => {
-      await save({ collection: name, id, sort: sort || undefined }, compact(checkObject(area.value)), ttl && `${ttl}s`);
+    async ({ id, sort, ...values }) => {
+      await save({ collection: name, id, sort: sort || undefined }, compact(checkObject(area.value)), ttlOf(values));
       element.close();
       toast("Document created");
       changed();
@@ -51,7 +53,7 @@ export function createDocument({ name, sortKey, defaultTtl }, changed) {
 const describe = ({ etag, expires }) =>
   muted("Version ", code(etag), expires ? ` · expires ${time(expires)}` : " · never expires");
 
-/** @param {Key} key @param {() => unknown} changed */
+/** @param {Key} key @param {Action} changed */
 export async function editDocument(key, changed) {
   /** @type {Stored | undefined} */
   let base = await load(key);
@@ -69,7 +71,7 @@ export async function editDocument(key, changed) {
   async function showConflict() {
     base = await load(key).catch((error) => (hasStatus(error, 404) ? undefined : Promise.reject(error)));
     const notice = `Not saved: the document was ${base ? "changed" : "deleted"} after you opened it.`;
-    replace(status, h("p", { class: "notice warn", role: "alert" }, notice));
+    replace(status, warning(notice));
     replace(panes, labelled("Your document", area), base && labelled("Stored version", textArea(base.text, "Stored version", true)));
     replace(confirm, base ? "Overwrite" : "Create again");
     area.focus();
@@ -81,7 +83,7 @@ export async function editDocument(key, changed) {
   });
 
   const element = open(title, area, form(
-    ({ ttl }) => save(key, compact(checkObject(area.value)), ttl && `${ttl}s`, base).then(
+    (values) => save(key, compact(checkObject(area.value)), ttlOf(values), base).then(
       () => finish("Document saved"),
       (error) => (hasStatus(error, 412) ? showConflict() : Promise.reject(error))),
     status,
@@ -89,10 +91,10 @@ export async function editDocument(key, changed) {
     may("write") && div("fields", ttlField("Unchanged"), button("Delete…", confirmDelete), formatButton(area), confirm)));
 }
 
-/** @param {string} collection @param {string} id @param {() => unknown} changed */
+/** @param {string} collection @param {string} id @param {Action} changed */
 export function deleteItems(collection, id, changed) {
   ask("Delete all items of this id?", code(`${collection} / ${id}`), submit("Delete items", "danger"), async () => {
     const total = await removeAll(collection, id).finally(changed);
-    toast(`Deleted ${total} ${total === 1 ? "item" : "items"}`);
+    toast(`Deleted ${plural(total, "item")}`);
   });
 }

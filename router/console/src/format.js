@@ -25,5 +25,9 @@ export const time = (value) => new Date(value).toLocaleString(undefined, { dateS
 /** @param {string} text @param {number} length */
 export const shorten = (text, length) => (text.length > length ? `${text.slice(0, length)}…` : text);
 
+/** Splits a list, but not inside a quoted name. @param {string} text */
+export const split = (text = "", separator = ",") =>
+  (text.match(RegExp(`("(\\\\.|[^"])*"|[^${separator}])+`, "g")) ?? []).map((part) => part.trim());
+
 /** Turns `underReplicated` into `under-replicated`. @param {string} state */
 export const words = (state) => state.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`);

@@ -1,10 +1,8 @@
 // The header: cluster health, the theme switch, and signing out.
 import { session } from "./api.js";
-import { byId, h, patch } from "./dom.js";
-import { plural, words } from "./format.js";
 import { live, members } from "./live.js";
 import { worstOf } from "./problems.js";
-import { badge, button, icon, muted } from "./ui.js";
+import { badge, button, byId, h, icon, muted, patch, plural, words } from "./ui.js";
 
 /** A live region, so it contains only states and no changing figures. */
 export function showHealth() {

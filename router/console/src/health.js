@@ -1,12 +1,8 @@
-// The health page: the findings of `borough doctor`, backups and recent events.
-/** @import { Child, Cluster, ClusterEvent, Finding, Page } from "./types.js" */
+// The health page: the findings of `borough doctor`, backups, queries that lack an index, and recent events.
 import { admin } from "./api.js";
-import { div, h, patch } from "./dom.js";
-import { duration, number, time } from "./format.js";
-import { live, polled, watch } from "./live.js";
-import { problem } from "./problems.js";
-import { standbyCard } from "./standby.js";
-import { badge, button, card, code, facts, heading, muted } from "./ui.js";
+import { live, loaded, polled, watch } from "./live.js";
+import { problem, standbyCard } from "./problems.js";
+import { badge, button, card, code, div, duration, empty, facts, h, heading, muted, number, patch, table, time } from "./ui.js";
 
 const EVENTS_SHOWN = 25;
 
@@ -21,7 +17,7 @@ function findingList(findings) {
 
 /** @param {Cluster | undefined} cluster */
 function backups(cluster) {
-  if (!cluster || !live.updated) return card("Backups", null, div("empty", "Not known until the meta leader responds."));
+  if (!cluster || !live.updated) return card("Backups", null, empty("Not known until the meta leader responds."));
   const { backup } = cluster;
   const kinds = live.source === "cluster" ? cluster.conditions?.map(({ kind }) => kind) : undefined;
   const state = ["failing", "stale", "missing"].find((name) => kinds?.includes(`backup_${name}`));
@@ -32,7 +28,7 @@ function backups(cluster) {
         Cut: backup.cut,
         Chain: code(backup.chain),
       }))
-      : div("empty", "No backup has finished. Take one with ", code("borough backup run --to LOCATION"), "."));
+      : empty("No backup has finished. Take one with ", code("borough backup run --to LOCATION"), "."));
 }
 
 /** @param {ClusterEvent} event */
@@ -44,19 +40,19 @@ function eventItem({ timeMs, severity, kind, message }) {
     div("", label && [label, " "], message.replace(/^resolved: /, "")));
 }
 
-/**
- * An old result would look current, so an error replaces it.
- * @template T @param {{ value?: T, error: string }} source @param {(value: T) => Child} show
- */
-const loaded = ({ value, error }, show) => (value ? show(value) : div("empty", error || "Loading…"));
+/** @param {QueryShape} shape */
+const shapeRow = ({ collection, shape, requests, totalMs, advice }) =>
+  [div("wrap", code(`${collection}: ${shape}`)), number(requests), duration(totalMs), div("wrap", advice ?? "–")];
 
 /** @type {Page} */
 export function health(root, _params, signal) {
   let shown = EVENTS_SHOWN;
-  /** @type {ReturnType<typeof polled<{ findings: Finding[] }>>} */
+  /** @type {Polled<{ findings: Finding[] }>} */
   const report = polled(() => admin("GET", "findings"), render);
-  /** @type {ReturnType<typeof polled<{ items: ClusterEvent[], unreachable: number[] }>>} */
+  /** @type {Polled<{ items: ClusterEvent[], unreachable: number[] }>} */
   const events = polled(() => admin("GET", "events"), render);
+  /** @type {Polled<{ items: QueryShape[] }>} */
+  const shapes = polled(() => admin("GET", "query-shapes"), render);
 
   function showAll() {
     shown = Infinity;
@@ -65,16 +61,17 @@ export function health(root, _params, signal) {
 
   function render() {
     if (signal.aborted) return;
-    report.poll();
-    events.poll();
+    for (const source of [report, events, shapes]) source.poll();
     const silent = events.value?.unreachable ?? [];
     patch(root,
       heading("Health", ["The cluster checks of ", code("borough doctor"), ", backups and recent events"]),
       card("Findings", null, loaded(report, ({ findings }) => findingList(findings))),
       standbyCard(live.cluster) ?? backups(live.cluster),
+      card("Queries that scan or sort", muted("this router"),
+        loaded(shapes, ({ items }) => table("Queries", ["Query", "Requests", "Time", "Index"], items.map(shapeRow)))),
       card("Events", muted(silent.length ? `No response from node ${silent.join(", ")}` : "newest first"),
         loaded(events, ({ items }) => [
-          items.length ? h("ol", { class: "events" }, items.slice(0, shown).map(eventItem)) : div("empty", "No events yet."),
+          items.length ? h("ol", { class: "events" }, items.slice(0, shown).map(eventItem)) : empty("No events yet."),
           items.length > shown && div("pad", button(`Show all ${number(items.length)}`, showAll)),
         ])));
   }

@@ -1,12 +1,10 @@
 // Polls the cluster status while the tab is visible, and keeps the last known state during an outage.
-/** @import { Cluster, Sample, Shard } from "./types.js" */
-import { fetchText, hasStatus } from "./api.js";
-import { div, h } from "./dom.js";
-import { duration } from "./format.js";
+import { get, hasStatus } from "./api.js";
 import { between, parseScrape } from "./metrics.js";
-import { message } from "./ui.js";
+import { caution, duration, empty, message } from "./ui.js";
 
 export const SAMPLES_MAX = 60;
+export const BRIEFLY = { "borough-timeout-ms": "4000" };
 
 export const live = {
   /** @type {Cluster | undefined} */
@@ -25,7 +23,7 @@ const changes = new EventTarget();
 const scrapes = new Map();
 let metricsBlocked = false;
 
-/** Calls `render` now and after every poll. @param {() => unknown} render @param {AbortSignal} signal */
+/** Calls `render` now and after every poll. @param {Action} render @param {AbortSignal} signal */
 export function watch(render, signal) {
   changes.addEventListener("change", render, { signal });
   render();
@@ -33,7 +31,7 @@ export function watch(render, signal) {
 
 /**
  * A value that `poll` loads again once it is five seconds old, one request at a time.
- * @template T @param {() => Promise<T>} load @param {() => unknown} changed
+ * @template T @param {() => Promise<T>} load @param {Action} changed
  */
 export function polled(load, changed) {
   let due = 0;
@@ -51,14 +49,14 @@ export function polled(load, changed) {
   return source;
 }
 
+/** An old result would look current, so an error replaces it. @template T @param {Polled<T>} source @param {(value: T) => Child} show */
+export const loaded = ({ value, error }, show) => (value ? show(value) : empty(error || "Loading…"));
+
 /** @param {Shard[]} shards @param {"keys" | "bytes" | "readsPerSecond" | "writesPerSecond"} name */
 export const total = (shards, name) => shards.reduce((sum, shard) => sum + shard[name], 0);
 
 /** @param {Cluster} cluster */
 export const members = (cluster) => cluster.nodes.filter((node) => node.state !== "removed");
-
-/** @param {string} path */
-const get = (path) => fetchText({ method: "GET", path, headers: { "borough-timeout-ms": "4000" } });
 
 /** @template {{ id: number, state: string }} T @param {T[]} current @param {T[]} known */
 function withKnownFigures(current, known = []) {
@@ -68,7 +66,7 @@ function withKnownFigures(current, known = []) {
 
 async function fallBackToRouter() {
   /** @type {Cluster} */
-  const view = JSON.parse(await get("/admin/v1/cluster?source=router"));
+  const view = JSON.parse(await get("/admin/v1/cluster?source=router", BRIEFLY));
   const nodes = withKnownFigures(view.nodes, live.cluster?.nodes);
   const shards = withKnownFigures(view.shards, live.cluster?.shards);
   live.cluster = { ...view, ...live.cluster, nodes, shards, conditions: view.conditions, standby: view.standby };
@@ -77,7 +75,7 @@ async function fallBackToRouter() {
 
 export async function refresh() {
   try {
-    Object.assign(live, { cluster: JSON.parse(await get("/admin/v1/cluster")), updated: Date.now(), source: "cluster" });
+    Object.assign(live, { cluster: JSON.parse(await get("/admin/v1/cluster", BRIEFLY)), updated: Date.now(), source: "cluster" });
   } catch {
     await fallBackToRouter().catch((error) => Object.assign(live, { source: "none", error: message(error) }));
   }
@@ -88,7 +86,7 @@ export async function refresh() {
 async function routerRates() {
   if (metricsBlocked) return {};
   try {
-    const scrape = parseScrape(await get("/metrics"), performance.now());
+    const scrape = parseScrape(await get("/metrics", BRIEFLY), performance.now());
     const before = scrapes.get(scrape.process);
     scrapes.set(scrape.process, scrape);
     return before ? between(before, scrape) : {};
@@ -114,10 +112,10 @@ export async function poll(signal) {
 
 /** Says so when the page is not current. */
 export function staleNotice() {
-  if (live.source === "cluster") return !live.cluster && div("empty", "Loading…");
+  if (live.source === "cluster") return !live.cluster && empty("Loading…");
   const cause = live.source === "router"
     ? "The meta leader is not responding. States show which nodes this router can reach."
     : `${live.error}.`;
   const age = live.updated ? `Figures are ${duration(Date.now() - live.updated)} old.` : "Figures are not available.";
-  return h("p", { class: "notice warn" }, `${cause} ${age}`);
+  return caution(`${cause} ${age}`);
 }

@@ -1,7 +1,6 @@
 // Entry point: signing in, navigation and keyboard shortcuts.
 import { admin, hasStatus, may, session } from "./api.js";
 import { documents } from "./documents.js";
-import { byId, div, h, patch, replace } from "./dom.js";
 import { showAccount, showHealth } from "./header.js";
 import { health } from "./health.js";
 import { poll, watch } from "./live.js";
@@ -10,7 +9,7 @@ import { overview } from "./overview.js";
 import { requests } from "./requests.js";
 import { subscriptions } from "./subscriptions.js";
 import { tokens } from "./tokens.js";
-import { button, code, failure, field, form, icon, muted, submit } from "./ui.js";
+import { button, byId, code, div, failure, field, form, h, icon, muted, patch, replace, submit } from "./ui.js";
 
 const PAGES = [
   { title: "Overview", key: "o", render: overview, right: "admin", path: "M3 12h4l3-7 4 14 3-7h4" },

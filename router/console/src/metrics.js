@@ -1,7 +1,5 @@
 // Derives a router's error rate and latency from two scrapes of its Prometheus metrics.
 
-/** @typedef {{ process: string, at: number, errors: number, buckets: Map<number, number> }} Scrape */
-
 /** Sums the data routes, leaving out the console's own polling. @param {string} text @param {number} at @returns {Scrape} */
 export function parseScrape(text, at) {
   const scrape = { process: /^process_start_time_seconds (.*)/m.exec(text)?.[1] ?? "", at, errors: 0, buckets: new Map() };

@@ -1,10 +1,9 @@
 // The operations page: plans rebalances, controls operations, and drains or removes nodes.
-/** @import { ClusterNode, Move, Operation, Page, Plan } from "./types.js" */
 import { admin } from "./api.js";
-import { div, h, patch } from "./dom.js";
-import { bytes, duration, plural, time } from "./format.js";
 import { live, members, refresh, staleNotice, watch } from "./live.js";
-import { ask, badge, button, card, code, dialog, field, heading, muted, submit, table } from "./ui.js";
+import {
+  ask, badge, button, bytes, card, code, dialog, div, duration, field, h, heading, muted, patch, plural, submit, table, time,
+} from "./ui.js";
 
 /** @param {Operation} operation */
 export const isOpen = ({ state }) => state === "running" || state === "paused";

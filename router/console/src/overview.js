@@ -1,14 +1,11 @@
 // The overview page: conditions, load, nodes, shards, open operations and hot keys.
-/** @import { Cluster, ClusterNode, Condition, HotKey, Page, Sample } from "./types.js" */
-import { admin, may, query } from "./api.js";
-import { div, h, patch, svg } from "./dom.js";
-import { bytes, duration, number, plural } from "./format.js";
-import { SAMPLES_MAX, live, members, polled, staleNotice, total, watch } from "./live.js";
+import { admin, may } from "./api.js";
+import { link } from "./collections.js";
+import { SAMPLES_MAX, live, loaded, members, polled, staleNotice, total, watch } from "./live.js";
 import { isOpen, operationTable } from "./operations.js";
-import { problem } from "./problems.js";
+import { problem, standbyCard } from "./problems.js";
 import { shardMap } from "./shards.js";
-import { standbyCard } from "./standby.js";
-import { badge, card, code, heading, muted, table } from "./ui.js";
+import { badge, bytes, card, code, div, duration, h, heading, muted, number, patch, plural, svg, table } from "./ui.js";
 
 const CONDITIONS_SHOWN = 3;
 
@@ -43,8 +40,8 @@ function nodeRow(node) {
 /** @param {HotKey} key */
 function hotKeyRow({ collection, id, sort, nodes, readsPerSecond, writesPerSecond }) {
   const name = code([collection, id, sort].filter(Boolean).join("/"));
-  const link = may("read") ? h("a", { href: `#documents?${query({ collection, id, start: sort })}` }, name) : name;
-  return [div("clip", link), number(readsPerSecond), number(writesPerSecond), nodes.join(", ")];
+  const key = may("read") ? h("a", { href: link(collection, { id, start: sort }) }, name) : name;
+  return [div("clip", key), number(readsPerSecond), number(writesPerSecond), nodes.join(", ")];
 }
 
 /** @param {Cluster} cluster */
@@ -60,14 +57,13 @@ const conditionList = (conditions) =>
 
 /** @type {Page} */
 export function overview(root, _params, signal) {
-  /** @type {ReturnType<typeof polled<{ items: HotKey[] }>>} */
+  /** @type {Polled<{ items: HotKey[] }>} */
   const hot = polled(() => admin("GET", "hot-keys"), render);
 
   function render() {
     const { cluster } = live;
     hot.poll();
     const conditions = (live.source !== "none" && cluster?.conditions) || [];
-    const noKeys = hot.value ? "No key is busy right now." : hot.error || "Loading…";
     const columns = ["Node", "State", "Address", "Zone", "Shards led", "Data", "Disk free", "Cache hits", "Version"];
     patch(root, heading("Overview", cluster && summary(cluster)), staleNotice(), cluster && [
       conditions.length > 0 && conditionList(conditions),
@@ -76,8 +72,8 @@ export function overview(root, _params, signal) {
         chart("Errors", "this router", "errors"), chart("p99", "this router", "p99", duration)),
       card("Nodes", muted("Cluster ", code(cluster.clusterId)), table("Nodes", columns, members(cluster).map(nodeRow))),
       cluster.operations.some(isOpen) && card("In progress", null, operationTable(cluster.operations.filter(isOpen))),
-      div("columns", shardMap(cluster.shards), card("Hot keys", muted("sampled"),
-        table("Hot keys", ["Key", "Reads/s", "Writes/s", "Nodes"], hot.value?.items.slice(0, 8).map(hotKeyRow) ?? [], noKeys))),
+      div("columns", shardMap(cluster.shards), card("Hot keys", muted("sampled"), loaded(hot, ({ items }) =>
+        table("Hot keys", ["Key", "Reads/s", "Writes/s", "Nodes"], items.slice(0, 8).map(hotKeyRow), "No key is busy right now.")))),
     ]);
   }
 

@@ -1,7 +1,5 @@
-// Shows conditions and findings: what is wrong, and the remedy.
-/** @import { Condition } from "./types.js" */
-import { div, h } from "./dom.js";
-import { code, tone } from "./ui.js";
+// Shows conditions and findings with their remedies, and how far a standby is behind.
+import { badge, card, code, div, duration, facts, h, muted, tone } from "./ui.js";
 
 /** @param {string} text */
 const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
@@ -17,3 +15,16 @@ export const problem = ({ severity, message, remedy }) =>
 
 /** The worse of the severities, if there is a condition. @param {Condition[]} conditions */
 export const worstOf = (conditions) => ["error", "warning"].find((level) => conditions.some(({ severity }) => severity === level));
+
+/** Nothing for a cluster that is no standby. @param {Cluster | undefined} cluster */
+export function standbyCard(cluster) {
+  if (!cluster?.standby) return undefined;
+  const { state, primary, cut, lagSeconds } = cluster.standby;
+  const behind = cluster.conditions?.some(({ kind }) => kind === "standby_behind");
+  return card("Standby", behind ? badge("warning", "behind") : muted("Serves no documents until it is promoted"),
+    div("pad", facts({
+      Lag: lagSeconds === undefined ? "No whole cut yet" : duration(lagSeconds * 1000),
+      Cut: `${cut}, ${state}`,
+      Primary: code(primary),
+    })));
+}

@@ -1,13 +1,10 @@
 // The requests page: sends any request to the router and keeps a history for this tab.
-/** @import { Page, Request } from "./types.js" */
 import { BASE, send, session } from "./api.js";
 import { curl } from "./curl.js";
-import { div, h, replace } from "./dom.js";
-import { bytes, duration, shorten } from "./format.js";
 import { pretty } from "./json.js";
-import { badge, button, card, code, copyable, dialog, facts, form, heading, labelled, muted, submit } from "./ui.js";
-
-/** @typedef {{ method: string, path: string, headers: string, body: string, status?: number }} Draft */
+import {
+  badge, button, bytes, card, code, copyable, dialog, div, duration, empty, facts, form, h, heading, labelled, muted, replace, shorten, submit,
+} from "./ui.js";
 
 const METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD"];
 const HISTORY_MAX = 50;
@@ -26,12 +23,12 @@ function remember(entry) {
 /** @param {string} method */
 const hasBody = (method) => method.startsWith("P");
 
-/** @param {Draft} draft @returns {Request} */
+/** @param {Draft} draft @returns {Call} */
 function toRequest({ method, path, headers: lines, body: text }) {
   // The slash also keeps the token from being sent to another host.
   if (!path.startsWith("/")) throw new Error("The path must start with /.");
   const body = (hasBody(method) && text) || undefined;
-  /** @type {Record<string, string>} */
+  /** @type {Values} */
   const headers = body ? { "content-type": "application/json" } : {};
   for (const line of lines.split("\n").filter((line) => line.trim())) {
     const [, name, value] = /^([\w-]+):\s*(.*)$/.exec(line.trim()) ?? [];
@@ -86,7 +83,7 @@ export function requests(root) {
   function showHistory() {
     const entries = history.map((entry) =>
       button([div("clip", code(h("b", {}, entry.method), " ", entry.path)), statusBadge(entry.status ?? 0)], () => restore(entry)));
-    replace(list, entries.length ? entries : div("empty", "No requests yet."));
+    replace(list, entries.length ? entries : empty("No requests yet."));
   }
 
   async function run() {

@@ -1,43 +1,31 @@
 // Runs a listing, query or lookup, and shows the documents one page at a time.
-/** @import { Collection, Key } from "./types.js" */
-import { fetchText, hasStatus, query } from "./api.js";
-import { div, h, patch } from "./dom.js";
+import { get, hasStatus, post, query } from "./api.js";
 import { editDocument } from "./editor.js";
-import { plural, shorten } from "./format.js";
 import { items, members } from "./json.js";
-import { collectionPath, load } from "./store.js";
-import { button, code, failure, muted, table } from "./ui.js";
-
-/** @typedef {{ key: Key, fields: Map<string, string> }} Row */
-/** @typedef {Record<string, string>} Search */
+import { load, target } from "./store.js";
+import { button, code, div, empty, failure, muted, patch, plural, shorten, split, table } from "./ui.js";
 
 const COLUMNS_MAX = 12;
 
-/** Such a search uses `:query`; others are listings. @param {Search} search */
+/** Such a search uses `:query`; others are listings. @param {Values} search */
 const isQuery = ({ filter, orderBy, fields }) => Boolean(filter || orderBy || fields);
 
-/** @param {string} collection @param {string} [id] */
-const target = (collection, id) => `${collectionPath(collection)}${id ? `/${encodeURIComponent(id)}` : ""}`;
-
-/** @param {string} collection @param {Search} search @param {object} options Further members of the request. */
+/** @param {string} collection @param {Values} search @param {object} options Further members of the request. */
 function runQuery(collection, { id, filter, orderBy, fields, scan }, options) {
-  const body = { filter, orderBy, scan: Boolean(scan), fields: fields ? fields.split(",").map((name) => name.trim()) : undefined };
-  return fetchText({ method: "POST", path: `${target(collection, id)}:query`, body: JSON.stringify({ ...body, ...options }) });
+  const body = { filter, orderBy, scan: Boolean(scan), fields: fields ? split(fields) : undefined };
+  return post(`${target(collection, id)}:query`, JSON.stringify({ ...body, ...options }));
 }
 
-/** @param {string} collection @param {Search} search @returns {Promise<number>} */
+/** @param {string} collection @param {Values} search @returns {Promise<number>} */
 async function countMatches(collection, search) {
   const path = `${target(collection)}:count?${query({ filter: search.filter })}`;
   const total = async () => JSON.parse(await runQuery(collection, search, { pageSize: 1, fields: [], totalSize: true })).totalSize;
-  const count = async () => JSON.parse(await fetchText({ method: "GET", path })).count;
+  const count = async () => JSON.parse(await get(path)).count;
   // A total is bounded, and a count needs an index for the whole filter.
   return search.filter || search.orderBy ? total().catch(count) : count();
 }
 
-/**
- * @param {Collection} info @param {Search} search @param {string} [pageToken]
- * @returns {Promise<{ rows: Row[], next?: string, plan?: { index?: string, rowsRead: number } }>}
- */
+/** @param {Collection} info @param {Values} search @param {string} [pageToken] @returns {Promise<Rows>} */
 async function fetchPage({ name: collection, sortKey }, search, pageToken) {
   const { id, filter, orderBy, start, end, reverse } = search;
   if (isQuery(search) && (start || end || reverse)) throw new Error('In a query, filter and order by the field "sort" instead.');
@@ -55,7 +43,7 @@ async function fetchPage({ name: collection, sortKey }, search, pageToken) {
   const params = query({ keys: "true", view: "stored", pageSize: "50", pageToken, start, end, reverse });
   const text = await (isQuery(search)
     ? runQuery(collection, search, { pageSize: 50, pageToken, explain: true })
-    : fetchText({ method: "GET", path: `${target(collection, id)}?${params}` }));
+    : get(`${target(collection, id)}?${params}`));
   const page = JSON.parse(text);
   const rows = items(text).map((item, index) => ({
     key: { collection, id: page.items[index].id, sort: page.items[index].sort ?? undefined },
@@ -70,7 +58,7 @@ function cell(text) {
   return text && div(`clip ${/^[[{]/.test(text) ? "muted" : "literal"}`, code(shorten(text, 120)));
 }
 
-/** @param {Row[]} rows @param {() => unknown} changed */
+/** @param {Row[]} rows @param {Action} changed */
 function documentTable(rows, changed) {
   const sorted = rows.some((row) => row.key.sort);
   const names = [...new Set(rows.flatMap((row) => [...row.fields.keys()]))]
@@ -82,9 +70,9 @@ function documentTable(rows, changed) {
   return table("Documents", [sorted ? "Id / sort key" : "Id", ...names.map((name) => shorten(name, 40))], cells, "No documents.");
 }
 
-/** The results of one search. `reload` fetches them. @param {Collection} collection @param {Search} search */
+/** The results of one search. `reload` fetches them. @param {Collection} collection @param {Values} search */
 export function results(collection, search) {
-  const [list, pager, count] = [div("", h("p", { class: "empty" }, "Loading…")), div("row"), muted()];
+  const [list, pager, count] = [div("", empty("Loading…")), div("row"), muted()];
   /** @type {string[]} The page tokens that led to the current page. */
   let trail = [];
 
@@ -92,8 +80,8 @@ export function results(collection, search) {
   async function show(tokens) {
     const { rows, next, plan } = await fetchPage(collection, search, tokens.at(-1));
     trail = tokens;
-    patch(list, rows.length || !next ? documentTable(rows, reload) : div("empty", "No match so far. The search continues on the next page."));
-    patch(pager, plan && muted(`Read ${plural(plan.rowsRead, "row")} ${plan.index ? `of ${plan.index}` : "without an index"}`),
+    patch(list, rows.length || !next ? documentTable(rows, reload) : empty("No match so far. The search continues on the next page."));
+    patch(pager, plan && muted(`Read ${plural(plan.rowsRead, "row")} ${plan.index ? `of ${plan.index}` : "without an index"}`, plan.sorted && ", and sorted the matches"),
       muted(`Page ${trail.length + 1}`),
       button("Previous", () => show(trail.slice(0, -1)), { disabled: !trail.length }),
       button("Next", () => next && show([...trail, next]), { disabled: !next }));
@@ -107,4 +95,22 @@ export function results(collection, search) {
   }
 
   return { element: div("results", list, div("bar", count, pager)), reload };
+}
+
+/** Like `results`, for an aggregate. @param {Collection} collection @param {Values} search */
+export function groups({ name }, { id, filter, scan, ...search }) {
+  const [element, groupBy, columns] = [div("results", empty("Loading…")), split(search.groupBy), split(search.select)];
+  const select = Object.fromEntries(columns.map((column, index) => {
+    const [, kind = column, field = true] = /^(\w+)\((.+)\)$/.exec(column) ?? [];
+    return [index, { [kind]: field }];
+  }));
+  /** @param {string} item */
+  function row(item) {
+    const [group, values] = [...members(item).values()].map(members);
+    return [...groupBy.map((path) => group.get(path)), ...columns.map((_, index) => values.get(`${index}`))].map(cell);
+  }
+  const reload = () => post(`${target(name, id)}:aggregate`, JSON.stringify({ filter, scan: Boolean(scan), groupBy, select }))
+    .then((text) => table("Groups", [...groupBy, ...columns], items(text).map(row)), (error) => div("pad", failure(error)))
+    .then((result) => patch(element, result));
+  return { element, reload };
 }

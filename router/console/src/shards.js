@@ -1,9 +1,6 @@
 // The shard map: one cell per shard. It is a single tab stop; arrow keys move within it.
-/** @import { Shard } from "./types.js" */
-import { div, h } from "./dom.js";
-import { bytes, number, words } from "./format.js";
 import { live } from "./live.js";
-import { badge, button, card, code, dialog, facts, muted, tone } from "./ui.js";
+import { badge, button, bytes, card, code, dialog, div, facts, h, muted, number, tone, words } from "./ui.js";
 
 let current = 0;
 

@@ -1,15 +1,14 @@
 // Reads and writes single documents as text. It uses the batch routes, which reach ids such as ".." that a browser
 // removes from a path, and can write a document back with its exact expiry time.
-/** @import { Key, Stored } from "./types.js" */
-import { ApiError, fetchText, query } from "./api.js";
+import { ApiError, post, query } from "./api.js";
 import { items, members } from "./json.js";
 
-/** @param {string} collection */
-export const collectionPath = (collection) => `/v1/${encodeURIComponent(collection)}`;
+/** @param {string} collection @param {string} [id] */
+export const target = (collection, id) => `/v1/${encodeURIComponent(collection)}${id ? `/${encodeURIComponent(id)}` : ""}`;
 
 /** Returns the text of the only item. @param {string} collection @param {string} verb @param {string} body */
 async function batch(collection, verb, body) {
-  const [item] = items(await fetchText({ method: "POST", path: `${collectionPath(collection)}:${verb}`, body }));
+  const [item] = items(await post(`${target(collection)}:${verb}`, body));
   const { problem } = JSON.parse(item);
   if (problem) throw new ApiError(problem);
   return item;
@@ -27,7 +26,7 @@ export async function load({ collection, id, sort }) {
  * @param {Key} key An empty id is generated. @param {string} text @param {string} ttl @param {Stored} [base]
  */
 export function save({ collection, id, sort }, text, ttl, base) {
-  if (!id) return fetchText({ method: "POST", path: `${collectionPath(collection)}?${query({ ttl })}`, body: text });
+  if (!id) return post(`${target(collection)}?${query({ ttl })}`, text);
   const condition = base ? { ifMatch: base.etag } : { ifAbsent: true };
   const write = base && !ttl
     ? JSON.stringify({ restore: { record: { id, sort, text, expires: base.expires }, ...condition } })
@@ -41,9 +40,8 @@ export const remove = ({ collection, id, sort }, base) =>
 
 /** Deletes the documents of an id in a collection, and returns their number. @param {string} collection @param {string} id */
 export async function removeAll(collection, id) {
-  const path = `${collectionPath(collection)}/${encodeURIComponent(id)}:deleteAll`;
   for (let total = 0; ;) {
-    const { deleted, done } = JSON.parse(await fetchText({ method: "POST", path }));
+    const { deleted, done } = JSON.parse(await post(`${target(collection, id)}:deleteAll`));
     total += deleted;
     if (done) return total;
   }

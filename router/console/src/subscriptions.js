@@ -1,22 +1,19 @@
 // The subscriptions page: each subscription with its backlog.
-/** @import { Page, Subscription } from "./types.js" */
-import { admin, hasStatus, may, query } from "./api.js";
-import { div, h, patch } from "./dom.js";
-import { bytes, duration, number, plural } from "./format.js";
-import { polled, watch } from "./live.js";
-import { badge, button, card, code, dialog, facts, heading, muted, table } from "./ui.js";
+import { admin, hasStatus, may } from "./api.js";
+import { link } from "./collections.js";
+import { BRIEFLY, loaded, polled, watch } from "./live.js";
+import { badge, button, bytes, card, code, dialog, duration, facts, h, heading, muted, number, patch, plural, table } from "./ui.js";
 
 /** A backlog takes a request to every shard, so only one page of them is loaded. */
 const PAGE_SIZE = 20;
 
 /** @param {Subscription} subscription @returns {Promise<Subscription>} */
 const withBacklog = (subscription) =>
-  admin("GET", `subscriptions/${encodeURIComponent(subscription.name)}`, undefined, { "borough-timeout-ms": "4000" })
+  admin("GET", `subscriptions/${encodeURIComponent(subscription.name)}`, undefined, BRIEFLY)
     .catch((error) => (hasStatus(error, 404, 503, 504) ? subscription : Promise.reject(error)));
 
 /** @param {string} collection */
-const collectionLink = (collection) =>
-  (may("read") ? h("a", { href: `#documents?${query({ collection })}` }, collection) : collection);
+const collectionLink = (collection) => (may("read") ? h("a", { href: link(collection) }, collection) : collection);
 
 /** @param {Subscription} subscription */
 function state({ backlog }) {
@@ -66,7 +63,7 @@ export function subscriptions(root, params, signal) {
   function render() {
     if (signal.aborted) return;
     list.poll();
-    const { total = 0, items = [] } = list.value ?? {};
+    const total = list.value?.total ?? 0;
     const columns = ["Name", "State", "Collection", "Backlog", "Leased", "Not due", "Oldest", "Dead letters"];
     const pages = [
       start > 0 && pageLink("Previous", Math.max(0, start - PAGE_SIZE)), start + PAGE_SIZE < total && pageLink("Next", start + PAGE_SIZE),
@@ -74,7 +71,7 @@ export function subscriptions(root, params, signal) {
     patch(root,
       heading("Subscriptions", ["Events that workers have not acknowledged. Manage them with ", code("borough subscription")]),
       card("Backlogs", list.value && [muted(plural(total, "subscription")), pages],
-        list.value ? table("Subscriptions", columns, items.map(row), "No subscriptions.") : div("empty", list.error || "Loading…")));
+        loaded(list, ({ items }) => table("Subscriptions", columns, items.map(row), "No subscriptions."))));
   }
 
   watch(render, signal);

@@ -1,13 +1,12 @@
 // The tokens page: lists, creates and revokes bearer tokens.
-/** @import { Page, Token } from "./types.js" */
 import { admin, session } from "./api.js";
-import { div, h, patch, replace } from "./dom.js";
-import { time } from "./format.js";
-import { ask, badge, button, checkbox, code, copyable, dialog, field, form, heading, muted, submit, table, toast } from "./ui.js";
+import {
+  amount, ask, badge, button, caution, checkbox, code, copyable, dialog, div, field, form, h, heading, muted, patch, replace, submit, table, time, toast,
+} from "./ui.js";
 
 const RIGHTS = ["read", "write", "admin"];
 
-/** @param {() => unknown} changed */
+/** @param {Action} changed */
 function createToken(changed) {
   const element = dialog("New token", form(
     async (values) => {
@@ -19,12 +18,12 @@ function createToken(changed) {
         ttl: values.days ? `${values.days}d` : undefined,
       });
       element.close();
-      dialog("Token created", h("p", { class: "notice warn" }, "Copy it now. It cannot be shown again."), copyable("Token", token));
+      dialog("Token created", caution("Copy it now. It cannot be shown again."), copyable("Token", token));
       await changed();
     },
     div("fields",
       field("Name", "name", { required: true }),
-      field("Expire after (days)", "days", { type: "number", min: 1, value: 90, placeholder: "Never" })),
+      amount("Expire after (days)", "days", "Never", 90)),
     h("fieldset", { class: "row" }, h("legend", {}, "Rights"), RIGHTS.map((right) => checkbox(right, right, right === "read"))),
     div("fields",
       field("Collections, comma-separated", "collections", { placeholder: "All" }),
@@ -32,7 +31,7 @@ function createToken(changed) {
     div("row end", submit("Create"))));
 }
 
-/** @param {Token} token @param {() => unknown} changed */
+/** @param {Token} token @param {Action} changed */
 function tokenRow({ name, rights, collections, partition, created, expires, source }, changed) {
   const effect = name === session.identity?.name ? "You are signed in with this token." : "Its users lose access within seconds.";
   const revoke = () => ask(`Revoke ${name}?`, effect, submit("Revoke", "danger"), async () => {
@@ -61,7 +60,7 @@ export async function tokens(root) {
   }
   replace(root,
     heading("Tokens", "Changes reach all routers without a restart", button("New token", () => createToken(load), { class: "primary" })),
-    !session.identity?.tokensRequired && h("p", { class: "notice warn" },
+    !session.identity?.tokensRequired && caution(
       "This cluster accepts requests without a token. Create an admin token, then run ", code("borough auth require"), "."),
     list);
   await load();

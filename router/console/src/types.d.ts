@@ -1,30 +1,35 @@
 // The API's JSON types, as far as the console reads them. Used only by the type checker.
+// They are global, so that the served files need no imports for them.
 
-export type Child = Node | string | number | false | null | undefined | Child[];
-export type Props = Record<string, string | number | boolean | undefined | ((event: any) => unknown)>;
+type Child = Node | string | number | false | null | undefined | Child[];
+type Props = Record<string, string | number | boolean | undefined | ((event: any) => unknown)>;
+type Values = Record<string, string>;
+type Action = () => unknown;
+type Submit = (values: Values) => unknown;
+interface Polled<T> { value?: T; error: string; poll(): Promise<void> }
 
 /** Renders a page into `root`. The signal is aborted when the user leaves it. */
-export type Page = (root: HTMLElement, params: URLSearchParams, signal: AbortSignal) => void | Promise<void>;
+type Page = (root: HTMLElement, params: URLSearchParams, signal: AbortSignal) => void | Promise<void>;
 
-export interface Request { method: string; path: string; headers?: Record<string, string>; body?: string }
-export interface Problem { status: number; type?: string; detail: string; outcome?: string }
-export interface Key { collection: string; id: string; sort?: string }
-export interface Stored { text: string; etag: string; expires?: string }
-export interface Collection {
+interface Call { method: string; path: string; headers?: Record<string, string>; body?: string }
+interface Problem { status: number; type?: string; detail: string; outcome?: string }
+interface Key { collection: string; id: string; sort?: string }
+interface Stored { text: string; etag: string; expires?: string }
+interface Collection {
   name: string; sortKey?: boolean; defaultTtl?: string; requirePreconditions?: boolean;
-  maxBytes?: number; maxPartitionBytes?: number;
+  maxBytes?: number; maxPartitionBytes?: number; rules?: Values;
 }
-export interface Index {
-  name: string; unique?: boolean; scope?: string; state: string;
-  fields: { field: string; ignoreCase?: boolean; array?: boolean; descending?: boolean }[];
+interface Index {
+  name: string; unique?: boolean; scope?: string; where?: string; state: string;
+  fields: { field: string; type?: string; ignoreCase?: boolean; array?: boolean; descending?: boolean }[];
 }
-export interface HotKey extends Key { nodes: number[]; readsPerSecond: number; writesPerSecond: number }
+interface HotKey extends Key { nodes: number[]; readsPerSecond: number; writesPerSecond: number }
 
-export interface Grant { rights: string[]; collections?: string[]; partition?: string }
-export interface Identity { name: string; rights: string[]; grants: Grant[]; tokensRequired: boolean }
-export interface Token extends Grant { name: string; created?: string; expires?: string; source: string }
+interface Grant { rights: string[]; collections?: string[]; partition?: string }
+interface Identity { name: string; rights: string[]; grants: Grant[]; tokensRequired: boolean }
+interface Token extends Grant { name: string; created?: string; expires?: string; source: string }
 
-export interface Cluster {
+interface Cluster {
   clusterId: string;
   replicationFactor: number;
   nodes: ClusterNode[];
@@ -36,36 +41,42 @@ export interface Cluster {
   conditions?: Condition[];
 }
 
-export interface Standby { state: string; primary: string; cut: number; timeMs: number; lagSeconds?: number }
-export interface Condition { kind: string; severity: string; subject: string; message: string; remedy: string }
-export interface Finding { check: string; level: string; problem?: string; fix?: string }
-export interface ClusterEvent { timeMs: number; kind: string; severity?: string; message: string }
+interface Standby { state: string; primary: string; cut: number; timeMs: number; lagSeconds?: number }
+interface Condition { kind: string; severity: string; subject: string; message: string; remedy: string }
+interface Finding { check: string; level: string; problem?: string; fix?: string }
+interface ClusterEvent { timeMs: number; kind: string; severity?: string; message: string }
 
-export interface Subscription {
+interface Subscription {
   name: string; collection: string; types: string[]; maxAttempts: number | null; deadLetters: string | null;
   retryDelay: string; whenFull: string; consumers?: string[]; notBefore?: string;
   backlog?: { events: number; bytes: number; leased: number; oldest: string | null; missing: number; unavailableShards: number; waiting?: number };
 }
 
-export interface ClusterNode {
+interface ClusterNode {
   id: number; addr: string; zone: string; version: string; state: string;
   replicas: number; leaders: number; bytes: number; diskFreeBytes: number; cache: { hitRatio: number };
 }
 
-export interface Shard {
+interface Shard {
   id: number; range: string[]; leader: number | null; replicas: number[]; learners: number[]; state: string;
   keys: number; bytes: number; appliedIndex: number; readsPerSecond: number; writesPerSecond: number;
 }
 
-export interface Operation {
+interface Operation {
   id: string; kind: string; state: string; node?: number; waits?: string; moves?: Move[];
   movesDone: number; movesTotal: number; bytesDone: number; bytesTotal: number; startedMs: number; endedMs?: number;
 }
 
-export interface Move {
+interface Move {
   shard: number | null; from: number | null; to: number | null; bytes: number; step: string; waits?: string;
 }
 
-export interface Share { replicas: number; leaders: number }
-export interface Plan { moves: Move[]; transfers: number; bytes: number; nodes: { id: number; before: Share; after: Share }[] }
-export interface Sample { reads?: number; writes?: number; errors?: number; p99?: number }
+interface Share { replicas: number; leaders: number }
+interface Plan { moves: Move[]; transfers: number; bytes: number; nodes: { id: number; before: Share; after: Share }[] }
+interface Sample { reads?: number; writes?: number; errors?: number; p99?: number }
+interface Scrape { process: string; at: number; errors: number; buckets: Map<number, number> }
+
+interface Draft { method: string; path: string; headers: string; body: string; status?: number }
+interface Row { key: Key; fields: Map<string, string> }
+interface Rows { rows: Row[]; next?: string; plan?: { index?: string; rowsRead: number; sorted?: boolean } }
+interface QueryShape { collection: string; shape: string; requests: number; totalMs: number; advice?: string }

@@ -1,7 +1,9 @@
 // Components shared by the pages.
-/** @import { Child, Props } from "./types.js" */
 import { byId, div, h, replace, svg } from "./dom.js";
 import { number, words } from "./format.js";
+
+export * from "./dom.js";
+export * from "./format.js";
 
 const ROWS_MAX = 500;
 const TONES = {
@@ -22,6 +24,15 @@ export const muted = (...children) => h("span", { class: "muted" }, children);
 
 /** @param {Child[]} children */
 export const code = (...children) => h("code", {}, children);
+
+/** @param {Child[]} children */
+export const empty = (...children) => div("empty", children);
+
+/** @param {Child[]} children */
+export const caution = (...children) => h("p", { class: "notice warn" }, children);
+
+/** @param {string} text */
+export const warning = (text) => h("p", { class: "notice warn", role: "alert" }, text);
 
 /** @param {string} d */
 export const icon = (d) => svg("svg", { class: "icon", viewBox: "0 0 24 24", "aria-hidden": "true" }, svg("path", { d }));
@@ -49,7 +60,7 @@ export function toast(text) {
   toastTimer = window.setTimeout(() => replace(byId("toast")), 6000);
 }
 
-/** Runs one action at a time per form or button, and shows its error. @param {Event} event @param {() => unknown} action */
+/** Runs one action at a time per form or button, and shows its error. @param {Event} event @param {Action} action */
 async function act(event, action) {
   event.preventDefault();
   const source = /** @type {HTMLElement} */ (event.currentTarget);
@@ -68,14 +79,14 @@ async function act(event, action) {
   }
 }
 
-/** @param {Child} label @param {() => unknown} action @param {Props} props */
+/** @param {Child} label @param {Action} action @param {Props} props */
 export const button = (label, action, props = {}) =>
   h("button", { type: "button", onclick: (event) => act(event, action), ...props }, label);
 
 /** @param {string} label */
 export const submit = (label, style = "primary") => h("button", { class: style }, label);
 
-/** Ctrl+Enter also submits. @param {(values: Record<string, string>) => unknown} action @param {Child[]} children */
+/** Ctrl+Enter also submits. @param {Submit} action @param {Child[]} children */
 export function form(action, ...children) {
   const element = h("form", { autocomplete: "off", spellcheck: "false", autocapitalize: "off" }, children, div("errors"));
   const values = () => Object.fromEntries([...new FormData(element)].map(([name, value]) => [name, String(value)]));
@@ -92,13 +103,16 @@ export const labelled = (label, control, style = "") => h("label", { class: `fie
 /** @param {string} label @param {string} name @param {Props} props */
 export const field = (label, name, props = {}, style = "") => labelled(label, h("input", { name, ...props }), style);
 
+/** @param {string} label @param {string} name @param {string} placeholder @param {number} [value] */
+export const amount = (label, name, placeholder, value) => field(label, name, { type: "number", min: 1, placeholder, value });
+
 /** @param {string} label @param {string} name */
 export const checkbox = (label, name, checked = false) =>
   h("label", { class: "check" }, h("input", { type: "checkbox", name, checked, value: "true" }), label);
 
-/** @param {string} name @param {string[]} columns @param {Child[][]} rows @param {string} empty */
-export function table(name, columns, rows, empty = "None.") {
-  if (!rows.length) return h("p", { class: "empty" }, empty);
+/** @param {string} name @param {string[]} columns @param {Child[][]} rows @param {string} none */
+export function table(name, columns, rows, none = "None.") {
+  if (!rows.length) return empty(none);
   const body = rows.slice(0, ROWS_MAX).map((cells) => {
     const row = h("tr", {}, cells.map((cell) => h("td", {}, cell)));
     row.dataset.key = row.cells[0].textContent;
@@ -107,7 +121,7 @@ export function table(name, columns, rows, empty = "None.") {
   const head = h("tr", {}, columns.map((column) => h("th", { scope: "col" }, column)));
   return h("div", { class: "scroll", tabindex: 0, role: "group", "aria-label": name },
     h("table", {}, h("thead", {}, head), h("tbody", {}, body)),
-    rows.length > ROWS_MAX && h("p", { class: "empty" }, `The first ${ROWS_MAX} of ${number(rows.length)} rows.`));
+    rows.length > ROWS_MAX && empty(`The first ${ROWS_MAX} of ${number(rows.length)} rows.`));
 }
 
 /** @param {Record<string, Child>} values */
@@ -129,7 +143,7 @@ export function dialog(title, ...children) {
 /**
  * A dialog with a form, which closes when the action succeeds.
  * @param {string} title @param {Child} content @param {HTMLElement} confirm
- * @param {(values: Record<string, string>) => unknown} action
+ * @param {Submit} action
  */
 export function ask(title, content, confirm, action) {
   const element = dialog(title, form(async (values) => {

@@ -114,7 +114,7 @@ test("queries and counts use an index created in the console", async (t) => {
   await user.sees("1 document");
   await user.sees("Read 3 rows of byPrice");
   await user.press("Indexes");
-  await user.seesRow(/byPrice price ready/);
+  await user.seesRow(/byPrice price:number ready/);
   for (const button of ["Delete…", "Delete"]) await user.press(button);
   await user.sees("A filter needs an index");
 });
@@ -130,6 +130,43 @@ test("an index can ignore the case of one field, with a warning if another does 
   await user.press("Close");
   await user.press("Indexes");
   await user.seesRow(/byEmail org, email:ignore-case/);
+});
+
+test("aggregates, sorted scans and the index that they lack", async (t) => {
+  await cluster.call("PUT", "/admin/v1/collections/sales", {});
+  for (const [id, total] of [0.2, 0.1, 7].entries()) await cluster.call("PUT", `/v1/sales/s${id}`, { total, shop: id < 2 ? "a" : "secret" });
+  const user = await visit(t, cluster, { hash: "#documents?collection=sales" });
+  await user.signIn();
+  await user.submit({ "Group by": "shop", Compute: "count, sum(total)" }, "Search");
+  await user.seesRow(/^a 2 0\.3$/);
+  await user.press("Scan without an index", "checkbox");
+  await user.submit({ "Group by": "", Compute: "", Filter: 'shop = "secret"', "Order by": "total" }, "Search");
+  await user.sees("and sorted the matches");
+  await user.press("Health", "link");
+  await user.seesRow(/sales: shop = \? ORDER BY total.*needs an index on \(shop, total\)/);
+  assert.equal(await user.top.getByText("secret").count(), 0);
+});
+
+test("rules, partial indexes on times, and removing a TTL", async (t) => {
+  await cluster.call("PUT", "/admin/v1/collections/wallets", {});
+  await cluster.call("PUT", "/v1/wallets/w?ttl=1h", { balance: 1 });
+  const user = await visit(t, cluster, { hash: "#documents?collection=wallets" });
+  await user.signIn();
+  await user.press("Rules");
+  await user.submit({ "Conditions that every write must meet, by name": '{"solvent": "balance >= 0"}' }, "Save");
+  await user.dialogsClosed();
+  await user.press("w");
+  await user.press("Never expire", "checkbox");
+  await user.submit({ Document: '{"balance": -1}' }, "Save");
+  await user.sees("solvent");
+  await user.submit({ Document: '{"balance": 2}' }, "Save");
+  await user.dialogsClosed();
+  assert.equal((await cluster.fetch("HEAD", "/v1/wallets/w")).headers.get("borough-expires"), null);
+  await user.press("Indexes");
+  await user.submit({ Name: "open", Fields: '.at["a,b:c"]:timestamp', "Only documents where": "balance > 0" }, "Create index");
+  await user.dialogsClosed();
+  await user.press("Indexes");
+  await user.seesRow(/a,b:c.*:timestamp where balance > 0/);
 });
 
 test("sizes are shown, and a quota refuses a document", async (t) => {
