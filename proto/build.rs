@@ -35,6 +35,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".borough.v1.Op.action.delete_all")
         .boxed(".borough.v1.Op.options")
         .boxed(".borough.v1.IndexScan.select")
+        .boxed(".borough.v1.IndexScanReply.groups")
         .boxed(".borough.v1.Unit.step")
         .boxed(".borough.v1.UnitReply.step")
         .boxed(".borough.v1.UnitReply.leases")

@@ -2,6 +2,7 @@
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+mod aggregate;
 mod apply;
 mod backup;
 mod bench;
@@ -17,6 +18,7 @@ mod subscriptions;
 pub(crate) mod time;
 mod watch;
 
+pub use aggregate::AggregateArgs;
 pub use apply::ApplyArgs;
 pub use backup::{
     BackupArgs, BackupCommand, BackupSource, BucketArgs, Expiry, NodeAccess, RecoverArgs, RestoreArgs,
@@ -149,6 +151,8 @@ pub enum Command {
     Query(QueryArgs),
     /// Count documents exactly
     Count(CountArgs),
+    /// Print counts, sums, averages and extremes, by group
+    Aggregate(AggregateArgs),
     Import(ImportArgs),
     Export(ExportArgs),
     /// Move in from a running PostgreSQL

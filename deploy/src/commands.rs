@@ -7,6 +7,7 @@ use borough_client::Client;
 
 use crate::cli::Target;
 
+pub mod aggregate;
 pub mod apply;
 pub mod backup;
 pub mod bench;

@@ -27,7 +27,7 @@ use borough_launch::plain_http;
 pub use borough_launch::{local_cluster, process};
 use cli::{Cli, ClusterCommand, Command};
 use commands::{
-    apply, backup, bench, cert, check, cluster, collections, dev, doctor, documents, events, generate,
+    aggregate, apply, backup, bench, cert, check, cluster, collections, dev, doctor, documents, events, generate,
     hot_keys, import, indexes, operations, pid1, query, rollback, sink, status, subscriptions, tokens, watch,
 };
 use exit::Failure;
@@ -171,6 +171,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Subscription(command) => failing(subscriptions::run(command)),
         Command::Query(args) => failing(query::run(args)),
         Command::Count(args) => failing(documents::count(args)),
+        Command::Aggregate(args) => failing(aggregate::run(args)),
         Command::Watch(args) => failing(watch::run(args)),
         Command::Get(args) => failing(documents::get(args)),
         Command::Put(args) => failing(documents::put(args)),

@@ -1,4 +1,4 @@
-//! JSON types of `GET /admin/v1/hot-keys` and `GET /admin/v1/diagnostics`.
+//! JSON types of `GET /admin/v1/hot-keys`, `GET /admin/v1/query-shapes` and `GET /admin/v1/diagnostics`.
 
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +35,37 @@ pub struct HotKey {
     pub nodes: Vec<u64>,
     pub reads_per_second: f64,
     pub writes_per_second: f64,
+}
+
+/// The queries and aggregates that have recently scanned or sorted, as one router has seen them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct QueryShapes {
+    /// The greatest `totalMs` first.
+    pub items: Vec<QueryShape>,
+}
+
+/// Requests that differ only in their values.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct QueryShape {
+    pub collection: String,
+    /// The filter with `?` for each value, and the order or the groups.
+    pub shape: String,
+    /// The documents were read without an index.
+    pub scanned: bool,
+    /// The nodes sorted the matches.
+    pub sorted: bool,
+    pub requests: u64,
+    pub rows_read: u64,
+    pub total_ms: u64,
+    /// The index to create, if one would help.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
+    pub advice: Option<String>,
 }
 
 /// What `borough doctor` checks besides the cluster status.

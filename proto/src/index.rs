@@ -1,5 +1,6 @@
 //! Secondary indexes: what may be defined, how documents become rows, and which rows a query reads.
 
+pub mod aggregate;
 pub(crate) mod arrays;
 mod case_folding;
 pub mod conflict;

@@ -134,6 +134,20 @@ pub const SORT_ROWS_MAX: u64 = 1_000_000;
 pub const SORT_BYTES_READ_MAX: u64 = 1 << 30;
 /// The bytes of a sorted row's values that a page token can hold.
 pub const SORT_RANK_BYTES_MAX: usize = 4096;
+/// Most fields in the `groupBy` of an aggregate.
+pub const GROUP_FIELDS_MAX: usize = 8;
+/// Most values in its `select`.
+pub const AGGREGATE_SELECT_MAX: usize = 16;
+/// Longest name of one, in bytes.
+pub const AGGREGATE_NAME_BYTES_MAX: usize = 160;
+/// Most groups of an aggregate.
+pub const GROUPS_MAX: usize = 10_000;
+/// Their memory, and also their JSON.
+pub const AGGREGATE_BYTES_MAX: usize = 16 << 20;
+/// Longest JSON of a value that an aggregate groups by or compares.
+pub const AGGREGATE_VALUE_BYTES_MAX: usize = 16 << 10;
+/// Places on either side of the point that the terms of a sum may use. Every double fits.
+pub const SUM_PLACES_MAX: i32 = 400;
 /// Most indexes of a collection that have an array field.
 pub const ARRAY_INDEXES_MAX: usize = 4;
 /// Most distinct elements of an indexed array.

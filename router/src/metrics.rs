@@ -35,7 +35,7 @@ routes! {
     Get = "get", Put = "put", Post = "post", Patch = "patch", Delete = "delete", List = "list",
     BatchGet = "batch_get", BatchWrite = "batch_write", Transact = "transact", Watch = "watch",
     Add = "add", Update = "update", DeleteAll = "delete_all",
-    Count = "count", Pull = "pull", Lease = "lease", Admin = "admin", Other = "other",
+    Count = "count", Aggregate = "aggregate", Pull = "pull", Lease = "lease", Admin = "admin", Other = "other",
 }
 
 struct PerRoute {
@@ -70,6 +70,7 @@ impl Route {
             | Self::Update
             | Self::DeleteAll
             | Self::Count
+            | Self::Aggregate
             | Self::Lease => Class::Data,
             Self::Watch | Self::Pull => Class::Waiting,
             Self::Admin | Self::Other => Class::Control,

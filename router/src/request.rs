@@ -34,7 +34,7 @@ use crate::{audit, fair, overload, rate, request_log};
 /// panics: what goes wrong is a problem with an outcome (I9).
 pub async fn handle(app: &Arc<App>, request: Request<Body>, overflow: bool) -> Response {
     let arrived = Instant::now();
-    let (head, mut body) = request.into_parts();
+    let (mut head, mut body) = request.into_parts();
     let _place = app.begin_request();
     let mut extra = HeaderMap::new();
     let target;
@@ -45,6 +45,9 @@ pub async fn handle(app: &Arc<App>, request: Request<Body>, overflow: bool) -> R
         }
         Err(refusal) => Err(refusal),
     };
+    if matches!(routed, Ok((Target::Query { .. } | Target::Aggregate { .. }, _))) {
+        head.extensions.insert(request_log::ShapeSlot::default());
+    }
     let spec = routed.as_ref().ok().map(|&(_, spec)| spec);
     let route = spec.map_or(Route::Other, |spec| spec.label);
     let (answer, span) = {

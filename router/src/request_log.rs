@@ -1,31 +1,51 @@
 //! Logs slow and failed requests, and starts the spans of sampled ones. Both name the route and never the
 //! path, because ids can be personal data.
 
+mod shapes;
+
 use std::num::NonZeroU32;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use axum::response::Response;
+use borough_proto::diagnostics::QueryShape;
 use borough_proto::error::Problem;
 use borough_proto::exchange::trace::{self, Context, Span, SpanKind};
 use borough_proto::http_api::headers;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use http::request::Parts;
+use tokio::time::Instant;
 
+use self::shapes::Shapes;
 use crate::metrics::Route;
 use crate::routes::Spec;
 
 const LINES_PER_SECOND: NonZeroU32 = NonZeroU32::new(10).unwrap();
 
+/// The extension in which a query leaves its shape for the log line.
+#[derive(Clone, Default)]
+pub struct ShapeSlot(OnceLock<QueryShape>);
+
 pub struct RequestLog {
     slow_after: Duration,
     limiter: DefaultDirectRateLimiter,
+    pub shapes: Shapes,
 }
 
 impl RequestLog {
     /// A zero `slow_after` logs only failures.
     pub fn new(slow_after: Duration) -> Self {
         let slow_after = if slow_after.is_zero() { Duration::MAX } else { slow_after };
-        Self { slow_after, limiter: RateLimiter::direct(Quota::per_second(LINES_PER_SECOND)) }
+        let limiter = RateLimiter::direct(Quota::per_second(LINES_PER_SECOND));
+        Self { slow_after, limiter, shapes: Shapes::default() }
+    }
+
+    /// Records that a request has scanned or sorted.
+    pub fn note_shape(&self, head: &Parts, shape: QueryShape, arrived: Instant) {
+        if let Some(slot) = head.extensions.get::<ShapeSlot>() {
+            slot.0.get_or_init(|| shape.clone());
+        }
+        self.shapes.record(shape, arrived.elapsed(), Instant::now());
     }
 
     /// Whether a finished request gets a log line.
@@ -53,6 +73,7 @@ pub fn write(
     let header = |name| response.headers().get(name)?.to_str().ok();
     let context = span.map(|span| span.0.context).or_else(|| parent(head));
     let outcome = problem.and_then(|problem| serde_json::to_value(problem.outcome).ok());
+    let shape = head.extensions.get::<ShapeSlot>().and_then(|slot| slot.0.get());
     tracing::warn!(
         request_id = head.headers.get(headers::REQUEST_ID).and_then(|id| id.to_str().ok()),
         trace_id = context.map(|context| format!("{:032x}", context.trace_id)),
@@ -63,6 +84,10 @@ pub fn write(
         shard = header(headers::SHARD),
         problem = problem.and_then(|problem| problem.kind.rsplit(':').next()),
         outcome = outcome.as_ref().and_then(|outcome| outcome.as_str()),
+        collection = shape.map(|shape| shape.collection.as_str()),
+        shape = shape.map(|shape| shape.shape.as_str()),
+        rows_read = shape.map(|shape| shape.rows_read),
+        advice = shape.and_then(|shape| shape.advice.as_deref()),
         "{}",
         if is_failure(response.status().as_u16()) { "request failed" } else { "slow request" }
     );

@@ -123,6 +123,10 @@ table! { |method|
         spec(Post, Route::List, Need::Read).collection(collection);
     Target::Query { collection, id: Some(id) } => "/v1/{collection}/{id}:query",
         spec(Post, Route::List, Need::Read).collection(collection).id(id);
+    Target::Aggregate { collection, id: None } => "/v1/{collection}:aggregate",
+        spec(Post, Route::Aggregate, Need::Read).collection(collection);
+    Target::Aggregate { collection, id: Some(id) } => "/v1/{collection}/{id}:aggregate",
+        spec(Post, Route::Aggregate, Need::Read).collection(collection).id(id);
     Target::BatchGetKeys => "/v1:batchGet", spec(Post, Route::BatchGet, Need::ReadInBody);
     Target::BatchGet { collection } => "/v1/{collection}:batchGet",
         spec(Post, Route::BatchGet, Need::ReadInBody).collection(collection);
@@ -163,6 +167,7 @@ table! { |method|
     Target::SetReplicas => "/admin/v1/cluster:setReplicas", admin(Post);
     Target::SetEngine => "/admin/v1/cluster:setEngine", admin(Post);
     Target::HotKeys => "/admin/v1/hot-keys", admin(Get);
+    Target::QueryShapes => "/admin/v1/query-shapes", admin(Get);
     Target::Diagnostics => "/admin/v1/diagnostics", admin(Get);
     Target::Findings => "/admin/v1/findings", admin(Get);
     Target::Events => "/admin/v1/events", admin(Get);

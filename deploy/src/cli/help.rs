@@ -13,7 +13,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Run Borough", &["dev", "node", "router"]),
     (
         "Read and write documents",
-        &["get", "put", "patch", "update", "delete", "delete-all", "list", "query", "count"],
+        &["get", "put", "patch", "update", "delete", "delete-all", "list", "query", "count", "aggregate"],
     ),
     ("Define collections", &["apply", "collection", "index"]),
     ("Follow changes and run jobs", &["watch", "subscription", "sink"]),

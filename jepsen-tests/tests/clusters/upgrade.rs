@@ -52,6 +52,7 @@ async fn new_features_wait_for_the_last_node() -> Result<()> {
     ensure!(refusal.contains(&format!("node {last} ")), "{refusal}");
     http.get(&indexes::path("accounts", "email")).expect(404).await?;
     check_eq!(http.document("/v1/accounts?pageSize=100").await?, before);
+    http.post("/v1/accounts:aggregate", &json!({"groupBy": ["balance"]})).expect(409).await?;
     http.get("/v1/accounts:count").expect(409).await?;
     http.post("/v1/accounts:query", &json!({"filter": "balance < 0", "scan": true})).expect(409).await?;
 

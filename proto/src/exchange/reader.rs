@@ -10,6 +10,7 @@ use super::{Answer, ForwardError, Forwarder, Why};
 use crate::error::Outcome;
 use crate::{ClusterMap, ShardId, wire};
 
+mod aggregate;
 mod query;
 mod select;
 mod snapshot;
@@ -34,6 +35,11 @@ pub trait ReadContext: Send + Sync {
 
     /// Records the rows that a node has read for a query, also if that fails later.
     fn examined(&mut self, _rows: u64) {}
+
+    /// Accounts for buffered groups. `false` ends the read as overloaded.
+    fn reserve_bytes(&self, _bytes: usize) -> bool {
+        true
+    }
 
     /// Accounts for a buffered document. `false` ends the read as overloaded.
     fn reserve(&self, _document: &wire::Document) -> bool {

@@ -7,6 +7,7 @@
 mod advice;
 mod fit;
 mod fold;
+mod masked;
 mod scope;
 mod sort;
 mod terms;

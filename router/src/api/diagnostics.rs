@@ -1,4 +1,4 @@
-//! `GET /admin/v1/hot-keys` and `GET /admin/v1/diagnostics`. Both ask every node and need no meta leader.
+//! `GET /admin/v1/hot-keys`, `query-shapes` and `diagnostics`. None of them needs a meta leader.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -72,6 +72,15 @@ pub async fn hot_keys(call: &Call<'_>) -> Result<Response, Refusal> {
     hot.items.sort_by(|a, b| rate(b).total_cmp(&rate(a)));
     hot.items.truncate(HOT_KEYS_MAX);
     Ok(json_value(StatusCode::OK, &hot))
+}
+
+/// The queries through this router that scan or sort.
+///
+/// # Errors
+/// 400 for a query.
+pub fn query_shapes(call: &Call<'_>) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    Ok(json_value(StatusCode::OK, &call.app.log.shapes.list(Instant::now())))
 }
 
 /// Collects what this router and the nodes report about themselves.

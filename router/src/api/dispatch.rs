@@ -60,6 +60,11 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
             check_post(headers)?;
             Box::pin(super::search::query(call, body, &info, id.as_deref())).await
         }
+        Target::Aggregate { collection, id } => {
+            let info = call.collection(collection).await?;
+            check_post(headers)?;
+            Box::pin(super::search::aggregate(call, body, &info, id.as_deref())).await
+        }
         Target::BatchGetKeys => {
             check_post(headers)?;
             Box::pin(batch_get::across_collections(call, body)).await
@@ -111,6 +116,7 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
         Target::SetReplicas => Box::pin(operations::set_replicas(call, body)).await,
         Target::Upgrade => Box::pin(operations::upgrade(call)).await,
         Target::HotKeys => Box::pin(diagnostics::hot_keys(call)).await,
+        Target::QueryShapes => diagnostics::query_shapes(call),
         Target::Diagnostics => Box::pin(diagnostics::diagnostics(call)).await,
         Target::Findings => Box::pin(health::findings(call)).await,
         Target::Events => Box::pin(health::events(call)).await,

@@ -22,6 +22,8 @@ pub struct Reading<'a> {
     call: &'a Call<'a>,
     pub trace: Trace,
     pub gathered: Gathered,
+    /// Rows that the nodes have read for it.
+    pub rows_read: u64,
 }
 
 impl ReadContext for Reading<'_> {
@@ -37,13 +39,21 @@ impl ReadContext for Reading<'_> {
         self.trace.note(answer);
     }
 
+    fn examined(&mut self, rows: u64) {
+        self.rows_read += rows;
+    }
+
+    fn reserve_bytes(&self, bytes: usize) -> bool {
+        self.gathered.reserve(bytes).is_ok()
+    }
+
     fn reserve(&self, document: &wire::Document) -> bool {
         self.gathered.add(std::iter::once(document)).is_ok()
     }
 }
 
 pub fn reader<'a>(call: &'a Call<'a>, map: &'a ClusterMap) -> Reader<'a, Reading<'a>> {
-    let context = Reading { call, trace: call.trace(), gathered: call.gathered() };
+    let context = Reading { call, trace: call.trace(), gathered: call.gathered(), rows_read: 0 };
     Reader { forwarder: &call.app.forwarder, map, deadline: call.deadline, context }
 }
 

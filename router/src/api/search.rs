@@ -1,10 +1,12 @@
-//! `POST /v1/{collection}:query`, in a collection or in one partition.
+//! `POST /v1/{collection}:query` and `:aggregate`, in a collection or in one partition.
 
 use axum::body::Body;
 use axum::response::Response;
+use borough_proto::diagnostics::QueryShape;
 use borough_proto::document::put_presented;
 use borough_proto::exchange::reader::Selected;
-use borough_proto::http_api::QueryRequest;
+use borough_proto::http_api::{AggregateRequest, QueryRequest};
+use borough_proto::index::aggregate::Aggregate;
 use borough_proto::index::search::Search;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::wire::CollectionInfo;
@@ -28,9 +30,7 @@ pub async fn query(
     info: &CollectionInfo,
     partition: Option<&str>,
 ) -> Result<Response, Refusal> {
-    Query::parse(call.head.uri.query(), &[])
-        .map_err(|refusal| refusal.detail("put the query in the JSON body"))?;
-    let request: QueryRequest = parse(&call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?)?;
+    let request: QueryRequest = parse(&read_body(call, body).await?)?;
     let explain = request.explain == Some(true);
     let search = Search::new(request)?;
     let plan = || search.plan(&call.app.forwarder.watch().map(), info, partition);
@@ -38,10 +38,52 @@ pub async fn query(
     let selection = planner.plan().await?;
     let map = call.map().await?;
     let mut reader = reader(call, &map);
-    let selected = reader.select(&selection).await.map_err(|error| planner.explain(error))??;
+    let selected = reader.select(&selection).await;
+    record(call, search.shape(&info.name, &selection), reader.context.rows_read);
+    let selected = selected.map_err(|error| planner.explain(error))??;
     let mut response = json(StatusCode::OK, reader.context.gathered.hold(page(&selected, explain)));
     reader.context.trace.write(response.headers_mut());
     Ok(response)
+}
+
+/// All groups of the documents that match.
+///
+/// # Errors
+/// As for [`query`].
+pub async fn aggregate(
+    call: &Call<'_>,
+    body: &mut Body,
+    info: &CollectionInfo,
+    partition: Option<&str>,
+) -> Result<Response, Refusal> {
+    let request: AggregateRequest = parse(&read_body(call, body).await?)?;
+    let aggregate = Aggregate::new(request)?;
+    let plan = || aggregate.plan(&call.app.forwarder.watch().map(), info, partition);
+    let planner = Planner { call, info, plan };
+    let plan = planner.plan().await?;
+    let map = call.map().await?;
+    let mut reader = reader(call, &map);
+    let reply = reader.aggregate(&plan).await;
+    record(call, aggregate.shape(&info.name, &plan), reader.context.rows_read);
+    let reply = reply.map_err(|error| planner.explain(error))??;
+    let text = Bytes::from(serde_json::to_vec(&reply).unwrap_or_default());
+    let mut response = json(StatusCode::OK, reader.context.gathered.hold(text));
+    reader.context.trace.write(response.headers_mut());
+    Ok(response)
+}
+
+async fn read_body(call: &Call<'_>, body: &mut Body) -> Result<Bytes, Refusal> {
+    Query::parse(call.head.uri.query(), &[])
+        .map_err(|refusal| refusal.detail("put the query in the JSON body"))?;
+    call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await
+}
+
+/// Requests that have failed count too, since the costliest ones time out.
+fn record(call: &Call<'_>, shape: Option<QueryShape>, rows_read: u64) {
+    if let Some(mut shape) = shape {
+        shape.rows_read = rows_read;
+        call.app.log.note_shape(call.head, shape, call.arrived);
+    }
 }
 
 fn page(selected: &Selected, explain: bool) -> Bytes {

@@ -72,6 +72,11 @@ pub enum Target<'a> {
         collection: Cow<'a, str>,
         id: Option<Cow<'a, str>>,
     },
+    /// `/v1/{collection}:aggregate` and `/v1/{collection}/{id}:aggregate`
+    Aggregate {
+        collection: Cow<'a, str>,
+        id: Option<Cow<'a, str>>,
+    },
     /// `/v1/{collection}:count`
     Count {
         collection: Cow<'a, str>,
@@ -134,6 +139,7 @@ pub enum Target<'a> {
     /// `/admin/v1/cluster:upgrade`
     Upgrade,
     HotKeys,
+    QueryShapes,
     Diagnostics,
     Findings,
     Events,
@@ -233,6 +239,7 @@ impl<'a> Target<'a> {
             "/admin/v1/cluster:setReplicas" => return Ok(Self::SetReplicas),
             "/admin/v1/cluster:upgrade" => return Ok(Self::Upgrade),
             "/admin/v1/hot-keys" => return Ok(Self::HotKeys),
+            "/admin/v1/query-shapes" => return Ok(Self::QueryShapes),
             "/admin/v1/diagnostics" => return Ok(Self::Diagnostics),
             "/admin/v1/findings" => return Ok(Self::Findings),
             "/admin/v1/events" => return Ok(Self::Events),
@@ -295,6 +302,11 @@ impl<'a> Target<'a> {
                     no_colon(id)?;
                     let id = Some(key(id, "id", ID_BYTES_MAX)?);
                     return Ok(Self::Query { collection: decode(collection, "collection")?, id });
+                }
+                if let Some(id) = id.strip_suffix(":aggregate") {
+                    no_colon(id)?;
+                    let id = Some(key(id, "id", ID_BYTES_MAX)?);
+                    return Ok(Self::Aggregate { collection: decode(collection, "collection")?, id });
                 }
                 let (id, size) = id.strip_suffix(":size").map_or((id, false), |id| (id, true));
                 no_colon(id)?;
@@ -387,13 +399,16 @@ impl<'a> Target<'a> {
             Some((name, "batchWrite")) => Ok(Self::BatchWrite { collection: decode(name, "collection")? }),
             Some((name, "count")) => Ok(Self::Count { collection: decode(name, "collection")? }),
             Some((name, "query")) => Ok(Self::Query { collection: decode(name, "collection")?, id: None }),
+            Some((name, "aggregate")) => {
+                Ok(Self::Aggregate { collection: decode(name, "collection")?, id: None })
+            }
             Some((name, "size")) => Ok(Self::Size { collection: decode(name, "collection")?, id: None }),
             Some((name, "pull")) => worker(name, WorkerMethod::Pull),
             Some((name, "acknowledge")) => worker(name, WorkerMethod::Acknowledge),
             Some((name, "extendLease")) => worker(name, WorkerMethod::ExtendLease),
             Some((_, method)) => Err(no_such_path(path).detail(&format!(
-                "unknown method {method:?}: collections support :batchGet, :batchWrite, :count, :query, :size, :watch, \
-                 :pull, :acknowledge and :extendLease"
+                "unknown method {method:?}: collections support :batchGet, :batchWrite, :count, :query, :aggregate, \
+                 :size, :watch, :pull, :acknowledge and :extendLease"
             ))),
         }
     }
@@ -430,7 +445,7 @@ fn outside_api(path: &str) -> Refusal {
 /// A raw `:` after an id starts a custom method.
 fn no_colon(id: &str) -> Result<(), Refusal> {
     if id.contains(':') {
-        let detail = "a `:` in an id must be percent-encoded as %3A; the only custom methods are POST :query, :add, :update and :deleteAll, and GET :list, :size";
+        let detail = "a `:` in an id must be percent-encoded as %3A; the only custom methods are POST :query, :aggregate, :add, :update and :deleteAll, and GET :list, :size";
         let refusal = Refusal::new(ProblemType::BadId, detail).field("id");
         let hint = "to watch one id, use /v1/partitions/{id}:watch";
         return Err(if id.ends_with(":watch") { refusal.detail(hint) } else { refusal });

@@ -2,7 +2,7 @@
 
 #![expect(dead_code, reason = "only their descriptions are used")]
 
-use borough_proto::diagnostics::{Diagnostics, HotKeys};
+use borough_proto::diagnostics::{Diagnostics, HotKeys, QueryShapes};
 use borough_proto::doctor::Report;
 use borough_proto::http_api::{
     ClusterEventList, ClusterStatus, Collection, CollectionList, CollectionOptions, CollectionPatch,
@@ -19,6 +19,7 @@ use super::problems::{BodyProblems, CallProblems, Problem};
     set_replicas,
     set_engine,
     hot_keys,
+    query_shapes,
     diagnostics,
     findings,
     events,
@@ -84,6 +85,11 @@ fn set_engine() {}
 #[utoipa::path(get, path = "/admin/v1/hot-keys", operation_id = "hotKeys", tag = "admin", params(Timeout),
     responses((status = 200, description = "Up to 64 keys, the busiest first.", body = HotKeys), CallProblems))]
 fn hot_keys() {}
+
+/// List the queries through this router that scan or sort
+#[utoipa::path(get, path = "/admin/v1/query-shapes", operation_id = "queryShapes", tag = "admin", params(Timeout),
+    responses((status = 200, description = "Up to 100 shapes, the costliest first.", body = QueryShapes), CallProblems))]
+fn query_shapes() {}
 
 /// Get the clocks, disks and certificates that `borough doctor` checks
 #[utoipa::path(get, path = "/admin/v1/diagnostics", operation_id = "diagnostics", tag = "admin", params(Timeout),

@@ -35,6 +35,7 @@ async fn contract() -> Result<()> {
         indexes::create(http, "articles", name, &json!({"fields": fields})).await?;
     }
     cases.run("queries return the matches in order, on every page", matches_in_order(http)).await;
+    cases.run("aggregates, and the shapes that scan", super::aggregate::run(http)).await;
     cases.run("a feed reads little more than its page", feed(http)).await;
     cases.run("a node merges its shards, from a cache that follows writes", super::cost::run(cluster)).await;
     cases.run("GET and :count take IN and elements", in_urls(http)).await;
@@ -329,6 +330,7 @@ async fn lifecycle(cluster: &Cluster) -> Result<()> {
     let mut body = json!({"filter": filter, "orderBy": "time desc", "pageSize": 7});
     body["pageToken"] = query(http, "articles", &body).await?["nextPageToken"].clone();
     reshard::run(http, 0, false).await?;
+    super::aggregate::of_articles(http).await?;
     let rest = pages(http, "articles", body).await?;
     check_eq!(rest.iter().map(|item| item["document"]["time"].clone()).collect::<Vec<_>>(), all[7..]);
 

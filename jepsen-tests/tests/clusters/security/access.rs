@@ -68,6 +68,8 @@ fn cases(method: &str, path: &str) -> Result<Vec<(Need, Value)>> {
         }
         ("post", ":query") => (ReadAll, json!({"totalSize": true, "explain": true})),
         ("post", "/{id}:query") => (Read, json!({"totalSize": true, "explain": true})),
+        ("post", ":aggregate") => (ReadAll, json!({"groupBy": ["n"]})),
+        ("post", "/{id}:aggregate") => (Read, json!({"groupBy": ["n"]})),
         ("post", "/v1:batchGet") => (Read, json!({"keys": [{"collection": "{collection}", "id": "42"}]})),
         ("post", ":batchGet") => (Read, json!({"ids": ["42"]})),
         ("post", ":batchWrite") => {

@@ -2,6 +2,7 @@
 
 use super::sort::Sorter;
 use crate::index::Invalid;
+use crate::index::aggregate::Groups;
 use crate::index::path::Found;
 use crate::index::row::Source;
 use crate::wire;
@@ -12,6 +13,7 @@ use crate::wire;
 #[non_exhaustive]
 pub enum Fold {
     Sort(Sorter),
+    Aggregate(Groups),
 }
 
 impl Fold {
@@ -20,6 +22,9 @@ impl Fold {
     /// # Errors
     /// When it is malformed or past the limits.
     pub fn of(scan: &wire::IndexScan, select: &wire::Select) -> Result<Option<Self>, Invalid> {
+        if let Some(aggregate) = &select.aggregate {
+            return Ok(Some(Self::Aggregate(Groups::checked(aggregate)?)));
+        }
         let Some(sort) = &select.sort else { return Ok(None) };
         Ok(Some(Self::Sort(Sorter::new(sort.clone(), scan.limit_bytes, select.ranks_only)?)))
     }
@@ -28,6 +33,7 @@ impl Fold {
     pub fn paths(&self) -> Vec<String> {
         match self {
             Self::Sort(sorter) => sorter.paths(),
+            Self::Aggregate(groups) => groups.paths(),
         }
     }
 
@@ -35,6 +41,7 @@ impl Fold {
     pub fn skips(&self, position: &[u8]) -> bool {
         match self {
             Self::Sort(sorter) => sorter.skips(position),
+            Self::Aggregate(_) => false,
         }
     }
 
@@ -42,6 +49,7 @@ impl Fold {
     pub fn add<'a>(&mut self, document: Source<'a>, found: &[Found<'a>], whole: impl FnOnce() -> wire::Document) {
         match self {
             Self::Sort(sorter) => sorter.add(document, found, whole),
+            Self::Aggregate(groups) => groups.add(document, found),
         }
     }
 
@@ -49,6 +57,7 @@ impl Fold {
     pub fn is_full(&self) -> bool {
         match self {
             Self::Sort(_) => false,
+            Self::Aggregate(groups) => groups.is_full(),
         }
     }
 
@@ -56,6 +65,7 @@ impl Fold {
         reply.folded = true;
         match self {
             Self::Sort(sorter) => sorter.finish(reply),
+            Self::Aggregate(mut groups) => reply.groups = Some(Box::new(groups.take())),
         }
     }
 }

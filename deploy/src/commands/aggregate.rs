@@ -1,0 +1,28 @@
+//! `borough aggregate`: prints counts, sums, averages and extremes, one group per line.
+
+use anyhow::Result;
+use borough_client::{Json, Search};
+use borough_transfer::export::one_line;
+
+use crate::cli::AggregateArgs;
+use crate::commands::client;
+use crate::commands::documents::COUNT_DEADLINE;
+use crate::exit::print;
+
+/// # Errors
+/// When no index narrows the filter, or the result is past a limit.
+pub async fn run(args: AggregateArgs) -> Result<()> {
+    let client = client(&args.target)?;
+    let search: Search<Json> = match &args.partition {
+        None => client.raw(&args.collection).search(),
+        Some(id) => client.sorted(&args.collection).search_partition(id),
+    };
+    let search = search.deadline(COUNT_DEADLINE).filter(args.filter.as_deref().unwrap_or_default());
+    let search = if args.scan { search.scan() } else { search };
+    let group_by: Vec<_> = args.group_by.iter().map(String::as_str).collect();
+    let select: Vec<_> = args.select.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
+    for item in search.aggregate(&group_by, &select).await? {
+        print(&format!("{}\n", one_line(&serde_json::to_string(&item)?)))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,82 @@
+//! Runs an aggregate: merges the nodes' partial results, round by round.
+
+use super::query::too_old;
+use super::{ForwardError, ReadContext, Reader, Why, failure};
+use crate::ShardId;
+use crate::http_api::{AggregateItem, AggregateReply};
+use crate::index::Invalid;
+use crate::index::aggregate::{AggregatePlan, Groups};
+use crate::limits::{AGGREGATE_BYTES_MAX, GROUPS_MAX};
+use crate::problem::{FullProblem, ProblemKind};
+use crate::wire;
+
+/// Results that are computed before other requests get a turn.
+const CHUNK_GROUPS: usize = 128;
+
+impl<C: ReadContext> Reader<'_, C> {
+    /// All groups of an aggregate, or the problem if they are past a limit. Only the deadline bounds its work.
+    ///
+    /// # Errors
+    /// The first error of a shard; [`Why::OutdatedNode`] if a node is too old.
+    pub async fn aggregate(
+        &mut self,
+        plan: &AggregatePlan,
+    ) -> Result<Result<AggregateReply, FullProblem>, ForwardError> {
+        let (mut groups, mut reserved) = (Groups::new(plan.request.clone()), 0);
+        let mut walk = self.walk(&plan.selection)?;
+        let ask = |select: &mut wire::Select| select.aggregate = Some(plan.request.clone());
+        while let Some(replies) = self.step(&mut walk, ask).await? {
+            for reply in replies {
+                let part = *reply.groups.ok_or_else(|| too_old(ShardId(0)))?;
+                if let Some(detail) = part.refusal {
+                    return Ok(Err(FullProblem::new(ProblemKind::QUERY_TOO_COSTLY, detail)));
+                }
+                part.groups.into_iter().for_each(|group| groups.merge(group));
+                if groups.count() > GROUPS_MAX {
+                    return Ok(Err(too_large(GROUPS_MAX, "groups")));
+                }
+                if groups.bytes() > AGGREGATE_BYTES_MAX {
+                    return Ok(Err(too_large(AGGREGATE_BYTES_MAX, "bytes of groups")));
+                }
+                self.reserve_up_to(&mut reserved, groups.bytes())?;
+                tokio::task::yield_now().await;
+            }
+        }
+        let mut groups = groups.take().groups;
+        if groups.is_empty() && plan.request.group_by.is_empty() {
+            groups.push(wire::AggregateGroup::default());
+        }
+        let (mut items, mut bytes) = (Vec::with_capacity(groups.len()), 0);
+        for group in groups {
+            let item = plan.item(group);
+            bytes += json_bytes(&item);
+            if bytes > AGGREGATE_BYTES_MAX {
+                return Ok(Err(too_large(AGGREGATE_BYTES_MAX, "bytes of groups")));
+            }
+            items.push(item);
+            if items.len().is_multiple_of(CHUNK_GROUPS) {
+                self.reserve_up_to(&mut reserved, bytes)?;
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(Ok(AggregateReply { items }))
+    }
+
+    fn reserve_up_to(&self, reserved: &mut usize, bytes: usize) -> Result<(), ForwardError> {
+        if bytes > *reserved && !self.context.reserve_bytes(bytes - *reserved) {
+            let detail = "too much response data in flight (limits.answer-bytes-max)";
+            return Err(failure(ShardId(0), Why::Overloaded, detail));
+        }
+        *reserved = bytes.max(*reserved);
+        Ok(())
+    }
+}
+
+fn json_bytes(item: &AggregateItem) -> usize {
+    item.group.iter().chain(&item.values).map(|(name, value)| name.len() + value.get().len()).sum()
+}
+
+fn too_large(limit: usize, what: &str) -> FullProblem {
+    let detail = format!("gives more than {limit} {what}; narrow the filter, or group by fewer fields");
+    FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, Invalid::new("groupBy", detail).limit(limit))
+}
