@@ -1,10 +1,10 @@
 /** Watches and workers. */
 
 import assert from "node:assert/strict";
-import { PassThrough, Readable } from "node:stream";
+import { Duplex, PassThrough, Readable, Writable } from "node:stream";
 import { pipeline } from "node:stream/promises";
 import { after, test } from "node:test";
-import type { Change, Job } from "borough-client";
+import type { Change, Job, Watch } from "borough-client";
 import { startCluster } from "borough-client/testing";
 import { fails, faulty, lostReply, noReply, pass, refusal, rewritten, schema, until, type Fault } from "./faults.js";
 
@@ -75,26 +75,51 @@ test("a watch ends with its consumer, and can be read again", async () => {
   assert.equal((await take(watch, 1))[0]?.id, "d");
 });
 
-test("a pipeline ends its watch through `Readable.from`, or through a signal", async () => {
-  const through = () => new PassThrough({ objectMode: true });
-  for (const form of ["stream", "direct", "mapped"]) {
-    const [response, left] = [through(), new AbortController()];
-    response.on("close", () => left.abort());
-    let polls: AbortSignal[] | undefined = undefined;
-    const silent = faulty(cluster.url, ({ signal }) => (polls?.push(signal) ? noReply : pass), { timeoutMs: 600_000 });
-    const watch = await silent.collection("posts").watch(form === "stream" ? {} : { signal: left.signal });
-    const sent: AbortSignal[] = (polls = []);
-    const source = form === "direct" ? watch : Readable.from(watch);
-    const piped =
-      form === "stream"
-        ? pipeline(source, through(), response)
-        : pipeline(source instanceof Readable ? source.map(String) : source, response);
+const through = () => new PassThrough({ objectMode: true });
+
+test("a pipeline ends its watch when its destination is destroyed", async () => {
+  const forms: ((watch: Watch<unknown>, response: PassThrough, left: AbortController) => Promise<void>)[] = [
+    (watch, response) => pipeline(watch, response),
+    (watch, response) => pipeline(watch, response, { end: false }),
+    (watch, response) => pipeline(watch, through(), response),
+    (watch, response) => pipeline(Duplex.from(watch), response),
+    (watch, response) => pipeline(Readable.from(watch), through(), response),
+    // Node.js passes nothing back through `map`.
+    (watch, response, left) => pipeline(Readable.from(watch).map(String), response.on("close", () => left.abort())),
+  ];
+  const left = new AbortController();
+  let polls: AbortSignal[] | undefined = undefined;
+  const silent = faulty(cluster.url, ({ signal }) => (polls?.push(signal) ? noReply : pass), { timeoutMs: 600_000 });
+  const watch = await silent.collection("posts").watch({ signal: left.signal });
+  for (const form of forms) {
+    const [response, sent] = [through(), (polls = [] as AbortSignal[])];
+    const piped = form(watch, response, left);
     await until(() => sent.length > 0);
     response.destroy();
-    await piped.catch(() => undefined);
+    await assert.rejects(piped);
     await until(() => sent.every(({ aborted }) => aborted));
     assert.equal(sent.length, 1);
   }
+});
+
+test("a piped watch waits for its destination, and passes on its end and its error", async () => {
+  for (const asDuplex of [false, true]) {
+    const [stop, seen] = [new AbortController(), [] as unknown[]];
+    const watch = await posts.watch({ signal: stop.signal, pageSize: 1 });
+    for (const n of [1, 2, 3]) await posts.put(["piped", "1"], { n });
+    const write = (change: Change<{ n: number }>, _: unknown, done: () => void) => {
+      const { token } = watch;
+      setTimeout(() => {
+        if (seen.push([change.data?.n, asDuplex || token === watch.token]) === 3) stop.abort();
+        done();
+      }, 20);
+    };
+    await pipeline(asDuplex ? Duplex.from(watch) : watch, new Writable({ objectMode: true, highWaterMark: 1, write }));
+    assert.deepEqual(seen, [[1, true], [2, true], [3, true]]);
+  }
+  const faults = [pass, refusal("position-expired", 410)];
+  const expiring = await faulty(cluster.url, () => faults.shift()).collection("posts").watch();
+  await fails(pipeline(expiring, through()), "position-expired");
 });
 
 test("leases are released, extended and acknowledged", async () => {

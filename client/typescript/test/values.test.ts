@@ -159,6 +159,38 @@ test("an update keeps each element's own digits when elements come to look alike
   assert.equal(moved, `{"a":${lines([2, two])},"b":${lines([1, one])}}`);
 });
 
+test("an update refuses to guess which of two numbers that read alike it was given", async () => {
+  type Order = { bare: number[]; lines: { q: number; p: number }[] };
+  const orders = db.collection<Order>("docs");
+  const [one, two] = ["0.10000000000000000001", "0.10000000000000000002"];
+  const text = (bare: string, first = 1) => `{"bare":[${bare}],"lines":[{"q":${first},"p":${one}},{"q":2,"p":${two}}]}`;
+  const rebuilt = ({ q, p }: Order["lines"][0]) => ({ q: q + 1, p });
+  const refused: [stored: string, change: (order: Order) => unknown, field: string][] = [
+    [`${one},${two}`, (order) => order.bare.reverse(), "bare[0]"],
+    [`${one},${two}`, (order) => order.bare.shift(), "bare[0]"],
+    [`0.1,${two}`, (order) => (order.bare = order.bare.slice(1)), "bare[0]"],
+    [one, (order) => order.bare.unshift(0.1), "bare[1]"],
+    ["", (order) => (order.lines = order.lines.map(rebuilt)), "lines[0].p"],
+    ["", (order) => (order.lines = structuredClone(order.lines).reverse()), "lines[0].p"],
+    ["", (order) => order.lines.splice(1, 1, ...order.lines.slice(0, 1).map(rebuilt)), "lines[1].p"],
+  ];
+  for (const [bare, change, field] of refused) {
+    await putText("docs/doubt", text(bare));
+    const updated = orders.update("doubt", (order) => (change(order), order));
+    assert.equal((await fails(updated, "invalid-argument")).field, field);
+    assert.equal(await storedText("docs/doubt"), text(bare));
+  }
+  await putText("docs/doubt", text(`${one},${two}`));
+  await orders.update("doubt", ({ bare, lines }) => {
+    bare.push(5);
+    return { bare, lines: lines.map((line, n) => ({ ...line, q: n ? line.q : 2 })) };
+  });
+  assert.equal(await storedText("docs/doubt"), text(`${one},${two},5`, 2));
+  await putText("docs/doubt", text("1.0,1,10e-1"));
+  await orders.update("doubt", (order) => ({ ...order, bare: [...order.bare, 1] }));
+  assert.equal(await storedText("docs/doubt"), text("1.0,1,10e-1,1"));
+});
+
 test("an update keeps or replaces a revived value that JSON cannot hold, and refuses a change inside it", async () => {
   const revive = {
     tags: (tags: unknown) => new Set(tags as string[]),
