@@ -1,6 +1,7 @@
 /** Between a document's stored form and the program's: reviving fields, and writing back what did not change. */
 
-import { isObject, parseExact, parseJson, Spelling, stringifyJson } from "./json.js";
+import { remember, withDigits } from "./digits.js";
+import { isObject, parseExact, parseJson, stringifyJson } from "./json.js";
 import type { Data } from "./types.js";
 import { kindOf, lossOf } from "./values.js";
 
@@ -30,68 +31,6 @@ export function revived<D>(document: D, revive: Revive): D {
 /** JSON in which numbers are rounded as the program has seen them. */
 function seen(value: unknown): string {
   return JSON.stringify(value, (_, member: unknown) => (typeof member === "bigint" ? [`${member}`] : member));
-}
-
-/** The element as a whole, then each of its members. */
-function traits(element: unknown): string[] {
-  return [seen([element]), ...(isObject(element) ? Object.entries(element).map(seen) : [])];
-}
-
-/**
- * Returns a function that guesses where a copied element was: at an equal one, or else by its rarest members, such as
- * an id. The elements in `taken` are known to be elsewhere.
- */
-function finder(stored: unknown[], taken: Set<unknown>): (element: unknown, now: number) => number | undefined {
-  const owners = new Map<string, { positions: number[]; used: number }>();
-  for (const [position, element] of stored.entries()) {
-    for (const trait of taken.has(element) ? [] : traits(element)) {
-      if (!owners.get(trait)?.positions.push(position)) owners.set(trait, { positions: [position], used: 0 });
-    }
-  }
-  return (element, now) => {
-    const matches = traits(element).map((trait) => {
-      const owner = owners.get(trait);
-      return { position: owner?.positions[owner.used++], rivals: owner?.positions.length ?? Infinity };
-    });
-    if (matches[0]?.position !== undefined) return matches[0].position;
-    const fewest = matches.reduce((least, { rivals }) => Math.min(least, rivals), Infinity);
-    const members = isObject(element) ? Object.values(element) : [];
-    const votes = new Map<number, number>();
-    for (const [n, { position, rivals }] of matches.slice(1).entries()) {
-      if (position === undefined || rivals !== fewest) continue;
-      // This settles ties: a whole number, such as a quantity, is the likeliest member to equal another's by chance.
-      const weight = Number.isInteger(members[n]) ? 0.99 : 1;
-      votes.set(position, (votes.get(position) ?? 0) + weight);
-    }
-    return [...votes].sort(([, a], [, b]) => b - a)[0]?.[0] ?? (taken.has(stored[now]) ? undefined : now);
-  };
-}
-
-/** For each object and array that a program got, the same one with its stored digits. */
-const sources = new WeakMap<object, unknown>();
-
-function remember(value: unknown, stored: unknown): void {
-  if (typeof value !== "object" || value === null) return;
-  sources.set(value, stored);
-  for (const [name, member] of Object.entries(value)) remember(member, (stored as Data)[name]);
-}
-
-/** `value`, which is the JSON of the program's `own`, with the stored digits of each number that is the same as before. */
-function withDigits(guess: unknown, value: unknown, own: unknown): unknown {
-  const stored = sources.get(own as object) ?? guess;
-  if (stored instanceof Spelling && stored.toJSON() === value) return stored;
-  const ownAt = (name: string | number) => (own as Data | null | undefined)?.[name];
-  if (Array.isArray(value)) {
-    const old: unknown[] = Array.isArray(stored) ? stored : [];
-    const find = finder(old, new Set(value.map((_, at) => sources.get(ownAt(at) as object)).filter(Boolean)));
-    return value.map((element, at) => {
-      const from = sources.has(ownAt(at) as object) ? undefined : find(element, at);
-      return withDigits(old[from ?? -1], element, ownAt(at));
-    });
-  }
-  if (!isObject(value)) return value;
-  const old = isObject(stored) ? stored : {};
-  return Object.fromEntries(Object.keys(value).map((name) => [name, withDigits(old[name], value[name], ownAt(name))]));
 }
 
 /** Something that is equal for as long as a revived field is unchanged, even one that JSON cannot hold. */
