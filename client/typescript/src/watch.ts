@@ -5,6 +5,7 @@ import { sleep, type Core } from "./call.js";
 import { BoroughError } from "./error.js";
 import { isObject } from "./json.js";
 import { CALL, checkOptions } from "./options.js";
+import { Source } from "./source.js";
 import { revived, type Revive } from "./stored.js";
 import { readCall, send } from "./transport.js";
 import type { CallOptions } from "./types.js";
@@ -84,7 +85,7 @@ type Batch<T> = Required<WirePage<Change<T>>>;
 type Poll<T> = (token: string | undefined, signal: AbortSignal) => Promise<Batch<T>>;
 
 /** An endless series of changes. It throws only errors that retrying cannot fix, such as `position-expired`. */
-export class Watch<T> implements AsyncIterable<Change<T>> {
+export class Watch<T> extends Source implements AsyncIterable<Change<T>> {
   #token: string | undefined;
   #batch: Batch<T> | undefined;
   readonly #poll: Poll<T>;
@@ -92,6 +93,7 @@ export class Watch<T> implements AsyncIterable<Change<T>> {
 
   /** @internal */
   constructor(first: Batch<T>, poll: Poll<T>, options: WatchOptions) {
+    super();
     this.#token = first.items.length > 0 ? options.token : first.nextPageToken;
     this.#batch = first;
     this.#poll = poll;
@@ -108,11 +110,11 @@ export class Watch<T> implements AsyncIterable<Change<T>> {
 
   /** Yields each batch, including the empty ones with which an idle watch renews its token. */
   batches(): AsyncGenerator<Change<T>[], void> {
-    return interruptible((left) => this.#batches(left));
+    return this.interruptible((left) => this.#batches(left));
   }
 
   [Symbol.asyncIterator](): AsyncGenerator<Change<T>, void> {
-    return interruptible((left) => this.#changes(left));
+    return this.interruptible((left) => this.#changes(left));
   }
 
   async *#batches(left: AbortController): AsyncGenerator<Change<T>[], void> {
@@ -156,16 +158,6 @@ export class Watch<T> implements AsyncIterable<Change<T>> {
     }
     return undefined;
   }
-}
-
-/** A generator queues `return` and `throw` behind a pending `next`, so they must first end its wait. */
-function interruptible<T>(start: (left: AbortController) => AsyncGenerator<T, void>): AsyncGenerator<T, void> {
-  const left = new AbortController();
-  const generator = start(left);
-  const [finish, fail] = [generator.return.bind(generator), generator.throw.bind(generator)];
-  generator.return = (value) => (left.abort(), finish(value));
-  generator.throw = (error: unknown) => (left.abort(), fail(error));
-  return generator;
 }
 
 /** `subject` is a collection, or `partitions/ID`. */
