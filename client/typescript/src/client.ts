@@ -8,8 +8,9 @@ import { checkOptions } from "./options.js";
 import { Seen } from "./session.js";
 import type { Revive } from "./stored.js";
 import { Subscription } from "./subscription.js";
+import { transaction, type Transaction } from "./transaction.js";
 import { Transport, type ClientOptions } from "./transport.js";
-import type { Data, KeyedOptions, ReadOptions, ReviveOptions } from "./types.js";
+import type { CallOptions, Data, KeyedOptions, ReadOptions, ReviveOptions } from "./types.js";
 import { watch, type Watch, type WatchOptions } from "./watch.js";
 import { segment } from "./wire.js";
 
@@ -19,6 +20,11 @@ export class Borough {
 
   constructor(options: ClientOptions = {}) {
     this.#core = { transport: new Transport(options) };
+  }
+
+  /** @internal For this package's adapters. */
+  get core(): Core {
+    return this.#core;
   }
 
   collection<T extends object = Data>(name: string, options?: ReviveOptions<NoInfer<T>>): Collection<T> {
@@ -46,9 +52,17 @@ export class Borough {
     return this.#core.seen?.token;
   }
 
-  /** Applies up to 100 writes, all or none, or reads up to 100 documents at one moment. */
+  /** Applies up to 1,000 writes, all or none, or reads up to 1,000 documents at one moment. */
   async transact<const Ops extends readonly Op[]>(ops: Ops, options?: KeyedOptions) {
     return (await transact(this.#core, ops, options)) as Results<Ops>;
+  }
+
+  /**
+   * Runs `work`, and then applies its writes, all or none, unless a document that it read has changed. Then it starts
+   * over, so `work` may run several times. The deadline covers all runs.
+   */
+  async transaction<R>(work: (tx: Transaction) => R | Promise<R>, options?: CallOptions): Promise<R> {
+    return transaction(this.#core, work, options);
   }
 
   /** Reads any number of documents from any collections, but not at one moment. */

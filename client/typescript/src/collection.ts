@@ -1,11 +1,13 @@
 /** The calls on one collection. */
 
+import { aggregate, type AggregateOptions, type Group, type GroupBy, type Select } from "./aggregate.js";
 import { batchGet, deleteAll, writeAll } from "./batch.js";
 import type { Cache } from "./cache.js";
 import type { Call, Core } from "./call.js";
 import { BoroughError, invalid, isBoroughError } from "./error.js";
 import { filterText, needsQuery, type Filter } from "./filter.js";
 import { isObject, parseJson, randomKey, stringifyJson } from "./json.js";
+import { deleteMany, updateMany, type ManyOptions } from "./many.js";
 import { changesBody, checkDocument, guarded, Op, Ops, tailsOf } from "./op.js";
 import { CALL, checkOptions, EXPIRY, GUARDS, KEYED, READ, type OptionNames } from "./options.js";
 import { list, query, type Cursor, type ListOptions, type QueryOptions } from "./query.js";
@@ -15,7 +17,7 @@ import type { CallOptions, Changes, Data, Doc, Fields, Item, Key, KeyedOptions }
 import type { Patch, Projected, ReadOptions, StoredOption, Ttl, WriteOptions, Written } from "./types.js";
 import { copyOf } from "./values.js";
 import { watch, type Watch, type WatchOptions } from "./watch.js";
-import { checkCollection, duration, expect, queryString, segment } from "./wire.js";
+import { checkCollection, duration, expect, queryString, segment, ttlText } from "./wire.js";
 import { splitKey, withData, type KeyParts } from "./wire.js";
 
 const UNAPPLIED = [...GUARDS, ...EXPIRY, "orCreate"];
@@ -121,7 +123,7 @@ export class Collection<T> {
     const { revive } = this.#core;
     const sent = send(writeCall(this.#core, `create ${this.name}`, options), {
       method: "POST",
-      path: `/v1/${this.name}${queryString({ ttl: duration(options.ttlMs) })}`,
+      path: `/v1/${this.name}${queryString({ ttl: ttlText(options.ttlMs) })}`,
       body: stringifyJson(toStored(checkDocument(document))),
       decode(reply) {
         const { id, sort } = reply.body as Record<string, string | number | bigint | undefined>;
@@ -200,6 +202,16 @@ export class Collection<T> {
     return deleteAll(this.#core, this.name, id, options);
   }
 
+  /** Applies `changes` once to each document that matches, and returns their number. It is not atomic. */
+  async updateMany(where: Filter<T>, changes: Omit<Changes<T>, "orCreate">, options?: ManyOptions & Ttl): Promise<number> {
+    return updateMany(this.#core, this.name, where, changes, options);
+  }
+
+  /** Deletes each document that matches, and returns their number. It is not atomic. */
+  async deleteMany(where: Filter<T>, options?: ManyOptions): Promise<number> {
+    return deleteMany(this.#core, this.name, where, options);
+  }
+
   /** All documents in no useful order, or those of one `partition` by sort key. */
   list(options: ListOptions = {}): Cursor<Item<T>> {
     return list(this.#core, this.name, options);
@@ -212,7 +224,14 @@ export class Collection<T> {
     return query(this.#core, this.name, options);
   }
 
-  /** Counts documents. One index must serve the whole filter, or narrow one that has `ne`, `noneOf`, `not` or `or`. */
+  /** Computes `select` for each group of the matches, in ascending order of the groups. It needs an index as `query` does. */
+  async aggregate<const S extends Select<T> = Record<never, never>, const G extends GroupBy<T> = []>(
+    options: AggregateOptions<T, S, G>,
+  ): Promise<Group<T, S, G>[]> {
+    return aggregate(this.#core, this.name, options);
+  }
+
+  /** Counts documents. One index must serve the whole filter, or narrow one that only `query` takes, as with `ne` or `or`. */
   async count(where?: Filter<T>, options?: ReadOptions): Promise<number> {
     const filter = filterText(where);
     checkOptions("count", options, [READ, ["partition", "start", "end", ...(where ? [] : ["where"])]]);
@@ -305,7 +324,7 @@ export class Collection<T> {
   ): Promise<Written & Doc<T>> {
     return send(call, {
       method,
-      path: this.#path(key) + suffix + queryString({ ttl: duration(options.ttlMs) }),
+      path: this.#path(key) + suffix + queryString({ ttl: ttlText(options.ttlMs) }),
       headers: preconditions(options),
       body: stringifyJson(body),
       unguarded,

@@ -25,7 +25,7 @@ export type ErrorCode =
   | ("document-not-found" | "collection-not-found" | "not-found" | "already-exists" | "conflict")
   | ("precondition-failed" | "unique-violation" | "out-of-bounds" | "invalid-merge" | "index-value")
   | ("not-a-number" | "not-an-array" | "collection-quota-exceeded" | "partition-quota-exceeded")
-  | ("changes-not-recorded" | "position-expired" | "lease-expired")
+  | ("changes-not-recorded" | "position-expired" | "lease-expired" | "rule-violation")
   // The cluster
   | ("too-many-requests" | "internal" | "unavailable" | "overloaded" | "contended")
   | ("index-building" | "restoring" | "changes-full" | "deadline-exceeded" | "outdated-node")
@@ -40,6 +40,7 @@ export interface Problem {
   outcome: string;
   field?: string;
   index?: string;
+  rule?: string;
   limit?: number;
   op?: number;
 }
@@ -56,6 +57,10 @@ export class BoroughError extends Error {
   declare field?: string;
   /** The index at fault. */
   declare index?: string;
+  /** The collection's rule that the document would break. */
+  declare rule?: string;
+  /** How many documents a failed `updateMany` or `deleteMany` has certainly changed. */
+  declare count?: number;
   /** The position of the transaction's operation that failed. */
   declare op?: number;
   /** The key under which the write was sent. */
@@ -100,12 +105,12 @@ const PREFIX = "urn:borough:problem:";
 /** The error that a router's problem stands for, or `undefined` if `body` is something else. */
 export function fromProblem(operation: string, body: unknown): BoroughError | undefined {
   const problem = (body ?? {}) as Problem;
-  const { type, status, detail, outcome, field, index, op } = problem;
+  const { type, status, detail, outcome, field, index, rule, op } = problem;
   if (typeof type !== "string" || !type.startsWith(PREFIX) || !(status >= 400)) return undefined;
   const code = type.slice(PREFIX.length);
   return new BoroughError(code, `${operation}: ${detail} (${code})`, {
     outcome: outcome === "not-applied" ? outcome : "unknown",
-    ...{ status, problem, field, index, op },
+    ...{ status, problem, field, index, rule, op },
   });
 }
 

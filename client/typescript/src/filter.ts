@@ -5,9 +5,13 @@
 
 import { invalid } from "./error.js";
 import { isObject, stringifyJson } from "./json.js";
-import type { At, Path } from "./types.js";
+import { checkOptions } from "./options.js";
+import type { At, DottedPath, Path } from "./types.js";
+import { kindOf } from "./values.js";
 
 export type Scalar = string | number | bigint | boolean | null;
+/** A `Date` compares with the field as an instant, however the stored time is spelt. */
+type Value = Scalar | Date;
 
 /** A test of one field whose value is a `V`. */
 export class Test<V> {
@@ -25,12 +29,12 @@ export class Condition<T> {
 }
 
 type Operand<V> = unknown extends V
-  ? Scalar
+  ? Value
   : V extends number | bigint
     ? number | bigint
-    : Extract<V, Scalar> | null;
+    : Extract<V, Value> | (string extends V ? Date : never) | null;
 type Contains<V> = unknown extends V
-  ? readonly Scalar[]
+  ? readonly Value[]
   : V extends readonly (infer E)[]
     ? readonly Operand<E>[]
     : never;
@@ -53,7 +57,8 @@ function literal(value: unknown): string {
   if (value === null || ["string", "number", "bigint", "boolean"].includes(typeof value)) {
     return stringifyJson(value);
   }
-  throw invalid(`a filter takes strings, numbers, booleans and null, not ${typeof value}`);
+  if (kindOf(value) === "Date") return `TIMESTAMP ${stringifyJson(new Date(value as Date))}`;
+  throw invalid(`a filter takes strings, numbers, booleans, dates and null, not ${typeof value}`);
 }
 
 function list(values: Iterable<unknown>): string {
@@ -62,17 +67,65 @@ function list(values: Iterable<unknown>): string {
 }
 
 /** Not equal. That includes documents without the field. */
-export const ne = <V extends Scalar>(value: V) => new Test<V>(` != ${literal(value)}`);
-export const lt = <V extends Scalar>(value: V) => new Test<V>(` < ${literal(value)}`);
-export const lte = <V extends Scalar>(value: V) => new Test<V>(` <= ${literal(value)}`);
-export const gt = <V extends Scalar>(value: V) => new Test<V>(` > ${literal(value)}`);
-export const gte = <V extends Scalar>(value: V) => new Test<V>(` >= ${literal(value)}`);
+export const ne = <V extends Value>(value: V) => new Test<V>(` != ${literal(value)}`);
+export const lt = <V extends Value>(value: V) => new Test<V>(` < ${literal(value)}`);
+export const lte = <V extends Value>(value: V) => new Test<V>(` <= ${literal(value)}`);
+export const gt = <V extends Value>(value: V) => new Test<V>(` > ${literal(value)}`);
+export const gte = <V extends Value>(value: V) => new Test<V>(` >= ${literal(value)}`);
 /** Equal to one of up to 1,000 values. An empty list matches nothing. */
-export const oneOf = <V extends Scalar>(values: Iterable<V>) => new Test<V>(` IN ${list(values)}`);
-export const noneOf = <V extends Scalar>(values: Iterable<V>) =>
+export const oneOf = <V extends Value>(values: Iterable<V>) => new Test<V>(` IN ${list(values)}`);
+export const noneOf = <V extends Value>(values: Iterable<V>) =>
   new Test<V>(` NOT IN ${list(values)}`);
 /** An array with this element. */
-export const has = <V extends Scalar>(element: V) => new Test<readonly V[]>(`:${literal(element)}`);
+export const has = <V extends Value>(element: V) => new Test<readonly V[]>(`:${literal(element)}`);
+
+function checkText(value: unknown): string {
+  if (typeof value === "string") return value;
+  throw invalid(`a pattern or a text to find must be a string, not ${typeof value}`);
+}
+
+/** A string that matches: `%` is any text, `_` one character, and `\` escapes. For users' text, use {@link containsText}. */
+export const like = (pattern: string) => new Test<never>(` LIKE ${literal(checkText(pattern))}`);
+/** Like {@link like}, in any case. */
+export const ilike = (pattern: string) => new Test<never>(` ILIKE ${literal(checkText(pattern))}`);
+
+export interface TextOptions {
+  ignoreCase?: boolean | undefined;
+}
+
+function finding(before: string, part: string, after: string, options?: TextOptions): Test<never> {
+  checkOptions("a text test", options, [["ignoreCase"]]);
+  return (options?.ignoreCase ? ilike : like)(before + checkText(part).replace(/[%_\\]/g, "\\$&") + after);
+}
+
+/** A string with exactly this text in it. No character is special. */
+export const containsText = (part: string, options?: TextOptions) => finding("%", part, "%", options);
+export const startsWith = (part: string, options?: TextOptions) => finding("", part, "%", options);
+export const endsWith = (part: string, options?: TextOptions) => finding("%", part, "", options);
+
+const TYPES = ["string", "number", "boolean", "array", "object", "timestamp"] as const;
+
+/** A value of this type. A `timestamp` is a string that reads as a time. */
+export function isType(type: (typeof TYPES)[number]): Test<never> {
+  if (!TYPES.includes(type)) throw invalid(`isType takes one of ${TYPES.join(", ")}`);
+  return new Test(` IS ${type.toUpperCase()}`);
+}
+
+/** The step of a {@link path} to every element of an array. */
+export const each = Symbol("each");
+
+/** A field path from members with any names, positions in arrays, and {@link each}. */
+export function path(member: string, ...steps: (string | number | typeof each)[]): DottedPath {
+  // A path cannot hold the control characters that JSON leaves as they are.
+  const escaped = (control: string) => `\\u00${control.charCodeAt(0).toString(16)}`;
+  const texts = [member, ...steps].map((step) => {
+    if (typeof step === "string") return `[${JSON.stringify(step).replace(/\p{Cc}/gu, escaped)}]`;
+    if (step === each) return "[]";
+    if (Number.isSafeInteger(step) && step >= 0) return `[${step}]`;
+    throw invalid("a step of a path must be a string, a position or `each`");
+  });
+  return `.${texts.join("")}`;
+}
 
 const ALWAYS = "id NOT IN ()";
 const NEVER = "id IN ()";
@@ -97,7 +150,7 @@ function terms(filter: unknown): string[] {
 
 /** Whether a filter's text has an operator that only `:query` takes. */
 export function needsQuery(text: string): boolean {
-  return /\b(NOT|OR)\b|!=/.test(text.replace(/"(?:[^"\\]+|\\.)*"/g, ""));
+  return /\b(NOT|OR|I?LIKE|IS|TIMESTAMP)\b|!=/.test(text.replace(/"(?:[^"\\]+|\\.)*"/g, ""));
 }
 
 /** The text of a condition that is always sent, even if it is always true. */

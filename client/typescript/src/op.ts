@@ -8,7 +8,7 @@ import { revived, toStored, type Revive } from "./stored.js";
 import type { Changes, Doc, Fields, Item, Key, Patch } from "./types.js";
 import type { Preconditions, Projected, Ttl, Written } from "./types.js";
 import { isTypedArray } from "./values.js";
-import { duration, expect, keyOf, splitKey, toDoc, withData } from "./wire.js";
+import { expect, keyOf, splitKey, toDoc, ttlText, withData } from "./wire.js";
 import type { KeyParts, WireItem } from "./wire.js";
 
 type Action = "get" | "put" | "patch" | "update" | "delete" | "check" | "restore";
@@ -95,7 +95,7 @@ export function changesBody<T>(changes: Changes<T>): Record<string, unknown> {
   return {
     ...body,
     if: "if" in body ? conditionText(body.if) : undefined,
-    orCreate: orCreate && { ...start, ttl: duration(ttlMs) },
+    orCreate: orCreate && { ...start, ttl: ttlText(ttlMs) },
   };
 }
 
@@ -158,7 +158,7 @@ export class Ops<T> {
     checkOptions(`op.${action}`, all, action === "get" ? READ_OPTIONS : WRITE_OPTIONS);
     const { ttlMs, ifAbsent, ...rest } = all;
     const condition = "if" in rest ? conditionText(rest.if) : undefined;
-    const options = { ...rest, ifAbsent: ifAbsent || undefined, if: condition, ttl: duration(ttlMs) };
+    const options = { ...rest, ifAbsent: ifAbsent || undefined, if: condition, ttl: ttlText(ttlMs) };
     return new Op(this.#collection, splitKey(key), action, value, options, this.#revive);
   }
 }

@@ -22,7 +22,8 @@ const LENIENT = [
   ...["fetch", "cacheBytes", "cacheEntries", "followLeader"],
 ];
 /** The options that can hold an object or a function. */
-const COMPOUND = ["where", "if", "orderBy", "fields", "orCreate", "document", "url", "token", "slice", "revive", "userOf"];
+const COMPOUND = ["where", "if", "orderBy", "fields", "orCreate", "document", "url", "token", "slice", "revive", "userOf"]
+  .concat("select", "groupBy");
 
 let isStrict = false;
 

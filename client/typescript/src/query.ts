@@ -49,7 +49,7 @@ export interface QueryOptions<T, F> extends PageOptions {
   skip?: number | undefined;
   /** The first page also counts the matches of all pages. */
   totalSize?: boolean;
-  /** Reads the whole collection instead of an index. */
+  /** Reads the whole collection instead of an index. It works with any `where` and `orderBy`. */
   scan?: boolean;
   /** Pages also have a `plan`. */
   explain?: boolean;
@@ -60,7 +60,8 @@ export interface Page<I> {
   /** Absent on the last page. Other pages may be short, or even empty. */
   nextPageToken?: string;
   totalSize?: number;
-  plan?: { index?: string; shards: number; rowsRead: number };
+  /** `indexes` are those of an `or`. `sorted` says that no index gave the order. */
+  plan?: { index?: string; indexes?: string[]; scanned?: boolean; sorted?: boolean; shards: number; rowsRead: number };
 }
 
 type Load<I> = (size: number | undefined, token: string | undefined, first: boolean) => Promise<Page<I>>;
@@ -133,7 +134,7 @@ function toPage<I>(body: unknown, convert: (item: WireItem) => I): Page<I> {
 }
 
 /** A `partition` that is present but undefined must not widen the call to the whole collection. */
-function scope(collection: string, options: PageOptions): string {
+export function scope(collection: string, options: { partition?: string }): string {
   if (!("partition" in options)) return `/v1/${collection}`;
   return `/v1/${collection}/${segment(options.partition as string)}`;
 }

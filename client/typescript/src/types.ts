@@ -77,7 +77,7 @@ export interface Preconditions {
 }
 
 export interface Ttl {
-  /** The document expires this long from now. */
+  /** The document expires this long from now. With `Infinity`, it never does. */
   ttlMs?: number | undefined;
 }
 
@@ -94,6 +94,9 @@ export type Path<T, Depth extends unknown[] = []> = T extends readonly unknown[]
       : { [K in Known<T>]: K | `${K}.${Path<NonNullable<T[K]>, [...Depth, K]>}` }[Known<T>]
     : never;
 
+/** A path that starts with a dot, as `path(...)` builds it. The types of its values are not checked. */
+export type DottedPath = `.${string}`;
+
 /** The type at a field path. */
 export type At<T, P> = T extends object
   ? P extends keyof T
@@ -104,13 +107,13 @@ export type At<T, P> = T extends object
   : never;
 
 /** Paths to the members that a projection keeps. */
-export type Fields<T> = readonly (Path<T> | "id" | "sort")[];
+export type Fields<T> = readonly (Path<T> | DottedPath | "id" | "sort")[];
 
 /** What is left of `T` when only these fields are read. */
 export type Projected<T, F> = F extends readonly (infer P)[]
   ? Pick<T, P & keyof T> & {
       [K in P extends `${infer Head extends Known<T>}.${string}` ? Head : never]?: Partial<T[K]>;
-    }
+    } & ([Extract<P, DottedPath>] extends [never] ? unknown : Partial<T>)
   : T;
 
 /** A JSON merge patch (RFC 7396): objects are merged, and `null` removes a field. */
@@ -134,6 +137,8 @@ type Elements<T> = {
 /** Changes that the cluster applies to one document in one atomic step. */
 export interface Changes<T> {
   merge?: Patch<T>;
+  /** Replaces these fields whole. `null` is stored as `null`. */
+  set?: { [P in Path<T>]?: At<T, P> };
   add?: Amounts<T>;
   /** Bounds on the results of `add`. Past them, the code is `out-of-bounds`. An `undefined` bound is refused. */
   atLeast?: Amounts<T>;

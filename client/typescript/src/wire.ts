@@ -60,6 +60,10 @@ export function duration(ms: number | undefined): string | undefined {
   return `${Math.ceil(ms) / 1000}s`;
 }
 
+export function ttlText(ms: number | undefined): string | undefined {
+  return ms === Infinity ? "none" : duration(ms);
+}
+
 /** Throws unless a response has the expected shape. The transport then sends the request again. */
 export function expect(condition: unknown): asserts condition {
   if (!condition) throw new TypeError("unexpected content");

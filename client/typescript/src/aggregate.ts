@@ -1,0 +1,61 @@
+/** Counts, sums and extremes of the documents that match, by group. */
+
+import type { Core } from "./call.js";
+import { filterText, type Filter, type Scalar } from "./filter.js";
+import { isObject, stringifyJson } from "./json.js";
+import { checkOptions, READ, type OptionNames } from "./options.js";
+import { scope } from "./query.js";
+import { readCall, readHeaders, send } from "./transport.js";
+import type { At, Data, Fields, ReadOptions, Stored } from "./types.js";
+import { expect, itemsOf } from "./wire.js";
+
+const OPTIONS: OptionNames = [
+  [...READ, "where", "groupBy", "select", "scan", "partition"],
+  ["filter", "having", "orderBy", "limit", "skip", "offset", "start", "end"],
+];
+
+type Field<T> = Fields<T>[number];
+export type GroupBy<T> = Fields<T>;
+export type Aggregation<T> = { count: true } | { sum: Field<T> } | { avg: Field<T> } | { min: Field<T> } | { max: Field<T> };
+export type Select<T> = Record<string, Aggregation<T>>;
+
+export interface AggregateOptions<T, S = Select<T>, G = GroupBy<T>> extends ReadOptions {
+  where?: Filter<T>;
+  /** Alone, it gives the distinct values. Without it, there is one group. */
+  groupBy?: G;
+  /** What to compute for each group, under names of your choice. */
+  select?: S;
+  /** Reads the whole collection instead of an index. */
+  scan?: boolean;
+  /** Only the items of this id, in a sorted collection. */
+  partition?: string;
+}
+
+type ValueAt<T, P> = [At<T, P>] extends [never] ? Scalar : Exclude<Stored<At<T, P>>, undefined> | null;
+type Result<T, A> = A extends { count: true }
+  ? number
+  : A extends { min: infer P } | { max: infer P }
+    ? ValueAt<T, P>
+    : number | bigint | null;
+
+/** Values are in their stored form. A missing field is `null`, and so is a sum or average of no numbers. */
+export interface Group<T, S, G extends readonly string[]> {
+  group: { [P in G[number]]: ValueAt<T, P> };
+  values: { -readonly [Name in keyof S]: Result<T, S[Name]> };
+}
+
+export function aggregate<T, R>(core: Core, collection: string, options: AggregateOptions<T, unknown, unknown>): Promise<R[]> {
+  checkOptions("aggregate", options, OPTIONS);
+  const { where, groupBy, select, scan } = options;
+  return send(readCall(core, `aggregate ${collection}`, options), {
+    method: "POST",
+    path: `${scope(collection, options)}:aggregate`,
+    headers: readHeaders(options),
+    body: stringifyJson({ filter: filterText(where), groupBy, select, scan }),
+    decode({ body }) {
+      const items = itemsOf<Data>(body);
+      expect(items.every(({ group, values }) => isObject(group) && isObject(values)));
+      return items as R[];
+    },
+  });
+}
