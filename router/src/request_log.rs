@@ -114,3 +114,21 @@ pub fn end_span(mut span: Span, response: &Response) {
     span.set("http.response.status_code", status.as_u16());
     span.0.error = is_failure(status.as_u16()).then(|| status.as_str().to_owned());
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_line_of_a_slow_query_has_its_shape_and_index() {
+        let (mut head, ()) = http::Request::new(()).into_parts();
+        head.extensions.insert(ShapeSlot::default());
+        let mut shape = QueryShape::default();
+        (shape.shape, shape.advice) = ("a = ?".to_owned(), Some("needs an index on (a)".to_owned()));
+        RequestLog::new(Duration::ZERO).note_shape(&head, shape, Instant::now());
+        let logged = crate::tests::log::warnings(|| {
+            write(&head, Route::List, None, Duration::from_secs(2), None, &Response::default());
+        });
+        assert!(logged.contains("a = ?") && logged.contains("needs an index on (a)"), "{logged}");
+    }
+}

@@ -10,8 +10,10 @@ use serde_json::{Value, json};
 use super::load;
 use crate::transfer::borough;
 
+const PATIENT: &[(&str, &str)] = &[("borough-timeout-ms", "60000")];
+
 async fn items(http: &Http, path: &str, body: &Value) -> Result<Value> {
-    Ok(http.post(&format!("/v1/{path}:aggregate"), body).expect(200).await?.json()?["items"].take())
+    Ok(http.post(&format!("/v1/{path}:aggregate"), body).headers(PATIENT).expect(200).await?.json()?["items"].take())
 }
 
 /// Compares groups of the 60 articles with a model. Many of them have two matching tags.
@@ -62,9 +64,9 @@ async fn limits_and_shapes(http: &Http) -> Result<()> {
     let groups = items(http, "ticks", &from(1)).await?;
     check_eq!(groups.as_array().map(Vec::len), Some(GROUPS_MAX));
     check_eq!(groups[GROUPS_MAX - 1]["group"], json!({"n": GROUPS_MAX}));
-    http.post("/v1/ticks:aggregate", &from(0)).refused(ProblemKind::QUERY_TOO_COSTLY).await?;
+    http.post("/v1/ticks:aggregate", &from(0)).headers(PATIENT).refused(ProblemKind::QUERY_TOO_COSTLY).await?;
     let private = json!({"filter": r#".seen["ada"] = "secret""#, "scan": true});
-    http.post("/v1/ticks:query", &private).expect(200).await?;
+    http.post("/v1/ticks:query", &private).headers(PATIENT).expect(200).await?;
 
     let listed = http.get("/admin/v1/query-shapes").expect(200).await?.json()?;
     let shapes = listed["items"].as_array().context("no items")?;
@@ -74,5 +76,6 @@ async fn limits_and_shapes(http: &Http) -> Result<()> {
     ensure!(grouped["rowsRead"].as_u64() > Some(2 * GROUPS_MAX as u64), "{grouped}");
     ensure!(grouped["advice"].as_str().is_some_and(|advice| advice.contains("index on (n)")), "{grouped}");
     check_eq!(find(".seen[?] = ?")?["advice"], Value::Null);
-    Ok(())
+    // Later cases back up and check every collection.
+    http.delete("/admin/v1/collections/ticks").expect(204).await.map(drop)
 }

@@ -73,6 +73,7 @@ pub async fn late_requests(cluster: &Cluster) -> Result<()> {
                     (listed.clone(), 0),
                     "selection of {shards:?}"
                 );
+                check_eq!(late.aggregate(shards, index).await?, DOCUMENTS as u64, "aggregate of {shards:?}");
                 check_eq!(late.select(shards, index, true).await?.1, DOCUMENTS as u64, "total of {shards:?}");
                 check_eq!(
                     late.count(shards, index).await?,
@@ -150,6 +151,29 @@ impl Late<'_> {
             }
         }
         Ok(ids)
+    }
+
+    /// Counts with an aggregate. Each successor continues from its own rank.
+    async fn aggregate(&self, shards: &[u32], index: u32) -> Result<u64> {
+        let mut due: Vec<_> = shards.iter().map(|&shard| (shard, None, None)).collect();
+        let mut total = 0;
+        while let Some((shard, hashes, after)) = due.pop() {
+            let select = wire::Select {
+                after,
+                aggregate: Some(wire::Aggregate::default()),
+                rows_max: PAGE_SIZE,
+                bytes_max: u32::MAX,
+                ..Default::default()
+            };
+            let scan = wire::IndexScan { index, hashes, select: Some(Box::new(select)), ..Default::default() };
+            let mut replies = vec![(hashes, self.rows(shard, &scan).await?)];
+            while let Some((hashes, reply)) = replies.pop() {
+                replies.extend(reply.parts.into_iter().map(|part| (part.hashes, part.reply.unwrap_or_default())));
+                total += reply.groups.iter().flat_map(|all| &all.groups).map(|group| group.count).sum::<u64>();
+                due.extend(reply.resume.map(|rank| (shard, hashes, Some(rank))));
+            }
+        }
+        Ok(total)
     }
 
     async fn rows(&self, shard: u32, scan: &wire::IndexScan) -> Result<wire::IndexScanReply> {
