@@ -13,6 +13,7 @@ mod global;
 mod long;
 mod queries;
 mod search;
+mod sorting;
 mod times;
 mod transactions;
 mod unique;

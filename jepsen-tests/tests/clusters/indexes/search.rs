@@ -36,6 +36,8 @@ async fn contract() -> Result<()> {
     }
     cases.run("queries return the matches in order, on every page", matches_in_order(http)).await;
     cases.run("aggregates, and the shapes that scan", super::aggregate::run(http)).await;
+    cases.run("nodes sort, and read ids and branches", super::sorting::articles(http)).await;
+    cases.run("partial and new indexes", super::sorting::partial_and_new_indexes(http)).await;
     cases.run("a feed reads little more than its page", feed(http)).await;
     cases.run("a node merges its shards, from a cache that follows writes", super::cost::run(cluster)).await;
     cases.run("GET and :count take IN and elements", in_urls(http)).await;
@@ -47,6 +49,7 @@ async fn contract() -> Result<()> {
     cases.run("the command line", commands(http)).await;
     cases.run("all indexes match their documents", super::commands::check(http)).await;
     cases.run("rows follow a split, a TTL and a restore", lifecycle(cluster)).await;
+    cases.run("a sort is right or refused", super::sorting::large_documents(http)).await;
     cases.finish().with_context(|| cluster.logs(10))
 }
 
@@ -58,12 +61,12 @@ fn article(n: u64) -> Value {
     json!({"author": format!("a{}", n % 7), "time": n * 7 % 61, "score": score, "tags": tags, "draft": n % 5 == 1})
 }
 
-async fn query(http: &Http, path: &str, body: &Value) -> Result<Value> {
+pub async fn query(http: &Http, path: &str, body: &Value) -> Result<Value> {
     http.post(&format!("/v1/{path}:query"), body).expect(200).await?.json()
 }
 
 /// The items of all pages.
-async fn pages(http: &Http, path: &str, mut body: Value) -> Result<Vec<Value>> {
+pub async fn pages(http: &Http, path: &str, mut body: Value) -> Result<Vec<Value>> {
     let mut items = Vec::new();
     loop {
         let page = query(http, path, &body).await?;
@@ -76,7 +79,7 @@ async fn pages(http: &Http, path: &str, mut body: Value) -> Result<Vec<Value>> {
 }
 
 /// The times of the articles that match, in this order.
-fn expected(filter: &str, order_by: &str) -> Result<Vec<Value>> {
+pub fn expected(filter: &str, order_by: &str) -> Result<Vec<Value>> {
     let filter = Expression::parse(filter)?.ignoring_case(&["author".to_owned()]);
     let mut all: Vec<_> =
         (0..ARTICLES).map(article).filter(|one| filter.matches(one.to_string().as_bytes())).collect();
@@ -178,7 +181,7 @@ async fn refusals(http: &Http) -> Result<()> {
     }
     for (body, field, limit) in [
         (json!({"filter": "(".repeat(100)}), "filter", Some(16)),
-        (json!({"scan": true, "orderBy": "time"}), "orderBy", None),
+        (json!({"scan": true, "orderBy": ".tags[]"}), "orderBy", None),
         (json!({"fields": ["a..b"]}), "fields[0]", None),
         (json!({"pageSize": 0}), "pageSize", Some(1000)),
     ] {
@@ -326,13 +329,18 @@ async fn commands(http: &Http) -> Result<()> {
 
 async fn lifecycle(cluster: &Cluster) -> Result<()> {
     let (http, filter) = (&cluster.http(), r#"tags:"t2" OR tags:"t3""#);
-    let all = expected(filter, "time desc")?;
-    let mut body = json!({"filter": filter, "orderBy": "time desc", "pageSize": 7});
-    body["pageToken"] = query(http, "articles", &body).await?["nextPageToken"].clone();
+    let mut begun = Vec::new();
+    // The index has the first order, and the nodes sort for the second.
+    for order_by in ["time desc", "score, time"] {
+        let mut body = json!({"filter": filter, "orderBy": order_by, "pageSize": 7});
+        body["pageToken"] = query(http, "articles", &body).await?["nextPageToken"].clone();
+        begun.push((body, expected(filter, order_by)?));
+    }
     reshard::run(http, 0, false).await?;
-    super::aggregate::of_articles(http).await?;
-    let rest = pages(http, "articles", body).await?;
-    check_eq!(rest.iter().map(|item| item["document"]["time"].clone()).collect::<Vec<_>>(), all[7..]);
+    for (body, all) in begun {
+        let rest = pages(http, "articles", body).await?;
+        check_eq!(rest.iter().map(|item| item["document"]["time"].clone()).collect::<Vec<_>>(), all[7..]);
+    }
 
     http.put("/v1/aliases/brief?ttl=1s", &json!({"names": ["x", "y"]})).expect(201).await?;
     until(HEAL_LIMIT, "the elements to expire", || async {

@@ -67,6 +67,7 @@ pub async fn late_requests(cluster: &Cluster) -> Result<()> {
         for shards in [&[0][..], &halves[..]] {
             check_eq!(late.list(shards).await?, listed, "forwarded listing of {shards:?}");
             check_eq!(late.query(shards).await?, queried, "forwarded query of {shards:?}");
+            check_eq!(late.sorted(shards).await?, DOCUMENTS as u64, "forwarded sort of {shards:?}");
             for index in [0, late.index] {
                 check_eq!(
                     late.select(shards, index, false).await?,
@@ -223,6 +224,24 @@ impl Late<'_> {
             }
         }
         Ok((ids, total))
+    }
+
+    /// How many matches a sort sees, when each successor continues on its own.
+    async fn sorted(&self, shards: &[u32]) -> Result<u64> {
+        let (mut legs, mut total) = (shards.iter().map(|&shard| (shard, None, None)).collect::<Vec<_>>(), 0);
+        while let Some((shard, hashes, after)) = legs.pop() {
+            let sort = Some(wire::Sort { limit: 1, counts: true, ..Default::default() });
+            let select = wire::Select { after, sort, rows_max: PAGE_SIZE, bytes_max: u32::MAX, ..Default::default() };
+            let scan = wire::IndexScan { hashes, select: Some(Box::new(select)), ..Default::default() };
+            let mut replies = vec![(hashes, self.rows(shard, &scan).await?)];
+            while let Some((hashes, reply)) = replies.pop() {
+                ensure!(reply.folded, "not sorted: {reply:?}");
+                total += reply.count;
+                legs.extend(reply.resume.map(|after| (shard, hashes, Some(after))));
+                replies.extend(reply.parts.into_iter().map(|part| (part.hashes, part.reply.unwrap_or_default())));
+            }
+        }
+        Ok(total)
     }
 
     async fn count(&self, shards: &[u32], index: u32) -> Result<u64> {

@@ -47,7 +47,7 @@ pub(super) struct Terms<'a> {
     pub list: Vec<Term<'a>>,
     /// The filter has further conditions, which no index serves.
     pub has_others: bool,
-    /// The fields that it requires with `!= null`.
+    /// The fields that it requires with `!= null`, `LIKE` or `IS`.
     required: Vec<&'a str>,
     /// Some term was written with `OR`.
     pub has_or: bool,
@@ -83,6 +83,9 @@ impl<'a> Terms<'a> {
     }
 
     fn add(&mut self, filter: &'a Expression, node: &'a Node, is_served: &impl Fn(&Term<'_>) -> bool) {
+        if let Node::Test(field, Test::Like(_) | Test::Is(_)) = node {
+            self.required.extend(filter.fields.get(*field).map(|field| field.path.as_str()));
+        }
         if let Some(term) = Term::of(filter, node).filter(is_served) {
             self.has_or |= matches!(node, Node::Any(_));
             self.has_others |= term.relation == Relation::Prefix;

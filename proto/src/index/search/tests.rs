@@ -77,3 +77,84 @@ fn a_url_gets_the_error_of_the_planner_that_understood_more() {
         assert!(problem.detail.contains(cause), "{}", problem.detail);
     }
 }
+
+/// The indexes have the names `i1`, `i2` and so on.
+fn map_of(definitions: &[(IndexField, &str)]) -> ClusterMap {
+    let indexes = (1..).zip(definitions).map(|(id, (field, condition))| wire::IndexInfo {
+        id,
+        name: format!("i{id}"),
+        state: IndexState::Ready.into(),
+        condition: (*condition).to_owned(),
+        ..IndexDefinition::new([field.clone()]).into()
+    });
+    ClusterMap::try_from(wire::ClusterMap { indexes: indexes.collect(), ..Default::default() }).unwrap()
+}
+
+fn varied() -> ClusterMap {
+    map_of(&[
+        (IndexField::string("name").ignore_case(), ""),
+        (IndexField::timestamp("at"), ""),
+        (IndexField::string("email").ignore_case(), "gone = null"),
+        (IndexField::number("n"), r#"name = "ada""#),
+        (IndexField::string("code").descending(), ""),
+    ])
+}
+
+#[test]
+fn each_query_gets_the_cheapest_plan_that_finds_all_matches() {
+    let map = varied();
+    for (filter, order_by, expected) in [
+        (r#"name LIKE "Ad%""#, "name", "i1"),
+        (r#"name LIKE "%d%""#, "name", "i1"),
+        (r#"name LIKE "%d%""#, "", "refused"),
+        (r#"name ILIKE "Ad%""#, "at", "i1 sorted"),
+        (r#"code ILIKE "Ad%""#, "", "refused"),
+        (r#"at > TIMESTAMP "2026-03-01""#, "at desc", "i2"),
+        (r#"at > "2026-03-01""#, "", "refused"),
+        ("at > 5", "", "refused"),
+        (r#"code > TIMESTAMP "2026-03-01""#, "", "refused"),
+        (r#"email = "a" AND gone = null"#, "", "i3"),
+        (r#"email = "a""#, "", "refused"),
+        (r#"email = "a" AND (gone = null OR x = 1)"#, "", "refused"),
+        // The filter also matches "Ada", whom the index leaves out.
+        (r#"n = 1 AND name = "ada""#, "", "i1"),
+        (r#"name = "a" OR id = "b" OR code > "c""#, "", "i1 i5"),
+        (r#"name = "a" OR x = 1"#, "", "refused"),
+        (r#"id IN ("a", 7)"#, "", ""),
+        (r#"id IN ("a", 7)"#, "x", "sorted"),
+        ("", "x", "refused"),
+    ] {
+        let described = posted(&map, filter, order_by, false).map_or("refused".to_owned(), |selection| {
+            let QueryPlan { index, indexes, sorted, scanned, .. } = selection.explain();
+            assert!(!scanned, "{filter}");
+            let words = index.into_iter().chain(indexes).chain(sorted.then(|| "sorted".to_owned()));
+            words.collect::<Vec<_>>().join(" ")
+        });
+        assert_eq!(described, expected, "{filter} by {order_by}");
+    }
+    let detail = posted(&map, r#"email = "a""#, "", false).unwrap_err().detail;
+    assert!(detail.contains("i3 is partial") && detail.contains("gone = null"), "{detail}");
+}
+
+#[test]
+fn a_scan_compares_and_sorts_as_the_complete_indexes_do() {
+    let filter = r#"name != "secret" AND email != "secret" AND x = "secret""#;
+    let selection = posted(&varied(), filter, "at, name desc, email", true).unwrap();
+    assert_eq!(selection.select.ignore_case, ["name"]);
+    let keys = selection.sort.iter().flat_map(|sort| &sort.keys);
+    let keys: Vec<_> = keys.map(|key| (key.as_time, key.ignore_case)).collect();
+    assert_eq!(keys, [(true, false), (false, true), (false, false)]);
+    let advice = selection.advice.unwrap();
+    assert!(advice.contains("(x, at, name, email)") && !advice.contains("secret"), "{advice}");
+}
+
+#[test]
+fn a_prefix_is_a_range_in_either_direction() {
+    for path in ["name", "code"] {
+        let selection = posted(&varied(), &format!(r#"{path} LIKE "ab%""#), "", false).unwrap();
+        for (text, is_read) in [("ab", true), ("abz", true), ("a", false), ("aa", false), ("ac", false)] {
+            let document = wire::Document { body: format!(r#"{{"{path}":"{text}"}}"#).into(), ..Default::default() };
+            assert_eq!(selection.rank_of(&document).is_some(), is_read, "{path} {text}");
+        }
+    }
+}
