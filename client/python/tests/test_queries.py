@@ -1,6 +1,7 @@
 """Queries, listings, batches, transactions and sessions."""
 
 from collections.abc import Iterable
+from datetime import date, datetime, timedelta, timezone
 from typing import Any
 
 import pytest
@@ -51,6 +52,51 @@ def test_no_name_or_value_changes_a_condition(db: borough.Client, id: str) -> No
             assert numbers(items.query(where, partition=id)) == [n], where
 
 
+def test_text_paths_and_times_stay_values(db: borough.Client, id: str) -> None:
+    items, text, at = db.collection("items"), Field("text"), Field("at")
+    texts = ["%", "_", "\\", 'É"]', "a.b", "\x7f"]
+    times = [f"2026-03-0{n + 1}T01:00:00+01:00" for n in range(6)]
+    db.batch_write(
+        items.ops.put((id, str(n)), {"n": n, "text": f"<{name}>", "at": times[n], "hits": {name: [{"k": n}]}})
+        for n, name in enumerate(texts)
+    )
+    naive = datetime.fromisoformat("2026-03-02T00:00")
+    cases = [
+        (text.like("<_>"), [0, 1, 2, 5]),
+        (text.ilike("<é%") & text.starts_with("<é", ignore_case=True) & ~text.contains_text("é"), [3]),
+        (at < date(2026, 3, 3), [0, 1]),
+        (
+            at.is_in([datetime(2026, 3, 2), datetime(2026, 3, 4, 0, 0, 1, tzinfo=timezone(timedelta(seconds=1)))]),
+            [1, 3],
+        ),
+        (at.is_type("timestamp") & ~text.is_type("timestamp") & (Field("n") > 4), [5]),
+    ]
+    for n, name in enumerate(texts):
+        tests = [text.contains_text(name), text.starts_with(f"<{name}"), text.ends_with(f"{name}>")]
+        tests += [
+            Field(borough.path("hits", name, 0, "k")) == n,
+            Field(borough.path("hits", name, ..., "k")).contains(n),
+        ]
+        cases += [(where, [n]) for where in tests]
+    for where, expected in cases:
+        assert numbers(items.query(where, partition=id)) == expected, where
+    page = items.query(partition=id, order_by=Field("n").desc(), limit=2).page(explain=True)
+    assert (numbers(page.items), page.plan["sorted"]) == ([5, 4], True)
+
+
+def test_aggregates_set_and_no_ttl(db: borough.Client, docs: Docs, id: str) -> None:
+    db.batch_write(docs.ops.put(f"{id}-{n}", {"group": id, "n": n, "odd": n % 2 == 1}) for n in range(5))
+    groups = docs.aggregate({"group": id}, group_by=["odd"], select={"n": {"count": True}, "sum": {"sum": "n"}})
+    assert groups == [
+        borough.Group({"odd": False}, {"n": 3, "sum": 6}),
+        borough.Group({"odd": True}, {"n": 2, "sum": 4}),
+    ]
+    cache = db.collection("cache")
+    assert cache.put(id, {"a": {"b": 1}}).expires is not None
+    edited = cache.edit(id, set={"a": {"c": None}}, ttl="none")
+    assert (edited.data["a"], edited.expires, cache.create({}, ttl="none").expires) == ({"c": None}, None, None)
+
+
 def test_mistakes_in_conditions_are_refused() -> None:
     a = Field("a")
     for mistake in [lambda: (a == 1) and (a == 2), lambda: 1 < a < 2, lambda: not a.contains(1), lambda: (a > 1) & 2]:
@@ -59,6 +105,9 @@ def test_mistakes_in_conditions_are_refused() -> None:
     for mistake in [lambda: a == {"$ne": 1}, lambda: a > float("inf"), lambda: a.is_in("abc"), lambda: Field(1)]:
         with pytest.raises(borough.InvalidRequest):
             mistake()
+    for misuse in [lambda: a.like(None), lambda: a.is_type("number OR a = 1"), lambda: borough.path("a", True)]:
+        with pytest.raises(borough.InvalidRequest):
+            misuse()
 
 
 def test_long_batches_listings_and_bulk_deletion(db: borough.Client, docs: Docs, id: str) -> None:

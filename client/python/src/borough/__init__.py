@@ -1,9 +1,11 @@
 """The client for Borough, a replicated JSON document store. Start with `Client` or `AsyncClient`."""
 
+from ._aggregates import Aggregation, Group
 from ._async.client import AsyncClient
 from ._async.collection import AsyncCollection
 from ._async.pages import AsyncPages, AsyncQuery
 from ._async.subscription import AsyncSubscription
+from ._async.transaction import AsyncTransaction
 from ._async.watch import AsyncWatch
 from ._errors import (
     AlreadyExists,
@@ -30,12 +32,13 @@ from ._errors import (
     QuotaExceeded,
     RateLimited,
     RetryAfter,
+    RuleViolation,
     TooLarge,
     Unauthorized,
     Unavailable,
     UniqueViolation,
 )
-from ._filters import Condition, Field, Order
+from ._filters import Condition, Field, Order, path
 from ._json import Json
 from ._ops import Op, Ops, Ref
 from ._results import Change, Document, Item, Job, Page, Size, Written
@@ -43,16 +46,19 @@ from ._sync.client import Client
 from ._sync.collection import Collection
 from ._sync.pages import Pages, Query
 from ._sync.subscription import Subscription
+from ._sync.transaction import Transaction
 from ._sync.watch import Watch
-from ._wire import Duration, Key
+from ._wire import Duration, Key, Ttl
 
 __all__ = [
+    "Aggregation",
     "AlreadyExists",
     "AsyncClient",
     "AsyncCollection",
     "AsyncPages",
     "AsyncQuery",
     "AsyncSubscription",
+    "AsyncTransaction",
     "AsyncWatch",
     "BatchError",
     "BodyDropped",
@@ -71,6 +77,7 @@ __all__ = [
     "Duration",
     "Field",
     "Forbidden",
+    "Group",
     "IdempotencyKeyReused",
     "InvalidRequest",
     "Item",
@@ -95,12 +102,16 @@ __all__ = [
     "RateLimited",
     "Ref",
     "RetryAfter",
+    "RuleViolation",
     "Size",
     "Subscription",
     "TooLarge",
+    "Transaction",
+    "Ttl",
     "Unauthorized",
     "Unavailable",
     "UniqueViolation",
     "Watch",
     "Written",
+    "path",
 ]

@@ -25,7 +25,10 @@ class BoroughError(Exception):
     """The problem type without its prefix, such as `unique-violation`. New releases can add types."""
     field: str | None = None
     index: str | None = None
+    rule: str | None = None
     limit: int | None = None
+    count: int | None = None
+    """The documents that `update_many` or `delete_many` has certainly changed."""
     op: int | None = None
     """The position of the operation that failed a transaction."""
     etag: str | None = None
@@ -60,6 +63,10 @@ class TooLarge(InvalidRequest):
 
 class NoIndex(InvalidRequest):
     """No index serves the query. The message names one that would."""
+
+
+class RuleViolation(InvalidRequest):
+    """The document would break the collection's `rule`."""
 
 
 class IdempotencyKeyReused(InvalidRequest):
@@ -171,6 +178,7 @@ _BY_TYPE: dict[str, type[BoroughError]] = {
     "no-index": NoIndex,
     "out-of-bounds": OutOfBounds,
     "position-expired": PositionExpired,
+    "rule-violation": RuleViolation,
     "unique-violation": UniqueViolation,
 }
 _BY_STATUS: dict[int, type[BoroughError]] = {
@@ -194,6 +202,7 @@ REMEMBERED = frozenset(
         "not-an-array",
         "out-of-bounds",
         "precondition-failed",
+        "rule-violation",
         "unique-violation",
     }
 )
@@ -217,7 +226,7 @@ def from_problem(operation: str, problem: Any, *, if_absent: bool = False) -> Bo
         status=status,
         type=name,
         problem=problem,
-        **{member: problem.get(member) for member in ("field", "index", "limit", "op")},
+        **{member: problem.get(member) for member in ("field", "index", "rule", "limit", "op")},
     )
 
 

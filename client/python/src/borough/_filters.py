@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
-from typing import NoReturn
+from types import EllipsisType
+from typing import Literal, NoReturn, get_args
 
 from ._errors import InvalidRequest
 from ._json import dumps
 
-Scalar = str | int | float | Decimal | bool | None
+Scalar = str | int | float | Decimal | bool | date | None
+"""A `datetime` or a `date` is compared as an instant. Without an offset it is UTC, like a stored time."""
+Type = Literal["string", "number", "boolean", "array", "object", "timestamp"]
+
+_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 
 
 @dataclass(frozen=True)
@@ -87,6 +94,35 @@ class Field:
         """The field is an array with this element."""
         return Condition(f"{self._name}:{_literal(element)}")
 
+    def like(self, pattern: str) -> Condition:
+        """The field is a string that matches SQL's pattern. For text from users, call one of the three tests below."""
+        return self._matches(_string(pattern), False)
+
+    def ilike(self, pattern: str) -> Condition:
+        """Like `like`, in any case."""
+        return self._matches(_string(pattern), True)
+
+    def contains_text(self, text: str, *, ignore_case: bool = False) -> Condition:
+        """The field is a string with this text in it."""
+        return self._matches(f"%{_escaped(text)}%", ignore_case)
+
+    def starts_with(self, text: str, *, ignore_case: bool = False) -> Condition:
+        """The field is a string that starts with this text."""
+        return self._matches(f"{_escaped(text)}%", ignore_case)
+
+    def ends_with(self, text: str, *, ignore_case: bool = False) -> Condition:
+        """The field is a string that ends with this text."""
+        return self._matches(f"%{_escaped(text)}", ignore_case)
+
+    def _matches(self, pattern: str, ignore_case: bool) -> Condition:
+        return Condition(f"{self._name} {'ILIKE' if ignore_case else 'LIKE'} {_literal(pattern)}")
+
+    def is_type(self, type: Type) -> Condition:
+        """The field has this type. A `timestamp` is a string that is a time."""
+        if type not in get_args(Type):
+            raise InvalidRequest(f"{type!r:.80} is none of {', '.join(get_args(Type))}")
+        return Condition(f"{self._name} IS {type.upper()}")
+
     def desc(self) -> Order:
         """For `order_by`: the highest value first."""
         return Order(f"{self._name} desc")
@@ -96,9 +132,41 @@ Where = Condition | Mapping[str, Scalar]
 OrderBy = str | Field | Order | Sequence[str | Field | Order]
 
 
+def path(first: str, /, *steps: str | int | EllipsisType) -> str:
+    """A field path of any names. A string is a member, an integer a position in an array, and `...` every element."""
+    names = [step for step in (_string(first), *steps) if isinstance(step, str)]
+    if len(names) > len(steps) and all(name and "." not in name and not _CONTROL.search(name) for name in names):
+        return ".".join(names)
+    return "." + "".join(f"[{_step(step)}]" for step in (first, *steps))
+
+
+def _step(step: str | int | EllipsisType) -> str:
+    if isinstance(step, str):
+        # JSON leaves some control characters as they are, and a path must not contain any.
+        return _CONTROL.sub(lambda match: f"\\u{ord(match[0]):04x}", _literal(step))
+    if step is not ... and (type(step) is not int or step < 0):
+        raise InvalidRequest(f"a path takes names, positions from 0 and `...`, not {step!r:.80}")
+    return "" if step is ... else str(step)
+
+
+def _string(text: str) -> str:
+    if not isinstance(text, str):
+        raise InvalidRequest(f"expected a string, not {type(text).__name__}")
+    return text
+
+
+def _escaped(text: str) -> str:
+    return re.sub(r"[%_\\]", r"\\\g<0>", _string(text))
+
+
 def _literal(value: Scalar) -> str:
+    if isinstance(value, datetime) and (value.utcoffset() or timedelta()) % timedelta(minutes=1):
+        # The cluster reads no seconds in an offset.
+        value = value.astimezone(timezone.utc)
+    if isinstance(value, date):
+        return f"TIMESTAMP {_literal(value.isoformat())}"
     if value is not None and not isinstance(value, (str, int, float, Decimal)):
-        raise InvalidRequest(f"a condition takes strings, numbers, booleans and None, not {type(value).__name__}")
+        raise InvalidRequest(f"a condition takes a string, number, boolean, time or None, not {type(value).__name__}")
     return dumps(value).decode()
 
 
@@ -116,7 +184,7 @@ def filter_text(where: Where | None) -> str | None:
         return str(where)
     if not isinstance(where, Mapping):
         raise InvalidRequest(f"`where` takes a condition or a mapping, not {type(where).__name__}")
-    return " AND ".join(str(Field(path) == value) for path, value in where.items()) or None
+    return " AND ".join(str(Field(name) == value) for name, value in where.items()) or None
 
 
 def condition_text(where: Where | None) -> str | None:

@@ -12,7 +12,7 @@ from ._codec import PLAIN, Codec
 from ._errors import InvalidRequest
 from ._filters import Where, condition_text, filter_text
 from ._json import Json, encoded, join
-from ._wire import Duration, Key
+from ._wire import Key, Ttl
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -22,20 +22,27 @@ Numbers = Mapping[str, int | float | Decimal]
 Elements = Mapping[str, Sequence[Any]]
 
 
-class Changes(TypedDict, total=False):
-    """The arguments of `edit`. Keys are field paths, except in `merge`."""
+class Edits(TypedDict, total=False):
+    """The arguments of `update_many`. Keys are field paths, except in `merge`."""
 
     merge: Mapping[str, Any]
+    set: Mapping[str, Any]
+    """Replaces fields whole. `None` is stored as null."""
     add: Numbers
     at_least: Numbers
     at_most: Numbers
     append: Elements
     add_to_set: Elements
     remove: Elements
+
+
+class Changes(Edits, total=False):
+    """The arguments of `edit`."""
+
     where: Where
     or_create: Mapping[str, Any]
     """The document that the changes apply to if there is none."""
-    create_ttl: Duration
+    create_ttl: Ttl
     """The TTL of a document that `or_create` makes."""
 
 
@@ -94,7 +101,7 @@ class Ops(Generic[T]):
         key: Key,
         value: T,
         *,
-        ttl: Duration | None = None,
+        ttl: Ttl | None = None,
         if_match: str | None = None,
         if_absent: bool = False,
         where: Where | None = None,
@@ -110,7 +117,7 @@ class Ops(Generic[T]):
         key: Key,
         merge: Mapping[str, Any],
         *,
-        ttl: Duration | None = None,
+        ttl: Ttl | None = None,
         if_match: str | None = None,
         where: Where | None = None,
         if_exists: bool = False,
@@ -127,7 +134,7 @@ class Ops(Generic[T]):
         *,
         at_least: Numbers | None = None,
         at_most: Numbers | None = None,
-        ttl: Duration | None = None,
+        ttl: Ttl | None = None,
         if_match: str | None = None,
         where: Where | None = None,
         if_exists: bool = False,
@@ -141,7 +148,7 @@ class Ops(Generic[T]):
         self,
         key: Key,
         *,
-        ttl: Duration | None = None,
+        ttl: Ttl | None = None,
         if_match: str | None = None,
         if_exists: bool = False,
         returning: bool = False,
@@ -152,6 +159,7 @@ class Ops(Generic[T]):
             raise TypeError(f"edit() got an unexpected keyword argument {min(unexpected)!r}")
         members = encoded(
             merge=changes.get("merge"),
+            set=changes.get("set"),
             add=changes.get("add"),
             atLeast=changes.get("at_least"),
             atMost=changes.get("at_most"),
@@ -160,7 +168,7 @@ class Ops(Generic[T]):
             remove=changes.get("remove"),
             **{"if": filter_text(changes.get("where"))},
         )
-        create_ttl = wire.duration_text(changes.get("create_ttl"))
+        create_ttl = wire.ttl_text(changes.get("create_ttl"))
         if changes.get("or_create") is not None:
             members["orCreate"] = join(encoded(document=dict(changes["or_create"]), ttl=create_ttl))
         elif create_ttl:
@@ -197,7 +205,7 @@ class Ops(Generic[T]):
         key: Key,
         action: str,
         members: dict[str, bytes],
-        ttl: Duration | None = None,
+        ttl: Ttl | None = None,
         if_match: str | None = None,
         if_absent: bool = False,
         where: Where | None = None,
@@ -205,7 +213,7 @@ class Ops(Generic[T]):
         returning: bool = False,
     ) -> Op:
         options = {
-            "ttl": wire.duration_text(ttl),
+            "ttl": wire.ttl_text(ttl),
             "ifMatch": wire.precondition(if_match),
             "ifAbsent": bool(if_absent),
             "if": condition_text(where),

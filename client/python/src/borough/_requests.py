@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 from urllib.parse import unquote
 
 from . import _wire as wire
+from ._aggregates import Group
 from ._cache import Found, Miss, Name
 from ._call import Reply, Request
 from ._codec import Codec
@@ -102,7 +103,7 @@ def write(op: Op) -> Request[Written[Any]]:
     )
 
 
-def create(collection: str, codec: Codec[T], value: T, ttl: wire.Duration | None) -> Request[Written[T]]:
+def create(collection: str, codec: Codec[T], value: T, ttl: wire.Ttl | None) -> Request[Written[T]]:
     operation = f"create in {collection}"
 
     def read(reply: Reply) -> Written[T]:
@@ -115,7 +116,7 @@ def create(collection: str, codec: Codec[T], value: T, ttl: wire.Duration | None
         return _written(reply, id, rest[0] if rest else None, document, codec)
 
     body = bounded(operation, codec.encode(value), wire.DOCUMENT_BYTES_MAX)
-    target = f"/v1/{collection}" + wire.query_string(ttl=wire.duration_text(ttl))
+    target = f"/v1/{collection}" + wire.query_string(ttl=wire.ttl_text(ttl))
     return Request(operation, "POST", target, read, body, write=True)
 
 
@@ -125,6 +126,14 @@ def delete_all(path: str, id: str) -> Request[tuple[int, bool]]:
         return expect(int, step["deleted"]), expect(bool, step["done"])
 
     return Request(f"delete all of {path[4:]}", "POST", f"{path}:deleteAll", read, b"{}", write=True, changes=[id])
+
+
+def aggregate(path: str, members: Mapping[str, bytes], headers: Mapping[str, str]) -> Request[list[Group]]:
+    def read(reply: Reply) -> list[Group]:
+        found = expect(list, reply.json()["items"])
+        return [Group(expect(dict, item["group"]), expect(dict, item["values"])) for item in found]
+
+    return Request(f"aggregate {path[4:]}", "POST", f"{path}:aggregate", read, join(members), headers)
 
 
 def envelope(operation: str, name: str, parts: Sequence[bytes]) -> bytes:

@@ -6,6 +6,7 @@ import math
 import re
 from collections.abc import Iterable
 from datetime import datetime, timedelta, timezone
+from typing import Literal
 from urllib.parse import quote, urlencode
 
 from ._errors import InvalidRequest
@@ -14,6 +15,8 @@ Key = str | tuple[str, str]
 """An id, or an id and a sort key."""
 Duration = float | timedelta
 """A number counts seconds."""
+Ttl = Duration | Literal["none"]
+"""`"none"` removes the expiry time, whatever the collection's default is."""
 
 BATCH_ITEMS_MAX = 100
 BATCH_BYTES_MAX = 8 << 20
@@ -120,6 +123,10 @@ def duration_text(duration: Duration | None) -> str | None:
     value = seconds(duration)
     whole, fraction = divmod(round(value * 1000) or math.ceil(value), 1000)
     return f"{whole}.{fraction:03}s" if fraction else f"{whole}s"
+
+
+def ttl_text(ttl: Ttl | None) -> str | None:
+    return "none" if ttl == "none" else duration_text(ttl)
 
 
 def freshness(max_stale: Duration | None) -> dict[str, str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import dataclasses
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
@@ -22,9 +22,10 @@ from .._routers import Ca, Routers
 from .._session import Session
 from .._wire import Duration
 from .collection import AsyncCollection
-from .runtime import Connections
+from .runtime import Connections, Deferred
 from .sender import Sender, Token
 from .subscription import AsyncSubscription
+from .transaction import AsyncTransaction, run
 from .watch import AsyncWatch, Images
 
 if TYPE_CHECKING:
@@ -118,14 +119,24 @@ class AsyncClient:
     async def transact(
         self, ops: Iterable[Op], *, idempotency_key: str | None = None, timeout: Duration | None = None
     ) -> list[Written[Any]]:
-        """Applies up to 100 operations, all or none. An error's `op` is the position of the one that failed."""
+        """Applies up to 1,000 operations, all or none. An error's `op` is the position of the one that failed."""
         if not (ops := list(ops)):
             return []
         deadline = self._sender.settings.deadline(timeout)
         return await self._sender.write(requests.transact(ops), deadline, idempotency_key)
 
+    async def transaction(
+        self, function: Callable[[AsyncTransaction], Deferred[T]], *, timeout: Duration | None = None
+    ) -> T:
+        """Runs `function`, commits its writes if no document that it has read has changed, and returns its result.
+
+        After a conflict it runs again, until `timeout`, so it must have no other effects. Queries are no part of the
+        transaction. After `OutcomeUnknown`, another call could apply the writes twice.
+        """
+        return await run(self._sender, function, self._sender.settings.deadline(timeout))
+
     async def snapshot(self, refs: Iterable[Ref], *, timeout: Duration | None = None) -> list[Document[Any] | None]:
-        """Reads up to 100 documents at one moment."""
+        """Reads up to 1,000 documents at one moment."""
         refs = list(refs)
         found = await self._sender.send(requests.snapshot(refs), timeout) if refs else []
         return [document and typed(document, ref._codec) for ref, document in zip(refs, found, strict=True)]

@@ -10,13 +10,15 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 from .. import _errors as errors
 from .. import _requests as requests
 from .. import _wire as wire
+from .._aggregates import Aggregation, Group
 from .._call import Reply, Request, backoff, in_time
 from .._codec import PLAIN, Codec
 from .._filters import OrderBy, Where, condition_text, filter_text, order_text
 from .._json import ExactFloat, Json, encoded, expect, join, lossless, parser
-from .._ops import Changes, Numbers, Op, Ops, Ref
+from .._ops import Changes, Edits, Numbers, Op, Ops, Ref
 from .._results import Document, Item, Size, Written, typed
-from .._wire import Duration, Key
+from .._wire import Duration, Key, Ttl
+from .many import Many
 from .pages import AsyncListing, AsyncPages, AsyncQuery, Paging
 from .runtime import Deferred, resolve, sleep
 from .sender import Sender
@@ -39,6 +41,7 @@ class AsyncCollection(Generic[T]):
         idempotency_key: Repeating the write with this key returns the first result and changes nothing.
         if_match: Writes only at this ETag, or with `"*"`, only if the document exists.
         ttl: The time to live. Without it, `put` and `create` use the collection's default, and others keep the expiry.
+            `"none"` removes the expiry time.
     """
 
     def __init__(self, sender: Sender, name: str, codec: Codec[T]) -> None:
@@ -99,7 +102,7 @@ class AsyncCollection(Generic[T]):
         self,
         value: T,
         *,
-        ttl: Duration | None = None,
+        ttl: Ttl | None = None,
         idempotency_key: str | None = None,
         timeout: Duration | None = None,
     ) -> Written[T]:
@@ -112,7 +115,7 @@ class AsyncCollection(Generic[T]):
         key: Key,
         value: T,
         *,
-        ttl: Duration | None = None,
+        ttl: Ttl | None = None,
         if_match: str | None = None,
         if_absent: bool = False,
         idempotency_key: str | None = None,
@@ -127,7 +130,7 @@ class AsyncCollection(Generic[T]):
         key: Key,
         merge: Mapping[str, Any],
         *,
-        ttl: Duration | None = None,
+        ttl: Ttl | None = None,
         if_match: str | None = None,
         idempotency_key: str | None = None,
         timeout: Duration | None = None,
@@ -142,7 +145,7 @@ class AsyncCollection(Generic[T]):
         *,
         at_least: Numbers | None = None,
         at_most: Numbers | None = None,
-        ttl: Duration | None = None,
+        ttl: Ttl | None = None,
         if_match: str | None = None,
         idempotency_key: str | None = None,
         timeout: Duration | None = None,
@@ -155,7 +158,7 @@ class AsyncCollection(Generic[T]):
         self,
         key: Key,
         *,
-        ttl: Duration | None = None,
+        ttl: Ttl | None = None,
         if_match: str | None = None,
         idempotency_key: str | None = None,
         timeout: Duration | None = None,
@@ -163,8 +166,8 @@ class AsyncCollection(Generic[T]):
     ) -> Written[T]:
         """Changes a document in one atomic write, without reading it first.
 
-        The changes are `merge`, `add` (with `at_least` and `at_most`), `append`, `add_to_set` and `remove`. A stored
-        document must match `where`. If there is none, they apply to `or_create`, which lives for `create_ttl`.
+        The changes are `merge`, `set`, `add` (with `at_least` and `at_most`), `append`, `add_to_set` and `remove`. A
+        stored document must match `where`. If there is none, they apply to `or_create`, which lives for `create_ttl`.
         """
         return await self._write(self.ops.edit(key, ttl=ttl, if_match=if_match, **changes), idempotency_key, timeout)
 
@@ -192,7 +195,7 @@ class AsyncCollection(Generic[T]):
         change: Callable[[T], Deferred[T]],
         *,
         default: T | None = None,
-        ttl: Duration | None = None,
+        ttl: Ttl | None = None,
         timeout: Duration | None = None,
     ) -> Written[T]:
         """Replaces a document with `change(document)`, and starts over if another writer came first.
@@ -233,7 +236,7 @@ class AsyncCollection(Generic[T]):
         return await self._sender.run(self._sender.call(request, deadline))
 
     async def _replace(
-        self, key: Key, current: Document[Json] | None, body: bytes, ttl: Duration | None, deadline: float
+        self, key: Key, current: Document[Json] | None, body: bytes, ttl: Ttl | None, deadline: float
     ) -> Written[T]:
         etag = current.etag if current else None
         if current is None or ttl is not None:
@@ -255,6 +258,41 @@ class AsyncCollection(Generic[T]):
         """Deletes all items of an id, in atomic steps of up to 1,000, and returns their number."""
         return await self._sender.delete_all(self.name, id, timeout, idempotency_key)
 
+    async def update_many(
+        self,
+        where: Where,
+        *,
+        partition: str | None = None,
+        scan: bool = False,
+        ttl: Ttl | None = None,
+        timeout: Duration | None = None,
+        **changes: Unpack[Edits],
+    ) -> int:
+        """Applies the changes of `edit` to the documents that `query` finds, and returns their number.
+
+        It is not atomic. A document that no longer matches is skipped, and none is changed twice. `timeout` covers each
+        request. An error has the `count` so far, and is `OutcomeUnknown` if any document was or may have been changed.
+        """
+        if unexpected := changes.keys() - Edits.__annotations__.keys():
+            raise TypeError(f"update_many() got an unexpected keyword argument {min(unexpected)!r}")
+        return await self._write_many(self.ops.edit("_", ttl=ttl, **changes), where, partition, scan, timeout)
+
+    async def delete_many(
+        self, where: Where, *, partition: str | None = None, scan: bool = False, timeout: Duration | None = None
+    ) -> int:
+        """Deletes the documents that `query` finds, in the way of `update_many`, and returns their number."""
+        return await self._write_many(self.ops.delete("_"), where, partition, scan, timeout)
+
+    async def _write_many(
+        self, op: Op, where: Where, partition: str | None, scan: bool, timeout: Duration | None
+    ) -> int:
+        condition = filter_text(where)
+        if where is None or (condition is None and partition is None and not scan):
+            message = "without a condition, every document would change; pass `{}` and `scan=True` to allow that"
+            raise errors.InvalidRequest(message, count=0)
+        query = self.query(where, partition=partition, page_size=wire.BATCH_ITEMS_MAX, scan=scan, timeout=timeout)
+        return await Many(self._sender, op, condition, timeout).run(query.select())
+
     def query(
         self,
         where: Where | None = None,
@@ -270,7 +308,7 @@ class AsyncCollection(Generic[T]):
     ) -> AsyncQuery[T]:
         """The documents that match. An index must narrow `where`, unless you name a `partition` or allow a `scan`.
 
-        Nothing is sent until you read the result. `timeout` covers each page.
+        Nodes sort if no index has the order. Nothing is sent until you read the result. `timeout` covers each page.
         """
         paging = Paging(self._sender, self._path(partition), limit, page_size, wire.freshness(max_stale), timeout)
         members = encoded(filter=filter_text(where), orderBy=order_text(order_by), skip=skip, scan=scan)
@@ -303,6 +341,26 @@ class AsyncCollection(Generic[T]):
             return expect(int, reply.json()["count"])
 
         request = Request(f"count {self.name}", "GET", target, read, headers=wire.freshness(max_stale))
+        return await self._sender.send(request, timeout)
+
+    async def aggregate(
+        self,
+        where: Where | None = None,
+        *,
+        group_by: Iterable[str] = (),
+        select: Mapping[str, Aggregation] | None = None,
+        partition: str | None = None,
+        scan: bool = False,
+        max_stale: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> builtins.list[Group]:
+        """Computes the values of `select` for each group of matches, in the groups' order. Without `group_by`, one.
+
+        It needs an index as `query` does. Fractions are exact only if the client has `decimals=True`.
+        """
+        fields = [group_by] if isinstance(group_by, str) else list(group_by)
+        members = encoded(filter=filter_text(where), groupBy=fields or None, select=select, scan=scan)
+        request = requests.aggregate(self._path(partition), members, wire.freshness(max_stale))
         return await self._sender.send(request, timeout)
 
     async def size(self, partition: str | None = None, *, timeout: Duration | None = None) -> Size:

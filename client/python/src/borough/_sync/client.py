@@ -6,7 +6,7 @@ from __future__ import annotations
 import copy
 import dataclasses
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
@@ -23,9 +23,10 @@ from .._routers import Ca, Routers
 from .._session import Session
 from .._wire import Duration
 from .collection import Collection
-from .runtime import Connections
+from .runtime import Connections, Deferred
 from .sender import Sender, Token
 from .subscription import Subscription
+from .transaction import Transaction, run
 from .watch import Watch, Images
 
 if TYPE_CHECKING:
@@ -119,14 +120,24 @@ class Client:
     def transact(
         self, ops: Iterable[Op], *, idempotency_key: str | None = None, timeout: Duration | None = None
     ) -> list[Written[Any]]:
-        """Applies up to 100 operations, all or none. An error's `op` is the position of the one that failed."""
+        """Applies up to 1,000 operations, all or none. An error's `op` is the position of the one that failed."""
         if not (ops := list(ops)):
             return []
         deadline = self._sender.settings.deadline(timeout)
         return self._sender.write(requests.transact(ops), deadline, idempotency_key)
 
+    def transaction(
+        self, function: Callable[[Transaction], Deferred[T]], *, timeout: Duration | None = None
+    ) -> T:
+        """Runs `function`, commits its writes if no document that it has read has changed, and returns its result.
+
+        After a conflict it runs again, until `timeout`, so it must have no other effects. Queries are no part of the
+        transaction. After `OutcomeUnknown`, another call could apply the writes twice.
+        """
+        return run(self._sender, function, self._sender.settings.deadline(timeout))
+
     def snapshot(self, refs: Iterable[Ref], *, timeout: Duration | None = None) -> list[Document[Any] | None]:
-        """Reads up to 100 documents at one moment."""
+        """Reads up to 1,000 documents at one moment."""
         refs = list(refs)
         found = self._sender.send(requests.snapshot(refs), timeout) if refs else []
         return [document and typed(document, ref._codec) for ref, document in zip(refs, found, strict=True)]

@@ -1,0 +1,28 @@
+"""What `aggregate` computes for each group, and what it returns."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal, TypedDict
+
+from ._json import Json
+
+
+class Aggregation(TypedDict, total=False):
+    """Has one member. All but `count` name a field path."""
+
+    count: Literal[True]
+    sum: str
+    avg: str
+    min: str
+    max: str
+
+
+@dataclass(frozen=True)
+class Group:
+    """The documents that agree in the fields of `group_by`."""
+
+    group: Json
+    """Their value in each of those fields."""
+    values: Json
+    """The result for each name in `select`."""
