@@ -20,6 +20,10 @@ from store import Store
 SCHEMA = {
     "collections": {
         "docs": {"changes": {"images": "none"}, "indexes": {"byTag": {"fields": [{"field": "tag"}]}}},
+        "counters": {
+            "indexes": {"byTag": {"fields": [{"field": "tag"}, {"field": "n", "type": "number"}]}},
+            "rules": {"positive": "n >= 0"},
+        },
         "items": {"sortKey": True, "changes": {"images": "none"}},
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use borough_client::{
     Client, Collection, Doc, DocumentKey, Edit, Error, Result, Search, Session, Sorted, Target, Transact,
+    Transaction,
 };
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -193,6 +194,18 @@ async fn run(handle: &Handle, call: &Call) -> Result<Value> {
                 transact(handle.client.partition(id).transact(), call, target).await?
             }
         },
+        "transaction" => {
+            let function = |tx| add_up(tx, call);
+            let total = match deadline {
+                Some(deadline) => handle.client.transaction_within(deadline, function).await?,
+                None => handle.client.transaction(function).await?,
+            };
+            total.into()
+        }
+        "update_many" => {
+            with!(search(&documents, call), deadline: deadline).update_many(edit(call)).await?.into()
+        }
+        "delete_many" => with!(search(&documents, call), deadline: deadline).delete_many().await?.into(),
         "snapshot" => {
             let read = handle.client.snapshot(call.ids.iter().map(|id| (&call.collection, id))).await?;
             read.into_iter().map(|document| document.map_or(Value::Null, found)).collect()
@@ -285,6 +298,29 @@ async fn transact<K>(empty: Transact<K>, call: &Call, target: impl Fn(&Call) -> 
     Ok(with!(transaction, deadline: deadline, idempotency_key: &call.key).commit().await?.len().into())
 }
 
+async fn add_up(tx: Transaction, call: &Call) -> Result<i64> {
+    let mut total = 0;
+    for id in &call.ids {
+        let read = tx.get::<Value>((&call.collection, id)).await?;
+        total += read.and_then(|document| document.value.get(&call.field)?.as_i64()).unwrap_or(0);
+    }
+    for write in &call.writes {
+        let key = (&call.collection, write.id());
+        match write.op.as_str() {
+            "put" => {
+                let mut document = write.document.as_object().cloned().unwrap_or_default();
+                document.insert(call.field.clone(), json!(total));
+                tx.put(key, &document)?;
+            }
+            "patch" => tx.patch(key, &write.merge)?,
+            "edit" => tx.update(key, edit(write))?,
+            "delete" => tx.delete(key)?,
+            other => panic!("unknown write {other}"),
+        }
+    }
+    Ok(total)
+}
+
 fn search(documents: &Collection<Value>, call: &Call) -> Search<Value> {
     let search = call.conditions.iter().fold(documents.search(), |search, (field, operator, value)| {
         match operator.as_str() {
@@ -346,11 +382,14 @@ fn reply(result: Result<Value>) -> Value {
         Err(error) => error,
     };
     let problem = error.problem();
+    let count = if let Error::Incomplete { count, .. } = &error { *count } else { 0 };
     json!({ "error": {
         "outcome": error.outcome(),
         "type": problem.and_then(|problem| problem.kind.strip_prefix("urn:borough:problem:")),
         "field": problem.and_then(|problem| problem.field.as_ref()),
         "op": problem.and_then(|problem| problem.op),
+        "rule": error.refusal().and_then(|refusal| refusal.rule.as_ref()),
+        "count": count,
         "key": error.idempotency_key(),
         "message": error.to_string(),
     }})

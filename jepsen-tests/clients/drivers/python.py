@@ -110,6 +110,10 @@ async def run(client: Client, call: Call) -> Any:
             return [failure(result) if isinstance(result, Exception) else {"ok": True} for result in results]
         case "transact":
             return len(await done(client.transact(operations(client, call), **keyed)))
+        case "transaction":
+            return await done(client.transaction(adding_up(documents, call), timeout=timeout))
+        case "update_many" | "delete_many":
+            return await done(getattr(documents, call["op"])(where(call), **arguments(call), timeout=timeout))
         case "snapshot":
             return [found(document) for document in await done(client.snapshot(map(documents.ref, call["ids"])))]
         case "list":
@@ -131,6 +135,26 @@ async def run(client: Client, call: Call) -> Any:
         case "work":
             return await work(client, call)
     raise ValueError(f"unknown call {call['op']}")
+
+
+def adding_up(documents: Any, call: Call) -> Any:
+    """The function of a transaction."""
+
+    async def function(tx: Any) -> int:
+        read = [await done(tx.get(documents, id)) for id in call["ids"]]
+        total: int = sum(document.data[call["field"]] for document in read if document)
+        for write in call["writes"]:
+            values = {"value": write["document"] | {call["field"]: total}} if write["op"] == "put" else arguments(write)
+            getattr(tx, write["op"])(documents, write["id"], **values)
+        return total
+
+    def at_once(tx: Any) -> Any:
+        try:
+            function(tx).send(None)
+        except StopIteration as end:
+            return end.value
+
+    return function if IS_ASYNC else at_once
 
 
 async def work(client: Client, call: Call) -> list[Any]:
@@ -169,7 +193,7 @@ def failure(error: Exception) -> Any:
     """Any other error than the client's own has no outcome, and so matches no expectation."""
     if not isinstance(error, borough.BoroughError):
         return {"crash": "".join(traceback.format_exception(error))}
-    members = {name: getattr(error, name) for name in ("outcome", "type", "field", "op")}
+    members = {name: getattr(error, name) for name in ("outcome", "type", "field", "op", "rule", "count")}
     return {"error": members | {"key": error.idempotency_key, "message": str(error)}}
 
 

@@ -141,6 +141,12 @@ async function run(client: borough.Borough, call: Call): Promise<unknown> {
     }
     case "transact":
       return (await client.transact(operations(client, call), keyed)).length;
+    case "transaction":
+      return client.transaction((tx) => addUp(tx, documents, call), { timeoutMs });
+    case "update_many":
+      return documents.updateMany(filter(call), changes(call), { timeoutMs });
+    case "delete_many":
+      return documents.deleteMany(filter(call), { timeoutMs });
     case "snapshot":
       return (await client.transact(call.ids.map((id) => documents.op.get(id)))).map(found);
     case "list": {
@@ -172,6 +178,20 @@ async function run(client: borough.Borough, call: Call): Promise<unknown> {
   }
 }
 
+async function addUp(tx: borough.Transaction, documents: borough.Collection<Data>, call: Call): Promise<number> {
+  const { field = "" } = call;
+  let total = 0;
+  for (const id of call.ids) total += Number((await tx.get(documents, id))?.data[field] ?? 0);
+  for (const write of call.writes) {
+    const { id = "" } = write;
+    if (write.op === "put") tx.put(documents, id, { ...write.document, [field]: total });
+    else if (write.op === "patch") tx.patch(documents, id, write.merge ?? {});
+    else if (write.op === "delete") tx.delete(documents, id);
+    else tx.update(documents, id, changes(write));
+  }
+  return total;
+}
+
 async function work(client: borough.Borough, call: Call): Promise<unknown> {
   const [started, stop] = [new Set<string>(), new AbortController()];
   const handled: { id: string; attempt: number }[] = [];
@@ -191,8 +211,8 @@ async function work(client: borough.Borough, call: Call): Promise<unknown> {
 /** Any other error than the client's own has no outcome, and so matches no expectation. */
 function failure(error: unknown) {
   if (!borough.isBoroughError(error)) return { crash: error instanceof Error ? error.stack : String(error) };
-  const { outcome, field = null, op = null, idempotencyKey: key = null, message } = error;
-  return { error: { outcome, type: error.problem ? error.code : null, field, op, key, message } };
+  const { outcome, field = null, op = null, rule = null, count = null, idempotencyKey: key = null, message } = error;
+  return { error: { outcome, type: error.problem ? error.code : null, field, op, rule, count, key, message } };
 }
 
 for await (const line of createInterface({ input: process.stdin })) {

@@ -1,0 +1,63 @@
+//! Searches without an index, aggregates, writes to many documents and transactions as functions.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::{Context as _, Result, ensure};
+use borough_client::http_api::{Aggregation, CollectionOptions};
+use borough_client::{Case, Client, Edit, Error, Outcome, Transaction, ValueType, path};
+use futures::future::try_join_all;
+use jepsen_tests::check_eq;
+use serde_json::{Value, json};
+
+pub async fn run(client: &Client, way: &str) -> Result<()> {
+    let name = format!("searched-{way}");
+    client.admin().put_collection(&name, &CollectionOptions::default()).await?;
+    let docs = client.collection::<Value>(&name);
+    for (n, text) in ["50% off", "50 OFF", "A_b"].into_iter().enumerate() {
+        let document = json!({"n": n, "text": text, "at": format!("1970-01-01T01:00:0{n}+01:00")});
+        docs.put(n.to_string(), &document).ttl(Duration::from_secs(3600)).await?;
+    }
+    let (all, second) = (docs.search().scan(), UNIX_EPOCH + Duration::from_secs(1));
+    for (search, expected) in [
+        (all.clone().contains_text("text", "%", Case::Sensitive), "0"),
+        (all.clone().ends_with("text", " off", Case::Insensitive), "10"),
+        (all.clone().starts_with("text", "A_", Case::Sensitive).like("text", "___"), "2"),
+        (all.clone().time_range("at", second..).is_type("at", ValueType::Timestamp), "21"),
+        (all.clone().time_equals("at", second).ilike("text", "%off"), "1"),
+    ] {
+        let page = Box::pin(search.order_by_descending("n").page()).await?;
+        check_eq!(String::from_iter(page.items.iter().map(|found| found.id.as_str())), expected);
+    }
+    let totals = all.clone().aggregate(&[], &[("n", Aggregation::sum("n"))]).await?;
+    check_eq!(serde_json::to_value(totals)?, json!([{"group": {}, "values": {"n": 3}}]));
+
+    let edit = Edit::new().set(&path(["hits", "a.b"]), &Value::Null);
+    check_eq!(all.clone().range("n", 1..).update_many(edit).no_ttl().await?, 2);
+    let changed = docs.get("1").await?.context("no document")?;
+    check_eq!((changed.value.get("hits"), changed.expires), (Some(&json!({"a.b": null})), None));
+
+    let runs = (0..3).map(|_| Box::pin(client.transaction(|tx| increment(tx, &name))));
+    let mut seen = try_join_all(runs).await?;
+    seen.sort_unstable();
+    check_eq!(seen, [2, 3, 4]);
+
+    let rules = BTreeMap::from([("small".to_owned(), "n < 6".to_owned())]);
+    client.admin().set_rules(&name, &rules).await?;
+    let partly = all.clone().update_many(Edit::new().add("n", 1)).await.err().context("no rule applied")?;
+    ensure!(matches!(partly, Error::Incomplete { count: 2, .. }), "{partly:?}");
+    check_eq!(partly.outcome(), Outcome::Unknown);
+    let refused = docs.add("2", "n", 1).await;
+    ensure!(matches!(&refused, Err(Error::RuleViolation { rule, .. }) if rule == "small"), "{refused:?}");
+
+    ensure!(matches!(docs.search().delete_many().await, Err(Error::Invalid(_))), "deleted without a condition");
+    check_eq!(all.delete_many().await?, 3);
+    Ok(())
+}
+
+async fn increment(tx: Transaction, collection: &str) -> Result<u64, Error> {
+    let found = tx.get::<Value>((collection, "2")).await?;
+    let n = found.and_then(|found| found.value.get("n")?.as_u64()).unwrap_or(0);
+    tx.patch((collection, "2"), &json!({"n": n + 1}))?;
+    Ok(n)
+}
