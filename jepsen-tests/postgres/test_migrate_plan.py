@@ -61,10 +61,11 @@ def test_the_plan_lists_losses_and_failures(migration: Migration) -> None:
         CREATE TRIGGER quiet BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
         INSERT INTO t VALUES ('nan', 9007199254740993, 'NaN', 'Ä@b');
         INSERT INTO t (code, body) VALUES ('big', repeat('x', 1 << 20)), (repeat('k', 257), ''), ('', '')""")
-    for feature in ["foreign key", "check", "default of score", "trigger quiet", "view", "index few", "unique index"]:
+    for feature in ["foreign key", "default of score", "trigger quiet", "view"]:
         assert f"Not carried over: {feature}" in plan
     for text in ["by_score cannot hold NaN", '1 MiB (1 of 4 rows, such as "big")', "1024 (2 of 4 rows", "A to Z only",
-                 'strings = ["id"]', "id is not the key", "ignoreCase = true", "SET max_slot_wal_keep_size"]:
+                 'strings = ["id"]', "id is not the key", "ignoreCase = true", "SET max_slot_wal_keep_size",
+                 'where = "id_ > 1"', "# id_ = null OR id_ > 0", "index lowered differs"]:
         assert text in plan
 
 
@@ -74,7 +75,7 @@ def test_the_plan_names_rules_wherever_they_are(migration: Migration) -> None:
         CREATE INDEX everywhere ON parts (n); ALTER TABLE parts ADD CONSTRAINT odd CHECK (n % 2 = 1) NOT VALID;
         CREATE TABLE t (code citext PRIMARY KEY, name varchar(9) NOT NULL, mood mood, part int REFERENCES parts);
         CREATE FUNCTION one() RETURNS int RETURN 1; CREATE PUBLICATION outbound FOR TABLE t""")
-    for feature in ["unique index only_low of partition", "check only_high of partition", "NOT NULL of name",
+    for feature in ["unique index only_low of partition", "check only_high of partition", "check odd",
                     "the limits of name character varying(9), mood", "foreign key t_part_fkey of public.t",
                     "function public.one", "extension citext", "publication outbound"]:
         assert plan.count(f"Not carried over: {feature}") == 1, plan

@@ -84,7 +84,7 @@ def test_a_pool_that_cannot_serve_a_plan_is_explained(
         wait_until(lambda: cause in borough.run("migrate", "plan", "--from", url, check=False).stderr)
 
 
-def test_the_sink_explains_a_pooler_without_transactions(borough: Borough, database: Database, postgres: Postgres) -> None:
+def test_the_sink_explains_statement_mode(borough: Borough, database: Database, postgres: Postgres) -> None:
     with pgbouncer(postgres, database, "pool_mode = statement") as pooled:
         subscribe(borough, "seen")
         start(borough, sink(pooled.url, "seen", "documents")).wait_for("pool_mode = statement")

@@ -5,8 +5,11 @@
 
 mod catalog;
 pub mod constraints;
+pub mod declared;
+mod expression;
 pub mod fence;
 pub mod guard;
+mod indexes;
 mod omissions;
 mod pgoutput;
 pub mod plan;
@@ -16,3 +19,4 @@ mod session;
 pub mod slot;
 pub mod source;
 pub mod table;
+mod translate;

@@ -143,6 +143,15 @@ impl Column {
         matches!(self.kind.as_str(), "smallint" | "integer" | "bigint")
     }
 
+    pub fn is_timestamp(&self) -> bool {
+        matches!(self.kind.as_str(), "timestamp with time zone" | "timestamp without time zone")
+    }
+
+    /// Whether its field is null only if it is. JSON has a null of its own.
+    pub fn tells_null(&self) -> bool {
+        !matches!(self.kind.as_str(), "json" | "jsonb")
+    }
+
     /// The type of its JSON values, unless they are arrays or objects.
     pub fn field_type(&self) -> Option<FieldType> {
         match self.kind.as_str() {

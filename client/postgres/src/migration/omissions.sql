@@ -1,5 +1,5 @@
 -- What a migration of the tables in $1 does not carry over: the table, or 0 for the database; whether it needs a decision;
--- and the comment. It takes no lock on the tables.
+-- and the comment. What can become a rule is left to `Declared`. It takes no lock on the tables.
 WITH parts AS (
   SELECT c.oid, t.oid AS root, format('%s.%I', t.relnamespace::regnamespace, t.relname) AS root_name,
     CASE WHEN c.oid <> t.oid THEN format(' of partition %s', c.oid::regclass) END AS place
@@ -16,16 +16,13 @@ WITH parts AS (
   FROM parts p JOIN pg_index i ON indrelid = p.oid JOIN pg_class x ON x.oid = indexrelid
 ), features (root, is_warning, feature) AS (
   SELECT root, false, format('%s %I%s', CASE contype WHEN 'f' THEN 'foreign key' WHEN 'c' THEN 'check' ELSE 'exclusion' END,
-    conname, place) FROM constraints WHERE contype IN ('f', 'c', 'x')
+    conname, place) FROM constraints WHERE contype IN ('f', 'x') OR (contype = 'c' AND place IS NOT NULL)
   UNION SELECT p.root, false, format('foreign key %I of %s, which will not stop or follow a delete here', conname, c.root_name)
     FROM constraints c JOIN parts p ON p.oid = confrelid WHERE p.root <> c.root
   UNION SELECT root, true, format('WITHOUT OVERLAPS of %I on %s', conname, root_name)
     FROM constraints WHERE has_period AND contype IN ('p', 'u')
   UNION SELECT root, false, format('%s of %I', CASE attgenerated WHEN '' THEN 'default' ELSE 'formula' END, attname)
     FROM columns WHERE atthasdef OR attidentity <> ''
-  UNION SELECT root, false, 'NOT NULL of ' || string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM columns
-    WHERE attnotnull AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = attrelid AND indisprimary AND attnum = ANY (indkey))
-    GROUP BY root
   UNION SELECT root, false, 'the limits of '
       || string_agg(format('%I %s', attname, format_type(atttypid, atttypmod)), ', ' ORDER BY attnum)
     FROM columns JOIN pg_type t ON t.oid = atttypid WHERE atttypmod <> -1 OR typtype IN ('d', 'e') GROUP BY root

@@ -8,6 +8,7 @@ use borough_proto::index::definition;
 use borough_proto::{limits, subscription, wire};
 use serde::Deserialize;
 
+use super::catalog::Column;
 use crate::sql::TableName;
 
 pub(super) const NAME_BYTES_MAX: usize = 20;
@@ -45,6 +46,9 @@ pub struct Mapping {
     pub rename: BTreeMap<String, String>,
     #[serde(default)]
     pub indexes: BTreeMap<String, IndexDefinition>,
+    /// The names of the constraints that become rules at the switch.
+    #[serde(default)]
+    pub rules: BTreeSet<String>,
 }
 
 impl Plan {
@@ -76,6 +80,11 @@ impl Plan {
                 "the name {name} is reserved"
             );
             ensure!(tables.insert(&mapping.table), "{} is listed twice", mapping.table);
+            ensure!(
+                mapping.rules.len() <= limits::RULES_MAX,
+                "collection {name} can have at most {} rules",
+                limits::RULES_MAX
+            );
             mapping.checked_indexes().with_context(|| format!("collection {name}"))?;
         }
         Ok(plan)
@@ -101,6 +110,11 @@ impl Mapping {
 
     pub fn is_sorted(&self) -> bool {
         self.key.len() > 1
+    }
+
+    /// Whether the column's field holds the key's text instead of its value.
+    pub(super) fn is_text_id(&self, column: &Column) -> bool {
+        self.field(&column.name) == "id" && !self.is_sorted() && !column.is_integer()
     }
 
     /// The lines of TOML that plans and sinks have in common.

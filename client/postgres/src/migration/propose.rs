@@ -2,26 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, Result, bail, ensure};
-use borough_proto::http_api::{FieldType, IndexDefinition, IndexField};
+use anyhow::{Context as _, Result, bail};
 use borough_proto::index::row;
 use borough_proto::{limits, wire};
 use serde_json::value::RawValue;
 
 use super::catalog::{Index, Shape, shapes};
-use super::guard;
+use super::declared::{Declared, Rule};
 use super::omissions::{Omissions, Remark};
 use super::plan::{Mapping, NAME_BYTES_MAX, Plan, collection_bytes_max};
 use super::sequences::Sequence;
 use super::source::Source;
 use super::table::{Table, list};
+use super::{guard, indexes};
 use crate::connection::pooler::{self, Pooling};
 use crate::connection::{self, Database};
 use crate::key::Key;
 use crate::sql::{TableName, quote_identifier};
 
 /// A double keeps this many digits of any number.
-const DOUBLE_DIGITS: usize = 15;
+pub(super) const DOUBLE_DIGITS: usize = 15;
 
 #[derive(Default)]
 #[non_exhaustive]
@@ -70,7 +70,7 @@ pub async fn propose(database: &Database, name: Option<String>, rows_max: usize)
         let collection = free_name(&wish, collection_bytes_max(&name), |name| taken.contains(name));
         proposal.text.push('\n');
         match mapping(table, &shape).and_then(|mapping| Table::new(&collection, &mapping, shape)) {
-            Ok(table) => proposal.add(&source, &omissions, table, rows_max).await?,
+            Ok(table) => Box::pin(proposal.add(&source, &omissions, table, rows_max)).await?,
             Err(reason) => proposal.warn(format!("Left out: {table}: {reason}")),
         }
         taken.insert(collection);
@@ -174,26 +174,79 @@ impl Proposal {
                 ));
             }
         }
-        for index in &table.shape.indexes {
-            if index.plain && index.columns == table.mapping.key {
-                continue;
-            }
-            match add_index(&mut table.mapping, &table.shape, index, omissions) {
-                Ok(line) => self.text += &line,
-                Err(reason) if index.unique => {
-                    self.warn(format!("Not carried over: unique index {} of {name} ({reason})", index.name))
+        let declared = Declared::read(source, &[&table]).await?.pop().context("the table has no description")?;
+        let (place, untimed) = (self.text.len(), indexes::untimed(source, &table).await?);
+        for (column, reason) in &untimed {
+            self.warn(format!("Warning: {name}, column {column}: its indexes compare times as strings, because {reason}"));
+        }
+        let (mut added, mut fits) = (Vec::new(), BTreeMap::new());
+        let mut all: Vec<_> = table.shape.indexes.iter().filter(|index| !indexes::is_key(&table, index)).cloned().collect();
+        // The others neither displace a plain index nor block the cutover.
+        all.sort_by_key(|index| !index.plain);
+        for index in &all {
+            let found = declared.coverage(&table, index).and_then(|coverage| {
+                let entry = indexes::add(&mut table, index, &coverage, omissions, &untimed)?;
+                Ok(entry.map(|entry| (entry, coverage.caveats)))
+            });
+            match found {
+                Ok(Some(((own_name, line), caveats))) => {
+                    fits.extend((!index.plain).then(|| (own_name.clone(), true)));
+                    added.push((index, own_name, line, caveats));
                 }
-                Err(reason) => self.omit(&format!("index {} ({reason})", index.name)),
+                Ok(None) => {}
+                Err(reason) => self.omit_index(&name, index, &reason.to_string()),
             }
         }
+        let (mut lines, rules) = (String::new(), self.rule_lines(declared.rules(&table)));
         self.remark(omissions.remarks(Some(&table.shape)));
-        if let Err(error) = self.test_rows(source, &table, rows_max).await {
+        if let Err(error) = self.test_rows(source, &table, rows_max, &mut fits).await {
             self.warn(format!("Will fail: {name}: {error:#}"));
         }
+        for (index, own_name, line, caveats) in added {
+            if fits.get(&own_name) == Some(&false) {
+                self.omit_index(&name, index, "a row has NaN, infinity or too long a value for it");
+                continue;
+            }
+            lines += &line;
+            for caveat in caveats {
+                self.warn(format!("Warning: {name}: index {own_name} differs from the original: {caveat}"));
+            }
+        }
+        self.text.insert_str(place, &(lines + &rules));
         source.next_transaction().await
     }
 
-    async fn test_rows(&mut self, source: &Source, table: &Table, rows_max: usize) -> Result<()> {
+    fn omit_index(&mut self, table: &TableName, index: &Index, reason: &str) {
+        if index.unique {
+            self.warn(format!("Not carried over: unique index {} of {table} ({reason})", index.name));
+        } else {
+            self.omit(&format!("index {} ({reason})", index.name));
+        }
+    }
+
+    /// Returns the setting `rules`, and names the constraints that are not in it.
+    fn rule_lines(&mut self, rules: Vec<Rule>) -> String {
+        let mut lines = Vec::new();
+        for Rule { name, origin, condition } in rules {
+            match condition {
+                Some(condition) if lines.len() < limits::RULES_MAX => {
+                    lines.push(format!("  \"{name}\", # {}\n", condition.replace(char::is_control, "?")));
+                }
+                Some(_) => self.omit(&format!("{origin} (a collection has at most {} rules)", limits::RULES_MAX)),
+                None => self.omit(&origin),
+            }
+        }
+        if lines.is_empty() { String::new() } else { format!("rules = [\n{}]\n", lines.concat()) }
+    }
+
+    /// An index in `fits` that cannot hold a row is marked there instead of being reported.
+    async fn test_rows(
+        &mut self,
+        source: &Source,
+        table: &Table,
+        rows_max: usize,
+        fits: &mut BTreeMap<String, bool>,
+    ) -> Result<()> {
         table.check_rights()?;
         let sequences = Sequence::all(source, [table]).await?;
         sequences.iter().flat_map(Sequence::features).for_each(|feature| self.omit(&feature));
@@ -224,7 +277,7 @@ impl Proposal {
             source.next_transaction().await?;
             for (key, content) in rows.into_iter().take(rows_max - tested) {
                 let findings = match content {
-                    Ok(json) => findings(table, &indexes, &key, json.get())?,
+                    Ok(json) => findings(table, &indexes, &key, json.get(), fits)?,
                     Err(reason) => vec![format!("Will fail: {name}: {reason}")],
                 };
                 for finding in findings {
@@ -243,14 +296,17 @@ impl Proposal {
     }
 }
 
-fn findings(table: &Table, indexes: &[wire::IndexInfo], key: &Key, json: &str) -> Result<Vec<String>> {
+fn findings(table: &Table, indexes: &[wire::IndexInfo], key: &Key, json: &str, fits: &mut BTreeMap<String, bool>) -> Result<Vec<String>> {
     let (name, mut found) = (&table.mapping.table, Vec::new());
     let document = row::Source { id: &key.id, sort: key.sort.as_deref(), flags: 0, body: json.as_bytes() };
     for index in indexes.iter().filter(|index| row::rows(index, document).is_err()) {
-        found.push(format!(
-            "Will fail: {name}: index {} cannot hold NaN, infinity or a value this long",
-            index.name
-        ));
+        match fits.get_mut(&index.name) {
+            Some(fits) => *fits = false,
+            None => found.push(format!(
+                "Will fail: {name}: index {} cannot hold NaN, infinity or a value this long",
+                index.name
+            )),
+        }
     }
     let members: BTreeMap<String, &RawValue> = serde_json::from_str(json)?;
     for column in &table.shape.columns {
@@ -291,50 +347,12 @@ fn mapping(table: &TableName, shape: &Shape) -> Result<Mapping> {
     if key.len() == 1 && key != ["id"] && shape.column("id").is_ok() {
         rename.insert("id".to_owned(), free_name("id_", NAME_BYTES_MAX, |name| shape.column(name).is_ok()));
     }
-    Ok(Mapping { table: table.clone(), key, strings: BTreeSet::new(), rename, indexes: BTreeMap::new() })
-}
-
-/// Returns the plan's line for it, which is empty if an earlier index does its job.
-fn add_index(mapping: &mut Mapping, shape: &Shape, index: &Index, omissions: &Omissions) -> Result<String> {
-    ensure!(index.plain, "it is partial, has an expression or is no B-tree");
-    let mut definition = IndexDefinition::new([]);
-    definition.unique = index.unique && !mapping.key.iter().all(|name| index.columns.contains(name));
-    for (name, descending) in index.columns.iter().zip(&index.descending) {
-        let (column, mut field) = (shape.column(name)?, IndexField::string(mapping.field(name)));
-        ensure!(!name.contains('.'), "a column's name has a dot");
-        let is_text_id = field.field == "id" && !mapping.is_sorted() && !column.is_integer();
-        field.kind = if is_text_id {
-            FieldType::String
-        } else {
-            column.field_type().context("a column is not a scalar")?
-        };
-        field.ignore_case = column.kind == "citext" || omissions.ignores_case(index, name);
-        field.descending = *descending;
-        definition.fields.push(field);
-    }
-    // Django gives each indexed text column a second index, for LIKE.
-    if mapping
-        .indexes
-        .values()
-        .any(|other| other.fields == definition.fields && (other.unique || !definition.unique))
-    {
-        return Ok(String::new());
-    }
-    let flag = |name, set| if set { format!(", {name} = true") } else { String::new() };
-    let fields = list(definition.fields.iter().map(|field| {
-        let flags = flag("ignoreCase", field.ignore_case) + &flag("descending", field.descending);
-        format!("{{ field = {}, type = \"{}\"{flags} }}", toml::Value::from(field.field.as_str()), field.kind)
-    }));
-    let name =
-        free_name(&index.name, limits::INDEX_NAME_BYTES_MAX, |name| mapping.indexes.contains_key(name));
-    let line = format!("indexes.{name} = {{ fields = [{fields}]{} }}\n", flag("unique", definition.unique));
-    mapping.indexes.insert(name.clone(), definition);
-    mapping.checked_indexes().inspect_err(|_| drop(mapping.indexes.remove(&name)))?;
-    Ok(line)
+    let (strings, indexes, rules) = Default::default();
+    Ok(Mapping { table: table.clone(), key, strings, rename, indexes, rules })
 }
 
 /// A name like `wish` that matches `[a-z][a-z0-9_]*`.
-fn free_name(wish: &str, bytes_max: usize, is_taken: impl Fn(&str) -> bool) -> String {
+pub(super) fn free_name(wish: &str, bytes_max: usize, is_taken: impl Fn(&str) -> bool) -> String {
     let mut stem = wish.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     if !stem.starts_with(char::is_alphabetic) {
         stem.insert(0, 't');

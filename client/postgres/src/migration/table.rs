@@ -104,7 +104,7 @@ impl Table {
         Ok(())
     }
 
-    /// The plan's unique indexes whose values the table does not keep unique.
+    /// The plan's unique indexes whose values no plain index of the table keeps unique.
     pub fn stricter_indexes(&self) -> impl Iterator<Item = &str> {
         let is_enforced = move |fields: &[IndexField]| {
             let is_field = |name: &String| fields.iter().any(|field| field.field == self.mapping.field(name));
@@ -425,7 +425,7 @@ fn fields(mapping: &Mapping, shape: &Shape) -> Result<String> {
             !is_id || mapping.key.contains(&found.name),
             "the field `id` must be the key. Add to the plan: rename = {{ id = \"id_\" }}"
         );
-        if is_id && !found.is_integer() {
+        if mapping.is_text_id(found) {
             value = format!("concat({value})");
         } else if mapping.strings.contains(&found.name) {
             value += "::text";

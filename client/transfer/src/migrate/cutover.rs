@@ -20,7 +20,7 @@ use super::lease::{Lease, Write};
 use super::state::{Progress, Stage, State};
 use super::status::{NO_SINK, index_obstacles, require_none, row_obstacles, warn_of_differences};
 use super::worker::Worker;
-use super::{CONCURRENCY, Migration, POLL_EVERY};
+use super::{CONCURRENCY, Migration, POLL_EVERY, rules};
 use crate::stdio::print;
 
 const FENCE_ATTEMPTS: usize = 8;
@@ -64,6 +64,7 @@ async fn cut_over(
         Box::pin(worker.refresh()).await?;
         require_none(&index_obstacles(migration).await?)?;
         warn_of_differences(migration, source, &worker.tables()).await?;
+        worker.state.lacks_rules = Box::pin(rules::prepare(migration)).await?;
         if verify {
             worker.verify_again();
         }
@@ -71,6 +72,9 @@ async fn cut_over(
     }
     slot::remove(source).await.context("switched, but the slot remains; repeat the command")?;
     Lease::revoke(migration).await.context("switched, but the lease remains; repeat the command")?;
+    Box::pin(rules::create(migration, source))
+        .await
+        .context("switched, but rules are missing; repeat the command")?;
     if migration.plan.way_back {
         let url = toml::Value::from(migration.database.to_string());
         for (collection, mapping) in &migration.plan.collections {

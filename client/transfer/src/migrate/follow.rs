@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::state::{Stage, State};
 use super::worker::Worker;
-use super::{Migration, POLL_EVERY};
+use super::{Migration, POLL_EVERY, rules};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// A statement can fail because it met a schema change. This many failures in a row have another cause.
@@ -71,7 +71,9 @@ impl Run<'_> {
         let state = State::load(self.migration, &source).await?;
         match state.as_ref().map(|state| state.stage) {
             Some(Stage::Switched) => {
-                return slot::remove(&source).await.map(|()| Some("the cutover is complete"));
+                slot::remove(&source).await?;
+                Box::pin(rules::create(self.migration, &source)).await?;
+                return Ok(Some("the cutover is complete"));
             }
             None if self.started => return Ok(Some("the migration was aborted")),
             None | Some(Stage::Moving | Stage::Aborting) => {}

@@ -96,8 +96,14 @@ impl Lease {
 }
 
 fn is_caused_by_a_document(error: &Error) -> bool {
-    matches!(error, Error::Taken { .. } | Error::Invalid(_) | Error::Conflict(_) | Error::QuotaExceeded(_))
-        && error.outcome() == Outcome::NotApplied
+    matches!(
+        error,
+        Error::Taken { .. }
+            | Error::RuleViolation { .. }
+            | Error::Invalid(_)
+            | Error::Conflict(_)
+            | Error::QuotaExceeded(_)
+    ) && error.outcome() == Outcome::NotApplied
         && !is_collection_full(error)
 }
 

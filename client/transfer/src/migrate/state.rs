@@ -25,6 +25,9 @@ pub struct State {
     pub failures: Vec<String>,
     /// Those that a cutover may have created.
     pub subscriptions: Vec<String>,
+    /// After the switch, whether the plan's rules are still to be created.
+    #[serde(default)]
+    pub lacks_rules: bool,
     pub collections: BTreeMap<String, Progress>,
     #[serde(skip)]
     pub etag: Option<Etag>,

@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use borough_client::Error;
+use borough_postgres::migration::declared::Declared;
 use borough_postgres::migration::sequences::Sequence;
 use borough_postgres::migration::source::{Lock, Source};
 use borough_postgres::migration::table::Table;
@@ -33,6 +34,7 @@ pub async fn run(migration: &Migration) -> Result<()> {
             slot.history.is_none(),
             "switched, but the slot may remain; repeat `borough migrate cutover`"
         );
+        ensure!(!state.lacks_rules, "switched, but rules are missing; repeat `borough migrate cutover`");
         print("switched to Borough\n")?;
         // Only a warning, because whoever stays for good may remove the fence.
         for table in fence::gaps(&source, &migration.plan).await? {
@@ -164,14 +166,8 @@ pub async fn warn_of_differences(migration: &Migration, source: &Source, tables:
                 .note(&format!("warning: the sequence {sequence} is not in the plan, so it gets no counter"));
         }
     }
-    for table in tables {
-        for index in table.stricter_indexes() {
-            migration.note(&format!(
-                "warning: index {index} of {} is unique, but {} has no such constraint. \
-                 To allow duplicates, remove `unique` from the plan and restart `run`",
-                table.collection, table.mapping.table
-            ));
-        }
+    for (table, declared) in tables.iter().zip(Declared::read(source, tables).await?) {
+        declared.warnings(table).iter().for_each(|warning| migration.note(&format!("warning: {warning}")));
     }
     Ok(())
 }

@@ -48,8 +48,11 @@ pub async fn sync(
             }
             failures.push((key, Failure { reason: error.to_string(), taken }));
         }
-        // Their keys are tried again anyway, so a refusal needs no handling.
-        lease.write(&table.collection, releases).await?;
+        // Their keys are tried again anyway. If the collection's own rules demand a field, only a delete frees its value.
+        let refused = lease.write(&table.collection, releases).await?.into_iter();
+        let bound = refused.filter(|(_, error)| matches!(error, Error::RuleViolation { .. }));
+        let deletes = bound.map(|(write, _)| Write { key: write.key, document: None }).collect();
+        lease.write(&table.collection, deletes).await?;
     }
     Ok(failures)
 }

@@ -1,0 +1,48 @@
+//! Gives the collections their rules. That follows the switch, so no rule stops the copy or lengthens the pause.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result};
+use borough_postgres::migration::declared::Declared;
+use borough_postgres::migration::source::Source;
+use borough_postgres::migration::table::Table;
+use futures::{TryStreamExt as _, stream};
+
+use super::state::State;
+use super::{CONCURRENCY, Migration};
+
+/// Whether the plan has rules. It tries one, because a cluster that is too old must not refuse them after the switch.
+pub async fn prepare(Migration { client, plan, .. }: &Migration) -> Result<bool> {
+    if plan.collections.values().all(|mapping| mapping.rules.is_empty()) {
+        return Ok(false);
+    }
+    let trial = BTreeMap::from([("trial".to_owned(), "id != null".to_owned())]);
+    for rules in [trial, BTreeMap::new()] {
+        client.admin().set_rules(&plan.sequences(), &rules).await.context(
+            "cannot create rules. If the cluster is older than release 0.4, upgrade it or remove `rules` from the plan",
+        )?;
+    }
+    Ok(true)
+}
+
+/// Does so only once, so that repeating a command does not undo later changes.
+pub async fn create(migration: &Migration, source: &Source) -> Result<()> {
+    let mut state = State::load_started(migration, source).await?;
+    if !state.lacks_rules {
+        return Ok(());
+    }
+    let tables = Table::load(source, &migration.plan).await?;
+    let declared = Declared::read(source, &Vec::from_iter(&tables)).await?;
+    let all = tables.iter().zip(&declared).map(|(table, declared)| (table.collection.clone(), declared.planned_rules(table)));
+    let all: Vec<_> = all.filter(|(_, rules)| !rules.is_empty()).map(anyhow::Ok).collect();
+    stream::iter(all)
+        .try_for_each_concurrent(CONCURRENCY, |(collection, planned)| async move {
+            let admin = migration.client.admin();
+            let mut rules = admin.describe_collection(&collection).await?.map(|found| found.rules).unwrap_or_default();
+            rules.extend(planned);
+            admin.set_rules(&collection, &rules).await.map(drop).with_context(|| format!("collection {collection}"))
+        })
+        .await?;
+    state.lacks_rules = false;
+    state.save(migration).await
+}
