@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::UpdateRequest;
-use borough_proto::limits::BATCH_ITEMS_MAX;
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
 use serde_json::Value;
@@ -21,6 +20,9 @@ use crate::search::Search;
 use crate::transaction::operation_on;
 use crate::transport::Call;
 use crate::update::Edit;
+
+/// A request may update 60 MiB in one shard, and a document may have 1 MiB.
+const PAGE_SIZE: u32 = 50;
 
 /// Changes the documents that a [`Search`] finds, and returns their number. It is not atomic. A document that no longer
 /// matches is skipped, and none is changed twice. The search's deadline covers each request.
@@ -37,8 +39,10 @@ pub struct WriteMany {
 
 impl WriteMany {
     pub(crate) fn new<T>(search: Search<T>, edit: Option<Edit>) -> Self {
-        let keys = search.fields::<Value>(Vec::<String>::new());
-        Self { search: keys.page_size(BATCH_ITEMS_MAX as u32), edit, ttl: None }
+        let mut search = search.fields::<Value>(Vec::<String>::new()).page_size(PAGE_SIZE);
+        // A follower could leave out recent documents.
+        (search.call.session, search.call.max_stale) = (None, None);
+        Self { search, edit, ttl: None }
     }
 
     /// Sets the time to live of the documents that are updated.

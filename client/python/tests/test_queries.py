@@ -66,7 +66,7 @@ def test_text_paths_and_times_stay_values(db: borough.Client, id: str) -> None:
         (text.ilike("<é%") & text.starts_with("<é", ignore_case=True) & ~text.contains_text("é"), [3]),
         (at < date(2026, 3, 3), [0, 1]),
         (
-            at.is_in([datetime(2026, 3, 2), datetime(2026, 3, 4, 0, 0, 1, tzinfo=timezone(timedelta(seconds=1)))]),
+            at.is_in([naive, datetime(2026, 3, 4, 0, 0, 1, tzinfo=timezone(timedelta(seconds=1)))]),
             [1, 3],
         ),
         (at.is_type("timestamp") & ~text.is_type("timestamp") & (Field("n") > 4), [5]),

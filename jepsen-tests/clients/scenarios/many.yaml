@@ -28,8 +28,8 @@
     - *many
     - call: {op: delete_many, collection: counters, where: *tagged}
       faults: [{to: ":query"}, {do: unauthorized, to: ":query", always: true}]
-      expect: {error: {outcome: unknown, count: 100}}
-    - stored: {counters: {$0099: null, $0100: {n: 100}}}
+      expect: {error: {outcome: unknown, count: 50}}
+    - stored: {counters: {$0049: null, $0050: {n: 50}}}
 
 - name: a broken rule is named, and is not applied if nothing else was
   steps:

@@ -8,6 +8,7 @@ use borough_client::http_api::{Aggregation, CollectionOptions};
 use borough_client::{Case, Client, Edit, Error, Outcome, Transaction, ValueType, path};
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
+use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 
 pub async fn run(client: &Client, way: &str) -> Result<()> {
@@ -44,11 +45,15 @@ pub async fn run(client: &Client, way: &str) -> Result<()> {
 
     let rules = BTreeMap::from([("small".to_owned(), "n < 6".to_owned())]);
     client.admin().set_rules(&name, &rules).await?;
+    until(super::DEADLINE, "the shard's leader knows the rule", || async {
+        let put = docs.put("2", &json!({"n": 6})).await;
+        ensure!(matches!(&put, Err(Error::RuleViolation { rule, .. }) if rule == "small"), "{put:?}");
+        Ok(())
+    })
+    .await?;
     let partly = all.clone().update_many(Edit::new().add("n", 1)).await.err().context("no rule applied")?;
     ensure!(matches!(partly, Error::Incomplete { count: 2, .. }), "{partly:?}");
     check_eq!(partly.outcome(), Outcome::Unknown);
-    let refused = docs.add("2", "n", 1).await;
-    ensure!(matches!(&refused, Err(Error::RuleViolation { rule, .. }) if rule == "small"), "{refused:?}");
 
     ensure!(matches!(docs.search().delete_many().await, Err(Error::Invalid(_))), "deleted without a condition");
     check_eq!(all.delete_many().await?, 3);

@@ -19,7 +19,7 @@ from .._json import ExactFloat, Json, encoded, expect, join, lossless, parser
 from .._ops import Changes, Edits, Numbers, Op, Ops, Ref
 from .._results import Document, Item, Size, Written, typed
 from .._wire import Duration, Key, Ttl
-from .many import Many
+from .many import PAGE_SIZE, Many
 from .pages import Listing, Pages, Query, Paging
 from .runtime import Deferred, resolve, sleep
 from .sender import Sender
@@ -291,7 +291,9 @@ class Collection(Generic[T]):
         if where is None or (condition is None and partition is None and not scan):
             message = "without a condition, every document would change; pass `{}` and `scan=True` to allow that"
             raise errors.InvalidRequest(message, count=0)
-        query = self.query(where, partition=partition, page_size=wire.BATCH_ITEMS_MAX, scan=scan, timeout=timeout)
+        # A session would let a follower leave out recent documents.
+        latest = Collection(dataclasses.replace(self._sender, session=None), self.name, PLAIN)
+        query = latest.query(where, partition=partition, page_size=PAGE_SIZE, scan=scan, timeout=timeout)
         return Many(self._sender, op, condition, timeout).run(query.select())
 
     def query(

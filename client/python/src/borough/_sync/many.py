@@ -21,6 +21,9 @@ from .._wire import Duration, Key
 from .pages import Query
 from .sender import Sender
 
+PAGE_SIZE = 50
+"""A request may update 60 MiB in one shard, and a document may have 1 MiB."""
+
 
 @dataclass
 class Many:
