@@ -82,6 +82,7 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
             options: format::options(collection),
             changes: *changes,
             quotas: format::Quotas::of(details),
+            rules: details.rules.clone(),
             indexes,
         })?;
         let mut records = pages(client, &collection.name, args).deadline(PAGE_DEADLINE).records();

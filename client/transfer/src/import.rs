@@ -106,6 +106,11 @@ async fn conclude(client: &Client, args: &ImportArgs, findings: Findings, report
                     report.note(&note);
                 }
             }
+            for (name, rules) in findings.rules.iter().filter(|_| !args.dry_run) {
+                if let Some(note) = collections::restore_rules(client, args, name, rules).await? {
+                    report.note(&note);
+                }
+            }
             indexes::restore(&client.admin(), args, &findings.indexes, report).await
         }
         Err(error) if findings.sorted_export == Resemblance::RepeatedId => {

@@ -78,6 +78,23 @@ pub enum CollectionCommand {
         #[command(flatten)]
         target: Target,
     },
+    /// Set or remove conditions that written documents must meet; one that you do not name stays
+    #[command(
+        after_help = "Example:\n  borough collection rules accounts --set 'solvent=balance >= 0'",
+        group = clap::ArgGroup::new("rule").args(["set", "remove"]).required(true).multiple(true)
+    )]
+    Rules {
+        /// Collection name
+        name: String,
+        /// Add or replace a rule. Stored documents are not checked
+        #[arg(long, value_name = "RULE=CONDITION", value_parser = rule)]
+        set: Vec<(String, String)>,
+        /// Remove a rule
+        #[arg(long, value_name = "RULE")]
+        remove: Vec<String>,
+        #[command(flatten)]
+        target: Target,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -113,6 +130,16 @@ pub struct QuotaArgs {
     /// Quota for the documents of each id
     #[arg(long, value_name = "SIZE", value_parser = quota)]
     pub max_partition_bytes: Option<u64>,
+}
+
+fn rule(text: &str) -> Result<(String, String), &'static str> {
+    // In `balance >= 0`, the name is missing.
+    let is_name = |name: &str| !name.contains(['<', '>', '!']);
+    let (name, condition) = text
+        .split_once('=')
+        .filter(|(name, _)| is_name(name))
+        .ok_or("expected a name, = and a condition, such as 'solvent=balance >= 0'")?;
+    Ok((name.trim().to_owned(), condition.trim().to_owned()))
 }
 
 pub(crate) fn quota(text: &str) -> Result<u64, &'static str> {

@@ -54,6 +54,9 @@ pub struct CreateIndexArgs {
     /// first field need not ask every shard, but writes cost more
     #[arg(long, default_value = "collection", value_parser = ["collection", "partition", "global"])]
     pub scope: String,
+    /// Index only the documents that meet this condition, such as 'deletedAt = null'
+    #[arg(long = "where", value_name = "CONDITION")]
+    pub condition: Option<String>,
     /// Wait until the index is ready and show progress
     #[arg(long)]
     pub wait: bool,

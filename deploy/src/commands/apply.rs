@@ -24,6 +24,7 @@ mod check;
 pub(crate) mod definitions;
 mod plan;
 mod read;
+mod rules;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -52,7 +53,8 @@ pub async fn run(args: ApplyArgs) -> Result<()> {
         discarded.join("\n  "),
         backlogs::HINT
     );
-    plan.warnings.iter().chain(&discarded).for_each(|warning| warn(warning));
+    let failing = Box::pin(rules::failing(&client(&args.target)?, &wanted, &current)).await;
+    plan.warnings.iter().chain(&discarded).chain(&failing).for_each(|warning| warn(warning));
     let (lines, changes) = (plan.to_string(), plan.steps.len());
     let changes = match changes {
         0 => "no changes".to_owned(),

@@ -1,4 +1,4 @@
-//! `borough collection create|list|get|changes|size|quota|delete`.
+//! `borough collection create|list|get|changes|size|quota|rules|delete`.
 
 use anyhow::{Result, bail, ensure};
 use borough_client::Admin;
@@ -54,6 +54,9 @@ pub async fn run(command: CollectionCommand) -> Result<()> {
             };
             line(&set_quotas(&admin, found, quotas).await?)
         }
+        CollectionCommand::Rules { name, set, remove, target } => {
+            line(&change_rules(&client(&target)?.admin(), &name, set, &remove).await?)
+        }
         CollectionCommand::Delete { name, yes, target } => delete(&name, yes, &target).await,
     }
 }
@@ -70,6 +73,22 @@ async fn set_quotas(
         found = admin.set_max_partition_bytes(&found.base.name, (bytes > 0).then_some(bytes)).await?;
     }
     Ok(found)
+}
+
+async fn change_rules(
+    admin: &Admin,
+    name: &str,
+    set: Vec<(String, String)>,
+    remove: &[String],
+) -> Result<CollectionDetails> {
+    let Some(CollectionDetails { mut rules, .. }) = admin.describe_collection(name).await? else {
+        bail!("no such collection: {name}")
+    };
+    for rule in remove {
+        ensure!(rules.remove(rule).is_some(), "{name} has no rule {rule}");
+    }
+    rules.extend(set);
+    Ok(admin.set_rules(name, &rules).await?)
 }
 
 async fn delete(name: &str, yes: bool, target: &Target) -> Result<()> {

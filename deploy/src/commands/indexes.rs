@@ -56,6 +56,7 @@ fn definition(args: &CreateIndexArgs) -> Result<IndexDefinition> {
         "--ignore-case needs a string field"
     );
     definition.unique = args.unique;
+    definition.condition.clone_from(&args.condition);
     Ok(match args.scope.as_str() {
         "partition" => definition.per_partition(),
         "global" => definition.global(),

@@ -70,7 +70,9 @@ impl Cluster {
                 &migration.target
             }
             Command::Collection(
-                CollectionCommand::Changes { target, .. } | CollectionCommand::Quota { target, .. },
+                CollectionCommand::Changes { target, .. } 
+                | CollectionCommand::Quota { target, .. }
+                | CollectionCommand::Rules { target, .. },
             )
             | Command::Subscription(SubscriptionCommand::Redrive { target, .. })
             | Command::Sink(SinkCommand::Run { target, .. })

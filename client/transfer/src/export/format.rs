@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 
 pub const VERSION: u64 = 1;
 
+/// Conditions by name.
+pub type Rules = BTreeMap<String, String>;
+
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub enum Line {
@@ -27,6 +30,8 @@ pub enum Line {
         changes: Option<ChangeOptions>,
         #[serde(default, skip_serializing_if = "Quotas::is_empty")]
         quotas: Quotas,
+        #[serde(default, skip_serializing_if = "Rules::is_empty")]
+        rules: Rules,
         /// Oldest first, because the oldest index that fits serves a query.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         indexes: Vec<NamedIndex>,

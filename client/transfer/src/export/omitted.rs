@@ -14,6 +14,9 @@ pub async fn settings(client: &Client, name: &str) -> Vec<String> {
     if found.base.sort_key || found.base.default_ttl.is_some() || found.base.require_preconditions {
         omitted.push("the collection's options".to_owned());
     }
+    if !found.rules.is_empty() {
+        omitted.push("the collection's rules".to_owned());
+    }
     let indexes = client.admin().indexes(name).await;
     if found.changes.is_some() {
         omitted.push("the `changes` option".to_owned());

@@ -8,7 +8,7 @@ use borough_client::{Client, Error};
 use super::rows::Destination;
 use super::send::STALL_MAX;
 use crate::cli::ImportArgs;
-use crate::export::format::{self, Quotas};
+use crate::export::format::{self, Quotas, Rules};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -69,6 +69,28 @@ pub async fn restore_quotas(
         result = Quotas::of(&client.admin().set_max_partition_bytes(name, wanted.max_partition_bytes).await?);
     }
     Ok((result != wanted).then(|| format!("warning: {name} keeps its quotas {old}; the export has {new}")))
+}
+
+/// Adds the export's rules, also after the documents, which may be older than they are. Existing rules are left alone.
+pub async fn restore_rules(
+    client: &Client,
+    args: &ImportArgs,
+    name: &str,
+    wanted: &Rules,
+) -> Result<Option<String>> {
+    let found = match client.admin().describe_collection(name).await {
+        // `prepare_options` has warned about this.
+        Err(Error::Forbidden(_)) => return Ok(None),
+        found => found?.map(|found| found.rules).unwrap_or_default(),
+    };
+    let (old, new) = (serde_json::to_string(&found)?, serde_json::to_string(wanted)?);
+    ensure!(!args.verify || found == *wanted, "{name} has the rules {old} but the export has {new}");
+    let mut all = wanted.clone();
+    all.extend(found.clone());
+    if all != found {
+        client.admin().set_rules(name, &all).await?;
+    }
+    Ok((all != *wanted).then(|| format!("warning: {name} keeps its rules {old}; the export has {new}")))
 }
 
 async fn prepare_options(

@@ -11,7 +11,7 @@ use borough_proto::limits::DOCUMENT_BYTES_MAX;
 
 use super::schema::Schema;
 use crate::cli::{Format, ImportArgs};
-use crate::export::format::{NamedIndex, Quotas};
+use crate::export::format::{NamedIndex, Quotas, Rules};
 
 mod columns;
 mod csv;
@@ -47,8 +47,9 @@ pub struct Findings {
     pub full_export: bool,
     /// A full export's indexes, each with the name of its collection.
     pub indexes: Vec<(String, NamedIndex)>,
-    /// Likewise, its quotas.
+    /// Likewise, its quotas and rules.
     pub quotas: Vec<(String, Quotas)>,
+    pub rules: Vec<(String, Rules)>,
 }
 
 /// Reads `input` to its end, or until the windows' receiver is gone.

@@ -9,7 +9,7 @@ use borough_proto::limits::{
 use borough_proto::{subscription, wire};
 use serde_json::Value;
 
-use super::definitions::{Collection, Definitions, Members, set, text};
+use super::definitions::{Collection, Definitions, Members, rules, set, text};
 
 /// The mistakes of `wanted`. `merged` is the cluster with `wanted` added, before anything is pruned.
 pub fn mistakes(wanted: &Definitions, merged: &Definitions) -> Vec<String> {
@@ -22,6 +22,9 @@ pub fn mistakes(wanted: &Definitions, merged: &Definitions) -> Vec<String> {
                 "collection {name}: the name must match [a-z][a-z0-9_-]*, have at most {COLLECTION_NAME_BYTES_MAX} bytes, \
                  and not be \"partitions\""
             ));
+        }
+        if let Err(invalid) = wire::Rules::from(rules(&collection.options)).validate() {
+            found.push(format!("collection {name}: {invalid}"));
         }
         found.extend(index_mistakes(name, collection));
     }

@@ -68,6 +68,12 @@ pub fn text<'a>(options: &'a Members, member: &str) -> Option<&'a str> {
     options.get(member)?.as_str()
 }
 
+/// A collection's rules, by name.
+pub fn rules(options: &Members) -> BTreeMap<String, String> {
+    let rules = options.get("rules").and_then(Value::as_object).into_iter().flatten();
+    rules.filter_map(|(name, condition)| Some((name.clone(), condition.as_str()?.to_owned()))).collect()
+}
+
 /// The member's value, unless it is absent or the default.
 pub fn set<'a>(options: &'a Members, member: &str) -> Option<&'a Value> {
     options.get(member).filter(|value| !is_default(member, value))
@@ -77,6 +83,7 @@ fn is_default(member: &str, value: &Value) -> bool {
     match (member, value) {
         (_, Value::Null | Value::Bool(false)) => true,
         ("maxAttempts", attempts) => attempts.as_u64() == Some(MAX_ATTEMPTS_DEFAULT.into()),
+        ("rules", Value::Object(rules)) => rules.is_empty(),
         ("types", Value::Array(types)) => types.len() == TYPES.len(),
         (_, Value::String(text)) => matches!(
             (member, text.as_str()),

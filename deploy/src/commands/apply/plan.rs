@@ -10,7 +10,7 @@ use borough_proto::wire::SubscriptionInfo;
 use serde_json::Value;
 
 use super::check;
-use super::definitions::{Collection, Definitions, Members, lost_guarantees, set, short, short_index, text};
+use super::definitions::{Collection, Definitions, Members, lost_guarantees, rules, set, short, short_index, text};
 use super::usage::Usage;
 use super::write::{assignments, inline};
 
@@ -163,6 +163,11 @@ impl Plan {
             self.warnings.push(format!(
                 "once {name} stops recording changes, saved positions in its feed are unusable"
             ));
+        }
+        if options.contains_key("rules") {
+            let kept = rules(&options);
+            let removed = rules(&current).into_keys().filter(|rule| !kept.contains_key(rule));
+            self.warnings.extend(removed.map(|rule| format!("{subject} loses its rule {rule}")));
         }
         if !options.is_empty() {
             let details = transitions(&options, &current);

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use borough_proto::http_api::{CollectionPatch, SubscriptionOptions, format_ttl};
+use borough_proto::http_api::{CollectionPatch, IndexDefinition, SubscriptionOptions, format_ttl};
+use borough_proto::index::path::canonical;
 use borough_proto::limits::RETRY_DELAY_MAX;
 use borough_proto::place::{join, place};
 use borough_proto::subscription::TYPES;
@@ -78,7 +79,12 @@ fn collection(place: &str, mut members: Members) -> Result<Collection> {
         for (name, definition) in table(&place, indexes)? {
             let place = join(&place, &name);
             let definition = table(&place, definition)?;
-            found.indexes.insert(name, typed(&definition).map_err(|error| explain(&place, &error))?);
+            let mut definition: IndexDefinition = typed(&definition).map_err(|error| explain(&place, &error))?;
+            // The cluster stores one spelling of each path.
+            for field in &mut definition.fields {
+                field.field = canonical(&field.field).into_owned();
+            }
+            found.indexes.insert(name, definition);
         }
     }
     for (member, value) in &mut members {

@@ -51,6 +51,9 @@ fn other_spellings_of_the_same_definitions_change_nothing() {
         ("\n", "\r"),
         ("3600s", "3600.0s"),
         ("3600s", "1h"),
+        ("\"slug\"", "\".slug\""),
+        ("sortKey = true", "sortKey = true\nrules = {}"),
+        ("sortKey = true", "sortKey = true\nrules = false"),
         ("\"3600s\"", "3600"),
         ("sortKey = true", "sortKey = true\nmaxBytes = \"off\""),
         ("\"60s\"", "\"1m\""),
@@ -61,6 +64,19 @@ fn other_spellings_of_the_same_definitions_change_nothing() {
     ] {
         assert_eq!(planned(&FILE.replace(from, to), true), "", "{to}");
     }
+}
+
+#[test]
+fn rules_and_partial_indexes_read_back_and_a_lost_rule_gets_a_warning() {
+    let text = r#"[collections.c]
+rules = { a = "n > 0", b = "s != \"\"" }
+indexes.i = { fields = [{ field = "s" }], where = "n = 1" }
+"#;
+    let current = read::parse(text, false).unwrap();
+    assert_eq!(write::toml(&current), text);
+    let wanted = read::parse("[collections.c.rules]\na = 'n > 0'", false).unwrap();
+    let plan = plan::make(&wanted, &current, &Usage::default(), false).unwrap();
+    assert_eq!(plan.warnings, ["collection c loses its rule b"]);
 }
 
 #[test]
@@ -123,6 +139,10 @@ fn mistakes_and_impossible_changes_are_explained() {
         ("{ images = \"both\" }", "true", "such as {}"),
         ("unique = true", "unique = false", "index articles/bySlug: cannot be changed"),
         ("bySlug = {", "other = { scope = \"partition\",", "needs a sorted collection"),
+        ("unique = true", "unique = true, where = 'a = 1'", "index articles/bySlug: cannot be changed"),
+        ("bySlug = {", "other = { where = 'a =',", "index articles/other: where: "),
+        ("bySlug = {", "other = { where = '',", "the condition is empty"),
+        ("sortKey = true", "sortKey = true\nrules.r = 'a ='", "collection failed: rules.r: "),
         ("sortKey = true", "sortKey = false", "sortKey cannot be changed"),
         (
             "sortKey = true",

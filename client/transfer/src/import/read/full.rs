@@ -50,7 +50,7 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
         complete = matches!(line, Line::End { .. });
         match (line, &mut open) {
             (Line::BoroughExport { all, .. }, None) => open = Some(Export { all, ..Export::default() }),
-            (Line::Collection { name, options, changes, quotas, indexes }, Some(export)) => {
+            (Line::Collection { name, options, changes, quotas, rules, indexes }, Some(export)) => {
                 let target = args.collection().unwrap_or(&name).to_owned();
                 export.collections += 1;
                 export.selected = !export.all || target == name;
@@ -62,6 +62,7 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
                     );
                     sink.indexes.extend(indexes.iter().cloned().map(|index| (target.clone(), index)));
                     sink.quotas.extend((!quotas.is_empty()).then(|| (target.clone(), quotas)));
+                    sink.rules.extend((!rules.is_empty()).then(|| (target.clone(), rules)));
                     sink.start_collection(Destination {
                         name: target,
                         options,

@@ -15,7 +15,7 @@ use super::ids::{self, Ids};
 use super::mongodb::Wrappers;
 use super::{Findings, fields};
 use crate::cli::ImportArgs;
-use crate::export::format::{NamedIndex, Quotas};
+use crate::export::format::{NamedIndex, Quotas, Rules};
 use crate::import::progress::RowSet;
 use crate::import::rows::{Body, Destination, Document, Item, Place, Status, Window, counted};
 
@@ -47,6 +47,7 @@ pub struct Sink {
     opened: Instant,
     pub(super) indexes: Vec<(String, NamedIndex)>,
     pub(super) quotas: Vec<(String, Quotas)>,
+    pub(super) rules: Vec<(String, Rules)>,
 }
 
 impl Sink {
@@ -84,6 +85,7 @@ impl Sink {
             opened: Instant::now(),
             indexes: Vec::new(),
             quotas: Vec::new(),
+            rules: Vec::new(),
         }
     }
 
@@ -197,6 +199,7 @@ impl Sink {
             full_export: self.destination.restore,
             indexes: self.indexes,
             quotas: self.quotas,
+            rules: self.rules,
         }
     }
 
