@@ -388,6 +388,7 @@ fn write_history(workload: Workload, records: &[Record], dir: &Path) -> anyhow::
         | Workload::Queue
         | Workload::Transfer
         | Workload::Claims
+        | Workload::Rules
         | Workload::Indexed => {}
     }
     Ok(())

@@ -36,6 +36,7 @@ mod owned;
 mod queue;
 mod register;
 mod rest;
+mod rules;
 mod scan;
 mod session;
 mod set;
@@ -192,7 +193,9 @@ impl Site {
                 keys(cluster, workload, 2).await?
             }
             // An audit reads all accounts, and a transaction has at most 100 operations.
-            Workload::Transfer => keys(cluster, workload, 2).await?.into_iter().take(100).collect(),
+            Workload::Transfer | Workload::Rules => {
+                keys(cluster, workload, 2).await?.into_iter().take(100).collect()
+            }
             Workload::Mixed => anyhow::bail!("each part of a mixed workload is prepared separately"),
         };
         let updates = !cluster.options().binary.as_deref().is_some_and(crate::binary::lacks_format_3);
@@ -213,6 +216,7 @@ impl Site {
             Workload::Transfer => breaches = fill(first, &keys, &transfer::new_account()).await?,
             Workload::Feed => watchers = feed::prepare(first, &keys).await?,
             Workload::Claims => claims::prepare(first).await?,
+            Workload::Rules => rules::prepare(first, &keys).await?,
             Workload::Queue => queue::prepare(first, has_timers).await?,
             Workload::Indexed => indexed::prepare(first, updates && indexed::keeps_global(seed)).await?,
             Workload::Register
@@ -348,6 +352,7 @@ impl Caller {
             Workload::Transfer => Box::pin(transfer::step(self)).await,
             Workload::Claims => claims::step(self).await,
             Workload::Queue => Box::pin(queue::step(self)).await,
+            Workload::Rules => Box::pin(rules::step(self)).await,
             Workload::Indexed => indexed::step(self).await,
         }
     }
@@ -386,6 +391,7 @@ impl Caller {
             Workload::Transfer => transfer::audit(self).await,
             Workload::Claims => claims::last_read(self, key).await,
             Workload::Queue => Box::pin(queue::last_read(self, key)).await,
+            Workload::Rules => rules::audit(self).await,
             Workload::Indexed => indexed::last_read(self, key).await,
         }
     }

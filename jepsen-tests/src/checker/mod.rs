@@ -19,6 +19,7 @@ pub mod idempotent;
 pub mod indexed;
 pub mod linearizable;
 pub mod queue;
+pub mod rules;
 pub mod scan;
 pub mod session;
 pub mod set;

@@ -6,7 +6,7 @@ use crate::checker::linearizable::Bounds;
 use crate::checker::stale::Tolerance;
 use crate::checker::{
     Findings, Report, Verdict, append, backup, claims, combined, counter, feed, idempotent, indexed,
-    linearizable, queue, scan, session, set, stale, transfer, ttl,
+    linearizable, queue, rules, scan, session, set, stale, transfer, ttl,
 };
 use crate::nemesis::Nemesis;
 use crate::record::{Call, NEMESIS, Record};
@@ -66,6 +66,7 @@ pub fn judge(workload: Workload, calls: &[Call], nemeses: &[Nemesis], strayed: D
             let tolerance_ns = u64::try_from((tolerance.fixed + strayed).as_nanos()).ok();
             claims::check(calls, tolerance_ns.filter(|_| !wrong))
         }
+        Workload::Rules => rules::check(calls),
         Workload::Indexed => indexed::check(calls),
         Workload::Mixed => {
             let mut findings = Findings::default();

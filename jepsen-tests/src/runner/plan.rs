@@ -240,6 +240,9 @@ impl Plan {
         {
             return Some(format!("{} needs features that the other build lacks", self.workload.name()));
         }
+        if self.workload == Workload::Rules && self.nemeses.contains(&Nemesis::Upgrade) {
+            return Some("rules need data format 4, which no release has".to_owned());
+        }
         if self.workload == Workload::Combined && self.nemeses.iter().any(|nemesis| nemesis.needs_clocks()) {
             return Some("combined waits for documents to expire, which wrong clocks can put off".to_owned());
         }

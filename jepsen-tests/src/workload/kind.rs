@@ -21,10 +21,11 @@ pub enum Workload {
     Backup,
     Feed,
     Combined,
+    Rules,
 }
 
 impl Workload {
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Register,
         Self::Ttl,
         Self::Set,
@@ -43,6 +44,7 @@ impl Workload {
         Self::Backup,
         Self::Feed,
         Self::Combined,
+        Self::Rules,
     ];
 
     pub fn name(self) -> &'static str {
@@ -65,6 +67,7 @@ impl Workload {
             Self::Mixed => "mixed",
             Self::Backup => "backup",
             Self::Combined => "combined",
+            Self::Rules => "rules",
         }
     }
 
@@ -88,6 +91,7 @@ impl Workload {
             Self::Queue => "every job ends done or dead, and an id has one worker at a time, in order",
             Self::Mixed => "register, transfer, append-across, claims and indexed share one cluster",
             Self::Backup => "every backup is one moment, and restores into a cluster of another size",
+            Self::Rules => "rules and a partial unique index hold for every kind of write",
             Self::Combined => {
                 "all features agree on the same documents through a split, merge, move and restore"
             }
@@ -121,6 +125,7 @@ impl Workload {
                 | Self::Mixed
                 | Self::Feed
                 | Self::Combined
+                | Self::Rules
         )
     }
 
@@ -143,7 +148,7 @@ impl Workload {
             Self::Queue => "pull",
             Self::Combined => "events",
             Self::Feed => "watch",
-            Self::Transfer => "audit",
+            Self::Transfer | Self::Rules => "audit",
             Self::Register
             | Self::Ttl
             | Self::Set

@@ -161,6 +161,12 @@ async fn unique_values_have_one_owner_while_coordinators_pause() -> anyhow::Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rules_and_partial_unique_indexes_hold_while_coordinators_pause() -> anyhow::Result<()> {
+    let plan = Plan::new(Workload::Rules, vec![Nemesis::PauseLeader], Duration::from_secs(4), 24);
+    plan_passes(Plan { shards: 4, callers: 4, rate: 50.0, ..plan }).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_and_indexes_share_a_cluster_while_coordinators_die() -> anyhow::Result<()> {
     passes(Workload::Mixed, &[Nemesis::KillLeader], 23).await
 }

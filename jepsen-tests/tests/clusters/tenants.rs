@@ -1,8 +1,9 @@
-//! Sizes, quotas and fair shares on a real cluster. No node has every shard, so sizes pass through the meta leader.
+//! Sizes, quotas, rules and fair shares on a real cluster. No node has every shard, so sizes pass through the meta leader.
 
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
 mod quotas;
+mod rules;
 pub mod shares;
 
 use anyhow::{Context as _, Result};
@@ -33,7 +34,12 @@ async fn tenants_cannot_hurt_each_other() -> Result<()> {
     cases.run("backups, exports and imports", quotas::copies(&cluster)).await;
     cases.run("a caller gets watches from one that has them all", shares::watches(&cluster)).await;
     cases.run("a busy collection leaves a quiet one its changes", shares::changes(http)).await;
+    cases.run("a PUT keeps the rules that it omits", rules::options(http)).await;
+    cases.run("rules bind every write but deletes", rules::writes(&cluster)).await;
+    cases.run("dead letters are exempt from rules", rules::dead_letters(http)).await;
+    cases.run("rules and partial indexes are applied, copied and restored", rules::copies(&cluster)).await;
     cases.run("quotas hold across splits, restarts and snapshots", quotas::reshaped(&mut cluster)).await;
+    cases.run("rules and partial indexes hold after splits", rules::reshaped(&cluster)).await;
     cases.finish().with_context(|| cluster.logs(5))?;
     check_eq!(http.faults(), [""; 0]);
     Ok(())

@@ -2,6 +2,7 @@
 
 mod command;
 mod format_3;
+mod rules;
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -46,6 +46,9 @@ async fn write() -> Result<()> {
     }
     shell.ok("backup run --to @").await?;
     change(http, shell).await?;
+    // A cut has the newest format only if it needs it.
+    shell.ok("collection rules notes --set written=text!=null").await?;
+    shell.ok("index create drafts open --field title --where closed=null --wait").await?;
     queue.acknowledge(&queue.take(1).await?).await?;
     queue.add("a", 3).await?;
     shell.ok("backup run --to @").await?;
