@@ -185,7 +185,8 @@ fn operation(key: Key, Entry { read, write, .. }: Entry) -> Option<(TransactionO
     });
     (op.if_absent, op.if_match) = (read.is_none(), read.map(|found| found.etag.as_str().to_owned()));
     // A change of a document that was read as missing would fail in every run.
-    let needs_document = op.patch.is_some() || op.update.as_ref().is_some_and(|edit| edit.or_create.is_none());
+    let needs_document =
+        op.patch.is_some() || op.update.as_ref().is_some_and(|edit| edit.or_create.is_none());
     let can_conflict = !(op.if_absent && needs_document);
     Some((op, can_conflict))
 }

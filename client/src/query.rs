@@ -160,7 +160,11 @@ pub(crate) fn range<V: Clone + Into<Value>>(field: &str, range: &impl RangeBound
 }
 
 /// `literal` writes a bound.
-pub(crate) fn range_of<V>(field: &str, range: &impl RangeBounds<V>, literal: impl Fn(&V) -> String) -> String {
+pub(crate) fn range_of<V>(
+    field: &str,
+    range: &impl RangeBounds<V>,
+    literal: impl Fn(&V) -> String,
+) -> String {
     let field = Value::from(field);
     let bounds = [(range.start_bound(), ">=", ">"), (range.end_bound(), "<=", "<")];
     let comparisons = bounds.into_iter().filter_map(|(bound, inclusive, exclusive)| match bound {

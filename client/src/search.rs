@@ -236,9 +236,14 @@ impl<T> Search<T> {
         Ok(reply.items)
     }
 
-    fn aggregate_request(&self, group_by: &[&str], select: &[(&str, Aggregation)]) -> Result<AggregateRequest> {
+    fn aggregate_request(
+        &self,
+        group_by: &[&str],
+        select: &[(&str, Aggregation)],
+    ) -> Result<AggregateRequest> {
         let refused = |detail: &str| Error::refused(&self.call.operation, ProblemType::BadParameter, detail);
-        if self.request.order_by.is_some() || self.request.skip.is_some() || self.request.page_token.is_some() {
+        if self.request.order_by.is_some() || self.request.skip.is_some() || self.request.page_token.is_some()
+        {
             return Err(refused("an aggregate takes no order, skip or page token"));
         }
         let mut request = AggregateRequest::default();

@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use crate::batch::ttl_text;
 use crate::admin::Admin;
+use crate::batch::ttl_text;
 use crate::client::Core;
 use crate::error::{Error, Result};
 use crate::request::encode;

@@ -27,8 +27,9 @@ use borough_launch::plain_http;
 pub use borough_launch::{local_cluster, process};
 use cli::{Cli, ClusterCommand, Command};
 use commands::{
-    aggregate, apply, backup, bench, cert, check, cluster, collections, dev, doctor, documents, events, generate,
-    hot_keys, import, indexes, operations, pid1, query, rollback, sink, status, subscriptions, tokens, watch,
+    aggregate, apply, backup, bench, cert, check, cluster, collections, dev, doctor, documents, events,
+    generate, hot_keys, import, indexes, operations, pid1, query, rollback, sink, status, subscriptions,
+    tokens, watch,
 };
 use exit::Failure;
 use service::{open_files, reload, telemetry};

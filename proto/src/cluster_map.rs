@@ -374,7 +374,8 @@ mod tests {
             on(IndexField::timestamp("a")),
             on(IndexField::string(".a[0]")),
         ];
-        let indexes = (2..).zip(definitions).map(|(id, index)| wire::IndexInfo { id, ..index.into() }).collect();
+        let indexes =
+            (2..).zip(definitions).map(|(id, index)| wire::IndexInfo { id, ..index.into() }).collect();
         let map = Arc::new(ClusterMap::try_from(wire::ClusterMap { indexes, ..Default::default() }).unwrap());
         let shown = |format| Arc::clone(&map).readable_in(format).wire().indexes.len();
         assert_eq!([shown(0), shown(crate::format::CURRENT)], [1, 4]);

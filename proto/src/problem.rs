@@ -158,7 +158,10 @@ impl FullProblem {
             OpStatus::BadValue if !reply.rule.is_empty() => {
                 // Without the condition, which only administrators may read.
                 let detail = format!("the document that the write would store fails the rule {}", reply.rule);
-                Some(Self { rule: Some(reply.rule.clone()), ..Self::new(ProblemKind::RULE_VIOLATION, detail) })
+                Some(Self {
+                    rule: Some(reply.rule.clone()),
+                    ..Self::new(ProblemKind::RULE_VIOLATION, detail)
+                })
             }
             OpStatus::Taken | OpStatus::BadValue => Some(of_index(reply, map)),
             OpStatus::OutOfBounds | OpStatus::NotANumber => {
@@ -191,7 +194,9 @@ fn of_index(reply: &wire::OpReply, map: &ClusterMap) -> FullProblem {
     };
     let (size, limit) = match field.kind() {
         wire::FieldKind::Number => (format!(" of at most {NUMBER_DIGITS_MAX} digits"), NUMBER_DIGITS_MAX),
-        wire::FieldKind::Timestamp => (r#" such as "2026-03-01T09:00:00Z""#.to_owned(), INDEX_VALUE_BYTES_MAX),
+        wire::FieldKind::Timestamp => {
+            (r#" such as "2026-03-01T09:00:00Z""#.to_owned(), INDEX_VALUE_BYTES_MAX)
+        }
         wire::FieldKind::String | wire::FieldKind::Boolean => (String::new(), INDEX_VALUE_BYTES_MAX),
     };
     let rule = if taken {

@@ -70,7 +70,8 @@ pub(crate) fn from_request(
     for (path, values) in request.remove {
         arrays.entry(path).or_default().remove = texts(values);
     }
-    let set = request.set.into_iter().map(|(path, value)| wire::SetField { path, value: value.get().to_owned() });
+    let set =
+        request.set.into_iter().map(|(path, value)| wire::SetField { path, value: value.get().to_owned() });
     let mut update = wire::Update {
         set: set.collect(),
         merge: request.merge.map(raw_bytes).unwrap_or_default(),

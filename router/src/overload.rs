@@ -37,8 +37,15 @@ pub async fn admit(call: &Call<'_>, spec: &Spec<'_>, body_bytes: u64) -> Result<
 
 /// A guess is enough, because the window's size follows the latency. The cap lets it reach two of the largest soon.
 fn window_weight(route: Route, weight: u32) -> usize {
-    let is_many =
-        matches!(route, Route::List | Route::Count | Route::Aggregate | Route::BatchGet | Route::BatchWrite | Route::DeleteAll);
+    let is_many = matches!(
+        route,
+        Route::List
+            | Route::Count
+            | Route::Aggregate
+            | Route::BatchGet
+            | Route::BatchWrite
+            | Route::DeleteAll
+    );
     (weight as usize * if is_many { MANY_FACTOR } else { 1 }).min(LOAD_MIN)
 }
 

@@ -266,7 +266,8 @@ impl<'a> Standby<'a> {
         }
         // An older meta leader would drop the options that it does not know.
         if plan.cut.data_format() >= format::V4 {
-            format::check_nodes_for(self.client.map().await?.wire(), format::V4).map_err(anyhow::Error::msg)?;
+            format::check_nodes_for(self.client.map().await?.wire(), format::V4)
+                .map_err(anyhow::Error::msg)?;
         }
         Ok(self.client.begin_round(begin).await?)
     }

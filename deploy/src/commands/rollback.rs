@@ -70,7 +70,7 @@ impl Cluster {
                 &migration.target
             }
             Command::Collection(
-                CollectionCommand::Changes { target, .. } 
+                CollectionCommand::Changes { target, .. }
                 | CollectionCommand::Quota { target, .. }
                 | CollectionCommand::Rules { target, .. },
             )

@@ -81,7 +81,8 @@ fn check_expression(filter: &str, order_by: &str, document: &str) {
 fn check_pattern(pattern: &str, text: &str) {
     let document = json!({"s": text}).to_string();
     let test = |operator: &str| {
-        Expression::parse(&format!("s {operator} {}", json!(pattern))).map(|like| like.matches(document.as_bytes()))
+        Expression::parse(&format!("s {operator} {}", json!(pattern)))
+            .map(|like| like.matches(document.as_bytes()))
     };
     let Ok(matches) = test("LIKE") else { return };
     // The ends of the text that can remain after the pattern so far, longest first.

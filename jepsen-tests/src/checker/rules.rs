@@ -17,7 +17,9 @@ pub fn check(calls: &[Call]) -> Report {
     let mut findings = Findings::default();
     for call in calls {
         let violation = match call.f.as_str() {
-            "audit" if call.end == Kind::Ok => of_audit(call.output.as_array().map_or(&[][..], Vec::as_slice)),
+            "audit" if call.end == Kind::Ok => {
+                of_audit(call.output.as_array().map_or(&[][..], Vec::as_slice))
+            }
             "write" => of_write(call),
             _ => None,
         };
@@ -42,7 +44,8 @@ fn of_audit(documents: &[Value]) -> Option<&'static str> {
     }
     let live = documents.iter().filter(|document| document.get("deletedAt").is_none_or(Value::is_null));
     let mut seen = BTreeSet::new();
-    let is_unique = live.filter_map(|document| document.get("email")?.as_str()).all(|email| seen.insert(email));
+    let is_unique =
+        live.filter_map(|document| document.get("email")?.as_str()).all(|email| seen.insert(email));
     (!is_unique).then_some("duplicate value")
 }
 
@@ -65,7 +68,8 @@ mod tests {
 
     #[test]
     fn broken_constraints_and_needless_refusals_are_found() {
-        let write = |balance: i64, live: bool| wrote(0, "write", (1, 2), json!({"balance": balance, "live": live}));
+        let write =
+            |balance: i64, live: bool| wrote(0, "write", (1, 2), json!({"balance": balance, "live": live}));
         let refused = |call: Call, why: &str| Call { error: Some(why.to_owned()), ..call.failed() };
         let audit = |second: Value| {
             call(1, "audit", (3, 4), Value::Null, json!([{"balance": 0, "email": "a"}, second]))

@@ -40,7 +40,12 @@ async fn write(caller: &mut Caller) {
     let deleted_at = (!live).then_some(value);
     let document = json!({"value": value, "balance": amount, "email": email, "deletedAt": deleted_at});
     let (is_patch, path, request, input) = match caller.rng.random_range(0..4_u8) {
-        0 => (true, format!("/v1/{COLLECTION}/{id}"), document, json!({"patch": id, "balance": amount, "live": live})),
+        0 => (
+            true,
+            format!("/v1/{COLLECTION}/{id}"),
+            document,
+            json!({"patch": id, "balance": amount, "live": live}),
+        ),
         1 => {
             let request = json!({"add": {"balance": amount}});
             (false, format!("/v1/{COLLECTION}/{id}:add"), request, json!({"add": id, "amount": amount}))
@@ -51,7 +56,12 @@ async fn write(caller: &mut Caller) {
                 {"collection": COLLECTION, "id": id, "patch": {"deletedAt": deleted_at}},
                 {"collection": COLLECTION, "id": other, "add": {"balance": amount}},
             ]});
-            (false, TRANSACT.to_owned(), request, json!({"transact": [id, other], "amount": amount, "live": live}))
+            (
+                false,
+                TRANSACT.to_owned(),
+                request,
+                json!({"transact": [id, other], "amount": amount, "live": live}),
+            )
         }
         // What `borough import` sends for a full export.
         _ => {
@@ -61,9 +71,12 @@ async fn write(caller: &mut Caller) {
         }
     };
     caller.begin("write", COLLECTION, input.clone());
-    let answer = caller
-        .send(None, OUTCOMES, |http| if is_patch { http.patch(&path, &request) } else { http.post(&path, &request) })
-        .await;
+    let answer =
+        caller
+            .send(None, OUTCOMES, |http| {
+                if is_patch { http.patch(&path, &request) } else { http.post(&path, &request) }
+            })
+            .await;
     let result = answer.and_then(|answer| outcome(&answer, path.ends_with(":batchWrite")));
     caller.finish("write", COLLECTION, input.clone(), result.map(|()| input));
 }

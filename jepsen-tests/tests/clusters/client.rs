@@ -60,7 +60,9 @@ async fn client() -> anyhow::Result<()> {
         cases.run(&named("compare-and-set loses no update"), compare_and_set(&client, way)).await;
         cases.run(&named("batches answer each item"), batches(&client, way)).await;
         cases.run(&named("a list streams every document once"), lists(&client, way)).await;
-        cases.run(&named("searches, aggregates and writes to many"), Box::pin(searches::run(&client, way))).await;
+        cases
+            .run(&named("searches, aggregates and writes to many"), Box::pin(searches::run(&client, way)))
+            .await;
         cases.run(&named("partitions and transactions"), transactions(&client, way)).await;
         cases
             .run(&named("a session reads its writes, continued from its token"), sessions(&client, way))

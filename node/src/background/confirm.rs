@@ -49,7 +49,8 @@ async fn ask_shards(node: &Node, map: &ClusterMap, epoch: u64, confirmed: &mut B
     confirmed.retain(|&id, known| *known >= epoch && map.shard(ShardId(id)).is_some());
     let ids =
         deleted_collections(map).into_iter().map(|ids| wire::IdRange { start: ids.start, end: ids.end });
-    let rules_epoch = if map.wire().collections.iter().any(wire::CollectionInfo::has_rules) { epoch } else { 0 };
+    let rules_epoch =
+        if map.wire().collections.iter().any(wire::CollectionInfo::has_rules) { epoch } else { 0 };
     let close = Kind::CloseDeleted(wire::CloseDeleted { ids: ids.collect(), map_epoch: epoch, rules_epoch });
     let steps = wire::Steps { units: vec![step_unit(wire::Txn::default(), close)], ..Default::default() };
     let due: Vec<u32> =

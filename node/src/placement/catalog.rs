@@ -282,7 +282,12 @@ fn with_limits(wanted: wire::CollectionInfo, current: &wire::CollectionInfo) -> 
     wire::CollectionInfo {
         max_bytes: quota(wanted.max_bytes, current.max_bytes),
         max_partition_bytes: quota(wanted.max_partition_bytes, current.max_partition_bytes),
-        rules: wanted.rules.as_ref().or(current.rules.as_ref()).filter(|rules| !rules.conditions.is_empty()).cloned(),
+        rules: wanted
+            .rules
+            .as_ref()
+            .or(current.rules.as_ref())
+            .filter(|rules| !rules.conditions.is_empty())
+            .cloned(),
         ..wanted
     }
 }

@@ -148,7 +148,8 @@ impl BackupService {
 /// An older caller would drop rules and the options of indexes, from a backup or from a standby.
 fn check_caller(map: &wire::ClusterMap, format: u32) -> Result<(), Fault> {
     use borough_proto::format::{V2, V3, V4};
-    let planned = map.restores.iter().flat_map(|restore| &restore.standby).flat_map(|standby| &standby.indexes);
+    let planned =
+        map.restores.iter().flat_map(|restore| &restore.standby).flat_map(|standby| &standby.indexes);
     let index = map.indexes.iter().chain(planned).find(|index| index.format() > format.max(V2));
     let unknown = match (index, map.collections.iter().find(|info| format < V4 && info.has_rules())) {
         (Some(index), _) if index.format() == V3 => {

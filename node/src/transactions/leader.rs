@@ -297,7 +297,9 @@ fn admit_outcome(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
 fn rules_of(map: &ClusterMap, command: &wire::Command) -> BTreeMap<u32, wire::Rules> {
     let mut all = BTreeMap::new();
     for op in command.units.iter().flat_map(|unit| &unit.ops).filter(|op| op.stores()) {
-        if let Some(rules) = map.collection_by_id(CollectionId(op.collection)).and_then(|info| info.rules.as_ref()) {
+        if let Some(rules) =
+            map.collection_by_id(CollectionId(op.collection)).and_then(|info| info.rules.as_ref())
+        {
             all.entry(op.collection).or_insert_with(|| rules.clone());
         }
     }

@@ -47,7 +47,8 @@ impl Closed {
 
     /// Whether `command` would store documents for a leader whose map is older than the confirmed rules.
     pub fn may_lack_rules(&self, command: &wire::Command) -> bool {
-        command.map_epoch < self.rules_epoch && command.units.iter().flat_map(|unit| &unit.ops).any(wire::Op::stores)
+        command.map_epoch < self.rules_epoch
+            && command.units.iter().flat_map(|unit| &unit.ops).any(wire::Op::stores)
     }
 
     fn with(&self, more: &[IdRange]) -> Self {

@@ -212,7 +212,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
             // A later leader may not know yet that it was deleted.
             self.close_index(collection);
             if self.header.format >= format::V4 {
-                self.close_deleted(&[wire::IdRange { start: collection, end: collection.saturating_add(1) }], 0);
+                self.close_deleted(
+                    &[wire::IdRange { start: collection, end: collection.saturating_add(1) }],
+                    0,
+                );
             }
             self.sweep_collection(collection, sweep.expire_max)?;
         }

@@ -16,8 +16,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn run(&mut self, ops: &[wire::Op]) -> Result<Vec<wire::OpReply>, StoreError> {
         let (mut replies, mut touched_bytes) = (Vec::with_capacity(ops.len()), 0);
         for (op, slot) in ops.iter().zip(self.position..) {
-            let reply =
-                if slot <= SLOT_MAX { self.run_one(slot, op, &mut touched_bytes)? } else { status(OpStatus::Unspecified) };
+            let reply = if slot <= SLOT_MAX {
+                self.run_one(slot, op, &mut touched_bytes)?
+            } else {
+                status(OpStatus::Unspecified)
+            };
             // An index holds the write back, so the whole unit is tried again.
             if reply.status() == OpStatus::Blocked && reply.index != 0 {
                 return Ok(vec![status(OpStatus::Blocked); ops.len()]);
@@ -47,7 +50,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// Adds the bytes of the old and the new document, and of changed index rows, to `touched_bytes`.
-    fn run_one(&mut self, slot: usize, op: &wire::Op, touched_bytes: &mut usize) -> Result<wire::OpReply, StoreError> {
+    fn run_one(
+        &mut self,
+        slot: usize,
+        op: &wire::Op,
+        touched_bytes: &mut usize,
+    ) -> Result<wire::OpReply, StoreError> {
         let version = self.header.position(self.entry, slot);
         let Some(action) = op.action.as_ref().filter(|_| is_well_formed(&op.id, op.sort.as_deref())) else {
             return Ok(status(OpStatus::Unspecified));

@@ -27,7 +27,14 @@ pub(super) struct Overlay<'v, V: View + ?Sized> {
 
 impl<'v, V: View + ?Sized> Overlay<'v, V> {
     pub fn new(view: &'v V) -> Self {
-        Self { view, changes: BTreeMap::new(), undo_log: Vec::new(), in_unit: false, changed: None, changed_bytes: 0 }
+        Self {
+            view,
+            changes: BTreeMap::new(),
+            undo_log: Vec::new(),
+            in_unit: false,
+            changed: None,
+            changed_bytes: 0,
+        }
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {

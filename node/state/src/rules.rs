@@ -9,7 +9,8 @@ use super::{Apply, View, status};
 impl<V: View + ?Sized> Apply<'_, V> {
     /// The refusal if `op` must not store `record`.
     pub(super) fn check_rules(&self, op: &wire::Op, record: &Record) -> Option<wire::OpReply> {
-        let document = Source { id: &op.id, sort: op.sort.as_deref(), flags: record.flags, body: &record.body };
+        let document =
+            Source { id: &op.id, sort: op.sort.as_deref(), flags: record.flags, body: &record.body };
         let rule = self.document_rules.get(&op.collection)?.failed_by(document)?;
         Some(wire::OpReply { rule: rule.to_owned(), ..status(OpStatus::BadValue) })
     }
@@ -52,7 +53,8 @@ mod tests {
             doing("new", Action::Update(Box::new(wire::Update { create, ..update }))),
         ] {
             let plain = unit(vec![put("b", r#"{"n":0}"#), op]);
-            let prepare = wire::Unit { ops: plain.ops.clone(), ..step_unit(wire::Txn::default(), Kind::Prepare(1)) };
+            let prepare =
+                wire::Unit { ops: plain.ops.clone(), ..step_unit(wire::Txn::default(), Kind::Prepare(1)) };
             for reply in shard.apply(solvent(vec![plain, prepare])).units {
                 let outcomes: Vec<_> = reply.ops.iter().map(|op| (op.status(), op.rule.as_str())).collect();
                 assert_eq!(outcomes, [(OpStatus::Aborted, ""), (OpStatus::BadValue, "solvent")]);
@@ -78,8 +80,9 @@ mod tests {
             let confirm = Kind::CloseDeleted(wire::CloseDeleted { rules_epoch, ..Default::default() });
             shard.apply(command(0, vec![step_unit(wire::Txn::default(), confirm)]));
         }
-        let mut is_ignored =
-            |map_epoch, op| shard.apply(wire::Command { map_epoch, ..command(0, vec![unit(vec![op])]) }).sealed;
+        let mut is_ignored = |map_epoch, op| {
+            shard.apply(wire::Command { map_epoch, ..command(0, vec![unit(vec![op])]) }).sealed
+        };
         assert!(is_ignored(6, put("a", "{}")));
         assert!(!is_ignored(7, put("a", "{}")));
         assert!(!is_ignored(6, doing("a", Action::Delete(wire::Delete::default()))));

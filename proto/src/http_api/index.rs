@@ -21,7 +21,12 @@ pub struct IndexDefinition {
     #[serde(default)]
     pub scope: IndexScope,
     /// A condition such as `deletedAt = null`. Other documents are left out, also from `unique`.
-    #[serde(default, rename = "where", deserialize_with = "not_empty", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        rename = "where",
+        deserialize_with = "not_empty",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[cfg_attr(feature = "openapi", schema(min_length = 1))]
     pub condition: Option<String>,
 }

@@ -84,8 +84,18 @@ with_changes! {
 
 impl BatchUpdate {
     pub fn new(id: String, sort: Option<String>, request: UpdateRequest) -> Self {
-        let UpdateRequest { merge, set, add, at_least, at_most, append, add_to_set, remove, condition, or_create } =
-            request;
+        let UpdateRequest {
+            merge,
+            set,
+            add,
+            at_least,
+            at_most,
+            append,
+            add_to_set,
+            remove,
+            condition,
+            or_create,
+        } = request;
         let (if_match, ttl) = (None, None);
         Self {
             id,
@@ -106,8 +116,9 @@ impl BatchUpdate {
     }
 
     pub(crate) fn into_request(self) -> UpdateRequest {
-        let Self { merge, set, add, at_least, at_most, append, add_to_set, remove, condition, or_create, .. } =
-            self;
+        let Self {
+            merge, set, add, at_least, at_most, append, add_to_set, remove, condition, or_create, ..
+        } = self;
         UpdateRequest { merge, set, add, at_least, at_most, append, add_to_set, remove, condition, or_create }
     }
 }

@@ -58,7 +58,9 @@ impl Aggregate {
         let AggregateRequest { filter, group_by, select, scan } = request;
         let search = Search::new(QueryRequest { filter, scan, ..Default::default() })?;
         let mut aggregate = Self { search, group_by, measures: Vec::new(), outputs: Vec::new() };
-        aggregate.select(select).map_err(|invalid| FullProblem::invalid(ProblemType::BadParameter, invalid))?;
+        aggregate
+            .select(select)
+            .map_err(|invalid| FullProblem::invalid(ProblemType::BadParameter, invalid))?;
         Ok(aggregate)
     }
 
@@ -87,7 +89,8 @@ impl Aggregate {
                     Output::Extreme(self.measure(MeasureKind::Max, &field, &member)?)
                 }
                 _ => {
-                    let detail = r#"must be either {"count":true}, or one of sum, avg, min and max with a field"#;
+                    let detail =
+                        r#"must be either {"count":true}, or one of sum, avg, min and max with a field"#;
                     return Err(Invalid::new(member, detail));
                 }
             };
@@ -115,8 +118,10 @@ impl Aggregate {
         partition: Option<&str>,
     ) -> Result<AggregatePlan, FullProblem> {
         let key = |field: &str| self.search.sort_key(map, collection, partition, &path::canonical(field));
-        let measures =
-            self.measures.iter().map(|(kind, field)| wire::Measure { kind: (*kind).into(), field: Some(key(field)) });
+        let measures = self
+            .measures
+            .iter()
+            .map(|(kind, field)| wire::Measure { kind: (*kind).into(), field: Some(key(field)) });
         Ok(AggregatePlan {
             selection: self.search.plan(map, collection, partition)?,
             request: wire::Aggregate {
@@ -144,7 +149,8 @@ impl AggregatePlan {
             Output::Extreme(at) => Some(group.values.get(at)?.json.clone()),
         };
         let raw = |json: Option<String>| {
-            json.and_then(|json| RawValue::from_string(json).ok()).unwrap_or_else(|| RawValue::NULL.to_owned())
+            json.and_then(|json| RawValue::from_string(json).ok())
+                .unwrap_or_else(|| RawValue::NULL.to_owned())
         };
         let values = self.outputs.iter().map(|(name, output)| (name.clone(), raw(value(*output)))).collect();
         let fields = self.group_by.iter().cloned().zip(group.fields.into_iter().map(|json| raw(Some(json))));

@@ -35,7 +35,9 @@ fn compared(node: &Node, wanted: &dyn Fn(usize) -> bool) -> Option<usize> {
         // `tags = "a" OR tags:"a"` is how an application reads a field that is becoming an array.
         Node::Any(nodes) => {
             let has = |field| {
-                nodes.iter().any(|node| matches!(node, Node::Test(own, test) if *own == field && is_has(test)))
+                nodes
+                    .iter()
+                    .any(|node| matches!(node, Node::Test(own, test) if *own == field && is_has(test)))
             };
             nodes.iter().find_map(|node| compared(node, &|field| wanted(field) && !has(field)))
         }

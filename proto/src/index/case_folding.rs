@@ -89,7 +89,8 @@ mod tests {
     fn the_table_is_fixed() {
         assert_eq!("Éẞßςİı\u{212a}ſǅꭰ𐐀".chars().map(fold).collect::<String>(), "éßßσİıksǆᎠ𐐨");
         let changed = ('\0'..='\u{1ffff}').filter(|&character| fold(character) != character);
-        let products: Vec<_> = changed.map(|character| u64::from(character) * u64::from(fold(character))).collect();
+        let products: Vec<_> =
+            changed.map(|character| u64::from(character) * u64::from(fold(character))).collect();
         assert_eq!((products.len(), products.iter().sum::<u64>()), (1454, 2_084_836_764_568));
     }
 }

@@ -118,7 +118,8 @@ impl Expression {
             (Node::Not(own), Node::Not(theirs)) => self.is_same(own, other, theirs),
             (Node::Test(own, test), Node::Test(theirs, their_test)) if test == their_test => {
                 self.fields.get(*own).zip(other.fields.get(*theirs)).is_some_and(|(own, theirs)| {
-                    own.path == theirs.path && (own.ignore_case == theirs.ignore_case || !test.depends_on_case())
+                    own.path == theirs.path
+                        && (own.ignore_case == theirs.ignore_case || !test.depends_on_case())
                 })
             }
             _ => false,
@@ -142,7 +143,12 @@ impl Expression {
     }
 
     /// The same, where `stored` starts with what the body has in each of its fields.
-    pub(super) fn matches_found<'a>(&'a self, document: Source<'a>, stored: &[path::Found<'a>], format: u32) -> bool {
+    pub(super) fn matches_found<'a>(
+        &'a self,
+        document: Source<'a>,
+        stored: &[path::Found<'a>],
+        format: u32,
+    ) -> bool {
         let stored = self.fields.iter().zip(stored.iter().copied());
         let found: Vec<_> =
             stored.map(|(field, stored)| Found::new(field, document, stored, format)).collect();
@@ -154,7 +160,11 @@ impl Expression {
         let Self { root, mut fields } =
             earlier.unwrap_or(Self { root: Node::All(Vec::new()), fields: Vec::new() });
         let test = Node::Test(fields.len(), test);
-        fields.push(Field { path: path.to_owned(), ignore_case: false, is_extended: path::is_extended(path) });
+        fields.push(Field {
+            path: path.to_owned(),
+            ignore_case: false,
+            is_extended: path::is_extended(path),
+        });
         Self { root: Node::All(vec![root, test]), fields }
     }
 
@@ -231,7 +241,8 @@ impl<'a> Found<'a> {
     fn elements(&self, as_time: bool) -> &[Value<'a>] {
         self.decoded(as_time).elements.get_or_init(|| {
             let all = path::elements(self.stored, &self.field.path).unwrap_or_default();
-            let decode = |json| self.read(Value::from_json(json).or_else(|| self.long_number(json))?, as_time);
+            let decode =
+                |json| self.read(Value::from_json(json).or_else(|| self.long_number(json))?, as_time);
             let mut values: Vec<_> = all.into_iter().filter_map(decode).collect();
             values.sort_unstable();
             values

@@ -27,7 +27,8 @@ pub(super) struct Pattern {
 impl Pattern {
     pub fn parse(source: &str, is_folded: bool) -> Result<Self, Invalid> {
         let literal = |character| Some(if is_folded { case_folding::fold(character) } else { character });
-        let dangling = || Invalid::new("filter", "has a pattern that ends with a backslash; double it to match one");
+        let dangling =
+            || Invalid::new("filter", "has a pattern that ends with a backslash; double it to match one");
         let (mut parts, mut part, mut characters) = (Vec::new(), Part::new(), source.chars());
         while let Some(character) = characters.next() {
             match character {
@@ -73,7 +74,8 @@ impl Pattern {
     }
 
     pub fn matches(&self, text: &str) -> bool {
-        let fits = |wanted: Option<char>, own: Option<char>| own.is_some() && (wanted.is_none() || wanted == own);
+        let fits =
+            |wanted: Option<char>, own: Option<char>| own.is_some() && (wanted.is_none() || wanted == own);
         let mut rest = text.chars();
         if !self.start.iter().all(|&wanted| fits(wanted, rest.next())) {
             return false;
@@ -89,7 +91,11 @@ impl Pattern {
 enum Needle {
     Text(String),
     /// For the shift-and algorithm (Baeza-Yates and Gonnet, 1992). Each bit stands for a place in the part.
-    Places { of_character: BTreeMap<char, u128>, of_wildcards: u128, last: u128 },
+    Places {
+        of_character: BTreeMap<char, u128>,
+        of_wildcards: u128,
+        last: u128,
+    },
 }
 
 const _: () = assert!(PATTERN_PART_CHARS_MAX <= u128::BITS as usize);

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-use super::filter::within;
 use super::Invalid;
+use super::filter::within;
 use super::path::{self, Step};
 use crate::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use crate::limits::PROJECTION_FIELDS_MAX;

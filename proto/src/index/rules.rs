@@ -82,7 +82,11 @@ impl wire::CollectionInfo {
 
     /// The size of its rules' names and conditions.
     pub fn rule_bytes(&self) -> usize {
-        self.rules.iter().flat_map(wire::Rules::pairs).map(|(name, condition)| name.len() + condition.len()).sum()
+        self.rules
+            .iter()
+            .flat_map(wire::Rules::pairs)
+            .map(|(name, condition)| name.len() + condition.len())
+            .sum()
     }
 
     /// Its rules' conditions, by name.
@@ -98,7 +102,9 @@ impl wire::Op {
         use wire::op::Action;
         match self.action {
             Some(Action::Put(_) | Action::Merge(_) | Action::Add(_) | Action::Update(_)) => true,
-            Some(Action::Delete(_) | Action::DeleteAll(_) | Action::Check(_) | Action::Reindex(_)) | None => false,
+            Some(Action::Delete(_) | Action::DeleteAll(_) | Action::Check(_) | Action::Reindex(_)) | None => {
+                false
+            }
         }
     }
 }

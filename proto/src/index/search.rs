@@ -152,7 +152,11 @@ impl Search {
             (building, None) => {
                 let may_sort = !self.exact && advice::order_hint(&scope, &terms).is_none();
                 match (may_sort.then(|| scope.unordered()).flatten(), building) {
-                    (Some(found), _) if found.ids.is_some() && self.order.is_empty() && continued != Some(SORTED) => found,
+                    (Some(found), _)
+                        if found.ids.is_some() && self.order.is_empty() && continued != Some(SORTED) =>
+                    {
+                        found
+                    }
                     (Some(found), _) => scope.sorted(found),
                     (None, Some(fit)) => return Err(plan::building(fit.index)),
                     (None, None) if matches!(continued, Some(0 | SORTED)) => return Err(plan::bad_token()),
@@ -329,7 +333,8 @@ impl Refinement {
     /// # Errors
     /// When its filter or its fields are malformed.
     pub fn new(select: &wire::Select) -> Result<Self, Invalid> {
-        let mut filter = (!select.filter.is_empty()).then(|| Expression::parse(&select.filter)).transpose()?;
+        let mut filter =
+            (!select.filter.is_empty()).then(|| Expression::parse(&select.filter)).transpose()?;
         if let Some(branch) = select.branch {
             let narrowed = filter.and_then(|filter| only_branch(filter, branch));
             filter = Some(narrowed.ok_or_else(|| Invalid::new("filter", "has no such branch"))?);
@@ -355,7 +360,8 @@ impl Refinement {
         let tested = self.filter.iter().flat_map(|filter| &filter.fields).map(|field| &field.path);
         let all: Vec<_> = tested.chain(paths).map(String::as_str).collect();
         let mut found = path::find_all(document.body, &all);
-        if self.filter.as_ref().is_some_and(|filter| !filter.matches_found(document, &found, format::CURRENT)) {
+        if self.filter.as_ref().is_some_and(|filter| !filter.matches_found(document, &found, format::CURRENT))
+        {
             return None;
         }
         found.drain(..self.tested_fields().min(found.len()));

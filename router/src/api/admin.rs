@@ -176,7 +176,8 @@ async fn check_options(call: &Call<'_>, name: &str, options: &CollectionPatch) -
     if let Some(rules) = rules_of(options) {
         rules.validate_for(&map, map.collection(name).map_or(0, |info| info.id))?;
     }
-    format::check_nodes_for(map.wire(), needed).map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))
+    format::check_nodes_for(map.wire(), needed)
+        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))
 }
 
 /// Sets `changes`, which the catalog keeps apart from `info`, and waits for the shards.

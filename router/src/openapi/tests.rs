@@ -108,11 +108,7 @@ fn bounds_are_those_of_the_contract() {
         ("TransactRequest", "ops", limits::TRANSACTION_OPS_MAX),
     ] {
         let list = &schemas[name]["properties"][field];
-        assert_eq!(
-            (&list["minItems"], &list["maxItems"]),
-            (&json!(1), &json!(limit)),
-            "{name}"
-        );
+        assert_eq!((&list["minItems"], &list["maxItems"]), (&json!(1), &json!(limit)), "{name}");
         assert_eq!(schemas[name]["additionalProperties"], false);
     }
     assert_eq!(schemas["BatchWrite"]["oneOf"][0]["additionalProperties"], false);

@@ -38,7 +38,8 @@ impl Shapes {
     pub fn record(&self, mut shape: QueryShape, took: Duration, now: Instant) {
         let mut entries = self.0.lock();
         entries.retain(|entry| entry.is_recent(now));
-        let is_same = |entry: &Entry| entry.shape.shape == shape.shape && entry.shape.collection == shape.collection;
+        let is_same =
+            |entry: &Entry| entry.shape.shape == shape.shape && entry.shape.collection == shape.collection;
         let (mut total, mut inherited) = (took, Duration::ZERO);
         if let Some(position) = entries.iter().position(is_same) {
             let earlier = entries.swap_remove(position);

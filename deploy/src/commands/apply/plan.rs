@@ -10,7 +10,9 @@ use borough_proto::wire::SubscriptionInfo;
 use serde_json::Value;
 
 use super::check;
-use super::definitions::{Collection, Definitions, Members, lost_guarantees, rules, set, short, short_index, text};
+use super::definitions::{
+    Collection, Definitions, Members, lost_guarantees, rules, set, short, short_index, text,
+};
 use super::usage::Usage;
 use super::write::{assignments, inline};
 

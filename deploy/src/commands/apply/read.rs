@@ -79,7 +79,8 @@ fn collection(place: &str, mut members: Members) -> Result<Collection> {
         for (name, definition) in table(&place, indexes)? {
             let place = join(&place, &name);
             let definition = table(&place, definition)?;
-            let mut definition: IndexDefinition = typed(&definition).map_err(|error| explain(&place, &error))?;
+            let mut definition: IndexDefinition =
+                typed(&definition).map_err(|error| explain(&place, &error))?;
             // The cluster stores one spelling of each path.
             for field in &mut definition.fields {
                 field.field = canonical(&field.field).into_owned();

@@ -55,7 +55,10 @@ pub async fn run(client: &Client, way: &str) -> Result<()> {
     ensure!(matches!(partly, Error::Incomplete { count: 2, .. }), "{partly:?}");
     check_eq!(partly.outcome(), Outcome::Unknown);
 
-    ensure!(matches!(docs.search().delete_many().await, Err(Error::Invalid(_))), "deleted without a condition");
+    ensure!(
+        matches!(docs.search().delete_many().await, Err(Error::Invalid(_))),
+        "deleted without a condition"
+    );
     check_eq!(all.delete_many().await?, 3);
     Ok(())
 }

@@ -13,7 +13,8 @@ use crate::transfer::borough;
 const PATIENT: &[(&str, &str)] = &[("borough-timeout-ms", "60000")];
 
 async fn items(http: &Http, path: &str, body: &Value) -> Result<Value> {
-    Ok(http.post(&format!("/v1/{path}:aggregate"), body).headers(PATIENT).expect(200).await?.json()?["items"].take())
+    Ok(http.post(&format!("/v1/{path}:aggregate"), body).headers(PATIENT).expect(200).await?.json()?["items"]
+        .take())
 }
 
 /// Compares groups of the 60 articles with a model. Many of them have two matching tags.
@@ -41,7 +42,8 @@ pub async fn run(http: &Http) -> Result<()> {
     of_articles(http).await?;
     let unindexed = json!({"filter": "draft = true", "groupBy": ["score"]});
     http.post("/v1/articles:aggregate", &unindexed).refused(ProblemKind::NO_INDEX).await?;
-    let printed = borough(http, "aggregate articles --filter id=\"3\" --select count --select t=min:time", "", 0);
+    let printed =
+        borough(http, "aggregate articles --filter id=\"3\" --select count --select t=min:time", "", 0);
     check_eq!(printed.await?.out, "{\"group\":{},\"values\":{\"count\":1,\"t\":21}}\n");
     in_partition(http).await?;
     limits_and_shapes(http).await
@@ -64,13 +66,17 @@ async fn limits_and_shapes(http: &Http) -> Result<()> {
     let groups = items(http, "ticks", &from(1)).await?;
     check_eq!(groups.as_array().map(Vec::len), Some(GROUPS_MAX));
     check_eq!(groups[GROUPS_MAX - 1]["group"], json!({"n": GROUPS_MAX}));
-    http.post("/v1/ticks:aggregate", &from(0)).headers(PATIENT).refused(ProblemKind::QUERY_TOO_COSTLY).await?;
+    http.post("/v1/ticks:aggregate", &from(0))
+        .headers(PATIENT)
+        .refused(ProblemKind::QUERY_TOO_COSTLY)
+        .await?;
     let private = json!({"filter": r#".seen["ada"] = "secret""#, "scan": true});
     http.post("/v1/ticks:query", &private).headers(PATIENT).expect(200).await?;
 
     let listed = http.get("/admin/v1/query-shapes").expect(200).await?.json()?;
     let shapes = listed["items"].as_array().context("no items")?;
-    let find = |text: &str| shapes.iter().find(|shape| shape["shape"] == text).with_context(|| listed.to_string());
+    let find =
+        |text: &str| shapes.iter().find(|shape| shape["shape"] == text).with_context(|| listed.to_string());
     let grouped = find("n >= ? GROUP BY n")?;
     check_eq!((&grouped["collection"], &grouped["requests"]), (&json!("ticks"), &json!(2)));
     ensure!(grouped["rowsRead"].as_u64() > Some(2 * GROUPS_MAX as u64), "{grouped}");

@@ -94,7 +94,8 @@ async fn other_queries(http: &Http) -> Result<()> {
     }
     // Too few of the first rows match.
     let page =
-        explain(http, "posts", json!({"filter": r#"author = "a0" AND NOT id != "236""#, "pageSize": 1})).await?;
+        explain(http, "posts", json!({"filter": r#"author = "a0" AND NOT id != "236""#, "pageSize": 1}))
+            .await?;
     check_eq!(times(&page), [236]);
     check_eq!(read(http, "/v1/posts:count?author=a3", "count").await?, 60);
     Ok(())

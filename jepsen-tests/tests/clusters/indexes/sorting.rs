@@ -36,7 +36,11 @@ pub async fn articles(http: &Http) -> Result<()> {
             let page = query(http, "articles", &body).await?;
             let plan = &page["plan"];
             check_eq!(page["totalSize"], all.len(), "{body}");
-            check_eq!((plan["sorted"] == true, plan["scanned"] == true), (!order_by.is_empty(), scan), "{body}");
+            check_eq!(
+                (plan["sorted"] == true, plan["scanned"] == true),
+                (!order_by.is_empty(), scan),
+                "{body}"
+            );
             check_eq!(plan["index"], index, "{body}");
         }
     }
@@ -83,7 +87,8 @@ pub async fn large_documents(http: &Http) -> Result<()> {
         http.put(&format!("/v1/essays/{n}"), &document).expect(201).await?;
     }
     // Long values sort by all of their bytes, and a page can end wherever their first ones differ.
-    let mut body = json!({"filter": r#"id IN ("1", "2", "3")"#, "orderBy": "own desc", "pageSize": 2, "fields": []});
+    let mut body =
+        json!({"filter": r#"id IN ("1", "2", "3")"#, "orderBy": "own desc", "pageSize": 2, "fields": []});
     check_eq!(members(&json!({"items": pages(http, "essays", body.clone()).await?}), "id"), ["3", "2", "1"]);
     body["orderBy"] = json!("same, own");
     http.post("/v1/essays:query", &body).refused(ProblemKind::QUERY_TOO_COSTLY).await?;

@@ -10,7 +10,9 @@ pub async fn run(http: &Http) -> Result<()> {
     http.create_collection("talks", &json!({})).await?;
     // Their instants are in the order of the ids, and their texts are not.
     for (id, at) in [("a", "1969-12-31"), ("b", "2026-03-01T09:30+01:00"), ("c", "2026-03-01 08:45Z")] {
-        http.put(&format!("/v1/talks/{id}"), &json!({"room": "r", "at": at, "days": [at]})).expect(201).await?;
+        http.put(&format!("/v1/talks/{id}"), &json!({"room": "r", "at": at, "days": [at]}))
+            .expect(201)
+            .await?;
     }
     let latest = json!({"field": "at", "type": "timestamp", "descending": true});
     for (name, definition) in [
@@ -32,7 +34,9 @@ pub async fn run(http: &Http) -> Result<()> {
         let ids: String = items.iter().filter_map(|item| item["id"].as_str()).collect();
         check_eq!(ids, expected, "{query}");
     }
-    for (at, refusal) in [("2026-03-01T08:30:00Z", ProblemKind::UNIQUE_VIOLATION), ("soon", ProblemKind::INDEX_VALUE)] {
+    for (at, refusal) in
+        [("2026-03-01T08:30:00Z", ProblemKind::UNIQUE_VIOLATION), ("soon", ProblemKind::INDEX_VALUE)]
+    {
         http.put("/v1/talks/d", &json!({"at": at})).refused(refusal).await?;
     }
     let update = json!({"merge": {"room": "s"}, "if": r#"room ILIKE "R%" AND at IS TIMESTAMP"#});

@@ -96,7 +96,8 @@ async fn documents(http: &Http) -> Result<()> {
 
 async fn dotted_paths(http: &Http) -> Result<()> {
     indexed(http, "trolleys", &json!({"fields": [{"field": ".items[].sku", "array": true}]})).await?;
-    let cart = json!({"items": [{"sku": "a", "qty": 1}, {"sku": "b"}], "hits": {"x.org": 1}, "note": {"a": 1}});
+    let cart =
+        json!({"items": [{"sku": "a", "qty": 1}, {"sku": "b"}], "hits": {"x.org": 1}, "note": {"a": 1}});
     http.put("/v1/trolleys/1?ttl=3600s", &cart).expect(201).await?;
     let changes = json!({
         "set": {".items[1].sku": "c", "note": {"b": null}},
@@ -108,7 +109,10 @@ async fn dotted_paths(http: &Http) -> Result<()> {
     check_eq!(changed.json()?["note"], json!({"b": null}));
     let query = json!({"filter": ".items[].sku:\"c\"", "fields": [".items[].sku", ".hits[\"x.org\"]"]});
     let page = http.post("/v1/trolleys:query", &query).expect(200).await?.json()?;
-    check_eq!(page["items"][0]["document"], json!({"items": [{"sku": "a"}, {"sku": "c"}], "hits": {"x.org": 2}}));
+    check_eq!(
+        page["items"][0]["document"],
+        json!({"items": [{"sku": "a"}, {"sku": "c"}], "hits": {"x.org": 2}})
+    );
     for query in [
         json!({"filter": ".items[].sku != \"a\"", "scan": true}),
         json!({"orderBy": ".items[].sku", "scan": true}),

@@ -166,11 +166,15 @@ impl Late<'_> {
                 bytes_max: u32::MAX,
                 ..Default::default()
             };
-            let scan = wire::IndexScan { index, hashes, select: Some(Box::new(select)), ..Default::default() };
+            let scan =
+                wire::IndexScan { index, hashes, select: Some(Box::new(select)), ..Default::default() };
             let mut replies = vec![(hashes, self.rows(shard, &scan).await?)];
             while let Some((hashes, reply)) = replies.pop() {
-                replies.extend(reply.parts.into_iter().map(|part| (part.hashes, part.reply.unwrap_or_default())));
-                total += reply.groups.iter().flat_map(|all| &all.groups).map(|group| group.count).sum::<u64>();
+                replies.extend(
+                    reply.parts.into_iter().map(|part| (part.hashes, part.reply.unwrap_or_default())),
+                );
+                total +=
+                    reply.groups.iter().flat_map(|all| &all.groups).map(|group| group.count).sum::<u64>();
                 due.extend(reply.resume.map(|rank| (shard, hashes, Some(rank))));
             }
         }
@@ -231,14 +235,17 @@ impl Late<'_> {
         let (mut legs, mut total) = (shards.iter().map(|&shard| (shard, None, None)).collect::<Vec<_>>(), 0);
         while let Some((shard, hashes, after)) = legs.pop() {
             let sort = Some(wire::Sort { limit: 1, counts: true, ..Default::default() });
-            let select = wire::Select { after, sort, rows_max: PAGE_SIZE, bytes_max: u32::MAX, ..Default::default() };
+            let select =
+                wire::Select { after, sort, rows_max: PAGE_SIZE, bytes_max: u32::MAX, ..Default::default() };
             let scan = wire::IndexScan { hashes, select: Some(Box::new(select)), ..Default::default() };
             let mut replies = vec![(hashes, self.rows(shard, &scan).await?)];
             while let Some((hashes, reply)) = replies.pop() {
                 ensure!(reply.folded, "not sorted: {reply:?}");
                 total += reply.count;
                 legs.extend(reply.resume.map(|after| (shard, hashes, Some(after))));
-                replies.extend(reply.parts.into_iter().map(|part| (part.hashes, part.reply.unwrap_or_default())));
+                replies.extend(
+                    reply.parts.into_iter().map(|part| (part.hashes, part.reply.unwrap_or_default())),
+                );
             }
         }
         Ok(total)

@@ -30,7 +30,10 @@ pub async fn options(http: &Http) -> Result<()> {
         let shown = configure(http, "ruled", options).await?;
         anyhow::Ok(json!([shown["defaultTtl"], shown["rules"]]))
     };
-    check_eq!(put(json!({"defaultTtl": "60s", "rules": {"a": "n > 0"}})).await?, json!(["60s", {"a": "n > 0"}]));
+    check_eq!(
+        put(json!({"defaultTtl": "60s", "rules": {"a": "n > 0"}})).await?,
+        json!(["60s", {"a": "n > 0"}])
+    );
     check_eq!(put(json!({"rules": {"b": "n > 1"}})).await?, json!(["60s", {"b": "n > 1"}]));
     check_eq!(put(json!({})).await?, json!([null, {"b": "n > 1"}]));
     let shown = borough(http, "collection rules ruled --set c=n>=2", "", 0).await?.out;

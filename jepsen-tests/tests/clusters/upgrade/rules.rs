@@ -24,7 +24,8 @@ const USERS: &str = "/admin/v1/collections/users";
 async fn release_0_3_ignores_no_rule_and_takes_no_partial_index_for_complete() -> Result<()> {
     let released = &binary::release("0.3")?;
     let options = || Options { nodes: 1, replicas: 1, shards: 2, ..Options::default() };
-    let (mut cluster, standby) = (Box::pin(Cluster::start(options())).await?, Box::pin(Cluster::start(options())).await?);
+    let (mut cluster, standby) =
+        (Box::pin(Cluster::start(options())).await?, Box::pin(Cluster::start(options())).await?);
     let router = Router::start(cluster.dir(), "new-router", &cluster.seeds()).await?;
     restart(&mut cluster.router, Some(released.clone())).await?;
     let (old, new) = (&cluster.http(), &router.http);

@@ -58,7 +58,9 @@ fn defines_format_4(change: &Change) -> bool {
     match change {
         Change::PutCollection(put) => have_rules(put.collection.as_slice()),
         Change::Index(change) => !change.delete && change.index.as_ref().is_some_and(is_new),
-        Change::Backup(wire::BackupChange { action: Some(BeginRestore(begin)), .. }) => have_rules(&begin.collections),
+        Change::Backup(wire::BackupChange { action: Some(BeginRestore(begin)), .. }) => {
+            have_rules(&begin.collections)
+        }
         Change::Backup(wire::BackupChange { action: Some(BeginRound(begin)), .. }) => {
             have_rules(&begin.collections) || begin.indexes.iter().any(is_new)
         }
@@ -124,7 +126,9 @@ mod tests {
             let change = Some(Change::PutCollection(wire::PutCollectionRequest { collection, kept: None }));
             wire::CatalogCommand { change }
         };
-        let rules = |condition: &str| Some(wire::Rules { names: vec!["r".into()], conditions: vec![condition.into()] });
+        let rules = |condition: &str| {
+            Some(wire::Rules { names: vec!["r".into()], conditions: vec![condition.into()] })
+        };
         let index = Some(wire::IndexInfo { condition: "a = 1".to_owned(), ..Default::default() });
         let partial = Some(Change::Index(wire::IndexChange { index, ..Default::default() }));
         assert_eq!(needed_by(&wire::CatalogCommand { change: partial }), format::V4);
@@ -140,7 +144,10 @@ mod tests {
         ] {
             super::super::apply(&mut catalog, put(wanted));
             let map = catalog.map.as_ref().unwrap();
-            assert_eq!((&map.collections[0].rules, map.format, map.unconfirmed.len()), (&expected, format, unconfirmed));
+            assert_eq!(
+                (&map.collections[0].rules, map.format, map.unconfirmed.len()),
+                (&expected, format, unconfirmed)
+            );
         }
     }
 

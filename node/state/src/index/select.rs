@@ -89,7 +89,15 @@ impl Selector {
     pub fn of_range(scan: wire::IndexScan) -> Self {
         let runs = Run::new(&scan, Vec::new(), None).into_iter().collect();
         let select = wire::Select { rows_max: u32::MAX, bytes_max: u32::MAX, ..Default::default() };
-        Self { scan, select, refinement: Refinement::default(), fold: None, paths: Vec::new(), runs, is_range: true }
+        Self {
+            scan,
+            select,
+            refinement: Refinement::default(),
+            fold: None,
+            paths: Vec::new(),
+            runs,
+            is_range: true,
+        }
     }
 
     /// The number of ranges in each shard.
@@ -243,7 +251,16 @@ impl Merge {
         let parts = times.into_iter().map(|now_ms| Part { now_ms, ..Part::default() }).collect();
         let reply = wire::IndexScanReply { selected: !selector.is_range, ..Default::default() };
         let fold = selector.fold.clone();
-        Self { selector, parts, started: 0, heads: BinaryHeap::new(), last: None, reply_bytes: 0, fold, reply }
+        Self {
+            selector,
+            parts,
+            started: 0,
+            heads: BinaryHeap::new(),
+            last: None,
+            reply_bytes: 0,
+            fold,
+            reply,
+        }
     }
 
     /// Reads from one view for each shard while `may_go_on` accepts the number of steps taken, and says whether the
@@ -407,13 +424,21 @@ impl Merge {
             }
         };
         self.reply.bytes_read += bytes_u64(record.len() * refinement.tested_fields().max(1));
-        let (id, sort) = keys::parse_document_key(&key).ok_or_else(|| damaged("document key", &"it is malformed"))?;
+        let (id, sort) =
+            keys::parse_document_key(&key).ok_or_else(|| damaged("document key", &"it is malformed"))?;
         let Record { flags, version, expires_ms, body } = Record::decode(&record)?;
         let document = row::Source { id, sort, flags, body: &body };
         if let Some(found) = refinement.find(document, paths) {
             fold.add(document, &found, || {
                 let (id, sort) = (id.to_owned(), sort.map(str::to_owned));
-                refinement.project(wire::Document { id, sort, version, expires_ms, flags, body: body.clone() })
+                refinement.project(wire::Document {
+                    id,
+                    sort,
+                    version,
+                    expires_ms,
+                    flags,
+                    body: body.clone(),
+                })
             });
         }
         Ok(())

@@ -29,7 +29,11 @@ pub(crate) fn set(document: &[u8], path: &str, value: &str) -> Result<Vec<u8>, O
                 })?;
                 if found.is_none() {
                     let (comma, brace) = (if count > 0 { "," } else { "" }, cursor.at - 1);
-                    return splice(brace, brace, &format!("{comma}{}", member(wanted, &nested(later, value)?)));
+                    return splice(
+                        brace,
+                        brace,
+                        &format!("{comma}{}", member(wanted, &nested(later, value)?)),
+                    );
                 }
             }
             (Step::Member(_), Some(b'n')) => break,

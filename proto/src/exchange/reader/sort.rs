@@ -23,7 +23,8 @@ impl<C: ReadContext> Reader<'_, C> {
             let ranks_only = skip > PAGE_SIZE_MAX || (skip > 0 && !is_first);
             let limit = if ranks_only { skip } else { skip + selection.page_size };
             let pass = wire::Sort { after, limit, counts: is_first && selection.total_size, ..sort.clone() };
-            let Some(Best { rows, cut, .. }) = self.best(selection, pass, ranks_only, &mut selected).await? else {
+            let Some(Best { rows, cut, .. }) = self.best(selection, pass, ranks_only, &mut selected).await?
+            else {
                 return Ok(Err(too_many_rows(selection)));
             };
             let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
@@ -35,8 +36,9 @@ impl<C: ReadContext> Reader<'_, C> {
                 // A document that moved in the index during the pass may have been seen with two ranks.
                 let mut seen = BTreeSet::new();
                 let page = rows.into_values().skip(skip as usize).flatten();
-                selected.found.documents =
-                    page.filter(|document| seen.insert((document.id.clone(), document.sort.clone()))).collect();
+                selected.found.documents = page
+                    .filter(|document| seen.insert((document.id.clone(), document.sort.clone())))
+                    .collect();
                 selected.found.next_page_token = after.map(|rank| selection.token(&rank));
                 return Ok(Ok(selected));
             }
@@ -55,7 +57,8 @@ impl<C: ReadContext> Reader<'_, C> {
         ranks_only: bool,
         selected: &mut Selected,
     ) -> Result<Option<Best>, ForwardError> {
-        let (mut walk, mut best, mut count) = (self.walk(selection)?, Best::new(sort.limit, PAGE_BYTES_MAX), 0);
+        let (mut walk, mut best, mut count) =
+            (self.walk(selection)?, Best::new(sort.limit, PAGE_BYTES_MAX), 0);
         loop {
             let round = sort.clone();
             let prepare = move |select: &mut wire::Select| {
@@ -85,15 +88,24 @@ fn too_many_rows(selection: &Selection) -> FullProblem {
     let detail = format!(
         "needs more than the {SORT_ROWS_MAX} rows or {} MiB of documents that a query may sort; {}",
         SORT_BYTES_READ_MAX >> 20,
-        selection.advice.as_ref().map_or_else(|| "narrow the filter".to_owned(), |advice| format!("it {advice}"))
+        selection
+            .advice
+            .as_ref()
+            .map_or_else(|| "narrow the filter".to_owned(), |advice| format!("it {advice}"))
     );
     let member = if selection.sorts() { "orderBy" } else { "filter" };
-    FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, Invalid::new(member, detail).limit(SORT_ROWS_MAX as usize))
+    FullProblem::invalid(
+        ProblemKind::QUERY_TOO_COSTLY,
+        Invalid::new(member, detail).limit(SORT_ROWS_MAX as usize),
+    )
 }
 
 fn too_long() -> FullProblem {
     let detail = format!(
         "the page ends between values whose first {SORT_RANK_BYTES_MAX} bytes are equal; order by a shorter field"
     );
-    FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, Invalid::new("orderBy", detail).limit(SORT_RANK_BYTES_MAX))
+    FullProblem::invalid(
+        ProblemKind::QUERY_TOO_COSTLY,
+        Invalid::new("orderBy", detail).limit(SORT_RANK_BYTES_MAX),
+    )
 }

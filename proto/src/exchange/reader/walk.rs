@@ -73,7 +73,12 @@ impl Leg<'_> {
 impl<C: ReadContext> Reader<'_, C> {
     /// How the positions of the ids that `selection` reads by key begin, each with its shard.
     pub(super) fn homes_of_ids(&self, selection: &Selection) -> Result<Vec<(ShardId, Bytes)>, ForwardError> {
-        selection.ids.iter().flatten().map(|id| Ok((self.shard_of(id)?, partition_prefix(id).into()))).collect()
+        selection
+            .ids
+            .iter()
+            .flatten()
+            .map(|id| Ok((self.shard_of(id)?, partition_prefix(id).into())))
+            .collect()
     }
 
     /// The shards that may have matches, if `selection` has no branches.
@@ -120,7 +125,9 @@ impl<C: ReadContext> Reader<'_, C> {
                     return Err(too_old(leg.shard));
                 }
                 if !reply.parts.is_empty() {
-                    unopened.extend(reply.parts.into_iter().map(|own| (own.hashes, own.reply.unwrap_or_default())));
+                    unopened.extend(
+                        reply.parts.into_iter().map(|own| (own.hashes, own.reply.unwrap_or_default())),
+                    );
                     continue;
                 }
                 if reply.resume.is_some() {

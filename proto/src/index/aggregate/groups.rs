@@ -43,7 +43,8 @@ impl Groups {
     pub fn checked(request: &wire::Aggregate) -> Result<Self, Invalid> {
         within("groupBy", request.group_by.len(), GROUP_FIELDS_MAX, "fields")?;
         within("select", request.measures.len(), AGGREGATE_SELECT_MAX, "members")?;
-        let is_known = |measure: &wire::Measure| measure.field.is_some() && MeasureKind::try_from(measure.kind).is_ok();
+        let is_known =
+            |measure: &wire::Measure| measure.field.is_some() && MeasureKind::try_from(measure.kind).is_ok();
         if !request.measures.iter().all(is_known) {
             return Err(Invalid::new("select", "has a value that this node cannot compute"));
         }
@@ -82,7 +83,8 @@ impl Groups {
     fn try_add(&mut self, document: Source<'_>, found: &[Found<'_>]) -> Result<(), String> {
         let Self { request, groups, bytes, key, .. } = self;
         let (grouped, measured) = found.split_at_checked(request.group_by.len()).unwrap_or_default();
-        let fields = || request.group_by.iter().zip(grouped).map(|(key, &found)| Field { key, document, found });
+        let fields =
+            || request.group_by.iter().zip(grouped).map(|(key, &found)| Field { key, document, found });
         key.clear();
         fields().try_for_each(|field| field.encode(key))?;
         if !groups.contains_key(key.as_slice()) {
@@ -118,7 +120,8 @@ impl Groups {
         let before = size(group);
         group.count = group.count.saturating_add(other.count);
         group.fields.iter_mut().zip(&other.fields).for_each(|(kept, json)| keep_least(kept, json));
-        for ((measure, value), part) in self.request.measures.iter().zip(&mut group.values).zip(&other.values) {
+        for ((measure, value), part) in self.request.measures.iter().zip(&mut group.values).zip(&other.values)
+        {
             match measure.kind() {
                 MeasureKind::Sum => sum::merge(value, part),
                 kind @ (MeasureKind::Min | MeasureKind::Max) => offer(value, kind, &part.key, &part.json),
@@ -165,7 +168,12 @@ impl<'a> Field<'a> {
         Ok(())
     }
 
-    fn add_to(&self, value: &mut PartialValue, kind: MeasureKind, buffer: &mut Vec<u8>) -> Result<(), String> {
+    fn add_to(
+        &self,
+        value: &mut PartialValue,
+        kind: MeasureKind,
+        buffer: &mut Vec<u8>,
+    ) -> Result<(), String> {
         let json = self.json();
         match kind {
             MeasureKind::Sum if json.starts_with(|first: char| first == '-' || first.is_ascii_digit()) => {
@@ -184,7 +192,10 @@ impl<'a> Field<'a> {
     }
 
     fn refusal(&self, what: &str) -> String {
-        format!("document {:?} has {what} in {:?}; leave it out with a filter", self.document.id, self.key.path)
+        format!(
+            "document {:?} has {what} in {:?}; leave it out with a filter",
+            self.document.id, self.key.path
+        )
     }
 }
 

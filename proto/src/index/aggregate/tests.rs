@@ -50,7 +50,11 @@ fn plan(request: Value) -> Result<AggregatePlan, FullProblem> {
     let definition = IndexDefinition::new([IndexField::timestamp("at")]);
     let index = wire::IndexInfo { id: 1, state: wire::IndexState::Ready.into(), ..definition.into() };
     let map = ClusterMap::try_from(wire::ClusterMap { indexes: vec![index], ..Default::default() }).unwrap();
-    Aggregate::new(serde_json::from_value(request).unwrap())?.plan(&map, &wire::CollectionInfo::default(), None)
+    Aggregate::new(serde_json::from_value(request).unwrap())?.plan(
+        &map,
+        &wire::CollectionInfo::default(),
+        None,
+    )
 }
 
 /// What a node replies for these documents, whose id is `d`.
@@ -73,7 +77,8 @@ fn items(request: Value, documents: &[&str]) -> Vec<String> {
         for part in [&documents[at..], &documents[..at]] {
             reply(&plan, part).groups.into_iter().for_each(|group| groups.merge(group));
         }
-        let items = groups.take().groups.into_iter().map(|group| serde_json::to_string(&plan.item(group)).unwrap());
+        let items =
+            groups.take().groups.into_iter().map(|group| serde_json::to_string(&plan.item(group)).unwrap());
         items.collect::<Vec<_>>()
     });
     let first = results.next().unwrap();
@@ -83,11 +88,30 @@ fn items(request: Value, documents: &[&str]) -> Vec<String> {
 
 #[test]
 fn groups_ascend_and_equal_values_share_one() {
-    let values = [r#"{"b":1,"a":[2]}"#, r#"{"a":[2.0], "b":1}"#, "[2]", "[1]", r#""a""#, "10", "1.0", "1", "true", "null"];
+    let values = [
+        r#"{"b":1,"a":[2]}"#,
+        r#"{"a":[2.0], "b":1}"#,
+        "[2]",
+        "[1]",
+        r#""a""#,
+        "10",
+        "1.0",
+        "1",
+        "true",
+        "null",
+    ];
     let documents: Vec<_> = values.iter().map(|value| format!(r#"{{"k":{value}}}"#)).collect();
     let documents: Vec<_> = documents.iter().map(String::as_str).chain(["{}"]).collect();
-    let expected =
-        [("null", 2), ("true", 1), ("1", 2), ("10", 1), (r#""a""#, 1), ("[1]", 1), ("[2]", 1), (values[1], 2)];
+    let expected = [
+        ("null", 2),
+        ("true", 1),
+        ("1", 2),
+        ("10", 1),
+        (r#""a""#, 1),
+        ("[1]", 1),
+        ("[2]", 1),
+        (values[1], 2),
+    ];
     assert_eq!(
         items(json!({"groupBy": ["k"], "select": {"n": {"count": true}}}), &documents),
         expected.map(|(value, count)| format!(r#"{{"group":{{"k":{value}}},"values":{{"n":{count}}}}}"#))
@@ -106,8 +130,12 @@ fn values_skip_what_they_cannot_use_and_times_compare_as_instants() {
         "a": {"sum": "n"}, "b": {"avg": ".n"}, "c": {"min": "n"}, "d": {"max": "n"}, "e": {"min": "at"},
         "f": {"sum": "at"}, "g": {"max": "absent"}, "h": {"max": "id"},
     });
-    let values = r#""a":3.5,"b":1.75,"c":1,"d":"7","e":"2026-03-01T09:00:00+02:00","f":null,"g":null,"h":"d""#;
-    assert_eq!(items(json!({"select": select}), &documents), [format!(r#"{{"group":{{}},"values":{{{values}}}}}"#)]);
+    let values =
+        r#""a":3.5,"b":1.75,"c":1,"d":"7","e":"2026-03-01T09:00:00+02:00","f":null,"g":null,"h":"d""#;
+    assert_eq!(
+        items(json!({"select": select}), &documents),
+        [format!(r#"{{"group":{{}},"values":{{{values}}}}}"#)]
+    );
 }
 
 #[test]

@@ -111,13 +111,14 @@ impl<'a> Grammar<'a> {
             return Ok(Node::Test(field, Test::Is(wanted)).negated_if(negate));
         }
         if self.parser.keyword("IS") {
-            let types = "NUMBER, STRING, BOOLEAN, ARRAY, OBJECT or TIMESTAMP (for null, write = null or != null)";
+            let types =
+                "NUMBER, STRING, BOOLEAN, ARRAY, OBJECT or TIMESTAMP (for null, write = null or != null)";
             return Err(self.parser.expected(types));
         }
         let negate = self.parser.skip("!=");
         let operator = if negate { Some(Operator::Equal) } else { self.parser.operator() };
-        let operator =
-            operator.ok_or_else(|| self.parser.expected("one of =, !=, <, <=, >, >=, :, IN (, LIKE, ILIKE and IS"))?;
+        let operator = operator
+            .ok_or_else(|| self.parser.expected("one of =, !=, <, <=, >, >=, :, IN (, LIKE, ILIKE and IS"))?;
         Ok(self.with_value(field, operator, |value| Test::Compare(operator, value))?.negated_if(negate))
     }
 
@@ -134,7 +135,9 @@ impl<'a> Grammar<'a> {
         };
         let is_extended = path::is_extended(&written);
         let path = canonical(written);
-        if let Some((position, known)) = self.fields.iter_mut().enumerate().find(|(_, field)| field.path == path) {
+        if let Some((position, known)) =
+            self.fields.iter_mut().enumerate().find(|(_, field)| field.path == path)
+        {
             known.is_extended |= is_extended;
             return Ok(position);
         }
@@ -231,7 +234,8 @@ fn list_start(parser: &mut Parser<'_>) -> Option<bool> {
 fn pattern_start(parser: &mut Parser<'_>) -> Option<(bool, bool)> {
     attempt(parser, |ahead| {
         let (negate, is_folded) = (ahead.keyword("NOT"), ahead.keyword("ILIKE"));
-        ((is_folded || ahead.keyword("LIKE")) && ahead.rest.starts_with(['"', '\''])).then_some((negate, is_folded))
+        ((is_folded || ahead.keyword("LIKE")) && ahead.rest.starts_with(['"', '\'']))
+            .then_some((negate, is_folded))
     })
 }
 

@@ -93,7 +93,8 @@ fn patterns_times_and_types_mean_what_the_manual_says() {
             assert_eq!(Expression::parse(text).unwrap().matches_stored(document), expected, "{text}");
         }
     }
-    let folded = Expression::parse(r#"s LIKE "ÉMI%" AND s NOT LIKE "é%" AND s ILIKE "é%" AND at IS TIMESTAMP"#);
+    let folded =
+        Expression::parse(r#"s LIKE "ÉMI%" AND s NOT LIKE "é%" AND s ILIKE "é%" AND at IS TIMESTAMP"#);
     assert!(folded.unwrap().ignoring_case(&["s".to_owned(), "at".to_owned()]).matches_stored(document));
 }
 

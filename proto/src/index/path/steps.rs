@@ -148,7 +148,8 @@ mod tests {
 
     #[test]
     fn a_malformed_path_is_refused() {
-        let malformed = r#". ..a .a. .[0] .[] .a[-1] .a[1.5] .a[b] .a['b'] .a["b" .a[0]b .a:b .a[4294967296]"#;
+        let malformed =
+            r#". ..a .a. .[0] .[] .a[-1] .a[1.5] .a[b] .a['b'] .a["b" .a[0]b .a:b .a[4294967296]"#;
         for path in malformed.split(' ') {
             assert!(validate(path, "f").is_err(), "{path}");
         }

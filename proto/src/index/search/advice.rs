@@ -67,15 +67,23 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
             (Some(missing), true) => format!("{missing}{partial}"),
             (Some(missing), false) => format!("{missing}, or set \"scan\": true{partial}"),
             (None, true) => {
-                format!("no single index can serve all of it; use POST /v1/{}:query{partial}", scope.collection.name)
+                format!(
+                    "no single index can serve all of it; use POST /v1/{}:query{partial}",
+                    scope.collection.name
+                )
             }
-            (None, false) => "no index can narrow it; add a condition that one serves (=, IN, :, a range or a prefix), \
+            (None, false) => {
+                "no index can narrow it; add a condition that one serves (=, IN, :, a range or a prefix), \
                  or set \"scan\": true to read the whole collection"
-                .to_owned(),
+                    .to_owned()
+            }
         }
     };
     let parameter = if terms.list.is_empty() && !terms.has_others { "orderBy" } else { "filter" };
-    FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, hint(scope, terms).unwrap_or_else(advice)))
+    FullProblem::invalid(
+        ProblemKind::NO_INDEX,
+        Invalid::new(parameter, hint(scope, terms).unwrap_or_else(advice)),
+    )
 }
 
 /// What a query that scans or sorts needs in order to do neither.

@@ -142,8 +142,10 @@ fn stored(field: &IndexField, mut value: Vec<u8>) -> Vec<u8> {
 
 /// The values of `term` that are null or have the field's type. Others equal nothing.
 fn fitting(field: &IndexField, term: &Term<'_>) -> Values {
-    let values =
-        term.values.iter().filter(|value| term.is_time || value.kind().is_none_or(|kind| kind == field.kind()));
+    let values = term
+        .values
+        .iter()
+        .filter(|value| term.is_time || value.kind().is_none_or(|kind| kind == field.kind()));
     values.map(|value| encoded(value, field.ignore_case)).collect()
 }
 

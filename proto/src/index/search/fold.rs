@@ -46,7 +46,12 @@ impl Fold {
     }
 
     /// `found` has what the match has at each of [`Self::paths`], and `whole` gives it as it would be sent.
-    pub fn add<'a>(&mut self, document: Source<'a>, found: &[Found<'a>], whole: impl FnOnce() -> wire::Document) {
+    pub fn add<'a>(
+        &mut self,
+        document: Source<'a>,
+        found: &[Found<'a>],
+        whole: impl FnOnce() -> wire::Document,
+    ) {
         match self {
             Self::Sort(sorter) => sorter.add(document, found, whole),
             Self::Aggregate(groups) => groups.add(document, found),

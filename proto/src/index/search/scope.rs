@@ -19,7 +19,9 @@ impl IndexInfo {
     /// Whether the documents that its condition leaves out cannot match `filter`.
     pub(crate) fn is_complete_for(&self, filter: Option<&Expression>) -> bool {
         self.condition.is_empty()
-            || filter.is_some_and(|filter| Expression::parse(&self.condition).is_ok_and(|own| filter.implies(&own)))
+            || filter.is_some_and(|filter| {
+                Expression::parse(&self.condition).is_ok_and(|own| filter.implies(&own))
+            })
     }
 }
 
@@ -38,7 +40,9 @@ pub(super) enum Access<'a> {
     Ids(BTreeSet<String>),
     Index(Box<Fit<'a>>),
     /// All documents of the collection or the partition.
-    Scan { reverse: bool },
+    Scan {
+        reverse: bool,
+    },
 }
 
 impl<'a> Scope<'a> {
@@ -49,7 +53,8 @@ impl<'a> Scope<'a> {
         partition: Option<&'a str>,
     ) -> Self {
         let filter = search.filter.as_ref();
-        let mut usable: Vec<_> = map.indexes_of(collection.id).filter(|index| index.is_complete_for(filter)).collect();
+        let mut usable: Vec<_> =
+            map.indexes_of(collection.id).filter(|index| index.is_complete_for(filter)).collect();
         // An index's condition heeds case, so it lacks some matches of the same words in a filter that ignores it.
         if usable.iter().any(|index| !index.condition.is_empty()) {
             let fields = usable.iter().flat_map(|index| &index.fields).filter(|field| field.ignore_case);
@@ -82,7 +87,8 @@ impl<'a> Scope<'a> {
 
     /// How the indexes that can serve `terms` do so.
     pub fn fits(&self, terms: &Terms<'_>) -> Vec<Fit<'a>> {
-        let indexes = self.usable.iter().copied().filter(|index| index.partition_scope == self.partition.is_some());
+        let indexes =
+            self.usable.iter().copied().filter(|index| index.partition_scope == self.partition.is_some());
         indexes.filter_map(|index| Fit::new(index, terms)).collect()
     }
 
@@ -97,7 +103,8 @@ impl<'a> Scope<'a> {
             return None;
         }
         let listed = terms.on("id").filter(|term| term.relation == Relation::OneOf && !term.is_time);
-        let term = listed.min_by_key(|term| term.values.len()).filter(|term| term.values.len() <= IN_VALUES_MAX)?;
+        let term =
+            listed.min_by_key(|term| term.values.len()).filter(|term| term.values.len() <= IN_VALUES_MAX)?;
         let ids = term.values.iter().filter_map(|&value| match value {
             Value::Text(id) => (id.len() <= ID_BYTES_MAX).then(|| id.to_string()),
             Value::Number(id) => id.fits_counter().then(|| id.to_string()),
@@ -199,7 +206,11 @@ impl<'a> Scope<'a> {
             ids,
             branches: Vec::new(),
             sort: None,
-            format: if is_dotted { format::V4 } else { filter.as_ref().map_or(format::V3, Expression::format) },
+            format: if is_dotted {
+                format::V4
+            } else {
+                filter.as_ref().map_or(format::V3, Expression::format)
+            },
             fingerprint,
         }
     }
@@ -211,7 +222,8 @@ impl<'a> Scope<'a> {
         let sort = wire::Sort { keys: keys.collect(), ..Default::default() };
         let texts = [self.search.request.filter.as_deref(), self.partition].map(Option::unwrap_or_default);
         let seed = xxh3_64_with_seed(&sort.encode_to_vec(), self.collection.id.into());
-        selection.fingerprint = texts.iter().fold(seed, |seed, text| xxh3_64_with_seed(text.as_bytes(), seed));
+        selection.fingerprint =
+            texts.iter().fold(seed, |seed, text| xxh3_64_with_seed(text.as_bytes(), seed));
         selection.sort = Some(sort);
         selection
     }

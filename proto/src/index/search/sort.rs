@@ -190,7 +190,10 @@ mod tests {
         for (key, values) in [
             (plain.clone(), all),
             (wire::SortKey { ignore_case: true, ..plain.clone() }, r#""a" "B" "c""#),
-            (wire::SortKey { as_time: true, ..plain }, r#"null "2026-03-01T09:00+02:00" "2026-03-01T08:00Z""#),
+            (
+                wire::SortKey { as_time: true, ..plain },
+                r#"null "2026-03-01T09:00+02:00" "2026-03-01T08:00Z""#,
+            ),
         ] {
             let ranks = |key: &wire::SortKey| -> Vec<_> {
                 values.split_whitespace().map(|json| encoded(key, json)).collect()

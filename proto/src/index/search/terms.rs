@@ -109,7 +109,8 @@ impl<'a> Terms<'a> {
         {
             nodes.retain(|&node| {
                 let has_field = Term::of(filter, node).is_some_and(|term| field(term.path).is_some());
-                has_field || !condition.implies(&Expression { root: node.clone(), fields: filter.fields.clone() })
+                has_field
+                    || !condition.implies(&Expression { root: node.clone(), fields: filter.fields.clone() })
             });
         }
         Self::of(self.filter, nodes, self.keys, |term| {

@@ -153,7 +153,8 @@ fn a_prefix_is_a_range_in_either_direction() {
     for path in ["name", "code"] {
         let selection = posted(&varied(), &format!(r#"{path} LIKE "ab%""#), "", false).unwrap();
         for (text, is_read) in [("ab", true), ("abz", true), ("a", false), ("aa", false), ("ac", false)] {
-            let document = wire::Document { body: format!(r#"{{"{path}":"{text}"}}"#).into(), ..Default::default() };
+            let document =
+                wire::Document { body: format!(r#"{{"{path}":"{text}"}}"#).into(), ..Default::default() };
             assert_eq!(selection.rank_of(&document).is_some(), is_read, "{path} {text}");
         }
     }

@@ -64,16 +64,16 @@ impl UrlPlan {
         }
         let scope = Scope::new(&search, map, collection, partition);
         match search.plan(map, collection, partition) {
-            Ok(selection) if is_plain && selection.index.as_ref().is_some_and(is_for_ranges) => {
-                Err(refusal)
-            }
+            Ok(selection) if is_plain && selection.index.as_ref().is_some_and(is_for_ranges) => Err(refusal),
             Ok(selection) => Ok(Self::Selection(Box::new(selection))),
             Err(problem) if !is_plain || ProblemKind::of(&problem) == Some(ProblemKind::INDEX_BUILDING) => {
                 Err(problem)
             }
             Err(problem) if is_no_index(&refusal) && !is_no_index(&problem) => Err(problem),
             // The first refusal would advise an index that does not help.
-            Err(problem) if advice::hint(&scope, &terms).is_some() || advice::partial(&scope, &terms).is_some() => {
+            Err(problem)
+                if advice::hint(&scope, &terms).is_some() || advice::partial(&scope, &terms).is_some() =>
+            {
                 Err(problem)
             }
             Err(_) if reason == Some(BeyondRange::MixedDirections) => {
