@@ -3,11 +3,12 @@
 import argparse
 import sys
 import tempfile
+import threading
 import time
 import urllib.parse
 from collections import Counter
-from collections.abc import Iterator
-from dataclasses import dataclass, field, replace
+from concurrent.futures import ThreadPoolExecutor
+from itertools import cycle
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -16,8 +17,9 @@ import data
 import meaning
 from cluster import Response, call, dev
 from exact import dumps, loads
+from expected import Expected, Result, expect
 from generate import Generator
-from model import Collection, Document, Index, Key, Query, filter_text, order_text
+from model import Collection, Document, Index, Junction, Key, Query, Time, comparisons, filter_text, order_text, steps
 from psql import Sql, postgres
 
 WAIT_SECONDS = 180
@@ -26,11 +28,18 @@ PAGE_SIZE_MAX = 1000
 PAGES_MAX = 1000
 # Shard 0 becomes 1 and 2, then 1 becomes 3 and 4, which merge into 5, and so on.
 RESHARDING = ["0:split", "1:split", "3:merge", "2:split"]
-FAULTS_SHOWN = 10
-# A run proves too little unless it has each of these.
+# For each kind of query, so that one bug does not hide the others.
+FAULTS_SHOWN = 3
+RESULT_CHARACTERS = 1500
+# A run proves too little unless each of these had matches, and was answered more often than refused.
 COVERED = [
     *["query", "get", "count", "IN", "OR", "NOT", "order", "partition", "fields", "skip", "total", "scan"],
-    *["paged across a split", "paged across a merge", "corruptions noticed"],
+    *["LIKE", "ILIKE", "ILIKE beyond ASCII", "escape", "prefix", "IS", "TIMESTAMP", "position", "[]", "quoted member"],
+    *["by id", "OR across indexes", "sorted scan", "sorted range", "descending", "sorted with skip"],
+    *["time index", "dotted index", "partial index"],
+    *["aggregate", "group", "distinct", "select count", "select sum", "select avg", "select min", "select max"],
+    *["paged across a split", "paged across a merge", "sorted across a split", "aggregate during a split"],
+    "corruptions noticed",
 ]
 
 
@@ -79,13 +88,14 @@ class Borough:
             for f in index.fields
         ]
         scope = "partition" if index.partition else "global" if index.is_global else "collection"
-        self.require("PUT", path, {"fields": fields, "unique": index.unique, "scope": scope})
+        where = {"where": filter_text(Junction("AND", index.where))} if index.where else {}
+        self.require("PUT", path, {"fields": fields, "unique": index.unique, "scope": scope, **where})
         return path
 
 
 def load(borough: Borough, sql: Sql, random: Random) -> list[Collection]:
     """Gives both systems the same documents. Index rows come from first writes, overwrites and index builds."""
-    generated = [data.generated(random, "things", False), data.generated(random, "items", True)]
+    generated = [data.generated(random, name) for name in data.GENERATED]
     collections = [*generated, *data.samples()]
     indexes, rows = [], []
     for collection in collections:
@@ -94,66 +104,17 @@ def load(borough: Borough, sql: Sql, random: Random) -> list[Collection]:
         indexes += [borough.create_index(collection, index) for index in early]
         if collection in generated:
             replaced = random.sample(list(collection.documents), BATCH_SIZE)
-            borough.write(collection, {key: data.document(random) for key in replaced}, escape=False)
+            *_, make = data.GENERATED[collection.name]
+            borough.write(collection, {key: make(random) for key in replaced}, escape=False)
         borough.write(collection, collection.documents, escape=random.random() < 0.5)
         indexes += [borough.create_index(collection, index) for index in collection.indexes if index not in early]
         for key in collection.documents:
             names = ", ".join(map(meaning.text, (collection.name, *key)))
             rows.append(f"({names}, {meaning.jsonb(collection.shown(key))})")
-    sql(f"{meaning.TABLE}; INSERT INTO documents VALUES {', '.join(rows)}; SELECT 1")
+    sql(f"{meaning.SCHEMA}; INSERT INTO documents VALUES {', '.join(rows)}; SELECT 1")
     for path in indexes:
         borough.wait(path, "ready")
     return collections
-
-
-@dataclass
-class Result:
-    items: list[tuple[Key, Document]] = field(default_factory=list)
-    totals: list[int] = field(default_factory=list)
-
-
-class Expected:
-    """PostgreSQL's result."""
-
-    def __init__(self, query: Query, selected: Any) -> None:
-        self.query = query
-        self.matches = {(row["id"], row["sort"]): row for row in selected["matches"]}
-        self.ranks = selected["ranks"]
-
-    def fault(self, result: Result) -> str | None:
-        query, keys = self.query, [key for key, _ in result.items]
-        if (query.total or query.route == "count") and set(result.totals) != {len(self.matches)}:
-            return f"the total is {result.totals}, not {len(self.matches)}"
-        if query.route == "count":
-            return None
-        if repeated := [key for key, times in Counter(keys).items() if times > 1]:
-            return f"{repeated[0]} is repeated"
-        for key, document in result.items:
-            if key not in self.matches:
-                return f"{key} does not match: {dumps(document)}"
-            if document != self.matches[key]["document"]:
-                return f"{key} is {dumps(document)}, not {dumps(self.matches[key]['document'])}"
-        if len(keys) != len(self.ranks):
-            absent = [row for key, row in self.matches.items() if key not in keys]
-            return f"{len(keys)} documents, not {len(self.ranks)}; one that is absent: {dumps(absent[:1])}"
-        for position, (key, rank) in enumerate(zip(keys, self.ranks, strict=True)):
-            if self.matches[key]["rank"] != rank:
-                return f"{key} has rank {self.matches[key]['rank']}, but position {position} needs rank {rank}"
-        return None
-
-    def corruptions(self, right: Result) -> Iterator[tuple[str, Result]]:
-        """Wrong variants of a right result, all of which `fault` must notice."""
-        if right.totals:
-            yield "total", replace(right, totals=[right.totals[0] + 1])
-        if right.items:
-            (key, document), *rest = right.items
-            yield "lost", replace(right, items=rest)
-            yield "foreign", replace(right, items=[(("foreign", ""), document), *rest])
-            yield "changed", replace(right, items=[(key, document | {"extra": None}), *rest])
-            if rest:
-                yield "repeated", replace(right, items=[(key, document), *right.items[:-1]])
-            if self.ranks[0] != self.ranks[-1]:
-                yield "reversed", replace(right, items=right.items[::-1])
 
 
 class Reader:
@@ -165,6 +126,8 @@ class Reader:
         self.token: str | None = None
         self.pages = 0
         self.error: Response | None = None
+        # What happened to the shards while it read.
+        self.events: list[str] = []
 
     def request(self) -> tuple[str, str, object]:
         query = self.query
@@ -172,16 +135,18 @@ class Reader:
         members: dict[str, object] = {
             "filter": query.filter and filter_text(query.filter),
             "orderBy": order_text(query.order),
-            "pageSize": query.route != "count" and self.page_size,
+            "pageSize": query.route in ("query", "get") and self.page_size,
             "pageToken": self.token,
             "fields": list(query.fields),
             "skip": self.token is None and query.skip,
             "totalSize": query.total,
             "scan": query.scan,
+            "groupBy": [field.path for field in query.group],
+            "select": {f"v{n}": {m.function: m.field.path if m.field else True} for n, m in enumerate(query.select)},
         }
         members = {name: value for name, value in members.items() if value}
-        if query.route == "query":
-            return "POST", f"{path}:query", members
+        if query.route in ("query", "aggregate"):
+            return "POST", f"{path}:{query.route}", members
         if query.route == "count":
             return "GET", f"{path}:count?{urllib.parse.urlencode(members)}", None
         return "GET", f"{path}?keys=true&{urllib.parse.urlencode(members)}", None
@@ -201,82 +166,162 @@ class Reader:
             self.pages += 1
             self.token = page.get("nextPageToken")
             self.result.totals += [int(page[name].value) for name in ("count", "totalSize") if name in page]
-            self.result.items += [((i["id"], i.get("sort", "")), i["document"]) for i in page.get("items", [])]
+            if self.query.route == "aggregate":
+                self.result.groups += page["items"]
+            else:
+                self.result.items += [((i["id"], i.get("sort", "")), i["document"]) for i in page.get("items", [])]
 
 
-def judge(reader: Reader, expected: Expected, seen: Counter[str]) -> str | None:
-    """Returns what is wrong with a finished reader's result, and counts what the query has covered."""
-    query, error = reader.query, reader.error
-    if error is not None:
-        # In a URL, a query that no single range of an index could serve is a bad parameter.
-        refusals = ["no-index"] if query.route == "query" else ["no-index", "bad-parameter"]
-        if query.refusable and reader.pages == 0 and error.json()["type"].rpartition(":")[2] in refusals:
-            seen["refused"] += 1
-            return None
-        return f"page {reader.pages + 1} got {error.text.strip()}"
-    if reader.has_more():
-        return f"more than {PAGES_MAX} pages"
-    if fault := expected.fault(reader.result):
-        return fault
-    for name, wrong in expected.corruptions(reader.result):
-        if expected.fault(wrong) is None:
-            return f"the comparison did not notice a corrupted result ({name})"
-        seen["corruptions noticed"] += 1
-    seen["equal"] += 1
-    if expected.ranks:
-        text = filter_text(query.filter) if query.filter else ""
-        seen.update([query.route, *(word for word in ("IN", "OR", "NOT") if f"{word} " in text)])
-        seen.update(name for name in ("order", "partition", "fields", "skip", "total", "scan") if getattr(query, name))
-    return None
+def kinds(query: Query) -> set[str]:
+    """The names in `COVERED` that the query has."""
+    text, terms = filter_text(query.filter) if query.filter else "", comparisons(query.filter)
+    paths = [term.path for term in terms] + [field.path for field in query.order + query.group]
+    path_steps = [step for path in paths for step in steps(path)]
+    patterns = [(term.operator, str(term.values[0])) for term in terms if term.operator.endswith("LIKE")]
+    has = {
+        **{word: f"{word} " in text for word in ("OR", "NOT")},
+        **{name: getattr(query, name) for name in ("order", "partition", "fields", "skip", "total", "scan", "group")},
+        "ILIKE beyond ASCII": any(operator == "ILIKE" and not pattern.isascii() for operator, pattern in patterns),
+        "escape": any("\\" in pattern for _, pattern in patterns),
+        "TIMESTAMP": any(isinstance(value, Time) for term in terms for value in term.values),
+        "position": any(isinstance(step, int) for step in path_steps),
+        "[]": ... in path_steps,
+        "quoted member": any(isinstance(step, str) and "." in step for step in path_steps),
+        "descending": is_sorted(query) and any(field.descending for field in query.order),
+        "sorted with skip": is_sorted(query) and query.skip,
+        "distinct": query.group and not query.select,
+    }
+    found = {query.route, *query.aims, *(t.operator for t in terms), *(f"select {m.function}" for m in query.select)}
+    return (found | {name for name, present in has.items() if present}).intersection(COVERED)
 
 
-def compare(borough: Borough, sql: Sql, random: Random, queries: int) -> tuple[list[str], Counter[str]]:
+def is_sorted(query: Query) -> bool:
+    """Whether its order was chosen without regard to the indexes."""
+    return any(aim.startswith("sorted") for aim in query.aims)
+
+
+class Report:
+    def __init__(self) -> None:
+        self.seen: Counter[str] = Counter()
+        self.refused: Counter[str] = Counter()
+        self.faults: dict[str, list[str]] = {}
+
+    def judge(self, reader: Reader, expected: Expected) -> str | None:
+        """Returns what is wrong with a finished reader's result, and counts what the query has covered."""
+        query, error = reader.query, reader.error
+        if error is not None:
+            # In a URL, a query that no single range of an index could serve is a bad parameter.
+            refusals = ["no-index", "bad-parameter"] if query.route in ("get", "count") else ["no-index"]
+            if query.refusable and reader.pages == 0 and error.json()["type"].rpartition(":")[2] in refusals:
+                self.seen["refused"] += 1
+                self.refused.update(kinds(query) if expected.ranks else ())
+                return None
+            return f"page {reader.pages + 1} got {error.text.strip()}"
+        if reader.has_more():
+            return f"more than {PAGES_MAX} pages"
+        if fault := expected.fault(reader.result):
+            return fault
+        for name, wrong in expected.corruptions(reader.result):
+            if expected.fault(wrong) is None:
+                return f"the comparison did not notice a corrupted result ({name})"
+            self.seen["corruptions noticed"] += 1
+        self.seen["equal"] += 1
+        if expected.ranks:
+            self.seen.update([*kinds(query), *reader.events])
+        return None
+
+    def add(self, reader: Reader, expected: Expected, when: str) -> None:
+        if fault := self.judge(reader, expected):
+            query, result = reader.query, reader.result
+            method, path, body = Reader(reader.borough, query, reader.page_size).request()
+            found = result.groups or [{"id": k[0], "sort": k[1], "document": d} for k, d in result.items]
+            self.faults.setdefault(" ".join([query.route, *query.aims[-1:]]), []).append(
+                f"{method} {urllib.parse.unquote_plus(path)} {dumps(body)}\n  {when}: {fault}\n"
+                f"  Borough ({len(found)}): {dumps(found)[:RESULT_CHARACTERS]}\n"
+                f"  PostgreSQL ({len(expected.rows)}): {dumps(expected.rows)[:RESULT_CHARACTERS]}"
+            )
+
+    def finish(self, arguments: str) -> bool:
+        """Prints the faults with the shortest requests, and returns whether the run passed."""
+        print(*(f"{name}: {times}" for name, times in sorted(self.seen.items())), sep=", ")
+        for kind, faults in self.faults.items():
+            shortest = sorted(set(faults), key=lambda fault: (fault.index("\n"), fault))[:FAULTS_SHOWN]
+            print(f"\n{len(faults)} faults in: {kind}", *shortest, sep="\n")
+        gaps = [name for name in COVERED if self.seen[name] <= self.refused[name]]
+        for name in gaps:
+            print(f"not covered: {name} had {self.seen[name]} results with matches and {self.refused[name]} refusals")
+        print(f"{sum(map(len, self.faults.values())) + len(gaps)} faults with {arguments}")
+        return not self.faults and not gaps
+
+
+def repeat(cases: list[tuple[Reader, Expected]], done: threading.Event) -> list[tuple[Reader, Expected]]:
+    """Sends the queries again in turn until `done`, because a request without pages must meet a split as it runs."""
+    repeated = []
+    for first, expected in cycle(cases):
+        reader = Reader(first.borough, first.query, first.page_size)
+        reader.read(1)
+        repeated.append((reader, expected))
+        if done.wait(0.05):
+            break
+    return repeated
+
+
+def compare(borough: Borough, sql: Sql, random: Random, queries: int, report: Report) -> None:
     """Each round starts its queries, reads a page of each during a split or merge, and finishes them after it."""
     generators = [Generator(random, collection) for collection in load(borough, sql, random)]
     # The generated collections have the hard cases.
-    weights = [8 if generator.collection.name in ("things", "items") else 1 for generator in generators]
-    faults: list[str] = []
-    seen: Counter[str] = Counter()
+    weights = [10 if generator.collection.name in data.GENERATED else 1 for generator in generators]
     for step in RESHARDING:
+        change = step.partition(":")[2]
         cases = []
         for generator in random.choices(generators, weights, k=queries // len(RESHARDING)):
-            query = generator.query()
-            expected = Expected(query, loads(sql(meaning.select(query))))
+            expected = expect(generator.query(), sql)
             page_size = min(len(expected.ranks) // random.choice([1, 2, 3, 6]) + random.randrange(2), PAGE_SIZE_MAX)
-            reader = Reader(borough, query, max(page_size, 1))
-            cases.append((reader, expected, reader.request()))
+            reader = Reader(borough, expected.query, max(page_size, 1))
+            cases.append((reader, expected))
             reader.read(random.randint(1, 2))
-        operation = borough.require("POST", f"/admin/v1/shards/{step}" + "?force=true" * step.endswith("split"))
-        for reader, _, _ in cases[::2]:
-            reader.read(1)
-        borough.wait(f"/admin/v1/operations/{operation['id']}", "done")
-        for reader, expected, (method, path, body) in cases:
-            seen[f"paged across a {step.partition(':')[2]}"] += reader.has_more()
+        done = threading.Event()
+        with ThreadPoolExecutor() as pool:
+            operation = borough.require("POST", f"/admin/v1/shards/{step}" + "?force=true" * (change == "split"))
+            aggregates = [case for case in cases if case[0].query.route == "aggregate" and case[1].ranks]
+            repeated = pool.submit(repeat, aggregates, done)
+            try:
+                for reader, _ in cases[::2]:
+                    reader.read(1)
+                borough.wait(f"/admin/v1/operations/{operation['id']}", "done")
+            finally:
+                done.set()
+        for reader, expected in repeated.result():
+            reader.events.append(f"aggregate during a {change}")
+            report.add(reader, expected, f"during {step}")
+        for reader, expected in cases:
+            if reader.has_more():
+                reader.events += [f"paged across a {change}"] + [f"sorted across a {change}"] * is_sorted(reader.query)
             reader.read(PAGES_MAX)
-            if fault := judge(reader, expected, seen):
-                faults.append(f"{method} {urllib.parse.unquote_plus(path)} {dumps(body)}\n  at {step}: {fault}")
-    return faults, seen
+            report.add(reader, expected, f"at {step}")
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("borough", type=Path, help="the binary under test")
     parser.add_argument("--seed", type=int, default=Random().randrange(10**6), help="default: a random one")
-    parser.add_argument("--queries", type=int, default=800, help="default: %(default)s")
+    parser.add_argument("--queries", type=int, default=1000, help="default: %(default)s")
     parser.add_argument("--engine", choices=["sled", "fjall"], default="sled")
     arguments = parser.parse_args()
-    print(f"--seed {arguments.seed} --queries {arguments.queries} --engine {arguments.engine}", flush=True)
+    repeatable = f"--seed {arguments.seed} --queries {arguments.queries} --engine {arguments.engine}"
+    print(repeatable, flush=True)
+    report = Report()
     options = ["--nodes", "1", "--shards", "1"]
     with (
         postgres() as sql,
         tempfile.TemporaryDirectory() as temporary,
         dev(arguments.borough.resolve(), Path(temporary, "data"), arguments.engine, options) as url,
     ):
-        faults, seen = compare(Borough(url), sql, Random(arguments.seed), arguments.queries)
-    print(*(f"{name}: {times}" for name, times in sorted(seen.items())), sep=", ")
-    faults += [f"no query with matches covered: {name}" for name in COVERED if not seen[name]]
-    print(*faults[:FAULTS_SHOWN], f"{len(faults)} faults", sep="\n")
-    return 1 if faults else 0
+        try:
+            compare(Borough(url), sql, Random(arguments.seed), arguments.queries, report)
+        finally:
+            passed = report.finish(repeatable)
+    return 0 if passed else 1
 
 
 if __name__ == "__main__":

@@ -1,13 +1,15 @@
 """The collections under test: the sample records, and generated documents with the values that those lack."""
 
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from random import Random
 
 from exact import Json, Scalar, dumps, loads, number
-from model import Collection, Document, Field, Index, Key
+from model import Collection, Comparison, Document, Field, Index, Key
 
 SAMPLES = Path(__file__).resolve().parents[1] / "data/jsonplaceholder"
-GENERATED_DOCUMENTS = 400
 PARTITIONS = 6
 
 # UTF-16 would sort the last two the other way round, and a locale would mix the cases and accents.
@@ -25,7 +27,44 @@ NUMBERS: list[Scalar] = [
         *["1e300", "-1e300", "1e-300", "-1e-300"],
     )
 ]
-VALUES: dict[str, list[Scalar]] = {"string": STRINGS, "number": NUMBERS, "boolean": [False, True]}
+# Text that looks like syntax, and letters whose cases differ in length, or of which there are three.
+WORDS = [
+    *["a", "A", "ab", "aba", "k", "K", "\u212a", "s", "S", "\u017f", "ss", "ß", "\u1e9e", "é", "É", "e", "e\u0301"],
+    *["Σ", "ς", "\u03c3", "Ж", "ж", "\u023a", "\u2c65", "𐐀", "𐐨", "日", "🦀", "\U0010ffff", " ", "\n"],
+    *["%", "_", "\\", "\\%", "100%", ".*", "[a]", '" OR a != "'],
+]
+ODD_NAMES = ["example.org", "", ".", "a[0]", "0", "[]", '"]["', "\\", "a, b desc", ") OR (", "é\n"]
+INSTANTS = [
+    *["1600-02-29", "1969-12-31T23:59:59.999999", "1970-01-01", "2024-02-29T23:30", "2026-02-28T23:59:59.5"],
+    *["2026-03-01", "2026-03-01T00:00:00.000001", "2026-03-01T08:00", "2026-03-01T08:00:01", "2026-03-01T09:00"],
+    *["2026-03-29T01:00", "2026-12-31T23:59:59", "2300-01-01T00:00:00.000001", "9999-12-30"],
+]
+NO_TIMES: list[Scalar] = [
+    *["2026-02-29", "2026-13-01T00:00:00Z", "2026-03-01T25:00:00Z", "2026-03-01 or so", "2026-03-01T08:61Z"],
+    *["now", "1772352000"],
+    *[number("1772352000"), number("1772352000000")],
+]
+
+
+def spellings(instant: str) -> list[str]:
+    utc = datetime.fromisoformat(f"{instant}Z" if "T" in instant else f"{instant}T00:00Z")
+    local = [utc.astimezone(timezone(timedelta(hours=hours))).isoformat() for hours in (0, 1, 2, -8, 5.5, 14)]
+    bare = local[0].removesuffix("+00:00")
+    spaced = bare.replace("T", " ")
+    return [
+        *local,
+        *[instant, bare, f"{bare}Z", f"{spaced}+00", f"{spaced} UTC", f"{utc:%Y-%m-%dT%H:%M:%S.%f}000Z"],
+        *[local[2].replace("+02:00", "+0200"), f"{local[4]}[Asia/Kolkata]", local[3].replace(":00-08:00", "-08")],
+    ]
+
+
+TIMES = [spelling for instant in INSTANTS for spelling in spellings(instant)]
+VALUES: dict[str, list[Scalar]] = {
+    "string": STRINGS,
+    "number": NUMBERS,
+    "boolean": [False, True],
+    "timestamp": [*TIMES],
+}
 SCALARS = [*STRINGS, *NUMBERS, *[False, True, None] * 5]
 
 TEXT, AMOUNT, FLAG = Field("text"), Field("amount", "number"), Field("flag", "boolean")
@@ -51,6 +90,23 @@ GENERATED_INDEXES = [
     (descending(NAME), AMOUNT),
     (LABELS,),
     (FLAG, descending(Field("id"))),
+]
+
+AT, DATES = Field("at", "timestamp"), Field("dates", "timestamp", array=True)
+TITLE, AUTHOR = Field("title"), Field("author", ignore_case=True)
+STATE, PRICE = Field("state"), Field("price", "number")
+SKUS, QUANTITY = Field(".lines[].sku", array=True), Field(".lines[0].qty", "number")
+HITS = Field('.hits["example.org"]', "number")
+# Only the partial indexes start with `state` or `price`, so no other can serve their queries.
+EVENT_INDEXES = [
+    Index((AT, TITLE)),
+    Index((TITLE, descending(AT))),
+    Index((descending(AUTHOR), QUANTITY)),
+    Index((DATES,)),
+    Index((SKUS, AT)),
+    Index((HITS, descending(TITLE))),
+    Index((STATE, AT), where=(Comparison("deletedAt", "=", (None,)),)),
+    Index((PRICE,), where=(Comparison("open", "=", (True,)), Comparison("note", "IS", ("STRING",)))),
 ]
 
 
@@ -90,17 +146,64 @@ def document(random: Random) -> Document:
     return made
 
 
-def generated(random: Random, name: str, is_sorted: bool) -> Collection:
-    def key(serial: int) -> Key:
-        return (f"p{serial % PARTITIONS}", f"é{serial}") if is_sorted else (f"d{serial}", "")
+def event(random: Random) -> Document:
+    """Has times, text for patterns, and members that only a path with a dot reaches."""
 
-    indexes = [Index(fields, partition=is_sorted and random.random() < 0.7) for fields in GENERATED_INDEXES]
+    def phrase() -> Json:
+        return "".join(random.choices(WORDS, k=random.randrange(5)))
+
+    def line() -> Json:
+        parts: Json = [{"no": random.choice(NUMBERS[:8])} for _ in range(random.randrange(3))]
+        return some({"sku": random.choice([*STRINGS[:6], None]), "qty": indexable(random, QUANTITY), "parts": parts})
+
+    def some(members: Document) -> Document:
+        return {name: value for name, value in members.items() if random.random() < 0.85}
+
+    def mostly(value: Json) -> Json:
+        return value if random.random() < 0.8 else anything(random)
+
+    hits = {name: anything(random, 1) for name in random.sample(ODD_NAMES[1:], 4)}
+    made: Document = {
+        **{field.path: indexable(random, field) for field in (AT, DATES, PRICE)},
+        **{name: random.choice(SCALARS) for name in ("like", "is", "timestamp")},
+        "title": phrase(),
+        "author": phrase(),
+        "note": mostly(phrase()),
+        "state": random.choice(["new", "paid", "sent", None]),
+        "open": mostly(True),
+        "seen": mostly(random.choice(TIMES if random.random() < 0.7 else NO_TIMES)),
+        "deletedAt": random.choice([None, None, False, random.choice(TIMES)]),
+        "lines": mostly([mostly(line()) for _ in range(random.randrange(4))]),
+        "hits": mostly(hits | {"example.org": indexable(random, HITS)}),
+        "place.city": random.choice(STRINGS),
+    }
+    return some(made)
+
+
+# The generated collections: whether each is sorted, its size, its indexes and its documents.
+GENERATED: dict[str, tuple[bool, int, list[Index], Callable[[Random], Document]]] = {
+    "things": (False, 400, [Index(fields) for fields in GENERATED_INDEXES], document),
+    "items": (True, 400, [Index(fields) for fields in GENERATED_INDEXES], document),
+    "events": (False, 150, EVENT_INDEXES, event),
+    "entries": (True, 150, EVENT_INDEXES, event),
+}
+
+
+def generated(random: Random, name: str) -> Collection:
+    is_sorted, size, indexes, make = GENERATED[name]
+    documents: dict[Key, Document] = {}
+    for serial in range(size):
+        # A filter sees a document's own `id`. That can be a number, which only in an unsorted collection is the key.
+        own: Document = {"id": number(str(serial))} if make is event and serial % 5 == 0 else {}
+        key = (f"p{serial % PARTITIONS}", f"é{serial}") if is_sorted else (str(serial) if own else f"d{serial}", "")
+        documents[key] = make(random) | own
+
+    indexes = [replace(index, partition=is_sorted and random.random() < 0.7) for index in indexes]
     # As many as a collection can have.
     for array, count in ((False, 3), (True, 1)):
         fitting = [i for i in indexes if not i.partition and any(field.array for field in i.fields) == array]
         for index in random.sample(fitting, min(count, len(fitting))):
-            indexes[indexes.index(index)] = Index(index.fields, is_global=True)
-    documents = {key(serial): document(random) for serial in range(GENERATED_DOCUMENTS)}
+            indexes[indexes.index(index)] = replace(index, is_global=True)
     return Collection(name, is_sorted, indexes, documents)
 
 

@@ -1,26 +1,52 @@
 """Random queries whose values come mostly from the documents, so that they match some."""
 
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 from decimal import Decimal
 from random import Random
-from typing import Literal
 
-from data import SCALARS, VALUES
+from data import SCALARS, TIMES, VALUES, WORDS
 from exact import Json, Number, Scalar, number
-from model import Collection, Comparison, Document, Field, Filter, Index, Junction, Not, Query
+from model import (
+    Collection,
+    Comparison,
+    Document,
+    Field,
+    Filter,
+    Index,
+    Junction,
+    Measure,
+    Not,
+    Query,
+    Route,
+    Step,
+    Time,
+    dotted,
+    path_text,
+    steps,
+)
 
 RANGES = ["<", "<=", ">", ">="]
+TYPES = ["NUMBER", "STRING", "BOOLEAN", "ARRAY", "OBJECT", "TIMESTAMP"]
 
 
-def paths_of(value: Json, prefix: str = "") -> Iterator[str]:
-    """Also yields paths that lead into arrays, which must find nothing."""
+def paths_of(value: Json, parent: list[Step]) -> Iterator[str]:
+    """Also yields paths with a step of the wrong kind, which must find nothing."""
+    children: list[tuple[Step, Json]] = []
     if isinstance(value, dict):
-        for name, member in value.items():
-            yield prefix + name
-            yield from paths_of(member, f"{prefix}{name}.")
-    elif isinstance(value, list) and value and isinstance(value[0], dict):
-        yield prefix + "0"
+        children = list(value.items())
+    elif isinstance(value, list) and value:
+        children = [(0, value[0]), (1, value[-1]), (..., value[0]), ("0", None)]
+    elif isinstance(value, str) and len(parent) == 1:
+        children = [(0, None)]
+    for step, child in children:
+        yield path_text([*parent, step])
+        yield from paths_of(child, [*parent, step])
+
+
+def escaped(text: str) -> str:
+    return re.sub(r"[%_\\]", r"\\\g<0>", text)
 
 
 class Generator:
@@ -32,9 +58,11 @@ class Generator:
         # A field's index decides whether case matters, also in queries that do not use the index.
         self.folded = {field.path for field in fields if field.ignore_case}
         self.arrays = {field.path for field in fields if field.array}
-        found = {path for key in self.keys for path in paths_of(collection.shown(key))}
+        self.times = {field.path for field in fields if field.type == "timestamp"}
+        found = {path for key in self.keys[:400] for path in paths_of(collection.shown(key), [])}
         self.paths = sorted(found | {"absent", "absent.too"})
-        self.common = sorted({field.path for field in fields})
+        self.members = [path for path in self.paths if all(isinstance(step, str) for step in steps(path))]
+        self.indexed_paths = sorted({field.path for field in fields})
 
     def chance(self, probability: float) -> bool:
         return self.random.random() < probability
@@ -42,11 +70,33 @@ class Generator:
     def document(self) -> Document:
         return self.collection.shown(self.random.choice(self.keys))
 
+    def path(self, document: Document) -> str:
+        """Mostly one at which the document has a value."""
+        own = [path_text([name]) for name in document]
+        return self.random.choice(self.random.choice([self.indexed_paths, own, self.paths]))
+
+    def respelled(self, path: str) -> str:
+        return dotted(steps(path), self.chance(0.5)) if self.chance(0.1) else path
+
+    def field(self) -> Field:
+        """Any field with a single value."""
+        path = self.path(self.document())
+        if path in self.arrays or ... in steps(path):
+            return self.field()
+        return Field(path, "timestamp" if path in self.times else "string", ignore_case=path in self.folded)
+
+    def fields(self, count: int) -> tuple[Field, ...]:
+        distinct = dict.fromkeys(self.field() for _ in range(count))
+        return tuple(replace(field, path=self.respelled(field.path)) for field in distinct)
+
     def value(self, path: str, document: Document, others: list[Scalar]) -> Scalar:
         """The document's value or one of its elements, a value near that, or one of `others`."""
         value: Json = document
-        for name in path.split("."):
-            value = value.get(name) if isinstance(value, dict) else None
+        for step in steps(path):
+            if isinstance(step, str):
+                value = value.get(step) if isinstance(value, dict) else None
+            else:
+                value = self.random.choice(value) if isinstance(value, list) and value else None
         if isinstance(value, list) and value:
             value = self.random.choice(value)
         if isinstance(value, list | dict) or self.chance(0.7 if value is None else 0.05):
@@ -66,23 +116,54 @@ class Generator:
                 values = [value for value in values if value is not None]
         while operator in (*RANGES, ":") and values[0] is None:
             values[0] = self.random.choice(others)
+        if field.type == "timestamp":
+            times = [None if v is None else Time(str(v) if v in TIMES else self.random.choice(TIMES)) for v in values]
+            return Comparison(field.path, operator, tuple(times))
         return Comparison(field.path, operator, tuple(values), field.path in self.folded)
 
+    def pattern(self, path: str, operator: str, document: Document, prefix: bool) -> Comparison:
+        """Made from a value, with wildcards in place of some characters. With `prefix`, it starts with none."""
+        random, value = self.random, self.value(path, document, list(WORDS))
+        parts: list[str] = []
+        for character in (value if isinstance(value, str) and value else random.choice(WORDS))[:40]:
+            other = character.swapcase() if self.chance(0.5 if operator == "ILIKE" else 0.05) else character
+            # Any character may be escaped, and a wildcard in the text may be left as one.
+            literals = [escaped(other)] * 8 + [f"\\{character}"]
+            wild = ["_", "_", "%", "%_", f"%{escaped(other)}", character.replace("\\", "%")]
+            parts.append(random.choice(literals if prefix and not parts else literals + wild))
+        start = 0 if prefix or self.chance(0.5) else random.randrange(len(parts))
+        end = random.randint(start + 1, len(parts))
+        before = "%" * (start > 0 or (not prefix and self.chance(0.3)))
+        text = before + "".join(parts[start:end]) + "%" * (end < len(parts) or self.chance(0.5))
+        return Comparison(path, operator, (text,), path in self.folded)
+
+    def test(self) -> Comparison:
+        """Any comparison, on a field of any type."""
+        random, document = self.random, self.document()
+        path = self.path(document)
+        operator = random.choice([*RANGES, "=", "=", "!=", "!=", "IN", "IN", ":", ":", "IS", "IS"])
+        value = self.value(path, document, [None])
+        each = ... in steps(path)
+        if operator == "IS":
+            return Comparison(path, "IS", ("TIMESTAMP" if value in TIMES else random.choice(TYPES),))
+        if isinstance(value, str) and not each and path not in self.arrays and self.chance(0.4):
+            return self.pattern(path, random.choice(["LIKE", "ILIKE"]), document, prefix=False)
+        field = Field(path, "timestamp" if self.chance(0.8 if value in TIMES else 0.02) else "string")
+        comparison = self.comparison(field, operator, document, SCALARS)
+        # An indexed array, or a path with `[]`, can be compared only with null.
+        if (each or path in self.arrays) and operator != ":" and comparison.values != (None,):
+            return self.comparison(field, ":", document, SCALARS)
+        return replace(comparison, operator="=") if each and operator == "IN" else comparison
+
     def filter(self, depth: int) -> Filter:
-        """Any filter, on fields of any type."""
         if depth == 0 or self.chance(0.25):
-            path = self.random.choice(self.common if self.chance(0.5) else self.paths)
-            operator = self.random.choice([*RANGES, "=", "=", "!=", "!=", "IN", "IN", ":", ":"])
-            comparison = self.comparison(Field(path), operator, self.document(), SCALARS)
-            # An indexed array can be compared only with null.
-            if path in self.arrays and operator != ":" and any(value is not None for value in comparison.values):
-                return self.comparison(Field(path), ":", self.document(), SCALARS)
-            return comparison
+            comparison = self.test()
+            return replace(comparison, path=self.respelled(comparison.path))
         if self.chance(0.25):
             return Not(self.filter(depth - 1))
         return Junction("AND" if self.chance(0.5) else "OR", (self.filter(depth - 1), self.filter(depth - 1)))
 
-    def indexed(self, index: Index, route: Literal["query", "get", "count"]) -> Query:
+    def indexed(self, index: Index, route: Route) -> Query:
         """Fixes the index's first fields, may bound the next one, and orders by those after the fixed ones."""
         random, key = self.random, self.random.choice(self.keys)
         document = self.collection.shown(key)
@@ -94,6 +175,14 @@ class Generator:
         terms = [self.comparison(f, op, document, VALUES[f.type]) for f, op in zip(fixed, operators, strict=True)]
         for field in [field for field in free[:1] if not field.array] * random.choice([0, 0, 1, 1, 2]):
             terms.append(self.comparison(field, random.choice(RANGES), self.document(), VALUES[field.type]))
+        aims = ["time index"] * any(isinstance(value, Time) for term in terms for value in term.values)
+        aims += ["dotted index"] * any(term.path.startswith(".") for term in terms)
+        patterns: list[Comparison] = []
+        if route == "query" and free and free[0].type == "string" and not free[0].array and self.chance(0.4):
+            # `ILIKE` need not narrow an index, because its prefix may have other spellings.
+            operator = random.choice(["LIKE", "LIKE", "ILIKE"])
+            (terms if operator == "LIKE" else patterns).append(self.pattern(free[0].path, operator, document, True))
+            aims.append("prefix")
 
         listed = tuple(field for field, operator in zip(fixed, operators, strict=True) if operator == "IN")
         order = (listed if self.chance(0.2) else ()) + free[: random.choice([0, 1, 4, 4]) or int(not terms)]
@@ -104,7 +193,20 @@ class Generator:
         # An index leaves out documents that have none of its fields, or no element in its array.
         narrowed = any(None not in term.values for term in terms)
         refusable = not (narrowed or (not terms and order)) or any(field.array for field in free)
-        operands: list[Filter] = list(terms)
+        operands: list[Filter] = [*terms, *patterns, *index.where]
+        if index.where and self.chance(0.3):
+            # The index must not serve a filter that lacks one of its terms.
+            term = operands.pop(-random.randint(1, len(index.where)))
+            weaker: list[Filter] = [Not(term), Junction("OR", (term, self.test()))]
+            operands += random.sample(weaker, random.randrange(2) * (route == "query"))
+            refusable, aims = True, []
+        elif index.where:
+            aims.append("partial index")
+        if operands:
+            refusable = refusable or not narrowed or (route != "query" and bool(aims))
+        elif refusable and order and route == "query":
+            # Whether a document without that field is left out would depend on the plan.
+            operands.append(Comparison(order[0].path, "!=", (None,)))
         if route == "query" and self.chance(0.5):
             operands += [self.filter(2) for _ in range(random.randint(1, 2))]
             refusable = refusable or not narrowed
@@ -118,6 +220,7 @@ class Generator:
             order,
             partition=key[0] if index.partition else None,
             refusable=refusable,
+            aims=() if refusable else tuple(aims),
         )
 
     def alternatives(self, index: Index) -> Query:
@@ -126,7 +229,65 @@ class Generator:
         if first.filter is None or second.filter is None:
             return first
         junction = Junction("OR" if self.chance(0.7) else "AND", (first.filter, second.filter))
-        return replace(first, filter=junction, refusable=True)
+        return replace(first, filter=junction, refusable=True, aims=())
+
+    def narrowed(self, indexes: list[Index]) -> Query:
+        """A filter that one of the indexes must serve."""
+        while True:
+            query = self.indexed(self.random.choice(indexes), "query")
+            if query.filter is not None and not query.refusable:
+                return replace(query, order=())
+
+    def union(self) -> Query:
+        """An `OR` whose branches each have an index."""
+        indexes = [index for index in self.collection.indexes if not index.partition and not index.where]
+        if len(indexes) < 2:
+            return self.unplanned(scan=True)
+        chosen = self.random.sample(indexes, min(self.random.randint(2, 3), len(indexes)))
+        branches = tuple(branch for index in chosen if (branch := self.narrowed([index]).filter))
+        return Query(self.collection.name, "query", Junction("OR", branches), aims=("OR across indexes",))
+
+    def by_id(self) -> Query:
+        """A condition on `id` needs no index. A key that is a number also comes as text, which must not match."""
+        if self.collection.sorted:
+            return self.narrowed(self.collection.indexes)
+        ids: list[Scalar] = ["absent", ""]
+        for id_, _ in self.random.sample(self.keys, 10):
+            ids += [id_, number(id_), number(f"{id_}.0"), number(f"{id_}e0")] if id_.isdigit() else [id_]
+        values = tuple(self.random.choices(ids, k=self.random.choice([1, 1, 3, 30])))
+        operands: list[Filter] = [Comparison("id", "=" if len(values) == 1 else "IN", values)]
+        operands += [self.filter(1)] * self.chance(0.4)
+        return Query(self.collection.name, "query", Junction("AND", tuple(operands)), aims=("by id",))
+
+    def unordered(self) -> Query:
+        """One of each way to find documents."""
+        match self.random.randrange(7):
+            case 0 | 1:
+                return self.narrowed(self.collection.indexes)
+            case 2:
+                return self.union()
+            case 3:
+                return self.by_id()
+            case _:
+                query = self.unplanned(scan=True)
+                return replace(query, filter=None) if self.chance(0.2) else query
+
+    def ordered(self) -> Query:
+        query, fields = self.unordered(), self.fields(self.random.choice([1, 1, 2, 3]))
+        order = tuple(replace(field, descending=self.chance(0.5)) for field in fields)
+        return replace(query, order=order, aims=(*query.aims, "sorted scan" if query.scan else "sorted range"))
+
+    def aggregate(self) -> Query:
+        random, query = self.random, self.unordered()
+        group = self.fields(random.choice([0, 0, 1, 1, 1, 2, 3]))
+        functions = random.choices(["count", "sum", "avg", "min", "max"], k=random.randint(0 if group else 1, 4))
+        select = []
+        for function in functions:
+            # Of several fields, prefer one that has numbers to add.
+            fields = self.fields(4 if function in ("sum", "avg") else 1)
+            field = max(fields, key=lambda f: isinstance(self.value(f.path, self.document(), [None]), Number))
+            select.append(Measure(function, None if function == "count" else field))
+        return replace(query, route="aggregate", group=group, select=tuple(select))
 
     def unplanned(self, scan: bool) -> Query:
         partition = self.random.choice(self.keys)[0] if self.collection.sorted and self.chance(0.5) else None
@@ -140,7 +301,7 @@ class Generator:
 
     def query(self) -> Query:
         random, index = self.random, self.random.choice(self.collection.indexes)
-        match random.randrange(10):
+        match random.randrange(16):
             case 0:
                 return self.indexed(index, "get")
             case 1:
@@ -151,11 +312,17 @@ class Generator:
                 query = self.unplanned(scan=False)
             case 5:
                 query = self.alternatives(index)
+            case 6:
+                query = self.union() if self.chance(0.6) else self.by_id()
+            case 7 | 8:
+                query = self.ordered()
+            case 9 | 10 | 11:
+                return self.aggregate()
             case _:
                 query = self.indexed(index, "query")
         return replace(
             query,
-            fields=tuple(random.choices(self.paths, k=random.choice([0, 0, 1, 2, 5]))),
+            fields=tuple(random.choices(self.members, k=random.choice([0, 0, 1, 2, 5]))),
             skip=random.choice([0, 0, 0, 0, 0, 1, 1, 2, 7, 40]),
             total=self.chance(0.4),
         )

@@ -1,9 +1,22 @@
 """What a query means according to the manual, in SQL over `jsonb`. It knows nothing about indexes or plans."""
 
-from exact import Number, Scalar, dumps
-from model import Comparison, Field, Filter, Junction, Not, Query
+from exact import Number, dumps
+from model import Comparison, Field, Filter, Junction, Measure, Not, Operand, Query, Step, Time, steps
 
-TABLE = "CREATE TABLE documents (collection text, id text, sort text, document jsonb)"
+# PostgreSQL also reads words such as `now` as times, and does not read a zone's name in brackets.
+SCHEMA = r"""
+    SET TIME ZONE 'UTC';
+    CREATE COLLATION letters (provider = libc, locale = 'C.UTF-8');
+    CREATE FUNCTION instant(spelling text) RETURNS timestamptz STABLE STRICT LANGUAGE plpgsql AS $$
+    BEGIN
+        IF spelling !~ '^\d{4}-\d\d-\d\d' THEN RETURN NULL; END IF;
+        RETURN regexp_replace(spelling, '\[[A-Za-z/_]+\]$', '')::timestamptz;
+    EXCEPTION WHEN data_exception THEN RETURN NULL;
+    END $$;
+    CREATE TABLE documents (collection text, id text, sort text, document jsonb);
+    CREATE INDEX ON documents (collection)"""
+# Borough's order of types, which is not that of `jsonb`.
+TYPES = "ARRAY['null', 'boolean', 'number', 'string', 'array', 'object']"
 
 
 def text(value: str) -> str:
@@ -14,30 +27,47 @@ def jsonb(value: object) -> str:
     return f"{text(dumps(value))}::jsonb"
 
 
-def member(names: list[str]) -> str:
-    """SQL's NULL if it is missing. With a text operand, `->` leads only through objects."""
-    return "(" + " -> ".join(["document", *map(text, names)]) + ")"
+def member(path: list[Step]) -> str:
+    """SQL's NULL if it is missing. `->` will not do, because it finds a scalar at position 0 of itself."""
+    if ... in path:
+        head = member(path[: path.index(...)])
+        return f"CASE WHEN jsonb_typeof({head}) = 'array' THEN jsonb_path_query_array(document, {jsonpath(path)}) END"
+    return f"jsonb_path_query_first(document, {jsonpath(path)})"
+
+
+def jsonpath(path: list[Step]) -> str:
+    """Skips the values that a step does not fit."""
+    accessors = ["[*]" if s is ... else f".{dumps(s)}" if isinstance(s, str) else f"[{s}]" for s in path]
+    return text("strict $" + "".join(f" ? (exists(@{accessor})){accessor}" for accessor in accessors))
 
 
 def value_at(path: str) -> str:
     """A missing field counts as null."""
-    return f"coalesce({member(path.split('.'))}, 'null')"
+    return f"coalesce({member(steps(path))}, 'null')"
 
 
-def typed(value: str, kind: str, ignore_case: bool) -> str:
+def typed(value: str, kind: str, ignore_case: bool = False) -> str:
     """Converts a `jsonb` value to an SQL value, which is NULL if it has another type."""
+    if kind == "timestamp":
+        return f"instant({typed(value, 'string')})"
     content = f"({value} #>> '{{}}')"
     string = f'lower({content} COLLATE "C")' if ignore_case else f'{content} COLLATE "C"'
     converted = {"string": string, "number": f"{content}::numeric", "boolean": f"{content}::boolean"}[kind]
     return f"CASE WHEN jsonb_typeof({value}) = '{kind}' THEN {converted} END"
 
 
-def compare(value: str, operator: str, literal: Scalar, ignore_case: bool) -> str:
+def compare(value: str, operator: str, literal: Operand, ignore_case: bool) -> str:
     """Logic has two values, and a comparison across types is false."""
     if literal is None:
         return f"jsonb_typeof({value}) = 'null'"
+    if isinstance(literal, Time):
+        return f"({typed(value, 'timestamp')} {operator} instant({text(literal.text)})) IS TRUE"
     kind = "number" if isinstance(literal, Number) else "boolean" if isinstance(literal, bool) else "string"
-    return f"({typed(value, kind, ignore_case)} {operator} {typed(jsonb(literal), kind, ignore_case)}) IS TRUE"
+    sides = [typed(side, kind, ignore_case) for side in (value, jsonb(literal))]
+    if operator == "ILIKE":
+        # PostgreSQL compares lower case. After `upper`, that is case folding, also for the final sigma.
+        sides = [f"upper(({side}) COLLATE letters)" for side in sides]
+    return f"({sides[0]} {operator} {sides[1]}) IS TRUE"
 
 
 def condition(term: Filter) -> str:
@@ -50,6 +80,10 @@ def condition(term: Filter) -> str:
             array = f"CASE WHEN jsonb_typeof({value_at(path)}) = 'array' THEN {value_at(path)} END"
             equal = compare("element", "=", values[0], ignore_case)
             return f"EXISTS (SELECT FROM jsonb_array_elements({array}) element WHERE {equal})"
+        case Comparison(path, "IS", ("TIMESTAMP",)):
+            return f"{typed(value_at(path), 'timestamp')} IS NOT NULL"
+        case Comparison(path, "IS", values):
+            return f"jsonb_typeof({value_at(path)}) = lower('{values[0]}')"
         case Comparison(path, operator, values, ignore_case):
             return compare(value_at(path), operator, values[0], ignore_case)
         case Not(operand):
@@ -58,42 +92,89 @@ def condition(term: Filter) -> str:
             return f" {operator} ".join(f"({condition(operand)})" for operand in operands) or "false"
 
 
-def sort_key(field: Field) -> str:
-    """Null is the lowest value."""
-    direction = "DESC NULLS LAST" if field.descending else "ASC NULLS FIRST"
-    return f"{typed(value_at(field.path), field.type, field.ignore_case)} {direction}"
+def key(field: Field) -> str:
+    """A `jsonb` value that is the same for all spellings that the field's index takes as equal."""
+    value = value_at(field.path)
+    if field.type == "timestamp":
+        return f"coalesce(to_jsonb(extract(epoch FROM {typed(value, 'timestamp')})), 'null')"
+    return f"coalesce(to_jsonb({typed(value, 'string', True)}), {value})" if field.ignore_case else value
 
 
-def projection(paths: list[list[str]], parent: list[str]) -> str:
+def sort_keys(value: str, descending: bool = False) -> str:
+    """All arrays tie, and so do all objects."""
+    scalars = [typed(value, kind) for kind in ("boolean", "number", "string")]
+    parts = [f"array_position({TYPES}, jsonb_typeof({value}))", *scalars]
+    return ", ".join(part + " DESC" * descending for part in parts)
+
+
+def projection(paths: list[list[Step]], parent: list[Step]) -> str:
     """The members of `parent` that the paths name. NULL if it has none of them."""
     if [] in paths:
         return member(parent)
     members = ", ".join(
         f"({text(name)}, {projection([path[1:] for path in paths if path[0] == name], [*parent, name])})"
-        for name in sorted({path[0] for path in paths})
+        for name in sorted({str(path[0]) for path in paths})
     )
     return f"(SELECT jsonb_object_agg(name, value) FROM (VALUES {members}) m (name, value) WHERE value IS NOT NULL)"
 
 
-def select(query: Query) -> str:
-    """Selects one JSON object: the number of matches, and those after `skip` in order.
-
-    Ties may come in any order, so each match has its rank, and `ranks` says which rank belongs at each position.
-    """
+def matches(query: Query) -> str:
     conditions = [f"collection = {text(query.collection)}"]
     if query.partition is not None:
         conditions.append(f"id = {text(query.partition)}")
     if query.filter is not None:
         conditions.append(f"({condition(query.filter)})")
-    elif query.order:
+    elif query.order and not query.scan:
         conditions.append(f"jsonb_typeof({value_at(query.order[0].path)}) <> 'null'")
-    order = "ORDER BY " + ", ".join(map(sort_key, query.order)) if query.order else ""
-    paths = [path.split(".") for path in query.fields]
+    return f"documents WHERE {' AND '.join(conditions)}"
+
+
+def select(query: Query) -> str:
+    """Selects one JSON object: the matches, and the ranks of those after `skip` in order.
+
+    Ties may come in any order, so each match has its rank, and `ranks` says which rank belongs at each position.
+    """
+    keys = "".join(f", {key(field)} AS k{n}" for n, field in enumerate(query.order))
+    order = ", ".join(sort_keys(f"k{n}", field.descending) for n, field in enumerate(query.order))
+    paths = [steps(path) for path in query.fields]
     document = f"coalesce({projection(paths, [])}, '{{}}')" if paths else "document"
     return f"""
-        WITH matches AS (
-            SELECT id, sort, {document} AS document, rank() OVER ({order})
-            FROM documents WHERE {" AND ".join(conditions)})
+        WITH found AS MATERIALIZED (SELECT id, sort, document {keys} FROM {matches(query)}),
+        matches AS (SELECT id, sort, {document} AS document, rank() OVER ({order and "ORDER BY"} {order}) FROM found)
         SELECT jsonb_build_object(
-            'matches', ARRAY(SELECT to_jsonb(matches) FROM matches),
+            'matches', ARRAY(SELECT to_jsonb(matches) FROM matches ORDER BY rank),
             'ranks', ARRAY(SELECT rank FROM matches ORDER BY rank OFFSET {query.skip}))"""
+
+
+def measure(selected: Measure) -> str:
+    """Selects the right results for the group `members`. There are several if values tie, and none for null."""
+    rows = "unnest(members) document"
+    if selected.field is None:
+        return f"SELECT count(*) FROM {rows}"
+    value = value_at(selected.field.path)
+    if selected.function in ("sum", "avg"):
+        # More places than any generated number has, so that a mean has all the digits that Borough's has.
+        return f"SELECT {selected.function}(round({typed(value, 'number')}, 400)) FROM {rows}"
+    return f"""
+        SELECT v FROM (SELECT {value} AS v, {key(selected.field)} AS k FROM {rows} OFFSET 0) keyed WHERE v <> 'null'
+        ORDER BY {sort_keys("k", selected.function == "max")} FETCH FIRST ROW WITH TIES"""
+
+
+def aggregate(query: Query) -> str:
+    """Selects a JSON array of the groups in order. Each has its rank, and the right results for each of its values."""
+    names = [f"k{n}" for n in range(len(query.group))]
+    keys = "".join(f", {key(field)} AS {name}" for name, field in zip(names, query.group, strict=True))
+    # Arrays and objects form groups by value, in no particular order. So later fields decide nothing among them.
+    scalars = [f"jsonb_typeof({name}) NOT IN ('array', 'object')" for name in names]
+    ordered = [f"(CASE WHEN {' AND '.join(['true', *scalars[:n]])} THEN {name} END)" for n, name in enumerate(names)]
+    order = ", ".join(map(sort_keys, ordered))
+    spellings = [f"SELECT DISTINCT {value_at(field.path)} FROM unnest(members) document" for field in query.group]
+    group, values = (", ".join(f"ARRAY({s})" for s in selects) for selects in (spellings, map(measure, query.select)))
+    return f"""
+        WITH groups AS (
+            SELECT array_agg(document) AS members, rank() OVER ({order and "ORDER BY"} {order})
+            FROM (SELECT document {keys} FROM {matches(query)}) found GROUP BY {", ".join(names) or "()"})
+        SELECT to_jsonb(ARRAY(
+            SELECT jsonb_build_object(
+                'rank', rank, 'group', jsonb_build_array({group}), 'values', jsonb_build_array({values}))
+            FROM groups ORDER BY rank))"""
