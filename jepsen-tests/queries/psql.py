@@ -2,7 +2,7 @@
 
 import contextlib
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import TypeAlias
 
 from postgres import Server, programs
@@ -12,10 +12,10 @@ Sql: TypeAlias = Callable[[str], str]
 
 
 @contextlib.contextmanager
-def postgres() -> Iterator[Sql]:
+def postgres(settings: Sequence[str] = ("fsync = off", "jit = off")) -> Iterator[Sql]:
     command = [str(programs() / "psql"), "-XAtq", "-v", "ON_ERROR_STOP=1"]
     with (
-        Server("fsync = off", "jit = off") as server,
+        Server(*settings) as server,
         subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, **server.options) as psql,
     ):
 
