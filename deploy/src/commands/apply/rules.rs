@@ -3,6 +3,8 @@
 use anyhow::{Context as _, Result};
 use borough_client::Client;
 use borough_proto::http_api::Aggregation;
+use borough_proto::index::Expression;
+use futures::TryStreamExt as _;
 
 use super::definitions::{Definitions, rules};
 
@@ -10,13 +12,21 @@ use super::definitions::{Definitions, rules};
 pub async fn failing(client: &Client, wanted: &Definitions, current: &Definitions) -> Vec<String> {
     let mut warnings = Vec::new();
     for (name, collection) in &wanted.collections {
-        let Some(before) = current.collections.get(name).map(|found| rules(&found.options)) else { continue };
+        let Some(existing) = current.collections.get(name) else { continue };
+        let before = rules(&existing.options);
+        let folds = existing.indexes.values().flat_map(|index| &index.fields).any(|field| field.ignore_case);
+        let caveat = if folds { ", which ignores case where an index does" } else { "" };
         for (rule, condition) in rules(&collection.options) {
             if before.get(&rule) == Some(&condition) {
                 continue;
             }
             let filter = format!("NOT ({condition})");
-            let found = match count(client, name, &filter).await {
+            let counted = if folds {
+                count_here(client, name, &condition).await
+            } else {
+                count(client, name, &filter).await
+            };
+            let found = match counted {
                 Ok(0) => continue,
                 Ok(1) => format!("1 stored document fails rule {rule}"),
                 Ok(many) => format!("{many} stored documents fail rule {rule}"),
@@ -24,12 +34,22 @@ pub async fn failing(client: &Client, wanted: &Definitions, current: &Definition
             };
             warnings.push(format!(
                 "collection {name}: {found}; a write must repair or delete such a document. List them with \
-                 `borough query {name} --scan --filter '{}'`",
+                 `borough query {name} --scan --filter '{}'`{caveat}",
                 filter.replace('\'', r"'\''")
             ));
         }
     }
     warnings
+}
+
+/// Reads every document, because a filter ignores case where an index does, and a rule never does.
+async fn count_here(client: &Client, collection: &str, condition: &str) -> Result<u64> {
+    let (rule, mut failing) = (Expression::parse(condition)?, 0);
+    let mut documents = client.raw(collection).search().scan().page_size(1000).stream();
+    while let Some(document) = documents.try_next().await? {
+        failing += u64::from(!rule.matches(document.value.get().as_bytes()));
+    }
+    Ok(failing)
 }
 
 async fn count(client: &Client, collection: &str, filter: &str) -> Result<u64> {
