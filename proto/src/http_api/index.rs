@@ -87,6 +87,9 @@ pub struct IndexField {
     /// For orders whose fields differ in direction.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub descending: bool,
+    /// Set in responses if the index has `where`, so that older clients fail instead of overlooking that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub partial: bool,
 }
 
 impl IndexField {
@@ -97,6 +100,7 @@ impl IndexField {
             ignore_case: false,
             array: false,
             descending: false,
+            partial: false,
         }
     }
 
@@ -191,8 +195,8 @@ impl Index {
     }
 
     pub fn definition(&self) -> IndexDefinition {
-        let (fields, condition) = (self.fields.clone(), self.condition.clone());
-        IndexDefinition { fields, unique: self.unique, scope: self.scope, condition }
+        let fields = self.fields.iter().map(|field| IndexField { partial: false, ..field.clone() }).collect();
+        IndexDefinition { fields, unique: self.unique, scope: self.scope, condition: self.condition.clone() }
     }
 }
 
@@ -238,7 +242,7 @@ impl From<FieldKind> for FieldType {
 impl From<IndexDefinition> for wire::IndexInfo {
     fn from(definition: IndexDefinition) -> Self {
         let fields = definition.fields.into_iter().map(
-            |IndexField { field, kind, ignore_case, array, descending }| {
+            |IndexField { field, kind, ignore_case, array, descending, partial: _ }| {
                 let kind = match kind {
                     FieldType::String => FieldKind::String,
                     FieldType::Number => FieldKind::Number,
@@ -270,6 +274,7 @@ impl From<&wire::IndexInfo> for Index {
             ignore_case: field.ignore_case,
             array: field.array,
             descending: field.descending,
+            partial: !info.condition.is_empty(),
         };
         Self {
             name: info.name.clone(),

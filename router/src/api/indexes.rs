@@ -104,6 +104,10 @@ async fn put(
     name: &str,
 ) -> Result<Response, Refusal> {
     let wanted: IndexDefinition = parse(&call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?)?;
+    if wanted.condition.is_none() && wanted.fields.iter().any(|field| field.partial) {
+        let detail = "the fields are those of a partial index, so the definition needs its \"where\"";
+        return Err(Refusal::new(ProblemType::BadRequest, detail).field("where"));
+    }
     let wanted = wire::IndexInfo { collection: info.id, name: name.to_owned(), ..wanted.into() };
     let map = call.map().await?;
     definition::validate(&wanted, map.wire())?;

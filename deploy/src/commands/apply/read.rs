@@ -84,6 +84,7 @@ fn collection(place: &str, mut members: Members) -> Result<Collection> {
             // The cluster stores one spelling of each path.
             for field in &mut definition.fields {
                 field.field = canonical(&field.field).into_owned();
+                field.partial &= definition.condition.is_none();
             }
             found.indexes.insert(name, definition);
         }

@@ -47,6 +47,8 @@ pub async fn options(http: &Http) -> Result<()> {
         let definition = json!({"fields": [{"field": "n"}], "where": bad});
         http.put(&indexes::path("ruled", "n"), &definition).expect(400).await?;
     }
+    let half_copied = json!({"fields": [{"field": "n", "partial": true}]});
+    http.put(&indexes::path("ruled", "n"), &half_copied).expect(400).await?;
     Ok(())
 }
 
@@ -129,6 +131,14 @@ pub async fn copies(cluster: &Cluster) -> Result<()> {
     for name in ["people", "people-imported", "people-restored"] {
         holds(http, name).await.context(name)?;
     }
+    let folded = json!({"fields": [{"field": "name", "ignoreCase": true}]});
+    configure(http, "cased", json!({})).await?;
+    indexes::create(http, "cased", "name", &folded).await?;
+    for (id, name) in [("a", "ann"), ("b", "Ann")] {
+        http.put(&format!("/v1/cased/{id}"), &json!({"name": name})).expect(201).await?;
+    }
+    let lower = r#"collections.cased.rules.lower = 'name = "ann" AND id != null'"#;
+    borough(http, "apply - --dry-run", lower, 0).await?.says("1 stored document fails rule lower")?;
     let rows = r#"{"id":"child","age":9}"#;
     borough(http, "import people - --format ndjson", rows, 1).await?.says("fails the rule adult").map(drop)
 }

@@ -50,6 +50,9 @@ async fn release_0_3_ignores_no_rule_and_takes_no_partial_index_for_complete() -
     old.put(USERS, &json!({})).expect(200).await?;
     old.put("/v1/users/child", &json!({"age": 9})).refused(ProblemKind::INDEX_VALUE).await?;
     indexes::create(new, "users", "new", &partial).await?;
+    for command in [&["export", "users", "--full"][..], &["apply", "--dump"]] {
+        ensure!(fails(released, new, command).await?.is_some(), "{command:?} overlooked `where`");
+    }
     old.put("/v1/users/live", &json!({"email": "a", "age": 20})).expect(201).await?;
     old.patch("/v1/users/gone", &json!({"deletedAt": null})).refused(ProblemKind::UNIQUE_VIOLATION).await?;
 
