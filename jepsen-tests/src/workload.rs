@@ -192,7 +192,7 @@ impl Site {
             Workload::Ttl | Workload::Session | Workload::Stale | Workload::Claims | Workload::Queue => {
                 keys(cluster, workload, 2).await?
             }
-            // An audit reads all accounts, and a transaction has at most 100 operations.
+            // An audit reads all accounts, and below data format 4 a transaction has at most 100 operations.
             Workload::Transfer | Workload::Rules => {
                 keys(cluster, workload, 2).await?.into_iter().take(100).collect()
             }

@@ -60,6 +60,8 @@ async fn new_features_wait_for_the_last_node() -> Result<()> {
     // Neither the upgrade nor a read prevents a rollback.
     switch(&mut cluster, &load, last, None).await?;
     expect_count(http, "", ACCOUNTS).await?;
+    let get = |id: usize| json!({"collection": "accounts", "id": id.to_string(), "get": true});
+    http.post("/v1:transact", &json!({"ops": (0..101).map(get).collect::<Value>()})).expect(409).await?;
     switch(&mut cluster, &load, last, released.clone()).await?;
     switch(&mut cluster, &load, last, None).await?;
 

@@ -380,3 +380,26 @@ impl<'h, H: Host> Coordinator<'h, H> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_claims_of_a_large_transaction_are_bounded_across_shards() {
+        let part = |count: usize| {
+            let step = wire::Step { claims: vec![wire::Claim::default(); count], ..Default::default() };
+            wire::Unit { step: Some(Box::new(step)), ..Default::default() }
+        };
+        let admit = |ops: usize, at_home: usize| {
+            let mut attempt = Attempt::default();
+            attempt.prepares.insert(ShardId(1), part(TRANSACTION_CLAIMS_MAX - 1));
+            attempt.home = part(at_home);
+            let unit = wire::Unit { ops: vec![wire::Op::default(); ops], ..Default::default() };
+            admit_claims(&unit, &attempt).map_err(|fault| fault.code())
+        };
+        assert_eq!(admit(BATCH_ITEMS_MAX + 1, 1), Ok(()));
+        assert_eq!(admit(BATCH_ITEMS_MAX + 1, 2), Err(FaultCode::Invalid));
+        assert_eq!(admit(BATCH_ITEMS_MAX, 2), Ok(()));
+    }
+}

@@ -113,18 +113,7 @@ pub(super) async fn propose_steps(
     units: Vec<wire::Unit>,
     deadline: Instant,
 ) -> Result<(Vec<wire::UnitReply>, u64), Fault> {
-    let (mut entries, mut locks) = (Vec::<Vec<wire::Unit>>::new(), 0);
-    for unit in units {
-        let own = resolved_locks(host, &unit);
-        locks += own;
-        match entries.last_mut() {
-            Some(entry) if locks <= RESOLVED_LOCKS_MAX => entry.push(unit),
-            Some(_) | None => {
-                locks = own;
-                entries.push(vec![unit]);
-            }
-        }
-    }
+    let entries = split(units, |unit| resolved_locks(host, unit));
     let (mut replies, mut last) = (Vec::new(), 0);
     for units in entries {
         let mut command = wire::Command { units, ..Default::default() };
@@ -134,6 +123,23 @@ pub(super) async fn propose_steps(
         last = index;
     }
     Ok((replies, last))
+}
+
+/// Groups `units` into entries, in order.
+fn split(units: Vec<wire::Unit>, resolves: impl Fn(&wire::Unit) -> usize) -> Vec<Vec<wire::Unit>> {
+    let (mut entries, mut locks) = (Vec::<Vec<wire::Unit>>::new(), 0);
+    for unit in units {
+        let own = resolves(&unit);
+        locks += own;
+        match entries.last_mut() {
+            Some(entry) if locks <= RESOLVED_LOCKS_MAX => entry.push(unit),
+            Some(_) | None => {
+                locks = own;
+                entries.push(vec![unit]);
+            }
+        }
+    }
+    entries
 }
 
 fn resolved_locks(host: &impl Host, unit: &wire::Unit) -> usize {
@@ -178,5 +184,21 @@ fn answer_from_memory(host: &impl Host, unit: &wire::Unit) -> Result<Option<wire
             Ok(is_closed.then(|| in_state(State::Committed)))
         }
         _ => Err(Fault::new(FaultCode::Invalid, "expected a prepare, a resolve or an inquiry")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_resolves_a_bounded_number_of_locks() {
+        let sizes = |count: usize, locks: usize| -> Vec<usize> {
+            split(vec![wire::Unit::default(); count], |_| locks).iter().map(Vec::len).collect()
+        };
+        assert!(sizes(0, 1).is_empty());
+        assert_eq!(sizes(1000, 0), [1000]);
+        assert_eq!(sizes(9, RESOLVED_LOCKS_MAX / 4), [4, 4, 1]);
+        assert_eq!(sizes(2, RESOLVED_LOCKS_MAX + 1), [1, 1]);
     }
 }

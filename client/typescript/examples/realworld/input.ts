@@ -40,7 +40,7 @@ export function required<N extends string>(from: Members, ...names: N[]) {
   return Object.fromEntries(names.map((name) => [name, text(name)])) as Record<N, string>;
 }
 
-/** An edit changes two counters for each tag, and a transaction has at most 100 operations. */
+/** An edit changes two counters for each tag, and a transaction has a limited number of operations. */
 export function tagList(tags: unknown): string[] {
   const valid = (tag: unknown) => typeof tag === "string" && /^.{1,60}$/u.test(tag);
   if (Array.isArray(tags) && tags.length <= 40 && tags.every(valid)) {

@@ -124,20 +124,21 @@ async fn dotted_paths(http: &Http) -> Result<()> {
 
 async fn large_transactions(http: &Http) -> Result<()> {
     indexed(http, "berths", &unique_email()).await?;
+    let transact = |body: &Value| http.post("/v1:transact", body).header("borough-timeout-ms", "60000");
     let all = |op: fn(String) -> Value| json!({"ops": Vec::from_iter((0..1000).map(|n| op(n.to_string())))});
     let puts = all(|id| json!({"collection": "berths", "id": id, "put": {"email": id}}));
     let mut refused = puts.clone();
     refused["ops"][999]["ifMatch"] = json!("*");
-    check_eq!(http.post("/v1:transact", &refused).send().await?.problem(412)?.op, Some(999));
+    check_eq!(transact(&refused).send().await?.problem(412)?.op, Some(999));
     // The second is a repeat.
     for _ in 0..2 {
-        let reply = http.post("/v1:transact", &puts).key("berths").expect(200).await?.json()?;
+        let reply = transact(&puts).key("berths").expect(200).await?.json()?;
         check_eq!(members(&reply, "status"), vec![201; 1000]);
     }
     let mut gets = all(|id| json!({"collection": "berths", "id": id, "get": true}));
     // An absent document calls for a locked read.
     gets["ops"][0]["id"] = json!("absent");
-    let reply = http.post("/v1:transact", &gets).expect(200).await?.json()?;
+    let reply = transact(&gets).expect(200).await?.json()?;
     check_eq!(reply["items"][0]["status"], 404);
     check_eq!(reply["items"][999]["document"]["email"], "999");
     Ok(())
@@ -156,6 +157,15 @@ async fn arrays(http: &Http) -> Result<()> {
     claim("2", json!(["a"])).expect(200).await?;
     let found = read(http, "/v1/handles?filter=names:%22a%22", "items").await?;
     check_eq!(found, json!([{"id": "2", "names": ["c", "b", "a"]}]));
+    // Together they have more than 10,000 unique values.
+    let put = |op: usize| {
+        let names: Vec<_> = (0..20).map(|name| format!("{op}-{name}")).collect();
+        json!({"collection": "handles", "put": {"names": names}})
+    };
+    let many = json!({"ops": Vec::from_iter((0..501).map(put))});
+    let transact = http.post("/v1/partitions/3:transact", &many).header("borough-timeout-ms", "60000");
+    check_eq!(transact.refused(ProblemType::TooLarge).await?.field.as_deref(), Some("ops"));
+    http.get("/v1/handles/3").expect(404).await?;
     Ok(())
 }
 
@@ -221,6 +231,12 @@ async fn returned_bytes(cluster: &Cluster) -> Result<()> {
     let transact =
         |ops: &[Value]| http.post("/v1:transact", &json!({"ops": ops})).header("borough-timeout-ms", "60000");
     check_eq!(transact(&ops).refused(ProblemType::TooLarge).await?.limit, Some(RETURNED_BYTES_MAX as u64));
+    // The first 33 of 101 reads find a large document.
+    let get = |n: usize| json!({"collection": "pages", "sort": if n < 33 { "0" } else { "absent" }, "get": true});
+    let gets = json!({"ops": Vec::from_iter((0..101).map(get))});
+    let read_all = http.post(&format!("/v1/partitions/{}:transact", ids[0]), &gets);
+    let problem = read_all.header("borough-timeout-ms", "60000").refused(ProblemType::BadRequest).await?;
+    ensure!(problem.detail.contains("can return at most"), "{problem:?}");
     let reply = transact(&ops[..8]).expect(200).await?.json()?;
     ensure!(members(&reply, "document").iter().all(|document| document["text"] == large["text"]));
     Ok(())
