@@ -4,7 +4,7 @@ import typescript from "typescript-eslint";
 const testCalls = { from: "package", package: "node:test", name: "test" };
 
 export default [
-  { ignores: ["dist/", "generated/", "eslint.config.js"] },
+  { ignores: ["dist/", "generated/", "suites/", "eslint.config.js"] },
   js.configs.recommended,
   ...typescript.configs.strict,
   ...typescript.configs.recommendedTypeCheckedOnly,

@@ -4,14 +4,14 @@ import type { Core } from "./call.js";
 import { filterText, type Filter, type Scalar } from "./filter.js";
 import { isObject, stringifyJson } from "./json.js";
 import { checkOptions, READ, type OptionNames } from "./options.js";
-import { scope } from "./query.js";
+import { scope, SELECTORS } from "./query.js";
 import { readCall, readHeaders, send } from "./transport.js";
 import type { At, Data, Fields, ReadOptions, Stored } from "./types.js";
 import { expect, itemsOf } from "./wire.js";
 
 const OPTIONS: OptionNames = [
   [...READ, "where", "groupBy", "select", "scan", "partition"],
-  ["filter", "having", "orderBy", "limit", "skip", "offset", "start", "end"],
+  [...SELECTORS, "limit"],
 ];
 
 type Field<T> = Fields<T>[number];

@@ -84,8 +84,7 @@ function fromPool([numbers, place]: Pool, value: number, path: string): StoredNu
   if (!alike || first === undefined) return value;
   const next = alike.free[alike.used++];
   if ((alike.differ ??= vary(alike.all, exact)) || (next === undefined && vary([first, value], exact))) {
-    const message = `cannot tell which stored digits belong to ${path}, since several numbers read as ${value}`;
-    throw invalid(`${message}; change the array's elements in place`, path);
+    throw invalid(`cannot tell which stored digits belong to ${path}; change the array in place`, path);
   }
   return next ?? value;
 }

@@ -125,5 +125,5 @@ export function isFinal(error: BoroughError): boolean {
 
 const FINAL: ErrorCode[] = [
   ...["document-not-found", "already-exists", "precondition-failed", "unique-violation"],
-  ...["out-of-bounds", "invalid-merge", "not-a-number", "not-an-array", "bad-id"],
+  ...["out-of-bounds", "invalid-merge", "not-a-number", "not-an-array", "bad-id", "rule-violation"],
 ];

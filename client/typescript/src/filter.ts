@@ -8,6 +8,7 @@ import { isObject, stringifyJson } from "./json.js";
 import { checkOptions } from "./options.js";
 import type { At, DottedPath, Path } from "./types.js";
 import { kindOf } from "./values.js";
+import { checkText } from "./wire.js";
 
 export type Scalar = string | number | bigint | boolean | null;
 /** A `Date` compares with the field as an instant, however the stored time is spelt. */
@@ -79,23 +80,18 @@ export const noneOf = <V extends Value>(values: Iterable<V>) =>
 /** An array with this element. */
 export const has = <V extends Value>(element: V) => new Test<readonly V[]>(`:${literal(element)}`);
 
-function checkText(value: unknown): string {
-  if (typeof value === "string") return value;
-  throw invalid(`a pattern or a text to find must be a string, not ${typeof value}`);
-}
-
 /** A string that matches: `%` is any text, `_` one character, and `\` escapes. For users' text, use {@link containsText}. */
-export const like = (pattern: string) => new Test<never>(` LIKE ${literal(checkText(pattern))}`);
+export const like = (pattern: string) => new Test<never>(` LIKE ${literal(checkText(pattern, "pattern"))}`);
 /** Like {@link like}, in any case. */
-export const ilike = (pattern: string) => new Test<never>(` ILIKE ${literal(checkText(pattern))}`);
+export const ilike = (pattern: string) => new Test<never>(` ILIKE ${literal(checkText(pattern, "pattern"))}`);
 
 export interface TextOptions {
   ignoreCase?: boolean | undefined;
 }
 
 function finding(before: string, part: string, after: string, options?: TextOptions): Test<never> {
-  checkOptions("a text test", options, [["ignoreCase"]]);
-  return (options?.ignoreCase ? ilike : like)(before + checkText(part).replace(/[%_\\]/g, "\\$&") + after);
+  checkOptions("a filter", options, [["ignoreCase"]]);
+  return (options?.ignoreCase ? ilike : like)(before + checkText(part, "pattern").replace(/[%_\\]/g, "\\$&") + after);
 }
 
 /** A string with exactly this text in it. No character is special. */
@@ -107,7 +103,7 @@ const TYPES = ["string", "number", "boolean", "array", "object", "timestamp"] as
 
 /** A value of this type. A `timestamp` is a string that reads as a time. */
 export function isType(type: (typeof TYPES)[number]): Test<never> {
-  if (!TYPES.includes(type)) throw invalid(`isType takes one of ${TYPES.join(", ")}`);
+  if (!TYPES.includes(type)) throw invalid(`${type} is not a valid type`);
   return new Test(` IS ${type.toUpperCase()}`);
 }
 
@@ -122,7 +118,7 @@ export function path(member: string, ...steps: (string | number | typeof each)[]
     if (typeof step === "string") return `[${JSON.stringify(step).replace(/\p{Cc}/gu, escaped)}]`;
     if (step === each) return "[]";
     if (Number.isSafeInteger(step) && step >= 0) return `[${step}]`;
-    throw invalid("a step of a path must be a string, a position or `each`");
+    throw invalid(`${step} is not a valid position`);
   });
   return `.${texts.join("")}`;
 }

@@ -6,7 +6,7 @@ import { BoroughError, invalid, isBoroughError } from "./error.js";
 import { and, conditionText, type Filter } from "./filter.js";
 import { changesBody, Op, tailsOf } from "./op.js";
 import { CALL, checkOptions, EXPIRY, GUARDS } from "./options.js";
-import { query } from "./query.js";
+import { query, SELECTORS } from "./query.js";
 import { writeCall } from "./transport.js";
 import type { CallOptions, Changes, Ttl } from "./types.js";
 import { keyOf, ttlText, type KeyParts } from "./wire.js";
@@ -14,7 +14,7 @@ import { keyOf, ttlText, type KeyParts } from "./wire.js";
 /** A request may update 60 MiB in one shard, and a document may have 1 MiB. */
 const PAGE_SIZE = 50;
 const TAKEN = [...CALL, "scan", "partition"];
-const REFUSED = [...GUARDS, "idempotencyKey", "limit", "skip", "offset", "orderBy", "start", "end"];
+const REFUSED = [...GUARDS, ...SELECTORS, "limit", "idempotencyKey"];
 
 /** The deadline applies to each request. */
 export interface ManyOptions extends CallOptions {
@@ -30,9 +30,9 @@ type Write = (key: KeyParts, guard: { ifMatch: string } | { if: string }) => Op;
 export function updateMany<T>(core: Core, name: string, where: Filter<T>, changes: Changes<T>, options: ManyOptions & Ttl = {}) {
   checkOptions("updateMany", options, [[...TAKEN, "ttlMs"], [...REFUSED, ...EXPIRY, "orCreate"]]);
   const { if: own, ...body } = changesBody(changes);
-  if (body.orCreate) throw invalid("updateMany takes no `orCreate`", "orCreate");
+  if (body.orCreate) throw invalid("updateMany takes no option `orCreate`", "orCreate");
   // Their guard's failure would look like a document that no longer matches.
-  if (tailsOf(body.merge).length > 0) throw invalid("updateMany cannot merge a typed array; use `set`", "merge");
+  if (tailsOf(body.merge).length > 0) throw invalid("a merge cannot shorten a typed array; use `set`", "merge");
   const ttl = ttlText(options.ttlMs);
   const filter = own === undefined ? where : and<T>(where, changes.if as Filter<T>);
   return writeMany(core, name, filter, options, (key, guard) => new Op(name, key, "update", body, { ...guard, ttl }));
@@ -60,7 +60,7 @@ async function writeMany<T>(core: Core, name: string, where: Filter<T>, options:
   try {
     for await (const { items } of keys.pages()) {
       const ops = items.filter(isNew).map((item) => write(keyOf(item), { ifMatch: item.etag }));
-      const first = await writeAll(writeCall(core, `write to the matches in ${name}`, limits), ops);
+      const first = await writeAll(writeCall(core, `batchWrite ${name}`, limits), ops);
       // Only a document that has changed since the page is tested again, since a query may ignore case and `if` does not.
       const results = await Promise.all(
         ops.map(async ({ key }, n) => (isBoroughError(first[n], "precondition-failed") ? again(key) : first[n])),

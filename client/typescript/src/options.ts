@@ -22,8 +22,9 @@ const LENIENT = [
   ...["fetch", "cacheBytes", "cacheEntries", "followLeader"],
 ];
 /** The options that can hold an object or a function. */
-const COMPOUND = ["where", "if", "orderBy", "fields", "orCreate", "document", "url", "token", "slice", "revive", "userOf"]
-  .concat("select", "groupBy");
+const COMPOUND = [
+  "where", "if", "orderBy", "fields", "groupBy", "select", "orCreate", "document", "url", "token", "slice", "revive", "userOf",
+];
 
 let isStrict = false;
 

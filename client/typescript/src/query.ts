@@ -12,7 +12,7 @@ import { expect, itemsOf, queryString, segment, toDoc, toItem, type WireItem } f
 
 const PAGE_SIZE_MAX = 1000;
 const PAGE = [...READ, "partition", "limit", "pageSize", "pageToken"];
-const SELECTORS = ["where", "filter", "start", "end", "skip", "offset", "orderBy", "order", "reverse", "stored"];
+export const SELECTORS = ["where", "filter", "start", "end", "skip", "offset", "orderBy", "order", "reverse", "stored"];
 const LIST_OPTIONS: OptionNames = [[...PAGE, "start", "end", "reverse", "stored"], SELECTORS];
 const QUERY_OPTIONS: OptionNames = [
   [...PAGE, "where", "orderBy", "fields", "skip", "totalSize", "scan", "explain"],

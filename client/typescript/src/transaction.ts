@@ -34,7 +34,7 @@ function toOp({ check, write }: Use, read: Doc<unknown> | null | undefined): Op 
   if (read === undefined) return op.action === "delete" ? withOptions(op, { ifExists: true }) : op;
   // The cluster's refusal would look like a conflict.
   if (op.action === "patch" || (op.action === "update" && !(op.value as Changes<unknown>).orCreate)) {
-    throw new BoroughError("document-not-found", `transaction: there is no ${op.collection}/${op.key.id}`, { status: 404 });
+    throw new BoroughError("document-not-found", "transaction: there is no such document", { status: 404 });
   }
   return withOptions(op.action === "delete" ? check : op, { ifAbsent: true });
 }
@@ -82,13 +82,13 @@ export class Transaction {
   }
 
   #write<T>(collection: Collection<T>, key: Key, options: Ttl | undefined, build: (op: Ops<T>, ttl: Ttl) => Op): void {
-    checkOptions("a transaction's write", options, [["ttlMs"], [...GUARDS, ...EXPIRY, "orCreate"]]);
+    checkOptions("transaction", options, [["ttlMs"], [...GUARDS, ...EXPIRY, "orCreate"]]);
     const write = build(collection.op, { ttlMs: options?.ttlMs });
     this.#use(collection, key).write = write;
   }
 
   #use<T>(collection: Collection<T>, key: Key): Use {
-    if (this.#ended) throw invalid("the transaction has ended; await everything in its function");
+    if (this.#ended) throw invalid("the transaction has ended");
     const name = JSON.stringify([collection.name, splitKey(key)]);
     const use = this.#uses.get(name) ?? { check: collection.op.check(key) };
     if (use.write) throw invalid(`the transaction has already written ${collection.name}/${use.check.key.id}`);

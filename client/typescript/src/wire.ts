@@ -17,9 +17,9 @@ export function checkCollection(name: string): string {
   throw invalid(`${JSON.stringify(name)} is not a valid collection name`);
 }
 
-function checkText(text: unknown): string {
-  if (typeof text !== "string") throw invalid(`a key must be a string, not ${typeof text}`);
-  if (/\p{Surrogate}/u.test(text)) throw invalid("a key must not contain a lone surrogate");
+export function checkText(text: unknown, what = "key"): string {
+  if (typeof text !== "string") throw invalid(`a ${what} must be a string, not ${typeof text}`);
+  if (/\p{Surrogate}/u.test(text)) throw invalid(`a ${what} must not contain a lone surrogate`);
   return text;
 }
 

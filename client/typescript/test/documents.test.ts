@@ -4,9 +4,10 @@ import assert from "node:assert/strict";
 import { getEventListeners } from "node:events";
 import { after, test } from "node:test";
 import { and, BatchError, gt, gte, has, lt, ne, noneOf, not, oneOf, or } from "borough-client";
+import { containsText, each, endsWith, ilike, isType, like, path, startsWith, type Transaction } from "borough-client";
 import { isBoroughError, parseJson, stringifyJson, type BoroughError, type Filter } from "borough-client";
 import { startCluster } from "borough-client/testing";
-import { fails, faulty, noReply, schema, until } from "./faults.js";
+import { fails, faulty, lostReply, noReply, onWrites, refusal, schema, until, type Fault } from "./faults.js";
 
 const cluster = await startCluster({ schema, shards: 4 });
 after(() => cluster.stop());
@@ -274,4 +275,101 @@ test("types reject wrong fields and values", () => {
   products.op.put("a", { shop: "a" });
   // @ts-expect-error A patch is an object.
   assert.throws(() => products.op.patch("a", 1));
+});
+
+interface Happening {
+  title: string;
+  at: Date | string;
+  open?: boolean;
+  cost?: number;
+  hits?: Record<string, number>;
+  items?: { sku: string }[];
+}
+
+test("patterns, times, types and paths select, sort and group, and users' text stays text", async () => {
+  const events = db.collection<Happening>("events");
+  const odd = 'a.b"]\u007f';
+  await db.batchWrite([
+    events.op.put("a", { title: "50%_\\ Été", at: "2026-03-01T10:00:00+02:00", open: true, cost: 0.1, hits: { [odd]: 1 } }),
+    events.op.put("b", { title: "50 more", at: new Date("2026-03-01T09:00Z"), open: true, cost: 0.2, items: [{ sku: "x" }] }),
+    events.op.put("c", { title: "later", at: "never" }),
+  ]);
+  const noon = new Date("2026-03-01T08:30Z");
+  const inItems = and({ [path("items", each, "sku")]: has("x"), [path("items", 0, "sku")]: "x" });
+  const cases: [Filter<Happening>, string][] = [
+    [{ title: like("50%") }, "ba"],
+    [{ title: ilike("%éTÉ") }, "a"],
+    [{ title: containsText("%_\\") }, "a"],
+    [{ title: startsWith("50_") }, ""],
+    [{ title: endsWith("MORE", { ignoreCase: true }) }, "b"],
+    [{ at: gt(noon) }, "b"],
+    [{ at: new Date("2026-03-01T08:00Z") }, "a"],
+    [not({ at: isType("timestamp") }), "c"],
+    [{ [path("hits", odd)]: 1 }, "a"],
+    [inItems, "b"],
+  ];
+  for (const [where, ids] of cases) {
+    const { items, plan } = await events.query({ where, orderBy: { title: "asc" }, scan: true, explain: true }).page();
+    assert.deepEqual([items.map(({ id }) => id).join(""), plan?.scanned, plan?.sorted], [ids, true, true]);
+  }
+  assert.equal(await events.count({ open: true, at: lt(noon) }), 1);
+  assert.deepEqual((await events.batchGet(["a"], { fields: [path("hits", odd)] }))[0]?.data.hits, { [odd]: 1 });
+  const groups = await events.aggregate({ groupBy: ["open"], select: { n: { count: true }, cost: { sum: "cost" } }, scan: true });
+  const rows = groups.map(({ group, values }): [boolean | null, number, unknown] => [group.open, values.n, values.cost]);
+  assert.deepEqual(rows, [[null, 1, null], [true, 2, 0.3]]);
+
+  assert.ok((await events.update("a", { add: { [path("hits", odd)]: 1 } }, { ttlMs: 600_000 })).expires);
+  const { data, expires } = await events.update("a", { set: { hits: { b: 1 } } }, { ttlMs: Infinity });
+  assert.deepEqual([data.hits, expires], [{ b: 1 }, undefined]);
+  assert.throws(() => path("items", -1), { code: "invalid-argument" });
+  assert.throws(() => gt(new Date(NaN)), { code: "invalid-argument" });
+});
+
+const accounts = db.collection<{ balance: number }>("accounts");
+
+test("writes by filter change each match once, skip what no longer matches, and count what they did", async () => {
+  await db.transact(range(120).map((n) => accounts.op.put(`n${n}`, { balance: n })));
+  assert.equal(await accounts.updateMany({ balance: gte(0) }, { add: { balance: 1000 } }), 120);
+  const broken = await fails(accounts.updateMany({ balance: gte(0) }, { add: { balance: -1001 } }), "rule-violation", "unknown");
+  assert.equal(broken.rule, "solvent");
+  assert.ok(broken.count && broken.count === (await accounts.count({ balance: lt(1000) })));
+  assert.equal((await fails(accounts.updateMany({ id: "n0" }, { set: { balance: -1 } }), "rule-violation")).count, 0);
+
+  const meddle: Fault = async (forward) => {
+    await db.transact([accounts.op.put("n0", { balance: 5000 }), accounts.op.put("n1", { balance: 7 })]);
+    return forward();
+  };
+  const meddled = faulty(cluster.url, onWrites(meddle)).collection("accounts");
+  assert.equal(await meddled.deleteMany({ balance: lt(2000) }), 119);
+  assert.equal(await accounts.deleteMany({}, { scan: true }), 1);
+  await fails(accounts.deleteMany(undefined as never), "invalid-argument");
+});
+
+test("a transaction's function runs again after a conflict, and after nothing else", async () => {
+  await accounts.put("from", { balance: 10 });
+  let runs = 0;
+  const moved = await db.transaction(async (tx) => {
+    const [from, to] = await Promise.all([tx.get(accounts, "from"), tx.get(accounts, "to")]);
+    if (++runs < 3) await accounts.put(runs === 1 ? "to" : "from", { balance: 20 });
+    tx.put(accounts, "to", { balance: (from?.data.balance ?? 0) + (to?.data.balance ?? 0) });
+    tx.delete(accounts, "never");
+    return from?.data.balance;
+  });
+  assert.deepEqual([runs, moved, (await accounts.get("to"))?.data.balance], [3, 20, 40]);
+
+  const once = (work: (tx: Transaction) => unknown, client = db) => {
+    let ran = false;
+    return client.transaction(async (tx) => {
+      assert.ok(!ran);
+      ran = true;
+      await Promise.all([tx.get(accounts, "to"), tx.get(accounts, "never")]);
+      await work(tx);
+    });
+  };
+  await fails(once((tx) => tx.update(accounts, "to", { if: { balance: 0 } })), "precondition-failed");
+  await fails(once((tx) => tx.patch(accounts, "unread", {})), "precondition-failed");
+  await fails(once((tx) => tx.patch(accounts, "never", {})), "document-not-found");
+  await fails(once((tx) => (tx.delete(accounts, "to"), tx.get(accounts, "to"))), "invalid-argument");
+  const unlucky = faulty(cluster.url, onWrites(lostReply, refusal("unavailable", 503, true)));
+  await fails(once((tx) => tx.delete(accounts, "to"), unlucky), "unavailable", "unknown");
 });

@@ -49,7 +49,9 @@ test("import and require share one copy of the client, in Node.js and in bundles
     const built = buildSync({ ...options, stdin, bundle: true, platform: "node", format: "esm", write: false });
     return built.outputFiles.map(({ text }) => text).join("");
   };
-  const entries = Object.keys(manifest.exports).map((entry) => `require("${join(manifest.name, entry)}");`);
+  // Better Auth itself has no CommonJS build.
+  const load = (entry: string) => (entry === "./better-auth" ? "await import" : "require");
+  const entries = Object.keys(manifest.exports).map((entry) => `${load(entry)}("${join(manifest.name, entry)}");`);
   const plain = `
     import { createRequire } from "node:module";
     const require = createRequire(import.meta.url);

@@ -1,0 +1,116 @@
+/** `borough-client/better-auth`: a database adapter for Better Auth. Only this file loads that library, which is ESM only. */
+
+import { createAdapterFactory, type CleanedWhere, type CustomAdapter, type DBAdapter } from "better-auth/adapters";
+import { getAuthTables } from "better-auth/db";
+import type { BetterAuthOptions } from "better-auth/types";
+import { isBoroughError, type Borough, type CallOptions, type Data } from "../index.js";
+import { CALL, checkOptions } from "../options.js";
+import { readCall } from "../transport.js";
+import { PendingRows, Rows } from "./better-auth/rows.js";
+import { collectionOf, ensure, indexesOf, member, OWN_COLLECTION } from "./better-auth/schema.js";
+import { select } from "./better-auth/where.js";
+
+const MIGRATION_MS = 120_000;
+
+export interface AdapterOptions {
+  client: Borough;
+  /** Starts the name of each collection. Default: `auth-`. */
+  prefix?: string;
+}
+
+const isSerial = (auth: BetterAuthOptions) => auth.advanced?.database?.generateId === "serial";
+
+/**
+ * Creates the collections and indexes that `auth` needs, and deletes the indexes that earlier migrations created and it
+ * does not need. It takes the `admin` right. The default deadline is two minutes.
+ */
+export async function migrate(auth: BetterAuthOptions, options: AdapterOptions & CallOptions): Promise<void> {
+  checkOptions("migrate", options, [["client", "prefix", ...CALL]]);
+  const { client, prefix = "auth-", timeoutMs = MIGRATION_MS, signal } = options;
+  const call = readCall(client.core, "migrate", { timeoutMs, signal });
+  const tables = Object.values(getAuthTables(auth)).filter((table) => !table.disableMigrations);
+  await Promise.all([
+    ensure(call, collectionOf(prefix, OWN_COLLECTION), []),
+    ...tables.map((table) => ensure(call, collectionOf(prefix, table.modelName), indexesOf(table, isSerial(auth)))),
+  ]);
+}
+
+/** The `database` of Better Auth's options. */
+export function boroughAdapter(options: AdapterOptions): (auth: BetterAuthOptions) => DBAdapter {
+  checkOptions("boroughAdapter", options, [["client", "prefix"]]);
+  const { client, prefix = "auth-" } = options;
+  const tableOf = (model: string) => client.collection(collectionOf(prefix, model));
+  const own = tableOf(OWN_COLLECTION);
+
+  async function transaction<R>(auth: BetterAuthOptions, work: (adapter: DBAdapter) => Promise<R>): Promise<R> {
+    const call = readCall(client.core, "transaction");
+    for (let clashed = false; ; ) {
+      const rows = new PendingRows(client, own);
+      const result = await work(build(auth, rows));
+      const ops = rows.ops();
+      try {
+        await client.transact(ops);
+        return result;
+      } catch (error) {
+        if (!isBoroughError(error, "precondition-failed", "unique-violation")) throw error;
+        // One more run lets Better Auth find the row that took the value, and answer as it does for any duplicate.
+        const clash = error.code === "unique-violation" || ops[error.op ?? -1]?.options.ifAbsent === true;
+        if ((clash && clashed) || !(await call.pause())) throw error;
+        clashed ||= clash;
+      }
+    }
+  }
+
+  function build(auth: BetterAuthOptions, rows: Rows): DBAdapter {
+    const adapter: DBAdapter = createAdapterFactory({
+      config: {
+        adapterId: "borough",
+        adapterName: "Borough",
+        supportsJSON: true,
+        supportsArrays: true,
+        customTransformOutput: ({ data, fieldAttributes }): unknown =>
+          fieldAttributes.type === "date" && typeof data === "string" ? new Date(data) : data,
+        transaction: (work) => (rows instanceof PendingRows ? work(adapter) : transaction(auth, work)),
+      },
+      adapter({ schema, getFieldName }): CustomAdapter {
+        function target({ model, where = [] }: { model: string; where?: CleanedWhere[] | undefined }) {
+          const table = Object.values(schema).find(({ modelName }) => modelName === model);
+          return [tableOf(model), select(where, table ? indexesOf(table, isSerial(auth)) : [])] as const;
+        }
+        async function newId(model: string): Promise<unknown> {
+          if (!isSerial(auth)) return crypto.randomUUID();
+          return (await own.update(`serial-${model}`, { add: { last: 1 }, orCreate: {} })).data.last;
+        }
+        return {
+          async create({ model, data }) {
+            const row = { ...data, id: (data as Data).id ?? (await newId(model)) };
+            await rows.create(tableOf(model), row);
+            return row;
+          },
+          findOne: async (query) => ((await rows.find(...target(query), { limit: 1 }))[0] ?? null) as never,
+          async findMany(query) {
+            const { model, modelKey = model, sortBy, offset: skip, limit, select: names } = query;
+            const pathOf = (field: string) => member(getFieldName({ model: modelKey, field }));
+            const orderBy = sortBy && { [pathOf(sortBy.field)]: sortBy.direction };
+            const fields = names?.length ? names.map(pathOf) : undefined;
+            const page = { orderBy, skip, limit: limit === Infinity ? undefined : limit, fields };
+            return (await rows.find(...target(query), page)) as never;
+          },
+          count: (query) => (query.where?.length || rows instanceof PendingRows ? rows.count(...target(query)) : tableOf(query.model).count()),
+          update: async (query) => (await rows.changeOne(...target(query), { set: query.update as Data })) as never,
+          updateMany: (query) => rows.changeMany(...target(query), { set: query.update }),
+          async delete(query) {
+            if (query.where.length > 0) await rows.changeOne(...target(query), null);
+          },
+          deleteMany: (query) => rows.changeMany(...target(query), null),
+          consumeOne: async (query) => (await rows.changeOne(...target(query), null)) as never,
+          incrementOne: async (query) =>
+            (await rows.changeOne(...target(query), { add: query.increment, set: query.set })) as never,
+        };
+      },
+    })(auth);
+    return adapter;
+  }
+
+  return (auth) => build(auth, new Rows(client));
+}

@@ -1,0 +1,192 @@
+/** Reads and writes Better Auth's rows, at once or in a transaction. The cluster does all filtering and sorting. */
+
+import type { Borough } from "../../client.js";
+import type { Collection } from "../../collection.js";
+import { BoroughError, invalid, isBoroughError } from "../../error.js";
+import { and, noneOf, type Filter } from "../../filter.js";
+import type { Op } from "../../op.js";
+import type { QueryOptions } from "../../query.js";
+import type { Changes, Data, Doc } from "../../types.js";
+import { member } from "./schema.js";
+import type { Selection } from "./where.js";
+
+type Table = Collection<Data>;
+export type Page = Pick<QueryOptions<Data, readonly string[]>, "orderBy" | "skip" | "limit" | "fields">;
+
+export interface Edit {
+  set?: Data;
+  add?: Record<string, number>;
+}
+
+function toChanges({ set = {}, add = {} }: Edit): Changes<Data> {
+  const paths = <V>(entries: [string, V][]) => Object.fromEntries(entries.map(([name, value]) => [member(name), value]));
+  return { set: paths(Object.entries(set)), add: paths(Object.entries(add).filter(([name]) => !(name in set))) };
+}
+
+/** An index that the schema promises may not serve the filter, or not exist yet. */
+async function orScan<R>({ where, scan }: Selection, read: (options: { where: Filter<Data>; scan: boolean }) => Promise<R>) {
+  try {
+    return await read({ where, scan });
+  } catch (error) {
+    if (scan || !isBoroughError(error, "no-index", "index-building") || error.outcome !== "not-applied") throw error;
+    return read({ where, scan: true });
+  }
+}
+
+function stored(table: Table, selection: Selection, page: Page): Promise<Doc<Data>[]> {
+  return orScan(selection, (options) => table.query({ ...options, ...page }).toArray());
+}
+
+/** Each call takes effect at once. Where an `edit` is `null`, it deletes. */
+export class Rows {
+  constructor(protected readonly client: Borough) {}
+
+  async create(table: Table, row: Data): Promise<void> {
+    await table.put(String(row.id), row, { ifAbsent: true });
+  }
+
+  async find(table: Table, selection: Selection, page: Page): Promise<Data[]> {
+    return (await stored(table, selection, page)).map(({ data }) => data);
+  }
+
+  async count(table: Table, selection: Selection): Promise<number> {
+    const [all] = await orScan(selection, (options) => table.aggregate({ ...options, select: { n: { count: true } } }));
+    return all?.values.n ?? 0;
+  }
+
+  /** Returns the changed or deleted row. Of several racing calls, only those whose filter still holds get it. */
+  async changeOne(table: Table, selection: Selection, edit: Edit | null): Promise<Data | null> {
+    const guard = { if: selection.where, return: true } as const;
+    for (let tried: Doc<Data> | undefined; ; ) {
+      const [found] = await stored(table, selection, { limit: 1, fields: [] });
+      if (!found) return null;
+      // A query ignores case where an index does, and `if` does not.
+      const options = tried?.id === found.id && tried.etag === found.etag ? ({ ifMatch: found.etag, return: true } as const) : guard;
+      try {
+        const op = edit ? table.op.update(found.id, toChanges(edit), options) : table.op.delete(found.id, options);
+        return (await this.client.transact([op]))[0]?.data ?? null;
+      } catch (error) {
+        if (!isBoroughError(error, "precondition-failed")) throw error;
+        tried = found;
+      }
+    }
+  }
+
+  async changeMany(table: Table, selection: Selection, edit: Edit | null): Promise<number> {
+    return orScan(selection, ({ where, scan }) =>
+      edit ? table.updateMany(where, toChanges(edit), { scan }) : table.deleteMany(where, { scan }),
+    );
+  }
+}
+
+/** A row as a transaction sees it. */
+interface Version {
+  id: string;
+  /** That of the stored row, if there is one. */
+  etag?: string;
+  /** `null` once it is deleted. */
+  data: Data | null;
+  /** The fields that differ from the stored row, unless the whole row is new. */
+  set?: Data;
+}
+
+/** Writes wait for the commit, which fails if somebody else has changed one of their rows. Reads see them. */
+export class PendingRows extends Rows {
+  readonly #tables = new Map<string, Map<string, Version>>();
+  readonly #scratch: Table;
+
+  constructor(client: Borough, scratch: Table) {
+    super(client);
+    this.#scratch = scratch;
+  }
+
+  override async create(table: Table, row: Data): Promise<void> {
+    const [id, written] = [String(row.id), this.#written(table)];
+    if (written.get(id)?.data) throw new BoroughError("already-exists", `${table.name}/${id} already exists`);
+    written.set(id, { id, etag: written.get(id)?.etag, data: row });
+  }
+
+  override async find(table: Table, selection: Selection, page: Page): Promise<Data[]> {
+    return (await this.#find(table, selection, page)).map(({ data }) => ({ ...data }));
+  }
+
+  override async count(table: Table, selection: Selection): Promise<number> {
+    return (await this.#own(table, selection)).length + (await super.count(table, this.#others(table, selection)));
+  }
+
+  override async changeOne(table: Table, selection: Selection, edit: Edit | null): Promise<Data | null> {
+    const [row] = await this.#find(table, selection, { limit: 1 });
+    return row ? this.#change(table, row, edit) : null;
+  }
+
+  override async changeMany(table: Table, selection: Selection, edit: Edit | null): Promise<number> {
+    const rows = await this.#find(table, selection, { fields: edit ? undefined : [] });
+    for (const row of rows) this.#change(table, row, edit);
+    return rows.length;
+  }
+
+  ops(): Op[] {
+    return [...this.#tables].flatMap(([name, written]) => {
+      const { op } = this.client.collection(name);
+      return [...written.values()].flatMap(({ id, etag, data, set }): Op[] => {
+        const guard = etag === undefined ? { ifAbsent: true } : { ifMatch: etag };
+        if (data) return [set ? op.update(id, toChanges({ set }), guard) : op.put(id, data, guard)];
+        return etag === undefined ? [] : [op.delete(id, guard)];
+      });
+    });
+  }
+
+  #written({ name }: Table): Map<string, Version> {
+    const written = this.#tables.get(name) ?? new Map<string, Version>();
+    this.#tables.set(name, written);
+    return written;
+  }
+
+  #change(table: Table, found: Version, edit: Edit | null): Data | null {
+    // A parallel call of the same transaction may have written it since it was found.
+    const row = this.#written(table).get(found.id) ?? found;
+    if (!row.data) return null;
+    const sums = Object.entries(edit?.add ?? {}).map(([name, n]): [string, number] => [name, Number(row.data?.[name] ?? 0) + n]);
+    const set = { ...Object.fromEntries(sums), ...edit?.set };
+    const data = { ...row.data, ...set };
+    this.#written(table).set(row.id, { ...row, data: edit && data, set: row.set && { ...row.set, ...set } });
+    return data;
+  }
+
+  /** The stored rows that the transaction has not replaced. */
+  #others(table: Table, selection: Selection): Selection {
+    const replaced = [...this.#written(table).values()].filter(({ etag }) => etag !== undefined);
+    // A serial id is a number in the document.
+    const ids = replaced.flatMap(({ id }) => (/^\d{1,15}$/.test(id) ? [Number(id)] : []));
+    const where = and(selection.where, { id: noneOf(replaced.map(({ id }) => id)) }, { id: noneOf(ids) });
+    return replaced.length > 0 ? { ...selection, where } : selection;
+  }
+
+  /** The transaction's own rows that match. The cluster tests each in a transaction whose last operation always fails. */
+  async #own(table: Table, { where, ids }: Selection): Promise<Version[]> {
+    const { op } = this.#scratch;
+    const matches: Version[] = [];
+    for (const row of [...this.#written(table).values()]) {
+      const { id, data } = row;
+      if (!data || ids?.includes(id) === false) continue;
+      await this.client.transact([op.put(id, data), op.check(id, { if: where }), op.check(id, { ifAbsent: true })]).catch((error: unknown) => {
+        if (!isBoroughError(error, "precondition-failed")) throw error;
+        if (error.field !== "if") matches.push(row);
+      });
+    }
+    return matches;
+  }
+
+  async #find(table: Table, selection: Selection, page: Page): Promise<Version[]> {
+    const own = await this.#own(table, selection);
+    const { skip = 0, limit = Infinity } = page;
+    const wide = own.length === 0 ? page : { ...page, skip: 0, limit: page.limit && skip + limit };
+    const others = await stored(table, this.#others(table, selection), wide);
+    const rows = [...others.map(({ id, etag, data }) => ({ id, etag, data, set: {} })), ...own];
+    if (own.length === 0) return rows;
+    if (page.orderBy && rows.length > 1) {
+      throw invalid(`a transaction cannot sort rows of ${table.name} that it has created or updated`);
+    }
+    return rows.slice(skip, skip + limit);
+  }
+}
