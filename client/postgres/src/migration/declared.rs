@@ -94,17 +94,22 @@ impl Declared {
     pub(super) fn rules(&self, table: &Table) -> Vec<Rule> {
         let Table { mapping, shape, .. } = table;
         // A document can leave its key's columns out.
-        let required = shape.columns.iter().filter(|column| column.required && !mapping.key.contains(&column.name));
-        let (testable, others): (Vec<&Column>, Vec<&Column>) = required.partition(|column| column.tells_null());
+        let required =
+            shape.columns.iter().filter(|column| column.required && !mapping.key.contains(&column.name));
+        let (testable, others): (Vec<&Column>, Vec<&Column>) =
+            required.partition(|column| column.tells_null());
         let mut rules: Vec<Rule> = Vec::new();
         let mut add = |wish: &str, origin: String, condition: Option<String>| {
-            let name = free_name(wish, INDEX_NAME_BYTES_MAX, |name| rules.iter().any(|rule| rule.name == name));
+            let name =
+                free_name(wish, INDEX_NAME_BYTES_MAX, |name| rules.iter().any(|rule| rule.name == name));
             rules.push(Rule { name, origin, condition });
         };
-        let origin =
-            |columns: &[&Column]| format!("NOT NULL of {}", list(columns.iter().map(|column| column.name.clone())));
+        let origin = |columns: &[&Column]| {
+            format!("NOT NULL of {}", list(columns.iter().map(|column| column.name.clone())))
+        };
         for columns in testable.chunks(NOT_NULLS_MAX) {
-            let tests: Vec<_> = columns.iter().map(|column| path(mapping.field(&column.name)) + " != null").collect();
+            let tests: Vec<_> =
+                columns.iter().map(|column| path(mapping.field(&column.name)) + " != null").collect();
             add("not_null", origin(columns), checked(tests.join(" AND ")));
         }
         for (name, sql) in &self.checks {
@@ -138,7 +143,8 @@ impl Declared {
             columns.push((name, is_lower));
         }
         let condition = predicate.as_ref().map(|sql| translator.condition(sql));
-        let condition = condition.map(|text| text.context("no condition means the same as its WHERE")).transpose()?;
+        let condition =
+            condition.map(|text| text.context("no condition means the same as its WHERE")).transpose()?;
         Ok(Coverage { columns, condition, caveats: translator.caveats })
     }
 

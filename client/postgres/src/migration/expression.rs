@@ -3,9 +3,11 @@
 
 /// Bounds the recursion.
 const BRACKETS_MAX: usize = 400;
-const TESTS: &[&str] = &[" IS NULL", " IS NOT NULL", " IS TRUE", " IS NOT TRUE", " IS FALSE", " IS NOT FALSE"];
+const TESTS: &[&str] =
+    &[" IS NULL", " IS NOT NULL", " IS TRUE", " IS NOT TRUE", " IS FALSE", " IS NOT FALSE"];
 const OPERATORS: &[&str] = &[
-    " = ANY ", " <> ALL ", " = ", " <> ", " < ", " <= ", " > ", " >= ", " ~~ ", " !~~ ", " !~ ", " AND ", " OR ",
+    " = ANY ", " <> ALL ", " = ", " <> ", " < ", " <= ", " > ", " >= ", " ~~ ", " !~~ ", " !~ ", " AND ",
+    " OR ",
 ];
 /// Each spelling, with the name that it gets.
 const FUNCTIONS: &[(&str, &str)] = &[

@@ -174,13 +174,17 @@ impl Proposal {
                 ));
             }
         }
-        let declared = Declared::read(source, &[&table]).await?.pop().context("the table has no description")?;
+        let declared =
+            Declared::read(source, &[&table]).await?.pop().context("the table has no description")?;
         let (place, untimed) = (self.text.len(), indexes::untimed(source, &table).await?);
         for (column, reason) in &untimed {
-            self.warn(format!("Warning: {name}, column {column}: its indexes compare times as strings, because {reason}"));
+            self.warn(format!(
+                "Warning: {name}, column {column}: its indexes compare times as strings, because {reason}"
+            ));
         }
         let (mut added, mut fits) = (Vec::new(), BTreeMap::new());
-        let mut all: Vec<_> = table.shape.indexes.iter().filter(|index| !indexes::is_key(&table, index)).cloned().collect();
+        let mut all: Vec<_> =
+            table.shape.indexes.iter().filter(|index| !indexes::is_key(&table, index)).cloned().collect();
         // The others neither displace a plain index nor block the cutover.
         all.sort_by_key(|index| !index.plain);
         for index in &all {
@@ -232,7 +236,9 @@ impl Proposal {
                 Some(condition) if lines.len() < limits::RULES_MAX => {
                     lines.push(format!("  \"{name}\", # {}\n", condition.replace(char::is_control, "?")));
                 }
-                Some(_) => self.omit(&format!("{origin} (a collection has at most {} rules)", limits::RULES_MAX)),
+                Some(_) => {
+                    self.omit(&format!("{origin} (a collection has at most {} rules)", limits::RULES_MAX))
+                }
                 None => self.omit(&origin),
             }
         }
@@ -296,7 +302,13 @@ impl Proposal {
     }
 }
 
-fn findings(table: &Table, indexes: &[wire::IndexInfo], key: &Key, json: &str, fits: &mut BTreeMap<String, bool>) -> Result<Vec<String>> {
+fn findings(
+    table: &Table,
+    indexes: &[wire::IndexInfo],
+    key: &Key,
+    json: &str,
+    fits: &mut BTreeMap<String, bool>,
+) -> Result<Vec<String>> {
     let (name, mut found) = (&table.mapping.table, Vec::new());
     let document = row::Source { id: &key.id, sort: key.sort.as_deref(), flags: 0, body: json.as_bytes() };
     for index in indexes.iter().filter(|index| row::rows(index, document).is_err()) {

@@ -102,7 +102,8 @@ impl<'a> Translator<'a> {
                 applies.then(|| field.test(if test.contains("NOT") == negate { "=" } else { "!=" }, value))
             }
             (operator, [left, right]) => {
-                let Some(&(_, _, mirrored)) = COMPARISONS.iter().find(|(known, ..)| *known == operator) else {
+                let Some(&(_, _, mirrored)) = COMPARISONS.iter().find(|(known, ..)| *known == operator)
+                else {
                     let field = self.field(left)?;
                     let test = self.matches(&field, operator, right, negate)?;
                     return Some(self.with_null(&field, test));
@@ -187,7 +188,10 @@ impl<'a> Translator<'a> {
             }
             Sql::Cast(inner, to) => self.field(inner).filter(|field| {
                 *to == field.column.kind
-                    || matches!((field.kind, to.as_str()), (Kind::Text, "text") | (Kind::Integer, "bigint" | "numeric"))
+                    || matches!(
+                        (field.kind, to.as_str()),
+                        (Kind::Text, "text") | (Kind::Integer, "bigint" | "numeric")
+                    )
             }),
             Sql::Constant(_) | Sql::Apply(..) => None,
         }
@@ -257,7 +261,9 @@ impl Field<'_> {
     fn value(&self, sql: &Sql) -> Option<String> {
         let text = self.constant(sql)?;
         let is_exact = match self.kind {
-            Kind::Time if !text.ends_with("infinity") => return Some(format!("TIMESTAMP {}", Value::from(text))),
+            Kind::Time if !text.ends_with("infinity") => {
+                return Some(format!("TIMESTAMP {}", Value::from(text)));
+            }
             Kind::Time | Kind::Text | Kind::Label => return Some(Value::from(text).to_string()),
             Kind::Integer | Kind::Decimal | Kind::Boolean => true,
             // A document has the shortest digits that identify a float. They compare like it only with such constants.
@@ -293,7 +299,11 @@ pub fn checked(text: String) -> Option<String> {
 /// A top-level field, as a condition spells it.
 pub fn path(field: &str) -> String {
     let is_word = field.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    if is_word && !field.eq_ignore_ascii_case("not") { field.to_owned() } else { format!(".[{}]", Value::from(field)) }
+    if is_word && !field.eq_ignore_ascii_case("not") {
+        field.to_owned()
+    } else {
+        format!(".[{}]", Value::from(field))
+    }
 }
 
 /// Flattens the parts, and leaves out repeated ones.

@@ -2,6 +2,7 @@
 
 use borough_proto::error::Outcome;
 use borough_proto::http_api::{BatchGetRequest, BatchKey, Record};
+use borough_proto::limits::BATCH_ITEMS_MAX;
 use borough_proto::problem::FullProblem;
 use serde::Deserialize;
 
@@ -29,7 +30,7 @@ impl Rest {
         }
         let count = ids.len();
         check_collection(&call.operation, collection)?;
-        check_items(call, count)?;
+        check_items(call, count, BATCH_ITEMS_MAX)?;
         let body = body(&call.operation, &BatchGetRequest { ids })?;
         let out = read(call, Method::POST, format!("/v1/{collection}:batchGet?full=true")).json(body);
         let Reply { items } = decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)?;
@@ -48,7 +49,7 @@ impl Rest {
     ) -> Result<BatchReply> {
         let count = writes.len();
         check_collection(&call.operation, collection)?;
-        check_items(call, count)?;
+        check_items(call, count, BATCH_ITEMS_MAX)?;
         let _writing = call.writing_batch(collection, &writes);
         check_reply(call, count, self.batch_write(call, collection, writes).await?)
     }

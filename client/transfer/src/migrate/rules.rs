@@ -33,14 +33,22 @@ pub async fn create(migration: &Migration, source: &Source) -> Result<()> {
     }
     let tables = Table::load(source, &migration.plan).await?;
     let declared = Declared::read(source, &Vec::from_iter(&tables)).await?;
-    let all = tables.iter().zip(&declared).map(|(table, declared)| (table.collection.clone(), declared.planned_rules(table)));
+    let all = tables
+        .iter()
+        .zip(&declared)
+        .map(|(table, declared)| (table.collection.clone(), declared.planned_rules(table)));
     let all: Vec<_> = all.filter(|(_, rules)| !rules.is_empty()).map(anyhow::Ok).collect();
     stream::iter(all)
         .try_for_each_concurrent(CONCURRENCY, |(collection, planned)| async move {
             let admin = migration.client.admin();
-            let mut rules = admin.describe_collection(&collection).await?.map(|found| found.rules).unwrap_or_default();
+            let mut rules =
+                admin.describe_collection(&collection).await?.map(|found| found.rules).unwrap_or_default();
             rules.extend(planned);
-            admin.set_rules(&collection, &rules).await.map(drop).with_context(|| format!("collection {collection}"))
+            admin
+                .set_rules(&collection, &rules)
+                .await
+                .map(drop)
+                .with_context(|| format!("collection {collection}"))
         })
         .await?;
     state.lacks_rules = false;

@@ -232,7 +232,8 @@ async fn returned_bytes(cluster: &Cluster) -> Result<()> {
         |ops: &[Value]| http.post("/v1:transact", &json!({"ops": ops})).header("borough-timeout-ms", "60000");
     check_eq!(transact(&ops).refused(ProblemType::TooLarge).await?.limit, Some(RETURNED_BYTES_MAX as u64));
     // The first 33 of 101 reads find a large document.
-    let get = |n: usize| json!({"collection": "pages", "sort": if n < 33 { "0" } else { "absent" }, "get": true});
+    let get =
+        |n: usize| json!({"collection": "pages", "sort": if n < 33 { "0" } else { "absent" }, "get": true});
     let gets = json!({"ops": Vec::from_iter((0..101).map(get))});
     let read_all = http.post(&format!("/v1/partitions/{}:transact", ids[0]), &gets);
     let problem = read_all.header("borough-timeout-ms", "60000").refused(ProblemType::BadRequest).await?;
