@@ -47,7 +47,7 @@ pub async fn gaps(source: &Source, plan: &Plan) -> Result<Vec<TableName>> {
 /// Fences all tables, or none if one is busy. That one is returned and moved to the front, so that the next attempt takes the locks
 /// in the same order as the application.
 pub async fn try_raise(source: &Source, tables: &mut [TableName]) -> Result<Option<TableName>> {
-    let Source { client, object } = source;
+    let Source { client, object, .. } = source;
     // As one message, these statements are one transaction.
     let statements = format!(
         "SET LOCAL statement_timeout = 0; SELECT set_config('borough.fencing', ARRAY[{}]::text[]::text, true);
@@ -79,7 +79,7 @@ pub async fn lift(source: &Source) -> Result<()> {
 
 /// Lifts the fence and drops it, one trigger at a time.
 pub async fn remove(source: &Source) -> Result<()> {
-    let Source { client, object } = source;
+    let Source { client, object, .. } = source;
     lift(source).await?;
     let budget_ms = budget_ms(source).await?;
     // The copies on partitions go with their originals.

@@ -18,7 +18,7 @@ pub(super) async fn is_allowed(source: &Source) -> Result<bool> {
 
 /// Creates the triggers, unless they exist.
 pub async fn create(source: &Source) -> Result<()> {
-    let Source { client, object } = source;
+    let Source { client, object, .. } = source;
     if exists(source).await? {
         return Ok(());
     }

@@ -67,7 +67,7 @@ pub async fn status(source: &Source) -> Result<Status> {
 
 /// Replaces the publication and then the slot. `observer` is a second session, which finds what that waits for.
 pub async fn create(source: &Source, observer: &Source, tables: &[Table], note: impl Fn(&str)) -> Result<()> {
-    let (Source { client, object }, tables) = (source, list(tables.iter().map(entry)));
+    let (Source { client, object, .. }, tables) = (source, list(tables.iter().map(entry)));
     drop_slot(source).await?;
     let statements = format!(
         "DROP PUBLICATION IF EXISTS {object}; CREATE PUBLICATION {object} FOR TABLE {tables} \
@@ -113,7 +113,7 @@ pub async fn remove(source: &Source) -> Result<()> {
 }
 
 /// Stops publishing the tables that have lost their replica identity, because PostgreSQL refuses their updates.
-pub async fn unpublish_keyless(Source { client, object }: &Source) -> Result<()> {
+pub async fn unpublish_keyless(Source { client, object, .. }: &Source) -> Result<()> {
     for row in client.query(&KEYLESS.replace("{object}", object), &[]).await? {
         client.batch_execute(row.get(0)).await?;
     }
