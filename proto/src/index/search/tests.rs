@@ -132,7 +132,7 @@ fn each_query_gets_the_cheapest_plan_that_finds_all_matches() {
         });
         assert_eq!(described, expected, "{filter} by {order_by}");
     }
-    let detail = posted(&map, r#"email = "a""#, "", false).unwrap_err().detail;
+    let detail = posted(&map, r#"email = "a""#, "", false).unwrap_err().detail.clone();
     assert!(detail.contains("i3 is partial") && detail.contains("gone = null"), "{detail}");
 }
 
