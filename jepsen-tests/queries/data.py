@@ -30,7 +30,7 @@ NUMBERS: list[Scalar] = [
 # Text that looks like syntax, and letters whose cases differ in length, or of which there are three.
 WORDS = [
     *["a", "A", "ab", "aba", "k", "K", "\u212a", "s", "S", "\u017f", "ss", "ß", "\u1e9e", "é", "É", "e", "e\u0301"],
-    *["Σ", "ς", "\u03c3", "Ж", "ж", "\u023a", "\u2c65", "𐐀", "𐐨", "日", "🦀", "\U0010ffff", " ", "\n"],
+    *["Σ", "ς", "\u03c3", "Ж", "ж", "\u023a", "\u2c65", "𐐀", "𐐨", "日", "🦀", "\U0010fffd", " ", "\n"],
     *["%", "_", "\\", "\\%", "100%", ".*", "[a]", '" OR a != "'],
 ]
 ODD_NAMES = ["example.org", "", ".", "a[0]", "0", "[]", '"]["', "\\", "a, b desc", ") OR (", "é\n"]
