@@ -116,6 +116,9 @@ async fn conclude(client: &Client, args: &ImportArgs, findings: Findings, report
         Err(error) if findings.sorted_export == Resemblance::RepeatedId => {
             Err(anyhow!("{error:#}. {}", advice::after_repeated_id(args, target)))
         }
+        Err(error) if findings.full_export && !args.dry_run && !args.verify => {
+            Err(anyhow!("{error:#}; the export's indexes, rules and quotas were not created"))
+        }
         Err(error) => Err(error),
     }
 }

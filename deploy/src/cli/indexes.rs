@@ -93,7 +93,7 @@ pub struct QueryArgs {
     #[arg(long, value_name = "FIELDS")]
     pub order_by: Option<String>,
     /// Print only these fields, separated by commas
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long)]
     pub fields: Option<Vec<String>>,
     /// Leave out the first matches
     #[arg(long, value_name = "COUNT", default_value_t = 0)]

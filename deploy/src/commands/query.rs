@@ -3,6 +3,7 @@
 use anyhow::Result;
 use borough_client::{Client, Doc, Json, Search};
 use borough_proto::index::filter::Criteria;
+use borough_proto::index::path;
 use borough_proto::limits::PAGE_SIZE_MAX;
 use borough_transfer::export::one_line;
 use futures::TryStreamExt as _;
@@ -49,7 +50,8 @@ fn search(client: &Client, args: &QueryArgs) -> Result<Search<Json>> {
         search =
             if key.descending { search.order_by_descending(&key.field) } else { search.order_by(&key.field) };
     }
-    if let Some(fields) = &args.fields {
+    if let Some(lists) = &args.fields {
+        let fields: Vec<String> = lists.iter().map(String::as_str).flat_map(paths).collect();
         search = search.fields(fields);
     }
     if args.total_size {
@@ -64,9 +66,32 @@ fn search(client: &Client, args: &QueryArgs) -> Result<Search<Json>> {
     Ok(search.skip(args.skip))
 }
 
+/// Splits at the commas outside quoted names.
+fn paths(mut list: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    loop {
+        let (start, rest) = list.split_at_checked(path::extended_len(list)).unwrap_or(("", list));
+        let Some((end, later)) = rest.split_once(',') else { break };
+        found.push(format!("{start}{end}"));
+        list = later;
+    }
+    found.push(list.to_owned());
+    found
+}
+
 fn line(item: &Doc<Json>) -> String {
     let [id, etag] = [item.id.as_str(), item.etag.as_str()].map(Value::from);
     let sort =
         item.sort.as_deref().map(|sort| format!(",\"sort\":{}", Value::from(sort))).unwrap_or_default();
     format!("{{\"id\":{id}{sort},\"etag\":{etag},\"document\":{}}}\n", one_line(item.value.get()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::paths;
+
+    #[test]
+    fn a_comma_in_a_quoted_name_separates_no_fields() {
+        assert_eq!(paths(r#"a,.hits["a,b"],.c,d.e"#), ["a", r#".hits["a,b"]"#, ".c", "d.e"]);
+    }
 }

@@ -136,7 +136,8 @@ async fn partial_restore(http: &Http) -> Result<()> {
     borough(http, "import baskets -", &one, 0).await?.says("changed the options")?;
     ensure!(borough(http, "export baskets --full", "", 0).await?.out == one.replace("carts", "baskets"));
     let cut: String = one.split_inclusive('\n').take(3).collect();
-    borough(http, "import baskets -", &cut, 1).await?.says("truncated")?;
+    let truncated = borough(http, "import baskets -", &cut, 1).await?;
+    truncated.says("truncated")?.says("indexes, rules and quotas were not created")?;
     borough(http, "import --all -", "", 1).await?.says("--all needs")?;
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::index::path::canonical;
+use crate::index::rules;
 use crate::wire::{self, FieldKind};
 
 /// The body of `PUT /admin/v1/collections/{name}/indexes/{index}`.
@@ -43,6 +44,13 @@ impl IndexDefinition {
     pub fn new(fields: impl IntoIterator<Item = IndexField>) -> Self {
         let fields = fields.into_iter().collect();
         Self { fields, unique: false, scope: IndexScope::Collection, condition: None }
+    }
+
+    /// Whether both define the same index. Unlike `==`, it disregards how `where` is written.
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        let [own, theirs] = [self, other].map(|one| one.condition.as_deref().unwrap_or_default());
+        (&self.fields, self.unique, self.scope) == (&other.fields, other.unique, other.scope)
+            && rules::is_same(own, theirs)
     }
 
     /// Makes it a partial index, of the documents that meet `condition`.

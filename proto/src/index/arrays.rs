@@ -4,15 +4,23 @@
 use super::Expression;
 use super::expression::{Node, Test};
 use crate::ClusterMap;
-use crate::wire::IndexState;
+use crate::wire::{IndexInfo, IndexState};
 
 /// Explains the first such comparison in `condition`.
 pub(crate) fn misuse(map: &ClusterMap, collection: u32, condition: &Expression) -> Option<String> {
-    let path = |field: usize| condition.fields.get(field).map(|field| field.path.as_str());
     // Until the index is ready, documents may still have single values there.
     let ready = map.indexes_of(collection).filter(|index| index.state() == IndexState::Ready);
-    let ready: Vec<_> = ready.filter(|index| index.is_complete_for(Some(condition))).collect();
-    let arrays = ready.iter().flat_map(|index| &index.fields).filter(|field| field.array);
+    misuse_among(ready, condition)
+}
+
+/// The same, for the arrays of these indexes.
+pub(super) fn misuse_among<'a>(
+    indexes: impl Iterator<Item = &'a IndexInfo>,
+    condition: &Expression,
+) -> Option<String> {
+    let path = |field: usize| condition.fields.get(field).map(|field| field.path.as_str());
+    let complete: Vec<_> = indexes.filter(|index| index.is_complete_for(Some(condition))).collect();
+    let arrays = complete.iter().flat_map(|index| &index.fields).filter(|field| field.array);
     let is_array = |field| arrays.clone().any(|array| Some(array.path.as_str()) == path(field));
     path(compared(&condition.root, &is_array)?).map(explain)
 }

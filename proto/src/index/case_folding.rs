@@ -16,6 +16,14 @@ pub(super) fn fold(character: char) -> char {
     folded.unwrap_or(character)
 }
 
+/// The other characters that fold to `folded`.
+pub(super) fn unfold(folded: char) -> impl Iterator<Item = char> {
+    RUNS.iter().filter_map(move |&(first, last, step, target)| {
+        let offset = u32::from(folded).checked_sub(target)?;
+        char::from_u32(first + offset).filter(|_| offset <= last - first && offset.is_multiple_of(step))
+    })
+}
+
 /// Code points that all move by the same distance: the first, the last, the step between them, and what the first becomes.
 #[rustfmt::skip]
 static RUNS: [(u32, u32, u32, u32); 202] = [

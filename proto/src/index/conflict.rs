@@ -17,7 +17,7 @@ pub struct Conflict {
 pub fn between(one: (&str, &IndexDefinition), other: (&str, &IndexDefinition)) -> Vec<Conflict> {
     // Two partial indexes may never meet in a document.
     let conditions = one.1.condition.as_ref().zip(other.1.condition.as_ref());
-    let may_be_apart = conditions.is_some_and(|(own, theirs)| own != theirs);
+    let may_be_apart = conditions.is_some_and(|(own, theirs)| !super::rules::is_same(own, theirs));
     let conflict = |own: &IndexField| {
         let theirs = other.1.fields.iter().find(|theirs| theirs.field == own.field)?;
         let (field, one, other) = (own.field.clone(), one.0, other.0);

@@ -34,6 +34,12 @@ pub fn validate(index: &wire::IndexInfo, map: &wire::ClusterMap) -> Result<(), I
     };
     if !index.condition.is_empty() {
         rules::parse(&index.condition, "where")?;
+        let siblings = map.indexes.iter().filter(|other| other.collection == index.collection);
+        // Repeating a definition succeeds, whatever was created since.
+        if siblings.clone().all(|other| other.name != index.name) {
+            let ready = siblings.filter(|other| other.state() == wire::IndexState::Ready);
+            rules::check_arrays(ready.chain([index]), &index.condition, "where")?;
+        }
     }
     if index.partition_scope && index.global {
         return Err(Invalid::new("scope", "cannot be both \"partition\" and \"global\""));

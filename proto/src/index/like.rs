@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 use super::{Invalid, case_folding};
 use crate::limits::PATTERN_PART_CHARS_MAX;
 
+/// Bounds the work of planning an `ILIKE`. The nodes test the rest.
+const FOLDED_PREFIX_CHARS_MAX: usize = 64;
+
 /// The characters before, between or after `%`. `None` stands for `_`.
 type Part = Vec<Option<char>>;
 
@@ -62,15 +65,25 @@ impl Pattern {
         }
     }
 
-    /// What the row of every match starts with, in an index field that does or does not ignore case.
-    pub fn prefix(&self, index_ignores_case: bool) -> &str {
-        // Indexes fold only ASCII, but the Kelvin sign folds to k and the long s to s.
-        let has_other_rows = |character: char| match character {
-            'k' | 's' => true,
-            'a'..='z' => !index_ignores_case,
-            _ => !character.is_ascii(),
-        };
-        self.prefix.split(|character| self.is_folded && has_other_rows(character)).next().unwrap_or_default()
+    /// The least and the greatest text that the row of a match can start with, in an index field that does or does not
+    /// ignore case. `None` if the pattern does not narrow that field.
+    pub fn prefixes(&self, index_ignores_case: bool) -> Option<[String; 2]> {
+        let (mut least, mut greatest) = (String::new(), String::new());
+        if self.is_folded && index_ignores_case {
+            // Indexes fold only ASCII, so É and é have different rows, and so have k and the Kelvin sign.
+            for character in self.prefix.chars().take(FOLDED_PREFIX_CHARS_MAX) {
+                let rows = case_folding::unfold(character).map(|other| other.to_ascii_lowercase());
+                let (low, high) =
+                    rows.fold((character, character), |(low, high), row| (low.min(row), high.max(row)));
+                least.push(low);
+                greatest.push(high);
+            }
+        } else {
+            let has_cases = |character: char| character.is_ascii_alphabetic() || !character.is_ascii();
+            least.extend(self.prefix.chars().take_while(|&next| !(self.is_folded && has_cases(next))));
+            greatest.clone_from(&least);
+        }
+        (!least.is_empty()).then_some([least, greatest])
     }
 
     pub fn matches(&self, text: &str) -> bool {
@@ -167,7 +180,7 @@ mod tests {
             for text in texts {
                 let expected = backtracks(&characters, &Vec::from_iter(text.chars()));
                 prop_assert_eq!(pattern.matches(&text), expected, "{}", text);
-                prop_assert!(!expected || text.starts_with(pattern.prefix(false)));
+                prop_assert!(!expected || text.starts_with(&pattern.prefix));
             }
         }
     }
@@ -185,16 +198,17 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_ends_where_matches_can_have_other_rows() {
+    fn prefixes_enclose_the_rows_of_all_spellings() {
         for (source, is_folded, keeping_case, ignoring_case) in [
-            (r"És\%k_x%", false, "És%k", "És%k"),
+            (r"És\%k_x%", false, "És%k És%k", "És%k És%k"),
             ("%a", false, "", ""),
-            ("1-Ada%", true, "1-", "1-ada"),
-            ("MarK%", true, "", "mar"),
-            ("Zoé", true, "", "zo"),
+            ("1-Ada%", true, "1- 1-", "1-ada 1-ada"),
+            ("MarK%", true, "", "mark mar\u{212a}"),
+            ("Sé", true, "", "sÉ ſé"),
         ] {
             let pattern = Pattern::parse(source, is_folded).unwrap();
-            assert_eq!((pattern.prefix(false), pattern.prefix(true)), (keeping_case, ignoring_case));
+            let shown = |ignores| pattern.prefixes(ignores).map(|both| both.join(" ")).unwrap_or_default();
+            assert_eq!([shown(false), shown(true)], [keeping_case, ignoring_case]);
         }
     }
 }

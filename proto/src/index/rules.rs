@@ -51,6 +51,25 @@ pub(super) fn parse(condition: &str, member: &str) -> Result<Expression, Invalid
     Expression::parse(condition).map_err(|invalid| Invalid { field: member.to_owned(), ..invalid })
 }
 
+/// Whether two conditions have the same `AND` terms, however they are written.
+pub fn is_same(one: &str, other: &str) -> bool {
+    let parsed = || Expression::parse(one).ok().zip(Expression::parse(other).ok());
+    one == other || parsed().is_some_and(|(one, other)| one.implies(&other) && other.implies(&one))
+}
+
+/// Checks what `condition` does with the arrays of `indexes`. One that does not parse passes.
+///
+/// # Errors
+/// If it compares one with a value, which has the same result for every document.
+pub fn check_arrays<'a>(
+    indexes: impl Iterator<Item = &'a wire::IndexInfo>,
+    condition: &str,
+    member: &str,
+) -> Result<(), Invalid> {
+    let misuse = parse(condition, member).ok().and_then(|parsed| arrays::misuse_among(indexes, &parsed));
+    misuse.map_or(Ok(()), |detail| Err(Invalid::new(member, detail)))
+}
+
 /// Checks that the conditions of `map` may grow by `bytes`.
 ///
 /// # Errors
@@ -195,6 +214,25 @@ mod tests {
         let map = wire::ClusterMap { collections: vec![info], ..Default::default() };
         assert!(check_room(&map, CLUSTER_CONDITIONS_BYTES_MAX - 6, "rules").is_ok());
         assert!(check_room(&map, CLUSTER_CONDITIONS_BYTES_MAX - 5, "rules").is_err());
+    }
+
+    #[test]
+    fn a_new_index_cannot_compare_an_indexed_array_with_a_value() {
+        let index = |name: &str, field: IndexField, condition: &str| wire::IndexInfo {
+            name: name.to_owned(),
+            state: wire::IndexState::Ready.into(),
+            condition: condition.to_owned(),
+            ..IndexDefinition::new([field]).into()
+        };
+        let map = wire::ClusterMap {
+            collections: vec![wire::CollectionInfo::default()],
+            indexes: vec![index("byTags", IndexField::string("tags").array(), "")],
+            ..Default::default()
+        };
+        for (condition, is_refused) in [("tags = 1", true), ("own = 1", true), ("tags:1", false)] {
+            let new = index("new", IndexField::number("own").array(), condition);
+            assert_eq!(crate::index::definition::validate(&new, &map).is_err(), is_refused, "{condition}");
+        }
     }
 
     #[test]

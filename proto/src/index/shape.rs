@@ -99,7 +99,7 @@ impl<'a> Shape<'a> {
         let advice = format!(
             "PUT /admin/v1/collections/{}/indexes/{} {body}",
             collection.name,
-            suggested_name(&paths)
+            suggested_name(map, collection.id, &paths)
         );
         let caution = if paths.iter().all(|path| indexed(path).is_some()) { "" } else { GUESSED_TYPES };
         let parameters =
@@ -153,8 +153,8 @@ fn distinct<'a>(fields: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     seen
 }
 
-/// `byAddressCity` for `address.city`.
-pub(super) fn suggested_name(paths: &[&str]) -> String {
+/// `byAddressCity` for `address.city`, or `byAddressCity2` if that is taken.
+pub(super) fn suggested_name(map: &ClusterMap, collection: u32, paths: &[&str]) -> String {
     let mut name = "by".to_owned();
     for word in paths.iter().flat_map(|path| path.split(|letter: char| !letter.is_ascii_alphanumeric())) {
         let mut letters = word.chars();
@@ -162,5 +162,12 @@ pub(super) fn suggested_name(paths: &[&str]) -> String {
         name.extend(letters);
     }
     name.truncate(INDEX_NAME_BYTES_MAX);
-    name
+    let (mut free, mut number) = (name.clone(), 1_u32);
+    while map.indexes_of(collection).any(|index| index.name == free) {
+        number += 1;
+        let suffix = number.to_string();
+        name.truncate(INDEX_NAME_BYTES_MAX - suffix.len());
+        free = format!("{name}{suffix}");
+    }
+    free
 }

@@ -96,7 +96,12 @@ pub async fn page(
 /// As for [`page`].
 pub async fn count(call: &Call<'_>, info: &CollectionInfo) -> Result<Response, Refusal> {
     let query = Query::parse(call.head.uri.query(), &[Param::Filter])?;
-    let planner = Planner { call, info, plan: || url_plan(call, info, None, &query) };
+    let by_key = || {
+        let plan = UrlPlan::counting_by_key(&call.app.forwarder.watch().map(), info, &query.filter);
+        plan.filter(|_| query.equal.is_empty() && query.order_by.is_empty())
+    };
+    let plan = || url_plan(call, info, None, &query).or_else(|refusal| by_key().ok_or(refusal));
+    let planner = Planner { call, info, plan };
     let plan = if query.needs_index() { Some(planner.plan().await?) } else { None };
     let map = call.map().await?;
     let mut reader = reader(call, &map);

@@ -79,7 +79,10 @@ impl Direct {
     pub async fn count(&self, call: &Call, collection: &str, filter: &str) -> Result<u64> {
         let mut way = self.way(call).await?;
         let info = way.any_collection(collection).await?;
-        let plan = |map: &ClusterMap| UrlPlan::new(map, &info, None, (filter, "", &[]));
+        let plan = |map: &ClusterMap| {
+            UrlPlan::new(map, &info, None, (filter, "", &[]))
+                .or_else(|refusal| UrlPlan::counting_by_key(map, &info, filter).ok_or(refusal))
+        };
         let plan = if filter.trim().is_empty() { None } else { Some(way.plan(plan).await?) };
         way.reader().count_matches(info.id, plan.as_ref()).await.map_err(|error| way.failed(error))
     }

@@ -131,7 +131,7 @@ async fn prepare_options(
             ensure!(
                 indexes
                     .iter()
-                    .all(|index| index.name != existing.name || index.definition == existing.definition()),
+                    .all(|index| index.name != existing.name || index.definition.is_same_as(&existing.definition())),
                 "index {} of {name} has another definition than in the export: delete the index first",
                 existing.name
             );

@@ -130,7 +130,7 @@ pub async fn index_obstacles(migration: &Migration) -> Result<Vec<String>> {
     for (collection, mapping) in &migration.plan.collections {
         for (name, wanted) in &mapping.indexes {
             let reason = match admin.index(collection, name).await {
-                Ok(index) if index.definition() != *wanted => {
+                Ok(index) if !wanted.is_same_as(&index.definition()) => {
                     "it differs from the plan; restart `run`".to_owned()
                 }
                 Ok(index) if index.is_ready() => continue,

@@ -319,7 +319,7 @@ impl Job {
         let wanted = &self.table.mapping.indexes;
         for index in admin.indexes(collection).await? {
             let is_outdated = match wanted.get(&index.name) {
-                Some(definition) => *definition != index.definition(),
+                Some(definition) => !definition.is_same_as(&index.definition()),
                 None => self.progress.indexes.contains(&index.name),
             };
             if is_outdated {

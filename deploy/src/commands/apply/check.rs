@@ -2,6 +2,7 @@
 
 use borough_proto::http_api::{IndexScope, valid_collection_name};
 use borough_proto::index::definition;
+use borough_proto::index::rules::check_arrays;
 use borough_proto::limits::{
     COLLECTION_NAME_BYTES_MAX, COLLECTION_SUBSCRIPTIONS_MAX, COLLECTIONS_MAX, CONSUMERS_MAX,
     SUBSCRIPTIONS_MAX,
@@ -40,6 +41,28 @@ pub fn mistakes(wanted: &Definitions, merged: &Definitions) -> Vec<String> {
         found.push(format!(
             "a cluster can have at most {COLLECTIONS_MAX} collections and {SUBSCRIPTIONS_MAX} subscriptions"
         ));
+    }
+    found
+}
+
+/// The changed rules and new indexes whose conditions compare an indexed array with a value.
+pub fn misused_arrays(name: &str, wanted: &Collection, current: Option<&Collection>) -> Vec<String> {
+    let all = current.into_iter().chain([wanted]).flat_map(|collection| collection.indexes.values());
+    let indexes: Vec<_> = all.cloned().map(wire::IndexInfo::from).collect();
+    let (conditions, mut found) = (rules(&wanted.options), Vec::new());
+    if current.is_none_or(|current| rules(&current.options) != conditions) {
+        for (rule, condition) in &conditions {
+            let misuse = check_arrays(indexes.iter(), condition, &format!("rules.{rule}")).err();
+            found.extend(misuse.map(|invalid| format!("collection {name}: {invalid}")));
+        }
+    }
+    for (index, members) in &wanted.indexes {
+        if let Some(condition) = &members.condition
+            && current.is_none_or(|current| !current.indexes.contains_key(index))
+            && let Err(invalid) = check_arrays(indexes.iter(), condition, "where")
+        {
+            found.push(format!("index {name}/{index}: {invalid}"));
+        }
     }
     found
 }

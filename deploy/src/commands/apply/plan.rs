@@ -119,6 +119,11 @@ pub fn make(wanted: &Definitions, current: &Definitions, usage: &Usage, prune: b
         }
     }
     plan.obstacles.extend(check::mistakes(wanted, &merged));
+    for (name, collection) in &wanted.collections {
+        let mut misuses = check::misused_arrays(name, collection, current.collections.get(name));
+        misuses.retain(|misuse| !plan.obstacles.contains(misuse));
+        plan.obstacles.extend(misuses);
+    }
     ensure!(plan.obstacles.is_empty(), "nothing was changed:\n  {}", plan.obstacles.join("\n  "));
     plan.steps.sort_by_key(|step| step.action.rank());
     Ok(plan)
@@ -181,7 +186,7 @@ impl Plan {
         for (name, definition) in &wanted.indexes {
             let details = assignments(&short_index(definition));
             match current.and_then(|current| current.indexes.get(name)) {
-                Some(found) if found == definition => {}
+                Some(found) if found.is_same_as(definition) => {}
                 Some(found) => {
                     let conflicts = conflict::between((name, definition), (name, found));
                     let remedy = if conflicts.iter().any(|conflict| conflict.is_of_type) {
@@ -209,7 +214,7 @@ impl Plan {
         let existing = current.into_iter().flat_map(|current| &current.indexes);
         for (name, old) in existing.filter(|(name, _)| !wanted.indexes.contains_key(*name)) {
             if prune {
-                if old.unique && !wanted.indexes.values().any(|new| new == old) {
+                if old.unique && !wanted.indexes.values().any(|new| new.is_same_as(old)) {
                     self.warnings.push(format!(
                         "once deleted, index {collection}/{name} no longer keeps values unique"
                     ));

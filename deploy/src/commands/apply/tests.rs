@@ -80,6 +80,22 @@ indexes.i = { fields = [{ field = "s" }], where = "n = 1" }
 }
 
 #[test]
+fn conditions_are_compared_and_checked_in_their_parsed_form() {
+    let text = r#"[collections.c]
+indexes.i = { fields = [{ field = "s" }], where = "n = 1" }
+indexes.t = { fields = [{ field = "tags", array = true }] }
+"#;
+    let current = read::parse(text, false).unwrap();
+    let make = |file: &str| plan::make(&read::parse(file, false).unwrap(), &current, &Usage::default(), false);
+    assert!(make(&text.replace("n = 1", "n=1")).unwrap().steps.is_empty());
+    assert!(make(&text.replace("n = 1", "n = 2")).is_err());
+    for line in ["rules = { r = 'tags = 1' }", "indexes.j = { fields = [{ field = 's' }], where = 'tags = 1' }"] {
+        let error = make(&format!("{text}{line}")).unwrap_err().to_string();
+        assert!(error.contains("tags:VALUE"), "{error}");
+    }
+}
+
+#[test]
 fn quotas_take_the_units_of_their_flags() {
     let file = |options| read::parse(&format!("[collections.c]\n{options}"), false).unwrap();
     assert_eq!(

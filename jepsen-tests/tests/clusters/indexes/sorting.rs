@@ -57,6 +57,9 @@ pub async fn articles(http: &Http) -> Result<()> {
         found.sort_by_key(Value::as_u64);
         check_eq!(json!(found), times, "{filter}");
     }
+    let by_key = r#"/v1/articles:count?filter=id IN ("3", "1", "2", "none") AND draft != true"#;
+    let counted: Value = http.get(by_key).expect(200).await?.json()?;
+    check_eq!(counted["count"], 2);
     Ok(())
 }
 

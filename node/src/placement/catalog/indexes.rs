@@ -22,7 +22,7 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> 
         Some(index)
             if (&index.fields, index.unique, index.partition_scope, index.global)
                 == (&wanted.fields, wanted.unique, wanted.partition_scope, wanted.global)
-                && index.condition == wanted.condition =>
+                && rules::is_same(&index.condition, &wanted.condition) =>
         {
             wire::CatalogReply { operation: index.operation, ..Default::default() }
         }

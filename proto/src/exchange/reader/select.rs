@@ -211,7 +211,8 @@ impl<C: ReadContext> Reader<'_, C> {
             Some(UrlPlan::Range(plan)) => self.count(collection, Some(&**plan)).await,
             Some(UrlPlan::Selection(selection)) => {
                 let Some(ranges) = selection.ranges() else {
-                    return Ok(self.total(&mut Run::new(selection), false).await?.unwrap_or_default());
+                    let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
+                    return Ok(self.total(&mut run, false).await?.unwrap_or_default());
                 };
                 self.check_nodes(format::V3)?;
                 let scan =

@@ -22,8 +22,10 @@ pub(super) fn ideal(scope: &Scope<'_>, terms: &Terms<'_>) -> wire::IndexInfo {
         let (known, compared) = (indexed(scope, path), terms.on(path).flat_map(|term| term.kinds()).next());
         let time = compared.filter(|&kind| kind == FieldKind::Timestamp);
         let kind = time.or(known.map(IndexField::kind)).or(compared).unwrap_or_default();
-        let ignore_case = kind == FieldKind::String && known.is_some_and(|field| field.ignore_case);
-        IndexField { path: path.to_owned(), kind: kind.into(), ignore_case, ..Default::default() }
+        let has_ilike = terms.on(path).any(Term::is_ilike);
+        let ignore_case = kind == FieldKind::String && known.map_or(has_ilike, |field| field.ignore_case);
+        let array = terms.has_element_of(path);
+        IndexField { path: path.to_owned(), kind: kind.into(), ignore_case, array, ..Default::default() }
     };
     let is_listed = |path: &str| terms.on(path).any(|term| term.relation == Relation::OneOf);
     let sorting: Vec<_> = terms.order.iter().skip_while(|key| is_listed(&key.path)).collect();
@@ -149,7 +151,10 @@ pub(super) fn hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
             }),
         }
     };
-    terms.list.iter().find_map(of_term).or_else(|| order_hint(scope, terms))
+    terms.list.iter().find_map(of_term).or_else(|| order_hint(scope, terms)).or_else(|| {
+        let path = &terms.order.iter().find(|key| terms.has_element_of(&key.path))?.path;
+        Some(format!("looks for an element of {path:?}, and an array has no order; remove it from orderBy"))
+    })
 }
 
 /// Likewise for an order, which would leave the documents unsorted.
@@ -208,6 +213,6 @@ fn definition(scope: &Scope<'_>, index: &wire::IndexInfo) -> String {
         r#"needs an index on ({}); {caution}create it with PUT /admin/v1/collections/{}/indexes/{} {{"fields":[{fields}]{partition}}}"#,
         paths.join(", "),
         scope.collection.name,
-        suggested_name(&paths)
+        suggested_name(scope.map, scope.collection.id, &paths)
     )
 }

@@ -175,12 +175,15 @@ fn range(field: &IndexField, ranges: &[&Term<'_>]) -> (Vec<u8>, Vec<u8>) {
     let (mut start, mut end) =
         if field.descending { (Vec::new(), null) } else { (after(&null), vec![u8::MAX]) };
     for term in ranges {
-        if let Some(prefix) = term.prefix(field) {
-            let mut at = stored(field, encoded(&Value::Text(prefix.into()), field.ignore_case));
-            // The terminator.
-            at.pop();
-            end = end.min(after(&at));
-            start = start.max(at);
+        if let Some(prefixes) = term.prefixes(field) {
+            let [one, other] = prefixes.map(|prefix| {
+                let mut at = stored(field, encoded(&Value::Text(prefix.into()), field.ignore_case));
+                // The terminator.
+                at.pop();
+                at
+            });
+            end = end.min(after(&one).max(after(&other)));
+            start = start.max(one.min(other));
             continue;
         }
         let (Relation::Range(operator), Some(bound)) = (term.relation, fitting(field, term).pop_first())

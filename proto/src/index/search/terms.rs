@@ -136,6 +136,11 @@ impl<'a> Terms<'a> {
         self.on(path).any(|term| term.relation == Relation::OneOf && term.values.len() <= 1)
     }
 
+    /// Whether the filter treats this field as an array.
+    pub fn has_element_of(&self, path: &str) -> bool {
+        self.on(path).any(|term| term.relation == Relation::Has)
+    }
+
     pub fn on(&self, path: &str) -> impl Iterator<Item = &Term<'a>> {
         self.list.iter().filter(move |term| term.path == path)
     }
@@ -199,7 +204,7 @@ impl<'a> Term<'a> {
             Test::In(values) => Some(term(Relation::OneOf, values.iter().collect())),
             Test::Has(value) => Some(term(Relation::Has, vec![value])),
             Test::Time(test) => Some(Self { is_time: true, ..Self::of_test(path, test)? }),
-            Test::Like(pattern) if !pattern.prefix(true).is_empty() => {
+            Test::Like(pattern) if pattern.prefixes(true).is_some() => {
                 Some(Self { pattern: Some(&**pattern), ..term(Relation::Prefix, Vec::new()) })
             }
             Test::Like(_) | Test::Is(_) => None,
@@ -210,9 +215,13 @@ impl<'a> Term<'a> {
         matches!(self.relation, Relation::Range(_) | Relation::Prefix)
     }
 
-    /// What the row of every match starts with in `field`.
-    pub fn prefix(&self, field: &wire::IndexField) -> Option<&'a str> {
-        Some(self.pattern?.prefix(field.ignore_case)).filter(|prefix| !prefix.is_empty())
+    pub fn is_ilike(&self) -> bool {
+        self.pattern.is_some_and(|pattern| pattern.is_folded)
+    }
+
+    /// The least and the greatest text that the row of a match can start with in `field`.
+    pub fn prefixes(&self, field: &wire::IndexField) -> Option<[String; 2]> {
+        self.pattern?.prefixes(field.ignore_case)
     }
 
     /// The types of its values other than null.
@@ -224,7 +233,7 @@ impl<'a> Term<'a> {
     /// Whether the rows of `field` say what it asks. Those of times say nothing about spelling, nor others about time.
     pub fn is_served_by(&self, field: &wire::IndexField) -> bool {
         match (self.relation == Relation::Prefix, field.kind() == FieldKind::Timestamp) {
-            (true, _) => field.kind() == FieldKind::String && self.prefix(field).is_some(),
+            (true, _) => field.kind() == FieldKind::String && self.prefixes(field).is_some(),
             (false, true) => self.is_time || self.kinds().is_empty(),
             (false, false) => !self.is_time,
         }

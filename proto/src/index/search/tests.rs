@@ -159,3 +159,59 @@ fn a_prefix_is_a_range_in_either_direction() {
         }
     }
 }
+
+#[test]
+fn ilike_uses_an_index_whatever_its_first_letter() {
+    let field = IndexField::string("e").ignore_case();
+    for map in [map_of(&[(field.clone(), "")]), map_of(&[(field.descending(), "")])] {
+        for (pattern, matches) in
+            [("sam@x", ["Sam@X", "ſam@x"]), ("kim%", ["KIM", "\u{212a}imi"]), ("é%", ["Émile", "é"])]
+        {
+            let selection = posted(&map, &format!(r#"e ILIKE "{pattern}""#), "", false).unwrap();
+            let is_read = |text: &str| {
+                let body = format!(r#"{{"e":"{text}"}}"#).into();
+                selection.rank_of(&wire::Document { body, ..Default::default() }).is_some()
+            };
+            assert!(matches.into_iter().all(is_read) && !is_read("ada") && !is_read("日"), "{pattern}");
+        }
+    }
+    let detail = posted(&map_of(&[]), r#"e ILIKE "a%""#, "", false).unwrap_err().detail.clone();
+    assert!(detail.contains(r#""ignoreCase":true"#), "{detail}");
+}
+
+#[test]
+fn advice_never_names_an_index_that_exists() {
+    let index = |(id, name): (u32, &str)| wire::IndexInfo {
+        id,
+        name: name.to_owned(),
+        ..IndexDefinition::new([IndexField::string("other")]).into()
+    };
+    let indexes = (1..).zip(["byEmail", "byEmail2"]).map(index).collect();
+    let map = ClusterMap::try_from(wire::ClusterMap { indexes, ..Default::default() }).unwrap();
+    let filter = r#"email = "a""#;
+    for advice in [
+        posted(&map, filter, "", false).unwrap_err().detail.clone(),
+        posted(&map, filter, "", true).unwrap().advice.unwrap(),
+        UrlPlan::new(&map, &wire::CollectionInfo::default(), None, (filter, "", &[])).unwrap_err().detail.clone(),
+    ] {
+        assert!(advice.contains("/indexes/byEmail3 "), "{advice}");
+    }
+}
+
+#[test]
+fn no_index_is_advised_for_the_order_of_an_array() {
+    let (map, filter) = (map_of(&[]), r#"t:"a""#);
+    let detail = posted(&map, filter, "t", false).unwrap_err().detail.clone();
+    assert!(detail.contains("remove it from orderBy") && !detail.contains("PUT"), "{detail}");
+    assert_eq!(posted(&map, filter, "t", true).unwrap().advice, None);
+}
+
+#[test]
+fn a_count_reads_listed_ids_by_key_and_never_scans() {
+    let (map, collection) = (varied(), wire::CollectionInfo::default());
+    for (filter, is_served) in
+        [(r#"id = "h""#, true), (r#"id IN ("h", 1) AND x != 2"#, true), (r#"id > "h""#, false), ("", false)]
+    {
+        assert_eq!(UrlPlan::counting_by_key(&map, &collection, filter).is_some(), is_served, "{filter}");
+    }
+}
