@@ -2,6 +2,7 @@
 
 import dataclasses
 import enum
+import itertools
 import json
 import math
 import pickle
@@ -50,6 +51,10 @@ class Toy(BaseModel):
 
 class Size(enum.Enum):
     SMALL = (1, 2)
+
+
+class Priority(enum.Enum):
+    LOW = 1
 
 
 class Wrapped(BaseModel):
@@ -145,6 +150,8 @@ def test_a_dictionary_names_the_value_that_json_cannot_hold(value: Any, field: s
         (model(list[Pet | Toy]), [Pet(), Toy()], "x[1]"),
         (model(dict[tuple[int, int], int] | int), {(1, 2): 3}, "x.1,2"),
         (model(Size), Size.SMALL, "x"),
+        (model(dict[Priority, int]), {Priority.LOW: 1}, "x.1"),
+        (model(list[dict[Literal[1, 2], int]] | None), [{2: 1}], "x[0].2"),
         (model(pydantic.Json), {"a": math.nan}, "x.a"),
     ],
 )
@@ -192,6 +199,7 @@ def test_a_value_that_reads_back_is_not_refused(db: borough.Client, id: str) -> 
         (Secret[Base64Bytes], b"YWJjZA=="),
         (list[Secret[Base64Bytes]], [b"/wA="]),
         (dict[pair, int], {(1, 2): 3}),
+        (dict[re.RegexFlag | int, int], {1: 3}),
         (unbounded, math.inf),
         (Annotated[list[Pet | Dog], PASS], [Dog(breed="collie"), Pet()]),
     ]
@@ -326,6 +334,41 @@ def test_update_keeps_the_elements_of_an_iterator() -> None:
         with pytest.raises(borough.InvalidRequest) as refused:
             revised(counted, stored, lambda old: old.model_copy(update={"n": len(list(old.x))}))
         assert refused.value.field == "x"
+
+
+@pytest.mark.parametrize("annotation", [Iterable[int], Annotated[Iterable[int], PASS], Any])
+def test_an_iterator_is_written_only_once(annotation: Any) -> None:
+    kind = model(annotation)
+    ops = OFFLINE.collection("docs", kind).ops
+
+    def passing(source: Any) -> Any:
+        yield from source()
+
+    for source in (iter([1, 2]), iter(range(2)), iter({1: 2}), (n for n in [1]), map(int, "12")):
+        value = kind(x=source)
+        ops.put("a", value)
+        for again in (value, kind(x=value.x), kind(x=map(abs, source)), kind(x=passing(value.x.__iter__))):
+            with pytest.raises(borough.InvalidRequest) as refused:
+                ops.put("a", again)
+            assert refused.value.field == "x"
+        with pytest.raises(borough.InvalidRequest, match="use a list"):
+            revised(kind, {"x": [], "unknown": 1}, changing(x=value.x))
+    empty: Any
+    for empty in ([], (), set(), range(0), iter([]), filter(None, [0]), (n for n in {0: 0} if n)):
+        if annotation is not Any or not isinstance(empty, range):
+            assert revised(kind, {"x": []}, changing(x=kind(x=empty).x))["x"] == []
+
+
+def test_an_iterator_that_was_read_from_is_refused() -> None:
+    kind = model(Iterable[int])
+    value = kind.model_validate_json('{"x": [1, 2]}')
+    next(value.x)
+    for used in (kind(x=itertools.chain(value.x, [3])), value):
+        with pytest.raises(borough.InvalidRequest, match="use a list"):
+            OFFLINE.collection("docs", kind).ops.put("a", used)
+    with pytest.raises(borough.InvalidRequest, match="use a list"):
+        revised(kind, {"x": [1]}, lambda old: kind(n=sum(old.x), x=old.x))
+    assert revised(kind, {"x": []}, lambda old: kind(x=map(abs, old.x)))["x"] == []
 
 
 class Member(BaseModel):

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import copy
+import gc
 import io
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
+from inspect import GEN_CREATED, getgeneratorstate
+from itertools import chain
+from types import GeneratorType
 from typing import Any
 
 from pydantic import Secret
@@ -14,6 +18,12 @@ from .schema import Schema
 
 SIMPLE = {str, int, bool, type(None)}
 ARRAYS = (list, tuple, deque, set, frozenset)
+_COLLECTIONS: dict[type, Any] = {
+    **{type(iter(kind())): kind for kind in (list, tuple, str)},
+    **{type(iter(view)): dict for view in ({0: 0}, {0: 0}.values(), {0: 0}.items())},
+    type(iter({0})): (set, frozenset),
+}
+"""Each of these iterators lets go of its collection at the end."""
 
 
 class Recorded(Iterator[Any]):
@@ -22,17 +32,27 @@ class Recorded(Iterator[Any]):
     def __init__(self, source: Iterator[Any], prepare: Callable[[Any], Any]) -> None:
         self._source, self._prepare = source, prepare
         self._error: Exception | None = None
+        self._has_ended = False
         self.elements: list[Any] = []
         self.position = 0
         self.was_used = False
         """Some elements were taken before the place that is being written could have them."""
+        self.is_incomplete = False
+        """The source had lost elements before it was recorded, or may have lost all."""
 
     def __next__(self) -> Any:
         if self.position == len(self.elements):
             if self._error:
                 raise self._error
+            # Not earlier, because another field may draw on the same source.
+            was_advanced = not self.elements and not self._has_ended and _was_advanced(self._source)
+            self.is_incomplete |= bool(was_advanced)
             try:
                 self.elements.append(self._prepare(next(self._source)))
+            except StopIteration:
+                self._has_ended = True
+                self.is_incomplete |= was_advanced is None
+                raise
             except ValueError as error:
                 # The search for the faulty field must meet it again.
                 self._error = error
@@ -45,6 +65,36 @@ class Recorded(Iterator[Any]):
         if name.startswith("_"):
             raise AttributeError(name)
         return getattr(self._source, name)
+
+
+def _was_advanced(iterator: Iterator[Any]) -> bool | None:
+    """Whether elements were taken from it or from an iterator that it wraps. `None` if that cannot be told."""
+    waiting: list[Any] = [iterator]
+    seen, is_certain = set(), True
+    while waiting:
+        if id(part := waiting.pop()) in seen:
+            continue
+        seen.add(id(part))
+        # Neither Python nor pydantic has another way to what an iterator wraps.
+        held = gc.get_referents(part)
+        if isinstance(part, Recorded):
+            was_advanced, held = part.position > 0 or part.is_incomplete, []
+        elif type(part).__name__ == "ValidatorIterator":
+            was_advanced = part.index > 0
+            if any(isinstance(one, (range, deque)) for one in held):
+                held = []
+        elif isinstance(part, GeneratorType):
+            was_advanced = getgeneratorstate(part) != GEN_CREATED
+            is_certain &= part.__name__ == "<genexpr>"
+        elif type(part) in _COLLECTIONS:
+            was_advanced = not any(isinstance(one, _COLLECTIONS[type(part)]) for one in held)
+        else:
+            was_advanced = False
+            is_certain &= isinstance(part, (tuple, map, filter, zip, enumerate, chain))
+        if was_advanced:
+            return True
+        waiting += [one for one in held if isinstance(one, (Iterator, tuple))]
+    return False if is_certain else None
 
 
 class Recording:

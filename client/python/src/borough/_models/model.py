@@ -51,7 +51,7 @@ class Model:
         return _without_empty_id(document)
 
     def _settle_doubts(self, document: Json, writer: Writer) -> None:
-        if writer.doubts or writer.omissions or self._schema.is_ambiguous:
+        if writer.doubts or writer.omissions or writer.converted_keys or self._schema.is_ambiguous:
             try:
                 self._refuse_losses(document, self._reread(document), writer)
             except ValueError as error:
@@ -60,6 +60,10 @@ class Model:
                     for path, remedy in writer.doubts.items():
                         if kind != "missing" and _is_within(location, path):
                             raise refusal(path, f"it could not be read back; {remedy}") from error
+                    for path in writer.converted_keys if location[-1:] == ("[key]",) else ():
+                        if _is_within(location, path):
+                            reason = "the key could not be read back; use strings, integers or an IntEnum as keys"
+                            raise refusal(path, reason) from error
 
     def reviser(self, stored: Json, value: Any) -> tuple[Any, Callable[[Any], Any]]:
         """Takes a document and its value. Returns the value to change, and what makes a document of the result."""

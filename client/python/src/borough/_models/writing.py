@@ -24,7 +24,7 @@ from .schema import Custom, Field, Node, Schema, Shape
 _SECRETS = (Secret, SecretStr, SecretBytes)
 _MASK = "**********"
 _COLLISION = "two keys of the dictionary are the same in JSON"
-_USED_UP = "elements of the iterator were taken before it was written; use a list"
+_USED_UP = "elements of the iterator may have been taken before it was written; use a list"
 _SETS = (set, frozenset)
 _SCALARS = (float, Decimal, bytes, datetime, time, re.Pattern)
 """Those that pydantic can alter."""
@@ -65,6 +65,8 @@ class Writer:
         self._schema, self._strict = schema, strict
         self.doubts: dict[Path, str] = {}
         """The values that may not read back, each with the remedy."""
+        self.converted_keys: list[Path] = []
+        """The keys that became strings. Pydantic cannot convert all of them back."""
         self.traits: dict[Path, Any] = {}
         """What the JSON does not show: the class of each object, and each number that became null."""
         self.omissions: dict[Path, list[Field]] = {}
@@ -129,7 +131,8 @@ class Writer:
             if len(value) > len(dumped) and (self._schema.has_custom_keys(place.node) or _keys_collide(value)):
                 self._refuse(path, _COLLISION)
         if isinstance(value, Recorded):
-            if value.was_used or (not place.custom and isinstance(dumped, list) and len(value.elements) > len(dumped)):
+            is_cut = not place.custom and isinstance(dumped, list) and len(value.elements) > len(dumped)
+            if value.was_used or value.is_incomplete or is_cut:
                 self._refuse(path, _USED_UP)
             value = value.elements
         if isinstance(value, ARRAYS) and isinstance(dumped, list) and len(value) == len(dumped):
@@ -204,6 +207,8 @@ class Writer:
                 self._refuse(path, _COLLISION)
         for name, key in keys.items():
             result[name] = self.repaired(value[key], dumped[name], (*path, name), place)
+            if type(key) is not str and not (place.custom and self._schema.has_custom_keys(place.node)):
+                self.converted_keys.append((*path, name))
             is_compound = type(key) is not str and (isinstance(key, ARRAYS) or self._schema.shape(type(key)))
             if is_compound and place.custom is not Custom.PLAIN:
                 self.doubts[(*path, name)] = "use strings as keys, or give the key's type a validator that parses one"
@@ -257,7 +262,7 @@ class Writer:
                 if secret not in ("", b"", _MASK) and _contains(dumped, {_MASK, str(part)} - {""}):
                     reason = "a secret would be stored as its mask; have the serializer call get_secret_value"
                     self._refuse(path, reason)
-            elif isinstance(part, Recorded) and part.was_used:
+            elif isinstance(part, Recorded) and (part.was_used or part.is_incomplete):
                 self._refuse(inner, _USED_UP)
             elif place.custom is Custom.WRAP and isinstance(part, Mapping) and _keys_collide(part):
                 self._refuse(inner, _COLLISION)
