@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::batch::{no_ttl_text, raw, ttl_text};
 use crate::client::Core;
-use crate::document::{Doc, RawDoc};
+use crate::document::{Doc, Etag, RawDoc};
 use crate::error::{Error, Result};
 use crate::request::named;
 use crate::transaction::{DocumentKey, operation_on};
@@ -56,8 +56,7 @@ impl Transaction {
             Some(_) => Err("read a document before you write it"),
             None => Ok(entry.read.clone()),
         })?;
-        // A session or the cache could give an old version, which would only conflict.
-        let call = Call { session: None, cache: None, ..self.timed(self.core.read(named("get", &key))) };
+        let call = self.read(&key);
         let found = match earlier {
             Some(found) => found,
             None => {
@@ -160,6 +159,32 @@ impl Transaction {
         self.core.read("transaction".to_owned())
     }
 
+    fn read(&self, key: &Key) -> Call {
+        // A session or the cache could give an old version, which would only conflict.
+        Call { session: None, cache: None, ..self.timed(self.core.read(named("get", key))) }
+    }
+
+    /// The documents that have been read, each with its version.
+    fn versions(&self) -> Vec<(Key, Option<Etag>)> {
+        let entries = self.lock();
+        let reads = entries.iter().flatten().filter_map(|(key, entry)| Some((key, entry.read.as_ref()?)));
+        reads.map(|(key, read)| (key.clone(), read.as_ref().map(|found| found.etag.clone()))).collect()
+    }
+
+    /// The conflict behind a refusal, if any. The cluster names one failure, which can hide an outdated read.
+    async fn hidden_conflict(&self, versions: Vec<(Key, Option<Etag>)>) -> Result<Option<Error>> {
+        for (key, before) in versions {
+            let call = self.read(&key);
+            let now = Box::pin(self.core.data().get(&call, &key)).await?;
+            if now.map(|found| found.etag) != before {
+                let operation = named("transaction on", &key);
+                let detail = "the document has changed since it was read";
+                return Ok(Some(Error::refused(&operation, ProblemType::PreconditionFailed, detail)));
+            }
+        }
+        Ok(None)
+    }
+
     fn timed(&self, call: Call) -> Call {
         Call { deadline: self.until.saturating_duration_since(Instant::now()), ..call }
     }
@@ -184,7 +209,7 @@ fn operation(key: Key, Entry { read, write, .. }: Entry) -> Option<(TransactionO
         op
     });
     (op.if_absent, op.if_match) = (read.is_none(), read.map(|found| found.etag.as_str().to_owned()));
-    // A change of a document that was read as missing would fail in every run.
+    // A change of a document that was read as missing also fails while it is still missing.
     let needs_document =
         op.patch.is_some() || op.update.as_ref().is_some_and(|edit| edit.or_create.is_none());
     let can_conflict = !(op.if_absent && needs_document);
@@ -211,18 +236,25 @@ where
     loop {
         let entries = Arc::new(Mutex::new(Some(Entries::new())));
         let transaction = Transaction { core: core.clone(), until, entries };
-        let (value, (ops, can_conflict)) = {
+        let (value, versions, (ops, can_conflict)) = {
             let result = function(transaction.clone()).await;
-            let finished = transaction.finish();
-            (result?, finished)
+            let (versions, finished) = (transaction.versions(), transaction.finish());
+            (result?, versions, finished)
         };
         if ops.is_empty() {
             return Ok(value);
         }
         let call = transaction.timed(core.write("transaction".to_owned()));
         let Err(error) = Box::pin(core.data().transact(&call, None, ops)).await else { return Ok(value) };
-        if !is_conflict(&error, &can_conflict) || Instant::now() + pause + ATTEMPT_MIN >= until {
+        let conflict = if is_conflict(&error, &can_conflict) {
+            error
+        } else if error.outcome() != Outcome::NotApplied || error.is_retryable() {
             return Err(error.into());
+        } else {
+            Box::pin(transaction.hidden_conflict(versions)).await?.ok_or(error)?
+        };
+        if Instant::now() + pause + ATTEMPT_MIN >= until {
+            return Err(conflict.into());
         }
         let jittered = pause.mul_f32(rand::random_range(0.5..1.0));
         tokio::time::sleep(jittered).await;

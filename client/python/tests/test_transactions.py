@@ -1,6 +1,7 @@
 """Transactions as functions, and writes to many documents. jepsen-tests/clients has their conflicts and faults."""
 
 import asyncio
+from typing import Any, cast
 
 import pytest
 
@@ -17,6 +18,9 @@ def test_a_transaction_refuses_what_it_could_not_keep(cluster: Cluster, id: str)
             kept.append(tx)
             tx.get(docs, id).data["n"] = 5
             assert tx.get(docs, id).data["n"] == 1
+            for guard in ("if_match", "if_absent", "if_exists"):
+                with pytest.raises(TypeError, match=guard):
+                    cast(Any, tx).edit(docs, id, add={"n": 1}, **{guard: "1"})
             tx.patch(docs, id, {"n": 2})
             with pytest.raises(borough.InvalidRequest, match="has written"):
                 tx.delete(docs, id)
@@ -27,6 +31,29 @@ def test_a_transaction_refuses_what_it_could_not_keep(cluster: Cluster, id: str)
         with pytest.raises(borough.InvalidRequest, match="has returned"):
             kept[0].delete(docs, f"{id}-late")
         assert docs.get(id).data["n"] == 1
+
+
+@pytest.mark.parametrize("exists", [True, False])
+def test_a_refusal_stands_only_if_the_reads_are_current(cluster: Cluster, id: str, exists: bool) -> None:
+    with cluster.client(timeout=30) as db:
+        docs, price, runs = db.collection("docs"), f"{id}-price", []
+        docs.put(id, {"n": 1})
+        if exists:
+            docs.put(price, {"n": 5})
+
+        def pay(tx: borough.Transaction) -> None:
+            runs.append(tx)
+            tx.get(docs, id)
+            found = tx.get(docs, price)
+            tx.edit(docs, id, add={"n": -found.data["n"] if found else -5}, at_least={"n": 0})
+            if len(runs) == 1:
+                docs.put(price, {"n": 1})
+
+        db.transaction(pay)
+        assert (len(runs), docs.get(id).data["n"]) == (2, 0)
+        with pytest.raises(borough.OutOfBounds):
+            db.transaction(pay)
+        assert len(runs) == 3
 
 
 def test_concurrent_transactions_lose_no_update(cluster: Cluster, id: str) -> None:

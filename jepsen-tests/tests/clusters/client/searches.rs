@@ -43,6 +43,10 @@ pub async fn run(client: &Client, way: &str) -> Result<()> {
     seen.sort_unstable();
     check_eq!(seen, [2, 3, 4]);
 
+    docs.put("price", &json!({"n": 9})).await?;
+    check_eq!(Box::pin(client.transaction(|tx| pay(tx, &docs, &name))).await?, 0);
+    docs.delete("price").await?;
+
     let rules = BTreeMap::from([("small".to_owned(), "n < 6".to_owned())]);
     client.admin().set_rules(&name, &rules).await?;
     until(super::DEADLINE, "the shard's leader knows the rule", || async {
@@ -61,6 +65,18 @@ pub async fn run(client: &Client, way: &str) -> Result<()> {
     );
     check_eq!(all.delete_many().await?, 3);
     Ok(())
+}
+
+/// The first run's write is out of bounds, but only because the price that it has read is outdated.
+async fn pay(tx: Transaction, docs: &borough_client::Collection<Value>, name: &str) -> Result<i64, Error> {
+    tx.get::<Value>((name, "2")).await?;
+    let found = tx.get::<Value>((name, "price")).await?;
+    let price = found.and_then(|found| found.value.get("n")?.as_i64()).unwrap_or(0);
+    tx.update((name, "2"), Edit::new().add("n", -price).at_least(0))?;
+    if price > 0 {
+        docs.put("price", &json!({"n": 0})).await?;
+    }
+    Ok(price)
 }
 
 async fn increment(tx: Transaction, collection: &str) -> Result<u64, Error> {

@@ -45,12 +45,7 @@ class AsyncTransaction:
         name = (collection.name, *wire.split(key))
         self._check_unwritten(name)
         if name not in self._reads:
-            request = requests.get(collection.name, key, "", {"cache-control": "no-cache"})
-            try:
-                found = await self._sender.run(self._sender.call(request, self._deadline))
-            except errors.DocumentNotFound:
-                found = None
-            self._reads.setdefault(name, found)
+            self._reads.setdefault(name, await self._read(name))
         document = copy.deepcopy(self._reads[name])
         return None if document is None else typed(document, collection._codec)
 
@@ -73,6 +68,25 @@ class AsyncTransaction:
     def delete(self, collection: AsyncCollection[Any], key: Key) -> None:
         """Deletes a document, if there is one."""
         self._write(collection.ops.delete(key, if_exists=True))
+
+    async def _read(self, name: Name) -> Document[Json] | None:
+        collection, id, sort = name
+        request = requests.get(collection, id if sort is None else (id, sort), "", {"cache-control": "no-cache"})
+        try:
+            return await self._sender.run(self._sender.call(request, self._deadline))
+        except errors.DocumentNotFound:
+            return None
+
+    async def _conflict(self, ops: list[Op], error: errors.BoroughError) -> errors.BoroughError | None:
+        """The conflict behind a refusal, if any. The cluster names one failure, which can hide an outdated read."""
+        if isinstance(error, errors.PreconditionFailed) and error.op is not None and _is_outdated(ops[error.op], error):
+            return error
+        for name, before in list(self._reads.items()):
+            now = await self._read(name)
+            if (now and now.etag) != (before and before.etag):
+                message = f"transaction: {'/'.join(filter(None, name))} has changed since it was read"
+                return errors.PreconditionFailed(message, status=412, type="precondition-failed")
+        return None
 
     def _write(self, op: Op) -> None:
         self._check_unwritten(name := (op.collection, op.id, op.sort))
@@ -100,7 +114,7 @@ class AsyncTransaction:
 
 
 def _is_outdated(op: Op, error: errors.PreconditionFailed) -> bool:
-    """Whether the document has changed since it was read. Any other failure would come in every run."""
+    """Whether the failure shows that the document has changed since it was read."""
     needs_document = op.action in ("patch", "update") and "orCreate" not in op._members
     return error.field != "if" and bool(op._options["ifMatch"] or (op._options["ifAbsent"] and not needs_document))
 
@@ -121,13 +135,15 @@ async def run(sender: Sender, function: Callable[[AsyncTransaction], Deferred[R]
         try:
             await sender.write(request, deadline, None)
             return result
-        except errors.PreconditionFailed as error:
-            conflicts += 1
-            pause = backoff(conflicts, first=0.005, most=0.2)
-            if error.op is None or not _is_outdated(ops[error.op], error) or not in_time(pause, deadline):
-                raise
         except errors.OutcomeUnknown as error:
             # The caller cannot send the same bytes again.
             error.idempotency_key, error.retryable = None, False
             raise
+        except errors.BoroughError as error:
+            is_refusal = error.outcome == "not-applied" and not error.retryable
+            if not is_refusal or (conflict := await transaction._conflict(ops, error)) is None:
+                raise
+        conflicts += 1
+        if not in_time(pause := backoff(conflicts, first=0.005, most=0.2), deadline):
+            raise conflict
         await sleep(pause)

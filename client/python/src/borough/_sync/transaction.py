@@ -46,12 +46,7 @@ class Transaction:
         name = (collection.name, *wire.split(key))
         self._check_unwritten(name)
         if name not in self._reads:
-            request = requests.get(collection.name, key, "", {"cache-control": "no-cache"})
-            try:
-                found = self._sender.run(self._sender.call(request, self._deadline))
-            except errors.DocumentNotFound:
-                found = None
-            self._reads.setdefault(name, found)
+            self._reads.setdefault(name, self._read(name))
         document = copy.deepcopy(self._reads[name])
         return None if document is None else typed(document, collection._codec)
 
@@ -74,6 +69,25 @@ class Transaction:
     def delete(self, collection: Collection[Any], key: Key) -> None:
         """Deletes a document, if there is one."""
         self._write(collection.ops.delete(key, if_exists=True))
+
+    def _read(self, name: Name) -> Document[Json] | None:
+        collection, id, sort = name
+        request = requests.get(collection, id if sort is None else (id, sort), "", {"cache-control": "no-cache"})
+        try:
+            return self._sender.run(self._sender.call(request, self._deadline))
+        except errors.DocumentNotFound:
+            return None
+
+    def _conflict(self, ops: list[Op], error: errors.BoroughError) -> errors.BoroughError | None:
+        """The conflict behind a refusal, if any. The cluster names one failure, which can hide an outdated read."""
+        if isinstance(error, errors.PreconditionFailed) and error.op is not None and _is_outdated(ops[error.op], error):
+            return error
+        for name, before in list(self._reads.items()):
+            now = self._read(name)
+            if (now and now.etag) != (before and before.etag):
+                message = f"transaction: {'/'.join(filter(None, name))} has changed since it was read"
+                return errors.PreconditionFailed(message, status=412, type="precondition-failed")
+        return None
 
     def _write(self, op: Op) -> None:
         self._check_unwritten(name := (op.collection, op.id, op.sort))
@@ -101,7 +115,7 @@ class Transaction:
 
 
 def _is_outdated(op: Op, error: errors.PreconditionFailed) -> bool:
-    """Whether the document has changed since it was read. Any other failure would come in every run."""
+    """Whether the failure shows that the document has changed since it was read."""
     needs_document = op.action in ("patch", "update") and "orCreate" not in op._members
     return error.field != "if" and bool(op._options["ifMatch"] or (op._options["ifAbsent"] and not needs_document))
 
@@ -122,13 +136,15 @@ def run(sender: Sender, function: Callable[[Transaction], Deferred[R]], deadline
         try:
             sender.write(request, deadline, None)
             return result
-        except errors.PreconditionFailed as error:
-            conflicts += 1
-            pause = backoff(conflicts, first=0.005, most=0.2)
-            if error.op is None or not _is_outdated(ops[error.op], error) or not in_time(pause, deadline):
-                raise
         except errors.OutcomeUnknown as error:
             # The caller cannot send the same bytes again.
             error.idempotency_key, error.retryable = None, False
             raise
+        except errors.BoroughError as error:
+            is_refusal = error.outcome == "not-applied" and not error.retryable
+            if not is_refusal or (conflict := transaction._conflict(ops, error)) is None:
+                raise
+        conflicts += 1
+        if not in_time(pause := backoff(conflicts, first=0.005, most=0.2), deadline):
+            raise conflict
         sleep(pause)
