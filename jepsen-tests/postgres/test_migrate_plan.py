@@ -73,15 +73,20 @@ def test_the_plan_names_rules_wherever_they_are(migration: Migration) -> None:
     plan = migration.plan(f"""{PARTITIONED} CREATE EXTENSION citext; CREATE TYPE mood AS ENUM ('fine');
         CREATE UNIQUE INDEX only_low ON low (n); ALTER TABLE high ADD CONSTRAINT only_high CHECK (n > 0);
         CREATE INDEX everywhere ON parts (n); ALTER TABLE parts ADD CONSTRAINT odd CHECK (n % 2 = 1) NOT VALID;
-        CREATE TABLE t (code citext PRIMARY KEY, name varchar(9) NOT NULL, mood mood, part int REFERENCES parts);
+        CREATE TABLE t (code citext PRIMARY KEY, name varchar(9) NOT NULL, mood mood, part int REFERENCES parts,
+                        twice int NOT NULL GENERATED ALWAYS AS (part * 2) STORED);
+        CREATE TABLE few (id int PRIMARY KEY, m int) PARTITION BY LIST (id);
+        CREATE TABLE first PARTITION OF few (m NOT NULL) FOR VALUES IN (1);
         CREATE FUNCTION one() RETURNS int RETURN 1; CREATE PUBLICATION outbound FOR TABLE t""")
     for feature in ["unique index only_low of partition", "check only_high of partition", "check odd",
                     "the limits of name character varying(9), mood", "foreign key t_part_fkey of public.t",
-                    "function public.one", "extension citext", "publication outbound"]:
+                    "function public.one", "extension citext", "publication outbound",
+                    "NOT NULL of m of partition", "formula of twice (it is NOT NULL"]:
         assert plan.count(f"Not carried over: {feature}") == 1, plan
     assert plan.count("odd is NOT VALID") == plan.count("Not carried over: function") == 1
     assert "Not carried over: index" not in plan
     assert "column code: keys are case-sensitive" in plan
+    assert "fits no partition cannot go back" in plan
 
 
 def test_indexes_follow_their_collation_and_have_no_twins(migration: Migration) -> None:

@@ -9,6 +9,7 @@ import psycopg
 from cluster import call
 from migration import Migration
 from servers import Borough, Database, wait_until
+from sinks import backlog
 
 TIMES = ["2019-12-31", "2020-01-01", "2020-01-02", "infinity", "-infinity", "0044-03-15 BC", "12026-01-01"]
 NUMBERS = ["-1.5", "0", "0.1", "7", "NaN", "Infinity", "-Infinity"]
@@ -67,6 +68,9 @@ def test_rules_agree_with_their_constraints(migration: Migration, database: Data
                 except psycopg.errors.IntegrityError:
                     expected = [422]
                 assert put(borough, "t/1", document) in expected, (name, value)
+    # A value of another type is unequal to every constant, but PostgreSQL converts it first.
+    for fields in [{"required": 7}, {"mood": 7}, {"small": "1"}]:
+        assert put(borough, "t/1", json.dumps({"required": "a", **fields})) == 422, fields
 
 
 def test_partial_unique_indexes_are_kept(migration: Migration, database: Database, borough: Borough) -> None:
@@ -87,6 +91,28 @@ def test_partial_unique_indexes_are_kept(migration: Migration, database: Databas
         assert put(borough, "users/300", json.dumps({"is_sso": False, **fields})) == 409, fields
     exempt = {"is_sso": True, "email": "u1", "token": "123", "nick": " ", "at": same_time}
     assert put(borough, "users/300", json.dumps(exempt)) == 201
+
+
+def test_a_key_column_that_a_unique_index_uses_is_required(migration: Migration) -> None:
+    plan = migration.plan("""CREATE TABLE members (org int, usr int, role text, PRIMARY KEY (org, usr));
+        CREATE UNIQUE INDEX ON members (org) WHERE role = 'owner';
+        CREATE TABLE pairs (a int, b int UNIQUE, PRIMARY KEY (a, b)); CREATE INDEX ON pairs (a);
+        CREATE TABLE tested (c int, d int, n int, PRIMARY KEY (c, d), UNIQUE (d, c, n));
+        CREATE UNIQUE INDEX ON tested (n) WHERE c > 0""")
+    assert sorted(re.findall(r'"not_null", # (.*)', plan)) == ["b != null", "c != null", "org != null"]
+
+
+def test_a_timestamp_goes_back_in_utc(migration: Migration, database: Database, borough: Borough) -> None:
+    migration.follow("""CREATE DOMAIN moment AS timestamp(3);
+        CREATE TABLE t (id int PRIMARY KEY, a timestamp, b timestamp[], c moment, d moment[])""")
+    sinks = borough.directory / "sinks.toml"
+    sinks.write_text(migration.run("cutover").stdout)
+    time = "2021-01-01T12:00:00+02:00"
+    assert put(borough, "t/1", json.dumps({"id": 1, "a": time, "b": [time], "c": time, "d": [time]})) == 201
+    borough.start("sink", "run", "--config", sinks)
+    wait_until(lambda: not backlog(borough, "shop.t") and database.sql("SELECT id FROM t"))
+    migration.run("abort", "--go-back")
+    assert database.value("SELECT '2021-01-01 10:00' = ALL (ARRAY[a, b[1], c, d[1]]::timestamp[]) FROM t")
 
 
 def test_what_has_no_exact_translation_is_named(migration: Migration) -> None:

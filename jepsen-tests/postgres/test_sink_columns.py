@@ -38,13 +38,14 @@ def test_json_null_is_kept_where_a_check_refuses_sql_null(borough: Borough, data
     database.sql("""CREATE DOMAIN filled AS jsonb CHECK (VALUE IS NOT NULL); CREATE DOMAIN nested AS filled;
         CREATE DOMAIN short AS json CHECK (length(VALUE::text) < 9 AND VALUE IS NOT NULL);
         CREATE DOMAIN loose AS jsonb CHECK (VALUE IS NOT NULL OR true);
-        CREATE TABLE t (id int PRIMARY KEY, a filled, b nested, c short, d jsonb CHECK (d IS NOT NULL), e loose);
-        INSERT INTO t VALUES (1, '1', '1', '1', '1', '1')""")
+        CREATE TABLE t (id int PRIMARY KEY, a filled, b nested, c short, d jsonb CHECK (d IS NOT NULL),
+            f jsonb CHECK (NOT (f IS NULL)), e loose);
+        INSERT INTO t VALUES (1, '1', '1', '1', '1', '1', '1')""")
     subscribe(borough, "t")
     start(borough, sink(database.url, "t", "columns"))
-    write(borough, "t", [(1, dict.fromkeys("abcde")), (2, {})])
+    write(borough, "t", [(1, dict.fromkeys("abcdef")), (2, {})])
     drain(borough, "t")
-    assert database.sql("SELECT t::text FROM t ORDER BY id") == [(f"({n},null,null,null,null,)",) for n in (1, 2)]
+    assert database.sql("SELECT t::text FROM t ORDER BY id") == [(f"({n},{'null,' * 5})",) for n in (1, 2)]
 
 
 def test_foreign_keys_and_triggers_do_not_fire(borough: Borough, database: Database) -> None:

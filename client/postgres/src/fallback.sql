@@ -15,8 +15,9 @@ FROM pg_attribute JOIN pg_type t ON t.oid = atttypid LEFT JOIN pg_attrdef d ON (
         SELECT conbin, conrelid, 'VALUE' FROM pg_constraint WHERE contypid = ANY (ARRAY(SELECT oid FROM types WHERE typbasetype <> 0))
         UNION ALL SELECT conbin, conrelid, quote_ident(attname) FROM pg_constraint WHERE conrelid = attrelid AND attnum = ANY (conkey)
       ) checks (tree, relation, subject)
-      WHERE tree::text ~ '^.(NULLTEST|BOOLEXPR :boolop and) '
-        AND subject || ' IS NOT NULL' = ANY (string_to_array(pg_get_expr(tree, relation, true), ' AND '))
+      WHERE tree::text ~ '^.(NULLTEST|BOOLEXPR :boolop (and|not :args ..NULLTEST)) '
+        AND ARRAY[subject || ' IS NOT NULL', 'NOT ' || subject || ' IS NULL']
+          && string_to_array(pg_get_expr(tree, relation, true), ' AND ')
     ) AS is_strict FROM types) domains,
   LATERAL (SELECT base IN ('json'::regtype, 'jsonb'::regtype) AS is_json, coalesce(adbin, typdefaultbin) AS tree) own,
   LATERAL (

@@ -93,9 +93,10 @@ impl Declared {
 
     pub(super) fn rules(&self, table: &Table) -> Vec<Rule> {
         let Table { mapping, shape, .. } = table;
-        // A document can leave its key's columns out.
-        let required =
-            shape.columns.iter().filter(|column| column.required && !mapping.key.contains(&column.name));
+        // A document can leave its key's columns out, which must not get it past a unique index.
+        let required = shape.columns.iter().filter(|column| {
+            column.required && (!mapping.key.contains(&column.name) || self.decides_uniqueness(table, column))
+        });
         let (testable, others): (Vec<&Column>, Vec<&Column>) =
             required.partition(|column| column.tells_null());
         let mut rules: Vec<Rule> = Vec::new();
@@ -120,6 +121,17 @@ impl Declared {
             add("not_null_json", origin(&others), None);
         }
         rules
+    }
+
+    /// Whether a unique index that the key does not imply has the column, or tests it in its `WHERE`.
+    fn decides_uniqueness(&self, table: &Table, column: &Column) -> bool {
+        let is_implied = |index: &Index| table.mapping.key.iter().all(|name| index.columns.contains(name));
+        table.shape.indexes.iter().filter(|index| index.unique && !is_implied(index)).any(|index| {
+            let Ok(coverage) = self.coverage(table, index) else { return false };
+            let predicate = self.indexes.get(&index.name).and_then(|(_, sql)| Sql::parse(sql.as_deref()?));
+            coverage.columns.iter().any(|(name, _)| *name == column.name)
+                || predicate.is_some_and(|sql| sql.uses(&column.name))
+        })
     }
 
     /// # Errors

@@ -45,6 +45,15 @@ impl Sql {
         let Self::Apply(name, arguments) = self else { return None };
         arguments.first().filter(|_| *name == function)
     }
+
+    pub fn uses(&self, column: &str) -> bool {
+        match self {
+            Self::Column(name) => name == column,
+            Self::Constant(_) => false,
+            Self::Cast(inner, _) => inner.uses(column),
+            Self::Apply(_, operands) => operands.iter().any(|operand| operand.uses(column)),
+        }
+    }
 }
 
 /// The text that is left.

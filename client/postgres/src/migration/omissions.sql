@@ -21,8 +21,15 @@ WITH parts AS (
     FROM constraints c JOIN parts p ON p.oid = confrelid WHERE p.root <> c.root
   UNION SELECT root, true, format('WITHOUT OVERLAPS of %I on %s', conname, root_name)
     FROM constraints WHERE has_period AND contype IN ('p', 'u')
-  UNION SELECT root, false, format('%s of %I', CASE attgenerated WHEN '' THEN 'default' ELSE 'formula' END, attname)
+  UNION SELECT root, false, format('%s of %I%s', CASE attgenerated WHEN '' THEN 'default' ELSE 'formula' END, attname,
+      CASE WHEN attgenerated <> '' AND attnotnull THEN ' (it is NOT NULL, so the application must compute and write it)' END)
     FROM columns WHERE atthasdef OR attidentity <> ''
+  UNION SELECT root, false, format('NOT NULL of %I%s', a.attname, place)
+    FROM parts p JOIN pg_inherits ON inhrelid = p.oid JOIN pg_attribute a ON a.attrelid = p.oid
+      JOIN pg_attribute parent ON parent.attrelid = inhparent AND parent.attname = a.attname
+    WHERE place IS NOT NULL AND a.attnotnull AND NOT parent.attnotnull
+  UNION SELECT root, false, 'the bounds of the partitions (a document whose key fits no partition cannot go back)'
+    FROM parts p JOIN pg_partitioned_table ON partrelid = p.oid WHERE partdefid = 0
   UNION SELECT root, false, 'the limits of '
       || string_agg(format('%I %s', attname, format_type(atttypid, atttypmod)), ', ' ORDER BY attnum)
     FROM columns JOIN pg_type t ON t.oid = atttypid WHERE atttypmod <> -1 OR typtype IN ('d', 'e') GROUP BY root
