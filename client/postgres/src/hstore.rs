@@ -52,9 +52,9 @@ impl Hstores {
 
     /// Whether the column has an `hstore` in it.
     pub(crate) fn has(&self, column: &str) -> bool {
-        self.members.get(column).is_some_and(|inner| {
-            inner.is_hstore() || inner.members.keys().any(|member| inner.has(member))
-        })
+        self.members
+            .get(column)
+            .is_some_and(|inner| inner.is_hstore() || inner.members.keys().any(|member| inner.has(member)))
     }
 
     fn is_hstore(&self) -> bool {
@@ -133,7 +133,8 @@ mod tests {
     fn a_timestamp_with_an_offset_becomes_utc() {
         let mut hstores = Hstores::default();
         hstores.add(vec!["a".to_owned()], true);
-        let row = r#"{"a":["2021-01-01T12:00:00+02:00","2021-01-01 12:00","infinity"],"b":"2021-01-01T12:00Z"}"#;
+        let row =
+            r#"{"a":["2021-01-01T12:00:00+02:00","2021-01-01 12:00","infinity"],"b":"2021-01-01T12:00Z"}"#;
         let expected = row.replace("12:00:00+02:00", "10:00:00");
         assert_eq!(hstores.convert_members(row).unwrap(), expected);
         assert!(!hstores.has("a"));

@@ -168,7 +168,9 @@ impl<'a> Translator<'a> {
     fn with_null(&self, field: &Field<'_>, (term, holds_for_null): Test) -> Term {
         // What holds for null also holds for a value of another type, which PostgreSQL converts before it checks.
         let (term, holds_for_null) = match field.has_type() {
-            Some(has_type) if holds_for_null && self.usage == Usage::Check => (join("AND", [has_type, term]), false),
+            Some(has_type) if holds_for_null && self.usage == Usage::Check => {
+                (join("AND", [has_type, term]), false)
+            }
             Some(_) | None => (term, holds_for_null),
         };
         // A document can leave its key's columns out, which must not get it past a check.
@@ -229,9 +231,10 @@ impl Field<'_> {
     fn has_type(&self) -> Option<Term> {
         Some(match self.kind {
             Kind::Integer => self.test("IS", "NUMBER"),
-            Kind::Decimal | Kind::Real | Kind::Double => {
-                join("OR", [self.test("IS", "NUMBER"), self.test("IN", r#"("-Infinity", "Infinity", "NaN")"#)])
-            }
+            Kind::Decimal | Kind::Real | Kind::Double => join(
+                "OR",
+                [self.test("IS", "NUMBER"), self.test("IN", r#"("-Infinity", "Infinity", "NaN")"#)],
+            ),
             Kind::Boolean => self.test("IS", "BOOLEAN"),
             Kind::Time | Kind::Text | Kind::Label => self.test("IS", "STRING"),
             Kind::Other => return None,

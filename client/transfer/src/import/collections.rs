@@ -129,9 +129,8 @@ async fn prepare_options(
     if !indexes.is_empty() {
         for existing in client.admin().indexes(name).await? {
             ensure!(
-                indexes
-                    .iter()
-                    .all(|index| index.name != existing.name || index.definition.is_same_as(&existing.definition())),
+                indexes.iter().all(|index| index.name != existing.name
+                    || index.definition.is_same_as(&existing.definition())),
                 "index {} of {name} has another definition than in the export: delete the index first",
                 existing.name
             );

@@ -35,7 +35,10 @@ pub async fn restore(
             continue;
         }
         let index = found?;
-        ensure!(index.definition().is_same_as(definition), "{title} has another definition than in the export");
+        ensure!(
+            index.definition().is_same_as(definition),
+            "{title} has another definition than in the export"
+        );
         for warning in &index.warnings {
             report.note(&format!("warning: {warning}"));
         }

@@ -86,10 +86,13 @@ indexes.i = { fields = [{ field = "s" }], where = "n = 1" }
 indexes.t = { fields = [{ field = "tags", array = true }] }
 "#;
     let current = read::parse(text, false).unwrap();
-    let make = |file: &str| plan::make(&read::parse(file, false).unwrap(), &current, &Usage::default(), false);
+    let make =
+        |file: &str| plan::make(&read::parse(file, false).unwrap(), &current, &Usage::default(), false);
     assert!(make(&text.replace("n = 1", "n=1")).unwrap().steps.is_empty());
     assert!(make(&text.replace("n = 1", "n = 2")).is_err());
-    for line in ["rules = { r = 'tags = 1' }", "indexes.j = { fields = [{ field = 's' }], where = 'tags = 1' }"] {
+    for line in
+        ["rules = { r = 'tags = 1' }", "indexes.j = { fields = [{ field = 's' }], where = 'tags = 1' }"]
+    {
         let error = make(&format!("{text}{line}")).unwrap_err().to_string();
         assert!(error.contains("tags:VALUE"), "{error}");
     }

@@ -192,7 +192,10 @@ fn advice_never_names_an_index_that_exists() {
     for advice in [
         posted(&map, filter, "", false).unwrap_err().detail.clone(),
         posted(&map, filter, "", true).unwrap().advice.unwrap(),
-        UrlPlan::new(&map, &wire::CollectionInfo::default(), None, (filter, "", &[])).unwrap_err().detail.clone(),
+        UrlPlan::new(&map, &wire::CollectionInfo::default(), None, (filter, "", &[]))
+            .unwrap_err()
+            .detail
+            .clone(),
     ] {
         assert!(advice.contains("/indexes/byEmail3 "), "{advice}");
     }

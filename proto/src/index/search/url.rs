@@ -86,8 +86,13 @@ impl UrlPlan {
     }
 
     /// For a count that no index serves: reads by key, if `filter` lists the ids that can match.
-    pub fn counting_by_key(map: &ClusterMap, collection: &wire::CollectionInfo, filter: &str) -> Option<Self> {
-        let request = QueryRequest { filter: Some(filter.to_owned()), scan: Some(true), ..Default::default() };
+    pub fn counting_by_key(
+        map: &ClusterMap,
+        collection: &wire::CollectionInfo,
+        filter: &str,
+    ) -> Option<Self> {
+        let request =
+            QueryRequest { filter: Some(filter.to_owned()), scan: Some(true), ..Default::default() };
         let selection = Search::new(request).ok()?.plan(map, collection, None).ok()?;
         selection.ids.is_some().then(|| Self::Selection(Box::new(selection)))
     }
