@@ -1,7 +1,7 @@
 /** Batches of any length, transactions, and `deleteAll`: the calls that cover many documents. */
 
 import type { Call, Core } from "./call.js";
-import { BoroughError, fromProblem, invalid, isFinal } from "./error.js";
+import { BoroughError, fromProblem, invalid, isFinal, isRetryable } from "./error.js";
 import { isObject, stringifyJson } from "./json.js";
 import { batchText, checkOps, toResult, type Op } from "./op.js";
 import { checkOptions, EXPIRY, GUARDS, KEYED, READ } from "./options.js";
@@ -33,7 +33,7 @@ export class BatchError extends BoroughError {
   }
 
   override get retryable(): boolean {
-    return this.results.some((result) => result instanceof BoroughError && result.retryable);
+    return this.results.some(isRetryable);
   }
 }
 
@@ -89,7 +89,7 @@ export async function batchGet(core: Core, ops: readonly Op[], options?: ReadOpt
   return parts.flat();
 }
 
-const documentOf = ({ collection, key }: Op) => JSON.stringify([collection, key]);
+export const documentOf = ({ collection, key }: Op) => JSON.stringify([collection, key]);
 
 /** The writes of one request. */
 interface Part {
@@ -161,8 +161,7 @@ async function writePart(call: Call, part: Part, key: string | undefined): Promi
         item.unknown = outcome === "unknown";
       }
     }
-    const retry = ({ result }: { result: unknown }) =>
-      result instanceof BoroughError && result.retryable && result.code !== "internal";
+    const retry = ({ result }: { result: unknown }) => isRetryable(result) && result.code !== "internal";
     again = Array.isArray(answer) && items.some(retry) && (await call.pause());
   }
   return items.map(({ result }) => result);

@@ -61,11 +61,13 @@ export class Cache {
   readonly #writes = new Map<string, number>();
   /** No other write ended after this. */
   #forgotten = -Infinity;
+  readonly #bytesMax: number;
+  readonly #entriesMax: number;
 
-  constructor(
-    readonly bytesMax: number,
-    readonly entriesMax: number,
-  ) {}
+  constructor(bytesMax: number, entriesMax: number) {
+    this.#bytesMax = bytesMax;
+    this.#entriesMax = entriesMax;
+  }
 
   lookUp(token: string | undefined, scope: Scope, boundMs: number): Lookup {
     const [now, wall, name] = [performance.now(), Date.now(), nameOf(scope)];
@@ -96,12 +98,12 @@ export class Cache {
     if (!found) return;
     // A string takes up to two bytes for each unit.
     const bytes = ENTRY_BYTES + 2 * (found.text.length + key.length);
-    if (bytes > this.bytesMax) return;
+    if (bytes > this.#bytesMax) return;
     // This machine's clock may be behind the cluster's. `Date` is rounded down to seconds.
     const lifetimeMs = found.expires - Math.max(stamp.sentWall, Date.parse(date ?? "") + 1000 || 0);
     this.#entries.set(key, { ...stamp, ...found, bytes, lifetimeMs });
     this.#bytes += bytes;
-    while (this.#bytes > this.bytesMax || this.#entries.size > this.entriesMax) {
+    while (this.#bytes > this.#bytesMax || this.#entries.size > this.#entriesMax) {
       this.#bytes -= shift(this.#entries).bytes;
     }
   }

@@ -4,7 +4,7 @@ import { aggregate, type AggregateOptions, type Group, type GroupBy, type Select
 import { batchGet, deleteAll, writeAll } from "./batch.js";
 import type { Cache } from "./cache.js";
 import type { Call, Core } from "./call.js";
-import { BoroughError, invalid, isBoroughError } from "./error.js";
+import { BoroughError, invalid, isBoroughError, notFound } from "./error.js";
 import { filterText, needsQuery, type Filter } from "./filter.js";
 import { isObject, parseJson, randomKey, stringifyJson } from "./json.js";
 import { deleteMany, updateMany, type ManyOptions } from "./many.js";
@@ -24,7 +24,7 @@ const UNAPPLIED = [...GUARDS, ...EXPIRY, "orCreate"];
 const GET_OPTIONS: OptionNames = [[...READ, "refreshAheadMs", "stored"]];
 const CREATE_OPTIONS: OptionNames = [[...KEYED, "ttlMs", "ifAbsent"], UNAPPLIED];
 const WRITE_OPTIONS: OptionNames = [[...KEYED, "ttlMs", "ifMatch", "ifAbsent"], UNAPPLIED];
-const MODIFY_OPTIONS: OptionNames = [[...CALL, "ttlMs", "orCreate"], UNAPPLIED];
+const MODIFY_OPTIONS: OptionNames = [[...CALL, "ttlMs", "orCreate"], [...UNAPPLIED, "idempotencyKey"]];
 const DELETE_OPTIONS: OptionNames = [[...KEYED, "ifMatch", "ifAbsent", "ifExists"], GUARDS];
 
 /** `Omit` alone keeps only the fields that all members of a union have. */
@@ -261,7 +261,7 @@ export class Collection<T> {
       headers: readHeaders(options),
       decode({ body }) {
         expect(isObject(body) && typeof body.bytes === "number");
-        return { ...body, bytes: body.bytes };
+        return body as unknown as Size;
       },
     });
   }
@@ -269,6 +269,11 @@ export class Collection<T> {
   /** Follows the collection's changes. Every write after this resolves is included. */
   watch(options?: WatchOptions): Promise<Watch<T>> {
     return watch(this.#core, this.name, options);
+  }
+
+  /** @internal The latest version as it is stored. */
+  getText(call: Call, key: KeyParts): Promise<Doc<string> | null> {
+    return this.#get<string>(call, key, "?view=stored", { "cache-control": "no-cache" }, ({ text }) => text);
   }
 
   #path({ id, sort }: KeyParts): string {
@@ -354,24 +359,17 @@ export class Collection<T> {
     change: (current: T) => T | Promise<T>,
     options: WriteOptions & ModifyOptions<T>,
   ): Promise<Written & Doc<T>> {
-    const { orCreate, ttlMs, idempotencyKey, ifMatch, ifAbsent } = options;
-    if ((idempotencyKey ?? ifMatch ?? ifAbsent) !== undefined) {
-      throw invalid("an update with a function chooses its own keys and preconditions");
-    }
+    const { orCreate, ttlMs } = options;
     checkOptions("an update with a function", options, MODIFY_OPTIONS);
     const call = readCall(this.#core, `update ${this.name}`, options);
     const { revive } = this.#core;
     for (;;) {
       [call.key, call.unknown] = [undefined, false];
-      const headers = { "cache-control": "no-cache" };
-      const old = await this.#get<string>(call, key, "?view=stored", headers, ({ text }) => text);
+      const old = await this.getText(call, key);
       const read = old && opened(old.data, revive, key);
       // `change` may modify its argument, and may run again.
       const start = read ? (read.data as T) : copyOf(orCreate);
-      if (start === undefined) {
-        const message = `${call.operation}: there is no such document`;
-        throw new BoroughError("document-not-found", message, { status: 404 });
-      }
+      if (start === undefined) throw notFound(call.operation);
       const data = checkDocument(await call.within(change(start)));
       const document = read ? read.rewritten(data as Data) : data;
       [call.key, call.unknown] = [randomKey(), false];

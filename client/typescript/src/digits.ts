@@ -3,6 +3,7 @@
 import { invalid } from "./error.js";
 import { isObject, Spelling } from "./json.js";
 import type { Data } from "./types.js";
+import { getterOf } from "./values.js";
 
 type StoredNumber = Spelling | number;
 
@@ -23,6 +24,9 @@ const sources = new WeakMap<object, unknown>();
 /** A member that `{ ...element }` copies and JSON leaves out. Its value is a key of `sources`. */
 const ORIGIN = Symbol("stored digits");
 
+/** A program does not arrive by chance at a stored number that reads with this many digits. */
+const TELLING_DIGITS = 15;
+
 const isNumber = (stored: unknown) => typeof stored === "number" || stored instanceof Spelling;
 const textOf = (number: StoredNumber) => (number instanceof Spelling ? number.text : `${number}`);
 const step = (parent: unknown, name: string) => (Array.isArray(parent) ? "[]" : JSON.stringify(name));
@@ -34,17 +38,18 @@ function exact(number: StoredNumber): string {
   return digits && Number(text) === 0 ? text : digits;
 }
 
-function numbersOf(elements: unknown[], taken?: Set<unknown>): Map<string, Alike> {
+/** The keys are each place, alone and followed by a double. With `flat`, all numbers have one place. */
+function numbersOf(elements: unknown[], taken?: Set<unknown>, flat?: boolean): Map<string, Alike> {
   const numbers = new Map<string, Alike>();
   function collect(stored: unknown, place: string, free: boolean): void {
     if (isNumber(stored)) {
       const key = place + Number(textOf(stored));
       const alike = numbers.get(key) ?? { all: [], free: [], used: 0 };
-      numbers.set(key, alike);
+      numbers.set(key, alike).set(place, alike);
       alike.all.push(stored);
       if (free) alike.free.push(stored);
     } else if (typeof stored === "object" && stored !== null) {
-      for (const [name, member] of Object.entries(stored)) collect(member, place + step(stored, name), free);
+      for (const [name, member] of Object.entries(stored)) collect(member, flat ? "" : place + step(stored, name), free);
     }
   }
   for (const element of elements) collect(element, "", !taken?.has(element));
@@ -52,6 +57,7 @@ function numbersOf(elements: unknown[], taken?: Set<unknown>): Map<string, Alike
 }
 
 const vary = (all: StoredNumber[], by: (number: StoredNumber) => string) => new Set(all.map(by)).size > 1;
+const differ = (alike: Alike) => (alike.differ ??= vary(alike.all, exact));
 
 /** Notes the stored form of what a program is about to get. Only elements with look-alike numbers show a trace of it. */
 export function remember(value: unknown, stored: unknown): void {
@@ -66,7 +72,7 @@ export function remember(value: unknown, stored: unknown): void {
     const get = () => element;
     sources.set(get, stored[at]);
     if (isObject(element)) Object.assign(element, { [ORIGIN]: get });
-    if (alike && (alike.differ ??= vary(alike.all, exact))) {
+    if (alike && differ(alike)) {
       // Only a setter shows that `reverse` or `sort` has swapped two equal doubles.
       const set = (next: unknown) => Object.defineProperty(value, at, { value: next, writable: true });
       Object.defineProperty(value, at, { get, set });
@@ -78,39 +84,44 @@ function sourceOf(own: unknown): unknown {
   return sources.get(own as object) ?? sources.get((own as Record<symbol, object> | undefined)?.[ORIGIN] as object);
 }
 
-function fromPool([numbers, place]: Pool, value: number, path: string): StoredNumber {
-  const alike = numbers.get(place + value);
-  const [first] = alike?.free ?? [];
-  if (!alike || first === undefined) return value;
-  const next = alike.free[alike.used++];
-  if ((alike.differ ??= vary(alike.all, exact)) || (next === undefined && vary([first, value], exact))) {
-    throw invalid(`cannot tell which stored digits belong to ${path}; change the array in place`, path);
-  }
-  return next ?? value;
-}
+/** `json`, which is that of the program's `changed`, with the stored digits of each number that comes from `document`. */
+export function withDigits(document: unknown, json: unknown, changed: unknown): unknown {
+  const everywhere = numbersOf([document], undefined, true);
 
-/** `value`, which is the JSON of the program's `own`, with the stored digits of each number that is the same as before. */
-export function withDigits(before: unknown, value: unknown, own: unknown, path = "", outer?: Pool): unknown {
-  const known = sourceOf(own);
-  const [stored, pool] = known ? [known] : [before, outer];
-  if (typeof value === "number") {
-    if (pool) return fromPool(pool, value, path);
-    return stored instanceof Spelling && stored.toJSON() === value ? stored : value;
+  function digitsOf(stored: unknown, value: number, path: string, pool?: Pool): StoredNumber {
+    const near = pool?.[0].get(pool[1] + value);
+    const next = near?.free[near.used++];
+    if (!pool && isNumber(stored) && Number(textOf(stored)) === value) return stored;
+    if (near && next !== undefined && !differ(near)) return next;
+    // It is new, or was moved or copied from elsewhere. An integer in the place of another number is new, as a count is.
+    const far = everywhere.get(`${value}`);
+    if (!far || (!near && Number.isSafeInteger(value) && (pool ? pool[0].has(pool[1]) : isNumber(stored)))) return value;
+    const [first = value] = far.all;
+    if (!differ(far)) {
+      if (exact(first) === exact(value)) return value;
+      if (exact(value).length >= TELLING_DIGITS) return first;
+    }
+    throw invalid(`cannot tell which stored digits belong to ${path}; change it in place`, path);
   }
-  const ownAt = (name: string | number) => (own as Data | null | undefined)?.[name];
-  const inner = (name: string): Pool | undefined => pool && [pool[0], pool[1] + step(value, name)];
-  if (Array.isArray(value)) {
-    const origins = value.map((_, at) => {
-      const { get } = (Object.getOwnPropertyDescriptor(own ?? {}, at) ?? {}) as { get?: object };
-      return sourceOf(get) ?? sourceOf(ownAt(at));
-    });
-    const elements = inner("") ?? [numbersOf(Array.isArray(stored) ? stored : [], new Set(origins)), ""];
-    return value.map((element, at) =>
-      withDigits(origins[at], element, ownAt(at), `${path}[${at}]`, origins[at] === undefined ? elements : undefined),
-    );
+
+  function walk(before: unknown, value: unknown, own: unknown, path: string, outer?: Pool): unknown {
+    const known = sourceOf(own);
+    const [stored, pool] = known ? [known] : [before, outer];
+    if (typeof value === "number") return digitsOf(stored, value, path, pool);
+    const ownAt = (name: string | number) => (own as Data | null | undefined)?.[name];
+    const inner = (name: string): Pool | undefined => pool && [pool[0], pool[1] + step(value, name)];
+    if (Array.isArray(value)) {
+      const origins = value.map((_, at) => sourceOf(getterOf(own, at)) ?? sourceOf(ownAt(at)));
+      const elements = inner("") ?? [numbersOf(Array.isArray(stored) ? stored : [], new Set(origins)), ""];
+      return value.map((element, at) =>
+        walk(origins[at], element, ownAt(at), `${path}[${at}]`, origins[at] === undefined ? elements : undefined),
+      );
+    }
+    if (!isObject(value)) return value;
+    const old = isObject(stored) ? stored : {};
+    const member = (name: string) => walk(old[name], value[name], ownAt(name), path ? `${path}.${name}` : name, inner(name));
+    return Object.fromEntries(Object.keys(value).map((name) => [name, member(name)]));
   }
-  if (!isObject(value)) return value;
-  const old = isObject(stored) ? stored : {};
-  const member = (name: string) => withDigits(old[name], value[name], ownAt(name), path ? `${path}.${name}` : name, inner(name));
-  return Object.fromEntries(Object.keys(value).map((name) => [name, member(name)]));
+
+  return walk(document, json, changed, "");
 }

@@ -96,8 +96,16 @@ export function isBoroughError(error: unknown, ...codes: ErrorCode[]): boolean {
   return error instanceof BoroughError && (codes.length === 0 || codes.includes(error.code));
 }
 
+export function isRetryable(error: unknown): error is BoroughError {
+  return error instanceof BoroughError && error.retryable;
+}
+
 export function invalid(message: string, field?: string): BoroughError {
   return new BoroughError("invalid-argument", message, { field: field || undefined });
+}
+
+export function notFound(operation: string): BoroughError {
+  return new BoroughError("document-not-found", `${operation}: there is no such document`, { status: 404 });
 }
 
 const PREFIX = "urn:borough:problem:";

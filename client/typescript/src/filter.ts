@@ -4,7 +4,7 @@
  */
 
 import { invalid } from "./error.js";
-import { isObject, stringifyJson } from "./json.js";
+import { stringifyJson } from "./json.js";
 import { checkOptions } from "./options.js";
 import type { At, DottedPath, Path } from "./types.js";
 import { kindOf } from "./values.js";
@@ -128,9 +128,7 @@ const NEVER = "id IN ()";
 
 function plainEntries(value: unknown, what: string): [string, unknown][] {
   // A Map or a promise has no entries, and would otherwise match every document.
-  if (isObject(value) && Object.prototype.toString.call(value) === "[object Object]") {
-    return Object.entries(value);
-  }
+  if (kindOf(value) === "Object") return Object.entries(value as object);
   throw invalid(`${what} must be a plain object`);
 }
 

@@ -57,6 +57,11 @@ export function parseExact(text: string): unknown {
   return parseMarked(text, (token) => isLarge(token) || (token[0] !== '"' && token !== `${Number(token)}`));
 }
 
+/** A copy with the same JSON, which later changes to `value` do not reach. */
+export function snapshot(value: unknown): unknown {
+  return parseExact(stringifyJson(value));
+}
+
 /** Like `JSON.stringify`, but writes a `bigint`, and refuses values that it would silently lose. */
 export function stringifyJson(root: unknown): string {
   return stringifyAt("", root);

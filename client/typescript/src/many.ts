@@ -1,9 +1,10 @@
 /** Writes by filter: pages of keys, and batches that change only the documents that still match. */
 
-import { transact, writeAll } from "./batch.js";
+import { documentOf, transact, writeAll } from "./batch.js";
 import type { Core } from "./call.js";
 import { BoroughError, invalid, isBoroughError } from "./error.js";
-import { and, conditionText, type Filter } from "./filter.js";
+import { and, conditionText, filterText, type Filter } from "./filter.js";
+import { snapshot } from "./json.js";
 import { changesBody, Op, tailsOf } from "./op.js";
 import { CALL, checkOptions, EXPIRY, GUARDS } from "./options.js";
 import { query, SELECTORS } from "./query.js";
@@ -30,12 +31,12 @@ type Write = (key: KeyParts, guard: { ifMatch: string } | { if: string }) => Op;
 export function updateMany<T>(core: Core, name: string, where: Filter<T>, changes: Changes<T>, options: ManyOptions & Ttl = {}) {
   checkOptions("updateMany", options, [[...TAKEN, "ttlMs"], [...REFUSED, ...EXPIRY, "orCreate"]]);
   const { if: own, ...body } = changesBody(changes);
-  if (body.orCreate) throw invalid("updateMany takes no option `orCreate`", "orCreate");
+  checkOptions("updateMany", body, [[], ["orCreate"]]);
   // Their guard's failure would look like a document that no longer matches.
   if (tailsOf(body.merge).length > 0) throw invalid("a merge cannot shorten a typed array; use `set`", "merge");
-  const ttl = ttlText(options.ttlMs);
+  const [value, ttl] = [snapshot(body), ttlText(options.ttlMs)];
   const filter = own === undefined ? where : and<T>(where, changes.if as Filter<T>);
-  return writeMany(core, name, filter, options, (key, guard) => new Op(name, key, "update", body, { ...guard, ttl }));
+  return writeMany(core, name, filter, options, (key, guard) => new Op(name, key, "update", value, { ...guard, ttl }));
 }
 
 export function deleteMany<T>(core: Core, name: string, where: Filter<T>, options: ManyOptions = {}) {
@@ -48,18 +49,20 @@ async function writeMany<T>(core: Core, name: string, where: Filter<T>, options:
   const { timeoutMs, signal, scan } = options;
   const limits = { timeoutMs, signal };
   const scope = { scan, ...("partition" in options && { partition: options.partition }) };
+  // The cluster lists everything for a query without a filter.
+  if (!(filterText(where) || scan || "partition" in scope)) throw invalid("an empty filter needs `scan` or `partition`");
   // Without the session, which would let a follower leave out recent documents.
   const keys = query({ transport: core.transport }, name, { ...limits, ...scope, where, fields: [], pageSize: PAGE_SIZE });
   // An update can move a document to a later page.
   const seen = new Set<string>();
-  const isNew = ({ id, sort }: KeyParts) => seen.size < seen.add(JSON.stringify([id, sort])).size;
+  const isNew = (op: Op) => seen.size < seen.add(documentOf(op)).size;
   const again = (key: KeyParts) =>
     transact(core, [write(key, { if: condition })], limits).catch((error: unknown) => error);
   let count = 0;
   let errors: BoroughError[] = [];
   try {
     for await (const { items } of keys.pages()) {
-      const ops = items.filter(isNew).map((item) => write(keyOf(item), { ifMatch: item.etag }));
+      const ops = items.map((item) => write(keyOf(item), { ifMatch: item.etag })).filter(isNew);
       const first = await writeAll(writeCall(core, `batchWrite ${name}`, limits), ops);
       // Only a document that has changed since the page is tested again, since a query may ignore case and `if` does not.
       const results = await Promise.all(

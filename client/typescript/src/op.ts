@@ -87,9 +87,10 @@ export function changesBody<T>(changes: Changes<T>): Record<string, unknown> {
   const { orCreate, ...body } = checkDocument(changes);
   checkOptions("orCreate", orCreate, [["document", "ttlMs"]]);
   const { ttlMs, ...start } = orCreate ?? {};
-  for (const member of ["atLeast", "atMost"] as const) {
-    for (const [field, bound] of Object.entries(body[member] ?? {})) {
-      if (bound === undefined) throw invalid(`the bound ${member}.${field} is undefined`, `${member}.${field}`);
+  for (const member of ["set", "atLeast", "atMost"] as const) {
+    for (const [field, value] of Object.entries(body[member] ?? {})) {
+      const path = `${member}.${field}`;
+      if (value === undefined) throw invalid(`${path} is undefined`, path);
     }
   }
   return {

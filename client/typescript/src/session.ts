@@ -54,6 +54,5 @@ function encode(indexes: Map<number, number>): string {
     for (; value >= 128; value = Math.floor(value / 128)) bytes.push(128 + (value % 128));
     bytes.push(value);
   }
-  const base64 = btoa(String.fromCharCode(...bytes));
-  return base64.replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
+  return btoa(String.fromCharCode(...bytes)).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
 }

@@ -3,7 +3,7 @@
 import { remember, withDigits } from "./digits.js";
 import { isObject, parseExact, parseJson, stringifyJson } from "./json.js";
 import type { Data } from "./types.js";
-import { kindOf, lossOf } from "./values.js";
+import { getterOf, kindOf, lossOf } from "./values.js";
 
 /** A collection's `revive`, without its types. */
 export type Revive = Record<string, ((stored: unknown) => unknown) | undefined> | undefined;
@@ -35,8 +35,6 @@ function seen(value: unknown): string {
 
 /** Something that is equal for as long as a revived field is unchanged, even one that JSON cannot hold. */
 function stateOf(document: Data, name: string): unknown {
-  // A field that could not be revived has a getter.
-  const { get } = (Object.getOwnPropertyDescriptor(document, name) ?? {}) as { get?: unknown };
   function replace(this: Data, name: string, value: unknown): unknown {
     const kind = kindOf(this[name]);
     if (typeof value !== "bigint" && !lossOf(this[name], value)) return value;
@@ -45,7 +43,8 @@ function stateOf(document: Data, name: string): unknown {
     throw new TypeError("its content is hidden");
   }
   try {
-    return get ?? JSON.stringify(document[name], replace);
+    // A field that could not be revived has a getter.
+    return getterOf(document, name) ?? JSON.stringify(document[name], replace);
   } catch {
     // It may have changed unseen.
     return Symbol();
@@ -89,8 +88,8 @@ export function opened(text: string, revive: Revive, key: object = {}): Opened {
 const origins = new WeakMap<object, Opened["rewritten"]>();
 
 /** The document that `text` holds. Writing this very object keeps what did not change in it. */
-export function fromStored(text: string, revive: Revive): unknown {
-  const { data, rewritten } = opened(text, revive);
+export function fromStored(text: string, revive: Revive, key?: object): unknown {
+  const { data, rewritten } = opened(text, revive, key);
   origins.set(data, rewritten);
   return data;
 }

@@ -1,40 +1,48 @@
 /** Transactions as functions: reads note their versions, writes wait, and one `:transact` checks and applies them. */
 
-import { transact } from "./batch.js";
+import { documentOf, transact } from "./batch.js";
 import type { Call, Core } from "./call.js";
 import type { Collection } from "./collection.js";
-import { BoroughError, invalid, isBoroughError } from "./error.js";
-import { Op, type Ops } from "./op.js";
+import { invalid, isBoroughError, notFound, type BoroughError } from "./error.js";
+import { snapshot } from "./json.js";
+import { Op } from "./op.js";
 import { CALL, checkOptions, EXPIRY, GUARDS } from "./options.js";
+import { fromStored } from "./stored.js";
 import { readCall } from "./transport.js";
-import type { CallOptions, Changes, Doc, Key, Patch, Ttl } from "./types.js";
-import { splitKey } from "./wire.js";
+import type { CallOptions, Changes, Doc, Key, Patch, StoredOption, Ttl } from "./types.js";
 
 /** What a transaction has done with one document. */
 interface Use {
   check: Op;
-  read?: Promise<Doc<unknown> | null>;
+  reading?: Promise<unknown>;
+  /** `null` for a document that was missing, and `undefined` for one that was not read. */
+  read?: Doc<string> | null;
   write?: Op;
 }
 
-/** The part of a call's deadline that is left for one of its requests. */
-export function remaining(call: Call): CallOptions {
-  return { timeoutMs: Math.max(call.leftMs, 1), signal: call.signal };
+/** The deadline, the key and the guards are the whole transaction's, so a method refuses all that it does not take. */
+function checkOnly(options: object | undefined, ...taken: string[]): void {
+  checkOptions("transaction", options, [taken, Object.keys(options ?? {})]);
 }
 
+function ttlOf(options?: Ttl): Ttl {
+  checkOnly(options, "ttlMs");
+  return { ttlMs: options?.ttlMs };
+}
+
+/** A copy that later changes to the program's objects do not reach. */
 function withOptions(op: Op, more: object): Op {
   const { collection, key, action, value, options, revive, unguarded } = op;
-  return new Op(collection, key, action, value, { ...options, ...more }, revive, unguarded && withOptions(unguarded, more));
+  return new Op(collection, key, action, snapshot(value), { ...options, ...more }, revive, unguarded && withOptions(unguarded, more));
 }
 
-/** `read` is `null` for a document that was missing, and `undefined` for one that was not read. */
-function toOp({ check, write }: Use, read: Doc<unknown> | null | undefined): Op {
+function toOp({ check, read, write }: Use): Op {
   const op = write ?? check;
   if (read) return withOptions(op, { ifMatch: read.etag });
   if (read === undefined) return op.action === "delete" ? withOptions(op, { ifExists: true }) : op;
   // The cluster's refusal would look like a conflict.
   if (op.action === "patch" || (op.action === "update" && !(op.value as Changes<unknown>).orCreate)) {
-    throw new BoroughError("document-not-found", "transaction: there is no such document", { status: 404 });
+    throw notFound("transaction");
   }
   return withOptions(op.action === "delete" ? check : op, { ifAbsent: true });
 }
@@ -51,48 +59,50 @@ export class Transaction {
   }
 
   /** The document or `null`. The transaction commits only if that is still so. */
-  async get<T>(collection: Collection<T>, key: Key): Promise<Doc<T> | null> {
-    const use = this.#use(collection, key);
-    return (await (use.read ??= collection.get(key, remaining(this.#call)))) as Doc<T> | null;
+  async get<T>(collection: Collection<T>, key: Key, options?: StoredOption): Promise<Doc<T> | null> {
+    checkOnly(options, "stored");
+    const use = this.#use(collection.op.check(key));
+    const { key: parts, revive } = use.check;
+    await (use.reading ??= collection.getText(this.#call, parts).then((read) => (use.read = read)));
+    return use.read ? { ...use.read, data: fromStored(use.read.data, revive, options?.stored ? {} : parts) as T } : null;
   }
 
   put<T>(collection: Collection<T>, key: Key, document: NoInfer<T>, options?: Ttl): void {
-    this.#write(collection, key, options, (op, ttl) => op.put(key, document, ttl));
+    this.#write(collection, key, collection.op.put(key, document, ttlOf(options)));
   }
 
   patch<T>(collection: Collection<T>, key: Key, patch: Patch<NoInfer<T>>, options?: Ttl): void {
-    this.#write(collection, key, options, (op, ttl) => op.patch(key, patch, ttl));
+    this.#write(collection, key, collection.op.patch(key, patch, ttlOf(options)));
   }
 
   update<T>(collection: Collection<T>, key: Key, changes: Changes<NoInfer<T>>, options?: Ttl): void {
-    this.#write(collection, key, options, (op, ttl) => op.update(key, changes, ttl));
+    this.#write(collection, key, collection.op.update(key, changes, ttlOf(options)));
   }
 
-  /** A missing document is no error. */
-  delete<T>(collection: Collection<T>, key: Key): void {
-    this.#write(collection, key, {}, (op) => op.delete(key));
+  /** A missing document is no error. To delete only one version, `get` the document first. */
+  delete<T>(collection: Collection<T>, key: Key, options?: Record<string, never>): void {
+    checkOnly(options);
+    this.#write(collection, key, collection.op.delete(key));
   }
 
-  /** @internal Returns the operations, and for each whether it checks a read. */
-  async end(): Promise<[ops: Op[], checks: boolean[]]> {
+  /** @internal */
+  async end(): Promise<Use[]> {
     this.#ended = true;
     const uses = [...this.#uses.values()];
-    const ops = await Promise.all(uses.map(async (use) => toOp(use, await use.read)));
-    return [ops, uses.map(({ read }) => read !== undefined)];
+    await Promise.all(uses.map(async ({ reading }) => reading));
+    return uses;
   }
 
-  #write<T>(collection: Collection<T>, key: Key, options: Ttl | undefined, build: (op: Ops<T>, ttl: Ttl) => Op): void {
-    checkOptions("transaction", options, [["ttlMs"], [...GUARDS, ...EXPIRY, "orCreate"]]);
-    const write = build(collection.op, { ttlMs: options?.ttlMs });
-    this.#use(collection, key).write = write;
+  #write<T>(collection: Collection<T>, key: Key, op: Op): void {
+    const write = withOptions(op, {});
+    this.#use(collection.op.check(key)).write = write;
   }
 
-  #use<T>(collection: Collection<T>, key: Key): Use {
+  #use(check: Op): Use {
     if (this.#ended) throw invalid("the transaction has ended");
-    const name = JSON.stringify([collection.name, splitKey(key)]);
-    const use = this.#uses.get(name) ?? { check: collection.op.check(key) };
-    if (use.write) throw invalid(`the transaction has already written ${collection.name}/${use.check.key.id}`);
-    this.#uses.set(name, use);
+    const use = this.#uses.get(documentOf(check)) ?? { check };
+    if (use.write) throw invalid(`the transaction has already written ${check.collection}/${check.key.id}`);
+    this.#uses.set(documentOf(check), use);
     return use;
   }
 }
@@ -101,19 +111,26 @@ export class Transaction {
 export async function transaction<R>(core: Core, work: (tx: Transaction) => R | Promise<R>, options?: CallOptions) {
   checkOptions("transaction", options, [CALL, [...GUARDS, ...EXPIRY, "idempotencyKey"]]);
   const call = readCall(core, "transaction", options);
+  const commit = (uses: Use[]) => transact(core, uses.map(toOp), { timeoutMs: Math.max(call.leftMs, 1), signal: call.signal });
   for (let conflict: BoroughError | undefined; ; ) {
     const ended = call.ended(conflict);
     if (ended) throw ended;
     const tx = new Transaction(call);
     const result = await call.within(work(tx));
-    const [ops, checks] = await tx.end();
+    const uses = await tx.end();
     try {
-      await transact(core, ops, remaining(call));
+      await commit(uses);
       return result;
     } catch (error) {
-      if (!isBoroughError(error, "precondition-failed") || error.field === "if" || !checks[error.op ?? -1]) throw error;
-      if (!(await call.pause())) throw call.timeout(error);
+      if (!isBoroughError(error) || error.outcome !== "not-applied" || error.retryable) throw error;
       conflict = error;
+      if (error.code !== "precondition-failed" || error.field === "if" || !uses[error.op ?? -1]?.reading) {
+        // The cluster names only the first fault, which may follow from a stale read.
+        const reads = uses.filter(({ read }) => read !== undefined).map((use) => ({ ...use, write: undefined }));
+        conflict = await commit(reads).then(() => error, (other: unknown) => call.fail(other as BoroughError));
+        if (conflict === error || conflict.code !== "precondition-failed") throw conflict;
+      }
+      if (!(await call.pause())) throw call.timeout(conflict);
     }
   }
 }

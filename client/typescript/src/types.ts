@@ -137,7 +137,7 @@ type Elements<T> = {
 /** Changes that the cluster applies to one document in one atomic step. */
 export interface Changes<T> {
   merge?: Patch<T>;
-  /** Replaces these fields whole. `null` is stored as `null`. */
+  /** Replaces these fields whole. `null` is stored as `null`, and `undefined` is refused. */
   set?: { [P in Path<T>]?: At<T, P> };
   add?: Amounts<T>;
   /** Bounds on the results of `add`. Past them, the code is `out-of-bounds`. An `undefined` bound is refused. */

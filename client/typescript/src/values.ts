@@ -9,6 +9,10 @@ export function isTypedArray(value: unknown): value is Uint8Array {
   return ArrayBuffer.isView(value) && kindOf(value) !== "DataView";
 }
 
+export function getterOf(owner: unknown, name: string | number): unknown {
+  return (Object.getOwnPropertyDescriptor(owner ?? {}, name) as { get?: unknown } | undefined)?.get;
+}
+
 function isPlain(value: object): boolean {
   const prototype: unknown = Object.getPrototypeOf(value);
   return prototype === null || Object.getPrototypeOf(prototype) === null;

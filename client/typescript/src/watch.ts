@@ -2,7 +2,7 @@
 
 import { onAbort } from "./abort.js";
 import { sleep, type Core } from "./call.js";
-import { BoroughError } from "./error.js";
+import { isRetryable, type BoroughError } from "./error.js";
 import { isObject } from "./json.js";
 import { CALL, checkOptions } from "./options.js";
 import { Source } from "./source.js";
@@ -53,8 +53,8 @@ export function toChange<T>(raw: unknown, revive: Revive): Change<T> {
   expect(isObject(raw) && typeof raw.id === "string");
   const event = raw as CloudEvent<T>;
   return {
-    type: event.type.slice(event.type.lastIndexOf(".") + 1),
-    collection: event.source.slice(event.source.lastIndexOf("/") + 1),
+    type: event.type.replace(/.*\./, ""),
+    collection: event.source.replace(/.*\//, ""),
     id: event.subject ?? "",
     sort: event.sortkey,
     data: revived(event.data?.document ?? null, revive),
@@ -149,7 +149,7 @@ export class Watch<T> extends Source implements AsyncIterable<Change<T>> {
         this.#batch = await this.#poll(this.#token, left.signal);
       } catch (error) {
         if (ended()) break;
-        if (!(error instanceof BoroughError && error.retryable)) throw error;
+        if (!isRetryable(error)) throw error;
         onError?.(error);
         await sleep(error.retryAfterMs ?? RETRY_PAUSE_MS, left.signal);
       } finally {

@@ -1,7 +1,7 @@
 /** The worker loop: pulls events, runs a handler on each, and keeps their leases until they are done. */
 
 import { checkTimeout, sleep } from "./call.js";
-import { BoroughError, invalid } from "./error.js";
+import { BoroughError, invalid, isRetryable } from "./error.js";
 import type { Delivery, Subscription } from "./subscription.js";
 import { RETRY_PAUSE_MS, WAIT_MS } from "./watch.js";
 
@@ -36,116 +36,8 @@ interface Lease<T> {
   delayMs?: number;
 }
 
-class Worker<T> {
-  /** The leases to extend. */
-  readonly held = new Set<Lease<T>>();
-  /** Jobs that were pulled, and are not yet acknowledged or given back. */
-  busy = 0;
-  onFree: (() => void) | undefined;
-
-  constructor(
-    readonly subscription: Subscription<T>,
-    readonly handler: (job: Job<T>) => unknown,
-    readonly leaseMs: number,
-    readonly onError: (error: unknown, job?: Job<T>) => void,
-  ) {}
-
-  report(error: unknown, job?: Job<T>): void {
-    try {
-      this.onError(error, job);
-    } catch (thrown) {
-      // A broken logger must not strand leases.
-      console.error(thrown);
-    }
-  }
-
-  /** Resolves once fewer than `jobs` are in progress. */
-  async below(jobs: number): Promise<void> {
-    while (this.busy >= jobs) await new Promise<void>((resolve) => (this.onFree = resolve));
-  }
-
-  start(deliveries: Delivery<T>[]): void {
-    const byId = new Map<string, Lease<T>[]>();
-    for (const delivery of deliveries) {
-      const lost = new AbortController();
-      const retryAfter = (delayMs: number) => void (lease.delayMs = delayMs);
-      const job = { ...delivery, signal: lost.signal, retryAfter };
-      const lease: Lease<T> = { job, lost, until: performance.now() + this.leaseMs };
-      this.held.add(lease);
-      byId.set(job.id, [...(byId.get(job.id) ?? []), lease]);
-    }
-    this.busy += deliveries.length;
-    for (const leases of byId.values()) void this.runInOrder(leases);
-  }
-
-  /** Stops at the first job that is not acknowledged, and gives it back with those after it. */
-  async runInOrder(leases: Lease<T>[]): Promise<void> {
-    while (leases[0] && (await this.runOne(leases[0]))) this.forget(leases.splice(0, 1));
-    const [first] = leases;
-    if (!first) return;
-    for (const lease of leases) this.held.delete(lease);
-    const ackIds = leases.map(({ job }) => job.ackId);
-    // Without a pause, a job that always fails would be retried as fast as the cluster can.
-    const backoffMs = Math.min(BACKOFF_MIN_MS * 2 ** (first.job.attempt - 1), BACKOFF_MAX_MS);
-    try {
-      if (first.delayMs === undefined) await this.subscription.extendLease(ackIds, backoffMs);
-      else await this.subscription.release(ackIds, { delayMs: first.delayMs });
-    } catch (error) {
-      this.report(error, first.job);
-    }
-    this.forget(leases);
-  }
-
-  async runOne(lease: Lease<T>): Promise<boolean> {
-    const { job } = lease;
-    const holds = () => !job.signal.aborted && lease.until > performance.now();
-    if (!holds()) return false;
-    try {
-      await this.handler(job);
-      for (;;) {
-        const [status] = await this.subscription.acknowledge([job.ackId]).catch(unknownIfRetryable);
-        if (status === "ok") return true;
-        if (status === "expired" || !holds()) break;
-        await sleep(RETRY_PAUSE_MS);
-      }
-      throw new BoroughError("lease-expired", "a finished job lost its lease and may run again");
-    } catch (error) {
-      this.report(error, job);
-      return false;
-    }
-  }
-
-  forget(leases: Lease<T>[]): void {
-    for (const lease of leases) this.held.delete(lease);
-    this.busy -= leases.length;
-    this.onFree?.();
-  }
-
-  async extend(): Promise<void> {
-    const sent = performance.now();
-    for (const lease of this.held) if (lease.until <= sent) this.lose(lease);
-    const leases = [...this.held];
-    const ackIds = leases.map(({ job }) => job.ackId);
-    try {
-      const options = { timeoutMs: this.leaseMs };
-      const statuses = await this.subscription.extendLease(ackIds, this.leaseMs, options);
-      for (const [position, lease] of leases.entries()) {
-        if (statuses[position] === "ok") lease.until = Math.max(lease.until, sent + this.leaseMs);
-        if (statuses[position] === "expired") this.lose(lease);
-      }
-    } catch (error) {
-      this.report(error);
-    }
-  }
-
-  lose(lease: Lease<T>): void {
-    if (!this.held.delete(lease)) return;
-    lease.lost.abort(new BoroughError("lease-expired", "the job's lease has ended"));
-  }
-}
-
 function unknownIfRetryable(error: unknown): ["unknown"] {
-  if (error instanceof BoroughError && error.retryable) return ["unknown"];
+  if (isRetryable(error)) return ["unknown"];
   throw error;
 }
 
@@ -159,25 +51,124 @@ export async function runWorker<T>(
   if (!(Number.isInteger(concurrency) && concurrency > 0)) {
     throw invalid("concurrency must be a whole number above 0");
   }
-  const worker = new Worker(subscription, handler, checkTimeout(leaseMs), onError);
+  checkTimeout(leaseMs);
+  /** The leases to extend. */
+  const held = new Set<Lease<T>>();
+  /** Jobs that were pulled, and are not yet acknowledged or given back. */
+  let busy = 0;
+  let onFree: (() => void) | undefined;
+
+  function report(error: unknown, job?: Job<T>): void {
+    try {
+      onError(error, job);
+    } catch (thrown) {
+      // A broken logger must not strand leases.
+      console.error(thrown);
+    }
+  }
+
+  /** Resolves once fewer than `jobs` are in progress. */
+  async function below(jobs: number): Promise<void> {
+    while (busy >= jobs) await new Promise<void>((resolve) => (onFree = resolve));
+  }
+
+  function start(deliveries: Delivery<T>[]): void {
+    const byId = new Map<string, Lease<T>[]>();
+    for (const delivery of deliveries) {
+      const lost = new AbortController();
+      const retryAfter = (delayMs: number) => void (lease.delayMs = delayMs);
+      const job = { ...delivery, signal: lost.signal, retryAfter };
+      const lease: Lease<T> = { job, lost, until: performance.now() + leaseMs };
+      held.add(lease);
+      byId.set(job.id, [...(byId.get(job.id) ?? []), lease]);
+    }
+    busy += deliveries.length;
+    for (const leases of byId.values()) void runInOrder(leases);
+  }
+
+  /** Stops at the first job that is not acknowledged, and gives it back with those after it. */
+  async function runInOrder(leases: Lease<T>[]): Promise<void> {
+    while (leases[0] && (await runOne(leases[0]))) forget(leases.splice(0, 1));
+    const [first] = leases;
+    if (!first) return;
+    for (const lease of leases) held.delete(lease);
+    const ackIds = leases.map(({ job }) => job.ackId);
+    // Without a pause, a job that always fails would be retried as fast as the cluster can.
+    const backoffMs = Math.min(BACKOFF_MIN_MS * 2 ** (first.job.attempt - 1), BACKOFF_MAX_MS);
+    try {
+      if (first.delayMs === undefined) await subscription.extendLease(ackIds, backoffMs);
+      else await subscription.release(ackIds, { delayMs: first.delayMs });
+    } catch (error) {
+      report(error, first.job);
+    }
+    forget(leases);
+  }
+
+  async function runOne(lease: Lease<T>): Promise<boolean> {
+    const { job } = lease;
+    const holds = () => !job.signal.aborted && lease.until > performance.now();
+    if (!holds()) return false;
+    try {
+      await handler(job);
+      for (;;) {
+        const [status] = await subscription.acknowledge([job.ackId]).catch(unknownIfRetryable);
+        if (status === "ok") return true;
+        if (status === "expired" || !holds()) break;
+        await sleep(RETRY_PAUSE_MS);
+      }
+      throw new BoroughError("lease-expired", "a finished job lost its lease and may run again");
+    } catch (error) {
+      report(error, job);
+      return false;
+    }
+  }
+
+  function forget(leases: Lease<T>[]): void {
+    for (const lease of leases) held.delete(lease);
+    busy -= leases.length;
+    onFree?.();
+  }
+
+  async function extend(): Promise<void> {
+    const sent = performance.now();
+    for (const lease of held) if (lease.until <= sent) lose(lease);
+    const leases = [...held];
+    const ackIds = leases.map(({ job }) => job.ackId);
+    try {
+      const options = { timeoutMs: leaseMs };
+      const statuses = await subscription.extendLease(ackIds, leaseMs, options);
+      for (const [position, lease] of leases.entries()) {
+        if (statuses[position] === "ok") lease.until = Math.max(lease.until, sent + leaseMs);
+        if (statuses[position] === "expired") lose(lease);
+      }
+    } catch (error) {
+      report(error);
+    }
+  }
+
+  function lose(lease: Lease<T>): void {
+    if (!held.delete(lease)) return;
+    lease.lost.abort(new BoroughError("lease-expired", "the job's lease has ended"));
+  }
+
   const waitMs = signal ? STOPPABLE_WAIT_MS : WAIT_MS;
   // An extension that waits for an unavailable shard does not delay the next one.
-  const timer = setInterval(() => void worker.extend(), leaseMs / 3);
+  const timer = setInterval(() => void extend(), leaseMs / 3);
   try {
     while (!signal?.aborted) {
-      const max = Math.min(concurrency - worker.busy, EVENTS_MAX);
+      const max = Math.min(concurrency - busy, EVENTS_MAX);
       try {
-        worker.start(await subscription.pull({ max, leaseMs, waitMs }));
+        start(await subscription.pull({ max, leaseMs, waitMs }));
       } catch (error) {
         if (signal?.aborted) break;
-        if (!(error instanceof BoroughError && error.retryable)) throw error;
-        worker.report(error);
+        if (!isRetryable(error)) throw error;
+        report(error);
         await sleep(error.retryAfterMs ?? RETRY_PAUSE_MS, signal);
       }
-      await worker.below(concurrency);
+      await below(concurrency);
     }
   } finally {
-    await worker.below(1);
+    await below(1);
     clearInterval(timer);
   }
 }

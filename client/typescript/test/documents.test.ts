@@ -373,3 +373,24 @@ test("a transaction's function runs again after a conflict, and after nothing el
   const unlucky = faulty(cluster.url, onWrites(lostReply, refusal("unavailable", 503, true)));
   await fails(once((tx) => tx.delete(accounts, "to"), unlucky), "unavailable", "unknown");
 });
+
+test("a transaction reports a refusal only if its reads are still current", async () => {
+  const writes: [(tx: Transaction) => void, string][] = [
+    [(tx) => tx.update(accounts, "poor", { add: { balance: -1 }, atLeast: { balance: 0 } }), "out-of-bounds"],
+    [(tx) => tx.put(accounts, "poor", { balance: -1 }), "rule-violation"],
+    [(tx) => tx.update(accounts, "poor", { if: { balance: 1 } }), "precondition-failed"],
+    [(tx) => tx.patch(accounts, "never", {}), "document-not-found"],
+  ];
+  await accounts.put("poor", { balance: 0 });
+  for (const [write, code] of writes) {
+    let runs = 0;
+    const refused = db.transaction(async (tx) => {
+      await tx.get(accounts, "never");
+      write(tx);
+      await tx.get(docs, "poor");
+      if (++runs === 1) await docs.put("poor", { code });
+    });
+    await fails(refused, code);
+    assert.equal(runs, 2);
+  }
+});

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Readable } from "node:stream";
 import { after, test } from "node:test";
 import { runInNewContext } from "node:vm";
-import { Borough, setStrictOptions, stringifyJson, type Data } from "borough-client";
+import { and, Borough, not, or, setStrictOptions, stringifyJson, type Data, type Transaction } from "borough-client";
 import { startCluster } from "borough-client/testing";
 import { fails, faulty, schema } from "./faults.js";
 import { bury, digits, forSeeds, object, pick, some } from "./generate.js";
@@ -153,8 +153,8 @@ test("an update keeps each element's own digits when elements come to look alike
     const swap = (line: Line) => Object.assign(copy ? { ...line } : line, { q: 3 - line.q });
     assert.equal(await updated(seven, (a) => ({ a: a.map(swap) })), `{"a":${lines([2, one], [1, seven])}}`);
   }
-  const grown = await updated(two, (a) => ({ a: [{ q: 1, p: 0.1 }, ...a] }));
-  assert.equal(grown, `{"a":${lines([1, "0.1"], [1, one], [2, two])}}`);
+  const grown = updated(two, (a) => ({ a: [{ q: 1, p: a[0]?.p ?? 0 }, ...a] }));
+  assert.equal((await fails(grown, "invalid-argument")).field, "a[0].p");
   const moved = await updated(two, (a) => ({ a: a.slice(1), b: a.slice(0, 1) }));
   assert.equal(moved, `{"a":${lines([2, two])},"b":${lines([1, one])}}`);
 });
@@ -189,6 +189,82 @@ test("an update refuses to guess which of two numbers that read alike it was giv
   await putText("docs/doubt", text("1.0,1,10e-1"));
   await orders.update("doubt", (order) => ({ ...order, bare: [...order.bare, 1] }));
   assert.equal(await storedText("docs/doubt"), text("1.0,1,10e-1,1"));
+});
+
+test("an update keeps the digits of a number that it moves or copies, or refuses with the path", async () => {
+  type Start = { o: { p: number }; a: number[]; n: number };
+  const cases: [change: (start: Start) => object, result: string, field: string][] = [
+    [({ o }) => ({ q: { ...o, z: 2 } }), '{"q":{"p":#,"z":2}}', "q.p"],
+    [({ o }) => ({ list: [{ ...o }] }), '{"list":[{"p":#}]}', "list[0].p"],
+    [({ o }) => ({ renamed: o.p }), '{"renamed":#}', "renamed"],
+    [({ o }) => ({ o, copy: o.p }), '{"o":{"p":#},"copy":#}', "copy"],
+    [({ a }) => ({ a, b: [...a] }), '{"a":[#],"b":[#]}', "b[0]"],
+    [({ a }) => ({ a: [...a, ...a] }), '{"a":[#,#]}', "a[1]"],
+  ];
+  const long = "0.12345678901234567890123";
+  // The others read as 0.1 and 1, which the function may have written itself.
+  for (const number of [long, "0.10000000000000000001", "1.00000000000000000001"]) {
+    for (const [change, result, field] of cases) {
+      await putText("docs/copied", `{"o":{"p":${number}},"a":[${number}],"n":0}`);
+      const updated = docs.update("copied", (start) => change(start as Start) as Data);
+      if (number === long) assert.equal(await updated.then(() => storedText("docs/copied")), result.replaceAll("#", long));
+      else assert.equal((await fails(updated, "invalid-argument")).field, field);
+    }
+  }
+  await docs.update("copied", (start) => ({ ...start, n: 1 }));
+  await putText("docs/copied", `{"a":${long},"b":${long}4}`);
+  assert.equal((await fails(docs.update("copied", ({ a }) => ({ c: a })), "invalid-argument")).field, "c");
+});
+
+test("a transaction takes each value at the call, and moves a document in its stored form", async () => {
+  const text = '{"price":0.12345678901234567890123}';
+  await Promise.all([putText("docs/source", text), docs.put("row2", {}), docs.put("row3", {})]);
+  await db.transaction(async (tx) => {
+    const row = { inner: { n: 1 } };
+    tx.put(docs, "row1", row);
+    row.inner.n++;
+    tx.patch(docs, "row2", row);
+    row.inner.n++;
+    tx.update(docs, "row3", { set: row });
+    row.inner.n++;
+    const [plain, stored] = [await tx.get(docs, "source"), await tx.get(docs, "source", { stored: true })];
+    assert.deepEqual([plain?.data.id, stored?.data.id], ["source", undefined]);
+    tx.put(docs, "target", stored?.data ?? {});
+    tx.delete(docs, "source");
+  });
+  const inner = { n: 4 };
+  const updated = docs.updateMany({ id: "row1" }, { set: { other: inner } });
+  inner.n++;
+  await updated;
+  const texts = await Promise.all(["row1", "row2", "row3", "target"].map((id) => storedText(`docs/${id}`)));
+  assert.deepEqual(texts, ['{"inner":{"n":1},"other":{"n":4}}', '{"inner":{"n":2}}', '{"inner":{"n":3}}', text]);
+});
+
+test("a transaction's methods refuse the options that they cannot apply", async () => {
+  for (const name of ["ifMatch", "ifAbsent", "return", "maxStaleMs", "idempotencyKey"]) {
+    const options = { [name]: 1 } as never;
+    const calls: ((tx: Transaction) => unknown)[] = [
+      (tx) => tx.get(docs, "a", options),
+      (tx) => tx.put(docs, "a", {}, options),
+      (tx) => tx.patch(docs, "a", {}, options),
+      (tx) => tx.update(docs, "a", {}, options),
+      (tx) => tx.delete(docs, "a", options),
+    ];
+    for (const call of calls) assert.equal((await fails(offline.transaction(call), "invalid-argument")).field, name);
+  }
+});
+
+test("a write by filter needs a filter, `scan` or `partition`, and nothing in it or in `set` may be undefined", async () => {
+  const all = offline.collection("docs");
+  for (const where of [{}, and(), and({}), { a: undefined }, { a: 1, b: undefined }]) {
+    await fails(all.deleteMany(where), "invalid-argument");
+    await fails(all.updateMany(where, { set: { a: 1 } }, { scan: false }), "invalid-argument");
+  }
+  for (const where of [or({}), not(or())]) await fails(docs.deleteMany(where), "no-index");
+  await fails(all.deleteMany({ a: undefined }, { scan: true }), "invalid-argument");
+  await fails(all.deleteMany({}, { partition: undefined }), "invalid-argument");
+  assert.equal(await posts.deleteMany({}, { partition: "nobody" }), 0);
+  assert.equal((await fails(all.update("a", { set: { token: undefined } }), "invalid-argument")).field, "set.token");
 });
 
 test("an update keeps or replaces a revived value that JSON cannot hold, and refuses a change inside it", async () => {

@@ -7,6 +7,7 @@ import { and, noneOf, type Filter } from "../../filter.js";
 import type { Op } from "../../op.js";
 import type { QueryOptions } from "../../query.js";
 import type { Changes, Data, Doc } from "../../types.js";
+import { copyOf } from "../../values.js";
 import { member } from "./schema.js";
 import type { Selection } from "./where.js";
 
@@ -20,7 +21,8 @@ export interface Edit {
 
 function toChanges({ set = {}, add = {} }: Edit): Changes<Data> {
   const paths = <V>(entries: [string, V][]) => Object.fromEntries(entries.map(([name, value]) => [member(name), value]));
-  return { set: paths(Object.entries(set)), add: paths(Object.entries(add).filter(([name]) => !(name in set))) };
+  const given = Object.entries(set).filter(([, value]) => value !== undefined);
+  return { set: paths(given), add: paths(Object.entries(add).filter(([name]) => !(name in set))) };
 }
 
 /** An index that the schema promises may not serve the filter, or not exist yet. */
@@ -103,11 +105,11 @@ export class PendingRows extends Rows {
   override async create(table: Table, row: Data): Promise<void> {
     const [id, written] = [String(row.id), this.#written(table)];
     if (written.get(id)?.data) throw new BoroughError("already-exists", `${table.name}/${id} already exists`);
-    written.set(id, { id, etag: written.get(id)?.etag, data: row });
+    written.set(id, { id, etag: written.get(id)?.etag, data: copyOf(row) });
   }
 
   override async find(table: Table, selection: Selection, page: Page): Promise<Data[]> {
-    return (await this.#find(table, selection, page)).map(({ data }) => ({ ...data }));
+    return (await this.#find(table, selection, page)).map(({ data }) => ({ ...copyOf(data) }));
   }
 
   override async count(table: Table, selection: Selection): Promise<number> {
@@ -147,7 +149,7 @@ export class PendingRows extends Rows {
     const row = this.#written(table).get(found.id) ?? found;
     if (!row.data) return null;
     const sums = Object.entries(edit?.add ?? {}).map(([name, n]): [string, number] => [name, Number(row.data?.[name] ?? 0) + n]);
-    const set = { ...Object.fromEntries(sums), ...edit?.set };
+    const set = { ...Object.fromEntries(sums), ...copyOf(edit?.set) };
     const data = { ...row.data, ...set };
     this.#written(table).set(row.id, { ...row, data: edit && data, set: row.set && { ...row.set, ...set } });
     return data;
