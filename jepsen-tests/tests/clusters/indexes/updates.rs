@@ -117,7 +117,7 @@ async fn dotted_paths(http: &Http) -> Result<()> {
         json!({"filter": ".items[].sku != \"a\"", "scan": true}),
         json!({"orderBy": ".items[].sku", "scan": true}),
     ] {
-        http.post("/v1/trolleys:query", &query).refused(ProblemType::BadRequest).await?;
+        http.post("/v1/trolleys:query", &query).refused(ProblemType::BadParameter).await?;
     }
     Ok(())
 }
