@@ -23,6 +23,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use self::fold::Fold;
+#[cfg(feature = "exchange")]
 pub(crate) use self::sort::{Best, rounded_up};
 pub use self::url::UrlPlan;
 
