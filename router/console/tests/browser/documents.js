@@ -149,7 +149,7 @@ test("aggregates, sorted scans and the index that they lack", async (t) => {
 
 test("rules, partial indexes on times, and removing a TTL", async (t) => {
   await cluster.call("PUT", "/admin/v1/collections/wallets", {});
-  await cluster.call("PUT", "/v1/wallets/w?ttl=1h", { balance: 1 });
+  await cluster.call("PUT", "/v1/wallets/w?ttl=3600s", { balance: 1 });
   const user = await visit(t, cluster, { hash: "#documents?collection=wallets" });
   await user.signIn();
   await user.press("Rules");
