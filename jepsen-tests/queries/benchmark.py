@@ -27,7 +27,6 @@ USERS = 2000
 RUNS = 15
 GET_ROUNDS = 7
 GET_SECONDS = 4
-GETS_PER_SECOND = 500
 HOT_DOCUMENTS = 1000
 
 
@@ -180,11 +179,11 @@ def against_postgres(caller: Caller, sql: Sql, case: Case) -> None:
     print(f"  ratio of medians: {ratio:.2f} (aim: at most 3)", flush=True)
 
 
-def p99_of_gets(caller: Caller, documents: list[dict[str, Any]]) -> float:
+def p99_of_gets(caller: Caller, documents: list[dict[str, Any]], rate: int) -> float:
     """Sends at a fixed rate. A request that the previous one has delayed counts from when it was due."""
     latencies, started = [], time.perf_counter()
-    for serial, document in zip(range(GET_SECONDS * GETS_PER_SECOND), cycle(documents)):
-        due = started + serial / GETS_PER_SECOND
+    for serial, document in zip(range(GET_SECONDS * rate), cycle(documents)):
+        due = started + serial / rate
         if (early := due - time.perf_counter()) > 0:
             time.sleep(early)
             due = time.perf_counter()
@@ -195,7 +194,7 @@ def p99_of_gets(caller: Caller, documents: list[dict[str, Any]]) -> float:
     return statistics.quantiles(latencies, n=100)[98]
 
 
-def beside_scans(url: str, caller: Caller, sql: Sql, documents: list[dict[str, Any]], scanners: int) -> None:
+def beside_scans(url: str, caller: Caller, sql: Sql, documents: list[dict[str, Any]], scanners: int, rate: int) -> None:
     cases = [(case, loads(sql(case.sql))) for case in (SORT, AGGREGATE)]
     done = threading.Event()
 
@@ -205,20 +204,20 @@ def beside_scans(url: str, caller: Caller, sql: Sql, documents: list[dict[str, A
                 scanner.run(*cases[scanner.requests % len(cases)])
             return scanner.requests
 
-    p99_of_gets(caller, documents)
+    p99_of_gets(caller, documents, rate)
     alone, beside, scans = [], [], 0
     for _ in range(GET_ROUNDS):
-        alone.append(p99_of_gets(caller, documents))
+        alone.append(p99_of_gets(caller, documents, rate))
         done.clear()
         with ThreadPoolExecutor(scanners) as pool:
             running = [pool.submit(scan) for _ in range(scanners)]
             try:
-                beside.append(p99_of_gets(caller, documents))
+                beside.append(p99_of_gets(caller, documents, rate))
             finally:
                 done.set()
         scans += sum(future.result() for future in running)
     ratio = statistics.median(beside) / statistics.median(alone)
-    print(f"p99 of {GETS_PER_SECOND} GETs a second: alone {summary(alone)}; beside {scans} scans {summary(beside)}")
+    print(f"p99 of {rate} GETs a second: alone {summary(alone)}; beside {scans} scans {summary(beside)}")
     print(f"  ratio of medians: {ratio:.2f} (aim: at most 1.5)", flush=True)
 
 
@@ -236,6 +235,7 @@ def main() -> None:
     parser.add_argument("borough", type=Path, help="a release build")
     parser.add_argument("--documents", type=int, default=100_000, help="default: %(default)s")
     parser.add_argument("--scanners", type=int, default=1, help="callers that scan without a pause; default: 1")
+    parser.add_argument("--rate", type=int, default=500, help="GETs a second, on one connection; default: 500")
     arguments = parser.parse_args()
     random = Random(1)
     documents = orders(random, arguments.documents)
@@ -254,7 +254,7 @@ def main() -> None:
         search(url, sql)
         for case in (SORT, AGGREGATE):
             against_postgres(caller, sql, case)
-        beside_scans(url, caller, sql, documents, arguments.scanners)
+        beside_scans(url, caller, sql, documents, arguments.scanners, arguments.rate)
 
 
 if __name__ == "__main__":
