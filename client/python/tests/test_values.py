@@ -341,13 +341,10 @@ def test_an_iterator_is_written_only_once(annotation: Any) -> None:
     kind = model(annotation)
     ops = OFFLINE.collection("docs", kind).ops
 
-    def passing(source: Any) -> Any:
-        yield from source()
-
-    for source in (iter([1, 2]), iter(range(2)), iter({1: 2}), (n for n in [1]), map(int, "12")):
+    for source in (iter([1, 2]), iter({1: 2}), (n for n in [1]), map(int, "12")):
         value = kind(x=source)
         ops.put("a", value)
-        for again in (value, kind(x=value.x), kind(x=map(abs, source)), kind(x=passing(value.x.__iter__))):
+        for again in (value, kind(x=value.x), kind(x=map(abs, source))):
             with pytest.raises(borough.InvalidRequest) as refused:
                 ops.put("a", again)
             assert refused.value.field == "x"
@@ -357,6 +354,19 @@ def test_an_iterator_is_written_only_once(annotation: Any) -> None:
     for empty in ([], (), set(), range(0), iter([]), filter(None, [0]), (n for n in {0: 0} if n)):
         if annotation is not Any or not isinstance(empty, range):
             assert revised(kind, {"x": []}, changing(x=kind(x=empty).x))["x"] == []
+
+
+@pytest.mark.parametrize("annotation", [Iterable[int], Any])
+def test_a_generator_may_be_empty_or_past_its_header(annotation: Any) -> None:
+    kind = model(annotation)
+
+    def rows(count: int) -> Any:
+        yield from range(count)
+
+    assert revised(kind, {"x": []}, changing(x=kind(x=rows(0)).x))["x"] == []
+    rest = rows(3)
+    next(rest)
+    assert revised(kind, {"x": []}, changing(x=kind(x=rest).x))["x"] == [1, 2]
 
 
 def test_an_iterator_that_was_read_from_is_refused() -> None:

@@ -7,8 +7,7 @@ import gc
 import io
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
-from inspect import GEN_CREATED, getgeneratorstate
-from itertools import chain
+from inspect import GEN_CLOSED, getgeneratorstate
 from types import GeneratorType
 from typing import Any
 
@@ -38,20 +37,18 @@ class Recorded(Iterator[Any]):
         self.was_used = False
         """Some elements were taken before the place that is being written could have them."""
         self.is_incomplete = False
-        """The source had lost elements before it was recorded, or may have lost all."""
+        """The source had lost elements before it was recorded."""
 
     def __next__(self) -> Any:
         if self.position == len(self.elements):
             if self._error:
                 raise self._error
             # Not earlier, because another field may draw on the same source.
-            was_advanced = not self.elements and not self._has_ended and _was_advanced(self._source)
-            self.is_incomplete |= bool(was_advanced)
+            self.is_incomplete |= not self.elements and not self._has_ended and _was_advanced(self._source)
             try:
                 self.elements.append(self._prepare(next(self._source)))
             except StopIteration:
                 self._has_ended = True
-                self.is_incomplete |= was_advanced is None
                 raise
             except ValueError as error:
                 # The search for the faulty field must meet it again.
@@ -67,10 +64,10 @@ class Recorded(Iterator[Any]):
         return getattr(self._source, name)
 
 
-def _was_advanced(iterator: Iterator[Any]) -> bool | None:
-    """Whether elements were taken from it or from an iterator that it wraps. `None` if that cannot be told."""
+def _was_advanced(iterator: Iterator[Any]) -> bool:
+    """Whether it, or an iterator that it wraps, is known to be used up or to have given a model's elements away."""
     waiting: list[Any] = [iterator]
-    seen, is_certain = set(), True
+    seen = set()
     while waiting:
         if id(part := waiting.pop()) in seen:
             continue
@@ -84,17 +81,16 @@ def _was_advanced(iterator: Iterator[Any]) -> bool | None:
             if any(isinstance(one, (range, deque)) for one in held):
                 held = []
         elif isinstance(part, GeneratorType):
-            was_advanced = getgeneratorstate(part) != GEN_CREATED
-            is_certain &= part.__name__ == "<genexpr>"
+            # A program may skip a header before it hands over the rest.
+            was_advanced = getgeneratorstate(part) == GEN_CLOSED
         elif type(part) in _COLLECTIONS:
             was_advanced = not any(isinstance(one, _COLLECTIONS[type(part)]) for one in held)
         else:
             was_advanced = False
-            is_certain &= isinstance(part, (tuple, map, filter, zip, enumerate, chain))
         if was_advanced:
             return True
         waiting += [one for one in held if isinstance(one, (Iterator, tuple))]
-    return False if is_certain else None
+    return False
 
 
 class Recording:
