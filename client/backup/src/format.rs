@@ -75,6 +75,9 @@ pub(crate) struct Head {
     /// The fingerprints of the keys that the chain is encrypted to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<String>,
+    /// In an encrypted chain, shows that a worker wrote it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mac: Option<String>,
 }
 
 impl Head {
@@ -85,16 +88,6 @@ impl Head {
 
     pub fn cluster_id(&self) -> &str {
         self.cluster.strip_suffix(ENCRYPTED).unwrap_or(&self.cluster)
-    }
-
-    /// Whether the ranges hold every hash once.
-    pub fn covers_all_hashes(&self) -> bool {
-        let mut ranges = self.ranges.clone();
-        ranges.sort_unstable();
-        let end = ranges.into_iter().try_fold(0_u128, |next, (first, last)| {
-            (u128::from(first) == next && first <= last).then_some(u128::from(last) + 1)
-        });
-        end == Some(1_u128 << 64)
     }
 
     pub fn bridge_checksum(&self) -> Option<String> {
@@ -143,6 +136,9 @@ pub struct Cut {
     /// The encrypted definitions, in base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sealed: Option<String>,
+    /// If it is encrypted, lets a worker check the readable part.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) mac: Option<String>,
 }
 
 impl Cut {

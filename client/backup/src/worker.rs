@@ -210,6 +210,7 @@ impl<'a> Worker<'a> {
 
     async fn continue_chain(&self, mut chain: Chain) -> Result<CutSummary> {
         let head = chain.head.clone()?;
+        head.authenticate(&self.storage.keys, &chain.name)?;
         let map = self.client.map().await?;
         let recorded = &map.wire().backup_chains;
         ensure!(recorded.contains_key(&chain.name), BackupError::ChainLost);
@@ -266,12 +267,13 @@ impl<'a> Worker<'a> {
         let map = self.client.map().await?;
         let start = self.client.start_chain(chain, self.options.record_for).await?;
         let ranges = map.shards().iter().map(|shard| (shard.first, shard.last)).collect();
-        let head = Head {
+        let mut head = Head {
             start,
             ranges,
             subscriptions: map.wire().format >= V3,
             ..Head::new(map.cluster_id(), self.storage.keys.fingerprints())
         };
+        head.mac = head.expected_mac(&self.storage.keys, chain);
         self.storage.write_json(&head_file(chain), &head).await?;
         Ok(head)
     }

@@ -1,7 +1,9 @@
-//! The cuts of an encrypted chain.
+//! The cuts and the head of an encrypted chain.
 //!
 //! A worker has no private key, so the positions and the lists of files stay readable. The definitions are encrypted
 //! together with a checksum of all that, which ties the data files and the previous cut to the key.
+//!
+//! A worker's next cut vouches for the positions, ranges and bridge that it builds on, so it first checks their MAC.
 
 use std::mem::take;
 
@@ -10,12 +12,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
-use super::{Collection, Cut, Damage, Subscription, sha256};
-use crate::chain::cut_file;
+use super::{Collection, Cut, Damage, Head, Subscription, sha256};
+use crate::chain::{cut_file, head_file};
 use crate::keys::Keys;
 
 pub(crate) const NOT_ENCRYPTED: &str =
     "not encrypted, although a key was given; if you trust it, leave out --key-file and BOROUGH_KEY_FILE";
+const UNAUTHENTIC: &str = "changed since it was written, or not written with these keys";
 
 #[derive(Serialize, Deserialize)]
 struct Sealed {
@@ -24,6 +27,31 @@ struct Sealed {
     collections: Vec<Collection>,
     restoring: Vec<String>,
     subscriptions: Option<Vec<Subscription>>,
+}
+
+impl Head {
+    pub fn expected_mac(&self, keys: &Keys, chain: &str) -> Option<String> {
+        // No `..`: a new field must be covered here. Cuts vouch for themselves, and a deleted chain is not continued.
+        let Self {
+            cluster,
+            started_ms,
+            start,
+            ranges,
+            subscriptions,
+            bridge,
+            keys: _,
+            last_cut: _,
+            deleted: _,
+            mac: _,
+        } = self;
+        let covered = serde_json::json!([chain, cluster, started_ms, start, ranges, subscriptions, bridge]);
+        keys.mac(covered.to_string().as_bytes())
+    }
+
+    pub fn authenticate(&self, keys: &Keys, chain: &str) -> Result<()> {
+        ensure!(self.mac == self.expected_mac(keys, chain), Damage::new(&head_file(chain), UNAUTHENTIC));
+        Ok(())
+    }
 }
 
 impl Cut {
@@ -49,6 +77,7 @@ impl Cut {
             restoring: _,
             subscriptions: _,
             sealed: _,
+            mac: _,
         } = self;
         let readable = (chain, number, time_ms, previous, after, positions, pages, changes, keys, bridge);
         Ok(sha256(&serde_json::to_vec(&readable)?))
@@ -56,8 +85,10 @@ impl Cut {
 
     pub(crate) fn seal(mut self, keys: &Keys) -> Result<Self> {
         self.keys = keys.fingerprints();
+        let checksum = self.readable_checksum()?;
+        self.mac = keys.mac(checksum.as_bytes());
         let sealed = Sealed {
-            sha256: self.readable_checksum()?,
+            sha256: checksum,
             collections: take(&mut self.collections),
             restoring: take(&mut self.restoring),
             // Leaves an empty list, by which a worker knows that the chain includes subscriptions.
@@ -65,6 +96,12 @@ impl Cut {
         };
         self.sealed = Some(STANDARD.encode(keys.encrypt(&serde_json::to_vec(&sealed)?)?));
         Ok(self)
+    }
+
+    pub(crate) fn authenticate(&self, keys: &Keys) -> Result<()> {
+        let is_authentic = self.mac == keys.mac(self.readable_checksum()?.as_bytes());
+        ensure!(is_authentic, Damage::new(&cut_file(&self.chain, self.number), UNAUTHENTIC));
+        Ok(())
     }
 
     /// With any key, an unencrypted cut is [`Damage`]: whoever can write to the storage could have made it.

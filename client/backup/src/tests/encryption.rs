@@ -10,7 +10,7 @@ use borough_proto::wire;
 
 use super::Backup;
 use crate::chain::head_file;
-use crate::format::{Bridge, Cut, Head};
+use crate::format::{Bridge, Cut, Damage, Head};
 use crate::keys::Keys;
 use crate::{Event, Point, Storage, StorageOptions, Writer, generate_key, verify};
 
@@ -111,6 +111,10 @@ async fn a_changed_swapped_or_missing_file_is_refused_even_with_new_checksums() 
     let foreign = other.cut(storage, 1).await.unwrap().0;
     let (good, next) = (chain.cut(storage, 4).await.unwrap().0, chain.cut(storage, 5).await.unwrap().0);
     assert!(good.collections.is_empty());
+    good.authenticate(&storage.keys).unwrap();
+    for bad in [Cut { positions: Positions::uniform(9), ..good.clone() }, Cut { mac: None, ..good.clone() }] {
+        assert!(bad.authenticate(&storage.keys).unwrap_err().is::<Damage>());
+    }
 
     let name = &good.changes[0].name;
     let bytes = fs::read(root.join(name)).unwrap();
@@ -187,10 +191,23 @@ async fn retention_names_the_old_chains_that_it_keeps() {
 }
 
 #[test]
-fn a_head_that_leaves_out_a_range_is_recognized() {
-    let covers =
-        |ranges: &[(u64, u64)]| Head { ranges: ranges.to_vec(), ..Head::default() }.covers_all_hashes();
-    let [a, b, c] = [(0, 4), (5, 9), (10, u64::MAX)];
-    assert!(covers(&[a, b, c]) && covers(&[(0, u64::MAX)]));
-    assert!(!covers(&[]) && !covers(&[a, b]) && !covers(&[a, c]) && !covers(&[b, c]));
+fn a_worker_builds_only_on_a_head_as_it_was_written() {
+    let (mut backup, dir) = (Backup::new(), tempfile::tempdir().unwrap());
+    backup.use_keys(dir.path(), &["key.pub"]);
+    let keys = &backup.storage.keys;
+    let mut good = Head { ranges: vec![(0, 4), (5, u64::MAX)], ..Head::default() };
+    good.authenticate(&Keys::default(), "a").unwrap();
+    good.mac = good.expected_mac(keys, "a");
+    Head { last_cut: Some(1), ..good.clone() }.authenticate(keys, "a").unwrap();
+    assert!(good.authenticate(keys, "b").is_err());
+    let bridge = Some(Bridge { chain: "b".into(), cut: 1, changes: Vec::new() });
+    for bad in [
+        Head { start: Positions::uniform(9), ..good.clone() },
+        Head { ranges: vec![(0, 4)], ..good.clone() },
+        Head { subscriptions: true, ..good.clone() },
+        Head { bridge, ..good.clone() },
+        Head { mac: None, ..good },
+    ] {
+        assert!(bad.authenticate(keys, "a").unwrap_err().is::<Damage>(), "{bad:?}");
+    }
 }

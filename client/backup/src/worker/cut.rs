@@ -11,7 +11,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use super::Worker;
 use crate::chain::head_file;
 use crate::format::data::Builder;
-use crate::format::{Bridge, Cut, Damage, DataFile, Head};
+use crate::format::{Bridge, Cut, DataFile, Head};
 use crate::standby::followed_cut;
 use crate::{Chain, CutSummary, Event, Phase};
 
@@ -22,14 +22,10 @@ const ROUNDS_MAX: usize = 100;
 impl Worker<'_> {
     pub(super) async fn add_cut(&self, chain: &Chain) -> Result<CutSummary> {
         let head = chain.head.clone()?;
-        // Nothing ties the head to the keys, and the cut would vouch for whatever its ranges leave out.
-        ensure!(
-            head.keys.is_empty() || head.covers_all_hashes(),
-            Damage::new(&head_file(&chain.name), "damaged: it leaves out hash ranges")
-        );
         let mut cut = Cut { chain: chain.name.clone(), number: chain.cuts.end, ..Cut::default() };
         if let Some(last) = chain.last() {
             let (previous, checksum) = chain.cut(self.storage, last).await?;
+            previous.authenticate(&self.storage.keys)?;
             (cut.after, cut.previous) = (previous.positions, Some(checksum));
         } else {
             // All pages are read before the cut is taken, so none holds a later write.
@@ -69,12 +65,14 @@ impl Worker<'_> {
             return Ok(());
         }
         let (last, _) = old.cut(self.storage, cut).await?;
+        last.authenticate(&self.storage.keys)?;
         ensure!(last.subscriptions.is_some() == head.subscriptions, "the old chain lacks the subscriptions");
         let gap = Cut { after: last.positions.clone(), positions: head.start.clone(), ..last };
         let (stem, mut changes) = (format!("{}/bridge/changes", new.name), Vec::new());
         // No erasure matters here, because the new chain's first cut is taken later.
         self.copy_changes(&gap, &gap.after, head.ranges.clone(), &stem, &mut changes).await?;
         head.bridge = Some(Bridge { chain: old.name.clone(), cut, changes });
+        head.mac = head.expected_mac(&self.storage.keys, &new.name);
         self.storage.write_json(&head_file(&new.name), &*head).await
     }
 

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::format::data::{decompress, parse};
+use borough_backup::format::{decode_json, encode_json};
 use borough_backup::{BackupOptions, Event, Phase, Storage, StorageOptions, Worker, connect};
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
@@ -96,6 +97,13 @@ async fn interrupt(cluster: &Cluster, folder: &Path, public: &str) -> Result<()>
     Ok(())
 }
 
+/// Moves the positions in `field` of a JSON file ahead, so that a job that trusted them would skip changes.
+fn skip_ahead(file: &Path, field: &str) -> Result<()> {
+    let mut content: Value = decode_json(field, &fs::read(file)?)?;
+    content[field] = json!([[u64::MAX, 1_u64 << 40]]);
+    Ok(fs::write(file, encode_json(&content)?)?)
+}
+
 fn pin(printed: &str) -> Result<&str> {
     printed.split_once(", pin ").and_then(|(_, rest)| rest.get(..64)).context("no pin")
 }
@@ -136,8 +144,18 @@ pub async fn keys(source: &Cluster, target: &Cluster) -> Result<()> {
     to.ok(&format!("{restore} --replace --key-file {old} --key-file {new}")).await?;
     to.ok(&format!("get {MARKER} later")).await?;
 
-    let chain = from.cuts().await?[0]["chain"].take();
-    fs::remove_file(from.backup.join(format!("{}.json", chain.as_str().context("chain")?)))?;
+    let newest = async || {
+        let cut = from.cuts().await?.pop().context("cut")?;
+        let chain = from.backup.join(cut["chain"].as_str().context("chain")?);
+        let number = cut["cut"].as_u64().context("number")?;
+        anyhow::Ok((chain.with_extension("json"), chain.join(format!("cuts/{number:06}.json"))))
+    };
+    skip_ahead(&newest().await?.0, "start")?;
+    from.says(&rotate, "changed since it was written").await?;
+    skip_ahead(&newest().await?.1, "positions")?;
+    from.says(&format!("{rotate} --keep 1ms"), "changed since it was written").await?;
+
+    fs::remove_file(newest().await?.0)?;
     from.fails("backup run --to @", "no key was given").await.map(drop)
 }
 
