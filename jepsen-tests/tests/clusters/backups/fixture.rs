@@ -1,4 +1,4 @@
-//! A checked-in backup that every later version must restore. A new format gets a new folder.
+//! Checked-in backups that every later version must restore. A new format gets new folders.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,30 +15,53 @@ use super::{Shell, one_node};
 use crate::external::stdout;
 use crate::subscriptions::{Queue, numbers};
 
-fn folder(format: u32) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/backup-format-{format}"))
+/// In the folder of an encrypted backup. It protects nothing else.
+const KEY: &str = "test.key";
+const FIRST_ENCRYPTED: u32 = 3;
+
+fn folder(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/backup-format-{name}"))
+}
+
+fn with_key(shell: Shell) -> Shell {
+    let key = shell.backup.join(KEY);
+    if key.exists() { shell.with("BOROUGH_KEY_FILE", key.display()) } else { shell }
 }
 
 pub async fn restore(cluster: &Cluster) -> Result<()> {
     let http = &cluster.http();
-    for format in 1..=VERSION {
+    let encrypted = (FIRST_ENCRYPTED..=VERSION).map(|format| format!("{format}-encrypted"));
+    for name in (1..=VERSION).map(|format| format.to_string()).chain(encrypted) {
         // A copy, because a restore marks the chain that it reads.
-        let shell = Shell::new(cluster, format!("fixture-{format}"));
-        stdout(Command::new("cp").arg("-R").arg(folder(format)).arg(&shell.backup))?;
+        let shell = Shell::new(cluster, format!("fixture-{name}"));
+        stdout(Command::new("cp").arg("-R").arg(folder(&name)).arg(&shell.backup))?;
         let expected: Value = serde_json::from_slice(&fs::read(shell.backup.join("expected.json"))?)?;
-        shell.says("restore --from @ --replace", "restored cut 2").await?;
+        with_key(shell).says("restore --from @ --replace", "restored cut 2").await?;
         check_eq!(state(http).await?, expected);
+        if name != "1" {
+            check_eq!(numbers(&Queue::at(http, "outbox").take(2).await?), [2, 3]);
+        }
     }
-    check_eq!(numbers(&Queue::at(http, "outbox").take(2).await?), [2, 3]);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes into the repository: run once for each new backup format"]
 async fn write() -> Result<()> {
+    Box::pin(write_one(&VERSION.to_string())).await?;
+    Box::pin(write_one(&format!("{VERSION}-encrypted"))).await
+}
+
+async fn write_one(name: &str) -> Result<()> {
     let cluster = one_node().await?;
-    let (shell, http) = (&Shell::new(&cluster, folder(VERSION)), &cluster.http());
+    let shell = Shell::new(&cluster, folder(name));
     ensure!(!shell.backup.exists(), "this format already has a fixture");
+    if name.ends_with("-encrypted") {
+        fs::create_dir(&shell.backup)?;
+        Shell::new(&cluster, shell.backup.join(KEY)).ok("backup keygen --out @").await?;
+        fs::remove_file(shell.backup.join(format!("{KEY}.pub")))?;
+    }
+    let (shell, http) = (&with_key(shell), &cluster.http());
     populate(http, shell).await?;
     let queue = Queue::new(http, "outbox", json!({"deadLetters": "outbox-dead"})).await?;
     for n in [1, 2] {
