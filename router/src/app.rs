@@ -151,11 +151,17 @@ impl App {
         if let Some(why) = self.local.and_then(|node| node.obstacle()) {
             return Err(unavailable(&why));
         }
-        if self.forwarder.watch().is_revoked() {
-            return Err(unavailable("the router's certificate was revoked; install one with a new key"));
-        }
+        self.check_certificate()?;
         if self.forwarder.watch().map().shards().is_empty() {
             return Err(self.no_cluster());
+        }
+        Ok(())
+    }
+
+    /// Fails while the nodes refuse this router's key, because requests would only wait for their deadline.
+    pub(crate) fn check_certificate(&self) -> Result<(), Refusal> {
+        if self.forwarder.watch().is_revoked() {
+            return Err(unavailable("the router's certificate was revoked; install one with a new key"));
         }
         Ok(())
     }

@@ -111,6 +111,7 @@ async fn answer(
     if app.local.is_some_and(|node| !node.is_open()) {
         return Err(app.no_cluster());
     }
+    app.check_certificate()?;
     let principal = app.authorize(head, routed.as_ref().ok().map(|(_, spec)| spec)).await?;
     let caller = Caller(principal.as_deref());
     let (target, spec) = routed?;

@@ -8,7 +8,7 @@ use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::{ArcSwap, Guard};
+use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -43,7 +43,7 @@ pub struct MapWatch {
     /// Why each seed has sent no map, until the first one arrives.
     failures: Mutex<BTreeMap<String, Failure>>,
     /// The last key of this process that a node refused as revoked.
-    revoked_key: Mutex<Option<Digest>>,
+    revoked_key: ArcSwapOption<Digest>,
 }
 
 struct Failure {
@@ -81,7 +81,7 @@ impl MapWatch {
             epoch,
             refresh: Notify::new(),
             failures: Mutex::default(),
-            revoked_key: Mutex::default(),
+            revoked_key: ArcSwapOption::empty(),
         }
     }
 
@@ -116,8 +116,7 @@ impl MapWatch {
     /// Whether a node has refused the current key of this process as revoked. Only a new key ends that.
     #[doc(hidden)]
     pub fn is_revoked(&self) -> bool {
-        let revoked = *self.revoked_key.lock();
-        revoked.is_some() && revoked == self.own_key()
+        self.revoked_key.load().as_deref().is_some_and(|key| Some(*key) == self.own_key())
     }
 
     fn own_key(&self) -> Option<Digest> {
@@ -180,7 +179,7 @@ impl MapWatch {
                     warn!(addr, reason = status.message(), "the node refused the connection");
                     // The node closes the connection before it sends the map that lists the key.
                     if status.message().ends_with(" was revoked") {
-                        *self.revoked_key.lock() = key;
+                        self.revoked_key.store(key.map(Arc::new));
                     }
                     RECONNECTS.max
                 }

@@ -162,6 +162,8 @@ async fn a_revoked_router_is_not_ready(
     admin.ok(&format!("{} --force", revoke(node, &dir.join("router.crt")))).await?;
     let refused = until(LIMIT, "the refusal", || router.http.get("/readyz").expect(503)).await?;
     assert!(refused.problem(503)?.detail.contains("certificate was revoked"));
+    let refused = router.http.get("/v1/users/secret-1").expect(503).await?;
+    assert!(refused.problem(503)?.detail.contains("certificate was revoked"));
     // An outage neither ends the refusal nor keeps a new certificate from ending it.
     node.kill()?;
     router.http.get("/readyz").expect(503).await?;
