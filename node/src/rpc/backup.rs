@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::exchange::backup::{CALL_MAX, TOKEN_HEADER};
+use borough_proto::format::{V2, V3, V4};
 use borough_proto::wire::{self, Fault, FaultCode, backup_request::Call, catalog_command::Change};
 use borough_proto::{ShardId, token};
 use tokio::sync::Semaphore;
@@ -21,6 +22,7 @@ use crate::transactions::Leader;
 const MAP_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Pages that are read at once (I8).
 const READS_MAX: usize = 4;
+const OVERTAKEN: &str = "an erasure has changed this cut; run the backup again, or upgrade borough";
 
 /// Serves `borough.v1.Backup`.
 pub struct BackupService {
@@ -110,7 +112,14 @@ impl BackupService {
             }
             Some(Call::Hold(hold)) => chains::hold(&self.node, &leader()?, hold, deadline).await,
             Some(Call::Page(page)) => self.paced(source::page(&leader()?, first..=last, page)).await,
-            Some(Call::Changes(read)) => source::changes(&leader()?, first..=last, read, deadline).await,
+            Some(Call::Changes(read)) => {
+                let reply = source::changes(&leader()?, first..=last, read, deadline).await?;
+                // An older worker would ignore the flag and store a torn cut. Its next run takes a later one.
+                if reply.overtaken && format < V4 {
+                    return Err(Fault::new(FaultCode::Invalid, OVERTAKEN));
+                }
+                Ok(reply)
+            }
             Some(Call::Progress(slice)) => source::progress(&leader()?, slice).await,
             Some(Call::IndexProgress(index)) => source::index_progress(&leader()?, index).await,
             Some(Call::Install(install)) => target::install(&leader()?, install, deadline).await.map(done),
@@ -173,7 +182,6 @@ fn is_part_of_backup(call: Option<&Call>) -> bool {
 
 /// An older caller would drop rules and the options of indexes, from a backup or from a standby.
 fn check_caller(map: &wire::ClusterMap, format: u32) -> Result<(), Fault> {
-    use borough_proto::format::{V2, V3, V4};
     let planned =
         map.restores.iter().flat_map(|restore| &restore.standby).flat_map(|standby| &standby.indexes);
     let index = map.indexes.iter().chain(planned).find(|index| index.format() > format.max(V2));
@@ -238,5 +246,67 @@ impl wire::backup_server::Backup for BackupService {
         request: Request<wire::BarrierRequest>,
     ) -> Result<Response<wire::BarrierReply>, Status> {
         Ok(Response::new(phases::serve(&self.node, request.get_ref()).await))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use borough_proto::ClusterMap;
+    use borough_proto::positions::Positions;
+    use borough_proto::wire::op::Action;
+
+    use super::*;
+    use crate::shard::tests::Alone;
+    use crate::state::tests::{command, op, put, unit};
+    use crate::transactions::{Host as _, background_deadline, erase};
+
+    #[tokio::test(start_paused = true)]
+    async fn an_older_worker_is_refused_only_the_cut_that_an_erasure_has_changed() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let leader = Leader::new(&alone.node, alone.shard.clone()).unwrap();
+        let map = wire::ClusterMap {
+            epoch: 1,
+            format: V4,
+            shards: vec![wire::ShardInfo { last: u64::MAX, ..Default::default() }],
+            collections: vec![wire::CollectionInfo { id: 1, ..Default::default() }],
+            next_collection: 2,
+            backup_chains: [("c".to_owned(), 1)].into(),
+            ..Default::default()
+        };
+        assert!(alone.node.map.offer(Arc::new(ClusterMap::try_from(map).unwrap())));
+        let service = BackupService::new(Arc::clone(&alone.node));
+        let ask = async |format: u32, call: Call| {
+            let (last, call) = (u64::MAX, Some(call));
+            let request = wire::BackupRequest { epoch: 1, first: 0, last, call, format };
+            Box::pin(service.serve(request, background_deadline())).await.map_err(|fault| fault.code())
+        };
+        let hold = wire::HoldChain { chain: "c".to_owned(), positions: None, keep_ms: 3_600_000 };
+        let start = ask(V3, Call::Hold(hold)).await.unwrap().number;
+        let is_overtaken = async |format: u32, index: u64| {
+            let at = |position| Some(wire::Positions::from(&Positions::uniform(position)));
+            let (after, through) = (at(start), at(leader.machine().header().end_of(index)));
+            let read = wire::ReadChain { chain: "c".to_owned(), after, through, ..Default::default() };
+            let reply = ask(format, Call::Changes(read)).await;
+            assert!(reply.iter().all(|reply| !reply.records.is_empty()), "{reply:?}");
+            reply.map(|reply| reply.overtaken)
+        };
+        let write = async |id: &str| {
+            let mut write = command(0, vec![unit(vec![put(id, "{}")])]);
+            leader.propose(&mut write, background_deadline()).await.unwrap().1
+        };
+        let (untouched, touched) = (write("b").await, write("a").await);
+
+        let all = wire::DeleteAll { collections: vec![1], erase: true, ..Default::default() };
+        let mut delete = command(0, vec![unit(vec![op("a", Action::DeleteAll(Box::new(all)))])]);
+        let erasure = *erase::requested_by(&delete).unwrap();
+        let (mut reply, _) = leader.propose(&mut delete, background_deadline()).await.unwrap();
+        let erasing = erase::proceed(&leader, erasure, &mut reply, background_deadline());
+        let later = Box::pin(erasing).await.unwrap();
+
+        assert_eq!(is_overtaken(V3, touched).await, Err(FaultCode::Invalid));
+        assert_eq!(is_overtaken(V4, touched).await, Ok(true));
+        assert_eq!(is_overtaken(V3, untouched).await, Ok(false));
+        assert_eq!(is_overtaken(V3, later).await, Ok(false));
+        alone.end().await;
     }
 }
