@@ -75,11 +75,15 @@ pub fn rise_for(map: &ClusterMap, shard: ShardId, units: &[wire::Unit]) -> Optio
     if must_rise_to_v3(map, units) { Some(V3) } else { must_rise(map, shard, units).then_some(V2) }
 }
 
+fn erases(op: &wire::Op) -> bool {
+    matches!(&op.action, Some(wire::op::Action::DeleteAll(all)) if all.erase)
+}
+
 fn must_rise_to_v4(map: &ClusterMap, units: &[wire::Unit]) -> bool {
     let is_new = |op: &wire::Op| {
         let condition = op.options.as_ref().and_then(|options| options.condition.as_deref());
         op.clears_expiry()
-            || matches!(&op.action, Some(wire::op::Action::DeleteAll(all)) if all.erase)
+            || erases(op)
             || matches!(&op.action, Some(wire::op::Action::Update(update)) if !update.set.is_empty())
             || add::fields(op).iter().any(|field| is_extended(&field.path))
             || condition.is_some_and(|text| Expression::parse(text).is_ok_and(|parsed| parsed.format() >= V4))
@@ -98,7 +102,13 @@ fn must_rise_to_v3(map: &ClusterMap, units: &[wire::Unit]) -> bool {
 /// Makes older nodes refuse a request that needs [`V3`] or [`V4`]. Until the format has risen a node can be rolled back
 /// at any moment, and would then apply an operation without its new part. Every release refuses a caller's sweep, except
 /// that 0.3 removes an empty one.
+///
+/// An erasure also gets the map's epoch, which its leader must have reached. It does not list the collections that the
+/// sender knows as deleted, and a leader with an older map would not cover them either.
 pub fn guard(map: &ClusterMap, mut command: wire::Command) -> wire::Command {
+    if command.units.first().and_then(|unit| unit.ops.first()).is_some_and(erases) {
+        command.map_epoch = command.map_epoch.max(map.epoch());
+    }
     if must_rise_to_v4(map, &command.units) {
         (command.intact, command.sweep) = (true, Some(wire::Sweep { expire_max: 1, ..Default::default() }));
     } else if must_rise_to_v3(map, &command.units) {

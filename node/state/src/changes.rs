@@ -121,6 +121,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             ..Default::default()
         };
         record.limit_images(images);
+        // An erasure leaves the documents of a deleted collection to the sweep, and one may expire first.
+        record.before.take_if(|_| self.indexes.closed().contains(collection));
         if self.header.format >= format::V3 {
             record.images = self.rules.collections.get(&collection).map(|rule| rule.images);
         }

@@ -163,7 +163,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             collections: progress.collections.clone(),
             indexes: Arc::clone(&self.indexes),
         };
-        let is_done = self.erase_stages(&subject, &mut progress)?;
+        let is_done = !self.is_locked_in_deleted(&erase.id) && self.erase_stages(&subject, &mut progress)?;
         if is_done && erase.finish {
             self.overlay.remove(key);
             erase.key.iter().try_for_each(|key| self.store_done(key))?;
@@ -171,6 +171,16 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.store_progress(key, progress, subject.is_home);
         }
         Ok(if is_done { State::Committed } else { State::Pending })
+    }
+
+    /// Whether a prepared transaction may still write to `id` in a deleted collection. The deletion has waited only for
+    /// those in the listed collections.
+    fn is_locked_in_deleted(&self, id: &str) -> bool {
+        let is_closed = |collection| self.indexes.closed().contains(collection);
+        self.transactions.locked_in((Bound::Unbounded, Bound::Unbounded)).any(|key| {
+            keys::parse_collection(key).is_some_and(is_closed)
+                && keys::parse_key(key).is_some_and(|key| key.id == id)
+        })
     }
 
     /// Returns whether all stages are done.

@@ -28,6 +28,10 @@ pub(super) async fn serve_write(
     state::validate(&command).map_err(|detail| Fault::new(FaultCode::Invalid, detail))?;
     // Check leadership first, because a follower's reasons to refuse need not apply to the leader.
     let leader = Leader::new(node, shard)?;
+    // See `format::guard`.
+    if command.map_epoch > map.epoch() {
+        return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
+    }
     if let Some(needed) = format::rise_for(map, leader.id(), &command.units) {
         Box::pin(raise_format(node, needed, deadline)).await?;
     }
@@ -127,6 +131,7 @@ pub(in crate::rpc) async fn raise_format(node: &Arc<Node>, to: u32, deadline: In
 mod tests {
     use std::time::Duration;
 
+    use borough_proto::http_api::DeleteAllRequest;
     use borough_proto::wire::OpStatus;
     use borough_proto::wire::index_task::Task;
 
@@ -154,6 +159,38 @@ mod tests {
         assert_eq!(choose(true, true), Err(FaultCode::Restoring));
         assert_eq!(choose(true, false), Ok(vec![1]));
         assert_eq!(choose(false, true), Ok(vec![1]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_erasure_waits_until_the_leader_knows_of_a_deleted_collection() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let info = |&id: &u32| wire::CollectionInfo { id, name: format!("c{id}"), ..Default::default() };
+        let map = |epoch: u64, ids: &[u32]| {
+            let map = wire::ClusterMap {
+                epoch,
+                format: format::V4,
+                shards: vec![wire::ShardInfo { last: u64::MAX, ..Default::default() }],
+                collections: ids.iter().map(info).collect(),
+                next_collection: 3,
+                ..Default::default()
+            };
+            Arc::new(ClusterMap::try_from(map).unwrap())
+        };
+        let (old, new) = (map(1, &[1, 2]), map(2, &[1]));
+        let mut request = DeleteAllRequest::default();
+        request.erase = true;
+        let (_, erase) = delete_all::unit_with(&new, delete_all::Scope::Known, "a", None, request).unwrap();
+        let sent = format::guard(&new, command(0, vec![erase]));
+        let covers_deleted = async |map: Arc<ClusterMap>| {
+            assert!(alone.node.map.offer(Arc::clone(&map)));
+            let (shard, deadline) = (alone.shard.clone(), background_deadline());
+            let served = Box::pin(serve_write(&alone.node, &map, shard, sent.clone(), deadline)).await;
+            let is_closed = alone.shard.machine.indexes.load().closed().contains(2);
+            served.map(|_| is_closed).map_err(|fault| fault.code())
+        };
+        assert_eq!(covers_deleted(old).await, Err(FaultCode::NotFresh));
+        assert_eq!(covers_deleted(new).await, Ok(true));
+        alone.end().await;
     }
 
     #[tokio::test(start_paused = true)]

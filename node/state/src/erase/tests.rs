@@ -284,6 +284,34 @@ fn every_erasure_covers_deleted_collections() {
 }
 
 #[test]
+fn an_erasure_waits_for_a_transaction_in_a_deleted_collection() {
+    let mut world = World::new(format::V4, u64::MAX);
+    let txn = wire::Txn { nonce: 1, expires_ms: u64::MAX };
+    let step = |kind, ops| command(0, vec![wire::Unit { ops, ..step_unit(txn, kind) }]);
+    world.apply(step(Kind::Prepare(1), vec![put("a", SECRET)]));
+    let entry = world.shard.index;
+    world.apply(close(1, 2));
+    let erase = world.begin(0, &[2]);
+    assert_eq!(world.step(&erase), State::Pending);
+    world.apply(step(Kind::Resolve(wire::Resolve { commit: true, entry }), Vec::new()));
+    assert!(world.holding("secret").contains('c'));
+    assert_eq!(world.step(&erase), State::Committed);
+    assert_eq!(world.holding("secret"), "d");
+}
+
+#[test]
+fn an_expiry_in_a_deleted_collection_makes_no_new_copy() {
+    let mut world = World::new(format::V4, u64::MAX);
+    world.write(ttl(put("a", SECRET), 10));
+    world.apply(close(1, 2));
+    world.erase(0, &[2]);
+    world.now_ms = 100;
+    let sweep = Some(wire::Sweep { expire_max: 1, ..Default::default() });
+    world.apply(wire::Command { sweep, ..Default::default() });
+    assert_eq!(world.holding("secret"), "");
+}
+
+#[test]
 fn an_erasure_covers_installed_responses_whatever_their_collection_was() {
     let (mut source, mut target) = (World::new(format::V4, u64::MAX), World::new(format::V4, u64::MAX));
     source.send(keyed("first", vec![returning(put("a", SECRET))]));
