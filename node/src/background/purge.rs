@@ -222,6 +222,11 @@ impl Work {
         }
         let progress = self.barrier(node, group).await?;
         if !progress.is_final {
+            // A journal has the keys of deleted documents, and an abandoned one goes only in the background.
+            let shard = group.group.shard().and_then(|shard| node.shard(shard));
+            if shard.is_some_and(|shard| shard.machine.header().journal_bytes > 0) {
+                return Err("a split or merge is copying it".to_owned());
+            }
             (progress.barrier, progress.is_final) = (group.state.settle().await, true);
         }
         // A follower that lacks purged entries needs a snapshot. One that may not return must not keep them here.
@@ -258,6 +263,9 @@ fn unswept(shard: &Shard, map: &ClusterMap, through_ms: u64) -> Result<Option<&'
         || collections_held(&storage.space)?.into_iter().any(|id| map.is_deleted(id))
     {
         return Ok(Some("a deleted collection or index is being removed"));
+    }
+    if leftovers::has_deleted_key(&storage.space)? {
+        return Ok(Some("an index build or a count has yet to pass a deleted document; resume it if paused"));
     }
     // A standby keeps expired documents until its primary removes them.
     let has_expired = map.standby().is_none() && leftovers::has_expired(&storage.space, through_ms)?;

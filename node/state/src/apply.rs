@@ -237,7 +237,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if let Some(sweep) = &command.sweep {
             self.sweep(sweep)?;
         }
-        if command.measure {
+        if command.measure || self.was_emptied_while_measuring() {
             self.measure_collections()?;
         }
         if let Some(task) = command.index_task.as_ref().and_then(|task| task.task.as_ref()) {

@@ -188,7 +188,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if let Some(mut size) = self.partition_size(partition)?
             && size.through.as_ref().is_none_or(|through| *key <= **through)
         {
-            size.bytes = size.bytes.saturating_add_signed(growth);
+            // Only writes continue this, so it starts over rather than keep a deleted document's key.
+            let starts_over =
+                growth < 0 && size.through.as_deref() == Some(key) && self.header.format >= format::V4;
+            size.bytes = if starts_over { 0 } else { size.bytes.saturating_add_signed(growth) };
             self.store_partition_size(collection, partition, true, &size);
         }
         Ok(())
@@ -243,6 +246,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.header.measured |= self.header.format >= format::V3
             && self.header.document_bytes == 0
             && self.sizes.through.is_empty();
+    }
+
+    /// Leaders measure no empty shard, which would therefore keep the key of a deleted document.
+    pub(super) fn was_emptied_while_measuring(&self) -> bool {
+        self.header.document_bytes == 0 && !self.sizes.through.is_empty() && self.header.format >= format::V4
     }
 
     /// Adds the next documents to the sizes of their collections.

@@ -1,6 +1,9 @@
 //! Both stages on a shard whose only replica is here.
 
+use borough_proto::wire::reshard_task::Task;
+
 use super::*;
+use crate::raft::proposal;
 use crate::shard::sweep::sweep;
 use crate::shard::tests::Alone;
 use crate::state::SweepLimits;
@@ -44,5 +47,25 @@ async fn a_log_is_purged_through_its_barrier_but_not_during_a_transfer() {
     }
     assert_eq!(group.state.log().state().purged.map(|(_, index)| index), Some(barrier));
     assert!(group.state.flushed_index() >= barrier);
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_source_of_a_split_is_cleaned_only_without_its_journal() {
+    let alone = Alone::start(Duration::from_millis(1)).await;
+    let (group, map, mut work) = (Arc::clone(&alone.shard.group), map(true), Work::default());
+    let entry = |task| {
+        let reshard_task = Some(Box::new(wire::ReshardTask { id: 1, task: Some(task) }));
+        proposal(&wire::Command { reshard_task, ..Default::default() })
+    };
+    group.propose(entry(Task::Begin(u64::MAX))).await.unwrap();
+    alone.write(1, vec![put("journaled", "{}")]).await;
+    let why = work.purge_log(&alone.node, &map, &group).await.unwrap_err();
+    assert_eq!(why, "a split or merge is copying it");
+    let (aborted, _) = group.propose(entry(Task::Abort(true))).await.unwrap();
+    while work.purge_log(&alone.node, &map, &group).await.is_err() {
+        sleep(POLL).await;
+    }
+    assert!(work.replicas[&group.replica].barrier >= aborted);
     alone.end().await;
 }

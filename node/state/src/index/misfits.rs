@@ -75,6 +75,16 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if index.rule() == Rule::Refuse || !(index.built || *document <= *index.cursor) {
             return Ok(());
         }
+        self.set_listed(index, document, is_misfit)
+    }
+
+    /// Without `is_misfit`, it also takes a duplicate off the list.
+    pub(super) fn set_listed(
+        &mut self,
+        index: &Index,
+        document: &[u8],
+        is_misfit: bool,
+    ) -> Result<(), StoreError> {
         let key = keys::scoped(keys::VIOLATION, index.info.id, document);
         let was_listed = self.overlay.get(&key)?.is_some();
         if is_misfit {

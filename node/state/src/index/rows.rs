@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use borough_proto::format;
 use borough_proto::index::path::find;
 use borough_proto::index::row::{BadValue, Placed, Source, claims_of_row, partition_prefix, rows};
 use borough_proto::wire::{self, IndexInfo, OpStatus, value_change::Kind};
@@ -105,7 +106,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
             old.filter(|old| old.is_visible(self.header.time_ms) || defect::has(Defect::ExpiredOwnerCounts));
         let [before, computed] =
             [old, new].map(|record| record.map_or(Ok(Vec::new()), |record| subject.rows(index, record)));
-        if before.is_err() || computed.is_err() {
+        if new.is_none() && state.violations > 0 && self.header.format >= format::V4 {
+            // The list has its key, which a paused build would keep.
+            self.set_listed(state, subject.key, false)?;
+        } else if before.is_err() || computed.is_err() {
             self.list_misfit(state, subject.key, computed.is_err())?;
         }
         // In a partial index, a change of other fields can bring a value in.

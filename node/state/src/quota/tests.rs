@@ -1,6 +1,6 @@
 //! Sizes against the documents over random logs, and quotas where they meet transactions, expiry and older data.
 
-use borough_proto::format::V3;
+use borough_proto::format::{V3, V4};
 use borough_proto::wire::OpStatus::{
     Aborted, Blocked, CollectionFull, Created, Deleted, Merged, PartitionFull, Replaced,
 };
@@ -9,6 +9,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::index::{Cursor, Indexes};
+use crate::leftovers::has_deleted_key;
 use crate::size::{Sizes, recorded};
 use crate::tests::{
     MemoryView, Shard, apply_group, command, delete, dump, log_strategy, merge, put, statuses, ttl, unit,
@@ -202,6 +203,28 @@ fn older_data_is_measured_in_steps_while_it_changes() {
     let sweep = Some(wire::Sweep { expire_max: 100, collections: vec![POSTS], ..Default::default() });
     shard.apply(wire::Command { sweep, ..Default::default() });
     assert_eq!(dump(&shard.view).len(), 1, "a deleted collection leaves only the header");
+}
+
+#[test]
+fn measuring_keeps_no_key_of_a_deleted_document() {
+    let shard = &mut Shard::default();
+    for sort in 10..20 {
+        shard.apply(command(1, vec![unit(vec![item(&sort.to_string(), 1 << 20)])]));
+    }
+    let remove = |shard: &mut Shard, sort: u32| {
+        let removal = command(1, vec![unit(vec![of(&sort.to_string(), delete("u"))])]);
+        shard.apply(wire::Command { format: V4, ..removal });
+    };
+    // The partition is measured through its eighth item, and the collection through its first.
+    assert_eq!(run(shard, 1, unit(vec![item("new", 50)])), [Blocked]);
+    shard.apply(measure());
+    let has_record = |shard: &Shard| dump(&shard.view).iter().any(|(key, _)| key[0] == keys::PARTITION_SIZE);
+    remove(shard, 10);
+    assert!(has_record(shard) && has_deleted_key(&shard.view).unwrap());
+    remove(shard, 17);
+    assert!(!has_record(shard));
+    (11..20).for_each(|sort| remove(shard, sort));
+    assert!(shard.header().measured && !has_deleted_key(&shard.view).unwrap());
 }
 
 proptest! {

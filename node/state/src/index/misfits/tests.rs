@@ -1,10 +1,12 @@
 //! One shard in the rounds of a build.
 
+use borough_proto::format::{V3, V4};
 use borough_proto::wire::{self, OpStatus, Txn, index_task::Task, step::Kind};
 use bytes::Bytes;
 
 use crate::index::{Index, Indexes, next_backfill, progress, violations};
-use crate::tests::{Shard, check, command, delete, given, put, statuses, unit};
+use crate::leftovers::has_deleted_key;
+use crate::tests::{Shard, check, command, delete, given, put, statuses, ttl, unit};
 use crate::txn::step_unit;
 
 const INDEX: u32 = 2;
@@ -131,4 +133,34 @@ fn an_even_round_is_reported_only_with_the_misfits_of_earlier_prepares() {
     assert_eq!([report(&mut shard), report(&mut shard)], [(1, 0); 2]);
     shard.apply(command(0, vec![step_unit(txn, Kind::Resolve(wire::Resolve { entry, commit: true }))]));
     assert_eq!(report(&mut shard), (2, 1));
+}
+
+#[test]
+fn a_removed_duplicate_leaves_the_list_from_format_4_and_holds_back_a_purge_before() {
+    for (format, round, left) in [(V3, 0, 2), (V4, 0, 0), (V4, 1, 0)] {
+        let mut shard = defined(round);
+        let ops = vec![put("deleted", FITS), ttl(put("expired", FITS), 10), put("kept", FITS)];
+        shard.apply(wire::Command { format, ..command(0, vec![unit(ops)]) });
+        let (step, duplicates) = next_backfill(&shard.view, &index(&shard), usize::MAX).unwrap();
+        run(&mut shard, Task::Backfill(wire::Backfill { duplicates, ..step }));
+        let fails = given(check("missing"), |condition| condition.if_present = true);
+        shard.apply(command(0, vec![unit(vec![delete("kept"), fails])]));
+        shard.op(0, delete("deleted"));
+        let sweep = Some(wire::Sweep { expire_max: 10, ..Default::default() });
+        shard.apply(wire::Command { stamp_ms: 10, sweep, ..Default::default() });
+        assert_eq!(listed(&shard).len(), 1 + left);
+        assert_eq!(has_deleted_key(&shard.view).unwrap(), left > 0);
+    }
+}
+
+#[test]
+fn a_backfill_that_stands_at_a_deleted_document_holds_back_a_purge() {
+    let mut shard = defined(1);
+    shard.apply(command(0, vec![unit(vec![put("a", FITS), put("b", FITS)])]));
+    backfill(&mut shard, 1);
+    assert!(!has_deleted_key(&shard.view).unwrap());
+    shard.apply(command(0, vec![unit(vec![delete("a"), delete("b")])]));
+    assert!(has_deleted_key(&shard.view).unwrap());
+    backfill(&mut shard, 1);
+    assert!(!has_deleted_key(&shard.view).unwrap());
 }
