@@ -108,6 +108,11 @@ impl Chain {
         if self.head.is_ok() {
             return Ok(!self.keys().is_empty());
         }
+        self.has_encrypted_files(storage).await
+    }
+
+    /// Ignores the head, which a job without a key cannot authenticate.
+    pub(crate) async fn has_encrypted_files(&self, storage: &Storage) -> Result<bool> {
         if let Some(last) = self.last()
             && let Ok((cut, _)) = Damage::split(self.cut(storage, last).await)?
         {

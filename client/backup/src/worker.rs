@@ -175,7 +175,7 @@ impl<'a> Worker<'a> {
             is_encrypted = !head.keys.is_empty();
         }
         if let Some(chain) = newest.as_ref().filter(|_| self.storage.keys.is_empty())
-            && (is_encrypted || chain.is_encrypted(self.storage).await?)
+            && (is_encrypted || chain.has_encrypted_files(self.storage).await?)
         {
             return Err(hinted(
                 format!("{} holds encrypted backups, but no key was given", self.storage),

@@ -155,7 +155,12 @@ pub async fn keys(source: &Cluster, target: &Cluster) -> Result<()> {
     skip_ahead(&newest().await?.1, "positions")?;
     from.says(&format!("{rotate} --keep 1ms"), "changed since it was written").await?;
 
-    fs::remove_file(newest().await?.0)?;
+    let file = newest().await?.0;
+    let mut head: Value = decode_json("head", &fs::read(&file)?)?;
+    head["keys"] = json!([]);
+    fs::write(&file, encode_json(&head)?)?;
+    from.fails("backup run --to @", "no key was given").await?;
+    fs::remove_file(file)?;
     from.fails("backup run --to @", "no key was given").await.map(drop)
 }
 
