@@ -22,6 +22,11 @@ pub async fn run(file: &Path, force: bool, node: &str, cert_dir: Option<&Path>) 
     let dir = cert_dir.context("pass the directory of the admin certificate with --cert-dir")?;
     let chain = read_certificates(file)?;
     let leaf = chain.first().context("the file has no certificate")?;
+    ensure!(
+        chain.iter().skip(1).all(|issuer| issuer.role_names().is_empty()),
+        "{} has more certificates than one and its issuers; revoke one at a time",
+        file.display()
+    );
     let role = leaf.role_names().first().copied().with_context(|| {
         format!("{} has no role, so nodes refuse it already; a CA can only be replaced", file.display())
     })?;

@@ -124,7 +124,10 @@ fn revoke(node: &Node, file: &Path) -> String {
 
 async fn mistaken_revocations_are_refused(admin: &Shell, node: &Node, dir: &Path) -> Result<()> {
     let (elsewhere, backup) = (with_only(admin, dir, "admin")?, with_only(admin, dir, "backup")?);
+    let both = [fs::read(dir.join("backup.crt"))?, fs::read(dir.join("router.crt"))?];
+    fs::write(dir.join("both.crt"), both.concat())?;
     for (shell, file, message) in [
+        (admin, "both.crt", "one at a time"),
         (admin, "admin.crt", "probably in use"),
         (admin, "router.crt", "probably in use"),
         (admin, "ca.crt", "has no role"),
