@@ -16,6 +16,7 @@ use super::channel::{ByteStream, ChannelSettings, Connect};
 use super::mux::{CallError, Requests};
 use crate::cluster_map::ClusterMap;
 use crate::id::NodeId;
+use crate::token::Digest;
 use crate::wire;
 
 /// An address that always means the local node, also before it has one of its own.
@@ -99,6 +100,10 @@ impl Connect for LocalFirst {
         if let Some(others) = self.others {
             others.learn_revocations(map);
         }
+    }
+
+    fn own_key(&self) -> Option<Digest> {
+        self.others?.own_key()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use borough_proto::ShardId;
-use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
+use borough_proto::exchange::channel::{ChannelSettings, Connect, cluster_client};
 use borough_proto::exchange::{ForwardSettings, Forwarder, local};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -69,4 +69,24 @@ fn local_calls_have_a_routers_rights_and_need_nothing_of_its_runtime() {
         running.await.unwrap().unwrap();
         assert_eq!(node.read(request(Op::Read(read(None)), 1000)).await.unwrap_err(), CallError::NotSent);
     }));
+}
+
+/// Otherwise an embedded router would stay ready after the other nodes have refused that key as revoked.
+#[test]
+fn an_embedded_router_knows_the_key_that_it_shows_to_other_nodes() {
+    #[derive(Debug)]
+    struct Keyed;
+    impl Connect for Keyed {
+        fn connect(&self, _: String) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
+            Box::pin(std::future::pending())
+        }
+
+        fn own_key(&self) -> Option<borough_proto::token::Digest> {
+            Some([7; 32])
+        }
+    }
+    let node: &'static InProcess = Box::leak(Box::new(InProcess::new(Progress::default())));
+    let mut channel = ChannelSettings { connector: Some(&Keyed), ..ChannelSettings::default() };
+    local::enable(&mut channel, node);
+    assert_eq!(channel.connector.unwrap().own_key(), Some([7; 32]));
 }
