@@ -32,14 +32,8 @@ pub async fn check(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> Res
     // A condition also counts if a syntax error follows it, as in `{"if":"a = 1",}`.
     let _malformed = serde_json::Deserializer::from_slice(text).deserialize_map(&mut members);
     let is_read = reads(&call.head.method);
-    let found = members.0.iter().find(|(name, value)| matters(name, value.get(), is_read));
-    let (name, advice) = match (found, members.0.as_slice()) {
-        (Some((name, _)), _) => (name, advice),
-        // Beside other members, it may be a field of the document.
-        (None, [(name, value)]) if name == "erase" && value.get() == "true" && !is_read => {
-            (name, "only POST :deleteAll erases")
-        }
-        (None, _) => return Ok(()),
+    let Some((name, _)) = members.0.iter().find(|(name, value)| matters(name, value.get(), is_read)) else {
+        return Ok(());
     };
     let detail = format!("this request takes no body, so {name:?} would be ignored; {advice}");
     Err(Refusal::new(ProblemType::BadRequest, detail).field(name))

@@ -217,7 +217,6 @@ async fn a_condition_in_a_body_that_is_not_used_is_refused() {
         ("DELETE", "/v1/users/a", r#"{"if":"holder = 1"}"#, "if"),
         ("DELETE", "/v1/users/a", r#"{"reason":"old","ifMatch":"\"1\""}"#, "ifMatch"),
         ("DELETE", "/v1/users/a", r#"{"if":"holder = 1",}"#, "if"),
-        ("DELETE", "/v1/users/a", r#"{"erase": true}"#, "erase"),
         ("DELETE", "/v1/users/a?erase=true", "", "erase"),
         ("POST", "/v1/users/a:deleteAll?erase=true", "", "erase"),
         ("DELETE", "/v1/posts/a/b", r#"{"where":"holder = 1"}"#, "where"),
@@ -238,7 +237,7 @@ async fn a_condition_in_a_body_that_is_not_used_is_refused() {
     assert_eq!(world.get("/v1/users/a").await.status, 200);
 
     let (document, large) = (r#"{"condition":"used","if":null}"#, " ".repeat(limits::BATCH_BYTES_MAX + 1));
-    for body in ["{}", "null", "not JSON", document, r#"{"id":"a","erase":true}"#, &large] {
+    for body in ["{}", "null", "not JSON", document, r#"{"erase":true}"#, &large] {
         world.put("/v1/users/a", "{}").await;
         assert_eq!(world.send("DELETE", "/v1/users/a", &[], body.to_owned()).await.status, 204, "{body:.40}");
     }
