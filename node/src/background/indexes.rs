@@ -98,7 +98,9 @@ async fn build(node: &Arc<Node>) {
             } else {
                 backfill::STEP_DOCUMENTS
             };
+            let step = leader.machine().index_steps.read().await;
             worked |= logged(backfill::step(&leader, &index, documents).await);
+            drop(step);
             if serving {
                 node.groups.pacer().idle_after(started).await;
             }
@@ -132,7 +134,7 @@ async fn recheck(node: &Arc<Node>) {
     loop {
         let (mut before, mut repaired, started) = (std::mem::take(&mut cursors), false, Instant::now());
         for (leader, index) in led_indexes(node, |index| index.violations > 0 && !index.dropped) {
-            let key = (leader.id(), index.info.id);
+            let (key, _step) = ((leader.id(), index.info.id), leader.machine().index_steps.read().await);
             let (next, any) =
                 logged(backfill::recheck(&leader, &index, before.remove(&key).unwrap_or_default()).await);
             cursors.insert(key, next);

@@ -152,6 +152,8 @@ impl Work {
     ) -> Result<(), String> {
         let progress = self.barrier(node, &shard.group).await?;
         if !progress.is_final {
+            // A step that began before a deletion could log the document's key after every barrier.
+            let _no_steps = shard.machine.index_steps.write().await;
             let (looking, map) = (shard.clone(), Arc::clone(map));
             if let Some(why) = read(move || unswept(&looking, &map, through_ms)).await? {
                 return Err(why.to_owned());

@@ -36,6 +36,8 @@ pub struct ShardMachine {
     /// As the last batch has left it. Of the space that was loaded last.
     memory: Mutex<Memory>,
     pub indexes: ArcSwap<Indexes>,
+    /// Read-locked by each step of an index build, which reads documents' keys and then logs them.
+    pub(crate) index_steps: tokio::sync::RwLock<()>,
     /// Keeps batches out while index rows and their documents are read, or a size and the documents that have expired.
     pub(super) rows: RwLock<()>,
     pub(super) row_cache: RowCache,
@@ -82,6 +84,7 @@ impl ShardMachine {
             sweep_target: Mutex::default(),
             counted: Mutex::default(),
             sizes: Mutex::default(),
+            index_steps: tokio::sync::RwLock::default(),
             locks: Locks::default(),
             rules: ArcSwap::default(),
             queues: watch::Sender::default(),

@@ -34,6 +34,18 @@ async fn a_shard_settles_once_what_had_expired_or_was_deleted_is_swept() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_shard_settles_only_after_the_running_step_of_an_index_build() {
+    let alone = Alone::start(Duration::from_millis(1)).await;
+    let (map, mut work) = (map(true), Work::default());
+    let step = alone.shard.machine.index_steps.read().await;
+    assert!(timeout_at(Instant::now() + PAUSE_MAX, work.settle(&alone.node, &map, 0)).await.is_err());
+    drop(step);
+    assert_eq!(work.settle(&alone.node, &map, 0).await, Ok(()));
+    assert_eq!(work.report.settled, [0]);
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_log_is_purged_through_its_barrier_but_not_during_a_transfer() {
     let alone = Alone::start(Duration::from_millis(1)).await;
     let (group, map, mut work) = (Arc::clone(&alone.shard.group), map(true), Work::default());
