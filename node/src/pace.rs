@@ -1,4 +1,4 @@
-//! Paces a node's background work: replica moves, splits and merges, index builds and backups.
+//! Paces a node's background work: replica moves, splits and merges, index builds, backups and purges.
 //!
 //! All of it runs at one **share** of its full speed. The share halves while a timer fires late (the CPUs are saturated)
 //! or requests take much longer than usual, and grows back in steps, as in LEDBAT (RFC 6817). It scales the byte rate of
@@ -38,6 +38,11 @@ const IDLE_TIMES_MAX: f64 = 4.0;
 pub(crate) const IDLE_MIN: Duration = Duration::from_millis(3);
 /// A longer step has waited for something other than the node's load.
 const IDLE_MAX: Duration = Duration::from_millis(200);
+/// How long a purge works between two rests.
+const BURST: Duration = Duration::from_millis(10);
+/// The same on a node with requests. It then rests at least this many times as long as it has worked.
+const SHORT_BURST: Duration = Duration::from_micros(400);
+const REST_TIMES: u32 = 7;
 
 pub(crate) struct Pacer {
     bytes_per_second: f64,
@@ -160,6 +165,19 @@ impl Pacer {
             state.idle_until
         };
         self.sleep_until(due).await;
+    }
+
+    /// Rests after a purge has `worked`, and returns how long it may work next. Its steps occupy the disk, so they must
+    /// be both short and rare to stay out of the latency of writes.
+    pub(crate) async fn rest_after(&self, worked: Duration, is_serving: bool) -> Duration {
+        let now = Instant::now();
+        self.idle_after(now.checked_sub(worked).unwrap_or(now)).await;
+        if !(is_serving && self.gives_way) {
+            return BURST;
+        }
+        // Other background work need not wait for this part.
+        tokio::time::sleep_until(now + (worked * REST_TIMES).min(IDLE_MAX)).await;
+        SHORT_BURST
     }
 
     async fn sleep_until(&self, due: Instant) {
@@ -327,6 +345,17 @@ mod tests {
         tokio::time::sleep(REST).await;
         pace.learn();
         assert!(pace.share() >= 1.0, "{}", pace.share());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_purge_works_less_while_there_are_requests_unless_told_not_to() {
+        for (gives_way, is_serving, rests, burst) in
+            [(true, false, 1, BURST), (true, true, REST_TIMES, SHORT_BURST), (false, true, 1, BURST)]
+        {
+            let (pace, started) = (Pacer::new(1000, gives_way), Instant::now());
+            assert_eq!(pace.rest_after(BURST, is_serving).await, burst);
+            assert_eq!(started.elapsed().as_millis() / BURST.as_millis(), u128::from(rests));
+        }
     }
 
     #[test]

@@ -15,7 +15,7 @@ use super::Node;
 use crate::fault::crash;
 use crate::raft::Group;
 use crate::registry::Standing;
-use crate::store::{Engine as _, Pace, Space as _, SpaceId, StoreError, remove_moved_aside};
+use crate::store::{Engine as _, OldFiles, Pace, Space as _, SpaceId, StoreError, remove_moved_aside};
 
 const LOG_POLL: Duration = Duration::from_millis(50);
 const CLOSE_POLL: Duration = Duration::from_millis(200);
@@ -31,6 +31,26 @@ impl Node {
         Ok(())
     }
 
+    /// Runs `work` on a thread that may block. Dropping the call, or stopping the node, calls the pace off.
+    async fn paced<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Arc<Pace>) -> T + Send + 'static,
+    ) -> Result<T, String> {
+        let (resting, mut rests) = mpsc::channel(1);
+        let pace = Arc::new(Pace::new(move |worked| {
+            let (go_on, rested) = oneshot::channel();
+            resting.blocking_send((worked, go_on)).ok()?;
+            rested.blocking_recv().ok()
+        }));
+        let working = crate::blocking::spawn(move || work(&pace));
+        while let Some(Some((worked, go_on))) = self.stop.run_until_cancelled(rests.recv()).await {
+            let _ = go_on.send(self.groups.pacer().rest_after(worked, self.traffic.is_serving()).await);
+        }
+        drop(rests);
+        let done = self.stop.run_until_cancelled(working).await.ok_or("it is stopping")?;
+        done.map_err(|error| error.to_string())
+    }
+
     /// Afterwards the replica's space has nothing in its files that it had deleted or overwritten before. Returns
     /// whether that took a rewrite.
     pub(crate) async fn purge_replica_files(&self, group: &Group) -> Result<bool, String> {
@@ -38,28 +58,15 @@ impl Node {
         let (generation, engine) = (group.state.space(), Arc::clone(&self.engine));
         let id = SpaceId { replica: group.replica, generation: generation.number };
         let keep_free = self.groups.reserve.bytes();
-        let (resting, mut rests) = mpsc::channel::<(Duration, oneshot::Sender<()>)>(1);
-        let pace = Arc::new(Pace::new(move |worked| {
-            let (go_on, rested) = oneshot::channel();
-            resting.blocking_send((worked, go_on)).is_ok() && rested.blocking_recv().is_ok()
-        }));
-        let purging = crate::blocking::spawn(move || {
+        let purging = self.paced(move |pace| {
             generation.space.flush().inspect_err(|error| {
                 // A later fsync could succeed although this one has lost data.
                 assert!(error.is_damage() || error.is_dropped(), "failed to flush: {error}");
             })?;
             drop(generation);
-            engine.purge(id, keep_free, &pace)
+            engine.purge(id, keep_free, pace)
         });
-        while let Some(Some((worked, go_on))) = self.stop.run_until_cancelled(rests.recv()).await {
-            let now = Instant::now();
-            self.groups.pacer().idle_after(now.checked_sub(worked).unwrap_or(now)).await;
-            let _ = go_on.send(());
-        }
-        drop(rests);
-        let purged = self.stop.run_until_cancelled(purging).await.ok_or("it is stopping")?;
-        let purged = purged.map_err(|error| error.to_string())?;
-        let rewritten = purged.map_err(|error| format!("{}: {error}", group.group.title()))?;
+        let rewritten = purging.await?.map_err(|error| format!("{}: {error}", group.group.title()))?;
         if rewritten {
             tracing::info!(group = %group.group, replica = %id.replica, "rewrote a replica to purge deleted data");
             crash::reached("replica-purged");
@@ -92,7 +99,10 @@ impl Node {
         }
         leftover.map_or(Ok(()), Err)?;
         // Last, because the records of a replica that was waited for are dead only now.
+        let log = self.dir.path().join("log");
+        let held = self.paced(move |_| OldFiles::hold(&log)).await?;
         self.retire_log_files().await?;
+        self.paced(move |pace| held.free(pace)).await?;
         self.close_deleted_files().await
     }
 

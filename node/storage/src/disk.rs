@@ -3,6 +3,9 @@
 use std::fs::File;
 use std::path::Path;
 
+/// How much paced work writes or frees at once. An fsync of the log may wait for that long.
+pub(crate) const PIECE_BYTES: u64 = 256 << 10;
+
 /// The bytes that an unprivileged process can still write to the file system of `path`.
 ///
 /// # Errors

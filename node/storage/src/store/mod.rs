@@ -15,6 +15,7 @@ mod fjall;
 mod gaps;
 mod memory;
 mod open;
+mod pace;
 mod purge;
 mod sled;
 mod slots;
@@ -45,7 +46,9 @@ pub use self::memory::MemoryEngine;
 pub use self::open::{CONVERTED, MARKER, is_converted, kind_in, mark_converted};
 pub use self::open::{is_new, open_engine};
 #[doc(hidden)]
-pub use self::purge::{HoldsUserData, Pace};
+pub use self::pace::{OldFiles, Pace};
+#[doc(hidden)]
+pub use self::purge::HoldsUserData;
 pub use self::sled::SledEngine;
 #[doc(hidden)]
 pub use self::sled::open_damaged as open_damaged_sled;

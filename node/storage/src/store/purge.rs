@@ -1,4 +1,4 @@
-//! What the engines share for a purge: its pace, and the knowledge of which spaces need one.
+//! Knows which spaces need a purge.
 //!
 //! A space needs a purge unless one has ended since it last lost users' data, by a removal or an overwrite. Across
 //! restarts that is known from an empty *marker* file, which is durably removed before any more such data is written.
@@ -7,44 +7,13 @@
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
-
-use parking_lot::Mutex;
 
 use super::files::{failed, sync_dir};
 use super::{Batch, Space, SpaceId, StoreError};
 use crate::keeper::is_gone;
 
-/// How long a purge works between two rests.
-const BURST: Duration = Duration::from_millis(10);
-
 /// Whether a key and its value may hold users' data. The value is empty if only the key is meant.
 pub type HoldsUserData = fn(&[u8], &[u8]) -> bool;
-
-/// Slows a purge down.
-pub struct Pace {
-    rest: Box<dyn Fn(Duration) -> bool + Send + Sync>,
-    since: Mutex<Instant>,
-}
-
-impl Pace {
-    /// `rest` is told how long the purge has worked, and blocks until it may go on. It returns false to call it off.
-    pub fn new(rest: impl Fn(Duration) -> bool + Send + Sync + 'static) -> Self {
-        Self { rest: Box::new(rest), since: Mutex::new(Instant::now()) }
-    }
-
-    /// Rests if that is due. Returns false if the purge was called off.
-    pub(super) fn step(&self) -> bool {
-        let mut since = self.since.lock();
-        let worked = since.elapsed();
-        if worked < BURST {
-            return true;
-        }
-        let goes_on = (self.rest)(worked);
-        *since = Instant::now();
-        goes_on
-    }
-}
 
 pub(super) fn not_yet(id: SpaceId, detail: &str) -> StoreError {
     StoreError::Engine { operation: "purge", space: id.to_string(), detail: detail.to_owned() }

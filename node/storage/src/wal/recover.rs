@@ -99,7 +99,13 @@ pub(super) fn recover(dir: &Path, options: &Options) -> Result<Recovery, WalErro
     recovered.records = groups.iter().map(|group| group.view.lock().durable.locs.len() as u64).sum();
     let mut spares = spare::adopt(unused, options.segment_bytes);
     if spares.is_empty() {
-        spares.push(spare::make_spare(dir, options.segment_bytes, log.next_sequence, Blocks::Written)?);
+        spares.push(spare::make_spare(
+            dir,
+            options.segment_bytes,
+            log.next_sequence,
+            Blocks::Written,
+            &|| false,
+        )?);
     }
     Ok(Recovery { groups, spares, recovered, log })
 }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use super::frame::{self, FRAME_HEADER, FrameHeader, Kind, crc, u32_at, u64_at};
 use super::index::Loc;
 use super::{Damage, Record, ReplicaId, WalError};
+use crate::disk::PIECE_BYTES;
 use crate::fault::defect::{self, Defect};
 use bytes::Bytes;
 
@@ -216,8 +217,14 @@ pub(super) enum Blocks {
     Allocated,
 }
 
-/// Creates and syncs a file of `bytes` zeros. The directory is not synced.
-pub(super) fn create_zeroed(path: &Path, bytes: u64, blocks: Blocks) -> Result<File, WalError> {
+/// Creates and syncs a file of `bytes` zeros. The directory is not synced. After each piece it calls `rest`, and syncs
+/// the piece if that returns true.
+pub(super) fn create_zeroed(
+    path: &Path,
+    bytes: u64,
+    blocks: Blocks,
+    rest: &dyn Fn() -> bool,
+) -> Result<File, WalError> {
     let write = || {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
         if blocks == Blocks::Written || !allocate(&file, bytes)? {
@@ -226,6 +233,9 @@ pub(super) fn create_zeroed(path: &Path, bytes: u64, blocks: Blocks) -> Result<F
                 let chunk = usize::try_from(bytes - at).unwrap_or(usize::MAX).min(ZEROS.len());
                 file.write_all_at(ZEROS.get(..chunk).unwrap_or(&ZEROS), at)?;
                 at += chunk as u64;
+                if at.is_multiple_of(PIECE_BYTES) && rest() {
+                    file.sync_data()?;
+                }
             }
         }
         file.sync_all()?;
@@ -275,7 +285,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         for blocks in [Blocks::Written, Blocks::Allocated] {
             let path = dir.path().join(format!("{blocks:?}"));
-            let file = create_zeroed(&path, BYTES, blocks).unwrap();
+            let file = create_zeroed(&path, BYTES, blocks, &|| false).unwrap();
             assert_eq!(std::fs::read(&path).unwrap(), vec![0; BYTES as usize]);
             assert!(
                 file.metadata().unwrap().blocks() * 512 >= BYTES,

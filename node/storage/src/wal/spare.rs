@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ const SPARES_MAX: usize = 3;
 const LARGE_BATCH_BYTES: u64 = 64 << 10;
 /// The delay before retrying after a file could not be created.
 const RETRY: Duration = Duration::from_secs(1);
+/// The pause between the pieces of a paced file.
+const REST: Duration = Duration::from_millis(3);
 
 /// A preallocated file of the configured size that is not part of the log.
 #[derive(Debug)]
@@ -59,6 +62,23 @@ pub(super) struct Spares {
 struct Allocator {
     request: Sender<(u64, Blocks)>,
     ready: Receiver<Spare>,
+    /// Whether files are written piece by piece, so that they delay no flush for long.
+    is_paced: Arc<AtomicBool>,
+}
+
+impl Allocator {
+    /// The caller has time, so files are paced from now on, until the writer has to wait for one.
+    fn is_ready(&self) -> bool {
+        self.is_paced.store(true, Relaxed);
+        !self.ready.is_empty()
+    }
+
+    fn wait(&self, timeout: Duration) -> Result<Spare, RecvTimeoutError> {
+        if self.ready.is_empty() {
+            self.is_paced.store(false, Relaxed);
+        }
+        self.ready.recv_timeout(timeout)
+    }
 }
 
 impl Spares {
@@ -72,14 +92,15 @@ impl Spares {
         let bytes = shared.options.segment_bytes;
         let (request, requests) = bounded(1);
         let (ready_sender, ready) = bounded(1);
+        let is_paced = Arc::new(AtomicBool::new(false));
         let thread = {
-            let own_dir = dir.clone();
+            let (own_dir, is_paced) = (dir.clone(), Arc::clone(&is_paced));
             std::thread::Builder::new()
                 .name("wal-spare".to_owned())
-                .spawn(move || make_spares(&own_dir, bytes, &requests, &ready_sender, &stop))
+                .spawn(move || make_spares(&own_dir, bytes, &requests, &ready_sender, &stop, &is_paced))
                 .map_err(WalError::io("start the segment allocator thread for", &dir))?
         };
-        let allocator = Some(Allocator { request, ready });
+        let allocator = Some(Allocator { request, ready, is_paced });
         Ok((Self { dir, bytes, recycled, allocator, requested: false, blocks: Blocks::default() }, thread))
     }
 
@@ -108,8 +129,7 @@ impl Spares {
     /// Requests a file for segment `number`, and returns whether [`Self::take`] would not have to wait for it.
     pub fn is_ready(&mut self, number: u64) -> bool {
         self.preallocate(number);
-        !self.recycled.is_empty()
-            || self.allocator.as_ref().is_none_or(|allocator| !allocator.ready.is_empty())
+        !self.recycled.is_empty() || self.allocator.as_ref().is_none_or(Allocator::is_ready)
     }
 
     /// Returns a file for segment `number`. While the disk is full, blocks until there is space or the log
@@ -120,10 +140,10 @@ impl Spares {
         }
         self.preallocate(number);
         let Some(allocator) = &self.allocator else {
-            return make_spare(&self.dir, self.bytes, number, self.blocks);
+            return make_spare(&self.dir, self.bytes, number, self.blocks, &|| false);
         };
         loop {
-            match allocator.ready.recv_timeout(RETRY) {
+            match allocator.wait(RETRY) {
                 Ok(spare) => {
                     self.requested = false;
                     return Ok(spare);
@@ -192,10 +212,16 @@ pub(super) fn adopt(found: Vec<PathBuf>, bytes: u64) -> Vec<Spare> {
     spares
 }
 
-/// Creates one spare file on the calling thread.
-pub(super) fn make_spare(dir: &Path, bytes: u64, number: u64, blocks: Blocks) -> Result<Spare, WalError> {
+/// Creates one spare file on the calling thread. See [`create_zeroed`] for `rest`.
+pub(super) fn make_spare(
+    dir: &Path,
+    bytes: u64,
+    number: u64,
+    blocks: Blocks,
+    rest: &dyn Fn() -> bool,
+) -> Result<Spare, WalError> {
     let path = new_path(dir, number);
-    let file = create_zeroed(&path, bytes, blocks)?;
+    let file = create_zeroed(&path, bytes, blocks, rest)?;
     Ok(Spare { path, file })
 }
 
@@ -205,10 +231,12 @@ fn make_spares(
     requests: &Receiver<(u64, Blocks)>,
     ready_sender: &Sender<Spare>,
     stop: &Receiver<()>,
+    is_paced: &AtomicBool,
 ) {
+    let rest = || is_paced.load(Relaxed) && stop.recv_timeout(REST) == Err(RecvTimeoutError::Timeout);
     while let Ok((number, blocks)) = requests.recv() {
         let spare = loop {
-            match make_spare(dir, bytes, number, blocks) {
+            match make_spare(dir, bytes, number, blocks, &rest) {
                 Ok(spare) => break spare,
                 Err(error) => {
                     log!(WARN, %error, source = ?std::error::Error::source(&error), "failed to allocate a log segment");
@@ -229,6 +257,20 @@ fn make_spares(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_is_paced_only_until_the_writer_waits_for_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let ((request, _requests), (made, ready)) = (bounded(1), bounded(1));
+        let allocator = Allocator { request, ready, is_paced: Arc::default() };
+        let is_paced = || allocator.is_paced.load(Relaxed);
+        assert!(!allocator.is_ready() && is_paced());
+        made.send(make_spare(dir.path(), 1 << 20, 1, Blocks::Written, &|| true).unwrap()).unwrap();
+        assert!(allocator.is_ready());
+        assert_eq!(std::fs::read(allocator.wait(Duration::ZERO).unwrap().path).unwrap(), vec![0; 1 << 20]);
+        assert!(is_paced());
+        assert!(allocator.wait(Duration::ZERO).is_err() && !is_paced());
+    }
 
     #[test]
     fn files_are_written_with_zeros_unless_batches_are_long() {

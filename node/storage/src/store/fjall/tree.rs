@@ -8,6 +8,7 @@
 
 mod compact;
 mod copy;
+mod purge;
 
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -21,7 +21,7 @@ use super::parts::{self, Op};
 use super::{CHECKPOINT, Open, SledEngine, SledSpace, data_bytes};
 use crate::store::files::{TRASH_PREFIX, create_dir, failed, parse_space, remove_dir, sync_dir};
 use crate::store::purge::{no_room, not_yet};
-use crate::store::{Pace, Space as _, SpaceId, StoreError};
+use crate::store::{OldFiles, Pace, Space as _, SpaceId, StoreError};
 
 const NEW_SUFFIX: &str = ".new";
 /// The bytes that are copied at once, while batches wait.
@@ -116,7 +116,9 @@ impl SledEngine {
                 return Err(no_room(id, needed));
             }
         }
+        let held = OldFiles::hold(&space.dir);
         if self.rewrite(&space, true, || pace.step() && room() > 0)? {
+            held.free(pace);
             Ok(())
         } else {
             Err(not_yet(id, "the copy has run out of disk space, or was called off"))

@@ -25,7 +25,7 @@ fn has_marker(path: &Path) -> bool {
 fn purge(fixture: &Fixture) -> Result<bool, StoreError> {
     // Only an open space can be purged.
     drop(fixture.space());
-    fixture.engine().purge(id(1, 0), 0, &Arc::new(Pace::new(|_| true)))
+    fixture.engine().purge(id(1, 0), 0, &Arc::new(Pace::new(Some)))
 }
 
 /// Stores keys to keep, marked keys, and marked values of which some need chunks.
@@ -78,7 +78,7 @@ fn no_file_keeps_deleted_data_and_only_deletions_cause_a_rewrite() {
         fixture.reopen();
         drop(fixture.space());
         assert!(has_marker(fixture.dir.path()));
-        let no_room = fixture.engine().purge(id(1, 0), u64::MAX, &Arc::new(Pace::new(|_| true)));
+        let no_room = fixture.engine().purge(id(1, 0), u64::MAX, &Arc::new(Pace::new(Some)));
         assert!(matches!(no_room, Err(StoreError::Engine { .. })), "{no_room:?}");
         assert!(purge(&fixture).unwrap());
         assert_purged(&fixture);
@@ -113,10 +113,8 @@ fn bookkeeping_causes_no_rewrite_but_a_deletion_during_a_purge_does() {
     let (deleting, once) = (Arc::clone(&space), std::sync::Once::new());
     let pace = Arc::new(Pace::new(move |_| {
         once.call_once(|| erase(&*deleting));
-        true
+        Some(Duration::MAX)
     }));
-    // The first rest is due at once.
-    thread::sleep(Duration::from_millis(20));
     assert!(fixture.engine().purge(id(1, 0), 0, &pace).unwrap());
     assert!(purge(&fixture).unwrap());
     assert_purged(&fixture);
@@ -155,7 +153,7 @@ fn a_scan_that_keeps_old_tables_puts_off_a_purge() {
     let mut scan = space.scan(ALL, false);
     scan.next().unwrap().unwrap();
     erase(&*space);
-    assert!(fixture.engine().purge(id(1, 0), 0, &Arc::new(Pace::new(|_| false))).is_err());
+    assert!(fixture.engine().purge(id(1, 0), 0, &Arc::new(Pace::new(|_| None))).is_err());
     assert!(scan.map(Result::unwrap).count() >= 79, "the scan goes on");
     assert!(purge(&fixture).unwrap());
     assert_purged(&fixture);

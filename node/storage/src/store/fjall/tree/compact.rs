@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fs, thread};
 
 use arc_swap::ArcSwapOption;
@@ -13,13 +13,13 @@ use lsm_tree::compaction::{Leveled, PullDown};
 use lsm_tree::file::TABLES_FOLDER;
 use lsm_tree::{AbstractTree, AnyTree};
 
+use super::purge::Paced;
 use super::{NEWEST, Open, Tree};
 use crate::keeper::entries;
 use crate::store::fjall::shrink::{self, Shrinkable};
 use crate::store::fjall::tables::{self, Replacement};
 use crate::store::fjall::{Fault, manifest};
-use crate::store::purge::{no_room, not_yet};
-use crate::store::{Pace, Space as _, StoreError};
+use crate::store::{Space as _, StoreError};
 
 /// How many flushed memtables are merged at once. Hashed keys make each overlap nearly all other tables, so smaller
 /// merges would write more. The level that they are merged into holds as many tables.
@@ -41,14 +41,11 @@ const TOMBSTONES_ONE_OF: u64 = 4;
 const BYTES_PER_TOMBSTONE: u64 = 1 << 10;
 /// A purge stops resting once so many flushed memtables wait for it, before that would slow writes.
 const RUNS_PACED_MAX: usize = 16;
-/// How long a purge waits for the scans that keep replaced tables.
-const SCANS_TIMEOUT: Duration = Duration::from_secs(30);
-const SCANS_POLL: Duration = Duration::from_millis(2);
 
 /// Once its flag is set, the tree's compactions fail at their next value, so that closing does not wait for them. During
 /// a purge it also holds the pace.
 #[derive(Clone, Default)]
-pub(super) struct Closing(pub Arc<AtomicBool>, Arc<AssertUnwindSafe<ArcSwapOption<Pace>>>);
+pub(super) struct Closing(pub Arc<AtomicBool>, pub Arc<AssertUnwindSafe<ArcSwapOption<Paced>>>);
 
 impl Factory for Closing {
     fn name(&self) -> &str {
@@ -61,10 +58,9 @@ impl Factory for Closing {
 }
 
 impl CompactionFilter for Closing {
-    fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
-        if let Some(pace) = self.1.load().as_deref() {
-            // One that is called off ends without more rests, because an error would fail the tree.
-            pace.step();
+    fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
+        if let Some(paced) = self.1.load().as_deref() {
+            paced.write(item.key().len() + item.value()?.len())?;
         }
         if self.0.load(Relaxed) {
             Err(io::Error::other("the tree is closing").into())
@@ -151,35 +147,7 @@ impl Tree {
         self.merge_all()
     }
 
-    /// [`Self::rewrite`] at a pace and within `room` bytes. It also waits until the replaced files are gone.
-    pub fn purge(&self, room: u64, pace: &Arc<Pace>) -> Result<(), StoreError> {
-        self.flush()?;
-        let fits = self.read("measure", |Open { tree, .. }| {
-            Ok(tree.disk_space() <= room || shrink::compaction_gains(tree, room)?.is_some())
-        })?;
-        if !fits {
-            return Err(no_room(self.id, self.table_bytes()));
-        }
-        let (compacting, flushing) = (self.compacting.lock(), self.flushing.lock());
-        // These include tables that an earlier compaction has replaced and a scan still keeps.
-        let old: Vec<_> = entries(&self.dir().join(TABLES_FOLDER)).collect();
-        drop(flushing);
-        self.closing.1.store(Some(Arc::clone(pace)));
-        let merged = self.merge_all();
-        self.closing.1.store(None);
-        drop(compacting);
-        merged?;
-        let deadline = Instant::now() + SCANS_TIMEOUT;
-        while old.iter().any(|table| table.exists()) {
-            if Instant::now() > deadline || !pace.step() {
-                return Err(not_yet(self.id, "a scan still uses its old files"));
-            }
-            thread::sleep(SCANS_POLL);
-        }
-        Ok(())
-    }
-
-    fn merge_all(&self) -> Result<(), StoreError> {
+    pub(super) fn merge_all(&self) -> Result<(), StoreError> {
         self.with_tree(|tree| {
             let _claim = self.pool.claim(tree.disk_space());
             Ok(tree.major_compact(TABLE_BYTES_MAX, NEWEST)?)
