@@ -49,17 +49,23 @@ def requests(cluster: Cluster, data: Collection, rate: int, seconds: int) -> Non
         kinds = json.loads(cluster.run("bench", *load))["kinds"]
         return {kind: latency["p99Us"] / 1e3 for kind, latency in kinds.items()}
 
+    def with_rewrites() -> tuple[dict[str, float], int]:
+        """The last purge outlasts the load, and is then faster."""
+        before = rewrites(cluster)
+        return p99_ms(), rewrites(cluster) - before
+
     p99_ms()
-    alone, beside, rewritten = [], [], 0
+    alone, runs = [], []
     with ThreadPoolExecutor(1) as pool:
         for _ in range(ROUNDS):
             alone.append(p99_ms())
-            running, rewritten = pool.submit(p99_ms), rewritten - rewrites(cluster)
+            running = pool.submit(with_rewrites)
             while not running.done():
                 purge(cluster)
-            beside.append(running.result())
-            rewritten += rewrites(cluster)
-    print(f"{rate} requests a second; the purges rewrote {rewritten} replicas")
+            runs.append(running.result())
+    beside, shards = [run[0] for run in runs], len(cluster.status()["shards"])
+    megabytes = sum(run[1] for run in runs) / shards * data.count * DOCUMENT_BYTES / 1e6
+    print(f"{rate} requests a second; the purges rewrote {megabytes / ROUNDS / (seconds + 1):.1f} MB of documents a second")
     for kind in ("get", "put"):
         compare(f"p99 of {kind.upper()}s, ms", [run[kind] for run in alone], [run[kind] for run in beside], 1.2)
 
@@ -100,7 +106,7 @@ def main() -> None:
     parser = options.parser(__doc__, "target/privacy")
     parser.add_argument("--documents", type=int, default=100_000, help="default: %(default)s")
     parser.add_argument("--rate", type=int, default=2000, help="requests a second; default: %(default)s")
-    parser.add_argument("--seconds", type=int, default=5, help="for each run of requests; default: %(default)s")
+    parser.add_argument("--seconds", type=int, default=20, help="for each run of requests; default: %(default)s")
     arguments = parser.parse_args()
     arguments.dir.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=arguments.dir) as directory:
