@@ -65,6 +65,7 @@ impl Worker<'_> {
             return Ok(());
         }
         let (last, _) = old.cut(self.storage, cut).await?;
+        ensure!(last.keys == self.storage.keys.fingerprints(), "the job's keys have changed");
         last.authenticate(&self.storage.keys)?;
         ensure!(last.subscriptions.is_some() == head.subscriptions, "the old chain lacks the subscriptions");
         let gap = Cut { after: last.positions.clone(), positions: head.start.clone(), ..last };
