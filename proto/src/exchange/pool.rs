@@ -179,6 +179,8 @@ struct PeerState {
     opening: Option<Arc<Mux<DataProtocol>>>,
     /// Connects failed in a row; above 0 the breaker is open.
     failures: u32,
+    /// The node answered the last connect by refusing this process's credentials.
+    refused: bool,
     /// No probe before this.
     probe_at: Option<Instant>,
     /// The node has left the map, or its address.
@@ -424,10 +426,12 @@ impl Pool {
     }
 
     /// Whether the last connection attempt to the node at `addr` failed. Starts the next probe if one is due.
+    /// A node that refuses this process counts as reachable, or an embedded router would ask only its own node for
+    /// the map, and never learn that its certificate is revoked.
     fn is_unreachable(&self, addr: &str) -> bool {
         self.peers.load().values().filter(|peer| peer.addr == addr).any(|peer| {
             let failed = peer.state.lock().failures > 0 || peer.health.is_silent();
-            failed && peer.mux().is_err()
+            failed && peer.mux().is_err() && !peer.state.lock().refused
         })
     }
 
@@ -590,6 +594,8 @@ impl Peer {
         let mut state = self.state.lock();
         let opened = self.current.swap(None).is_some() && !self.health.is_silent();
         state.opening = None;
+        state.refused =
+            matches!(&ended, Ended::NotOpened(status) if status.code() == tonic::Code::Unauthenticated);
         self.router_url.store(None);
         match ended {
             Ended::Closed => {}
@@ -642,6 +648,19 @@ mod tests {
         tokio::select! {
             opened = tokio::time::timeout(limit, opening) => opened.expect("the stream never opened"),
             () = relaying => unreachable!(),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_node_that_refuses_this_process_is_still_asked_for_the_map() {
+        let cluster =
+            Cluster::called_by(Caller::Client, Duration::from_secs(60), 2, |_, _| Act::Silence).await;
+        let pool = Pool::new(PoolSettings::default(), TaskTracker::new(), CancellationToken::new());
+        pool.sync(&cluster.forwarder.watch().map());
+        let [first, second] = [1, 2].map(|id| Arc::clone(&pool.peers.load()[&NodeId(id)]));
+        for (status, next) in [(Status::unavailable("down"), 1), (Status::unauthenticated("revoked"), 0)] {
+            first.ended(&Ended::NotOpened(status), Duration::ZERO);
+            assert_eq!(pool.next_reachable(&[&first.addr, &second.addr], 0), next);
         }
     }
 
