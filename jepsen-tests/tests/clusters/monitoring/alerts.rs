@@ -24,6 +24,7 @@ use super::{env, read, restart_router, scrape};
 const SHORTENED: [(&str, &str); 5] =
     [("[6h], 86400", "[20s], 80"), ("[5m]", "[10s]"), ("[1m]", "[3s]"), ("> 21600", "> 5"), ("> 900", "> 5")];
 const SHORT_QUEUE: (&str, &str) = ("BOROUGH_LIMITS__QUEUE_LENGTH_MIN", "16");
+const DOWN_AFTER: (&str, &str) = ("BOROUGH_RAFT__DOWN_AFTER", "20s");
 
 struct Prometheus {
     _process: Child,
@@ -130,7 +131,7 @@ async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Resul
     let preload = Some(Preload { library: preload::library()?.to_owned(), journal: false });
     let env = env(&[
         SHORT_QUEUE,
-        ("BOROUGH_RAFT__DOWN_AFTER", "20s"),
+        DOWN_AFTER,
         ("BOROUGH_PLACEMENT__SETTLE", "1s"),
         ("BOROUGH_LIMITS__IDEMPOTENCY_BYTES_MAX", "65536"),
         ("BOROUGH_LIMITS__CHANGES_HELD_BYTES_MAX", "4194304"),
@@ -270,23 +271,31 @@ async fn failing_backups(cluster: &mut Cluster, backups: &Path, prometheus: &mut
     std::fs::write(backups.join("file"), "")?;
     back_up(cluster, &backups.join("file/below"), false).await?;
     prometheus.expect(&["BackupFailing"]).await?;
-    for node in &mut cluster.nodes {
-        node.terminate().await?;
-        node.launch.env.extend(env(&[("BOROUGH_BACKUP_AGE_MAX", "1s")]));
-        node.launch().await?;
-    }
-    cluster.wait_whole(HEAL_LIMIT).await?;
-    prometheus.scrape_nodes(cluster)?;
+    restart_nodes(cluster, prometheus, ("BOROUGH_BACKUP_AGE_MAX", "1s")).await?;
     prometheus.expect(&["NoRecentBackup"]).await
 }
 
+async fn restart_nodes(cluster: &mut Cluster, prometheus: &Prometheus, setting: (&str, &str)) -> Result<()> {
+    for node in &mut cluster.nodes {
+        node.terminate().await?;
+        node.launch.env.retain(|(name, _)| name != setting.0);
+        node.launch.env.extend(env(&[setting]));
+        node.launch().await?;
+    }
+    cluster.wait_whole(HEAL_LIMIT).await?;
+    prometheus.scrape_nodes(cluster)
+}
+
 async fn damaged_replica(cluster: &mut Cluster, prometheus: &mut Prometheus) -> Result<()> {
+    // Once the dead node counts as down, a spare one takes its place and the repair is no longer blocked.
+    restart_nodes(cluster, prometheus, (DOWN_AFTER.0, "1h")).await?;
     let (_, dead) = crate::slow::damage::block_repair(cluster).await?;
     prometheus.scrape_nodes(cluster)?;
     prometheus.expect(&["DamageFound", "DataAtRisk"]).await?;
     cluster.node_mut(dead)?.launch().await?;
     prometheus.scrape_nodes(cluster)?;
-    cluster.wait_placed(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await.map(drop)
+    cluster.wait_placed(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await?;
+    restart_nodes(cluster, prometheus, DOWN_AFTER).await
 }
 
 async fn slow_start(cluster: &mut Cluster, prometheus: &mut Prometheus) -> Result<()> {
