@@ -161,11 +161,7 @@ impl Work {
             // Those deletions may have released claims.
             (progress.barrier, progress.is_final) = (shard.group.state.settle().await, true);
         }
-        let (storage, barrier) = (shard.group.state.space(), progress.barrier);
-        if read(move || leftovers::has_released_claims(&storage.space, barrier)).await? {
-            return Err("released unique values and global rows are being removed".to_owned());
-        }
-        Ok(())
+        check_claims(shard, progress.barrier).await
     }
 
     /// The second stage. Returns true after each rewrite, so that the next one sees the newest map.
@@ -224,10 +220,13 @@ impl Work {
         }
         let progress = self.barrier(node, group).await?;
         if !progress.is_final {
-            // A journal has the keys of deleted documents, and an abandoned one goes only in the background.
-            let shard = group.group.shard().and_then(|shard| node.shard(shard));
-            if shard.is_some_and(|shard| shard.machine.header().journal_bytes > 0) {
-                return Err("a split or merge is copying it".to_owned());
+            if let Some(shard) = group.group.shard().and_then(|shard| node.shard(shard)) {
+                // A journal has the keys of deleted documents, and an abandoned one goes only in the background.
+                if shard.machine.header().journal_bytes > 0 {
+                    return Err("a split or merge is copying it".to_owned());
+                }
+                // A new shard has its own list of released values, also if its source has settled.
+                check_claims(&shard, progress.barrier).await?;
             }
             (progress.barrier, progress.is_final) = (group.state.settle().await, true);
         }
@@ -252,6 +251,15 @@ async fn read<T: Send + 'static>(
 ) -> Result<T, String> {
     // The error could quote a key, and what a purge waits for ends up in events.
     crate::blocking::spawn(work).await.ok().and_then(Result::ok).ok_or_else(|| "it cannot be read".to_owned())
+}
+
+/// Fails while the shard lists a value that was released by the entry `barrier` or an earlier one.
+async fn check_claims(shard: &Shard, barrier: u64) -> Result<(), String> {
+    let storage = shard.group.state.space();
+    if read(move || leftovers::has_released_claims(&storage.space, barrier)).await? {
+        return Err("released unique values and global rows are being removed".to_owned());
+    }
+    Ok(())
 }
 
 /// What the shard still has to remove of things that were deleted, or had expired by `through_ms`. Blocks.

@@ -81,3 +81,26 @@ async fn the_source_of_a_split_is_cleaned_only_without_its_journal() {
     assert!(work.replicas[&group.replica].barrier >= aborted);
     alone.end().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_target_of_a_split_is_cleaned_only_without_the_released_values_of_its_source() {
+    let alone = Alone::start(Duration::from_millis(1)).await;
+    let (group, map, mut work) = (Arc::clone(&alone.shard.group), map(true), Work::default());
+    let released = wire::StoredRecord { key: "gclaim".into(), value: Some("".into()) };
+    let page = wire::CopyPage { records: vec![released], ..Default::default() };
+    for task in [Task::Create(Default::default()), Task::Copy(page), Task::Finish(Default::default())] {
+        let reshard_task = Some(Box::new(wire::ReshardTask { id: 1, task: Some(task) }));
+        group.propose(proposal(&wire::Command { reshard_task, ..Default::default() })).await.unwrap();
+    }
+    let why = work.purge_log(&alone.node, &map, &group).await.unwrap_err();
+    assert!(why.starts_with("released unique values"), "{why}");
+    let cleaned = wire::ClaimsCleaned { claims: vec!["claim".into()], checked_at: u64::MAX };
+    let task = wire::IndexTask { task: Some(wire::index_task::Task::ClaimsCleaned(cleaned)) };
+    let command = wire::Command { index_task: Some(Box::new(task)), ..Default::default() };
+    let (cleaned_at, _) = group.propose(proposal(&command)).await.unwrap();
+    while work.purge_log(&alone.node, &map, &group).await.is_err() {
+        sleep(POLL).await;
+    }
+    assert!(work.replicas[&group.replica].barrier >= cleaned_at);
+    alone.end().await;
+}
