@@ -112,42 +112,75 @@ readme_command() {
 # Every build asks for these packages and features, because any others would compile the dependencies again.
 workspace=(--workspace --all-features --locked)
 
-# Tests that take minutes, of code that rarely changes. `.ci/run` skips them, and `.ci/full heavy` runs them.
-# shellcheck disable=SC2034 # The scripts that source this file use it.
-heavy_tests=(
+# The slowest tests of subjects that rarely change, as filters. `.ci/run` skips them, and `.ci/full slow` runs them.
+# List no more than it takes to keep `.ci/run` within 55 minutes.
+deferred=(
   placement::balance::tests:: placement::plan::tests:: checker::linearizable::
-  scan_meets_every_untouched_key_while_others_change preload::fjall_holds_what_it_flushed bounded_disk::
+  scan_meets_every_untouched_key_while_others_change
+  slow::{bounded_disk,damage,full_disks,full_follower,growth,identity,locality,lost_quorum}::
+  slow::{operator_faults,preload,relay,replica_count,slow_links,slow_start}::
+  slow::chaos::{a_run_goes_on,backups_are_consistent_while_meta,documents_go_when,increments_cut,listings_are_complete}
+  slow::chaos::{resent_writes_apply_once_over,sessions_of_the_client,reads_are_as_fresh,unique_values_have_one_owner}
+  slow::chaos::{transactions_and_indexes_share,transfers_are_atomic,watchers_miss_no_change_while_leaders}
 )
+
+# Runs all that `.ci/run` leaves out for its length.
+deferred_tests() {
+  local status=0
+  run_tests --tests --no-fail-fast -- --test-threads 3 "${deferred[@]}" || status=$?
+  test_with_postgres "not slow"
+  return "$status"
+}
 
 run_tests() {
   echo "\$ cargo test ${workspace[*]} $*"
   cargo test "${workspace[@]}" "$@"
 }
 
-# Also builds the programs and the fault injection library, which a test would otherwise compile while others run.
+# build_targets TARGET...: also builds the programs and the fault injection library, which a test would otherwise compile
+# while others run.
+build_targets() {
+  cargo build "${workspace[@]}" --lib --bins "$@" --timings
+}
+
 build_tests() {
-  cargo build "${workspace[@]}" --lib --bins --tests --timings
+  build_targets --tests
 }
 
 step_times=()
 failed=0
 keep_going=
 
-# step NAME COMMAND...: runs the command and records its times. Exits after a failure, unless `keep_going` is set.
-step() {
-  local name=$1 start=$SECONDS status usage cpu
-  printf '\n== %s\n' "$name"
-  usage=$(mktemp)
+# measure FILE COMMAND...: runs the command, and writes its exit status, wall seconds and CPU seconds to the file.
+measure() {
+  local start=$SECONDS status cpu
+  : >"$1"
   # `if` or `||` would turn off `set -e` inside the command.
   set +e
-  (set -e; "${@:2}"; times >"$usage")
+  (set -e; "${@:2}"; times >"$1")
   status=$?
   set -e
-  cpu=$(awk -F '[ms ]+' '{ sum += 60 * ($1 + $3) + $2 + $4 } END { print int(sum) }' "$usage")
-  rm "$usage"
+  cpu=$(awk -F '[ms ]+' '{ sum += 60 * ($1 + $3) + $2 + $4 } END { print int(sum) }' "$1")
+  echo "$status $((SECONDS - start)) $cpu" >"$1"
+}
+
+# end_step NAME FILE: records what `measure` wrote. Exits after a failure, unless `keep_going` is set.
+end_step() {
+  local name=$1 status wall cpu
+  read -r status wall cpu <"$2"
+  rm "$2"
   if [ "$status" -ne 0 ]; then name+=" (FAILED)" failed=$status; fi
-  step_times+=("$(format_time $((SECONDS - start)))  $(format_time "$cpu")  $name")
+  step_times+=("$(format_time "$wall")  $(format_time "$cpu")  $name")
   if [ "$status" -ne 0 ] && [ -z "$keep_going" ]; then finish || exit; fi
+}
+
+# step NAME COMMAND...
+step() {
+  local result
+  result=$(mktemp)
+  printf '\n== %s\n' "$1"
+  measure "$result" "${@:2}"
+  end_step "$1" "$result"
 }
 
 format_time() {
