@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use jepsen_tests::failover::{self, Failover};
-use jepsen_tests::nemesis::Nemesis;
+use jepsen_tests::nemesis::{EMBEDDED, Nemesis};
 use jepsen_tests::process::start_in_own_groups;
-use jepsen_tests::runner::{Engine, Plan, Report, check_file, list, matrix, run, run_all, table, unmatched};
+use jepsen_tests::runner::{
+    Engine, Piece, Plan, Report, Verdict, check_file, list, matrix, rotation, run, run_all, select, table,
+    unmatched,
+};
 use jepsen_tests::say;
 use jepsen_tests::workload::{Through, Workload};
 use tokio::signal::unix::{SignalKind, signal};
@@ -152,6 +155,12 @@ struct AllArgs {
     /// Only runs whose WORKLOAD/NEMESIS contains one of these
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
+    /// Only this share of the runs, such as 2/3 for the second third
+    #[arg(long, value_name = "NUMBER/COUNT", default_value = "1/1")]
+    piece: Piece,
+    /// Run each nemesis once, with a workload and a kind of client that the seed picks. A skipped run is a failure
+    #[arg(long, conflicts_with_all = ["client", "direct"])]
+    rotate: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -230,17 +239,7 @@ async fn interrupted() {
 
 async fn carry_out(cli: Cli) -> ExitCode {
     match cli.command {
-        Some(Command::All(AllArgs { only, common })) => {
-            let unmatched = unmatched(&only);
-            if !unmatched.is_empty() {
-                eprintln!("no run's WORKLOAD/NEMESIS contains any of {unmatched:?}; see --list");
-                return ExitCode::from(2);
-            }
-            let plans = matrix(Duration::from_secs(common.seconds), common.seed, &only);
-            let reports = run_all(plans.map(|plan| common.asked_of(plan))).await;
-            let written = say(format_args!("\n{}", table(&reports)));
-            told(written, Report::exit_code(&reports))
-        }
+        Some(Command::All(args)) => Box::pin(run_matrix(args)).await,
         Some(Command::Check(args)) => check(&args),
         Some(Command::Failover(args)) => measure(args).await,
         None => {
@@ -251,6 +250,34 @@ async fn carry_out(cli: Cli) -> ExitCode {
             told(say(&report), Report::exit_code(&[report]))
         }
     }
+}
+
+async fn run_matrix(AllArgs { only, piece, rotate, common }: AllArgs) -> ExitCode {
+    let unmatched = unmatched(&only);
+    if !unmatched.is_empty() {
+        eprintln!("no run's WORKLOAD/NEMESIS contains any of {unmatched:?}; see --list");
+        return ExitCode::from(2);
+    }
+    let (length, settings) = (Duration::from_secs(common.seconds), |plan| common.asked_of(plan));
+    let plans = if rotate {
+        rotation(length, common.seed, settings)
+    } else {
+        matrix(length, common.seed).map(settings).collect()
+    };
+    let plans = select(plans, &only, piece);
+    let notes: String = plans
+        .iter()
+        .filter(|plan| common.embedded_router && !plan.embedded_router)
+        .map(|plan| format!("\n{} used separate routers: {EMBEDDED}", plan.name()))
+        .collect();
+    let reports = run_all(plans.into_iter()).await;
+    let written = say(format_args!("\n{}{notes}", table(&reports)));
+    let code = Report::exit_code(&reports);
+    if code == 0 && rotate && reports.iter().any(|report| matches!(report.verdict, Verdict::Skipped(_))) {
+        eprintln!("the only run of a nemesis was skipped");
+        return ExitCode::from(2);
+    }
+    told(written, code)
 }
 
 /// A success that could not be written was not told: then the harness has failed.

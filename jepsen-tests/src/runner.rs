@@ -29,12 +29,14 @@ mod matrix;
 mod plan;
 mod quota;
 mod report;
+mod rotation;
 
 use backups::Backups;
 use clock::Clocks;
-pub use matrix::{matrix, run_all, unmatched};
+pub use matrix::{Piece, matrix, run_all, select, unmatched};
 pub use plan::{Engine, Plan};
 pub use report::{Report, Verdict, table};
+pub use rotation::rotation;
 
 /// Transactions, for Elle.
 const ELLE: &str = "elle.edn";
@@ -282,6 +284,7 @@ fn options(plan: &Plan, dir: &Path) -> Options {
         callers: plan.nemeses.iter().any(|nemesis| nemesis.needs_callers()).then_some(plan.seed),
         dir: Some(dir.to_owned()),
         binary: plan.other_binary().filter(|_| plan.nemeses.contains(&Nemesis::Upgrade)),
+        ..Options::default()
     }
 }
 

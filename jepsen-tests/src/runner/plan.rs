@@ -2,6 +2,7 @@
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -222,26 +223,14 @@ impl Plan {
         Ok(())
     }
 
-    /// Why it cannot be run here, when it cannot.
-    pub fn skipped(&self) -> Option<String> {
+    /// Why its workload, clients, settings and faults do not go together on any machine.
+    pub(super) fn conflict(&self) -> Option<String> {
         let least = self.nemeses.iter().map(|nemesis| nemesis.nodes_min()).max().unwrap_or(1);
         if self.nodes < least {
             return Some(format!("{} needs at least {least} nodes", self.nemesis_names()));
         }
-        if self.start_small && self.nemeses.contains(&Nemesis::Upgrade) {
-            return Some("upgrade: a release cannot create a cluster that starts small".to_owned());
-        }
         if self.workload.spans_shards() && self.through != Through::Rest {
             return Some(format!("{} runs only over REST", self.workload.name()));
-        }
-        if self.workload.spans_shards()
-            && self.nemeses.contains(&Nemesis::Upgrade)
-            && self.other_binary().is_some_and(|other| binary::lacks_format_2(&other))
-        {
-            return Some(format!("{} needs features that the other build lacks", self.workload.name()));
-        }
-        if self.workload == Workload::Rules && self.nemeses.contains(&Nemesis::Upgrade) {
-            return Some("rules need data format 4, which no release has".to_owned());
         }
         if self.workload == Workload::Combined && self.nemeses.iter().any(|nemesis| nemesis.needs_clocks()) {
             return Some("combined waits for documents to expire, which wrong clocks can put off".to_owned());
@@ -256,11 +245,32 @@ impl Plan {
         if let Some(nemesis) = of_routers.filter(|_| self.through == Through::Direct) {
             return Some(format!("{}: {PAST_ROUTERS}", nemesis.name()));
         }
-        if self.lease_reads && self.nemeses.contains(&Nemesis::Upgrade) {
-            return Some("leases need a data format that an upgrade could not roll back from".to_owned());
+        self.needs_separate_routers().filter(|_| self.embedded_router)
+    }
+
+    /// What the run needs and the build that it upgrades from lacks.
+    fn missing_from_other_build(&self) -> Option<&'static str> {
+        let other = self.other_binary().filter(|_| self.nemeses.contains(&Nemesis::Upgrade))?;
+        if self.workload.spans_shards() && binary::lacks_format_2(&other) {
+            return Some("transactions across shards");
         }
-        if let Some(reason) = self.needs_separate_routers().filter(|_| self.embedded_router) {
+        let added_in_0_4 = [
+            (self.workload == Workload::Rules, "rules"),
+            (self.start_small, "--start-small"),
+            (self.embedded_router, "embedded routers"),
+            (self.lease_reads, "leases"),
+        ];
+        let (_, feature) = added_in_0_4.into_iter().find(|(is_used, _)| *is_used)?;
+        lacks_format_4(&other).then_some(feature)
+    }
+
+    /// Why it cannot be run here, when it cannot.
+    pub fn skipped(&self) -> Option<String> {
+        if let Some(reason) = self.conflict() {
             return Some(reason);
+        }
+        if let Some(feature) = self.missing_from_other_build() {
+            return Some(format!("the other build lacks {feature}"));
         }
         if self.nemeses.iter().any(|nemesis| nemesis.needs_other_build()) && self.other_binary().is_none() {
             return Some(format!("no other build: pass --other-binary or set {OTHER_BINARY}"));
@@ -287,9 +297,6 @@ impl Plan {
     fn needs_separate_routers(&self) -> Option<String> {
         if let Some(nemesis) = self.nemeses.iter().find(|nemesis| nemesis.needs_separate_routers()) {
             return Some(format!("{}: {EMBEDDED}", nemesis.name()));
-        }
-        if self.nemeses.contains(&Nemesis::Upgrade) {
-            return Some("upgrade: releases have no embedded router".to_owned());
         }
         (self.workload == Workload::Combined && !super::judge::has_faults(&self.nemeses)).then(|| {
             "combined allows no failed attempt without a fault, but removes a node and so its router"
@@ -352,6 +359,12 @@ impl Plan {
         }
         command
     }
+}
+
+/// Whether `build` is from before data format 4, which came with this command.
+fn lacks_format_4(build: &Path) -> bool {
+    let help = Command::new(build).args(["cluster", "set-engine", "--help"]).output();
+    help.is_ok_and(|output| !output.status.success())
 }
 
 /// A path as one word for a shell.

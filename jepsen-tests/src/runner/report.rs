@@ -11,6 +11,7 @@ use crate::checker::epoch::{self, Probed};
 use crate::checker::{self, Counts};
 use crate::record::{Record, calls};
 use crate::timeline::write_html;
+use crate::workload::Through;
 
 /// How a run ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,6 +50,8 @@ pub struct Report {
     pub name: String,
     pub workload: &'static str,
     pub nemeses: String,
+    /// `rest`, `client` or `direct`.
+    pub through: &'static str,
     pub seed: u64,
     /// Of the callers.
     pub counts: Counts,
@@ -80,6 +83,11 @@ impl Report {
             name: plan.name(),
             workload: plan.workload.name(),
             nemeses: plan.nemesis_names(),
+            through: match plan.through {
+                Through::Rest => "rest",
+                Through::Client => "client",
+                Through::Direct => "direct",
+            },
             seed: plan.seed,
             counts: checker::counts(&calls),
             probed: epoch::probed(&probes),
@@ -138,16 +146,17 @@ impl Report {
 pub fn table(reports: &[Report]) -> String {
     let width = reports.iter().map(|report| report.nemeses.len()).max().unwrap_or(0).max(20);
     let mut lines = vec![format!(
-        "{:<13} {:<width$} {:>8} {:>7} {:>6} {:>6} {:>6} {:>7} {:>6}  verdict",
-        "workload", "nemesis", "seed", "ok", "fail", "info", "faults", "probes", "epochs"
+        "{:<13} {:<width$} {:<7} {:>10} {:>7} {:>6} {:>6} {:>6} {:>7} {:>6}  verdict",
+        "workload", "nemesis", "through", "seed", "ok", "fail", "info", "faults", "probes", "epochs"
     )];
     for report in reports {
         let Counts { ok, fail, info } = report.counts;
         let Probed { asked, grown, .. } = report.probed;
         lines.push(format!(
-            "{:<13} {:<width$} {:>8} {ok:>7} {fail:>6} {info:>6} {:>6} {asked:>7} {grown:>6}  {}",
+            "{:<13} {:<width$} {:<7} {:>10} {ok:>7} {fail:>6} {info:>6} {:>6} {asked:>7} {grown:>6}  {}",
             report.workload,
             report.nemeses,
+            report.through,
             report.seed,
             report.faults,
             report.word()

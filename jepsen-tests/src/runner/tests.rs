@@ -50,7 +50,7 @@ fn embedded_routers_meet_every_fault_but_those_of_separate_ones() {
         embedded_router: true,
         ..Plan::new(Workload::Set, vec![nemesis], Duration::from_secs(5), 9)
     };
-    for nemesis in [Nemesis::KillRouter, Nemesis::RouterLinks, Nemesis::Upgrade] {
+    for nemesis in [Nemesis::KillRouter, Nemesis::RouterLinks] {
         assert!(embedded(nemesis).skipped().unwrap().contains("embedded router"), "{nemesis:?}");
     }
     let cut = embedded(Nemesis::CutCallers);
@@ -87,6 +87,21 @@ fn an_upgrade_runs_transactions_only_from_a_build_that_has_them() {
     let old = std::path::Path::new("expr");
     assert!(skipped(Workload::Transfer, old).unwrap().contains("lacks"));
     assert_eq!(skipped(Workload::Register, old), None);
+}
+
+#[test]
+fn an_upgrade_uses_the_features_of_0_4_only_from_a_build_that_has_them() {
+    let plain = || Plan::new(Workload::Set, vec![Nemesis::Upgrade], Duration::from_secs(5), 9);
+    for (plan, feature) in [
+        (Plan { workload: Workload::Rules, ..plain() }, "rules"),
+        (plain().starting_small(), "--start-small"),
+        (Plan { embedded_router: true, ..plain() }, "embedded routers"),
+        (Plan { lease_reads: true, ..plain() }, "leases"),
+    ] {
+        let skipped = |other: &Path| Plan { other_binary: Some(other.to_owned()), ..plan.clone() }.skipped();
+        assert_eq!(skipped(crate::binary::path().unwrap()), None);
+        assert_eq!(skipped(Path::new("false")), Some(format!("the other build lacks {feature}")));
+    }
 }
 
 #[test]
