@@ -46,3 +46,13 @@ jobs:
       - uses: actions/upload-artifact@v5
         if: always() && matrix.part == 'console'
         with: {name: screenshots, path: target/console}
+      # A seed does not repeat a chaos run's interleaving, so its history and logs may be the only evidence.
+      - uses: actions/upload-artifact@v5
+        if: failure()
+        with:
+          name: runs-${{ matrix.part }}
+          path: |
+            target/jepsen
+            !target/jepsen/other-build
+          if-no-files-found: ignore
+          retention-days: 14
