@@ -9,6 +9,7 @@ and this Python needs the Python client's dependencies.
 import json
 import sys
 from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import interface
@@ -17,26 +18,38 @@ import stored_data
 
 HERE = Path(__file__).resolve().parent
 RUST_ONLY = ("0.1", "0.2")
+WITHOUT_CONVERSIONS = (*RUST_ONLY, "0.3")
+# A check spends much of its time waiting for its cluster.
+CHECKS_AT_ONCE = 3
+
+
+def interfaces(borough: Path, releases: list[str]) -> Iterator[str]:
+    recorded = {release: json.loads((HERE / release / "interface.json").read_text()) for release in releases}
+    offered = interface.offered(borough, [old["metrics"] for old in recorded.values()])
+    for release, old in recorded.items():
+        yield from interface.missing(old, offered, f"release {release}: ")
+
+
+def checks(borough: Path, binaries: Path, releases: list[str]) -> Iterator[tuple[str, Iterable[str]]]:
+    """The name and the faults of each check. A check runs only when its faults are read."""
+    yield "interfaces", interfaces(borough, releases)
+    for release in releases:
+        folder = HERE / release
+        conversions = () if release in WITHOUT_CONVERSIONS else stored_data.CONVERSIONS
+        for archive in ("sled", "fjall", *conversions):
+            yield f"release {release}, data in {archive}", stored_data.faults(borough, folder, archive)
+        program = binaries / f"client-{release.replace('.', '-')}"
+        yield f"release {release}, Rust program", programs.rust(borough, program)
+        if release not in RUST_ONLY:
+            yield f"release {release}, TypeScript program", programs.typescript(borough, folder)
+            yield f"release {release}, Python program", programs.python(borough, folder)
 
 
 def passes(name: str, faults: Iterable[str]) -> bool:
     found = list(faults)
-    print(f"{name}: {'FAILED' if found else 'ok'}", *found, sep="\n  ", flush=True)
+    # One write, so that the reports of two checks do not mix.
+    print("\n  ".join([f"{name}: {'FAILED' if found else 'ok'}", *found]) + "\n", end="", flush=True)
     return not found
-
-
-def check(borough: Path, binaries: Path, release: str) -> Iterator[bool]:
-    folder = HERE / release
-    recorded = json.loads((folder / "interface.json").read_text())
-    offered = interface.offered(borough, recorded["metrics"])
-    yield passes(f"release {release}, interface", interface.missing(recorded, offered))
-    for engine in ("sled", "fjall"):
-        yield passes(f"release {release}, data in {engine}", stored_data.faults(borough, folder, engine))
-    program = binaries / f"client-{release.replace('.', '-')}"
-    yield passes(f"release {release}, Rust program", programs.rust(borough, program))
-    if release not in RUST_ONLY:
-        yield passes(f"release {release}, TypeScript program", programs.typescript(borough, folder))
-        yield passes(f"release {release}, Python program", programs.python(borough, folder))
 
 
 if __name__ == "__main__":
@@ -44,5 +57,6 @@ if __name__ == "__main__":
         sys.exit(__doc__)
     borough, binaries = (Path(argument).resolve() for argument in sys.argv[1:3])
     releases = sys.argv[3:] or [line.split()[0] for line in (HERE / "releases").read_text().splitlines()]
-    results = [result for release in releases for result in check(borough, binaries, release)]
-    sys.exit(0 if results and all(results) else 1)
+    with ThreadPoolExecutor(CHECKS_AT_ONCE) as pool:
+        results = list(pool.map(lambda check: passes(*check), checks(borough, binaries, releases)))
+    sys.exit(0 if releases and all(results) else 1)

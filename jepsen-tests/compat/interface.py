@@ -9,7 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -56,8 +56,8 @@ def metrics(url: str) -> list[str]:
     return sorted(set(re.findall(r"^[a-z_]+", call(f"{url}/metrics").text, re.MULTILINE)))
 
 
-def offered(borough: Path, awaited: Any = ()) -> dict[str, Any]:
-    """The interface, once the metrics `awaited` have appeared or 30 seconds have passed."""
+def offered(borough: Path, awaited: Sequence[Any] = ()) -> dict[str, Any]:
+    """The interface, once the metrics of each release in `awaited` have appeared or 30 seconds have passed."""
     with tempfile.TemporaryDirectory() as temporary, dev(borough, data := Path(temporary, "data")) as url:
         # Some metrics appear with their first request.
         call(f"{url}/v1/users/1", "PUT", {})
@@ -67,7 +67,7 @@ def offered(borough: Path, awaited: Any = ()) -> dict[str, Any]:
         deadline = time.monotonic() + 30
         while True:
             found = {"router": metrics(url), "node": metrics(f"http://{node['admin']}")}
-            if not any(missing(awaited, found)) or time.monotonic() > deadline:
+            if not any(any(missing(old, found)) for old in awaited) or time.monotonic() > deadline:
                 break
             time.sleep(0.2)
         return {

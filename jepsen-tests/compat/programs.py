@@ -17,7 +17,7 @@ def run(command: Sequence[str | Path], folder: Path, **variables: str) -> list[s
     """The command's fault, if it has one."""
     env = environment(**variables)
     done = subprocess.run(
-        command, cwd=folder, capture_output=True, text=True, env=env, timeout=PROGRAM_SECONDS, check=False
+        command, cwd=folder, input="", capture_output=True, text=True, env=env, timeout=PROGRAM_SECONDS, check=False
     )
     return [f"exit code {done.returncode}: {done.stdout}{done.stderr}"] if done.returncode else []
 
@@ -44,4 +44,6 @@ def typescript(borough: Path, release: Path) -> Iterator[str]:
 
 def python(borough: Path, release: Path) -> Iterator[str]:
     source = CLIENTS / "python/src"
-    yield from run([sys.executable, "-B", "client.py"], release, BOROUGH_BIN=str(borough), PYTHONPATH=str(source))
+    # Later programs have their release in their name, because mypy refuses two modules of one name.
+    [program] = release.glob("client*.py")
+    yield from run([sys.executable, "-B", program], release, BOROUGH_BIN=str(borough), PYTHONPATH=str(source))

@@ -10,19 +10,26 @@ from pathlib import Path
 from typing import Any
 
 from cluster import call, dev, environment
+from programs import run
 
+CONVERSIONS = ("sled-to-fjall", "fjall-to-sled")
 LARGE_TEXT_LENGTH = 300_000
 PULL_SECONDS = 30
 
 
-def faults(borough: Path, release: Path, engine: str) -> Iterator[str]:
-    """Checks ENGINE.tar.xz in the folder `release` against ENGINE.json."""
-    expected = json.loads((release / f"{engine}.json").read_text())
-    check = documents if release.name == "0.1" else cluster_and_backup
+def faults(borough: Path, release: Path, name: str) -> Iterator[str]:
+    """Checks NAME.tar.xz in the folder `release` against NAME.json. The name is an engine, or one of `CONVERSIONS`."""
+    expected = json.loads((release / f"{name}.json").read_text())
     with tempfile.TemporaryDirectory() as temporary:
-        with tarfile.open(release / f"{engine}.tar.xz") as archive:
-            archive.extractall(temporary)
-        yield from check(borough, Path(temporary), engine, expected)
+        directory = Path(temporary)
+        with tarfile.open(release / f"{name}.tar.xz") as archive:
+            archive.extractall(directory)
+        if release.name == "0.1":
+            yield from documents(borough, directory, name, expected)
+            return
+        yield from cluster(borough, directory, name, expected)
+        if name not in CONVERSIONS:
+            yield from backup(borough, directory, name, expected)
 
 
 def documents(borough: Path, directory: Path, engine: str, expected: Any) -> Iterator[str]:
@@ -47,9 +54,11 @@ def documents(borough: Path, directory: Path, engine: str, expected: Any) -> Ite
                 yield f"collection {collection} is missing"
 
 
-def cluster_and_backup(borough: Path, directory: Path, engine: str, expected: Any) -> Iterator[str]:
-    """`expected` has requests with their responses, and the queued jobs. The cluster was killed."""
-    with dev(borough, directory / engine, engine) as url:
+def cluster(borough: Path, directory: Path, name: str, expected: Any) -> Iterator[str]:
+    """`expected` has requests with their responses, and what no fixed request shows. The cluster was killed."""
+    # A converted node keeps the setting that it began with, and must ignore it.
+    engine = name.partition("-to-")[0]
+    with dev(borough, directory / name, engine, expected.get("options", ())) as url:
         yield from replay(url, expected["calls"])
         if "queued" in expected:
             # Release 0.2 has one subscription, which its backups lack.
@@ -57,17 +66,28 @@ def cluster_and_backup(borough: Path, directory: Path, engine: str, expected: An
             if len(jobs) != expected["queued"]:
                 yield f"{len(jobs)} queued jobs instead of {expected['queued']}"
         yield from backlogs(url, expected)
+        if "rights" in expected:
+            rights = {token["name"]: token["rights"] for token in call(f"{url}/admin/v1/tokens").json()["items"]}
+            if rights != expected["rights"]:
+                yield f"the tokens have the rights {rights} instead of {expected['rights']}"
+        if "revoked" in expected:
+            node = json.loads((directory / name / "dev.json").read_text())["nodes"][0]["addr"]
+            listed = subprocess.check_output([borough, "cert", "revoked", "--node", node], env=environment(), text=True)
+            if expected["revoked"] not in listed:
+                yield f"the revoked certificate is missing from {listed!r}"
+        if "nextCut" in expected:
+            # Only a backup job checks a chain's MACs, and it starts a new chain if they are wrong.
+            job = ["backup", "run", "--to", "backup", "--router", url, *expected["backup"]]
+            yield from run([borough, *job], directory)
+            if not (directory / expected["nextCut"]).exists():
+                yield "the backup did not continue its chain"
+
+
+def backup(borough: Path, directory: Path, engine: str, expected: Any) -> Iterator[str]:
     with dev(borough, directory / "restored", engine) as url:
-        restore = subprocess.run(
-            [borough, "restore", "--from", directory / "backup", "--router", url],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            env=environment(),
-            check=False,
-        )
-        if restore.returncode != 0:
-            yield f"the restore failed: {restore.stderr}"
+        options = expected.get("restore", ())
+        if failed := run([borough, "restore", "--from", "backup", "--router", url, *options], directory):
+            yield f"the restore failed: {failed[0]}"
             return
         requests = [request for request in expected["calls"] if not request["clusterOnly"]]
         for fault in [*replay(url, requests), *backlogs(url, expected)]:
