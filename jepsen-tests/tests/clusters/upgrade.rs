@@ -176,6 +176,11 @@ async fn rollback_is_refused(cluster: &mut Cluster, node: u64, released: Option<
     cluster.wait_whole(LIMIT).await.map(drop)
 }
 
+async fn data_format(http: &Http) -> Result<Value> {
+    let diagnostics = http.get("/admin/v1/diagnostics").expect(200).await?.json()?;
+    diagnostics.get("dataFormat").cloned().context("no data format")
+}
+
 async fn restart(server: &mut Member, binary: Option<PathBuf>) -> Result<()> {
     ensure!(server.terminate().await?.success(), "{} did not stop cleanly", server.name());
     server.binary = binary;

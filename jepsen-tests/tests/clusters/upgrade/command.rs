@@ -2,6 +2,7 @@
 
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -13,7 +14,7 @@ use jepsen_tests::wait::until;
 use jepsen_tests::{binary, check_eq};
 use serde_json::{Value, json};
 
-use super::{LIMIT, rollback_is_refused, switch};
+use super::{LIMIT, data_format, rollback_is_refused, switch};
 use crate::slow::remedies::Operator;
 
 const JOBS: &str = "/admin/v1/subscriptions/jobs";
@@ -30,7 +31,11 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     let shape = Shape { writers_per_shard: 1, pace: Duration::from_millis(40), ..Shape::default() };
     let load = Load::start(old, cluster.ids_by_shard("load", 4).await?, shape);
     let created_with = data_format(new).await?;
-    ensure!(matches!(created_with.as_u64(), Some(1..=3)), "{created_with}");
+    ensure!(matches!(created_with.as_u64(), Some(1..=4)), "{created_with}");
+    if created_with == 4 {
+        Box::pin(the_command_changes_nothing(&mut cluster, &load, new, released)).await?;
+        return load.stop(50).await.map(drop);
+    }
 
     // All nodes are old, including the meta leader.
     let lacks_format_3 = created_with != 3;
@@ -95,6 +100,25 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     until(LIMIT, "equal replicas", || borough(new, "cluster check", 0, "")).await.map(drop)
 }
 
+/// The release already has the newest format, so no node is too old for it, and each can still be rolled back.
+async fn the_command_changes_nothing(
+    cluster: &mut Cluster,
+    load: &Load,
+    http: &Http,
+    released: Option<PathBuf>,
+) -> Result<()> {
+    let nodes = cluster.members(LIMIT).await?;
+    for binary in [None, released] {
+        for &node in &nodes {
+            switch(cluster, load, node, binary.clone()).await?;
+            let printed =
+                until(LIMIT, "the command", || borough(http, "cluster upgrade", 0, "already 4")).await?;
+            ensure!(!printed.contains("warning"), "{printed}");
+        }
+    }
+    Ok(())
+}
+
 fn with_consumers() -> Value {
     json!({"collection": "jobs", "consumers": ["worker"]})
 }
@@ -115,10 +139,6 @@ async fn an_old_router_cannot_bypass_consumers(old: &Http, new: &Http) -> Result
     new.put(JOBS, &json!({"collection": "jobs", "consumers": null})).expect(200).await?;
     check_eq!(status().await?["items"][0]["status"], 200);
     Ok(())
-}
-
-async fn data_format(http: &Http) -> Result<Value> {
-    Ok(http.get("/admin/v1/diagnostics").expect(200).await?.json()?["dataFormat"].take())
 }
 
 async fn refused_because(http: &Http, node: u64, reason: &str) -> Result<()> {

@@ -1,4 +1,4 @@
-//! A release with data format 3 keeps its features while it is upgraded, and using them does not prevent a rollback.
+//! A release with data format 3 or later keeps its features while it is upgraded, and using them does not prevent a rollback.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use jepsen_tests::wait::until;
 use jepsen_tests::{check_eq, indexes};
 use serde_json::{Value, json};
 
-use super::{LIMIT, switch};
+use super::{LIMIT, data_format, switch};
 
 pub async fn features_work_through_an_upgrade_and_a_rollback(released: Option<PathBuf>) -> Result<()> {
     let mut cluster =
@@ -22,17 +22,21 @@ pub async fn features_work_through_an_upgrade_and_a_rollback(released: Option<Pa
     let shape = Shape { writers_per_shard: 1, pace: Duration::from_millis(40), ..Shape::default() };
     let load = Load::start(old, cluster.ids_by_shard("load", 2).await?, shape);
     let nodes = cluster.members(LIMIT).await?;
+    let created_with = data_format(new).await?;
+    ensure!(matches!(created_with.as_u64(), Some(3 | 4)), "{created_with}");
     for (phase, binary) in [("upgrade", None), ("rollback", released)] {
         for &node in &nodes {
             switch(&mut cluster, &load, node, binary.clone()).await?;
             for (age, http, other) in [("old", old, new), ("new", new, old)] {
                 let name = format!("{phase}-{node}-{age}");
-                use_features(http, other, &name).await.context(name)?;
+                use_features(http, other, &name).await.context(name.clone())?;
+                if created_with == 4 {
+                    use_format_4(http, other, &format!("{name}-4")).await.context(name)?;
+                }
             }
         }
     }
-    let diagnostics = new.get("/admin/v1/diagnostics").expect(200).await?.json()?;
-    check_eq!(diagnostics.get("dataFormat"), Some(&json!(3)));
+    check_eq!(data_format(new).await?, created_with);
     load.stop(50).await?;
     until(LIMIT, "equal replicas", || async {
         let output = run_plain(&["cluster", "check", "--router", new.base()]).await?;
@@ -77,5 +81,32 @@ async fn use_features(http: &Http, other: &Http, name: &str) -> Result<()> {
     check_eq!(statuses.pointer("/items/0/status"), Some(&json!(200)));
     let deleted = http.post(&path("/due:deleteAll"), &json!({})).expect(200).await?.json()?;
     check_eq!(deleted.get("deleted"), Some(&json!(1)));
+    http.delete(&format!("/admin/v1/collections/{name}")).expect(204).await.map(drop)
+}
+
+/// The same for a rule, a partial time index, `set`, an aggregate and an erasure.
+async fn use_format_4(http: &Http, other: &Http, name: &str) -> Result<()> {
+    http.create_collection(name, &json!({"rules": {"solvent": "n >= 0"}})).await?;
+    let index = json!({"fields": [{"field": "at", "type": "timestamp"}], "unique": true, "where": "n > 0"});
+    indexes::create(http, name, "byTime", &index).await?;
+
+    let path = |rest: &str| format!("/v1/{name}{rest}");
+    http.put(&path("/a"), &json!({"n": 1, "at": "2020-01-01T01:00:00+01:00"})).expect(201).await?;
+    let same_time = |n: i64| json!({"n": n, "at": "2020-01-01"});
+    other.put(&path("/b"), &same_time(-1)).expect(422).await?;
+    other.put(&path("/b"), &same_time(1)).expect(409).await?;
+    other.put(&path("/b"), &same_time(0)).expect(201).await?;
+    http.post(&path("/a:update"), &json!({"set": {"n": 5}})).expect(200).await?;
+    let sum = json!({"select": {"n": {"sum": "n"}}, "scan": true});
+    let totals = other.post(&path(":aggregate"), &sum).expect(200).await?.json()?;
+    check_eq!(totals.pointer("/items/0/values/n"), Some(&json!(5)));
+
+    until(LIMIT, "the erasure", || async {
+        let step = http.post(&path("/a:deleteAll"), &json!({"erase": true})).expect(200).await?.json()?;
+        check_eq!(step.get("done"), Some(&json!(true)));
+        Ok(())
+    })
+    .await?;
+    other.get(&path("/a")).expect(404).await?;
     http.delete(&format!("/admin/v1/collections/{name}")).expect(204).await.map(drop)
 }
