@@ -23,12 +23,14 @@ mod meta_group;
 mod node;
 mod options;
 mod router;
+mod timing;
 
 pub use borough_launch::local_cluster::Identity;
 pub use member::{Excuse, Member, REFUSED};
 pub use node::Node;
 pub use options::{LEASE_READS, Options, Preload};
 pub use router::Router;
+pub use timing::Timing;
 
 /// From the start of a process to its ports being bound.
 pub const BIND_LIMIT: Duration = Duration::from_secs(30);
@@ -159,6 +161,18 @@ impl Cluster {
         node.launch().await?;
         self.nodes.push(node);
         Ok(())
+    }
+
+    /// Starts a router with the cluster's [`Timing`] and extra arguments. It belongs to the caller.
+    ///
+    /// # Errors
+    /// As [`Member::launch`].
+    pub async fn start_router(&self, name: &str, args: &[&str]) -> anyhow::Result<Router> {
+        let mut router = Router::prepare(&self.dir, name, &self.seeds(), None, None)?;
+        router.use_timing(&self.options);
+        router.args = strings(args);
+        router.launch().await?;
+        Ok(router)
     }
 
     /// One more node that is not started yet, and belongs behind the others.
@@ -416,6 +430,7 @@ fn prepare_router(dir: &Path, number: usize, seeds: &[String], options: &Options
     let shim = shim(dir, &name, options.preload.as_ref())?;
     let mut router = Router::prepare(dir, &name, seeds, options.links.then_some(end), shim)?;
     router.server.launch.env.extend(options.zone_of(number).filter(|_| !options.delays.is_empty()));
+    router.use_timing(options);
     router.use_binary(options.binary.clone())?;
     Ok(router)
 }

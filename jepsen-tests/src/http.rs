@@ -1,11 +1,13 @@
 //! Calls to the REST API, and what every answer must have.
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use borough_proto::error::{Outcome, Problem};
+use borough_client::{Client, ClientBuilder};
+use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::http_api::headers;
+use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::problem::ProblemKind;
 pub use reqwest::Method;
 use reqwest::header::{CONTENT_TYPE, HeaderMap};
@@ -13,6 +15,7 @@ use serde_json::Value;
 
 /// Longest wait for one answer; above every deadline of the router.
 const ANSWER_LIMIT: Duration = Duration::from_secs(70);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A caller of one router.
 #[derive(Debug, Clone)]
@@ -20,6 +23,8 @@ pub struct Http {
     base: String,
     client: reqwest::Client,
     faults: Arc<Mutex<Vec<String>>>,
+    /// Whether a call that expects another status is resent after 503 `unavailable`, as a client would do.
+    pub(crate) retries: bool,
 }
 
 /// A call about to be sent.
@@ -74,11 +79,21 @@ impl Http {
             .redirect(reqwest::redirect::Policy::none())
             .build()
             .context("build the HTTP client")?;
-        Ok(Self { base: base.trim_end_matches('/').to_owned(), client, faults: Arc::default() })
+        Ok(Self {
+            base: base.trim_end_matches('/').to_owned(),
+            client,
+            faults: Arc::default(),
+            retries: false,
+        })
     }
 
     pub fn base(&self) -> &str {
         &self.base
+    }
+
+    /// A Rust client of the same router, with the longest deadline.
+    pub fn rust_client(&self) -> ClientBuilder {
+        Client::builder().router(&self.base).deadline(DEADLINE_MAX)
     }
 
     /// Breaches of what every answer must have, over all calls so far.
@@ -116,7 +131,7 @@ impl Http {
     /// # Errors
     /// When it is not answered with success.
     pub async fn create_collection(&self, name: &str, options: &Value) -> anyhow::Result<()> {
-        let answer = self.put(&format!("/admin/v1/collections/{name}"), options).send().await?;
+        let answer = self.put(&format!("/admin/v1/collections/{name}"), options).send_for(201).await?;
         ensure!(matches!(answer.status, 200 | 201), "create collection {name}: {answer}");
         Ok(())
     }
@@ -126,7 +141,7 @@ impl Http {
     /// # Errors
     /// On any other answer than 200 and 404.
     pub async fn document(&self, path: &str) -> anyhow::Result<Option<Value>> {
-        let answer = self.get(path).send().await?;
+        let answer = self.get(path).send_for(200).await?;
         match answer.status {
             200 => answer.json().map(Some),
             404 => Ok(None),
@@ -222,12 +237,35 @@ impl Call<'_> {
         Ok(answer)
     }
 
+    /// [`Call::send`], repeated while there is no leader if [`Http::retries`] is set. Such a response says that
+    /// nothing was applied, so any call may be repeated.
+    async fn send_retrying(self) -> anyhow::Result<Answer> {
+        let start = Instant::now();
+        while self.http.retries
+            && let Some(request) = self.request.try_clone()
+        {
+            let answer = Call { http: self.http, what: self.what.clone(), request }.send().await?;
+            let is_unavailable =
+                answer.status == 503 && answer.refused_as(&[ProblemType::Unavailable]).is_ok();
+            if !is_unavailable || start.elapsed() >= DEADLINE_MAX {
+                return Ok(answer);
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        self.send().await
+    }
+
+    /// The response to judge when `status` is expected. Boxed, because tests hold many of these futures.
+    async fn send_for(self, status: u16) -> anyhow::Result<Answer> {
+        if status == 503 { Box::pin(self.send()).await } else { Box::pin(self.send_retrying()).await }
+    }
+
     /// [`Call::send`], and the status must be `status`.
     ///
     /// # Errors
     /// Any other answer, in full.
     pub async fn expect(self, status: u16) -> anyhow::Result<Answer> {
-        let answer = self.send().await?;
+        let answer = self.send_for(status).await?;
         ensure!(answer.status == status, "expected {status}: {answer}");
         Ok(answer)
     }
@@ -237,7 +275,7 @@ impl Call<'_> {
     /// # Errors
     /// Any other answer, in full.
     pub async fn refused(self, kind: impl Into<ProblemKind> + Copy) -> anyhow::Result<Problem> {
-        self.send().await?.refused_as(&[kind])
+        self.send_for(kind.into().status()).await?.refused_as(&[kind])
     }
 }
 

@@ -6,6 +6,8 @@ use std::time::Duration;
 use borough_launch::init::start_small;
 use borough_proto::wire::InitRequest;
 
+use super::Timing;
+
 /// The variable that turns leases on.
 pub const LEASE_READS: &str = "BOROUGH_RAFT__LEASE_READS";
 
@@ -17,7 +19,8 @@ pub struct Options {
     /// Whether the cluster is created with `--start-small`. `shards` must then be 1.
     pub start_small: bool,
     pub replicas: u32,
-    /// Environment of all nodes.
+    pub timing: Timing,
+    /// Environment of all nodes. It overrides `timing`.
     pub env: Vec<(String, String)>,
     /// Zones of the nodes in turn; none when empty.
     pub zones: Vec<String>,
@@ -49,6 +52,16 @@ pub struct Preload {
 }
 
 impl Options {
+    /// For a test that must pass however slow the machine is: see [`Timing::Steady`].
+    pub fn steady() -> Self {
+        Self { timing: Timing::Steady, ..Self::default() }
+    }
+
+    /// The same for a test that waits for elections: see [`Timing::Failover`].
+    pub fn failover() -> Self {
+        Self { timing: Timing::Failover, ..Self::default() }
+    }
+
     pub(super) fn init_request(&self) -> InitRequest {
         let request = InitRequest { shards: self.shards, replicas: self.replicas, ..Default::default() };
         if self.start_small { start_small(request) } else { request }
@@ -56,7 +69,12 @@ impl Options {
 
     /// The environment of the node that is started as the `number`th, from 1.
     pub(super) fn env_of(&self, number: usize) -> Vec<(String, String)> {
-        self.env.iter().cloned().chain(self.zone_of(number)).collect()
+        self.timing
+            .node_env(self.nodes)
+            .into_iter()
+            .chain(self.env.clone())
+            .chain(self.zone_of(number))
+            .collect()
     }
 
     /// The variable that names the zone of the `number`th node or router. A router of a release ignores it.
@@ -73,6 +91,7 @@ impl Default for Options {
             shards: 8,
             start_small: false,
             replicas: 3,
+            timing: Timing::Production,
             env: Vec::new(),
             zones: Vec::new(),
             delays: Vec::new(),

@@ -5,7 +5,7 @@ use std::path::Path;
 use borough_launch::local_cluster::{Port, Role, Server};
 
 use super::member::Member;
-use super::strings;
+use super::{Options, Timing, strings};
 use crate::http::Http;
 use crate::preload::Shim;
 use crate::process::launch;
@@ -51,6 +51,12 @@ impl Router {
         server.seeds = seeds.to_vec();
         let http = Http::new(&format!("http://{}", server.addr))?;
         Ok(Self { member: Member::new(server, end, shim), http })
+    }
+
+    pub(super) fn use_timing(&mut self, options: &Options) {
+        self.launch.env.extend(options.timing.router_env());
+        // A single node keeps its leadership, so its `unavailable` is never the machine's fault.
+        self.http.retries = options.timing != Timing::Production && options.nodes > 1;
     }
 
     /// Sets the node addresses for its next start.
