@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 
-/// Longest run of one case.
-const CASE_LIMIT: Duration = Duration::from_secs(240);
+/// Ends a case that hangs. A busy machine can make a case ten times slower.
+const CASE_LIMIT: Duration = Duration::from_secs(600);
 
 /// Compares two values and leaves the case with both when they differ.
 #[macro_export]

@@ -13,6 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::binary;
+use crate::cluster::HEAL_LIMIT;
 
 static OWN_GROUPS: AtomicBool = AtomicBool::new(false);
 
@@ -87,13 +88,13 @@ pub async fn run(
     }
 }
 
-/// [`run`] with borrowed arguments, no input and half a minute.
+/// [`run`] with borrowed arguments, no input and [`HEAL_LIMIT`].
 ///
 /// # Errors
 /// As [`run`].
 pub async fn run_plain(args: &[&str]) -> anyhow::Result<Output> {
     let args: Vec<String> = args.iter().map(|&arg| arg.to_owned()).collect();
-    run(&args, &[], b"", Duration::from_secs(30)).await
+    run(&args, &[], b"", HEAL_LIMIT).await
 }
 
 /// A command of the binary under test that runs in the background and is killed when dropped.

@@ -3,8 +3,9 @@
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// Between two looks at a condition.
-const LOOK_AGAIN: Duration = Duration::from_millis(15);
+/// The pause between two checks grows with the wait, so that polling leaves the CPU to the servers.
+const PAUSE_MIN: Duration = Duration::from_millis(15);
+const PAUSE_MAX: Duration = Duration::from_millis(150);
 
 /// Looks at `condition` until it gives a value, and says after `limit` what was waited for and why it was not so.
 ///
@@ -25,6 +26,6 @@ where
             Ok(Err(_)) => {}
             Err(_) => anyhow::bail!("waited {limit:?} for: {what}; the check never returned"),
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep((start.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 }
