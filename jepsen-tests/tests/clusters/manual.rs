@@ -16,12 +16,21 @@ async fn examples_run_and_print_what_the_manual_shows() -> anyhow::Result<()> {
     let only = std::env::var("JEPSEN_CASE").unwrap_or_default();
     let mut ran = 0;
     let mut failures = Vec::new();
+    let mut shared = None;
     for page in pages()?.iter().filter(|page| page.name.contains(&only)) {
         let examples: Vec<_> = page.examples.iter().filter(|example| example.runs).collect();
         ran += examples.len();
-        if !examples.is_empty()
-            && let Err(error) = shell::run(&examples).await
-        {
+        if examples.is_empty() {
+            continue;
+        }
+        // An operator's examples change the cluster itself, or read its directory and history.
+        let result = if page.name.starts_with("docs/operate/") {
+            shared = None;
+            shell::run_alone(&examples).await
+        } else {
+            shell::run_shared(&examples, &mut shared).await
+        };
+        if let Err(error) = result {
             failures.push(format!("{}: {error:#}", page.name));
         }
     }

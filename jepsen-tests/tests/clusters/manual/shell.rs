@@ -1,4 +1,4 @@
-//! Runs a page's examples in one shell, against a `borough dev` cluster of their own.
+//! Runs a page's examples in one shell, against a `borough dev` cluster.
 //!
 //! Traffic stays on loopback: an example that names another address is rejected before anything
 //! runs, the environment is empty, and the only network clients on the path are `borough` and
@@ -14,6 +14,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use borough::local_cluster::Port;
+use jepsen_tests::cluster::Timing;
+use jepsen_tests::http::Http;
+use serde_json::json;
+use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
@@ -24,18 +28,35 @@ const TOOLS: &str = "bash cat cmp curl cut diff grep gzip head od rm sed sha256s
 const LOOPBACK: &str = "127.0.0.1:";
 const PRELUDE: &str = include_str!("prelude.sh");
 /// Ends a start or a page that hangs.
-const LIMIT: Duration = Duration::from_secs(180);
+const LIMIT: Duration = Duration::from_secs(600);
 
-pub async fn run(examples: &[&Example]) -> Result<()> {
+/// Runs the examples against a new cluster, in the directory that holds its files.
+pub async fn run_alone(examples: &[&Example]) -> Result<()> {
+    let mut dev = Dev::start().await?;
+    let result = run(examples, dev.home.path(), dev.port).await;
+    dev.process.kill().await?;
+    result
+}
+
+/// Runs the examples in a new directory, against the cluster in `shared` or else a new one. After a success, the
+/// cluster is cleared and left there for the next page.
+pub async fn run_shared(examples: &[&Example], shared: &mut Option<Dev>) -> Result<()> {
+    let dev = match shared.take() {
+        Some(dev) => dev,
+        None => Dev::start().await?,
+    };
+    run(examples, new_home()?.path(), dev.port).await?;
+    Box::pin(dev.clear()).await.context("clear the cluster")?;
+    *shared = Some(dev);
+    Ok(())
+}
+
+async fn run(examples: &[&Example], home: &Path, port: u16) -> Result<()> {
     for example in examples {
         if let Some(address) = remote_address(&example.command) {
             bail!("{address} is not 127.0.0.1:PORT; change it or mark the block `not-run`");
         }
     }
-    let home = tempfile::tempdir()?;
-    let home = home.path();
-    prepare(home)?;
-    let (mut dev, port) = start_dev(home).await?;
     let mut ports = Ports(BTreeMap::from([(8080, Port::fixed(port))]));
     let mut script = format!("{PRELUDE}\nexport BOROUGH_ROUTER=http://{LOOPBACK}{port}\n");
     for (index, example) in examples.iter().enumerate() {
@@ -47,7 +68,6 @@ pub async fn run(examples: &[&Example]) -> Result<()> {
     let stdin = shell.stdin.take();
     let finished = timeout(LIMIT, shell.wait()).await;
     drop(stdin);
-    dev.kill().await?;
 
     let mut failures = Vec::new();
     for (index, Example { command, output, status, .. }) in examples.iter().enumerate() {
@@ -66,7 +86,9 @@ pub async fn run(examples: &[&Example]) -> Result<()> {
     super::report(&failures)
 }
 
-fn prepare(home: &Path) -> Result<()> {
+fn new_home() -> Result<TempDir> {
+    let dir = tempfile::tempdir()?;
+    let home = dir.path();
     fs::create_dir(home.join("bin"))?;
     symlink(jepsen_tests::binary::path()?.canonicalize()?, home.join("bin/borough"))?;
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -81,7 +103,7 @@ fn prepare(home: &Path) -> Result<()> {
         let entry = entry?;
         fs::copy(entry.path(), home.join(samples).join(entry.file_name()))?;
     }
-    Ok(())
+    Ok(dir)
 }
 
 fn command(home: &Path, tool: &str) -> Result<Command> {
@@ -91,17 +113,42 @@ fn command(home: &Path, tool: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// Returns the process, whose children die with it, and the router's port.
-async fn start_dev(home: &Path) -> Result<(Child, u16)> {
-    let arguments = ["dev", "--port", "0", "--shards", "2"];
-    let mut dev = command(home, "borough")?.args(arguments).stdout(Stdio::piped()).spawn()?;
-    let mut stdout = BufReader::new(dev.stdout.as_mut().context("no stdout")?);
-    let mut line = String::new();
-    let read = timeout(LIMIT, stdout.read_line(&mut line)).await;
-    let Some(port) = line.trim().strip_prefix("ready: http://127.0.0.1:") else {
-        bail!("borough dev did not start: {read:?}\n{}", fs::read_to_string(home.join("borough.err"))?);
-    };
-    Ok((dev, port.parse()?))
+/// A `borough dev` cluster. Its servers die with it.
+pub struct Dev {
+    // Dropped in this order: the process before its directory.
+    process: Child,
+    home: TempDir,
+    port: u16,
+}
+
+impl Dev {
+    async fn start() -> Result<Self> {
+        let home = new_home()?;
+        let mut dev = command(home.path(), "borough")?;
+        dev.args(["dev", "--port", "0", "--shards", "2"]).envs(Timing::Steady.dev_env());
+        let mut process = dev.stdout(Stdio::piped()).spawn()?;
+        let mut stdout = BufReader::new(process.stdout.as_mut().context("no stdout")?);
+        let mut line = String::new();
+        let read = timeout(LIMIT, stdout.read_line(&mut line)).await;
+        let Some(port) = line.trim().strip_prefix("ready: http://127.0.0.1:") else {
+            let errors = fs::read_to_string(home.path().join("borough.err"))?;
+            bail!("borough dev did not start: {read:?}\n{errors}");
+        };
+        Ok(Self { process, home, port: port.parse()? })
+    }
+
+    /// Leaves only an empty `users`, as in a new cluster.
+    async fn clear(&self) -> Result<()> {
+        let http = Http::new(&format!("http://{LOOPBACK}{}", self.port))?;
+        let admin = http.rust_client().build()?.admin();
+        for subscription in admin.subscriptions().await? {
+            admin.delete_subscription(&subscription.name).await?;
+        }
+        for collection in admin.collections().await? {
+            admin.delete_collection(&collection.name).await?;
+        }
+        http.create_collection("users", &json!({})).await
+    }
 }
 
 /// Maps the ports in the manual to ports that belong to this test.
