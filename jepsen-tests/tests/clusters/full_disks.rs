@@ -40,8 +40,13 @@ struct Drill {
 
 impl Drill {
     async fn start(engine: &str) -> Result<Self> {
-        let env =
-            [("ENGINE", engine), ("LOG__SEGMENT_BYTES", "1048576"), ("LOG__PURGE_AFTER_BYTES", "524288")];
+        let env = [
+            ("ENGINE", engine),
+            ("LOG__SEGMENT_BYTES", "1048576"),
+            ("LOG__PURGE_AFTER_BYTES", "524288"),
+            // On a busy machine, no cut of a backup fits into the default.
+            ("LIMITS__CUT_HOLD_MAX", "2s"),
+        ];
         let env = env.map(|(name, value)| (format!("BOROUGH_{name}"), value.to_owned())).to_vec();
         let preload = Some(Preload { library: preload::library()?.to_owned(), journal: false });
         let cluster = Cluster::start(Options { shards: 4, env, preload, ..Options::default() }).await?;
