@@ -43,7 +43,7 @@ consumers = ["worker"]
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn contract() -> Result<()> {
-    let cluster = Cluster::start(Options { shards: 2, ..Options::default() }).await?;
+    let cluster = Cluster::start(Options { shards: 2, ..Options::steady() }).await?;
     let http = &cluster.http();
     let mut cases = Cases::new();
     cases.run("simultaneous runs succeed, and a dump changes nothing", simultaneous(http)).await;
@@ -141,7 +141,7 @@ async fn patch(http: &Http) -> Result<()> {
 async fn put_index(http: &Http, collection: &str) -> Result<Value> {
     let definition = json!({"fields": [{"field": "email"}], "unique": true});
     let call = http.put(&format!("/admin/v1/collections/{collection}/indexes/main"), &definition);
-    Ok(call.header("borough-timeout-ms", "30000").expect(202).await?.json()?["state"].clone())
+    Ok(call.expect(202).await?.json()?["state"].clone())
 }
 
 async fn ready_at_once(http: &Http) -> Result<()> {

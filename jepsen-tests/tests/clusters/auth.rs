@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use borough_client::{Client, Error, Outcome};
+use borough_client::{Error, Outcome};
 use borough_proto::error::{Problem, ProblemType as P};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, Options, Router};
+use jepsen_tests::cluster::{Cluster, Options};
 use jepsen_tests::http::{Call, Http, Method};
 use jepsen_tests::process::run;
 use jepsen_tests::wait::until;
@@ -61,12 +61,11 @@ struct Doors {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn auth() -> anyhow::Result<()> {
-    let cluster = Cluster::start(Options { nodes: 1, shards: 4, replicas: 1, ..Options::default() }).await?;
+    let cluster = Cluster::start(Options { nodes: 1, shards: 4, replicas: 1, ..Options::steady() }).await?;
     let config = cluster.dir().join("router-auth.toml");
     std::fs::write(&config, CONFIG).context("write the configuration")?;
-    let seeds: Vec<String> = cluster.nodes.iter().map(|node| node.addr.clone()).collect();
     let args = ["--config", config.to_str().context("path")?];
-    let mut router = Router::start_with(cluster.dir(), "router-auth", &seeds, &args).await?;
+    let mut router = cluster.start_router("router-auth", &args).await?;
     let doors = Doors { open: cluster.http(), closed: router.http.clone() };
     doors.open.create_collection("orders", &json!({})).await?;
     doors.open.create_collection("posts", &json!({"sortKey": true})).await?;
@@ -265,7 +264,7 @@ async fn open_pages(doors: &Doors) -> anyhow::Result<()> {
 
 async fn callers(doors: &Doors) -> anyhow::Result<()> {
     let client = |token: Option<&str>| {
-        let builder = Client::builder().router(doors.closed.base());
+        let builder = doors.closed.rust_client();
         token.map_or(builder.clone(), |token| builder.bearer_token(token)).build()
     };
     let document = json!({"n": 2});

@@ -23,7 +23,7 @@ use serde_json::Value;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands() -> Result<()> {
-    let three_nodes = Box::pin(Cluster::start(Options { shards: 3, ..options() }));
+    let three_nodes = Box::pin(Cluster::start(Options { shards: 3, ..Options::steady() }));
     let (source, target) = &tokio::try_join!(three_nodes, Box::pin(one_node()))?;
     let mut cases = Cases::new();
     cases.run("every cut is restored into other shards", round_trip::every_cut(source, target)).await;
@@ -46,7 +46,8 @@ async fn commands() -> Result<()> {
 async fn a_cluster_with_tls_and_tokens() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let defaults = local_cluster::Options::new(binary::path()?.to_owned(), dir.path());
-    let options = local_cluster::Options { nodes: 1, shards: 1, secure: true, ..defaults };
+    let node_args = vec!["--set=limits.cut-hold-max=2s".to_owned()];
+    let options = local_cluster::Options { nodes: 1, shards: 1, secure: true, node_args, ..defaults };
     let mut cluster = Box::pin(LocalCluster::start(options)).await?;
     cluster.wait_ready(HEAL_LIMIT).await?;
     let shell = Shell { backup: dir.path().join("backup"), env: Vec::new() }
@@ -69,13 +70,8 @@ async fn a_cluster_with_tls_and_tokens() -> Result<()> {
     Ok(())
 }
 
-/// Tests share the machine, so a cut may take long.
-fn options() -> Options {
-    Options { env: vec![("BOROUGH_LIMITS__CUT_HOLD_MAX".into(), "2s".into())], ..Options::default() }
-}
-
 async fn one_node() -> Result<Cluster> {
-    Cluster::start(Options { nodes: 1, replicas: 1, shards: 2, ..options() }).await
+    Cluster::start(Options { nodes: 1, replicas: 1, shards: 2, ..Options::steady() }).await
 }
 
 /// Runs `borough` commands in which `@` stands for the backup's location.

@@ -32,7 +32,7 @@ async fn read(nodes: &Forwarder, after: &Positions, query: &ChangeQuery) -> Resu
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_record_hold_and_serve_changes() -> Result<()> {
     let env = vec![("BOROUGH_LIMITS__REQUESTS_MAX".to_owned(), "16".to_owned())];
-    let mut cluster = Cluster::start(Options { shards: 1, env, ..Options::default() }).await?;
+    let mut cluster = Cluster::start(Options { shards: 1, env, ..Options::failover() }).await?;
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
     let nodes: Arc<Forwarder> = Forwarder::start(cluster.seeds(), ForwardSettings::default(), &tasks, &stop);
     an_abandoned_hold_ends_and_frees_its_records(&cluster, &nodes).await.context("hold")?;

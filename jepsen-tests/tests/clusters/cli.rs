@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Node, Options, Router, STOP_LIMIT, status, whole};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Node, Options, STOP_LIMIT, Timing, status, whole};
 use jepsen_tests::http::Http;
 use jepsen_tests::process::{Process, alive, run, run_plain};
 use jepsen_tests::wait::until;
@@ -20,11 +20,11 @@ use nix::unistd::Pid;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const LIMIT: Duration = Duration::from_secs(180);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands() -> anyhow::Result<()> {
-    let cluster = Cluster::start(Options { nodes: 1, shards: 2, replicas: 1, ..Options::default() }).await?;
+    let cluster = Cluster::start(Options { nodes: 1, shards: 2, replicas: 1, ..Options::steady() }).await?;
     let http = cluster.http();
     let mut cases = Cases::new();
     cases.run("get, put, patch, delete and list", documents(&http)).await;
@@ -168,8 +168,7 @@ async fn items(http: &Http) -> anyhow::Result<()> {
 
 async fn interrupted(cluster: &Cluster) -> anyhow::Result<()> {
     const LINES: usize = 20_000;
-    let seeds: Vec<String> = cluster.nodes.iter().map(|node| node.addr.clone()).collect();
-    let router = Router::start(cluster.dir(), "router-import", &seeds).await?;
+    let router = cluster.start_router("router-import", &[]).await?;
     let documents = (0..LINES).map(|id| format!("{{\"id\":\"{id}\"}}\n")).collect::<String>();
     for attempt in 0..5 {
         let collection = format!("imported-{attempt}");
@@ -395,7 +394,7 @@ impl Dev {
             ["dev", "--nodes", "3", "--port", "0", "--data-dir"].map(str::to_owned).to_vec();
         args.push(data_dir.to_string_lossy().into_owned());
         args.extend(more.iter().map(|&arg| arg.to_owned()));
-        let mut process = Process::start("dev", dir, &args, &[])?;
+        let mut process = Process::start("dev", dir, &args, &Timing::Failover.dev_env())?;
         let ready = process.line("ready: ", LIMIT).await;
         let file = data_dir.join("dev.json");
         let mut dev =

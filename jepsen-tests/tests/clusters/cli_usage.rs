@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, Options, Router};
+use jepsen_tests::cluster::{Cluster, Options};
 use jepsen_tests::process::run;
 
 mod addresses;
@@ -16,7 +16,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everyday_use() -> Result<()> {
-    let cluster = Cluster::start(Options { nodes: 1, shards: 4, replicas: 1, ..Options::default() }).await?;
+    let cluster = Cluster::start(Options { nodes: 1, shards: 4, replicas: 1, ..Options::steady() }).await?;
     let url = cluster.http().base().to_owned();
     let mut cases = Cases::new();
     cases.run("wrong addresses are named", addresses::wrong(&cluster)).await;
@@ -61,10 +61,7 @@ async fn hints(cluster: &Cluster) -> Result<()> {
     let config = cluster.dir().join("tokens.toml");
     let hash = "a".repeat(64);
     std::fs::write(&config, format!("[[auth.tokens]]\nname = 'a'\nsha256 = '{hash}'\nrights = ['read']\n"))?;
-    let seeds: Vec<_> = cluster.nodes.iter().map(|node| node.addr.clone()).collect();
-    let guarded =
-        Router::start_with(cluster.dir(), "guarded", &seeds, &["--config", &config.to_string_lossy()])
-            .await?;
+    let guarded = cluster.start_router("guarded", &["--config", &config.to_string_lossy()]).await?;
     fails_with(guarded.http.base(), "get users 1", "set BOROUGH_TOKEN").await
 }
 

@@ -23,8 +23,6 @@ use jepsen_tests::wait::until;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// Above a failover, so that every call has time to be sent again.
-const DEADLINE: Duration = Duration::from_secs(30);
 /// Writers of each kind while a leader dies.
 const WRITERS: usize = 4;
 /// Writes of each of them before the kill at least, and after it.
@@ -48,11 +46,11 @@ fn user(name: &str, visits: u32) -> User {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(Options::default()).await?;
+    let mut cluster = Cluster::start(Options::failover()).await?;
     let mut cases = Cases::new();
-    let router = cluster.http().base().to_owned();
+    let http = cluster.http();
     let nodes: Vec<String> = cluster.nodes.iter().map(|node| node.addr.clone()).collect();
-    let builder = || Client::builder().router(&router).deadline(DEADLINE);
+    let builder = || http.rust_client();
     for (way, client) in [("router", builder().build()?), ("direct", builder().direct(nodes).build()?)] {
         let named = |case: &str| format!("{way}: {case}");
         cases.run(&named("put, get, create, patch, delete"), documents(&client, way)).await;
@@ -321,7 +319,7 @@ async fn kill(cluster: &mut Cluster, client: &Client, way: &str) -> anyhow::Resu
         anyhow::Ok(times)
     };
     let fault = async {
-        until(DEADLINE, "writes before the kill", || async {
+        until(HEAL_LIMIT * 3, "writes before the kill", || async {
             let (created, counted) = (created.load(Ordering::Relaxed), counted.load(Ordering::Relaxed));
             ensure!(created.min(counted) >= WRITERS * WRITES, "{created} created, {counted} counted");
             Ok(())

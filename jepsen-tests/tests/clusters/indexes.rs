@@ -30,7 +30,7 @@ use serde_json::{Value, json};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn contract() -> Result<()> {
-    let cluster = Cluster::start(Options { shards: 4, ..Options::default() }).await?;
+    let cluster = Cluster::start(Options { shards: 4, ..Options::steady() }).await?;
     let http = &cluster.http();
     // The groups use separate collections and mostly wait for builds, so they run concurrently.
     let groups: [LocalBoxFuture<'_, Result<()>>; _] = [
@@ -42,8 +42,11 @@ async fn contract() -> Result<()> {
         Box::pin(bad_input::run(http)),
         Box::pin(client::run(&cluster)),
     ];
-    let results = join_all(groups).await;
+    let mut results = join_all(groups).await;
+    // The large cases run alone, or the others would wait behind them for the shards and the CPU.
+    results.push(Box::pin(updates::run_large(&cluster)).await);
     let mut cases = Cases::new();
+    cases.run("nulls, nested fields, large numbers and large documents", queries::nulls(http)).await;
     cases.run("commands, export and import", commands::round_trip(http)).await;
     cases.run("all indexes match their documents", commands::check(http)).await;
     results.into_iter().collect::<Result<()>>().and(cases.finish()).with_context(|| cluster.logs(10))?;

@@ -83,7 +83,7 @@ fn the_manual_the_dashboard_and_the_alerts_match_the_metrics_table() -> Result<(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_reports_its_health_and_its_faults() -> Result<()> {
-    let mut cluster = Cluster::start(Options { shards: 4, ..Options::default() }).await?;
+    let mut cluster = Cluster::start(Options { shards: 4, ..Options::failover() }).await?;
     cluster.http().put("/v1/users/1", &json!({})).expect(201).await?;
     let mut cases = Cases::new();
     cases.run("metrics match the table", until(HEAL_LIMIT, "all metrics", || metrics(&cluster))).await;

@@ -33,7 +33,7 @@ const FILES: [(&str, &str, Option<&str>, usize); 6] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn real_input() -> anyhow::Result<()> {
-    let cluster = Cluster::start(Options::default()).await?;
+    let cluster = Cluster::start(Options::steady()).await?;
     let http = cluster.http();
     let mut cases = Cases::new();
     for (collection, id, sort, lines) in FILES {

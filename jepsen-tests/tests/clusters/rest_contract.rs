@@ -22,7 +22,7 @@ use jepsen_tests::cluster::{Cluster, Options};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rest_contract() -> anyhow::Result<()> {
-    let cluster = Cluster::start(Options::default()).await?;
+    let cluster = Cluster::start(Options::steady()).await?;
     let http = cluster.http();
     let mut cases = Cases::new();
     documents::run(&mut cases, &http).await;

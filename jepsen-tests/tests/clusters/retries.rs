@@ -5,6 +5,7 @@
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Client, Error, Outcome};
 use borough_proto::error::ProblemType;
+use borough_proto::limits::DEADLINE_MAX;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
 use jepsen_tests::http::Http;
@@ -18,8 +19,8 @@ pub const FREE_BYTES: u64 = 257 << 20;
 
 fn clients(cluster: &Cluster) -> Result<[Client; 2]> {
     Ok([
-        Client::builder().router(cluster.http().base()).build()?,
-        Client::builder().direct(cluster.seeds()).build()?,
+        cluster.http().rust_client().build()?,
+        Client::builder().direct(cluster.seeds()).deadline(DEADLINE_MAX).build()?,
     ])
 }
 
@@ -27,7 +28,7 @@ fn clients(cluster: &Cluster) -> Result<[Client; 2]> {
 async fn a_small_disk_drops_bodies_and_refuses_the_heaviest_caller_but_keeps_every_key() -> Result<()> {
     let preload = Some(Preload { library: preload::library()?.to_owned(), journal: false });
     let cluster =
-        Cluster::start(Options { nodes: 1, replicas: 1, shards: 1, preload, ..Options::default() }).await?;
+        Cluster::start(Options { nodes: 1, replicas: 1, shards: 1, preload, ..Options::steady() }).await?;
     let (http, node) = (cluster.http(), cluster.nodes.first().context("no node")?);
     node.shim()?.set(Word::FreeBytes, FREE_BYTES)?;
     http.put("/v1/users/payer", &json!({"balance": 100})).expect(201).await?;
@@ -139,7 +140,7 @@ async fn write_all(client: &Client, prefix: &str) -> Vec<Result<String, Error>> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_holds_across_transports_and_restores_but_not_for_a_recreated_collection() -> Result<()> {
-    let cluster = Cluster::start(Options { nodes: 1, replicas: 1, shards: 2, ..Options::default() }).await?;
+    let cluster = Cluster::start(Options { nodes: 1, replicas: 1, shards: 2, ..Options::steady() }).await?;
     let (http, [rest, direct]) = (cluster.http(), clients(&cluster)?);
     http.create_collection("orders", &json!({})).await?;
     let succeed =

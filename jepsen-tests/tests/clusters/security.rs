@@ -89,7 +89,7 @@ fn rest_tls(dir: &Path) -> String {
 }
 
 async fn one_node() -> Result<Cluster> {
-    Cluster::start(Options { nodes: 1, shards: 2, replicas: 1, ..Options::default() }).await
+    Cluster::start(Options { nodes: 1, shards: 2, replicas: 1, ..Options::steady() }).await
 }
 
 /// Starts another router with `settings` in the cluster's `router.toml`.
@@ -97,7 +97,7 @@ async fn router_with(cluster: &Cluster, settings: &str) -> Result<Router> {
     let file = cluster.dir().join("router.toml");
     std::fs::write(&file, settings)?;
     let args = ["--log-format=json", "--config", file.to_str().context("path")?];
-    Router::start_with(cluster.dir(), "configured", &cluster.seeds(), &args).await
+    cluster.start_router("configured", &args).await
 }
 
 fn bearer(token: &str) -> String {

@@ -12,7 +12,6 @@ mod limits;
 mod worker;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_client::Client;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
@@ -29,9 +28,9 @@ async fn contract() -> Result<()> {
         .into();
     // With one replica, stopping a node takes some of the shards down.
     let mut cluster =
-        Cluster::start(Options { nodes: 2, shards: 4, replicas: 1, env, ..Options::default() }).await?;
+        Cluster::start(Options { nodes: 2, shards: 4, replicas: 1, env, ..Options::failover() }).await?;
     let (http, mut cases) = (&cluster.http(), Cases::new());
-    let client = &Client::builder().router(http.base()).deadline(HEAL_LIMIT / 3).build()?;
+    let client = &http.rust_client().build()?;
     cases.run("leases", delivery::leases(http)).await;
     cases.run("every kind of change", delivery::kinds(http)).await;
     cases.run("seeks", delivery::seeks(http)).await;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use borough_client::Client;
 use borough_client::http_api::{IndexDefinition, IndexField};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
@@ -42,7 +41,7 @@ pub async fn borough(http: &Http, command: &str, input: &str, code: i32) -> Resu
 }
 
 async fn single_node() -> Result<Cluster> {
-    Cluster::start(Options { nodes: 1, replicas: 1, shards: 2, ..Options::default() }).await
+    Cluster::start(Options { nodes: 1, replicas: 1, shards: 2, ..Options::steady() }).await
 }
 
 async fn expires(http: &Http, path: &str) -> Result<Option<String>> {
@@ -51,7 +50,7 @@ async fn expires(http: &Http, path: &str) -> Result<Option<String>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn export_and_import() -> Result<()> {
-    let cluster = Cluster::start(Options { shards: 2, ..Options::default() }).await?;
+    let cluster = Cluster::start(Options { shards: 2, ..Options::steady() }).await?;
     let http = cluster.http();
     let mut cases = Cases::new();
     cases.run("random collections round-trip byte for byte", round_trip::random_collections(&http)).await;
@@ -110,7 +109,7 @@ async fn omitted_settings(http: &Http) -> Result<()> {
     http.create_collection("jobs", &json!({"changes": {"images": "after"}})).await?;
     http.create_collection("idle", &json!({})).await?;
     let by_state = IndexDefinition::new([IndexField::string("state")]);
-    let client = Client::builder().router(http.base()).deadline(LIMIT / 6).build()?;
+    let client = http.rust_client().build()?;
     client.admin().put_index("jobs", "byState", &by_state).await?;
     borough(http, "subscription create mailer --collection jobs", "", 0).await?;
     borough(http, "export jobs", "", 0).await?.says("omits the `changes` option and 1 index;")?;

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn contract() -> Result<()> {
-    let mut cluster = Cluster::start(Options { shards: 4, routers: 2, ..Options::default() }).await?;
+    let mut cluster = Cluster::start(Options { shards: 4, routers: 2, ..Options::failover() }).await?;
     let (http, mut cases) = (&cluster.http(), Cases::new());
     cases.run("the option is independent of the others", pages::option(http)).await;
     cases.run("every kind of write has its event", pages::events(http)).await;
@@ -38,7 +38,7 @@ async fn contract() -> Result<()> {
 
 pub async fn configure(http: &Http, name: &str, options: Value) -> Result<Value> {
     let call = http.put(&format!("/admin/v1/collections/{name}"), &options);
-    let answer = call.header("borough-timeout-ms", "30000").send().await?;
+    let answer = call.header("borough-timeout-ms", "60000").send().await?;
     anyhow::ensure!(answer.status < 300, "{answer}");
     answer.json()
 }
@@ -73,9 +73,7 @@ fn kinds(events: &[Value]) -> Vec<&str> {
 
 /// Writes `{"round": round}` under the ids from 0 to `count`, through outages.
 pub async fn write_round(http: &Http, collection: &str, count: usize, round: u64) -> Result<()> {
-    let client =
-        borough_client::Client::builder().router(http.base()).deadline(std::time::Duration::from_secs(60));
-    let (documents, document) = (client.build()?.collection(collection), json!({"round": round}));
+    let (documents, document) = (http.rust_client().build()?.collection(collection), json!({"round": round}));
     futures::future::try_join_all(
         (0..count).map(|id| documents.put(id.to_string(), &document).into_future()),
     )

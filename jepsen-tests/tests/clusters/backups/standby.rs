@@ -16,7 +16,7 @@ use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 
 use super::round_trip::{change, populate, state};
-use super::{Shell, one_node, options, printed};
+use super::{Shell, one_node, printed};
 use crate::subscriptions::{Queue, each, numbers};
 
 const ACCOUNTS: usize = 20;
@@ -31,7 +31,7 @@ struct Sites {
 
 impl Sites {
     async fn start() -> Result<Self> {
-        let mut options = Options { nodes: 1, replicas: 1, shards: 3, ..options() };
+        let mut options = Options { nodes: 1, replicas: 1, shards: 3, ..Options::steady() };
         options.env.push(("BOROUGH_STANDBY_LAG_MAX".into(), "1s".into()));
         let standby = Cluster::start(options);
         let (primary, standby) = tokio::try_join!(Box::pin(one_node()), Box::pin(standby))?;

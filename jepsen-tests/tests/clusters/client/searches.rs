@@ -8,6 +8,7 @@ use borough_client::http_api::{Aggregation, CollectionOptions};
 use borough_client::{Case, Client, Edit, Error, Outcome, Transaction, ValueType, path};
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::HEAL_LIMIT;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 
@@ -49,7 +50,7 @@ pub async fn run(client: &Client, way: &str) -> Result<()> {
 
     let rules = BTreeMap::from([("small".to_owned(), "n < 6".to_owned())]);
     client.admin().set_rules(&name, &rules).await?;
-    until(super::DEADLINE, "the shard's leader knows the rule", || async {
+    until(HEAL_LIMIT, "the shard's leader knows the rule", || async {
         let put = docs.put("2", &json!({"n": 6})).await;
         ensure!(matches!(&put, Err(Error::RuleViolation { rule, .. }) if rule == "small"), "{put:?}");
         Ok(())

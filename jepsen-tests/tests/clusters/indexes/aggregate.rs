@@ -10,11 +10,8 @@ use serde_json::{Value, json};
 use super::load;
 use crate::transfer::borough;
 
-const PATIENT: &[(&str, &str)] = &[("borough-timeout-ms", "60000")];
-
 async fn items(http: &Http, path: &str, body: &Value) -> Result<Value> {
-    Ok(http.post(&format!("/v1/{path}:aggregate"), body).headers(PATIENT).expect(200).await?.json()?["items"]
-        .take())
+    Ok(http.post(&format!("/v1/{path}:aggregate"), body).expect(200).await?.json()?["items"].take())
 }
 
 /// Compares groups of the 60 articles with a model. Many of them have two matching tags.
@@ -66,12 +63,9 @@ async fn limits_and_shapes(http: &Http) -> Result<()> {
     let groups = items(http, "ticks", &from(1)).await?;
     check_eq!(groups.as_array().map(Vec::len), Some(GROUPS_MAX));
     check_eq!(groups[GROUPS_MAX - 1]["group"], json!({"n": GROUPS_MAX}));
-    http.post("/v1/ticks:aggregate", &from(0))
-        .headers(PATIENT)
-        .refused(ProblemKind::QUERY_TOO_COSTLY)
-        .await?;
+    http.post("/v1/ticks:aggregate", &from(0)).refused(ProblemKind::QUERY_TOO_COSTLY).await?;
     let private = json!({"filter": r#".seen["ada"] = "secret""#, "scan": true});
-    http.post("/v1/ticks:query", &private).headers(PATIENT).expect(200).await?;
+    http.post("/v1/ticks:query", &private).expect(200).await?;
 
     let listed = http.get("/admin/v1/query-shapes").expect(200).await?.json()?;
     let shapes = listed["items"].as_array().context("no items")?;

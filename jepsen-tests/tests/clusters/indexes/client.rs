@@ -2,7 +2,6 @@
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Client, Error};
-use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::problem::ProblemKind;
 use futures::TryStreamExt as _;
 use jepsen_tests::cases::Cases;
@@ -17,7 +16,7 @@ mod shop;
 
 pub async fn run(cluster: &Cluster) -> Result<()> {
     let (http, mut cases) = (&cluster.http(), Cases::new());
-    let builder = || Client::builder().router(http.base()).deadline(DEADLINE_MAX);
+    let builder = || http.rust_client();
     for (mode, client) in
         [("router", builder().build()?), ("direct", builder().direct(cluster.seeds()).build()?)]
     {

@@ -21,7 +21,7 @@ const LATEST: &str = "/v1/posts?author=a0&orderBy=time desc&pageSize=3";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn contract() -> Result<()> {
-    let cluster = &Cluster::start(Options { nodes: 3, replicas: 1, shards: 8, ..Options::default() }).await?;
+    let cluster = &Cluster::start(Options { nodes: 3, replicas: 1, shards: 8, ..Options::steady() }).await?;
     let (http, mut cases) = (&cluster.http(), Cases::new());
     http.create_collection("posts", &json!({})).await?;
     load(http, "posts", (0..POSTS).map(|n| json!({"author": format!("a{}", n % 4), "time": n}))).await?;

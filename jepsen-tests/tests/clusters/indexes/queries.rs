@@ -13,7 +13,6 @@ use super::{indexed, load, members, read, walk};
 pub async fn run(http: &Http) -> Result<()> {
     let mut cases = Cases::new();
     cases.run("ranges and orders page through every match once", ranges(http)).await;
-    cases.run("nulls, nested fields, large numbers and large documents", nulls(http)).await;
     cases.run("partition scope", partitions(http)).await;
     cases.finish()
 }
@@ -53,7 +52,7 @@ async fn ranges(http: &Http) -> Result<()> {
     Ok(())
 }
 
-async fn nulls(http: &Http) -> Result<()> {
+pub async fn nulls(http: &Http) -> Result<()> {
     indexed(
         http,
         "sparse",

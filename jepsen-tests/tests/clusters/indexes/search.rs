@@ -1,11 +1,9 @@
 //! `:query`, `/v1:batchGet`, and indexes with array and descending fields.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_client::Client;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::ReadKey;
 use borough_proto::index::Expression;
-use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::problem::ProblemKind;
 use futures::TryStreamExt as _;
 use jepsen_tests::cases::Cases;
@@ -22,7 +20,7 @@ const ARTICLES: u64 = 60;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn contract() -> Result<()> {
-    let cluster = &Cluster::start(Options { nodes: 1, replicas: 1, shards: 4, ..Options::default() }).await?;
+    let cluster = &Cluster::start(Options { nodes: 1, replicas: 1, shards: 4, ..Options::steady() }).await?;
     let (http, mut cases) = (&cluster.http(), Cases::new());
     http.create_collection("articles", &json!({})).await?;
     load(http, "articles", (0..ARTICLES).map(article)).await?;
@@ -273,7 +271,7 @@ async fn in_client(cluster: &Cluster) -> Result<()> {
     for (path, tag) in [("7/a", "x"), ("7/b", "y"), ("7/c", "x"), ("8/d", "x")] {
         http.put(&format!("/v1/remarks/{path}"), &json!({"tags": [tag]})).expect(201).await?;
     }
-    let builder = || Client::builder().router(http.base()).deadline(DEADLINE_MAX);
+    let builder = || http.rust_client();
     for client in [builder().build()?, builder().direct(cluster.seeds()).build()?] {
         let remarks = || client.sorted::<Value>("remarks").search_partition("7");
         let tagged = remarks().contains("tags", "x").page_size(1).total_size().explain().page().await?;

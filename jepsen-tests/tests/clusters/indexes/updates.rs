@@ -21,15 +21,21 @@ pub async fn run(cluster: &Cluster) -> Result<()> {
     let (http, mut cases) = (&cluster.http(), Cases::new());
     cases.run("updates: fifty first hits admit exactly ten", limiter(http)).await;
     cases.run("updates: conditions, keys, unique values and batches", documents(http)).await;
-    cases.run("updates: a unique array index follows its elements", arrays(http)).await;
     cases.run("updates: dotted paths, set and ttl=none", dotted_paths(http)).await;
-    cases.run("updates: a transaction of 1,000 operations", large_transactions(http)).await;
     cases.run("updates: options in a transaction across shards", transactions(cluster)).await;
-    cases.run("updates: returned documents are bounded", returned_bytes(cluster)).await;
-    cases.run("updates: deleting a partition keeps indexes and feeds right", deletions(http)).await;
     cases.run("updates: an erasure reaches the responses in other shards", erasures(http)).await;
     cases.run("updates: commands", commands(http)).await;
-    let builder = || Client::builder().router(http.base()).deadline(DEADLINE_MAX);
+    cases.finish()
+}
+
+/// The cases with thousands of documents, or megabytes, in one request.
+pub async fn run_large(cluster: &Cluster) -> Result<()> {
+    let (http, mut cases) = (&cluster.http(), Cases::new());
+    cases.run("updates: a unique array index follows its elements", arrays(http)).await;
+    cases.run("updates: a transaction of 1,000 operations", large_transactions(http)).await;
+    cases.run("updates: returned documents are bounded", returned_bytes(cluster)).await;
+    cases.run("updates: deleting a partition keeps indexes and feeds right", deletions(http)).await;
+    let builder = || http.rust_client();
     for (mode, client) in
         [("rest", builder().build()?), ("nodes", builder().direct(cluster.seeds()).build()?)]
     {
@@ -126,7 +132,7 @@ async fn dotted_paths(http: &Http) -> Result<()> {
 
 async fn large_transactions(http: &Http) -> Result<()> {
     indexed(http, "berths", &unique_email()).await?;
-    let transact = |body: &Value| http.post("/v1:transact", body).header("borough-timeout-ms", "60000");
+    let transact = |body: &Value| http.post("/v1:transact", body);
     let all = |op: fn(String) -> Value| json!({"ops": Vec::from_iter((0..1000).map(|n| op(n.to_string())))});
     let puts = all(|id| json!({"collection": "berths", "id": id, "put": {"email": id}}));
     let mut refused = puts.clone();
@@ -165,7 +171,7 @@ async fn arrays(http: &Http) -> Result<()> {
         json!({"collection": "handles", "put": {"names": names}})
     };
     let many = json!({"ops": Vec::from_iter((0..501).map(put))});
-    let transact = http.post("/v1/partitions/3:transact", &many).header("borough-timeout-ms", "60000");
+    let transact = http.post("/v1/partitions/3:transact", &many);
     check_eq!(transact.refused(ProblemType::TooLarge).await?.field.as_deref(), Some("ops"));
     http.get("/v1/handles/3").expect(404).await?;
     Ok(())
@@ -230,15 +236,14 @@ async fn returned_bytes(cluster: &Cluster) -> Result<()> {
         http.put(&format!("/v1/pages/{id}/{sort}"), &large).expect(201).await?;
         ops.push(json!({"collection": "pages", "id": id, "sort": sort.to_string(), "delete": true, "return": true}));
     }
-    let transact =
-        |ops: &[Value]| http.post("/v1:transact", &json!({"ops": ops})).header("borough-timeout-ms", "60000");
+    let transact = |ops: &[Value]| http.post("/v1:transact", &json!({"ops": ops}));
     check_eq!(transact(&ops).refused(ProblemType::TooLarge).await?.limit, Some(RETURNED_BYTES_MAX as u64));
     // The first 33 of 101 reads find a large document.
     let get =
         |n: usize| json!({"collection": "pages", "sort": if n < 33 { "0" } else { "absent" }, "get": true});
     let gets = json!({"ops": Vec::from_iter((0..101).map(get))});
     let read_all = http.post(&format!("/v1/partitions/{}:transact", ids[0]), &gets);
-    let problem = read_all.header("borough-timeout-ms", "60000").refused(ProblemType::BadRequest).await?;
+    let problem = read_all.refused(ProblemType::BadRequest).await?;
     ensure!(problem.detail.contains("can return at most"), "{problem:?}");
     let reply = transact(&ops[..8]).expect(200).await?.json()?;
     ensure!(members(&reply, "document").iter().all(|document| document["text"] == large["text"]));

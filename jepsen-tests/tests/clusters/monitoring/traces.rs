@@ -51,7 +51,7 @@ async fn a_sampled_write_is_traced_to_its_fsync() -> Result<()> {
         ("OTEL_TRACES_SAMPLER_ARG", "0"),
     ];
     let mut cluster =
-        Cluster::start(Options { nodes: 1, shards: 1, env: env(&variables), ..Options::default() }).await?;
+        Cluster::start(Options { nodes: 1, shards: 1, env: env(&variables), ..Options::steady() }).await?;
     restart_router(&mut cluster, &variables).await?;
     let (http, sampled) = (cluster.http(), format!("00-{TRACE}-{PARENT}-01"));
     let put = || http.put("/v1/users/private", &json!({"private": 1}));

@@ -5,7 +5,7 @@ use borough_proto::error::ProblemType as P;
 use borough_proto::http_api::headers;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, Router};
+use jepsen_tests::cluster::Cluster;
 use jepsen_tests::http::Http;
 use serde_json::{Value, json};
 
@@ -136,8 +136,7 @@ async fn preconditions(http: &Http) -> anyhow::Result<()> {
 }
 
 async fn other_router(cluster: &Cluster) -> anyhow::Result<()> {
-    let seeds: Vec<String> = cluster.nodes.iter().map(|node| node.addr.clone()).collect();
-    let mut other = Router::start(cluster.dir(), "router-2", &seeds).await?;
+    let mut other = cluster.start_router("router-2", &[]).await?;
     let (here, there) = (cluster.http(), other.http.clone());
     there.get("/v1/users/warm").refused(P::DocumentNotFound).await?;
     for number in 0..20 {

@@ -19,7 +19,7 @@ use borough_proto::wire::raft_client::RaftClient;
 use borough_proto::wire::{self};
 use futures::future::BoxFuture;
 use futures::stream::empty;
-use jepsen_tests::cluster::{Node, Router};
+use jepsen_tests::cluster::{Node, Router, Timing};
 use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
@@ -105,7 +105,7 @@ pub async fn start(dir: &Path) -> Result<(Node, Shell)> {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]
     })?;
     issue(dir, "roleless", "*.borough.internal", |_| {})?;
-    let mut node = Node::prepare(dir, "node-1", &[], &[], None, None)?;
+    let mut node = Node::prepare(dir, "node-1", &[], &Timing::Steady.node_env(1), None, None)?;
     node.args = words(&cluster_tls(dir, "node"));
     node.launch().await?;
     shell.ok(&format!("cluster init --node {} --shards 1", node.addr)).await?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::Client;
+use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::tls::{Role, TLS_REQUIRED};
 use borough_proto::wire::{self, cluster_client::ClusterClient};
 use futures::future::try_join_all;
@@ -70,7 +71,7 @@ impl Load {
 
 #[tokio::test]
 async fn tls_is_enabled_and_certificates_and_ca_are_replaced_without_a_failed_write() -> Result<()> {
-    let mut cluster = Cluster::start(Options { shards: 4, routers: 2, ..Options::default() }).await?;
+    let mut cluster = Cluster::start(Options { shards: 4, routers: 2, ..Options::failover() }).await?;
     let [live, old, new] = ["live", "old", "new"].map(|name| cluster.dir().join(name));
     let shell = Shell::with_certificates(&old).await?;
     Shell::with_certificates(&new).await?;
@@ -79,7 +80,7 @@ async fn tls_is_enabled_and_certificates_and_ca_are_replaced_without_a_failed_wr
     let both = cluster.dir().join("ca.crt");
     fs::write(&both, [fs::read(old.join("ca.crt"))?, fs::read(new.join("ca.crt"))?].concat())?;
     let token = Shell::of(&cluster.router).ok("token create ops --right read,write,admin").await?;
-    let builder = Client::builder().bearer_token(&token).ca_file(&both).deadline(Duration::from_secs(30));
+    let builder = Client::builder().bearer_token(&token).ca_file(&both).deadline(DEADLINE_MAX);
     let load =
         Load { client: builder.clone().routers(cluster.bases()).build()?.into(), writes: Default::default() };
     let https: Vec<_> = cluster.routers().map(|router| format!("https://{}", router.addr)).collect();
@@ -130,7 +131,7 @@ async fn use_every_kind_of_call(http: &Http) -> Result<()> {
     let ops: Vec<_> =
         (0..20).map(|id| json!({"collection": "posts", "id": id.to_string(), "put": {}})).collect();
     http.create_collection("posts", &json!({})).await?;
-    http.post("/v1:transact", &json!({"ops": ops})).header("borough-timeout-ms", "60000").expect(200).await?;
+    http.post("/v1:transact", &json!({"ops": ops})).expect(200).await?;
     http.put(
         "/admin/v1/collections/posts/indexes/byTag",
         &json!({"fields": [{"field": "tag", "type": "string"}]}),

@@ -14,7 +14,7 @@ use super::Queue;
 async fn a_lease_ends_after_a_leader_whose_clock_was_an_hour_ahead() -> Result<()> {
     let preload = Some(Preload { library: preload::library()?.to_owned(), journal: false });
     let mut cluster =
-        Cluster::start(Options { nodes: 1, shards: 1, replicas: 1, preload, ..Options::default() }).await?;
+        Cluster::start(Options { nodes: 1, shards: 1, replicas: 1, preload, ..Options::steady() }).await?;
     let http = cluster.http();
     let queue = Queue::new(&http, "jobs", json!({})).await?;
     for offset_ns in [3_600_000_000_000, 0] {

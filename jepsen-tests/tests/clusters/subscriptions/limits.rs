@@ -7,6 +7,7 @@ use borough_proto::problem::ProblemKind;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
 use jepsen_tests::http::Http;
+use jepsen_tests::wait::until;
 use serde_json::json;
 
 use super::{HELD_BYTES_MAX, Queue, numbers};
@@ -92,8 +93,13 @@ pub async fn shards(cluster: &mut Cluster) -> Result<()> {
     cluster.node_mut(stopped)?.kill()?;
     check_eq!(queue.acknowledge(&queue.take(4 - down).await?).await?, vec![200; 4 - down]);
     check_eq!(queue.items("pull", json!({})).await?.len(), 0);
-    let shown = http.get(&queue.path).header("borough-timeout-ms", "2000").expect(200).await?.json()?;
-    check_eq!(shown["backlog"]["unavailableShards"], down);
+    // Repeated, because a shard that misses the deadline rightly counts as unavailable too.
+    until(HEAL_LIMIT, "only the stopped node's shards to be unavailable", || async {
+        let shown = http.get(&queue.path).header("borough-timeout-ms", "2000").expect(200).await?.json()?;
+        check_eq!(shown["backlog"]["unavailableShards"], down);
+        Ok(())
+    })
+    .await?;
     cluster.node_mut(stopped)?.launch().await?;
     cluster.wait_whole(HEAL_LIMIT).await?;
     check_eq!(queue.acknowledge(&queue.take(down).await?).await?, vec![200; down]);

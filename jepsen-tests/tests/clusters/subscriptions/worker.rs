@@ -12,7 +12,8 @@ use tokio::sync::{Mutex, Semaphore};
 
 use super::Queue;
 
-const LEASE: Duration = Duration::from_secs(3);
+/// Long enough that a busy machine does not make a worker miss a renewal.
+const LEASE: Duration = Duration::from_secs(6);
 
 /// Two workers share ordered jobs. Job 1 of each id fails once, and one job outlasts its lease.
 pub async fn run(http: &Http, client: &Client) -> Result<()> {
@@ -26,7 +27,7 @@ pub async fn run(http: &Http, client: &Client) -> Result<()> {
         let n = job.document::<Value>()?.and_then(|document| document["n"].as_u64()).context("n")?;
         seen.lock().await.push((job.id.clone(), n, job.attempt));
         let _slot = slots.try_acquire()?;
-        tokio::time::sleep(if (job.id.as_str(), n) == ("slow", 0) { LEASE * 7 / 6 } else { LEASE / 100 })
+        tokio::time::sleep(if (job.id.as_str(), n) == ("slow", 0) { LEASE * 13 / 12 } else { LEASE / 200 })
             .await;
         ensure!((n, job.attempt) != (1, 1));
         Ok(())

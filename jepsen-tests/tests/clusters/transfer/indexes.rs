@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result};
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, Router};
+use jepsen_tests::cluster::Cluster;
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
 use rand::rngs::StdRng;
@@ -76,9 +76,8 @@ pub async fn input_order(http: &Http) -> Result<()> {
 pub async fn without_admin(cluster: &Cluster) -> Result<()> {
     let config = cluster.dir().join("router-writer.toml");
     std::fs::write(&config, CONFIG)?;
-    let seeds: Vec<String> = cluster.nodes.iter().map(|node| node.addr.clone()).collect();
     let args = ["--config", config.to_str().context("path")?];
-    let router = Router::start_with(cluster.dir(), "router-writer", &seeds, &args).await?;
+    let router = cluster.start_router("router-writer", &args).await?;
     until(LIMIT, "the router to be ready", || async { router.http.get("/readyz").expect(200).await }).await?;
     let http = &cluster.http();
     let seats =

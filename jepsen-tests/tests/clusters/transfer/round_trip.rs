@@ -94,7 +94,7 @@ pub async fn random_collections(http: &Http) -> Result<()> {
     let seed = std::env::var("JEPSEN_SEED").map_or_else(|_| Ok(rand::random()), |seed| seed.parse())?;
     println!("JEPSEN_SEED={seed}");
     let mut runner = TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed), ..Config::default() });
-    let client = Client::builder().router(http.base()).deadline(Duration::from_secs(30)).build()?;
+    let client = http.rust_client().build()?;
     let mut collections = Vec::new();
     for n in 0..COLLECTIONS {
         let (name, sort_key) = (format!("random-{n}"), n & 1 != 0);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use borough_client::{Client, Error};
+use borough_client::Error;
 use futures::StreamExt as _;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::HEAL_LIMIT;
@@ -17,7 +17,7 @@ use crate::transfer::borough;
 mod model;
 
 pub async fn read_model(http: &Http) -> Result<()> {
-    let client = Client::builder().router(http.base()).build()?;
+    let client = http.rust_client().build()?;
     let (users, mut saved) =
         (client.collection("residents"), serde_json::to_string(&model::Model::default())?);
     // Each call is a restart of the example.

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use borough_client::{Client, ProblemType};
+use borough_client::ProblemType;
 use futures::{StreamExt as _, TryStreamExt as _};
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Router, STOP_LIMIT};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, STOP_LIMIT};
 use jepsen_tests::http::{Http, Method};
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ use super::{drain, record, text, write_round};
 pub async fn small_cluster(other: &Http) -> Result<()> {
     let env = vec![("BOROUGH_LIMITS__CHANGES_BYTES_MAX".to_owned(), (2 << 20).to_string())];
     let cluster =
-        Cluster::start(Options { nodes: 1, replicas: 1, shards: 1, env, ..Options::default() }).await?;
+        Cluster::start(Options { nodes: 1, replicas: 1, shards: 1, env, ..Options::steady() }).await?;
     let http = &cluster.http();
     let token = record(http, "users").await?;
     is_expired(other, "users", &token, "another cluster").await?;
@@ -46,7 +46,7 @@ pub async fn small_cluster(other: &Http) -> Result<()> {
     let trimmed = until(HEAL_LIMIT, "trimming", || http.get(&path).expect(410)).await?;
     ensure!(trimmed.json()?["oldest"].is_string(), "{trimmed}");
     // The first router still has the events in memory.
-    let router = Router::start(cluster.dir(), "fresh", &cluster.seeds()).await?;
+    let router = cluster.start_router("fresh", &[]).await?;
     is_expired(&router.http, "users", &token, "trimmed").await?;
     oldest_while_trimming(http, &large).await
 }
@@ -79,7 +79,7 @@ async fn limit_is_used(http: &Http, ratio: f64) -> Result<()> {
 
 pub async fn limit_and_shutdown(cluster: &Cluster) -> Result<()> {
     let args = ["--set=limits.watches-max=2", "--set=limits.requests-max=2", "--set=drain-delay=0s"];
-    let mut router = Router::start_with(cluster.dir(), "limited", &cluster.seeds(), &args).await?;
+    let mut router = cluster.start_router("limited", &args).await?;
     let http = router.http.clone();
     record(&http, "quiet").await?;
     let mut stream = Stream::open(&http, "/v1/quiet:watch", &[SSE]).await?;
@@ -109,7 +109,7 @@ pub async fn failover(cluster: &mut Cluster) -> Result<()> {
     let start = record(first, "durable").await?;
     let mut cut_off = Stream::open(first, PATH, &[SSE]).await?;
     let mut unbroken = Stream::open(second, PATH, &[NDJSON]).await?;
-    let client = Client::builder().router(first.base()).router(second.base()).build()?;
+    let client = first.rust_client().router(second.base()).build()?;
     let mut typed = client.collection::<Value>("durable").watch().page_size(7);
     check_eq!(typed.batch().await?, []);
     write_round(first, "durable", IDS, 0).await?;
