@@ -184,3 +184,4 @@ use borough_node::wal::VoteRecord as _;
 use borough_node::wal::Wal as _;
 use borough_node::wal::WalError as _;
 use borough_node::wal::WriterPause as _;
+use borough_transfer::migrate::Plan as _;
