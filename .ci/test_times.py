@@ -1,4 +1,4 @@
-"""Runs `cargo test`, then lists the time of each test binary and of the slowest tests.
+"""Runs `cargo test` or a test binary, then lists the time of each test binary and of the slowest tests.
 
 Usage: test_times.py cargo test ... -- ... --test-threads THREADS
 
@@ -47,7 +47,7 @@ def main(command: list[str]) -> int:
     binaries: dict[str, float] = {}
     tests: dict[str, float] = {}
     ends: dict[str, float] = {}
-    binary, start = "", time.monotonic()
+    binary, start = command[0].rpartition("/")[2], time.monotonic()
     for raw in output(process):
         sys.stdout.buffer.write(raw)
         sys.stdout.buffer.flush()
