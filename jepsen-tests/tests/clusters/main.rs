@@ -1,7 +1,7 @@
 //! Tests against real `borough` processes. They are one binary, so they link once and run in parallel.
 //!
 //! Tests share the machine, so they wait on conditions and leave time limits to the full run (see `size`).
-//! The README's test command runs every module but those in `slow`, which `.ci/run` runs afterwards.
+//! The README's test command runs every module but those in `slow`, which `.ci/run` and `.ci/full slow` run.
 
 mod apply;
 mod auth;
