@@ -5,9 +5,12 @@
 mod adaptive;
 mod scans;
 
+use std::any::Any;
 use std::cell::Cell;
 
-use tokio::task::JoinHandle;
+use futures::FutureExt as _;
+use futures::future::Map;
+use tokio::task::{JoinError, JoinHandle};
 
 pub use self::adaptive::Adaptive;
 pub(crate) use self::scans::Scans;
@@ -31,4 +34,17 @@ pub fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Jo
         return tokio::spawn(async move { work() });
     }
     tokio::task::spawn_blocking(work)
+}
+
+pub(crate) struct AnyResult(Box<dyn Any + Send>);
+
+type Running<T> = Map<JoinHandle<AnyResult>, fn(Result<AnyResult, JoinError>) -> Result<T, JoinError>>;
+
+/// [`spawn`] with the types of `work` and its result erased. Otherwise tokio's task code is compiled three times for each caller.
+pub(crate) fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Running<T> {
+    let work: Box<dyn FnOnce() -> AnyResult + Send> = Box::new(move || AnyResult(Box::new(work())));
+    spawn(work).map(|result| match result?.0.downcast() {
+        Ok(result) => Ok(*result),
+        Err(_) => unreachable!("the result was boxed as this type above"),
+    })
 }

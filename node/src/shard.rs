@@ -260,7 +260,7 @@ impl Shard {
     async fn page(&self, scan: &Arc<wire::Scan>, now_ms: u64) -> Result<(state::Page, u64), ShardReadError> {
         let (space, scan) = (self.group.state.space(), Arc::clone(scan));
         // A page is up to a thousand documents: not on a thread that serves others.
-        let scanning = crate::blocking::spawn(move || state::page(&space.space, &scan, now_ms)).await;
+        let scanning = crate::blocking::run(move || state::page(&space.space, &scan, now_ms)).await;
         let page = scanning??;
         let newest_deadline = page.newest_deadline;
         Ok((page, newest_deadline))

@@ -91,7 +91,7 @@ async fn trim_once(shard: Shard, retention: Duration) -> bool {
 
 async fn is_due(shard: &Shard, time_ms: u64, before_ms: u64) -> bool {
     let (storage, header) = (shard.group.state.space(), Header { time_ms, ..shard.machine.header() });
-    let due = blocking::spawn(move || changes::is_trim_due(&storage.space, header, before_ms)).await;
+    let due = blocking::run(move || changes::is_trim_due(&storage.space, header, before_ms)).await;
     if let Ok(Err(error)) = &due
         && !error.is_dropped()
     {

@@ -79,7 +79,7 @@ fn report(node: &Node, turn: Turn, progress: wire::ConversionReport) {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
-    crate::blocking::spawn(work).await.map_err(|error| error.to_string())
+    crate::blocking::run(work).await.map_err(|error| error.to_string())
 }
 
 /// Converts one replica, or returns true if none is left. An error says what it waits for.

@@ -92,7 +92,7 @@ async fn tend(node: &Node, replica: ReplicaId, record: &Damaged) -> bool {
 async fn remove_moved_files(node: &Node) {
     let dir = node.dir.path().to_owned();
     let removing = move || remove_moved_aside(&dir);
-    if let Ok(Err(error)) = crate::blocking::spawn(removing).await {
+    if let Ok(Err(error)) = crate::blocking::run(removing).await {
         tracing::warn!(%error, "failed to delete damaged files");
     }
 }

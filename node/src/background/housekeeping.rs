@@ -89,7 +89,7 @@ pub async fn watch_engine(node: Arc<Node>) -> Result<(), String> {
             continue;
         }
         let groups = Arc::clone(&node.groups);
-        if let Ok(Err(error)) = crate::blocking::spawn(move || groups.check_engine()).await {
+        if let Ok(Err(error)) = crate::blocking::run(move || groups.check_engine()).await {
             return Err(format!("the storage engine has failed: {error}"));
         }
     }
@@ -117,7 +117,7 @@ pub async fn reclaim(node: Arc<Node>) {
                     tracing::warn!(%error, "failed to rewrite a replica's files; retrying later");
                 }
             };
-            let _ = crate::blocking::spawn(upkeep).await;
+            let _ = crate::blocking::run(upkeep).await;
             shrinker.run_if_due(&node).await;
         }
     };

@@ -26,7 +26,7 @@ async fn repeat(node: &Arc<Node>, restore: fn(&Node) -> bool) {
     let mut ticks = ticker(CHECK_EVERY);
     while node.stop.run_until_cancelled(ticks.tick()).await.is_some() {
         let (node, started) = (Arc::clone(node), tokio::time::Instant::now());
-        if let Ok(false) = crate::blocking::spawn(move || restore(&node)).await {
+        if let Ok(false) = crate::blocking::run(move || restore(&node)).await {
             ticks.reset_after(CHECK_EVERY + started.elapsed() * PAUSE_TIMES);
         }
     }

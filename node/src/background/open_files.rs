@@ -16,7 +16,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     loop {
         let mut files = OpenFiles::default();
         (files.open, files.limit) =
-            crate::blocking::spawn(recorder::open_files).await.ok().flatten().unwrap_or_default();
+            crate::blocking::run(recorder::open_files).await.ok().flatten().unwrap_or_default();
         // Before Linux 6.2, counting takes time for each file.
         let pause = COUNT_EVERY * u32::try_from(1 + files.open / 10_000).unwrap_or(u32::MAX);
         let is_near = files.open.saturating_mul(100) > files.limit.saturating_mul(USED_PERCENT_MAX);

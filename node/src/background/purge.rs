@@ -250,7 +250,7 @@ async fn read<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, String> {
     // The error could quote a key, and what a purge waits for ends up in events.
-    crate::blocking::spawn(work).await.ok().and_then(Result::ok).ok_or_else(|| "it cannot be read".to_owned())
+    crate::blocking::run(work).await.ok().and_then(Result::ok).ok_or_else(|| "it cannot be read".to_owned())
 }
 
 /// Fails while the shard lists a value that was released by the entry `barrier` or an earlier one.

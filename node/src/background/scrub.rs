@@ -90,7 +90,7 @@ async fn paced<T: Send + 'static, E: Send + 'static>(
     loop {
         let started = Instant::now();
         let stepped;
-        (stepped, work) = crate::blocking::spawn(move || (step(&mut work), work)).await.ok()?;
+        (stepped, work) = crate::blocking::run(move || (step(&mut work), work)).await.ok()?;
         let Ok(Some(bytes)) = stepped else { return Some((work, stepped.map(drop))) };
         metrics::counter!(BYTES).increment(bytes as u64);
         if !is_awaited() {
@@ -103,7 +103,7 @@ async fn paced<T: Send + 'static, E: Send + 'static>(
 /// Verifies the files of one replica, or else those that all share.
 async fn verify_engine(node: &Node, replica: Option<ReplicaId>) {
     let engine = Arc::clone(&node.engine);
-    let listing = crate::blocking::spawn(move || engine.verify_parts(&|part| part == replica));
+    let listing = crate::blocking::run(move || engine.verify_parts(&|part| part == replica));
     let Ok(mut steps) = listing.await else { return };
     while let Some((rest, Err((space, error)))) =
         paced(node, steps, |steps| steps.next().transpose(), || false).await

@@ -117,7 +117,7 @@ impl Shrinker {
             }
             engine.shrink(&ids, keep_free, urgent)
         };
-        let result = crate::blocking::spawn(shrink).await;
+        let result = crate::blocking::run(shrink).await;
         reserve.shrinking.store(false, Ordering::Relaxed);
         reserve.lacks_room.store(full && matches!(result, Ok(Ok(false))), Ordering::Relaxed);
         if let Ok(Err(error)) = &result
@@ -155,7 +155,7 @@ impl Shrinker {
             fs::write(&new, serde_json::to_vec(&peaks)?)?;
             fs::rename(&new, &path)
         };
-        if let Ok(Err(error)) = crate::blocking::spawn(write).await {
+        if let Ok(Err(error)) = crate::blocking::run(write).await {
             tracing::debug!(%error, "failed to record the largest sizes of the replicas");
         }
     }

@@ -57,7 +57,7 @@ impl Adaptive {
             return Ok(self.inline(call));
         }
         let (this, permit) = (Arc::clone(self), Box::pin(Arc::clone(&self.threads).acquire_owned()).await);
-        super::spawn(move || {
+        super::run(move || {
             let _permit = permit;
             this.inline(call)
         })

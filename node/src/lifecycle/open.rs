@@ -246,7 +246,7 @@ fn move_part_aside(
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, RunError> {
-    crate::blocking::spawn(work).await.map_err(|error| RunError::Failed(error.to_string()))
+    crate::blocking::run(work).await.map_err(|error| RunError::Failed(error.to_string()))
 }
 
 /// Recovers the log and records the replicas that are damaged in it.

@@ -68,7 +68,7 @@ pub(super) async fn stop(node: &Arc<Node>) {
     }
     let groups = node.groups.all();
     let stopped = Arc::clone(node);
-    let flushing = crate::blocking::spawn(move || {
+    let flushing = crate::blocking::run(move || {
         lost_files::restore_all(&stopped);
         for group in groups {
             if let Err(error) = crate::store::Space::flush(&group.state.space().space) {

@@ -134,7 +134,7 @@ impl Node {
             self.groups.set_aside(group.replica).await;
         }
         // If only the log is damaged, this puts what the damaged entry did on the disk. Otherwise it may fail.
-        drop(crate::blocking::spawn(move || group.state.space().space.flush()));
+        drop(crate::blocking::run(move || group.state.space().space.flush()));
     }
 
     /// Deletes a replica that is set aside, if it has been replaced.

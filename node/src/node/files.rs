@@ -42,7 +42,7 @@ impl Node {
             resting.blocking_send((worked, go_on)).ok()?;
             rested.blocking_recv().ok()
         }));
-        let working = crate::blocking::spawn(move || work(&pace));
+        let working = crate::blocking::run(move || work(&pace));
         while let Some(Some((worked, go_on))) = self.stop.run_until_cancelled(rests.recv()).await {
             let _ = go_on.send(self.groups.pacer().rest_after(worked, self.traffic.is_serving()).await);
         }
@@ -84,7 +84,7 @@ impl Node {
         }
         self.drop_abandoned_spaces().await?;
         let (engine, dir) = (Arc::clone(&self.engine), self.dir.path().to_owned());
-        let listing = crate::blocking::spawn(move || -> Result<_, StoreError> {
+        let listing = crate::blocking::run(move || -> Result<_, StoreError> {
             remove_moved_aside(&dir)?;
             // In this order, a space that becomes trash meanwhile is not missed.
             Ok((engine.spaces()?, engine.leftover()?))
@@ -109,7 +109,7 @@ impl Node {
     /// Repeats the removals of spaces that have failed.
     async fn drop_abandoned_spaces(&self) -> Result<(), String> {
         let engine = Arc::clone(&self.engine);
-        let listed = crate::blocking::spawn(move || engine.spaces()).await;
+        let listed = crate::blocking::run(move || engine.spaces()).await;
         let mut spaces = listed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         let logged = self.wal.groups();
         spaces.retain(|id| match self.groups.replica(id.replica) {
@@ -122,7 +122,7 @@ impl Node {
         });
         let engine = Arc::clone(&self.engine);
         let dropping = move || spaces.into_iter().try_for_each(|id| engine.drop_space(id));
-        let dropped = crate::blocking::spawn(dropping).await.map_err(|error| error.to_string())?;
+        let dropped = crate::blocking::run(dropping).await.map_err(|error| error.to_string())?;
         dropped.map_err(|error| error.to_string())
     }
 
@@ -130,7 +130,7 @@ impl Node {
     async fn close_deleted_files(&self) -> Result<(), String> {
         let list = || {
             let dir = self.dir.path().to_owned();
-            crate::blocking::spawn(move || deleted_but_open(&dir))
+            crate::blocking::run(move || deleted_but_open(&dir))
         };
         let deadline = Instant::now() + CLOSE_MAX;
         // Files that are deleted later do not count, or a busy node might never finish.

@@ -38,7 +38,7 @@ impl Drains {
         // The semaphore is never closed.
         let _permit = self.permits.acquire().await;
         let started = Instant::now();
-        let layers = blocking::spawn(drain).await.unwrap_or(Ok(0))?;
+        let layers = blocking::run(drain).await.unwrap_or(Ok(0))?;
         tokio::time::sleep(pause(started.elapsed(), layers)).await;
         Ok(())
     }

@@ -266,7 +266,7 @@ impl Groups {
                 ReplicaState::open(replica, group, engine, log, machine, OVERLAY_BYTES_MAX, drains)
             }
         };
-        let state = crate::blocking::spawn(opening)
+        let state = crate::blocking::run(opening)
             .await
             .map_err(|error| OpenError::Raft { replica, detail: error.to_string() })?
             .map_err(|source| OpenError::Store { replica, source })?;
@@ -504,7 +504,7 @@ impl Groups {
         });
         group.shutdown().await;
         let state = Arc::clone(&group.state);
-        let _ = crate::blocking::spawn(move || state.stop_applying()).await;
+        let _ = crate::blocking::run(move || state.stop_applying()).await;
         self.receiver.forget(replica);
         self.growth.lock().remove(&replica);
     }
@@ -516,7 +516,7 @@ impl Groups {
         self.forget_log(replica).await?;
         self.set_aside.lock().remove(&replica);
         let groups = Arc::clone(self);
-        let swept = crate::blocking::spawn(move || groups.sweep_spaces()).await;
+        let swept = crate::blocking::run(move || groups.sweep_spaces()).await;
         swept.unwrap_or(Ok(()))
     }
 

@@ -256,7 +256,7 @@ impl Transfer {
             let scanned = if overwritten.is_none() { scan.next_chunk(CHUNK_BYTES)? } else { None };
             Ok::<_, StoreError>((overwritten, scanned))
         };
-        let (overwritten, scanned) = crate::blocking::spawn(read).await??;
+        let (overwritten, scanned) = crate::blocking::run(read).await??;
         let last = scanned.as_ref().and_then(|pairs| pairs.last()).map(|(key, _)| key.clone());
         let Some(mut pairs) = overwritten.or(scanned) else { return Ok(None) };
         if defect::has(Defect::ForgetRequests) {
@@ -439,7 +439,7 @@ impl SnapshotReceiver {
                     .map_err(|error| error.to_string()),
                 None => Err("malformed chunk".to_owned()),
             };
-            let staged = crate::blocking::spawn(staging).await.map_err(|error| error.to_string());
+            let staged = crate::blocking::run(staging).await.map_err(|error| error.to_string());
             if let Err(error) = staged.flatten() {
                 // The staged data may lack part of this chunk, and a full disk needs the space.
                 discard(&group.state, partial).await;
@@ -511,7 +511,7 @@ impl SnapshotReceiver {
         }
         group.state.staged_bytes.store(0, Ordering::Relaxed);
         let state = Arc::clone(&group.state);
-        let staged = crate::blocking::spawn(move || state.stage()).await;
+        let staged = crate::blocking::run(move || state.stage()).await;
         let (generation, space) =
             staged.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         Ok(Partial { snapshot, last_index, next: 0, generation, space })
@@ -533,7 +533,7 @@ async fn discard(state: &Arc<ReplicaState>, partial: Partial) {
         }
     };
     // This fails only if the runtime is shutting down.
-    let _ = crate::blocking::spawn(removing).await;
+    let _ = crate::blocking::run(removing).await;
 }
 
 pub(crate) fn snapshot_meta(header: &wire::SnapshotHeader) -> Result<SnapshotMeta, String> {

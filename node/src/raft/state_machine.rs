@@ -564,7 +564,7 @@ impl ReplicaState {
         drop(old);
         self.unstaged.lock().clear();
         let (engine, replica) = (Arc::clone(&self.engine), self.id);
-        let dropping = crate::blocking::spawn(move || {
+        let dropping = crate::blocking::run(move || {
             if let Err(error) = engine.drop_space(old_id) {
                 tracing::warn!(%replica, %error, "failed to remove data replaced by a snapshot; will retry at the next start or purge");
             }
@@ -599,7 +599,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let state = Arc::clone(&self.0);
-        let meta = crate::blocking::spawn(move || state.flush()).await.map_err(io::Error::other)??;
+        let meta = crate::blocking::run(move || state.flush()).await.map_err(io::Error::other)??;
         Ok(Snapshot { meta, snapshot: SnapshotData::Local })
     }
 }

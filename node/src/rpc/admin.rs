@@ -95,9 +95,7 @@ async fn readyz(State(admin): State<Admin>) -> (StatusCode, String) {
 }
 
 async fn render(State(admin): State<Admin>) -> Result<String, StatusCode> {
-    crate::blocking::spawn(move || gauges::page(&admin.node))
-        .await
-        .map_err(|_| StatusCode::SERVICE_UNAVAILABLE)
+    crate::blocking::run(move || gauges::page(&admin.node)).await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ impl wire::traffic_server::Traffic for TrafficService {
 
     async fn hot_keys(&self, _: Request<wire::HotKeysRequest>) -> Reply<wire::HotKeysReply> {
         let (traffic, now) = (Arc::clone(&self.node.traffic), Instant::now());
-        let keys = blocking::spawn(move || traffic.hot_keys.hottest(now)).await.map_err(internal)?;
+        let keys = blocking::run(move || traffic.hot_keys.hottest(now)).await.map_err(internal)?;
         Ok(Response::new(wire::HotKeysReply { keys }))
     }
 
@@ -66,7 +66,7 @@ impl wire::traffic_server::Traffic for TrafficService {
         let shard = node.shard(ShardId(request.shard)).ok_or_else(|| Status::not_found("no such replica"))?;
         // One shard must not evict the others' documents.
         let bytes_max = node.config.effective_cache_bytes() / node.shards.load().len().max(1) as u64;
-        self.node.tasks.spawn(blocking::spawn(move || {
+        self.node.tasks.spawn(blocking::run(move || {
             let proceed = |bytes| bytes < bytes_max && !node.stop.is_cancelled();
             if let Err(error) = warm::load(&node.cache, &shard.group, &request.keys, proceed) {
                 tracing::warn!(shard = request.shard, %error, "failed to warm the cache");

@@ -121,13 +121,12 @@ impl Shard {
         // The log has only tombstones there.
         scanned.after.advance(query.range, header.changes_trimmed.min(end));
         let page =
-            crate::blocking::spawn(move || changes::read_page(&storage.space, &applying, &scanned, end))
-                .await;
+            crate::blocking::run(move || changes::read_page(&storage.space, &applying, &scanned, end)).await;
         let mut header = self.header_after_scan(generation).await?;
         let mut page = page.map_err(|error| ReadError::NotFresh(error.to_string()))??;
         if header.changes_trimmed > query.after.lowest(query.range) {
             let (storage, scanned) = (self.group.state.space(), query.clone());
-            let reading = crate::blocking::spawn(move || {
+            let reading = crate::blocking::run(move || {
                 let rules = Rules::load(&storage.space, &header)?;
                 changes::read_reserve(&storage.space, &header, &rules, &scanned, end)
             });

@@ -233,7 +233,7 @@ async fn scan(
 async fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ShardReadError> + Send + 'static,
 ) -> Result<T, ShardReadError> {
-    blocking::spawn(work).await.map_err(|error| ReadError::NotFresh(error.to_string()))?
+    blocking::run(work).await.map_err(|error| ReadError::NotFresh(error.to_string()))?
 }
 
 /// Runs one chunk. Only the first one adds documents to the cache, so that a long scan does not displace others.

@@ -84,7 +84,7 @@ pub(crate) async fn unswept(shards: Vec<Shard>, map: Arc<ClusterMap>) -> BTreeSe
     if shards.is_empty() {
         return BTreeSet::new();
     }
-    let finding = crate::blocking::spawn(move || {
+    let finding = crate::blocking::run(move || {
         let deleted = deleted_collections(&map);
         let has_deleted = |shard: &&Shard| {
             matches!(
@@ -143,7 +143,7 @@ impl Shard {
             ..limits
         };
         // It reads what would go: not on a thread that serves others.
-        let looking = crate::blocking::spawn(move || {
+        let looking = crate::blocking::run(move || {
             let (space, header) = (shard.group.state.space(), shard.machine.header());
             let share = limits.keys(age_min).fair_share(&space.space, &header, now)?;
             *shard.machine.key_share.lock() = share;

@@ -33,7 +33,7 @@ pub fn send_before_transfers(group: &Group, shard: ShardId, traffic: &Arc<Traffi
 }
 
 async fn send(traffic: Arc<Traffic>, peers: Arc<Peers>, shard: u32, to: NodeId) {
-    let keys = blocking::spawn(move || traffic.hot_keys.most_read(shard, KEYS_MAX)).await.unwrap_or_default();
+    let keys = blocking::run(move || traffic.hot_keys.most_read(shard, KEYS_MAX)).await.unwrap_or_default();
     if !keys.is_empty()
         && let Ok(mut client) = peers.traffic_client(to)
     {

@@ -123,7 +123,7 @@ pub(crate) async fn scan<T: Send + 'static>(
     read: impl FnOnce(&Generation) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, Fault> {
     let storage = host.storage();
-    let result = crate::blocking::spawn(move || read(&storage)).await;
+    let result = crate::blocking::run(move || read(&storage)).await;
     result
         .map_err(|error| Fault::new(FaultCode::ShuttingDown, error.to_string()))?
         .map_err(|error| unreadable(&error))
