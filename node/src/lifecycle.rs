@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -81,7 +82,7 @@ pub async fn run_with_progress(
     shutdown: CancellationToken,
 ) -> Result<(), RunError> {
     server::install_metrics();
-    Box::pin(run_node(config, Environment::default(), &progress, None, shutdown)).await
+    run_boxed(config, Environment::default(), &progress, None, shutdown).await
 }
 
 /// [`run_with_progress`], beside a router that calls the node through `local`.
@@ -95,7 +96,7 @@ pub async fn run_beside(
     shutdown: CancellationToken,
 ) -> Result<(), RunError> {
     server::install_metrics();
-    Box::pin(run_node(config, Environment::default(), &local.progress, Some(local), shutdown)).await
+    run_boxed(config, Environment::default(), &local.progress, Some(local), shutdown).await
 }
 
 /// [`run`], on a machine that may be simulated.
@@ -121,7 +122,19 @@ pub async fn run_in_beside(
     local: Option<&InProcess>,
     shutdown: CancellationToken,
 ) -> Result<(), RunError> {
-    Box::pin(run_node(config, environment, &Progress::default(), local, shutdown)).await
+    run_boxed(config, environment, &Progress::default(), local, shutdown).await
+}
+
+/// A release build compiles an `async fn` again in each crate that awaits it, with all that it awaits or spawns.
+/// Here that is the whole node, which this trait object keeps in one crate.
+fn run_boxed<'a>(
+    config: Config,
+    environment: Environment,
+    progress: &'a Progress,
+    local: Option<&'a InProcess>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'a, Result<(), RunError>> {
+    Box::pin(run_node(config, environment, progress, local, shutdown))
 }
 
 async fn run_node(

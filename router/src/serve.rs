@@ -92,7 +92,9 @@ pub async fn run_with_handle(
 ) -> Result<(), RunError> {
     recorder::install();
     let security = Security::load(&config).map_err(RunError::Security)?;
-    run_secured(config, security, source, shutdown, on_bound).await
+    let (bound, handle, serving) = start(config, security, source, shutdown)?;
+    on_bound(bound, handle);
+    serving.await
 }
 
 /// [`run_with_handle`] in the process of `node`. `config.cluster_tls` is the node's.
@@ -110,17 +112,22 @@ pub fn run_embedded(
     Box::pin(async move {
         recorder::install();
         let security = Security::load_beside(&config, node).map_err(RunError::Security)?;
-        run_secured(config, security, source, shutdown, on_bound).await
+        let (bound, handle, serving) = start(config, security, source, shutdown)?;
+        on_bound(bound, handle);
+        serving.await
     })
 }
 
-async fn run_secured(
+type Serving = BoxFuture<'static, Result<(), RunError>>;
+
+/// Binds and starts the background tasks. This is neither generic nor `async`, because a release build would then
+/// compile the whole router again in the caller's crate.
+fn start(
     config: Config,
     security: Security,
     source: Option<SettingsSource>,
     shutdown: CancellationToken,
-    on_bound: impl FnOnce(SocketAddr, Handle),
-) -> Result<(), RunError> {
+) -> Result<(SocketAddr, Handle, Serving), RunError> {
     let addr = config.listen;
     let tcp = Listener::bind(addr).map_err(|source| RunError::Bind { addr, source })?;
     let bound = tcp.local_addr();
@@ -134,16 +141,19 @@ async fn run_secured(
     tasks.spawn(stop.clone().run_until_cancelled_owned(check_zone(Arc::clone(&app))));
     tasks.spawn(reload::run(Arc::clone(&app), source, stop.clone()));
     info!(%bound, tls = app.config.tls.is_on(), nodes = ?app.config.nodes, "router listening");
-    on_bound(bound, Handle(Arc::clone(&app)));
-    // Background tasks cancel `stop` if they die. The accept loop runs in this task, so its panic reaches the caller.
-    let served =
-        stop.run_until_cancelled(serve(&app, tcp, shutdown)).await.unwrap_or(Err(RunError::TaskStopped));
-    app.watches.stop.cancel();
-    stop.cancel();
-    tasks.close();
-    tasks.wait().await;
-    info!("router stopped");
-    served
+    let handle = Handle(Arc::clone(&app));
+    let serving = async move {
+        // Background tasks cancel `stop` if they die. The accept loop runs in this task, so its panic reaches the caller.
+        let served =
+            stop.run_until_cancelled(serve(&app, tcp, shutdown)).await.unwrap_or(Err(RunError::TaskStopped));
+        app.watches.stop.cancel();
+        stop.cancel();
+        tasks.close();
+        tasks.wait().await;
+        info!("router stopped");
+        served
+    };
+    Ok((bound, handle, Box::pin(serving)))
 }
 
 fn settings(config: &Config, security: &Security) -> ForwardSettings {
