@@ -10,13 +10,15 @@ use crate::limits::BATCH_ITEMS_MAX;
 use crate::{ClusterMap, ShardId, add, wire};
 
 /// The newest format that this build supports.
-pub const CURRENT: u32 = V4;
+pub const CURRENT: u32 = V5;
 /// The format of release 0.2.
 pub const V2: u32 = 2;
 /// The format of release 0.3.
 pub const V3: u32 = 3;
 /// The format of release 0.4.
 pub const V4: u32 = 4;
+/// The format of release 0.5.
+pub const V5: u32 = 5;
 
 /// The format of the cluster with this map.
 pub fn of(map: &ClusterMap) -> u32 {

@@ -30,12 +30,10 @@ const FIRST_REPLICA_MAX: u64 = u64::MAX / 2;
 /// Applies `command`. An unknown command from a newer version changes nothing.
 pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire::CatalogReply {
     if let Some(refusal) = catalog.map.as_mut().and_then(|map| format::raise(map, &command)) {
-        // Replicas of release 0.3 read any higher number as 3, and the others must do as they do (I5).
-        if matches!(command.change, Some(Change::RaiseFormat(borough_proto::format::V4..))) {
-            apply(
-                catalog,
-                wire::CatalogCommand { change: Some(Change::RaiseFormat(borough_proto::format::V3)) },
-            );
+        // Replicas from release 0.3 on read a higher number as their own format, and the others must do as they do (I5).
+        if let Some(Change::RaiseFormat(to @ borough_proto::format::V4..)) = command.change {
+            let lower = to.min(borough_proto::format::CURRENT) - 1;
+            apply(catalog, wire::CatalogCommand { change: Some(Change::RaiseFormat(lower)) });
         }
         return refusal;
     }

@@ -24,7 +24,7 @@ fn healthy() -> Value {
     json!({
         "status": status,
         "required": true,
-        "found": {"routerVersion": "", "dataFormat": 4, "routerTls": tls, "nodes": [node], "unreachable": []},
+        "found": {"routerVersion": "", "dataFormat": 5, "routerTls": tls, "nodes": [node], "unreachable": []},
         "expires": "2030-01-01T00:00:00Z",
     })
 }

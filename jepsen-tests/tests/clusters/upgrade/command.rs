@@ -39,7 +39,7 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
 
     // All nodes are old, including the meta leader.
     let lacks_format_3 = created_with != 3;
-    borough(new, "cluster upgrade", 1, "is too old for data format 4").await?;
+    borough(new, "cluster upgrade", 1, "is too old for data format 5").await?;
     if lacks_format_3 {
         borough(old, "cluster upgrade", 1, "is too old for this command").await?;
         borough(old, "cluster set-replicas 3", 1, "is too old for this command").await?;

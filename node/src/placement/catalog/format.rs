@@ -172,13 +172,15 @@ mod tests {
     }
 
     #[test]
-    fn a_rise_to_4_among_nodes_of_0_3_does_what_they_do() {
-        for (version, expected) in [("0.2.0+f2.run", 2), ("0.3.0+f3.run", 3), ("0.4.0+f4.run", 4)] {
-            let nodes = vec![wire::NodeInfo { version: version.to_owned(), ..Default::default() }];
+    fn a_rise_among_older_nodes_does_what_they_do() {
+        for (to, supported) in [(4, 2), (4, 3), (4, 4), (4, 5), (5, 2), (5, 3), (5, 4), (5, 5)] {
+            let expected = u32::min(to, supported);
+            let version = format!("0.{supported}.0+f{supported}.run");
+            let nodes = vec![wire::NodeInfo { version, ..Default::default() }];
             let map = Some(wire::ClusterMap { format: 2, nodes, ..Default::default() });
             let mut catalog = wire::Catalog { map, ..Default::default() };
-            let command = wire::CatalogCommand { change: Some(Change::RaiseFormat(format::V4)) };
-            assert_eq!(super::super::apply(&mut catalog, command).outdated_node, expected < 4);
+            let command = wire::CatalogCommand { change: Some(Change::RaiseFormat(to)) };
+            assert_eq!(super::super::apply(&mut catalog, command).outdated_node, expected < to);
             let map = catalog.map.unwrap();
             assert_eq!((map.format, map.epoch), (expected, u64::from(expected > 2)));
         }
