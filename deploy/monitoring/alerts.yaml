@@ -213,5 +213,5 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A node's system clock has jumped
+          summary: A node ignores its system clock, which most nodes' clocks do not confirm
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-wrong-clock'

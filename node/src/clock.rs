@@ -1,11 +1,13 @@
 //! Node time: the wall time used for command timestamps and expiry. Timeouts use Tokio's monotonic clock instead.
 //!
-//! A shard's time never goes back (I5) and expired documents are deleted, so trusting a brief jump of the wall clock would do
-//! permanent damage. Node time therefore advances with the boot clock, which includes suspends, and slews toward the wall clock
-//! by at most 10 %. A forward step that persists, as after a paused VM or a late NTP sync, is adopted in full. A backward step is
-//! only slewed: shard time would otherwise stand still, and nothing would expire until the wall clock had caught up.
+//! A shard's time never goes back (I5) and expired documents are deleted, so trusting one wall clock would do permanent
+//! damage. Node time therefore advances with the boot clock, which includes suspends, and slews small errors away by at most
+//! 10 %. It steps only in [`follow`], to the time that the members' clocks [`vote`] for, once that has persisted.
+
+pub(crate) mod vote;
 
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use borough_proto::limits::IDEMPOTENCY_RETENTION;
@@ -13,13 +15,17 @@ use nix::time::ClockId;
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
+use vote::Poll;
+
 /// Node time gains or loses at most one part in this many.
 const SLEW_PARTS: u32 = 10;
-/// Smaller offsets from the wall clock are slewed away without a warning.
+/// Larger errors are stepped over, because slewing would take ten times as long as they are.
+const SLEW_MAX: Duration = Duration::from_secs(2);
+/// Clocks that differ by no more than this agree.
 const TOLERANCE: Duration = Duration::from_secs(1);
-/// How long a forward step must persist before it is adopted.
+/// How long a step must persist before it is adopted.
 const HOLD: Duration = Duration::from_secs(10);
-/// A step above this size is less plausible and more destructive, so it must persist for [`LARGE_HOLD`].
+/// A forward step above this size is less plausible and more destructive, so it must persist for [`LARGE_HOLD`].
 const LARGE_STEP: Duration = Duration::from_secs(7 * 24 * 3600);
 const LARGE_HOLD: Duration = Duration::from_secs(60);
 /// A longer gap between two readings means that the process was not running.
@@ -32,7 +38,7 @@ const BOOT_CLOCK: ClockId = ClockId::CLOCK_MONOTONIC;
 
 static CLOCK: LazyLock<Mutex<Clock>> = LazyLock::new(|| Mutex::new(Clock::new(Reading::now())));
 
-/// Milliseconds since the Unix epoch. Never decreases within a process.
+/// The best estimate of the true time, in milliseconds since the Unix epoch. It decreases when a wrong clock is corrected.
 pub fn now_ms() -> u64 {
     let time = CLOCK.lock().advance(Reading::now());
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
@@ -61,26 +67,57 @@ pub fn extend_retention(retention: Duration) -> Duration {
     CLOCK.lock().extend_retention(retention)
 }
 
-/// Reads the clocks and reports their offset. Call it every second, so that an idle node also notices a step.
-pub fn monitor() {
+/// How far the wall clock is ahead of node time.
+pub(crate) fn offset_seconds() -> f64 {
     let mut clock = CLOCK.lock();
     let now = Reading::now();
-    let offset_seconds = now.wall.as_secs_f64() - clock.advance(now).as_secs_f64();
-    let differs = offset_seconds.abs() > TOLERANCE.as_secs_f64();
-    let differed = std::mem::replace(&mut clock.offset_logged, differs);
-    let step = clock.step_to_log.take();
-    drop(clock);
+    now.wall.as_secs_f64() - clock.advance(now).as_secs_f64()
+}
+
+/// Reads the clocks and reports their offset. Call it every second, so that a quiet time is not taken for a suspend.
+pub fn monitor() {
+    let offset_seconds = offset_seconds();
+    let differs = offset_seconds.abs() > SLEW_MAX.as_secs_f64();
+    let differed = std::mem::replace(&mut CLOCK.lock().offset_logged, differs);
     metrics::gauge!("borough_clock_offset_seconds").set(offset_seconds);
-    if let Some(step) = step {
-        warn!(step_seconds = step.as_secs_f64(), "system clock stayed ahead; expiry now uses the new time");
-    } else if differs && !differed {
-        warn!(offset_seconds, "system clock jumped; expiry does not use the new time yet");
+    if differs && !differed {
+        warn!(offset_seconds, "ignoring the system clock until most nodes' clocks have confirmed it");
     } else if differed && !differs {
         info!("node time agrees with the system clock again");
     }
 }
 
-/// Both system clocks at one moment.
+/// What comparisons have shown about node time. Each node has its own, because simulated nodes share a process.
+#[derive(Debug, Default)]
+pub(crate) struct Standing {
+    /// From the start of the node until enough peers have answered. Meanwhile it leads no group that has other voters.
+    pub unchecked: AtomicBool,
+    /// A majority of clocks has confirmed it, directly or through a peer.
+    pub confirmed: AtomicBool,
+}
+
+impl Standing {
+    /// Node time, if others may rely on it.
+    pub(crate) fn confirmed_ms(&self) -> Option<u64> {
+        self.confirmed.load(Ordering::Acquire).then(now_ms)
+    }
+}
+
+/// Moves node time toward the result of `poll`.
+pub(crate) fn follow(poll: &Poll, standing: &Standing) {
+    let mut clock = CLOCK.lock();
+    let now = Reading::now();
+    let before = clock.advance(now);
+    let confirmed = clock.follow(now, poll, standing.confirmed.load(Ordering::Acquire));
+    let step_seconds = clock.time.as_secs_f64() - before.as_secs_f64();
+    drop(clock);
+    standing.confirmed.fetch_or(confirmed, Ordering::AcqRel);
+    if step_seconds.abs() > 0.0 {
+        warn!(step_seconds, "node time stepped; expiry now uses the new time");
+    }
+}
+
+/// A wall time and the boot clock at one moment.
 #[derive(Clone, Copy)]
 struct Reading {
     boot: Duration,
@@ -91,6 +128,11 @@ impl Reading {
     fn now() -> Self {
         Self { boot: boot(), wall: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() }
     }
+
+    /// What the same clock shows later, unless it steps.
+    fn wall_at(self, boot: Duration) -> Duration {
+        self.wall + boot.saturating_sub(self.boot)
+    }
 }
 
 #[derive(Default)]
@@ -98,13 +140,14 @@ struct Clock {
     /// Node time and boot time at the last reading.
     time: Duration,
     boot: Duration,
-    /// The first reading of a forward step that is not adopted yet.
+    /// The result of the last vote, if the wall clock disagreed with it.
+    voted: Option<Reading>,
+    /// The first reading of a step that is not adopted yet.
     pending: Option<Reading>,
-    /// The sum of recent steps and suspends, and the boot time of the last one.
+    /// The sum of recent forward steps and suspends, and the boot time of the last one.
     skipped: Duration,
     skipped_at: Duration,
     offset_logged: bool,
-    step_to_log: Option<Duration>,
 }
 
 impl Clock {
@@ -119,27 +162,44 @@ impl Clock {
         if elapsed > GAP_MAX {
             self.skip(elapsed);
         }
-        let (expected, slew) = (self.time + elapsed, elapsed.min(GAP_MAX) / SLEW_PARTS);
-        self.time = now.wall.clamp(expected - slew, expected + slew);
-        let step = now.wall.saturating_sub(self.time);
-        if step <= TOLERANCE {
-            self.pending = None;
-        } else if self.held_for(now) >= if step > LARGE_STEP { LARGE_HOLD } else { HOLD } {
-            (self.time, self.pending, self.step_to_log) = (now.wall, None, Some(step));
-            self.skip(step);
+        self.time += elapsed;
+        let goal = self.voted.map_or(now.wall, |voted| voted.wall_at(now.boot));
+        if goal.abs_diff(self.time) <= SLEW_MAX {
+            let slew = elapsed / SLEW_PARTS;
+            self.time = goal.clamp(self.time - slew, self.time + slew);
         }
         self.time
     }
 
-    /// How long the wall clock has run steadily since it stepped. Another jump restarts the count.
+    /// Call it after [`Self::advance`]. Returns whether node time is confirmed.
+    fn follow(&mut self, now: Reading, poll: &Poll, was_confirmed: bool) -> bool {
+        let result = poll.count(now, self.time, was_confirmed);
+        let voted = Reading { boot: now.boot, wall: result.time };
+        self.voted = (now.wall.abs_diff(result.time) > TOLERANCE).then_some(voted);
+        let goal = self.voted.unwrap_or(now);
+        let forward = goal.wall.saturating_sub(self.time);
+        let hold = if forward > LARGE_STEP { LARGE_HOLD } else { HOLD };
+        if goal.wall.abs_diff(self.time) <= SLEW_MAX {
+            self.pending = None;
+        } else if !was_confirmed {
+            // The time that is skipped never passed: the clock was wrong from the start.
+            self.time = goal.wall;
+        } else if result.used_by_peer || self.held_for(goal) >= hold {
+            (self.time, self.pending) = (goal.wall, None);
+            if !forward.is_zero() {
+                self.skip(forward);
+            }
+        }
+        result.confirmed
+    }
+
+    /// How long the voted time has run steadily since it stepped. Another jump restarts the count.
     fn held_for(&mut self, now: Reading) -> Duration {
         let first = self.pending.get_or_insert(now);
-        let held = now.boot.saturating_sub(first.boot);
-        if now.wall.abs_diff(first.wall + held) <= TOLERANCE {
-            return held;
+        if now.wall.abs_diff(first.wall_at(now.boot)) > SLEW_MAX {
+            *first = now;
         }
-        *first = now;
-        Duration::ZERO
+        now.boot.saturating_sub(first.boot)
     }
 
     fn skip(&mut self, time: Duration) {
@@ -158,97 +218,4 @@ impl Clock {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SECOND: Duration = Duration::from_secs(1);
-    const HOUR: Duration = Duration::from_secs(3600);
-
-    fn start() -> (Clock, Reading) {
-        let now = Reading { boot: HOUR, wall: 500_000 * HOUR };
-        (Clock::new(now), now)
-    }
-
-    /// Reads the clock now and after each of `seconds`. Returns how far node time moved.
-    fn run(clock: &mut Clock, now: &mut Reading, seconds: u32) -> Duration {
-        let before = clock.time;
-        clock.advance(*now);
-        for _ in 0..seconds {
-            *now = Reading { boot: now.boot + SECOND, wall: now.wall + SECOND };
-            clock.advance(*now);
-        }
-        clock.time - before
-    }
-
-    #[test]
-    fn a_suspend_counts_at_once_for_expiry_but_not_for_retention() {
-        let (mut clock, now) = start();
-        let now = Reading { boot: now.boot + 8 * HOUR, wall: now.wall + 8 * HOUR };
-        assert_eq!(clock.advance(now), now.wall);
-        assert_eq!(clock.extend_retention(HOUR), 9 * HOUR);
-    }
-
-    #[test]
-    fn a_lasting_forward_step_is_adopted() {
-        for (step, hold) in [(SECOND, 10), (5 * SECOND, 10), (8 * HOUR, 10), (400_000 * HOUR, 60)] {
-            let (mut clock, mut now) = start();
-            now.wall += step;
-            assert_eq!(run(&mut clock, &mut now, hold - 1), (hold - 1) * SECOND * 11 / 10);
-            run(&mut clock, &mut now, 1);
-            assert_eq!(clock.time, now.wall, "{step:?}");
-        }
-    }
-
-    #[test]
-    fn short_jumps_are_not_adopted_however_often_they_recur() {
-        let (mut clock, mut now) = start();
-        for _ in 0..5 {
-            now.wall += HOUR;
-            assert!(run(&mut clock, &mut now, 9) < 10 * SECOND);
-            now.wall -= HOUR;
-            run(&mut clock, &mut now, 9);
-            assert_eq!(clock.time, now.wall);
-        }
-        for _ in 0..5 {
-            now.wall += HOUR;
-            assert!(run(&mut clock, &mut now, 9) < 10 * SECOND, "the wall clock is not steady");
-        }
-    }
-
-    #[test]
-    fn a_wrong_reading_after_a_long_gap_moves_time_by_seconds() {
-        let (mut clock, now) = start();
-        let wrong = Reading { boot: now.boot + 10 * HOUR, wall: now.wall + 20 * HOUR };
-        assert_eq!(clock.advance(wrong), now.wall + 10 * HOUR + 3 * SECOND);
-    }
-
-    #[test]
-    fn time_keeps_advancing_after_a_backward_step() {
-        let (mut clock, mut now) = start();
-        now.wall -= HOUR;
-        assert_eq!(run(&mut clock, &mut now, 100), 90 * SECOND);
-    }
-
-    #[test]
-    fn records_from_before_a_step_are_kept_for_their_full_retention() {
-        let (mut clock, mut now) = start();
-        let written = clock.time;
-        let kept = |clock: &Clock| written >= clock.time - clock.extend_retention(HOUR);
-        for _ in 0..2 {
-            now.wall += 48 * HOUR;
-            run(&mut clock, &mut now, 1790);
-            assert!(kept(&clock));
-        }
-        run(&mut clock, &mut now, 30);
-        assert!(!kept(&clock));
-        run(&mut clock, &mut now, 3600);
-        assert_eq!(clock.extend_retention(HOUR), HOUR);
-    }
-
-    #[test]
-    fn node_time_is_unix_time_and_never_decreases() {
-        let first = now_ms();
-        assert!(first > 1_600_000_000_000);
-        assert!(now_ms() >= first);
-    }
-}
+mod tests;

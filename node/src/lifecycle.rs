@@ -157,6 +157,7 @@ async fn run_node(
     let node = open::recover(config, dir, environment, checked, progress).await?;
     let result = match open_replicas(&node, incoming, admin, progress).await {
         Ok(server) => {
+            crate::control::clocks::start(&node).await;
             if let Some(local) = local {
                 local.open(&node);
             }

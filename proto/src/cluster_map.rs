@@ -270,6 +270,7 @@ impl ClusterMap {
             meta: self.wire.meta.clone(),
             next_collection: self.wire.next_collection,
             leaders: Default::default(),
+            time_ms: None,
         }
     }
 

@@ -70,6 +70,7 @@ kinds! {
     CONVERSION_UNFINISHED "conversion_unfinished" "engines";
 
     LINK_SLOW "link_slow" "latency";
+    CLOCK_WRONG "clock_wrong" "clocks";
 
     DISK_FULL "disk_full" "disks";
     WRITES_BLOCKED "writes_blocked" "disks";

@@ -129,6 +129,10 @@ pub struct NodeDiagnostics {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = u64, required = false))]
     pub scrub_overdue_seconds: Option<u64>,
+    /// Present while it ignores its system clock: that clock minus the time that it uses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = i64, required = false))]
+    pub ignored_clock_offset_seconds: Option<i64>,
     /// Present if it has an embedded router.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = EmbeddedRouter, required = false))]

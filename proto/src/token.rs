@@ -52,7 +52,7 @@ pub fn record(request: TokenRequest, secret: &Secret) -> Result<wire::TokenInfo,
     if request.collections.as_ref().is_some_and(Vec::is_empty) {
         return Err(invalid("collections", "must not be empty; leave it out for all collections"));
     }
-    let created_ms = now_ms();
+    let created_ms = crate::exchange::cluster_time::now_ms();
     let info = wire::TokenInfo {
         name: request.name,
         sha256: digest(secret.reveal()).to_vec().into(),

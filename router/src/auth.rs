@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use borough_proto::ClusterMap;
+use borough_proto::exchange::cluster_time;
 use borough_proto::http_api::{Grant, valid_bearer_token};
 use borough_proto::limits::BEARER_TOKEN_BYTES_MAX;
 use borough_proto::token::{self, Digest};
@@ -105,7 +106,7 @@ impl Auth {
             Some(principal) => principal,
             None => Box::pin(self.issuers.verify(token, digest, &self.anonymous.grants)).await?,
         };
-        if principal.expires_ms.is_some_and(|expires| token::now_ms() >= expires) {
+        if principal.expires_ms.is_some_and(|expires| cluster_time::now_ms() >= expires) {
             return Err(Denied::new(Reason::Expired, "the token has expired"));
         }
         Ok(principal)

@@ -22,6 +22,8 @@ use crate::{clock, quotas, state};
 
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 const ZONES_REPORTED_MAX: usize = 16;
+/// As in the alert `ClockWrong`.
+const CLOCK_OFFSET_SECONDS_MAX: i64 = 5;
 
 /// What was counted at the last report, for rates.
 #[derive(Default)]
@@ -226,6 +228,8 @@ pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
     report.lost_files = node.dir.keeper().report();
     report.open_files.clone_from(&node.map.reports.open_files.lock());
     report.scrub_overdue_seconds = *node.map.reports.scrub_overdue_seconds.lock();
+    let offset = clock::offset_seconds().round() as i64;
+    report.ignored_clock_offset_seconds = (offset.abs() > CLOCK_OFFSET_SECONDS_MAX).then_some(offset);
     report.round_trips = slowest_links(node);
     report.router = node.map.reports.router.get().cloned();
     if let Some(router) = &mut report.router {

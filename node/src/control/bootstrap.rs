@@ -121,6 +121,7 @@ pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<Strin
     let _creating = Creating::announce(node);
     if node.identity.get().is_none() {
         check_seeds(node, request.sure).await?;
+        super::clocks::poll_seeds(node).await;
     }
     let cluster_id = match node.identity.get() {
         // An earlier attempt that died between identity and catalog is finished here.

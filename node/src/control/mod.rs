@@ -2,6 +2,7 @@
 
 pub(crate) mod admission;
 pub mod bootstrap;
+pub(crate) mod clocks;
 pub(crate) mod conditions;
 pub mod drive;
 pub(crate) mod events;

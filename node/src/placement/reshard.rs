@@ -162,7 +162,7 @@ pub fn due<'a>(
         return None;
     }
     let is_recent = |operation: &&wire::Operation| {
-        Duration::from_millis(now_ms.saturating_sub(operation.ended_ms)) < RETRY_AFTER
+        Duration::from_millis(now_ms.abs_diff(operation.ended_ms)) < RETRY_AFTER
     };
     let recent = || catalog.operations.iter().filter(|operation| is_reshard(operation)).filter(is_recent);
     // A recently merged shard is not split again either.

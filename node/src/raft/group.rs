@@ -163,7 +163,7 @@ impl Group {
         }
         // Without a quorum the proposal would wait until its deadline, while another replica may be leading.
         let mut quorum_lost = self.state.deaf.subscribe();
-        if *quorum_lost.borrow_and_update() {
+        if *quorum_lost.borrow_and_update() || self.awaits_clocks() {
             return Err(ProposeError::NotLeader { leader: None });
         }
         let written = tokio::select! {
@@ -200,7 +200,16 @@ impl Group {
         }
     }
 
+    /// Whether the node has yet to compare its clock with its peers'. Until then this replica does not act as a leader,
+    /// unless it is the only voter. That costs little, because a quorum needs one of those peers too.
+    fn awaits_clocks(&self) -> bool {
+        self.peers.clock.unchecked.load(std::sync::atomic::Ordering::Acquire) && self.view().voters.len() > 1
+    }
+
     pub fn is_leader(&self) -> bool {
+        if self.awaits_clocks() {
+            return false;
+        }
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.state == ServerState::Leader && metrics.current_leader == Some(self.replica.get())

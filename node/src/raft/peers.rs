@@ -86,6 +86,8 @@ pub struct Peers {
     book: Arc<dyn AddressBook>,
     pub settings: ChannelSettings,
     pub(crate) round_trips: RoundTrips,
+    /// How this node's time compares with their clocks.
+    pub(crate) clock: crate::clock::Standing,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
     /// Connections for cluster calls, one per address.
     channels: Mutex<HashMap<String, Channel>>,
@@ -125,8 +127,8 @@ impl Peers {
         tasks: TaskTracker,
         stop: CancellationToken,
     ) -> Arc<Self> {
-        let (round_trips, peers, channels) = Default::default();
-        Arc::new(Self { book, settings, round_trips, peers, channels, tasks, stop })
+        let (round_trips, clock, peers, channels) = Default::default();
+        Arc::new(Self { book, settings, round_trips, clock, peers, channels, tasks, stop })
     }
 
     /// The tracker that owns the connection tasks.
@@ -161,6 +163,11 @@ impl Peers {
     pub fn traffic_client(&self, node: NodeId) -> Result<TrafficClient<FencedChannel>, PeerError> {
         let channel = self.shared_channel(&self.address(node)?)?;
         Ok(TrafficClient::new(self.book.headers(node).on(channel)))
+    }
+
+    /// [`Self::traffic_client`] for whichever process listens at `addr`.
+    pub(crate) fn traffic_client_at(&self, addr: &str) -> Result<TrafficClient<FencedChannel>, PeerError> {
+        Ok(TrafficClient::new(Headers::default().on(self.shared_channel(addr)?)))
     }
 
     /// [`Self::client`] for the `Events` service.

@@ -62,7 +62,7 @@ impl BackupService {
         let allowed = map.security().tokens.iter().find(|info| {
             *info.sha256 == digest
                 && info.rights.iter().any(|right| right == "admin" || (only_backs_up && right == "backup"))
-                && info.expires_ms.is_none_or(|expires_ms| expires_ms > token::now_ms())
+                && info.expires_ms.is_none_or(|expires_ms| expires_ms > now_ms())
         });
         allowed.map(|info| info.name.clone()).ok_or_else(denied)
     }

@@ -284,6 +284,9 @@ impl Watching {
             .iter()
             .filter_map(|(shard, served)| Some((shard.get(), served.group.leader_node()?.get())))
             .collect();
+        // One node's clock is no better than the watcher's own.
+        let members = now.nodes().iter().filter(|info| info.state() != wire::NodeState::Removed).count();
+        update.time_ms = self.node.peers.clock.confirmed_ms().filter(|_| members > 1);
         self.sent = now;
         Some(update)
     }

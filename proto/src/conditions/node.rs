@@ -1,4 +1,4 @@
-//! The conditions that follow from what one node reports about itself: its files, scrub, engine, disk, links and idempotency keys.
+//! The conditions that follow from what one node reports about itself: its files, scrub, engine, disk, links, clock and idempotency keys.
 
 use super::{Condition, Kind, text};
 use crate::diagnostics::{IdempotencyKeys, NodeDiagnostics, OpenFiles};
@@ -14,7 +14,8 @@ const SLED_BYTES_MAX: u64 = 5 << 30;
 pub fn of_node(node: &NodeDiagnostics, held_bytes: u64) -> Vec<Condition> {
     let keys = node.idempotency.as_ref().and_then(|found| keys(node.id, found));
     let (size, cache) = (engine_size(node, held_bytes), engine_cache(node, held_bytes));
-    let found = [files(node), scrub(node), open_files(node), size, cache, disk(node), link(node), keys];
+    let found =
+        [files(node), scrub(node), open_files(node), size, cache, disk(node), link(node), clock(node), keys];
     found.into_iter().flatten().collect()
 }
 
@@ -98,6 +99,16 @@ fn link(node: &NodeDiagnostics) -> Option<Condition> {
     );
     let remedy = format!("restart the nodes one by one with `{}`", slow_link_flags(slowest.ms));
     Some(Kind::LINK_SLOW.warning(format!("node {id}"), message, remedy))
+}
+
+fn clock(node: &NodeDiagnostics) -> Option<Condition> {
+    let (id, offset) = (node.id, node.ignored_clock_offset_seconds?);
+    let (length, side) =
+        (text::duration(offset.unsigned_abs()), if offset > 0 { "ahead of" } else { "behind" });
+    let message =
+        format!("the clock of node {id} is {length} {side} the cluster's time, so the node ignores it");
+    let remedy = "correct that clock, for example with `timedatectl set-ntp true`; the node needs no restart";
+    Some(Kind::CLOCK_WRONG.warning(format!("node {id}"), message, remedy))
 }
 
 /// The flags of `borough node` that keep elections quiet on a link with this round trip.

@@ -104,8 +104,7 @@ pub(super) fn clocks(report: &mut Report, nodes: &[NodeDiagnostics]) {
         && latest - earliest > CLOCK_SKEW_MAX_MS
     {
         let seconds = (latest - earliest) as f64 / 1e3;
-        let problem =
-            format!("the clock of {ahead} is {seconds:.1} s ahead of {behind}, so expiry times are off");
+        let problem = format!("the clock of {ahead} is {seconds:.1} s ahead of {behind}");
         report.add(Warning, problem, "synchronize the clocks, for example with `timedatectl set-ntp true`");
     }
 }

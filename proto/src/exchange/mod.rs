@@ -9,6 +9,8 @@ pub mod backoff;
 pub mod backup;
 pub mod changes;
 pub mod channel;
+#[doc(hidden)]
+pub mod cluster_time;
 mod data;
 pub mod fence;
 pub mod forward;

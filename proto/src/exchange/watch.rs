@@ -239,6 +239,7 @@ impl MapWatch {
             tokio::select! {
                 update = updates.message() => {
                     let update = update?.ok_or(WatchError::Closed)?;
+                    super::cluster_time::hear(update.time_ms);
                     self.apply(update, pool)?;
                     if !std::mem::replace(heard, true) {
                         // This was the look that requests have asked for until now.

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use axum::response::Response;
 use borough_proto::doctor::{Evidence, Report};
 use borough_proto::error::ProblemType;
+use borough_proto::exchange::cluster_time::now_ms;
 use borough_proto::http_api::{ClusterDetails, ClusterEvent, ClusterEventList, EVENTS_MAX};
-use borough_proto::token::now_ms;
 use borough_proto::wire::{self, events_client::EventsClient};
 use tokio::time::Instant;
 

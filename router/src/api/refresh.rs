@@ -3,9 +3,10 @@
 //! The shard's leader decides. A router asks it once for each version of a document.
 
 use std::hash::{Hash as _, Hasher as _};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use borough_proto::exchange::Answer;
+use borough_proto::exchange::cluster_time::now_ms;
 use borough_proto::{NodeId, wire};
 use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::Xxh3;
@@ -17,8 +18,7 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The fingerprint of this version of `document`, if it expires within `ahead_ms`.
 pub fn due(collection: u32, document: &wire::Document, ahead_ms: u64) -> Option<u64> {
-    let now_ms = UNIX_EPOCH.elapsed().ok()?.as_millis() as u64;
-    (document.expires_ms?.saturating_sub(now_ms) <= ahead_ms).then(|| {
+    (document.expires_ms?.saturating_sub(now_ms()) <= ahead_ms).then(|| {
         let mut hash = Xxh3::new();
         hash.update(&collection.to_le_bytes());
         hash.update(&document.version.to_le_bytes());

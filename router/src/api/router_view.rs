@@ -5,10 +5,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use borough_proto::exchange::cluster_time::now_ms;
 use borough_proto::exchange::fence::Run;
 use borough_proto::http_api::{ClusterDetails, ClusterStatus, NodeStatus, ShardStatus, StandbyInfo};
 use borough_proto::wire::{NodeInfo, NodeState, ReplicaRole, ShardInfo};
-use borough_proto::{NodeId, ShardId, conditions, token};
+use borough_proto::{NodeId, ShardId, conditions};
 use tokio::time::Instant;
 
 use super::call::Call;
@@ -37,9 +38,9 @@ pub async fn status(call: &Call<'_>) -> Result<ClusterDetails, Refusal> {
         shards,
         operations: Vec::new(),
     };
-    view.standby = StandbyInfo::of(map.wire(), token::now_ms());
+    view.standby = StandbyInfo::of(map.wire(), now_ms());
     view.started_small = map.wire().started_small();
-    view.conditions = Some(conditions::of_status(&view.base, map.meta(), token::now_ms()));
+    view.conditions = Some(conditions::of_status(&view.base, map.meta(), now_ms()));
     Ok(view)
 }
 

@@ -5,8 +5,8 @@
 use borough_proto::ShardId;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::Forwarder;
+use borough_proto::exchange::cluster_time::now_ms;
 use borough_proto::http_api::format_time;
-use borough_proto::token::now_ms;
 use borough_proto::wire::{self, ChangeRecord};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;

@@ -71,7 +71,7 @@ impl Group {
     /// replica cannot start a round.
     pub fn ask_whether_it_leads(&self) -> Option<oneshot::Receiver<bool>> {
         // The leader has lost its quorum, so the round would only time out.
-        if *self.state.deaf.borrow() {
+        if *self.state.deaf.borrow() || self.awaits_clocks() {
             return None;
         }
         let mut current = self.round.lock();
@@ -153,7 +153,7 @@ impl Group {
 
     async fn confirmed_by_heartbeat(&self) -> Result<u64, ReadError> {
         let mut deaf = self.state.deaf.subscribe();
-        if *deaf.borrow_and_update() {
+        if *deaf.borrow_and_update() || self.awaits_clocks() {
             return Err(ReadError::NotLeader { leader: None });
         }
         let confirmed = tokio::select! {

@@ -65,6 +65,9 @@ impl Group {
 
     /// Whether the vouching voter and this replica are a quorum that had elected no later leader.
     fn is_vouched_for(&self, vouch: &wire::Leadership) -> bool {
+        if self.awaits_clocks() {
+            return false;
+        }
         let watched = self.raft.metrics();
         let metrics = watched.borrow_watched();
         let Some(leadership) = self.leadership(&metrics) else { return false };
