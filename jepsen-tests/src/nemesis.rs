@@ -25,6 +25,7 @@ mod reorder;
 mod reshape;
 mod resharding;
 mod router_links;
+mod wrong_clock;
 pub(crate) mod zones;
 
 pub use director::Director;
@@ -65,6 +66,7 @@ pub enum Nemesis {
     BitFlip,
     ClockJump,
     ClockDrift,
+    WrongClock,
     Upgrade,
     CopiedDirectory,
     NewAddresses,
@@ -100,7 +102,7 @@ pub struct Event {
 }
 
 impl Nemesis {
-    pub const ALL: [Self; 38] = [
+    pub const ALL: [Self; 39] = [
         Self::None,
         Self::KillMinority,
         Self::KillLeader,
@@ -129,6 +131,7 @@ impl Nemesis {
         Self::BitFlip,
         Self::ClockJump,
         Self::ClockDrift,
+        Self::WrongClock,
         Self::Upgrade,
         Self::CopiedDirectory,
         Self::NewAddresses,
@@ -170,6 +173,7 @@ impl Nemesis {
             Self::BitFlip => "bit-flip",
             Self::ClockJump => "clock-jump",
             Self::ClockDrift => "clock-drift",
+            Self::WrongClock => "wrong-clock",
             Self::Upgrade => "upgrade",
             Self::CutCallers => "cut-callers",
             Self::CopiedDirectory => "copied-directory",
@@ -220,6 +224,9 @@ impl Nemesis {
             Self::BitFlip => "a bit flips in the log or engine of one or two nodes, running or killed",
             Self::ClockJump => "the wall clocks of some nodes and routers jump by up to 3 h, and back",
             Self::ClockDrift => "the clocks of some nodes and routers run up to 10% slow or fast",
+            Self::WrongClock => {
+                "the clocks of a minority of the nodes step for a while, and are wrong at boot"
+            }
             Self::CutCallers => "client connections break during a request, after it, or during the response",
             Self::CopiedDirectory => {
                 "nodes start from copied and outdated data directories and must be refused"
@@ -280,6 +287,7 @@ impl Nemesis {
             | Self::BitFlip
             | Self::ClockJump
             | Self::ClockDrift
+            | Self::WrongClock
             | Self::CopiedDirectory
             | Self::NewAddresses
             | Self::Split
@@ -321,7 +329,7 @@ impl Nemesis {
 
     /// Whether clocks of nodes and routers are wrong under it.
     pub fn needs_clocks(self) -> bool {
-        matches!(self, Self::ClockJump | Self::ClockDrift)
+        matches!(self, Self::ClockJump | Self::ClockDrift | Self::WrongClock)
     }
 
     /// Whether `mix` includes it. Bit flips cost a node, wrong clocks change the checkers' bounds, the checks after
@@ -381,6 +389,7 @@ impl Nemesis {
                 | Self::Reshard
                 | Self::Convert
                 | Self::Purge
+                | Self::WrongClock
         )
     }
 
@@ -421,7 +430,8 @@ impl Nemesis {
             | Self::Split
             | Self::Reshard
             | Self::Convert
-            | Self::Purge => 1000..2000,
+            | Self::Purge
+            | Self::WrongClock => 1000..2000,
         }
     }
 }

@@ -21,7 +21,7 @@ use super::machine::{self, Order, restart_excused};
 use super::processes::{choose, kill, kill_router, launch, launch_router, roll, roll_back};
 use super::{
     Event, Nemesis, Phase, ProductFailure, addresses, conversion, copies, damage, membership, partitions,
-    purge, reorder, reshape, resharding, router_links, zones,
+    purge, reorder, reshape, resharding, router_links, wrong_clock, zones,
 };
 use crate::breakpoint::Breakpoint;
 use crate::cluster::{Cluster, HEAL_LIMIT};
@@ -468,6 +468,10 @@ impl Director {
             }
             Nemesis::Convert => Ok((None, conversion::convert(field, &mut rng).await?)),
             Nemesis::Purge => Ok((None, Box::pin(purge::run(field, &mut rng)).await?)),
+            Nemesis::WrongClock => {
+                let leader = self.leader(field, &mut rng).await?;
+                Ok((None, Box::pin(wrong_clock::run(field, leader, &self.awake(field), &mut rng)).await?))
+            }
             Nemesis::NewAddresses => {
                 let _in_turn = self.in_turn.lock().await;
                 Ok((None, addresses::change(field, event.fault, &mut rng).await?))

@@ -15,6 +15,9 @@ use crate::workload::Workload;
 /// All processes read one clock; what is left is that stamps have milliseconds.
 const TOLERANCE: Duration = Duration::from_millis(20);
 
+/// A node with a wrong clock takes the time from its peers, which is off by up to half a round trip.
+const OUTVOTED: Duration = Duration::from_secs(1);
+
 /// By how much of what a read allows two nodes whose clocks go a tenth wrong, one too fast, one too slowly, misjudge it:
 /// 1.1 / 0.9, and a little.
 const DRIFTED: f64 = 0.25;
@@ -44,13 +47,15 @@ pub fn nemeses_of(records: &[Record]) -> Vec<Nemesis> {
 /// one by as much as is told.
 pub fn judge(workload: Workload, calls: &[Call], nemeses: &[Nemesis], strayed: Duration) -> Report {
     let tolerance = tolerance(nemeses);
-    // A process that is started believes the wall clock, and one that runs follows it slowly.
-    let wrong = nemeses.iter().any(|nemesis| nemesis.needs_clocks());
+    // These can hit most nodes, and then nobody knows the time.
+    let wrong = nemeses.iter().any(|nemesis| matches!(nemesis, Nemesis::ClockJump | Nemesis::ClockDrift));
+    let outvoted = if nemeses.contains(&Nemesis::WrongClock) { OUTVOTED } else { Duration::ZERO };
+    let of_expiry = Tolerance { fixed: tolerance.fixed + outvoted, ..tolerance };
 
     match workload {
         Workload::Register => linearizable::check(calls, Bounds::default()),
         Workload::Ttl if wrong => ttl::check(calls, None),
-        Workload::Ttl => expiry(calls, tolerance.fixed_ns(), strayed),
+        Workload::Ttl => expiry(calls, of_expiry.fixed_ns(), strayed),
         Workload::Backup => backup::check(calls),
         Workload::Combined => combined::check(calls, has_faults(nemeses)),
         Workload::Set => set::check(calls),
@@ -64,7 +69,7 @@ pub fn judge(workload: Workload, calls: &[Call], nemeses: &[Nemesis], strayed: D
         Workload::Transfer => transfer::check(calls),
         Workload::Queue => queue::check(calls),
         Workload::Claims => {
-            let tolerance_ns = u64::try_from((tolerance.fixed + strayed).as_nanos()).ok();
+            let tolerance_ns = u64::try_from((of_expiry.fixed + strayed).as_nanos()).ok();
             claims::check(calls, tolerance_ns.filter(|_| !wrong))
         }
         Workload::Rules => rules::check(calls),

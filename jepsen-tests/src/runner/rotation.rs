@@ -8,8 +8,8 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::Plan;
 use super::matrix::{cell, rows};
+use super::{Engine, Plan};
 use crate::nemesis::Nemesis;
 use crate::workload::{Through, Workload};
 
@@ -44,8 +44,11 @@ fn variants(mut plan: Plan) -> Vec<Plan> {
     plan.embedded_router &= !plan.nemeses.iter().any(|nemesis| nemesis.needs_separate_routers());
     // Only `register` has readers that stay with an isolated leader, where a lease that lasts too long would show.
     let tests_leases = plan.lease_reads && plan.nemeses == [Nemesis::ClockDrift, Nemesis::PartitionMajority];
+    // Only `ttl` judges closely when documents expire. The runs on sled give the other workloads their turn.
+    let tests_expiry = plan.engine == Some(Engine::Fjall) && plan.nemeses == [Nemesis::WrongClock];
     [Through::Rest, Through::Client, Through::Direct]
         .into_iter()
+        .filter(|_| !tests_expiry || plan.workload == Workload::Ttl)
         .filter(|through| !(plan.embedded_router && *through == Through::Direct))
         .filter(|through| !tests_leases || plan.workload == Workload::Register && *through == Through::Rest)
         .map(|through| Plan { through, ..plan.clone() })
@@ -58,7 +61,6 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::runner::Engine;
 
     /// The settings of `.ci/full release-check`.
     const MODES: [fn(Plan) -> Plan; 3] = [sled, fjall, best];
@@ -109,6 +111,13 @@ mod tests {
                 plan.name() == "register/clock-drift,partition-majority" && plan.through == Through::Rest
             };
             assert!(plans(seed, best).iter().any(is_wanted), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn wrong_clocks_meet_expiry() {
+        for seed in 0..100 {
+            assert!(plans(seed, fjall).iter().any(|plan| plan.name() == "ttl/wrong-clock"), "seed {seed}");
         }
     }
 

@@ -254,6 +254,33 @@ fn a_history_with_clocks_that_went_wrong_is_judged_as_its_run_was() {
 }
 
 #[test]
+fn under_wrong_clocks_of_a_minority_documents_must_expire_on_time() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("history.jsonl");
+    let written = json!({"value": 1, "ttlNs": 3_000_000_000_u64});
+    for (read_at_ms, read, expected) in [(1000, Value::Null, 1), (5000, json!(1), 1), (3500, json!(1), 0)] {
+        let records = [
+            (0, NEMESIS, "info", "wrong-clock", json!({"phase": "start"})),
+            (1, 0, "invoke", "write", written.clone()),
+            (2, 0, "ok", "write", written.clone()),
+            (read_at_ms, 1, "invoke", "read", Value::Null),
+            (read_at_ms + 1, 1, "ok", "read", read),
+            (6000, 1, "invoke", "read", Value::Null),
+            (6001, 1, "ok", "read", Value::Null),
+        ];
+        let line = |(index, (ms, process, kind, f, value)): (usize, (u64, u64, &str, &str, Value))| {
+            let key = if process == NEMESIS { "" } else { "k" };
+            json!({"index": index, "time_ns": ms * 1_000_000, "process": process, "kind": kind, "f": f, "key": key, "value": value})
+                .to_string()
+        };
+        std::fs::write(&path, records.into_iter().enumerate().map(line).collect::<Vec<_>>().join("\n"))
+            .unwrap();
+        let (told, code) = check_file(Some(Workload::Ttl), &path).unwrap();
+        assert_eq!(code, expected, "{told}");
+    }
+}
+
+#[test]
 fn when_documents_go_is_judged_give_or_take_what_the_machines_clock_strayed() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("history.jsonl");

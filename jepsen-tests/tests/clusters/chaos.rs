@@ -144,7 +144,7 @@ fn wrong_times(history: &Path) -> anyhow::Result<Vec<(String, u64)>> {
     Ok(met)
 }
 
-/// Nodes that start with a clock that is hours wrong lead, and others after them.
+/// Most clocks can be hours wrong, so nodes start with a wrong time and step back from it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_has_expired_stays_away_while_clocks_jump_and_leaders_die() -> anyhow::Result<()> {
     passes(Workload::Ttl, &[Nemesis::ClockJump, Nemesis::KillLeader], 7).await

@@ -32,6 +32,7 @@ mod watch;
 mod slow {
     pub mod bounded_disk;
     pub mod chaos;
+    pub mod clocks;
     pub mod conversion;
     pub mod cuts;
     pub mod damage;
