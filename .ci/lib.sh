@@ -117,7 +117,7 @@ workspace=(--workspace --all-features --locked)
 deferred=(
   placement::balance::tests:: placement::plan::tests:: checker::linearizable::
   scan_meets_every_untouched_key_while_others_change
-  slow::{bounded_disk,damage,full_disks,full_follower,growth,identity,locality,lost_quorum}::
+  slow::{bounded_disk,damage,full_disks,full_follower,future_cuts,growth,identity,locality,lost_quorum}::
   slow::{operator_faults,preload,relay,replica_count,slow_links,slow_start}::
   slow::clocks::
   slow::chaos::{a_run_goes_on,backups_are_consistent_while_meta,documents_go_when,increments_cut,listings_are_complete}

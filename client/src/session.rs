@@ -28,16 +28,18 @@ impl SessionState {
         self.held().as_ref().map(Seen::encode)
     }
 
-    /// What was seen so far.
+    /// What was seen so far, unless that was in another cluster, whose log indexes this one may never reach.
     #[cfg(any(test, feature = "direct"))]
-    pub fn seen(&self) -> Option<Seen> {
-        self.held().clone()
+    pub fn seen(&self, cluster: &str) -> Option<Seen> {
+        self.held().clone().filter(|seen| seen.may_be_of(cluster))
     }
 
-    /// Notes that an answer included `index` of `shard`.
+    /// Notes that an answer of `cluster` included these log indexes.
     #[cfg(feature = "direct")]
-    pub fn observe(&self, shard: ShardId, index: u64) {
-        self.held().get_or_insert_default().observe(shard, index);
+    pub fn observe(&self, cluster: &str, indexes: impl Iterator<Item = (ShardId, u64)>) {
+        let mut answered = Seen::of(cluster);
+        indexes.for_each(|(shard, index)| answered.observe(shard, index));
+        self.held().get_or_insert_default().merge(&answered);
     }
 
     /// Takes in an answer's token; one of a newer build is left alone.
@@ -76,6 +78,6 @@ mod tests {
         session.absorb(&token(&[(1, 5)]));
         session.absorb(&token(&everything));
         session.absorb(&token(&[(2, 7)]));
-        assert_eq!(session.seen().unwrap().min_index(ShardId(9)), None);
+        assert_eq!(session.seen("here").unwrap().min_index(ShardId(9)), None);
     }
 }

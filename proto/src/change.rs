@@ -119,7 +119,7 @@ impl Event<'_> {
             ChangeKind::Current => ("-c", position),
             _ => ("", position),
         };
-        // A cluster restored from a backup reuses the positions that the old one reached after that backup.
+        // Positions are unique only within one cluster.
         let prefix = record.id_hash() ^ record.origin.unwrap_or_else(|| hash_id(cluster_id));
         write!(out, r#"{{"specversion":"1.0","type":"{name}","#)?;
         write!(out, r#""source":"/clusters/{cluster_id}/collections/{collection}""#)?;

@@ -8,6 +8,8 @@
 #![cfg_attr(not(feature = "exchange"), allow(dead_code, reason = "some helpers serve only `exchange`"))]
 
 pub mod add;
+#[doc(hidden)]
+pub mod age;
 pub mod budget;
 pub mod change;
 pub mod cluster_map;

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use anyhow::{Result, ensure};
+use borough_proto::age::is_future;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 
@@ -134,6 +135,25 @@ impl Chain {
             Damage::new(&file, format!("damaged: holds cut {} of chain {}", cut.number, cut.chain))
         );
         Ok((cut, sha256(&bytes)))
+    }
+
+    /// The time of a cut, unless its file is damaged.
+    pub(crate) async fn time_ms(&self, storage: &Storage, number: u64) -> Result<Option<u64>> {
+        Ok(Damage::split(self.cut(storage, number).await)?.ok().map(|(cut, _)| cut.time_ms))
+    }
+
+    /// The time of the cut that follows those dated in the future, or of the first one.
+    pub(crate) async fn first_believed_ms(&self, storage: &Storage, now_ms: u64) -> Result<Option<u64>> {
+        let (mut candidates, mut found) = (self.cuts.clone(), None);
+        let mut number = candidates.start;
+        while !candidates.is_empty() {
+            match self.time_ms(storage, number).await?.filter(|&time_ms| !is_future(time_ms, now_ms)) {
+                None => candidates.start = number + 1,
+                believed => (candidates.end, found) = (number, believed),
+            }
+            number = candidates.start.midpoint(candidates.end);
+        }
+        Ok(found)
     }
 
     /// Reads cuts in order. The outer error is a failure of the storage. An encrypted cut lacks its definitions until

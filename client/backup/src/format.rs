@@ -8,8 +8,10 @@ mod sealed;
 mod subscription;
 
 use anyhow::{Context as _, Result};
+use borough_proto::age::is_future;
 use borough_proto::format::{V3, V4};
-use borough_proto::positions::Positions;
+use borough_proto::http_api::format_time;
+use borough_proto::positions::{HashRange, Positions};
 use borough_proto::wire;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -112,6 +114,10 @@ pub struct Cut {
     pub chain: String,
     pub number: u64,
     pub time_ms: u64,
+    /// By hash, the times of the shards that were in the future, and 0 for the others. Nodes before release 0.5 leave it
+    /// out, and date the cut by such a time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) times_ahead: Option<Positions>,
     /// The SHA-256 of the previous cut's file; none for a full backup.
     pub previous: Option<String>,
     /// `changes` holds everything after these positions, up to `positions`.
@@ -147,12 +153,42 @@ impl Cut {
         let (positions, map) =
             taken.positions.zip(taken.definitions).context("the cluster sent an incomplete cut")?;
         (self.time_ms, self.positions) = (taken.time_ms, positions.try_into()?);
+        self.times_ahead = taken.times_ahead.map(Positions::try_from).transpose()?;
         self.collections = map.collections.iter().map(|info| Collection::new(info, &map)).collect();
         let subscription = |info: &wire::SubscriptionInfo| {
             Subscription::new(info, &map, taken.missing.get(&info.id).copied().unwrap_or(0))
         };
         self.subscriptions = with_subscriptions.then(|| map.subscriptions.iter().map(subscription).collect());
         Ok(())
+    }
+
+    /// Its time, or `now_ms` if that time lies in the future.
+    pub(crate) fn time_until(&self, now_ms: u64) -> u64 {
+        if is_future(self.time_ms, now_ms) { now_ms } else { self.time_ms }
+    }
+
+    /// By hash, the time up to which documents had expired. If the cut does not say which shards had a future time, no
+    /// document is given up for it.
+    pub(crate) fn shard_times(&self, now_ms: u64) -> Positions {
+        let Some(mut times) = self.times_ahead.clone() else {
+            return Positions::uniform(self.time_until(now_ms));
+        };
+        times.advance(HashRange::ALL, self.time_ms);
+        times
+    }
+
+    /// What the operator must know if a time of the cut still lies in the future.
+    pub(crate) fn time_warning(&self, now_ms: u64) -> Option<String> {
+        let ahead_ms = self.times_ahead.as_ref().map_or(0, |times| times.highest(HashRange::ALL));
+        let latest_ms = ahead_ms.max(self.time_ms);
+        is_future(latest_ms, now_ms).then(|| {
+            format!(
+                "cut {} has a shard whose time is in the future, at {}; documents written there meanwhile expire late, \
+                 and delayed retries run late, because they count from that time",
+                self.number,
+                format_time(latest_ms)
+            )
+        })
     }
 
     /// The oldest data format that has the rules and indexes of its collections.

@@ -8,6 +8,7 @@ use std::collections::{HashMap, HashSet};
 
 use anyhow::Result;
 use borough_proto::exchange::backup::BackupClient;
+use borough_proto::positions::Positions;
 use borough_proto::wire::CopyRecord;
 use futures::future::try_join_all;
 use prost::Message as _;
@@ -37,7 +38,10 @@ pub struct Installer<'a> {
     pub subscription_ids: HashMap<u64, u64>,
     /// The collections that have any, by their id in the backup.
     pub subscribed: HashSet<u32>,
-    pub expiry_shift_ms: u64,
+    /// By hash, the time up to which documents had expired at the cut.
+    pub shard_times: Positions,
+    /// If set, documents get the time to live that they had left at the cut, counted from then.
+    pub remaining_from_ms: Option<u64>,
     pub with_keys: bool,
     /// The files that the same restore has installed before this plan.
     pub files_before: u64,
@@ -65,8 +69,9 @@ impl Installer<'_> {
                 let records = storage.read_records(file).await?;
                 let mut claims = Vec::new();
                 let documents = batches(records.into_iter().filter_map(|record| {
-                    claims.extend(self.claims.of(&record, self.plan.cut.time_ms));
-                    self.translate(record)
+                    let time_ms = self.shard_times.at(*record.hashes().start());
+                    claims.extend(self.claims.of(&record, time_ms));
+                    self.translate(record, time_ms)
                 }));
                 // Claims come last, because a claim whose owner lacks the value may be deleted.
                 for (batch, step) in documents.into_iter().chain(batches(claims)).zip(number << BATCH_BITS..)
@@ -83,8 +88,8 @@ impl Installer<'_> {
         Ok(())
     }
 
-    /// The record as the cluster should hold it, unless it is not part of this restore.
-    fn translate(&self, mut record: CopyRecord) -> Option<CopyRecord> {
+    /// The record as the cluster should hold it, unless it is not part of this restore. `time_ms` is its shard's.
+    fn translate(&self, mut record: CopyRecord, time_ms: u64) -> Option<CopyRecord> {
         if record.idempotency.is_some() {
             return self.with_keys.then_some(record);
         }
@@ -97,7 +102,7 @@ impl Installer<'_> {
         let is_subscribed = self.subscribed.contains(&record.collection);
         record.collection = *self.ids.get(&record.collection)?;
         // What had expired at the cut stays expired: its unique values may belong to another document.
-        if record.expires_ms.is_some_and(|at| at <= self.plan.cut.time_ms) {
+        if record.expires_ms.is_some_and(|at| at <= time_ms) {
             if is_subscribed {
                 // It has yet to give its `expired` event. This deadline has passed by any clock.
                 return Some(CopyRecord { expires_ms: Some(1), ..record });
@@ -105,7 +110,10 @@ impl Installer<'_> {
             record.removed = true;
             record.body.clear();
         }
-        record.expires_ms = record.expires_ms.map(|at| at.saturating_add(self.expiry_shift_ms));
+        if let Some(from_ms) = self.remaining_from_ms {
+            record.expires_ms =
+                record.expires_ms.map(|at| at.saturating_add(from_ms).saturating_sub(time_ms));
+        }
         Some(record)
     }
 }

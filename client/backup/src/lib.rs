@@ -3,6 +3,7 @@
 //! A *cut* is one moment across all shards. A *chain* is a full backup and the increments that follow it, each of
 //! which ends with a cut. Errors are written for operators, and name the cause and the remedy.
 
+mod by_time;
 mod chain;
 mod connection;
 mod event;
@@ -18,6 +19,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 mod verify;
+mod versions;
 mod worker;
 mod writer;
 
@@ -36,6 +38,17 @@ pub use writer::Writer;
 
 fn now_ms() -> u64 {
     u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or_default()
+}
+
+/// The cluster's time, which one wrong clock cannot change. Older nodes do not tell it, so this machine's stands in.
+async fn cluster_time_ms(client: &borough_proto::exchange::backup::BackupClient) -> anyhow::Result<u64> {
+    Ok(Box::pin(client.time_ms()).await?.unwrap_or_else(now_ms))
+}
+
+/// The seconds since `time_ms` by this machine's clock, unless it is in the future.
+#[doc(hidden)]
+pub fn seconds_since(time_ms: u64) -> Option<f64> {
+    borough_proto::age::seconds_since(time_ms, now_ms())
 }
 
 /// The time since `time_ms` by this machine's clock, or zero if it is in the future.

@@ -5,12 +5,14 @@ use std::ops::RangeInclusive;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use borough_proto::http_api::format_time;
+use borough_proto::key::hash_id;
 use borough_proto::wire::CopyRecord;
 use futures::TryStreamExt as _;
 
+use crate::by_time::last_until;
 use crate::chain::head_file;
 use crate::format::{Cut, Damage, DataFile};
-use crate::{Chain, Storage};
+use crate::{Chain, Storage, now_ms};
 
 /// Which cut to restore.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -27,6 +29,8 @@ pub enum Point {
 #[derive(Default)]
 pub(crate) struct Plan {
     pub cut: Cut,
+    /// The id of the cluster that was backed up, unless the chain's head is damaged.
+    pub cluster: Option<String>,
     /// The SHA-256 of the cut's file.
     pub checksum: Option<String>,
     pub pages: Vec<DataFile>,
@@ -48,7 +52,8 @@ impl Plan {
         numbers: RangeInclusive<u64>,
         unseal: bool,
     ) -> Result<Self> {
-        let mut plan = Self::default();
+        let cluster = chain.head.as_ref().ok().map(|head| head.cluster_id().to_owned());
+        let mut plan = Self { cluster, ..Self::default() };
         let mut cuts = chain.read(storage, numbers);
         while let Some(read) = cuts.try_next().await? {
             match read {
@@ -83,14 +88,19 @@ impl Plan {
     }
 
     /// Never falls back to an earlier cut because the requested one is damaged.
-    pub async fn at(storage: &Storage, point: Point) -> Result<Self> {
+    pub async fn at(storage: &Storage, point: Point, now_ms: u64) -> Result<Self> {
         const CHOOSE: &str = "cannot tell which cut to restore, so choose one with --cut";
-        for chain in Chain::list(storage).await?.into_iter().rev() {
+        let chains = Chain::list(storage).await?;
+        let timed = match point {
+            Point::Time(time_ms) => last_until(storage, &chains, time_ms, now_ms).await.context(CHOOSE)?,
+            Point::Latest | Point::Cut(_) => None,
+        };
+        for chain in chains.into_iter().rev() {
             let found = match (point, chain.damage()) {
                 (Point::Cut(number), _) => chain.cuts.contains(&number).then_some(number),
                 (_, Some(damage)) => bail!("{CHOOSE}: {damage}"),
                 (Point::Latest, None) => chain.last(),
-                (Point::Time(time_ms), None) => last_until(storage, &chain, time_ms).await.context(CHOOSE)?,
+                (Point::Time(_), None) => timed.filter(|number| chain.cuts.contains(number)),
             };
             if let Some(number) = found {
                 let plan = Self::of(storage, &chain, number, true).await?;
@@ -140,25 +150,12 @@ pub(crate) fn refuse_damage(cut: u64, damage: &[Damage]) -> Result<()> {
     Ok(())
 }
 
-async fn last_until(storage: &Storage, chain: &Chain, time_ms: u64) -> Result<Option<u64>> {
-    let (mut candidates, mut found) = (chain.cuts.clone(), None);
-    while !candidates.is_empty() {
-        let middle = candidates.start.midpoint(candidates.end);
-        if chain.cut(storage, middle).await?.0.time_ms <= time_ms {
-            (candidates.start, found) = (middle + 1, Some(middle));
-        } else {
-            candidates.end = middle;
-        }
-    }
-    Ok(found)
-}
-
 /// Documents by collection name, id and sort key.
 pub type Documents = BTreeMap<(String, String, Option<String>), CopyRecord>;
 
 /// Reads the unexpired documents of a cut into memory. For tests and small backups.
 pub async fn read_documents(storage: &Storage, point: Point) -> Result<Documents> {
-    let plan = Plan::at(storage, point).await?;
+    let plan = Plan::at(storage, point, now_ms()).await?;
     let mut documents = Documents::new();
     for file in plan.files() {
         for record in storage.read_records(file).await? {
@@ -173,6 +170,9 @@ pub async fn read_documents(storage: &Storage, point: Point) -> Result<Documents
             }
         }
     }
-    documents.retain(|_, record| !record.removed && record.expires_ms.is_none_or(|at| at > plan.cut.time_ms));
+    let times = plan.cut.shard_times(now_ms());
+    documents.retain(|_, record| {
+        !record.removed && record.expires_ms.is_none_or(|at| at > times.at(hash_id(&record.id)))
+    });
     Ok(documents)
 }

@@ -18,7 +18,7 @@ use crate::install::{self, Claims, Installer};
 use crate::plan::{Plan, refuse_damage};
 use crate::retention::MARK_LIFETIME;
 use crate::verify::check_files;
-use crate::{Event, Observer, Phase, Point, Storage, now_ms};
+use crate::{Event, Observer, Phase, Point, Storage, cluster_time_ms, versions};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
@@ -57,7 +57,8 @@ pub async fn restore(
     options: &RestoreOptions,
     observer: Observer<'_>,
 ) -> Result<Restored> {
-    let (plan, unfinished) = choose(client, storage, options).await?;
+    let now_ms = cluster_time_ms(client).await?;
+    let (plan, unfinished) = choose(client, storage, options, now_ms).await?;
     let cut = &plan.cut;
     plan.check_pin(options.pin.as_deref())?;
     let collections = select(cut, options)?;
@@ -76,6 +77,13 @@ pub async fn restore(
         Some(_) => observer(Event::Notice(format!("resuming the restore of cut {}", cut.number))),
         // Refuse now, not after the verification.
         None => drop(job.replaced().await?),
+    }
+    if let Some(mut warning) = cut.time_warning(now_ms) {
+        // It takes a cut that says which shards were ahead.
+        if cut.times_ahead.is_some() {
+            warning += "; with --expiry remaining, the documents count from the restore instead";
+        }
+        observer(Event::Warning(warning));
     }
     let target = format!("{} {}", client.map().await?.cluster_id(), fingerprint(cut, options));
     let mark = format!("{}/restores/{:.16}", cut.chain, sha256(target.as_bytes()));
@@ -114,8 +122,9 @@ async fn choose(
     client: &BackupClient,
     storage: &Storage,
     options: &RestoreOptions,
+    now_ms: u64,
 ) -> Result<(Plan, Option<u64>)> {
-    let (plan, map) = (Plan::at(storage, options.point).await?, client.map().await?);
+    let (plan, map) = (Plan::at(storage, options.point, now_ms).await?, client.map().await?);
     for restore in &map.wire().restores {
         let Some((number, started_ms, expected)) = parse_name(&restore.name) else { continue };
         if fingerprint(&plan.cut, options) == expected {
@@ -123,7 +132,7 @@ async fn choose(
         }
         // A cut that was already outdated when that restore began was chosen on purpose.
         if options.point == Point::Latest
-            && let Ok(then) = Plan::at(storage, Point::Time(started_ms)).await
+            && let Ok(then) = Plan::at(storage, Point::Time(started_ms), now_ms).await
             && then.cut.number == number
             && fingerprint(&then.cut, options) == expected
         {
@@ -169,7 +178,10 @@ impl Job<'_> {
         let cut = &self.plan.cut;
         refuse_damage(cut.number, &check_files(self.storage, self.plan, true, self.observer).await?)?;
         let replaced = self.replaced().await?;
-        let started_ms = unfinished.unwrap_or_else(now_ms);
+        let started_ms = match unfinished {
+            Some(started_ms) => started_ms,
+            None => cluster_time_ms(self.client).await?,
+        };
         let name = format!("{}-{started_ms}-{}", cut.number, fingerprint(cut, self.options));
         let map = self.client.map().await?;
         // An older meta leader would drop the options that it does not know.
@@ -240,7 +252,6 @@ impl Job<'_> {
     fn installer(&self, restore: &wire::Restore, started_ms: u64) -> Installer<'_> {
         let Self { client, storage, observer, plan, options, .. } = *self;
         let subscription_ids = self.subscriptions.iter().map(|old| old.definition.id);
-        let elapsed_ms = started_ms.saturating_sub(plan.cut.time_ms);
         Installer {
             client,
             storage,
@@ -250,7 +261,8 @@ impl Job<'_> {
             ids: self.collections.iter().map(|old| old.id).zip(restore.collections.iter().copied()).collect(),
             subscription_ids: subscription_ids.zip(restore.subscriptions.iter().copied()).collect(),
             subscribed: self.subscriptions.iter().map(|old| old.definition.collection).collect(),
-            expiry_shift_ms: if options.remaining_expiry { elapsed_ms } else { 0 },
+            shard_times: plan.cut.shard_times(started_ms),
+            remaining_from_ms: options.remaining_expiry.then_some(started_ms),
             with_keys: options.collection.is_none(),
             files_before: 0,
             claims: Claims::default(),
@@ -267,7 +279,11 @@ impl Job<'_> {
         }
         (self.observer)(Event::Phase(Phase::Restore, self.plan.files().count()));
         self.installer(restore, started_ms).run().await?;
-        self.client.raise(restore.id, cut.positions.highest(HashRange::ALL), cut.time_ms).await?;
+        let (highest, map) = (cut.positions.highest(HashRange::ALL), self.client.map().await?);
+        // The cluster that was backed up is past all versions that it has given out.
+        let is_own = self.plan.cluster.as_deref() == Some(map.cluster_id());
+        let floor = if is_own { highest } else { versions::floor(highest, map.cluster_id(), self.observer) };
+        self.client.raise(restore.id, floor, cut.time_until(started_ms)).await?;
         let mut required = Vec::new();
         for (collection, &id) in self.collections.iter().zip(&restore.collections) {
             if let Some(images) = collection.changes() {

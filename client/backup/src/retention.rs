@@ -4,28 +4,44 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use anyhow::Result;
+use borough_proto::age::is_future;
 
 use crate::chain::head_file;
-use crate::format::{Damage, Head};
+use crate::format::Head;
 use crate::hinted::hinted;
 use crate::plan::Plan;
 use crate::standby::followed_cut;
-use crate::{Chain, Event, Observer, Report, Storage, age};
+use crate::storage::Entry;
+use crate::{Chain, Event, Observer, Report, Storage};
 
 /// How long a file in `CHAIN/restores` or `standbys` protects a chain.
 pub const MARK_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+/// A pause between two chains that is longer than this and than `keep` may be a jump of all clocks.
+const PAUSE_MAX: Duration = Duration::from_secs(3 * 24 * 3600);
+/// How long such a pause ages no chain, so that the operator can correct the clocks.
+const DOUBT: Duration = Duration::from_secs(24 * 3600);
 
-/// Deletes the chains whose last cut is older than `keep`, once the newest chain has been verified.
-pub async fn prune(storage: &Storage, keep: Duration, observer: Observer<'_>) -> Result<()> {
+fn between(from_ms: u64, to_ms: u64) -> Duration {
+    Duration::from_millis(to_ms.saturating_sub(from_ms))
+}
+
+pub fn is_valid_mark(mark: &Entry, now_ms: u64) -> bool {
+    between(mark.modified_ms, now_ms) <= MARK_LIFETIME
+}
+
+/// Deletes the chains whose last cut is older than `keep`, once the newest chain has been verified. `now_ms` must be
+/// the earliest time that any clock tells.
+pub async fn prune(storage: &Storage, keep: Duration, now_ms: u64, observer: Observer<'_>) -> Result<()> {
     let mut chains = Chain::all(storage).await?;
-    let Some(newest) = chains.pop().filter(|chain| chain.last().is_some()) else { return Ok(()) };
+    let Some(newest) = chains.last().filter(|chain| chain.last().is_some()).cloned() else { return Ok(()) };
     let mut verified = false;
     let Ok(cluster) = newest.head.as_ref().map(Head::cluster_id) else { return Ok(()) };
     // A chain that may be another cluster's is left to the operator.
     chains.retain(|chain| chain.head.as_ref().is_ok_and(|head| head.deleted || head.cluster_id() == cluster));
-    let followed = followed_cut(storage).await?;
-    for chain in chains {
-        if !is_expired(storage, &chain, keep).await? || is_held(storage, &chain, followed, observer).await? {
+    let expired = expired(storage, &chains, keep, now_ms, observer).await?;
+    let followed = followed_cut(storage, now_ms).await?;
+    for chain in expired {
+        if is_held(storage, chain, followed, now_ms, observer).await? {
             continue;
         }
         if !std::mem::replace(&mut verified, true) {
@@ -36,7 +52,7 @@ pub async fn prune(storage: &Storage, keep: Duration, observer: Observer<'_>) ->
                 return Err(hinted(cause, "run a backup with --full"));
             }
             // A restore may have started meanwhile.
-            if is_held(storage, &chain, followed, observer).await? {
+            if is_held(storage, chain, followed, now_ms, observer).await? {
                 continue;
             }
         }
@@ -46,10 +62,66 @@ pub async fn prune(storage: &Storage, keep: Duration, observer: Observer<'_>) ->
     Ok(())
 }
 
-/// A chain whose age cannot be read is left to the operator.
-async fn is_expired(storage: &Storage, chain: &Chain, keep: Duration) -> Result<bool> {
-    let Some(last) = chain.last().filter(|_| !chain.is_deleted()) else { return Ok(chain.head.is_ok()) };
-    Ok(Damage::split(chain.cut(storage, last).await)?.is_ok_and(|(cut, _)| age(cut.time_ms) > keep))
+/// The chains to delete, which never include the last. One whose age cannot be read is left to the operator.
+async fn expired<'a>(
+    storage: &Storage,
+    chains: &'a [Chain],
+    keep: Duration,
+    now_ms: u64,
+    observer: Observer<'_>,
+) -> Result<Vec<&'a Chain>> {
+    let (finished, mut expired): (Vec<_>, Vec<_>) =
+        chains.iter().partition(|chain| !chain.cuts.is_empty() && !chain.is_deleted());
+    let mut rest = finished.as_slice();
+    // The first chain that stays keeps all later ones, whatever their dates.
+    while let [chain, later @ ..] = rest
+        && !later.is_empty()
+    {
+        rest = later;
+        let Some(time_ms) = chain.time_ms(storage, chain.cuts.end - 1).await? else { continue };
+        // A chain from the future is at least as old as any later cut.
+        let mut believed_ms = Some(time_ms).filter(|&time_ms| !is_future(time_ms, now_ms));
+        for next in later {
+            if believed_ms.is_none() {
+                believed_ms = next.first_believed_ms(storage, now_ms).await?;
+            }
+        }
+        let doubt = match believed_ms {
+            None => "its last cut and all later ones are dated in the future",
+            Some(time_ms) if between(time_ms, now_ms) <= keep => break,
+            Some(time_ms)
+                if between(time_ms, before_pause(storage, &finished, keep, now_ms).await?) <= keep =>
+            {
+                "only a sudden step in the cuts' times makes it older than --keep"
+            }
+            Some(_) => {
+                expired.push(*chain);
+                continue;
+            }
+        };
+        observer(Event::Warning(format!(
+            "kept chain {}, because {doubt}; check the clocks of the nodes and of this machine",
+            chain.name
+        )));
+        break;
+    }
+    Ok(expired)
+}
+
+/// The time of the last cut before a long pause that has just ended, or else `now_ms`. A worker on the machine of the
+/// only node shares its clock.
+async fn before_pause(storage: &Storage, chains: &[&Chain], keep: Duration, now_ms: u64) -> Result<u64> {
+    for (earlier, later) in chains.iter().zip(chains.iter().skip(1)).rev() {
+        let resumed_ms = later.time_ms(storage, later.cuts.start).await?;
+        let Some(resumed_ms) = resumed_ms.filter(|&time_ms| between(time_ms, now_ms) < DOUBT) else { break };
+        if let Some(paused_ms) = earlier.time_ms(storage, earlier.cuts.end - 1).await?
+            && between(paused_ms, resumed_ms) > keep.max(PAUSE_MAX)
+            && !is_future(resumed_ms, now_ms)
+        {
+            return Ok(paused_ms);
+        }
+    }
+    Ok(now_ms)
 }
 
 /// Whether a standby or a restore needs the chain. It warns then, because the operator may count on the deletion.
@@ -57,6 +129,7 @@ async fn is_held(
     storage: &Storage,
     chain: &Chain,
     followed: Option<u64>,
+    now_ms: u64,
     observer: Observer<'_>,
 ) -> Result<bool> {
     if chain.is_deleted() {
@@ -65,7 +138,7 @@ async fn is_held(
     let (name, restores) = (&chain.name, format!("{}/restores", chain.name));
     let user = if followed.is_some_and(|cut| cut < chain.cuts.end) {
         "a standby"
-    } else if storage.list(&restores).await?.iter().any(|mark| mark.age <= MARK_LIFETIME) {
+    } else if storage.list(&restores).await?.iter().any(|mark| is_valid_mark(mark, now_ms)) {
         "a restore"
     } else {
         return Ok(false);

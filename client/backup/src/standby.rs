@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use borough_proto::exchange::backup::BackupClient;
+use borough_proto::http_api::StandbyInfo;
+use borough_proto::positions::HashRange;
 use borough_proto::wire::standby::Phase::{Installed, Installing, Promoting};
 use borough_proto::wire::{self, StandbyRound};
 use borough_proto::{ClusterMap, format};
@@ -24,7 +26,7 @@ use crate::install::{Claims, Installer};
 use crate::plan::Plan;
 use crate::restore::wait_for_index;
 use crate::verify::check_files;
-use crate::{Chain, Event, Observer, Phase, Storage, age};
+use crate::{Chain, Event, Observer, Phase, Storage, cluster_time_ms};
 use mark::Mark;
 pub(crate) use mark::followed_cut;
 pub use promote::Promoted;
@@ -53,7 +55,7 @@ pub struct StandbyStatus {
     pub cut: u64,
     #[serde(rename = "time", serialize_with = "crate::event::rfc3339")]
     pub time_ms: u64,
-    /// The age of the last cut that was installed completely.
+    /// The age of the last cut that was installed completely, unless it is dated in the future.
     pub lag_seconds: Option<f64>,
     /// In the backup, if that can be read.
     pub newest_cut: Option<u64>,
@@ -77,12 +79,22 @@ pub struct Standby<'a> {
     reported: u64,
     /// The collections that it was last told are missing.
     lacking: Vec<String>,
+    /// It was last told that a cut has a time in the future.
+    is_ahead: bool,
     was_standby: bool,
 }
 
 impl<'a> Standby<'a> {
     pub fn new(client: &'a BackupClient, observer: Observer<'a>) -> Self {
-        Self { client, observer, marked: None, reported: 0, lacking: Vec::new(), was_standby: false }
+        Self {
+            client,
+            observer,
+            marked: None,
+            reported: 0,
+            lacking: Vec::new(),
+            is_ahead: false,
+            was_standby: false,
+        }
     }
 
     async fn view(&self) -> Result<Option<View>> {
@@ -105,15 +117,15 @@ impl<'a> Standby<'a> {
 
     /// Without a `storage`, the newest cut is unknown.
     pub async fn status(&self, storage: Option<&Storage>) -> Result<StandbyStatus> {
-        let View { standby, round, .. } = self.view().await?.context(NO_STANDBY)?;
+        let View { map, standby, round, .. } = self.view().await?.context(NO_STANDBY)?;
         let state = match standby.phase() {
             Installing if round.full => StandbyState::Loading,
             Installing => StandbyState::Installing,
             Installed => StandbyState::Installed,
             Promoting => StandbyState::Promoting,
         };
-        let lag_seconds =
-            (standby.installed_time_ms > 0).then(|| age(standby.installed_time_ms).as_secs_f64());
+        let info = StandbyInfo::of(map.wire(), cluster_time_ms(self.client).await?);
+        let lag_seconds = info.and_then(|info| info.lag_seconds);
         let chains = match storage {
             Some(storage) => rounds::chains(storage, &round).await,
             None => Ok(Vec::new()),
@@ -156,7 +168,7 @@ impl<'a> Standby<'a> {
             }
             let step = match view.filter(|view| view.standby.phase() == Installing) {
                 Some(view) => Box::pin(self.install(storage, chains, &view)).await,
-                None => match rounds::next(chains, &last) {
+                None => match rounds::next(chains, &last, cluster_time_ms(self.client).await?) {
                     Some(next) => Box::pin(self.begin(storage, chains, &last, next)).await,
                     None => return Ok(true),
                 },
@@ -221,7 +233,7 @@ impl<'a> Standby<'a> {
             "{storage} holds the backups of this very cluster\nhint: give the standby's address with --router"
         );
         ensure!(
-            !next.full || plan.cut.time_ms >= last.time_ms,
+            !next.full || plan.cut.positions.highest(HashRange::ALL) >= last.floor,
             "the newest cut in {storage} is older than the standby's; nothing was changed"
         );
         let observer = if next.full { self.observer } else { &drop };
@@ -247,10 +259,11 @@ impl<'a> Standby<'a> {
                 verified => break verified?,
             }
         };
-        self.report_lacking(&plan.cut);
         self.wait_for_claims().await?;
+        let now_ms = cluster_time_ms(self.client).await?;
+        self.report_defects(&plan.cut, now_ms);
         let reloads = next.full && last.number > 0;
-        let mut begin = rounds::begin(StandbyRound { primary, ..next }, &plan);
+        let mut begin = rounds::begin(StandbyRound { primary, ..next }, &plan, now_ms);
         if last.number == 0 {
             match self.unused_collections().await {
                 Ok(ids) => begin.replaces = ids,
@@ -315,7 +328,8 @@ impl<'a> Standby<'a> {
                 .flatten()
                 .map(|old| old.definition.collection)
                 .collect(),
-            expiry_shift_ms: 0,
+            shard_times: plan.cut.shard_times(round.time_ms),
+            remaining_from_ms: None,
             with_keys: true,
             files_before: round.files_before,
             claims: Claims::read(storage, &plan.changes, indexes).await?,
@@ -329,7 +343,12 @@ impl<'a> Standby<'a> {
         Ok(self.client.advance_standby(round.number, Installed).await?)
     }
 
-    fn report_lacking(&mut self, cut: &Cut) {
+    fn report_defects(&mut self, cut: &Cut, now_ms: u64) {
+        let warning = cut.time_warning(now_ms);
+        let was_ahead = std::mem::replace(&mut self.is_ahead, warning.is_some());
+        if let Some(warning) = warning.filter(|_| !was_ahead) {
+            (self.observer)(Event::Warning(warning));
+        }
         for name in cut.restoring.iter().filter(|name| !self.lacking.contains(name)) {
             (self.observer)(Event::Notice(format!(
                 "cut {} lacks collection {name}, which the primary was restoring; after a promotion, restore it from an earlier cut",

@@ -8,7 +8,6 @@ mod s3;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 use std::{fmt, fs, io};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -17,9 +16,9 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 
+use crate::Chain;
 use crate::format::{Damage, FILE_BYTES_MAX};
 use crate::keys::Keys;
-use crate::{Chain, age};
 use failure::explain;
 
 /// How to open a [`Storage`].
@@ -49,7 +48,7 @@ pub struct Storage {
 pub(crate) struct Entry {
     pub name: String,
     pub bytes: u64,
-    pub age: Duration,
+    pub modified_ms: u64,
 }
 
 impl fmt::Display for Storage {
@@ -189,7 +188,7 @@ impl Storage {
     pub(crate) async fn list(&self, folder: &str) -> Result<Vec<Entry>> {
         let entries = self.store.list(Some(&folder.into())).map_ok(|file| {
             let modified_ms = u64::try_from(file.last_modified.timestamp_millis()).unwrap_or_default();
-            Entry { name: file.location.into(), bytes: file.size, age: age(modified_ms) }
+            Entry { name: file.location.into(), bytes: file.size, modified_ms }
         });
         entries.try_collect().await.map_err(|error| self.error("list", folder, error))
     }

@@ -28,14 +28,18 @@ impl Backup {
 
     /// Three cuts. Cut N is taken at second N and has one document, at version N.
     async fn add_chain(&self, first: u64) -> Chain {
+        self.add_chain_at(first, [0, 1, 2].map(|offset| (first + offset) * 1000)).await
+    }
+
+    async fn add_chain_at(&self, first: u64, times_ms: [u64; 3]) -> Chain {
         let head = Head { last_cut: Some(first + 2), ..Head::new("", self.storage.keys.fingerprints()) };
         let chain = Chain { name: Chain::new_name(first), cuts: first..first + 3, head: Ok(head.clone()) };
         let mut previous = None;
-        for number in chain.cuts.clone() {
+        for (number, time_ms) in chain.cuts.clone().zip(times_ms) {
             let mut cut = Cut {
                 chain: chain.name.clone(),
                 number,
-                time_ms: number * 1000,
+                time_ms,
                 previous,
                 after: Positions::uniform(number - 1),
                 positions: Positions::uniform(number),
@@ -67,7 +71,11 @@ impl Backup {
     }
 
     async fn prune(&self, keep: Duration) -> anyhow::Result<Vec<u64>> {
-        retention::prune(&self.storage, keep, &drop).await?;
+        self.prune_at(keep, crate::now_ms()).await
+    }
+
+    async fn prune_at(&self, keep: Duration, now_ms: u64) -> anyhow::Result<Vec<u64>> {
+        retention::prune(&self.storage, keep, now_ms, &drop).await?;
         Ok(Chain::all(&self.storage).await?.iter().map(|chain| chain.cuts.start).collect())
     }
 }
@@ -141,6 +149,83 @@ async fn only_old_unused_chains_are_deleted_and_only_if_the_newest_is_intact() {
     assert!(backup.prune(Duration::ZERO).await.unwrap_err().to_string().contains("000008.json: missing"));
     assert_eq!(backup.version_at(Point::Cut(6)).await, Ok(6));
     assert!(backup.dir.path().join("2026-01-01/notes").exists());
+}
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
+
+/// Chains whose cuts are dated on these days.
+async fn dated(chains: &[[u64; 3]]) -> Backup {
+    let backup = Backup::new();
+    for (first, days) in (1..).step_by(3).zip(chains) {
+        backup.add_chain_at(first, days.map(|day| day * DAY_MS)).await;
+    }
+    backup
+}
+
+#[tokio::test]
+async fn a_time_is_found_across_cuts_from_the_future() {
+    let backup = dated(&[[1, 2, 90_000], [90_001, 5, 6], [7, 8, 9], [10, 11, 90_000]]).await;
+    for (day, cut) in [(1, 1), (5, 5), (6, 6), (8, 8), (10, 10)] {
+        assert_eq!(backup.version_at(Point::Time(day * DAY_MS)).await, Ok(cut));
+    }
+    for (day, cut) in [(3, 3), (20, 12)] {
+        let refusal = backup.version_at(Point::Time(day * DAY_MS)).await.unwrap_err();
+        assert!(refusal.contains("--cut") && refusal.contains(&format!("cut {cut} is dated")), "{refusal}");
+        assert_eq!(backup.version_at(Point::Cut(cut)).await, Ok(cut));
+    }
+}
+
+#[tokio::test]
+async fn wrong_dates_neither_keep_old_chains_nor_delete_young_ones() {
+    // The chains, the day on which those older than 10 days are deleted, and the first cuts of those that stay.
+    let cases: [(&[[u64; 3]], u64, &[u64]); 7] = [
+        (&[[1, 2, 900], [900, 5, 6], [7, 8, 14]], 14, &[1, 4, 7]),
+        (&[[1, 2, 900], [900, 5, 6], [7, 8, 16]], 16, &[4, 7]),
+        (&[[1, 2, 900], [900, 900, 900]], 100, &[1, 4]),
+        // A clock was behind.
+        (&[[21, 22, 23], [1, 1, 1], [24, 25, 26]], 26, &[1, 4, 7]),
+        // All clocks have jumped, or the backups have paused.
+        (&[[1, 2, 3], [12, 13, 14], [900, 900, 900]], 900, &[4, 7]),
+        (&[[12, 13, 14], [900, 900, 900], [900, 900, 900]], 900, &[1, 4, 7]),
+        (&[[12, 13, 14], [900, 900, 901]], 901, &[4]),
+    ];
+    for (chains, day, kept) in cases {
+        let found = dated(chains).await.prune_at(Duration::from_millis(10 * DAY_MS), day * DAY_MS).await;
+        assert_eq!(found.unwrap(), kept, "{chains:?} on day {day}");
+    }
+}
+
+#[tokio::test]
+async fn documents_had_expired_only_by_the_time_of_their_own_shard() {
+    let (now_ms, keys) = (crate::now_ms(), tempfile::tempdir().unwrap());
+    let (soon_ms, ahead_ms) = (now_ms + DAY_MS, now_ms + 365 * DAY_MS);
+    let ahead = Positions::from_iter([(wire::HashRange::of_id("ahead"), ahead_ms)]);
+    // The last is a cut of release 0.4.
+    for (time_ms, times_ahead, encrypted, kept) in [
+        (now_ms, Some(&ahead), false, &["right"][..]),
+        (now_ms, Some(&ahead), true, &["right"]),
+        (ahead_ms, None, false, &["ahead", "right"]),
+    ] {
+        let mut backup = Backup::new();
+        if encrypted {
+            backup.use_keys(keys.path(), &["key"]);
+        }
+        let mut writer = crate::Writer::begin(&backup.storage, "cluster").await.unwrap();
+        let records = [("ahead", soon_ms), ("right", soon_ms), ("expired", now_ms)]
+            .map(|(id, at)| CopyRecord { id: id.into(), expires_ms: Some(at), ..Default::default() });
+        writer.add(&records).await.unwrap();
+        let collections = vec![wire::CollectionInfo::default()];
+        let taken = wire::Cut {
+            positions: Some((&Positions::uniform(1)).into()),
+            definitions: Some(wire::ClusterMap { collections, ..Default::default() }),
+            time_ms,
+            times_ahead: times_ahead.map(Into::into),
+            ..Default::default()
+        };
+        writer.finish(taken, Vec::new()).await.unwrap();
+        let documents = read_documents(&backup.storage, Point::Latest).await.unwrap();
+        assert_eq!(Vec::from_iter(documents.keys().map(|key| key.1.as_str())), kept);
+    }
 }
 
 #[tokio::test]

@@ -10,13 +10,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use borough_proto::age::is_future;
 use borough_proto::exchange::backup::{BackupClient, BackupError};
 use borough_proto::format::V3;
 
 use crate::chain::{CUTS_MAX, head_file};
 use crate::format::{Damage, Head};
 use crate::hinted::hinted;
-use crate::{Chain, CutSummary, Event, Observer, Storage, age, retention};
+use crate::{Chain, CutSummary, Event, Observer, Storage, cluster_time_ms, now_ms, retention};
 use lease::Lease;
 pub use pages::Part;
 
@@ -112,7 +113,7 @@ impl<'a> Worker<'a> {
         }
         // An old chain may hold the only copy of those collections.
         if let Some(keep) = self.options.keep.filter(|_| restoring.is_empty()) {
-            Box::pin(retention::prune(self.storage, keep, self.observer)).await?;
+            Box::pin(retention::prune(self.storage, keep, cut.time_ms.min(now_ms()), self.observer)).await?;
         }
         Ok(Some(cut))
     }
@@ -193,7 +194,10 @@ impl<'a> Worker<'a> {
             (!head.subscriptions && map.wire().format >= V3 && !map.wire().subscriptions.is_empty())
                 || self.has_other_keys(head)
         };
-        Ok(newest.filter(|chain| !self.is_closed(chain) && !chain.head.as_ref().is_ok_and(is_outdated)))
+        match newest.filter(|chain| !chain.head.as_ref().is_ok_and(is_outdated)) {
+            Some(chain) if !Box::pin(self.is_closed(&chain)).await? => Ok(Some(chain)),
+            _ => Ok(None),
+        }
     }
 
     /// All files of a chain have the same keys, so that any one of them restores it.
@@ -202,10 +206,18 @@ impl<'a> Worker<'a> {
     }
 
     /// Whether it is time for the next full backup.
-    fn is_closed(&self, chain: &Chain) -> bool {
-        let is_old = chain.head.as_ref().is_ok_and(|head| age(head.started_ms) >= self.options.full_every);
+    async fn is_closed(&self, chain: &Chain) -> Result<bool> {
+        let now_ms = cluster_time_ms(self.client).await?;
+        let started_ms = match &chain.head {
+            Ok(head) if is_future(head.started_ms, now_ms) => {
+                chain.first_believed_ms(self.storage, now_ms).await?
+            }
+            head => head.as_ref().ok().map(|head| head.started_ms),
+        };
+        let age = started_ms.map(|started_ms| Duration::from_millis(now_ms.saturating_sub(started_ms)));
+        let is_old = age.is_some_and(|age| age >= self.options.full_every);
         let cuts = chain.cuts.end - chain.cuts.start;
-        chain.is_deleted() || (cuts > 0 && (self.options.full || is_old || cuts >= CUTS_MAX))
+        Ok(chain.is_deleted() || (cuts > 0 && (self.options.full || is_old || cuts >= CUTS_MAX)))
     }
 
     async fn continue_chain(&self, mut chain: Chain) -> Result<CutSummary> {
@@ -268,6 +280,7 @@ impl<'a> Worker<'a> {
         let start = self.client.start_chain(chain, self.options.record_for).await?;
         let ranges = map.shards().iter().map(|shard| (shard.first, shard.last)).collect();
         let mut head = Head {
+            started_ms: cluster_time_ms(self.client).await?,
             start,
             ranges,
             subscriptions: map.wire().format >= V3,

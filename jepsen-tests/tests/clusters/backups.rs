@@ -5,6 +5,7 @@
 mod encrypted;
 mod failures;
 mod fixture;
+mod lost_history;
 mod queues;
 mod round_trip;
 mod s3;

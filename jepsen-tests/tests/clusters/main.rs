@@ -43,6 +43,7 @@ mod slow {
     pub mod erasure;
     pub mod full_disks;
     pub mod full_follower;
+    pub mod future_cuts;
     pub mod growth;
     pub mod identity;
     pub mod locality;

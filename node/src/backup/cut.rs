@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::positions::Positions;
+use borough_proto::age::is_future;
+use borough_proto::positions::{HashRange, Positions};
 use borough_proto::wire::{self, Fault, FaultCode, barrier_request::Phase};
 use borough_proto::{NodeId, format};
 use futures::StreamExt as _;
@@ -95,11 +96,14 @@ fn assemble(
     let ranges =
         |map: &wire::ClusterMap| BTreeMap::from_iter(map.shards.iter().map(|info| (info.last, info.id)));
     let (before, after) = ((ranges(&before), definitions(before)), (ranges(&after), definitions(after)));
-    let by_shard = BTreeMap::from_iter(reports.iter().map(|report| (report.shard, report.position)));
-    let steps: Option<Vec<_>> =
-        after.0.iter().map(|(&last, shard)| Some((last, *by_shard.get(shard)?))).collect();
-    let positions = Positions::try_from(steps?).ok()?;
-    let time_ms = reports.iter().map(|report| report.time_ms).max()?;
+    let by_shard = BTreeMap::from_iter(reports.iter().map(|report| (report.shard, report)));
+    let by_hash = |value: fn(&wire::ShardPosition) -> u64| {
+        let steps: Option<Vec<_>> =
+            after.0.iter().map(|(&last, shard)| Some((last, value(by_shard.get(shard)?)))).collect();
+        Positions::try_from(steps?).ok()
+    };
+    let positions = by_hash(|report| report.position)?;
+    let (time_ms, times_ahead) = date(&by_hash(|report| report.time_ms)?, now_ms());
     let mut missing = BTreeMap::<u64, u64>::new();
     for (&id, backlog) in reports.iter().flat_map(|report| &report.backlogs) {
         *missing.entry(id).or_default() += backlog.missing;
@@ -108,8 +112,17 @@ fn assemble(
         missing,
         positions: Some((&positions).into()),
         time_ms,
+        times_ahead: Some((&times_ahead).into()),
         definitions: Some(after.1),
     })
+}
+
+/// The time of a cut whose shards have these `times`, and those of them that lie in the future.
+pub(crate) fn date(times: &Positions, now_ms: u64) -> (u64, Positions) {
+    let (ahead, right): (Vec<_>, Vec<_>) =
+        times.within(HashRange::ALL).partition(|&(_, time_ms)| is_future(time_ms, now_ms));
+    let latest_ms = right.into_iter().map(|(_, time_ms)| time_ms).max().filter(|&time_ms| time_ms > 0);
+    (latest_ms.unwrap_or(now_ms), ahead.into_iter().collect())
 }
 
 pub(crate) fn definitions(map: wire::ClusterMap) -> wire::ClusterMap {

@@ -5,8 +5,9 @@ use borough_proto::wire::{self, Fault, FaultCode};
 use prost::Message;
 use tokio::time::Instant;
 
+use crate::clock::now_ms;
 use crate::fault::{crash, planted};
-use crate::state::install::{FLOOR_MAX, is_installable};
+use crate::state::install::{FLOOR_MAX, is_installable, replace_future_stamps};
 use crate::subscriptions::Subscription;
 use crate::transactions::{Host, Leader};
 
@@ -38,7 +39,7 @@ async fn subscriptions<'a>(
 
 /// # Errors
 /// `Invalid` for records that do not belong here, or why the entry was not applied.
-pub async fn install(leader: &Leader, install: wire::Install, deadline: Instant) -> Result<(), Fault> {
+pub async fn install(leader: &Leader, mut install: wire::Install, deadline: Instant) -> Result<(), Fault> {
     let (restore, map) = (restore(leader, install.fill)?, leader.map());
     if !(1..FILL_ENDED).contains(&install.step) || install.encoded_len() > INSTALL_BYTES_MAX {
         return Err(invalid("a batch of the restore is too large or has an invalid step"));
@@ -62,6 +63,8 @@ pub async fn install(leader: &Leader, install: wire::Install, deadline: Instant)
         return Err(invalid("a record is malformed, or belongs to another shard or collection"));
     }
     subscriptions(leader, &restore, deadline).await?;
+    let now_ms = now_ms();
+    install.records.iter_mut().for_each(|record| replace_future_stamps(record, now_ms));
     let mut command = wire::Command { install: Some(Box::new(install)), ..Default::default() };
     leader.propose(&mut command, deadline).await?;
     crash::reached("page-installed");

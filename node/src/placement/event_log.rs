@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use borough_proto::age::is_future;
 use borough_proto::conditions::{Condition, Kind, Severity, without_ids};
 use borough_proto::http_api::{ClusterEvent, EVENTS_MAX};
 use borough_proto::wire;
@@ -117,18 +118,24 @@ impl EventLog {
     /// A job that keeps failing for one reason leaves one event, until a backup is stored.
     pub(crate) fn record_backup_failure(&mut self, reason: &str, stored_ms: u64, now_ms: u64) {
         let message = format!("the last backup failed: {reason}");
-        let mut failed = event(now_ms.max(stored_ms.saturating_add(1)), BACKUP_FAILED, "cluster", &message);
+        let time_ms =
+            if is_future(stored_ms, now_ms) { now_ms } else { now_ms.max(stored_ms.saturating_add(1)) };
+        let mut failed = event(time_ms, BACKUP_FAILED, "cluster", &message);
         failed.severity = Some(Severity::Warning);
-        if !self
-            .last_backup_failure()
-            .is_some_and(|last| last.time_ms > stored_ms && last.message == failed.message)
-        {
+        if self.backup_failure_since(stored_ms, now_ms).is_none_or(|last| last.message != failed.message) {
             self.extend([failed]);
         }
     }
 
-    pub(crate) fn last_backup_failure(&self) -> Option<&ClusterEvent> {
+    fn last_backup_failure(&self) -> Option<&ClusterEvent> {
         self.0.iter().rfind(|event| event.kind == BACKUP_FAILED)
+    }
+
+    /// The last failure after the backup of `stored_ms`. Times in the future say nothing about their order.
+    pub(crate) fn backup_failure_since(&self, stored_ms: u64, now_ms: u64) -> Option<&ClusterEvent> {
+        let last =
+            self.0.iter().rfind(|event| event.kind == BACKUP_FAILED && !is_future(event.time_ms, now_ms));
+        last.filter(|last| last.time_ms > stored_ms || is_future(stored_ms, now_ms))
     }
 
     /// Equal for equal logs, also between versions whose events have different fields.
@@ -188,6 +195,15 @@ mod tests {
         let (old, mut new) = (EventLog(BTreeSet::from([stuck])), EventLog::default());
         new.merge(&old.to_wire(None));
         assert_eq!(new.0, expected);
+    }
+
+    #[test]
+    fn a_future_time_neither_hides_a_backup_failure_nor_makes_it_last() {
+        let (mut log, future_ms) = (EventLog::default(), 1_000_000);
+        log.record_backup_failure("under the wrong clock", 0, future_ms);
+        log.record_backup_failure("now", future_ms, 10);
+        assert_eq!(log.backup_failure_since(future_ms, 20).map(|event| event.time_ms), Some(10));
+        assert_eq!(log.backup_failure_since(30, 40), None);
     }
 
     #[test]

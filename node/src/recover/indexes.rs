@@ -17,22 +17,22 @@ use crate::store::{Batch, Space};
 
 pub(super) struct IndexCheck {
     ready: Vec<wire::IndexInfo>,
-    time_ms: u64,
     /// Sorts on disk. A key is a claim, then its owner. A bad value counts as a claim without an id.
     claims: Arc<dyn Space>,
 }
 
 impl IndexCheck {
-    /// Documents that have expired by `time_ms` are not restored. `claims` is an empty space.
-    pub fn new(definitions: &wire::ClusterMap, time_ms: u64, claims: Arc<dyn Space>) -> Self {
+    /// `claims` is an empty space.
+    pub fn new(definitions: &wire::ClusterMap, claims: Arc<dyn Space>) -> Self {
         let ready = definitions.indexes.iter().filter(|index| index.state() == wire::IndexState::Ready);
-        Self { ready: ready.cloned().collect(), time_ms, claims }
+        Self { ready: ready.cloned().collect(), claims }
     }
 
-    pub fn add(&self, records: &[wire::CopyRecord]) -> Result<()> {
+    /// Documents that have expired by `time_ms` are not restored.
+    pub fn add(&self, records: &[wire::CopyRecord], time_ms: u64) -> Result<()> {
         let mut changes = Vec::new();
         for record in records.iter().filter(|record| record.idempotency.is_none()) {
-            if state::visibility(record.expires_ms, self.time_ms) == Visibility::Expired {
+            if state::visibility(record.expires_ms, time_ms) == Visibility::Expired {
                 continue;
             }
             let (id, sort) = (record.id.as_str(), record.sort.as_deref());

@@ -30,6 +30,7 @@ use self::replica::{Replayer, Replica};
 use self::report::Report;
 use self::shards::Shard;
 use crate::backup::{cut, source};
+use crate::clock::now_ms;
 use crate::state::copy::Selection;
 use crate::state::subscriptions::{Queues, backup as backlogs};
 
@@ -118,10 +119,25 @@ impl Survivors {
         let mut definitions = cut::definitions(opened);
         shards::add_unknown_collections(&map, &shards, &mut definitions, &mut report)?;
         transactions::resolve(&map, &definitions, &mut shards, &mut report, observer)?;
-        let newest_ms = shards.iter().map(|shard| shard.header.time_ms).max().unwrap_or(0);
-        let time_ms = round.as_ref().map_or(newest_ms, |round| round.time_ms);
+        let own_times =
+            shards.iter().flat_map(|shard| shard.parts.iter().map(|&part| (part, shard.header.time_ms)));
+        let (time_ms, times_ahead) = match &round {
+            // A standby has removed nothing by its own time.
+            Some(round) => (cut::date(&Positions::uniform(round.time_ms), now_ms()).0, Positions::default()),
+            None => cut::date(&own_times.collect(), now_ms()),
+        };
+        for shard in
+            shards.iter().filter(|shard| shard.parts.iter().any(|&part| times_ahead.highest(part) > 0))
+        {
+            report.notes.push(format!(
+                "the time of shard {} lies in the future, so it does not date the backup",
+                shard.id
+            ));
+        }
         let mut reader = Reader {
-            check: IndexCheck::new(&definitions, time_ms, replayer.new_space()?),
+            check: IndexCheck::new(&definitions, replayer.new_space()?),
+            time_ms,
+            times_ahead: &times_ahead,
             definitions: &definitions,
             positions: Positions::default(),
             missing: BTreeMap::new(),
@@ -140,7 +156,8 @@ impl Survivors {
             report.notes.push(format!("collection {} is left out, because it was being restored", info.name));
         }
         let (positions, definitions) = (Some((&positions).into()), Some(definitions));
-        Ok((wire::Cut { positions, time_ms, definitions, missing }, report))
+        let times_ahead = Some((&times_ahead).into());
+        Ok((wire::Cut { positions, time_ms, definitions, missing, times_ahead }, report))
     }
 
     /// The usable replicas of each group, best first.
@@ -190,8 +207,10 @@ struct Reader<'a> {
     definitions: &'a wire::ClusterMap,
     check: IndexCheck,
     positions: Positions,
-    /// As in [`wire::Cut`].
+    /// As in [`wire::Cut`], like the next two.
     missing: BTreeMap<u64, u64>,
+    time_ms: u64,
+    times_ahead: &'a Positions,
     /// The highest version that a standby's primary had given out.
     floor: u64,
     report: &'a mut Report,
@@ -220,7 +239,7 @@ impl Reader<'_> {
                 (records, cursor) = selection.page(&shard.view, &after)?;
                 documents += records.iter().filter(|record| record.idempotency.is_none()).count() as u64;
                 position = records.iter().map(|record| record.version).fold(position, u64::max);
-                self.check.add(&records)?;
+                self.check.add(&records, self.time_ms.max(self.times_ahead.highest(range)))?;
                 observer(Progress::Records(records))?;
             }
             let mut cursor = Some(Bytes::from_static(backlogs::FIRST_CURSOR));

@@ -84,10 +84,14 @@ impl BackupService {
         };
         match call {
             None => Ok(done(())),
+            Some(Call::Time(_)) => Ok(wire::BackupReply { number: now_ms(), ..Default::default() }),
             Some(Call::Catalog(change)) => {
                 if matches!(change.action, Some(wire::backup_change::Action::StartChain(_))) {
                     refuse_standby(map.wire())?;
                     check_caller(map.wire(), format)?;
+                }
+                if let Some(release) = chains::release_future_lease(&self.node, &change) {
+                    self.propose(Change::Backup(release), deadline).await?;
                 }
                 self.propose(Change::Backup(wire::BackupChange { stamp_ms: now_ms(), ..change }), deadline)
                     .await
@@ -163,9 +167,15 @@ impl BackupService {
 fn is_part_of_backup(call: Option<&Call>) -> bool {
     use wire::backup_change::Action::{Lease, RenewChain, StartChain};
     match call {
-        None | Some(Call::Failure(_) | Call::Cut(_) | Call::Hold(_) | Call::Page(_) | Call::Changes(_)) => {
-            true
-        }
+        None
+        | Some(
+            Call::Time(_)
+            | Call::Failure(_)
+            | Call::Cut(_)
+            | Call::Hold(_)
+            | Call::Page(_)
+            | Call::Changes(_),
+        ) => true,
         Some(Call::Catalog(change)) => {
             matches!(change.action, Some(Lease(_) | StartChain(_) | RenewChain(_)))
         }

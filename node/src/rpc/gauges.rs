@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use borough_proto::ClusterMap;
+use borough_proto::age::seconds_since;
 use borough_proto::conditions::Kind;
 use borough_proto::http_api::{OperationStatus, StartProgress};
 use borough_proto::metrics::{Process, recorder};
@@ -74,14 +75,13 @@ fn cluster(node: &Node) {
     let fullest = usage.map(|(_, max_bytes, bytes)| bytes as f64 / max_bytes as f64).fold(0.0, f64::max);
     gauge!("borough_cluster_quota_used_ratio").set(fullest);
     let backup = catalog.last_backup.as_ref().filter(|_| leads);
-    let age_ms = backup.map_or(0, |backup| clock::now_ms().saturating_sub(backup.time_ms));
-    gauge!("borough_cluster_backup_age_seconds").set(age_ms as f64 / 1e3);
+    let age = |time_ms| seconds_since(time_ms, clock::now_ms()).unwrap_or(f64::INFINITY);
+    gauge!("borough_cluster_backup_age_seconds").set(backup.map_or(0.0, |backup| age(backup.time_ms)));
     let erased_ms = if leads { catalog.erased_through_ms } else { 0 };
     gauge!("borough_erased_through_timestamp_seconds").set(erased_ms as f64 / 1e3);
     gauge!("borough_cluster_standby").set(u8::from(details.standby.is_some()));
-    let lag = details.standby.map_or(0.0, |standby| {
-        standby.lag_seconds.unwrap_or(clock::now_ms().saturating_sub(standby.time_ms) as f64 / 1e3)
-    });
+    let lag =
+        details.standby.map_or(0.0, |standby| standby.lag_seconds.unwrap_or_else(|| age(standby.time_ms)));
     gauge!("borough_cluster_standby_lag_seconds").set(lag);
     for (kind, age_ms) in operation_ages_ms(&status.operations, clock::now_ms()) {
         gauge!("borough_cluster_operation_age_seconds", "kind" => kind).set(age_ms as f64 / 1e3);

@@ -10,6 +10,7 @@ pub mod retention;
 #[cfg(test)]
 mod tests;
 
+use borough_proto::age::is_future;
 use borough_proto::format;
 use borough_proto::idempotency::{self, CLAIM};
 use borough_proto::key::hash_id;
@@ -238,6 +239,14 @@ fn usage(counter: Option<Bytes>) -> u64 {
 /// The stored size of a record. Its key counts twice, because the age index holds it too.
 fn record_bytes(age: &Bytes, key: &Bytes, value: &Bytes) -> u64 {
     bytes_u64(age.len() + 2 * key.len() + value.len())
+}
+
+pub(super) fn replace_future_stamp(copy: &mut wire::IdempotencyRecord, now_ms: u64) {
+    if let Ok(record) = KeyRecord::decode(copy.value.clone())
+        && is_future(record.stamp_ms, now_ms)
+    {
+        copy.value = KeyRecord { stamp_ms: now_ms, ..record }.encode_to_vec().into();
+    }
 }
 
 pub(super) fn is_well_formed(copy: &wire::IdempotencyRecord) -> bool {

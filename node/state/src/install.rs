@@ -1,5 +1,6 @@
 //! Installs copied records, with the copy's progress in the same batch (I4), and raises positions above their versions.
 
+use borough_proto::age::is_future;
 use borough_proto::index::row::claim_owner;
 use borough_proto::{limits, wire};
 use bytes::Bytes;
@@ -31,6 +32,21 @@ pub fn is_installable(record: &wire::CopyRecord) -> bool {
         && (record.removed || record.body.trim_ascii().starts_with(b"{"))
         && record.flags < CLAIM
         && record.version <= FLOOR_MAX
+}
+
+/// For the proposer. An idempotency record or an event from the future would neither age nor make room for others.
+#[doc(hidden)]
+pub fn replace_future_stamps(record: &mut wire::CopyRecord, now_ms: u64) {
+    if let Some(copy) = &mut record.idempotency {
+        dedup::replace_future_stamp(copy, now_ms);
+    }
+    if let Some(event) = record.backlog.as_mut().and_then(|change| change.record.as_mut()) {
+        for stamp_ms in [&mut event.stamp_ms, &mut event.queued_ms] {
+            if is_future(*stamp_ms, now_ms) {
+                *stamp_ms = now_ms;
+            }
+        }
+    }
 }
 
 /// Without a slice: the record of a fill that has ended, and the prefix of its slices.

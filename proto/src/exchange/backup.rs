@@ -91,6 +91,14 @@ impl BackupClient {
         self.map_at(1).await
     }
 
+    /// The cluster's time, in milliseconds since the Unix epoch. `None` from a node before release 0.5.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn time_ms(&self) -> Result<Option<u64>, BackupError> {
+        Ok(Some(self.call(None, Call::Time(true)).await?.number).filter(|&time_ms| time_ms > 0))
+    }
+
     async fn map_at(&self, epoch: u64) -> Result<Arc<ClusterMap>, BackupError> {
         let (watch, deadline) = (self.forwarder.watch(), Instant::now() + self.patience);
         while !watch.reached(epoch, Instant::now() + DELIVERY_MAX).await {

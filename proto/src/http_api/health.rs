@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterStatus, StartProgress};
+use crate::age::seconds_since;
 use crate::conditions::{self, Condition, Severity, text};
 use crate::wire::{self, standby::Phase};
 
@@ -105,7 +106,7 @@ pub struct StandbyInfo {
     pub cut: u64,
     /// The time of that cut, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// The age of the last cut that was installed completely. Absent while there is none.
+    /// The age of the last cut that was installed completely. Absent while there is none, or it is dated in the future.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = f64, required = false))]
     pub lag_seconds: Option<f64>,
@@ -127,7 +128,7 @@ impl StandbyInfo {
             primary: round.primary.clone(),
             cut: round.cut,
             time_ms: round.time_ms,
-            lag_seconds: (installed_ms > 0).then(|| now_ms.saturating_sub(installed_ms) as f64 / 1e3),
+            lag_seconds: seconds_since(installed_ms, now_ms).filter(|_| installed_ms > 0),
         })
     }
 }
@@ -137,7 +138,8 @@ impl std::fmt::Display for StandbyInfo {
         write!(f, "standby of cluster {}; {} cut {}; ", self.primary, self.state, self.cut)?;
         match self.lag_seconds {
             Some(seconds) => write!(f, "lag {}", text::duration(seconds as u64)),
-            None => f.write_str("no whole cut yet"),
+            None if self.state == "loading" => f.write_str("no whole cut yet"),
+            None => f.write_str("lag unknown"),
         }
     }
 }

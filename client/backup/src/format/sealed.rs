@@ -10,6 +10,7 @@ use std::mem::take;
 use anyhow::{Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use borough_proto::positions::Positions;
 use serde::{Deserialize, Serialize};
 
 use super::{Collection, Cut, Damage, Head, Subscription, sha256};
@@ -27,6 +28,8 @@ struct Sealed {
     collections: Vec<Collection>,
     restoring: Vec<String>,
     subscriptions: Option<Vec<Subscription>>,
+    /// It is here because release 0.4 would compute the readable part's checksum without it.
+    times_ahead: Option<Positions>,
 }
 
 impl Head {
@@ -76,6 +79,7 @@ impl Cut {
             collections: _,
             restoring: _,
             subscriptions: _,
+            times_ahead: _,
             sealed: _,
             mac: _,
         } = self;
@@ -93,6 +97,7 @@ impl Cut {
             restoring: take(&mut self.restoring),
             // Leaves an empty list, by which a worker knows that the chain includes subscriptions.
             subscriptions: self.subscriptions.as_mut().map(take),
+            times_ahead: self.times_ahead.take(),
         };
         self.sealed = Some(STANDARD.encode(keys.encrypt(&serde_json::to_vec(&sealed)?)?));
         Ok(self)
@@ -117,7 +122,7 @@ impl Cut {
         let sealed: Sealed = serde_json::from_slice(&plain).map_err(|_| altered())?;
         let checksum = self.readable_checksum()?;
         ensure!(sealed.sha256 == checksum, altered());
-        let Sealed { collections, restoring, subscriptions, .. } = sealed;
-        Ok(Self { collections, restoring, subscriptions, ..self })
+        let Sealed { collections, restoring, subscriptions, times_ahead, .. } = sealed;
+        Ok(Self { collections, restoring, subscriptions, times_ahead, ..self })
     }
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Storage;
 use crate::format::{Content, Damage};
-use crate::retention::MARK_LIFETIME;
+use crate::retention::is_valid_mark;
 
 const FOLDER: &str = "standbys";
 
@@ -26,9 +26,9 @@ pub(super) fn file(standby_cluster: &str) -> String {
 }
 
 /// The earliest cut that a standby has marked lately.
-pub async fn followed_cut(storage: &Storage) -> Result<Option<u64>> {
+pub async fn followed_cut(storage: &Storage, now_ms: u64) -> Result<Option<u64>> {
     let mut cuts = Vec::new();
-    for file in storage.list(FOLDER).await?.into_iter().filter(|file| file.age <= MARK_LIFETIME) {
+    for file in storage.list(FOLDER).await?.into_iter().filter(|file| is_valid_mark(file, now_ms)) {
         cuts.extend(Damage::split(storage.read_json::<Mark>(&file.name).await)?.map(|mark| mark.cut));
     }
     Ok(cuts.into_iter().min())

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::{NO_STANDBY, Standby, View, mark, rounds};
 use crate::format::Subscription;
 use crate::restore::wait_for_index;
-use crate::{Event, Restored, Storage, age};
+use crate::{Event, Restored, Storage, age, cluster_time_ms, versions};
 
 /// How long a running worker gets to finish its round.
 const ROUND_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -144,8 +144,9 @@ impl Standby<'_> {
         }
     }
 
-    async fn finish_promotion(&self, View { restore, standby, round, .. }: View) -> Result<wire::Standby> {
-        self.client.raise(restore.id, round.floor, round.time_ms).await?;
+    async fn finish_promotion(&self, View { map, restore, standby, round }: View) -> Result<wire::Standby> {
+        let floor = versions::floor(round.floor, map.cluster_id(), self.observer);
+        self.client.raise(restore.id, floor, round.time_ms).await?;
         if standby.forced.is_some() {
             self.client.build_standby_indexes().await?;
         }
@@ -192,7 +193,7 @@ impl Standby<'_> {
             ));
         }
         let (plan, _) = rounds::plan(storage, &chains, round).await?;
-        self.report_lacking(&plan.cut);
+        self.report_defects(&plan.cut, cluster_time_ms(self.client).await?);
         for Subscription { name, missing, .. } in plan.cut.subscriptions.iter().flatten() {
             if *missing > 0 {
                 let text = format!("subscription {name} had dropped {missing} events before the cut");

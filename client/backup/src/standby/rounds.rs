@@ -1,6 +1,7 @@
 //! Chooses a standby's next round, and lists its files.
 
 use anyhow::{Context as _, Result, ensure};
+use borough_proto::age::is_future;
 use borough_proto::positions::HashRange;
 use borough_proto::wire::{self, StandbyRound};
 
@@ -31,7 +32,11 @@ fn bridge(chain: &Chain) -> Option<&Bridge> {
 }
 
 /// The round after `last`, without what [`begin`] adds. `None` if there is no newer cut.
-pub fn next(chains: &[Chain], last: &StandbyRound) -> Option<StandbyRound> {
+pub fn next(chains: &[Chain], last: &StandbyRound, now_ms: u64) -> Option<StandbyRound> {
+    // Release 0.4 adopted such a time, and dropped all documents that expire before it.
+    if is_future(last.time_ms, now_ms) {
+        return chains.last().map(|newest| load(newest, last));
+    }
     for chain in chains {
         if chain.name == last.chain && chain.last() > Some(last.cut) {
             return Some(round(chain, last.cut + 1, last));
@@ -45,8 +50,11 @@ pub fn next(chains: &[Chain], last: &StandbyRound) -> Option<StandbyRound> {
 
 /// The round that loads the newest chain in full, unless that is the chain of `last`.
 pub fn reload(chains: &[Chain], last: &StandbyRound) -> Option<StandbyRound> {
-    let newest = chains.last().filter(|chain| chain.name != last.chain)?;
-    Some(StandbyRound { full: true, ..round(newest, newest.cuts.start, last) })
+    chains.last().filter(|chain| chain.name != last.chain).map(|newest| load(newest, last))
+}
+
+fn load(chain: &Chain, last: &StandbyRound) -> StandbyRound {
+    StandbyRound { full: true, ..round(chain, chain.cuts.start, last) }
 }
 
 fn round(chain: &Chain, first_cut: u64, last: &StandbyRound) -> StandbyRound {
@@ -78,14 +86,14 @@ pub async fn plan(storage: &Storage, chains: &[Chain], round: &StandbyRound) -> 
 }
 
 /// What the cluster needs to know of a round.
-pub fn begin(round: StandbyRound, plan: &Plan) -> wire::BeginRound {
+pub fn begin(round: StandbyRound, plan: &Plan, now_ms: u64) -> wire::BeginRound {
     let cut = &plan.cut;
     let indexes =
         cut.collections.iter().flat_map(|found| found.indexes.iter().map(|index| index.info(found.id)));
     let changes = cut.collections.iter().filter_map(|found| Some((found.id, found.changes()?.into())));
     wire::BeginRound {
         round: Some(StandbyRound {
-            time_ms: cut.time_ms,
+            time_ms: cut.time_ms.min(now_ms),
             floor: cut.positions.highest(HashRange::ALL),
             files: plan.files().count() as u64,
             ..round
@@ -95,5 +103,21 @@ pub fn begin(round: StandbyRound, plan: &Plan) -> wire::BeginRound {
         changes: changes.collect(),
         subscriptions: cut.subscriptions.iter().flatten().map(Subscription::restored).collect(),
         replaces: Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::Head;
+
+    #[test]
+    fn a_standby_that_has_adopted_a_future_time_loads_its_chain_again() {
+        let chains = [Chain { name: "chain".to_owned(), cuts: 1..4, head: Ok(Head::default()) }];
+        for (time_ms, expected) in [(10, (false, 3)), (1_000_000, (true, 1))] {
+            let last =
+                StandbyRound { number: 1, chain: "chain".to_owned(), cut: 2, time_ms, ..Default::default() };
+            assert_eq!(next(&chains, &last, 10).map(|round| (round.full, round.first_cut)), Some(expected));
+        }
     }
 }

@@ -16,7 +16,7 @@ use crate::{Event, Point, Storage, StorageOptions, Writer, generate_key, verify}
 
 impl Backup {
     /// Opens the location with these files from `keys`, and generates those that are missing.
-    fn use_keys(&mut self, keys: &Path, names: &[&str]) {
+    pub(super) fn use_keys(&mut self, keys: &Path, names: &[&str]) {
         let key_files: Vec<_> = names.iter().map(|name| keys.join(name)).collect();
         for file in key_files.iter().filter(|file| !file.exists()) {
             generate_key(&file.with_extension("")).unwrap();
@@ -183,7 +183,7 @@ async fn retention_names_the_old_chains_that_it_keeps() {
             sender.send(text).unwrap();
         }
     };
-    crate::retention::prune(&backup.storage, Duration::ZERO, &observer).await.unwrap();
+    crate::retention::prune(&backup.storage, Duration::ZERO, crate::now_ms(), &observer).await.unwrap();
     for (chain, user) in chains.iter().zip(["a restore", "a standby"]) {
         assert!(warnings.try_recv().unwrap().starts_with(&format!("kept chain {} for {user}", chain.name)));
     }

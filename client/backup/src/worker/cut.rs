@@ -13,7 +13,7 @@ use crate::chain::head_file;
 use crate::format::data::Builder;
 use crate::format::{Bridge, Cut, DataFile, Head};
 use crate::standby::followed_cut;
-use crate::{Chain, CutSummary, Event, Phase};
+use crate::{Chain, CutSummary, Event, Phase, now_ms};
 
 const PARALLEL_RANGES: usize = 4;
 /// Cuts that one run takes at most, while erasures overtake them.
@@ -61,7 +61,8 @@ impl Worker<'_> {
     /// If a standby follows the location, stores what it needs to cross from the `old` chain to the `new` one.
     pub(super) async fn add_bridge(&self, old: &Chain, new: &mut Chain) -> Result<()> {
         let (Some(cut), Ok(head)) = (old.last(), &mut new.head) else { return Ok(()) };
-        if head.bridge.is_some() || followed_cut(self.storage).await?.is_none() {
+        if head.bridge.is_some() || followed_cut(self.storage, head.started_ms.min(now_ms())).await?.is_none()
+        {
             return Ok(());
         }
         let (last, _) = old.cut(self.storage, cut).await?;

@@ -237,11 +237,12 @@ impl Way<'_> {
 
     /// How fresh a read of `shard` has to be: `None` is linearizable.
     fn freshness(&self, shard: ShardId) -> Option<wire::Freshness> {
-        let min_index = match self.call.session.as_ref().and_then(|session| session.seen()) {
-            // `None`: the session saw more shards than a token can name.
-            Some(seen) => Some(seen.min_index_in(&self.map, shard)?).filter(|&index| index > 0),
-            None => None,
-        };
+        let min_index =
+            match self.call.session.as_ref().and_then(|session| session.seen(self.map.cluster_id())) {
+                // `None`: the session saw more shards than a token can name.
+                Some(seen) => Some(seen.min_index_in(&self.map, shard)?).filter(|&index| index > 0),
+                None => None,
+            };
         let max_stale_ms = self.call.max_stale.map(|age| u32::try_from(age.as_millis()).unwrap_or(u32::MAX));
         // A session that never saw the shard says nothing about it: without leave to be stale the read is linearizable.
         (max_stale_ms.is_some() || min_index.is_some()).then_some(wire::Freshness { max_stale_ms, min_index })
@@ -273,9 +274,8 @@ impl Way<'_> {
     async fn write(&self, shard: ShardId, units: Vec<wire::Unit>) -> Result<Answer<wire::CommandReply>> {
         let answer = self.seen(self.forwarder.write(shard, units, self.until).await)?;
         if let Some(session) = &self.call.session {
-            for participant in answer.body.units.iter().flat_map(|unit| &unit.participants) {
-                session.observe(ShardId(participant.shard), participant.entry);
-            }
+            let participants = answer.body.units.iter().flat_map(|unit| &unit.participants);
+            session.observe(self.map.cluster_id(), participants.map(|one| (ShardId(one.shard), one.entry)));
         }
         Ok(answer)
     }
@@ -290,7 +290,7 @@ impl Way<'_> {
     fn seen<T>(&self, answer: Result<Answer<T>, ForwardError>) -> Result<Answer<T>> {
         let answer = answer.map_err(|error| self.failed(error))?;
         if let Some(session) = &self.call.session {
-            answer.seen().for_each(|(shard, index)| session.observe(shard, index));
+            session.observe(self.map.cluster_id(), answer.seen());
         }
         Ok(answer)
     }

@@ -102,13 +102,13 @@ impl ReadContext for Reading<'_> {
     }
 
     fn seen_shards(&self, map: &ClusterMap) -> Vec<ShardId> {
-        let seen = self.0.call.session.as_ref().and_then(|session| session.seen());
+        let seen = self.0.call.session.as_ref().and_then(|session| session.seen(map.cluster_id()));
         seen.map(|seen| seen.shards_in(map)).unwrap_or_default()
     }
 
     fn observe<T>(&mut self, answer: &Answer<T>) {
         if let Some(session) = &self.0.call.session {
-            answer.seen().for_each(|(shard, index)| session.observe(shard, index));
+            session.observe(self.0.map.cluster_id(), answer.seen());
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use borough_backup::{Event, Standby, StandbyState, Storage, age};
+use borough_backup::{Event, Standby, StandbyState, Storage, seconds_since};
 use borough_proto::http_api::format_time;
 use borough_proto::wire::standby::Phase;
 use serde_json::json;
@@ -81,8 +81,9 @@ async fn run(source: &BackupSource, metrics_listen: Option<SocketAddr>, cluster:
     let observer = |event| match event {
         Event::Installed { cut, time_ms } => {
             values.installed_time_ms.store(time_ms, Relaxed);
-            let (time, lag) = (format_time(time_ms), age(time_ms).as_secs_f64());
-            let text = format!("installed cut {cut} of {time}, {lag:.1} s old");
+            let (time, lag) = (format_time(time_ms), seconds_since(time_ms));
+            let age = lag.map_or_else(|| "dated in the future".to_owned(), |lag| format!("{lag:.1} s old"));
+            let text = format!("installed cut {cut} of {time}, {age}");
             drop(output.result("installed", &json!({"cut": cut, "time": time, "lagSeconds": lag}), &text));
         }
         event => output.show(event),
@@ -137,8 +138,11 @@ async fn status(source: &BackupSource, cluster: &NodeAccess) -> Result<()> {
         StandbyState::Promoting => "promoting",
         _ => "installed",
     };
-    let lag =
-        status.lag_seconds.map_or_else(|| "no whole cut yet".to_owned(), |lag| format!("lag {lag:.1} s"));
+    let lag = match status.lag_seconds {
+        Some(lag) => format!("lag {lag:.1} s"),
+        None if status.state == StandbyState::Loading => "no whole cut yet".to_owned(),
+        None => "lag unknown".to_owned(),
+    };
     let newest = status.newest_cut.map_or_else(|| "unknown".to_owned(), |cut| cut.to_string());
     let (cut, time) = (status.cut, format_time(status.time_ms));
     print(&format!("{state} cut {cut} of {time}; {lag}; the backup's newest cut is {newest}\n"))
@@ -153,10 +157,9 @@ struct Values {
 
 impl Values {
     fn render(&self) -> String {
-        let lag = match self.installed_time_ms.load(Relaxed) {
-            0 => "+Inf".to_owned(),
-            time_ms => age(time_ms).as_secs_f64().to_string(),
-        };
+        let installed_ms = Some(self.installed_time_ms.load(Relaxed)).filter(|&time_ms| time_ms > 0);
+        let lag =
+            installed_ms.and_then(seconds_since).map_or_else(|| "+Inf".to_owned(), |lag| lag.to_string());
         let failures = self.failures.load(Relaxed);
         metrics::metric("borough_standby_lag_seconds", "gauge", "Age of the last installed cut", lag)
             + &metrics::metric("borough_standby_failures_total", "counter", "Attempts that failed", failures)

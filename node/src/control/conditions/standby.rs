@@ -21,7 +21,12 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let [lag_max, age_max] = limits.map(|limit| limit.as_secs_f64());
     let (message, remedy) = match standby.lag_seconds {
         _ if facts.config.standby_lag_max.is_zero() => return Vec::new(),
-        None => ("the standby has not finished its full load, so it holds no whole cut".to_owned(), LOAD),
+        None if standby.state == "loading" => {
+            ("the standby has not finished its full load, so it holds no whole cut".to_owned(), LOAD)
+        }
+        None => {
+            ("the standby's last whole cut is dated in the future, so its lag is unknown".to_owned(), FOLLOW)
+        }
         Some(lag) if lag > lag_max || (age_max > 0.0 && lag > age_max) => {
             let lag = text::duration(lag as u64);
             (

@@ -418,3 +418,22 @@ fn a_write_with_its_claim_equals_a_claim_and_a_write() {
         assert_exact(&shard);
     }
 }
+
+#[test]
+fn a_restore_adopts_no_stamp_from_the_future() {
+    let copy = |stamp_ms| {
+        let value = KeyRecord { stamp_ms, fingerprint: 7, ..Default::default() }.encode_to_vec().into();
+        let event =
+            wire::ChangeRecord { stamp_ms, queued_ms: stamp_ms, due_ms: 2_000_000, ..Default::default() };
+        wire::CopyRecord {
+            idempotency: Some(wire::IdempotencyRecord { value, ..Default::default() }),
+            backlog: Some(Box::new(wire::BacklogChange { record: Some(event), ..Default::default() })),
+            ..Default::default()
+        }
+    };
+    for (stamp_ms, installed_ms) in [(5, 5), (1_000_000, 10)] {
+        let mut record = copy(stamp_ms);
+        crate::install::replace_future_stamps(&mut record, 10);
+        assert_eq!(record, copy(installed_ms));
+    }
+}
