@@ -488,6 +488,7 @@ impl Caller {
             End::Ok(value) => (Kind::Ok, value, None),
             End::Fail(error) => (Kind::Fail, input, Some(error)),
             End::Info(error) => (Kind::Info, input, Some(error)),
+            End::Breach(error) if is_late_body_before_0_5(&error) => (Kind::Info, input, Some(error)),
             End::Breach(error) => {
                 self.site.breach(format!("{f} of {key}: {error}"));
                 (Kind::Info, input, Some(error))
@@ -530,6 +531,11 @@ impl Caller {
             Err(error) => Err(End::Info(format!("{error:#}"))),
         }
     }
+}
+
+/// Older routers, which run in upgrades, refuse a late body with 400. Only these words, which no newer one uses, tell that apart.
+fn is_late_body_before_0_5(error: &str) -> bool {
+    error.contains("the body did not arrive within the deadline")
 }
 
 /// A number in a document.

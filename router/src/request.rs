@@ -139,7 +139,9 @@ async fn answer(
     }
     let change = audit::Change::begin(head, caller);
     let result = match spec.methods.check(&head.method) {
-        Ok(()) => dispatch(&call, target, body).await,
+        Ok(()) => dispatch(&call, target, body)
+            .await
+            .map_err(|refusal| body::excuse_delay(refusal, call.idle_time(), call.deadline - arrived)),
         Err(refusal) => Err(refusal),
     };
     overload::record(&call, spec.label, &result);

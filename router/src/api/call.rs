@@ -128,7 +128,12 @@ impl<'a> Call<'a> {
 
     /// The latency that admission control goes by: the time since arrival, without idle waits.
     pub fn busy_time(&self, now: Instant) -> Duration {
-        (now - self.arrived).saturating_sub(Duration::from_micros(self.idle_us.load(Relaxed)))
+        (now - self.arrived).saturating_sub(self.idle_time())
+    }
+
+    /// How long it has waited for its body, for the catalog or for a place in the window.
+    pub fn idle_time(&self) -> Duration {
+        Duration::from_micros(self.idle_us.load(Relaxed))
     }
 
     /// Whether the caller may use `right` on a document that the body names.

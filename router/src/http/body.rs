@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use borough_proto::error::ProblemType;
+use borough_proto::problem::ProblemKind;
 use bytes::{Bytes, BytesMut};
 use http::HeaderMap;
 use http::header::{CONTENT_LENGTH, EXPECT};
@@ -75,11 +76,24 @@ fn no_room() -> Refusal {
     Refusal::new(ProblemType::Overloaded, detail).retry_after(Duration::from_secs(1))
 }
 
+/// The network or a stalled router can be the cause. Released clients retry a 503, but not a 408.
+fn late(detail: &str) -> Refusal {
+    Refusal::new(ProblemType::Unavailable, format!("{detail}; retry, or raise Borough-Timeout-Ms"))
+}
+
+/// A query is not to blame for missing its deadline if it has `waited` for most of the time `allowed`, as for a slow body.
+pub fn excuse_delay(refusal: Refusal, waited: Duration, allowed: Duration) -> Refusal {
+    if waited > allowed / 2 && refusal.problem().kind == ProblemKind::QUERY_TOO_COSTLY.urn() {
+        return late("most of the deadline had passed before the query could start");
+    }
+    refusal
+}
+
 /// The whole body, if it has at most `bytes_max` bytes, there is room for them, and it arrives before `deadline`. What has been
 /// read to its end is an empty one afterwards: a body of unknown length does not tell.
 ///
 /// # Errors
-/// 413 or 503, keeping nothing; 400 when the caller stops sending.
+/// 413 or 503, keeping nothing; 400 if the caller breaks the body off.
 pub async fn read(
     headers: &HeaderMap,
     body: &mut Body,
@@ -97,7 +111,6 @@ pub async fn read(
         discard(headers, body, deadline).await;
         return Err(refusal);
     }
-    let incomplete = |why: &str| Refusal::new(ProblemType::BadRequest, format!("the body {why}"));
     let refusal = match tokio::time::timeout_at(deadline, collect(body, bytes_max, taken)).await {
         Ok(Ok(collected)) => {
             *body = Body::empty();
@@ -105,8 +118,10 @@ pub async fn read(
         }
         Ok(Err(Unread::TooLarge)) => too_large(bytes_max),
         Ok(Err(Unread::NoRoom)) => no_room(),
-        Ok(Err(Unread::BrokeOff)) => return Err(incomplete("is incomplete")),
-        Err(_) => return Err(incomplete("did not arrive within the deadline")),
+        Ok(Err(Unread::BrokeOff)) => {
+            return Err(Refusal::new(ProblemType::BadRequest, "the body is incomplete"));
+        }
+        Err(_) => return Err(late("the deadline passed while the router waited for the body")),
     };
     drain(body, deadline).await;
     Err(refusal)
@@ -135,4 +150,20 @@ async fn collect(body: &mut Body, bytes_max: usize, taken: &Taken<&Room>) -> Res
         whole.extend_from_slice(&data);
     }
     Ok(if whole.is_empty() { first } else { whole.freeze() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_that_started_late_is_not_too_costly() {
+        let status = |kind: ProblemKind, waited_ms| {
+            excuse_delay(Refusal::new(kind, ""), Duration::from_millis(waited_ms), Duration::from_secs(2))
+                .status()
+        };
+        assert_eq!(status(ProblemKind::QUERY_TOO_COSTLY, 1900), 503);
+        assert_eq!(status(ProblemKind::QUERY_TOO_COSTLY, 100), 400);
+        assert_eq!(status(ProblemKind::NO_INDEX, 1900), 400);
+    }
 }

@@ -7,6 +7,7 @@ use utoipa::{IntoResponses, ToResponse};
 
 /// An error (RFC 9457). `type` identifies it, and `outcome` says whether a write took effect. If present, `field` names the
 /// invalid input and `limit` the exceeded limit. Batches have at most 100 items, transactions 1,000.
+/// A 503 can be retried, and is also the response to a body that misses the deadline.
 #[derive(ToResponse)]
 #[response(content_type = "application/problem+json")]
 pub struct Problem(error::Problem);

@@ -1,6 +1,9 @@
 //! What a refusal names: the place at fault, and the limit that was passed.
 
+use axum::body::Body;
 use borough_proto::limits;
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
 use super::World;
@@ -240,5 +243,33 @@ async fn a_condition_in_a_body_that_is_not_used_is_refused() {
     for body in ["{}", "null", "not JSON", document, r#"{"erase":true}"#, &large] {
         world.put("/v1/users/a", "{}").await;
         assert_eq!(world.send("DELETE", "/v1/users/a", &[], body.to_owned()).await.status, 204, "{body:.40}");
+    }
+}
+
+#[tokio::test]
+async fn a_late_body_is_not_applied_and_can_be_retried() {
+    let world = World::new().await;
+    for (method, path) in [
+        ("PUT", "/v1/users/a"),
+        ("PATCH", "/v1/users/a"),
+        ("DELETE", "/v1/users/a"),
+        ("POST", "/v1/users"),
+        ("POST", "/v1/users/a:update"),
+        ("POST", "/v1/users:batchGet"),
+        ("POST", "/v1/users:batchWrite"),
+        ("POST", "/v1/users:query"),
+        ("POST", "/v1/users:pull"),
+        ("POST", "/v1/partitions/a:transact"),
+        ("POST", "/v1/partitions/a:deleteAll"),
+        ("PUT", "/admin/v1/collections/other"),
+    ] {
+        let start = stream::iter([Ok::<_, std::io::Error>(Bytes::from("{"))]);
+        let body = Body::from_stream(start.chain(stream::pending()));
+        let reply = world.send(method, path, &[("borough-timeout-ms", "10")], body).await;
+        assert_eq!((reply.status, reply.header("retry-after")), (503, "1"), "{method} {path}: {reply:?}");
+        let problem = reply.json();
+        assert_eq!(problem["type"], "urn:borough:problem:unavailable");
+        assert_eq!(problem["outcome"], "not-applied");
+        assert!(problem["detail"].as_str().unwrap().contains("waited for the body"), "{problem}");
     }
 }
