@@ -140,19 +140,21 @@ pub async fn plan(
     // No large or hot id is a reason to leave nodes idle.
     if !wanted.merge && !wanted.force && cause != Some(Cause::IdleNodes) {
         let found = call(node, request(id, Call::Inspect(true))).await.map_err(|fault| fault.detail)?;
-        let useless =
-            |reason| Err(format!("splitting shard {id} would not help: {reason}; --force splits it anyway"));
+        let useless = |culprit: &str, excess: &str| {
+            // An automatic split logs its refusal, and the id of a claim or a global row is an indexed value.
+            let (culprit, hint) = match cause {
+                None => (format!("id {culprit:?}"), "--force splits it anyway".to_owned()),
+                Some(_) => ("an id".to_owned(), format!("`borough cluster split {id}` names it")),
+            };
+            Err(format!(
+                "splitting shard {id} would not help: {culprit} {excess}, and one id cannot be split; {hint}"
+            ))
+        };
         if !found.large_id.is_empty() && cause.is_none_or(|cause| cause == Cause::Size) {
-            return useless(format!(
-                "id {:?} has more than half of its bytes, and one id cannot be split",
-                found.large_id
-            ));
+            return useless(&found.large_id, "has more than half of its bytes");
         }
         if !found.hot_id.is_empty() && cause.is_none_or(|cause| cause == Cause::Load) {
-            return useless(format!(
-                "id {:?} gets more than half of its requests, and one id cannot be split",
-                found.hot_id
-            ));
+            return useless(&found.hot_id, "gets more than half of its requests");
         }
     }
     Ok(catalog_change(0, Action::Start(start)))
