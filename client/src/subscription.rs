@@ -1,5 +1,6 @@
 //! Pulling and acknowledging the events of a subscription.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ pub struct Subscription {
     name: String,
     lease: Duration,
     backoff: (Duration, Duration),
+    /// Whether the cluster is known to have the data format for `unstarted`.
+    has_unstarted: Arc<AtomicBool>,
 }
 
 /// A leased event.
@@ -52,7 +55,8 @@ pub struct Job {
 #[derive(Debug, Clone, Copy)]
 enum Retry {
     After(Duration),
-    Unstarted,
+    /// Without counting an attempt, after this delay.
+    Unstarted(Duration),
 }
 
 impl Job {
@@ -76,7 +80,13 @@ impl Job {
     /// For the sinks, in a handler that then fails: the job keeps its attempt, if the cluster's data format allows it.
     #[doc(hidden)]
     pub fn mark_unstarted(&self) {
-        self.retry.get_or_init(|| Retry::Unstarted);
+        self.mark_unstarted_for(Duration::ZERO);
+    }
+
+    /// Like [`Self::mark_unstarted`], and the next delivery waits for `delay`.
+    #[doc(hidden)]
+    pub fn mark_unstarted_for(&self, delay: Duration) {
+        self.retry.get_or_init(|| Retry::Unstarted(delay));
     }
 
     /// The document after the change. `None` after a delete or an expiry, or if the collection records no images.
@@ -102,7 +112,7 @@ impl Job {
 impl Subscription {
     pub(crate) fn new(core: Core, name: String) -> Self {
         let backoff = (Duration::from_millis(100), Duration::from_secs(30));
-        Self { core, name, lease: Duration::from_secs(30), backoff }
+        Self { core, name, lease: Duration::from_secs(30), backoff, has_unstarted: Arc::default() }
     }
 
     /// How long pulled events are reserved for this worker. Default: 30 seconds.
@@ -167,7 +177,15 @@ impl Subscription {
     /// # Errors
     /// When the request as a whole fails or times out.
     pub async fn release_unstarted(&self, ack_ids: &[String]) -> Result<Vec<LeaseStatus>> {
-        let body = json!({ "subscription": self.name, "ackIds": ack_ids, "lease": "0s", "unstarted": true });
+        self.release_unstarted_for(ack_ids, Duration::ZERO).await
+    }
+
+    async fn release_unstarted_for(&self, ack_ids: &[String], delay: Duration) -> Result<Vec<LeaseStatus>> {
+        let mut body =
+            json!({ "subscription": self.name, "ackIds": ack_ids, "lease": "0s", "unstarted": true });
+        if let Some(members) = body.as_object_mut().filter(|_| !delay.is_zero()) {
+            members.insert("delay".to_owned(), ttl_text(delay).into());
+        }
         Ok(self.post::<LeaseStatusList>("extendLease", &body, Duration::ZERO).await?.items)
     }
 

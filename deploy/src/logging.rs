@@ -2,7 +2,11 @@
 
 use std::io::IsTerminal;
 
+use tracing::Level;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::cli::{LogArgs, LogFormat};
 use crate::exit::Failure;
@@ -27,11 +31,23 @@ pub fn init(args: &LogArgs, default_filter: &str) -> Result<(), Failure> {
     let filter =
         EnvFilter::try_new(&text).map_err(|error| Failure::Usage(format!("--log {text:?}: {error}")))?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let private = filter_fn(|line| !can_quote_data(line.target(), *line.level()));
     let set = match args.log_format {
-        LogFormat::Json => builder.json().flatten_event(true).try_init(),
-        LogFormat::Text => builder.with_ansi(colour()).try_init(),
+        LogFormat::Json => builder.json().flatten_event(true).finish().with(private).try_init(),
+        LogFormat::Text => builder.with_ansi(colour()).finish().with(private).try_init(),
     };
     set.map_err(|error| Failure::Failed(anyhow::anyhow!("cannot set up logging: {error}")))
+}
+
+/// The libraries' lines that no filter turns on, because they have documents' values.
+fn can_quote_data(target: &str, level: Level) -> bool {
+    match target.split("::").next() {
+        // The keys of index rows are made of values.
+        Some("sled" | "fjall" | "lsm_tree") => level > Level::INFO,
+        // It logs the parameters of statements, and the notices of triggers.
+        Some("tokio_postgres") => level > Level::WARN,
+        _ => false,
+    }
 }
 
 /// Colour on a terminal, unless `NO_COLOR` is set (no-color.org).

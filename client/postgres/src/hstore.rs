@@ -105,7 +105,9 @@ fn in_utc(json: &str) -> Option<String> {
 
 fn text(object: &str) -> Result<String> {
     let quote = |text: &str| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""));
-    let pairs: BTreeMap<String, Option<String>> = serde_json::from_str(object)?;
+    // The parser's error would quote the value.
+    let pairs: BTreeMap<String, Option<String>> = serde_json::from_str(object)
+        .map_err(|_| anyhow::anyhow!("each value of an hstore must be a string or null"))?;
     let pairs = pairs.iter().map(|(key, value)| {
         format!("{}=>{}", quote(key), value.as_deref().map_or_else(|| "NULL".to_owned(), quote))
     });

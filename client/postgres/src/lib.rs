@@ -1,6 +1,8 @@
 //! Moves tables from a running PostgreSQL into Borough.
 
 pub mod connection;
+#[doc(hidden)]
+pub mod errors;
 pub mod fallback;
 pub mod hstore;
 pub mod key;

@@ -13,6 +13,7 @@ use rskafka::record::Record;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
+use crate::Outage;
 use crate::config::{self, Config};
 
 mod broker;
@@ -80,11 +81,14 @@ impl Kafka {
     pub async fn deliver(&self, change: &Change<Json>, event: &str) -> Result<()> {
         let record = || record::of(change, event, self.tombstones);
         let mut result = self.produce(record()?).await;
-        // Routine events must not cost an attempt. Longer outages are retried by the subscription.
+        // A routine change needs neither a pause nor a warning.
         if matches!(result, Err(Failure::Moved(_))) {
             result = self.produce(record()?).await;
         }
-        result.map_err(|(Failure::Moved(cause) | Failure::Other(cause))| anyhow!(cause))
+        result.map_err(|failure| match failure {
+            Failure::Moved(cause) | Failure::Outage(cause) => Outage(cause).into(),
+            Failure::Rejected(cause) => anyhow!(cause),
+        })
     }
 
     async fn produce(&self, record: Record) -> Result<(), Failure> {
@@ -106,7 +110,7 @@ impl Kafka {
                     ))),
                 }
             }
-            Err(cause) => Err(Failure::Other(cause.clone())),
+            Err(cause) => Err(Failure::Outage(cause.clone())),
         };
         if result.is_err() {
             self.lookup.lock().take_if(|current| Arc::ptr_eq(current, &lookup));

@@ -2,16 +2,17 @@
 //!
 //! Each sink is a worker of a subscription, which holds all progress. Any number of processes can share one.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use borough_client::{Client, Job};
+use borough_client::{Change, Client, Job, Json, Subscription};
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 mod config;
+mod failures;
 #[cfg(feature = "kafka")]
 mod kafka;
 #[cfg(feature = "postgres")]
@@ -21,11 +22,10 @@ mod tests;
 mod webhook;
 
 pub use config::Config;
+use failures::Failures;
 
 /// The first and the longest delay before a failed event is sent again.
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
-/// While every delivery fails, each failure slows the whole sink down by this much, up to [`PAUSE_MAX`].
-const PAUSE_STEP: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 const GONE: &str = "the receiver answered 410 Gone; correct `url`, or remove the sink and its subscription";
 
@@ -41,7 +41,7 @@ struct Sink {
     subscription: String,
     concurrency: usize,
     destination: Destination,
-    failures_in_a_row: AtomicU32,
+    failures: Mutex<Failures>,
     paused_until: Mutex<Instant>,
     gone: AtomicBool,
 }
@@ -54,6 +54,11 @@ enum Reply {
     /// Send nothing more.
     Gone,
 }
+
+/// A failure that any event would have met, so it costs no attempt.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Outage(String);
 
 enum Destination {
     Webhook(Box<webhook::Webhook>),
@@ -109,8 +114,9 @@ impl Sinks {
             tracing::info!(subscription = sink.subscription, "sink started");
             let stop = &stop_all.child_token();
             let worker = client.subscription(&sink.subscription).lease(self.lease).backoff(RETRY.0, RETRY.1);
-            let result =
-                worker.run_until(sink.concurrency, stop.cancelled(), |job| sink.handle(job, stop)).await;
+            let result = worker
+                .run_until(sink.concurrency, stop.cancelled(), |job| sink.handle(job, &worker, stop))
+                .await;
             let context = || format!("sink {} stopped", sink.subscription);
             result.inspect_err(|_| stop_all.cancel()).with_context(context)?;
             if sink.gone.load(Ordering::Relaxed) { Err(anyhow!(GONE).context(context())) } else { Ok(()) }
@@ -134,29 +140,48 @@ impl Sink {
             subscription: subscription.to_owned(),
             concurrency,
             destination,
-            failures_in_a_row: AtomicU32::new(0),
+            failures: Mutex::default(),
             paused_until: Mutex::new(Instant::now()),
             gone: AtomicBool::new(false),
         }
     }
 
     /// The worker logs the error and schedules the retry.
-    async fn handle(&self, job: Job, stop: &CancellationToken) -> Result<(), String> {
-        let Err(error) = self.deliver(&job, stop).await else {
-            let failures = self.failures_in_a_row.swap(0, Ordering::Relaxed);
-            if failures > 0 {
-                tracing::info!(subscription = self.subscription, failures, "deliveries succeed again");
+    async fn handle(&self, job: Job, worker: &Subscription, stop: &CancellationToken) -> Result<(), String> {
+        let change: Change<Json> = serde_json::from_str(job.event.get())
+            .map_err(|error| format!("cannot decode the event: {error}"))?;
+        while let Err(error) = self.deliver(&job, &change, stop).await {
+            let is_outage = error.is::<Outage>();
+            let (pause, delay) = self.failures.lock().add(&job.id, is_outage, Instant::now());
+            if !is_outage {
+                stop.run_until_cancelled(sleep(pause)).await;
+                return Err(format!("{error:#}; the event is kept"));
             }
-            return Ok(());
-        };
-        // Otherwise a large backlog would hit a failing destination at full speed.
-        let pause = PAUSE_MAX.min(PAUSE_STEP * self.failures_in_a_row.fetch_add(1, Ordering::Relaxed));
-        stop.run_until_cancelled(tokio::time::sleep(pause)).await;
-        Err(format!("{error:#}; the event is kept"))
+            let can_spare = Box::pin(worker.can_spare()).await;
+            // A delay frees the slot for other ids. But a delayed job would leave the queue, and its id's other items overtake it.
+            let (pause, delay) = if can_spare && change.sort.is_none() {
+                (pause, delay)
+            } else {
+                (pause.max(delay).min(PAUSE_MAX), Duration::ZERO)
+            };
+            if !can_spare {
+                tracing::warn!(subscription = self.subscription, id = job.id, "{error:#}; retrying");
+            }
+            let is_stopped = stop.run_until_cancelled(sleep(pause)).await.is_none();
+            // Below data format 4, only keeping the lease saves the attempt.
+            if can_spare || is_stopped {
+                job.mark_unstarted_for(delay);
+                return Err(format!("{error:#}; the event is not at fault, and is kept"));
+            }
+        }
+        if let Some(failures) = self.failures.lock().succeed(&job.id, Instant::now()) {
+            tracing::info!(subscription = self.subscription, failures, "deliveries succeed again");
+        }
+        Ok(())
     }
 
     /// The event keeps its lease during a pause. If the sink stops before it can send the event, that costs no attempt.
-    async fn deliver(&self, job: &Job, stop: &CancellationToken) -> Result<()> {
+    async fn deliver(&self, job: &Job, change: &Change<Json>, stop: &CancellationToken) -> Result<()> {
         loop {
             if self.gone.load(Ordering::Relaxed) {
                 job.mark_unstarted();
@@ -170,7 +195,7 @@ impl Sink {
                 }
                 continue;
             }
-            match self.destination.deliver(job.event.get()).await? {
+            match self.destination.deliver(change, job.event.get()).await? {
                 Reply::Delivered => return Ok(()),
                 Reply::RetryAfter(pause) => self.pause(pause),
                 Reply::Gone => {
@@ -209,12 +234,15 @@ impl Destination {
         Err(config.error(table.brokers.span(), cause))
     }
 
-    async fn deliver(&self, event: &str) -> Result<Reply> {
-        let change = serde_json::from_str(event).context("cannot decode the event")?;
+    async fn deliver(&self, change: &Change<Json>, event: &str) -> Result<Reply> {
         match self {
-            Self::Webhook(webhook) => webhook.deliver(&change, event).await,
+            Self::Webhook(webhook) => webhook.deliver(change, event).await,
             #[cfg(feature = "kafka")]
-            Self::Kafka(kafka) => Box::pin(kafka.deliver(&change, event)).await.map(|()| Reply::Delivered),
+            Self::Kafka(kafka) => Box::pin(kafka.deliver(change, event)).await.map(|()| Reply::Delivered),
         }
     }
+}
+
+fn backoff(failures: u32) -> Duration {
+    RETRY.0.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(RETRY.1)
 }

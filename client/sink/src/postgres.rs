@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Change, Client, Error, Job, Subscription};
 use borough_postgres::connection::Database;
+use borough_postgres::errors::{DataError, without_values};
 use borough_postgres::key::Key;
 use borough_postgres::sql::TableName;
 use borough_proto::limits::PULL_EVENTS_MAX;
@@ -21,7 +22,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{self, Config, Mode};
-use crate::{PAUSE_MAX, RETRY};
+use crate::{PAUSE_MAX, RETRY, backoff};
 
 mod columns;
 mod documents;
@@ -35,7 +36,7 @@ use columns::Columns;
 use documents::Documents;
 use layout::Mapping;
 use pool::Pool;
-use rows::{Refusal, Refusals, Source};
+use rows::{Refusals, Source};
 
 /// How soon an idle sink notices that its table must be loaded again.
 const WAIT: Duration = Duration::from_secs(5);
@@ -102,7 +103,7 @@ impl Postgres {
             subscription: client.subscription(&self.subscription).lease(self.lease),
             collection: self.collection.clone(),
         };
-        // `None` until a round has succeeded. Nothing is pulled meanwhile, so an outage does not use up attempts.
+        // `None` until a round has succeeded. Nothing is pulled meanwhile, so no lease can end during an outage.
         let (mut wait, mut failures) = (None, 0);
         while !stop.is_cancelled() {
             let pulled = match wait {
@@ -118,16 +119,20 @@ impl Postgres {
                 break;
             }
             let round = match pulled {
-                Ok(jobs) => tokio::select! {
-                    round = worker.deliver(&jobs).boxed() => round,
-                    // A server that hangs must not keep the process from stopping.
-                    () = stop.cancelled().then(|()| sleep(self.timeout)) => {
-                        let ack_ids: Vec<_> = jobs.iter().map(|job| job.ack_id.clone()).collect();
-                        // If this fails, the events return when their leases end.
-                        let _ = worker.subscription.extend_lease(&ack_ids, Duration::ZERO).boxed().await;
-                        break;
+                Ok(jobs) => {
+                    let round = tokio::select! {
+                        round = worker.deliver(&jobs).boxed() => round.map_err(without_values),
+                        // A server that hangs must not keep the process from stopping.
+                        () = stop.cancelled().then(|()| sleep(self.timeout)) => {
+                            worker.give_back(&jobs, false).boxed().await;
+                            break;
+                        }
+                    };
+                    if let Err(error) = &round {
+                        worker.give_back(&jobs, error.is::<DataError>()).boxed().await;
                     }
-                },
+                    round
+                }
                 Err(error) if error.downcast_ref().is_some_and(Error::is_retryable) => Err(error),
                 Err(error) => return Err(error),
             };
@@ -205,7 +210,7 @@ impl Worker<'_> {
         }
         let ack_ids: Vec<_> = jobs.iter().map(|job| job.ack_id.clone()).collect();
         let (subscription, lease) = (&self.subscription, self.sink.lease);
-        // A lease that is lost or not given back only repeats or delays its event.
+        // A lease that is lost only repeats or delays its event.
         let keep_leases = async {
             loop {
                 sleep(lease / 3).await;
@@ -216,12 +221,20 @@ impl Worker<'_> {
             written = self.write(keys.iter().cloned().collect()).boxed() => written,
             never = keep_leases => never,
         };
-        if written.is_err() {
-            let _ = subscription.extend_lease(&ack_ids, Duration::ZERO).await;
-        }
         let (refusals, is_loaded) = written?;
         self.settle(jobs, &keys, &refusals).await?;
         Ok(if is_loaded { WAIT } else { Duration::ZERO })
+    }
+
+    /// It costs an attempt only if one of the documents may be at fault.
+    async fn give_back(&self, jobs: &[Job], is_fault: bool) {
+        let ack_ids: Vec<_> = jobs.iter().map(|job| job.ack_id.clone()).collect();
+        // If this fails, the events return when their leases end.
+        let _ = match is_fault {
+            _ if jobs.is_empty() => return,
+            true => self.subscription.extend_lease(&ack_ids, Duration::ZERO).await,
+            false => self.subscription.spare(&ack_ids, Duration::ZERO).await,
+        };
     }
 
     /// Also says whether the initial load is complete. That advances by a page each time, so no backlog builds up.
@@ -241,7 +254,7 @@ impl Worker<'_> {
             Mode::Columns => {
                 let mut refusals =
                     Columns::open(&session, table, mapping).await?.update(source, &keys).await?;
-                if refusals.values().any(Refusal::is_conflict) {
+                if refusals.values().any(|refusal| refusal.is_conflict) {
                     // Waiting for the table's lock while holding those of rows could deadlock with the application.
                     session.batch_execute("COMMIT").await?;
                     session::begin(&session, table, *timeout).await?;
@@ -264,9 +277,9 @@ impl Worker<'_> {
         for (job, key) in jobs.iter().zip(keys) {
             if let Some(cause) = refusals.get(key).filter(|_| !delays.contains_key(&job.id)) {
                 let (subscription, attempt) = (&self.sink.subscription, job.attempt);
-                tracing::warn!(subscription, %key, attempt, "{cause}; the event is kept");
+                tracing::warn!(subscription, %key, attempt, "{cause}; the event is kept, and borough_rejects has the details");
                 // A conflict usually ends by itself, with the event of the other row.
-                let longest = if cause.is_conflict() { PAUSE_MAX } else { RETRY.1 };
+                let longest = if cause.is_conflict { PAUSE_MAX } else { RETRY.1 };
                 delays.insert(&job.id, backoff(attempt).min(longest));
             }
             groups.entry(delays.get(&job.id).copied()).or_default().push(job.ack_id.clone());
@@ -279,8 +292,4 @@ impl Worker<'_> {
         }
         Ok(())
     }
-}
-
-fn backoff(attempt: u32) -> Duration {
-    RETRY.0.saturating_mul(2_u32.saturating_pow(attempt.saturating_sub(1))).min(RETRY.1)
 }

@@ -11,11 +11,12 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, DATE, RETRY_AFTER, USER_AGENT};
 use http::{HeaderMap, Request, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_util::client::legacy::connect::capture_connection;
 use ring::hmac;
 use tokio::time::{Instant, timeout_at};
 
-use crate::Reply;
 use crate::config::{self, Config};
+use crate::{Outage, Reply};
 
 const SECRET_BYTES_MIN: usize = 24;
 const SECRET_PREFIX: &str = "whsec_";
@@ -48,7 +49,7 @@ impl Webhook {
     /// Errors name only the host, because paths often contain credentials.
     pub async fn deliver(&self, change: &Change<Json>, event: &str) -> Result<Reply> {
         let timestamp = UNIX_EPOCH.elapsed()?.as_secs();
-        let request = Request::post(&self.url)
+        let mut request = Request::post(&self.url)
             .header(CONTENT_TYPE, "application/cloudevents+json")
             .header(USER_AGENT, concat!("borough/", env!("CARGO_PKG_VERSION")))
             .header("webhook-id", &change.event_id)
@@ -56,15 +57,22 @@ impl Webhook {
             .header("webhook-signature", self.sign(&format!("{}.{timestamp}.{event}", change.event_id)))
             .body(Full::from(event.to_owned()))?;
         let host = self.url.authority().map_or("", |authority| authority.as_str());
-        let deadline = Instant::now() + self.timeout;
+        let (deadline, connection) = (Instant::now() + self.timeout, capture_connection(&mut request));
+        // An event that was sent may be what makes the receiver hang or crash.
+        let unanswered = |cause: String| {
+            if connection.connection_metadata().is_some() { anyhow!(cause) } else { Outage(cause).into() }
+        };
         let response = timeout_at(deadline, self.http.request(request)).await.map_err(|_| {
-            anyhow!("{host} did not answer within {:?}; check the receiver, or raise `timeout`", self.timeout)
+            let timeout = self.timeout;
+            unanswered(format!(
+                "{host} did not answer within {timeout:?}; check the receiver, or raise `timeout`"
+            ))
         })?;
         let response = response.map_err(|error| {
             let untrusted = BadCertificate::find(&error) == Some(BadCertificate::UnknownIssuer);
             let cause = format!("{:#}", anyhow::Error::new(error));
             let remedy = if untrusted { "set `ca` to trust its CA" } else { "check `url` and the receiver" };
-            anyhow!("no response from {host}: {cause}; {remedy}")
+            unanswered(format!("no response from {host}: {cause}; {remedy}"))
         })?;
         let (status, pause) = (response.status(), retry_after(response.headers()));
         drop(timeout_at(deadline, Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect()).await);

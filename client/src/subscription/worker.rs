@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -124,14 +125,28 @@ impl Subscription {
         Ok(None)
     }
 
-    /// Asks for the data format first, because raising it would end the operator's chance to roll back.
-    async fn spare(&self, ack_ids: &[String]) -> Result<Vec<LeaseStatus>> {
-        let found = Admin::new(self.core.clone()).whoami().await.ok().and_then(|caller| caller.data_format);
-        if found.is_some_and(|found| found >= format::V4) {
-            return self.release_unstarted(ack_ids).await;
+    /// Whether [`Self::spare`] costs no attempt. Raising the data format for it would end the operator's chance to roll back.
+    #[doc(hidden)]
+    pub async fn can_spare(&self) -> bool {
+        if !self.has_unstarted.load(Relaxed) {
+            let found =
+                Admin::new(self.core.clone()).whoami().await.ok().and_then(|caller| caller.data_format);
+            self.has_unstarted.fetch_or(found.is_some_and(|found| found >= format::V4), Relaxed);
+        }
+        self.has_unstarted.load(Relaxed)
+    }
+
+    /// Gives back events that are not at fault, for another delivery after `delay`.
+    ///
+    /// # Errors
+    /// When the request as a whole fails or times out.
+    #[doc(hidden)]
+    pub async fn spare(&self, ack_ids: &[String], delay: Duration) -> Result<Vec<LeaseStatus>> {
+        if self.can_spare().await {
+            return self.release_unstarted_for(ack_ids, delay).await;
         }
         // This costs an attempt. The pause keeps the worker's own last pull from costing another.
-        self.extend_lease(ack_ids, STOPPABLE_WAIT * 2).await
+        self.extend_lease(ack_ids, delay.max(STOPPABLE_WAIT * 2)).await
     }
 }
 
@@ -206,7 +221,7 @@ impl<'a> Batch<'a> {
         let _slots: Vec<_> = ack_ids.iter().map(|ack_id| self.leases().remove(ack_id)).collect();
         let result = match retry {
             Some(Retry::After(delay)) => self.subscription.retry_after(ack_ids, delay).await,
-            Some(Retry::Unstarted) => Box::pin(self.subscription.spare(ack_ids)).await,
+            Some(Retry::Unstarted(delay)) => Box::pin(self.subscription.spare(ack_ids, delay)).await,
             None => self.subscription.extend_lease(ack_ids, backoff).await,
         };
         if let Err(error) = result {

@@ -38,6 +38,7 @@ async fn every_call_fails_and_names_the_address() {
             assert!(matches!(error, Error::NotBorough(_)), "{error:?}");
             assert_eq!(error.status(), Some(status));
             assert!(error.to_string().contains(&server.url()), "{error}");
+            assert!(!error.to_string().contains("Ann"), "a document is quoted: {error}");
         }
     });
     futures::future::join_all(cases).await;

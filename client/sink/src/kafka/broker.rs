@@ -30,7 +30,10 @@ const ACKS_ALL: i16 = -1;
 pub enum Failure {
     /// The leader has changed or the connection has ended, so fresh metadata may help at once.
     Moved(String),
-    Other(String),
+    /// Any record would have failed.
+    Outage(String),
+    /// The broker refuses this record.
+    Rejected(String),
 }
 
 pub struct Broker {
@@ -43,6 +46,8 @@ pub struct Broker {
 struct Waiting {
     partition: i32,
     record: Record,
+    /// Its batch had an invalid record, so it gets a request of its own.
+    alone: bool,
     done: oneshot::Sender<Result<(), Failure>>,
 }
 
@@ -72,14 +77,14 @@ impl Broker {
         record: Record,
     ) -> Result<(), Failure> {
         let (done, mut result) = oneshot::channel();
-        self.queue.lock().push_back(Waiting { partition, record, done });
+        self.queue.lock().push_back(Waiting { partition, record, alone: false, done });
         // Lets the other events of the same pull join the request.
         tokio::task::yield_now().await;
         loop {
             let mut link = tokio::select! {
                 biased;
                 result = &mut result => {
-                    return result.unwrap_or_else(|_| Err(Failure::Other("the request was cancelled".to_owned())));
+                    return result.unwrap_or_else(|_| Err(Failure::Outage("the request was cancelled".to_owned())));
                 }
                 link = self.link.lock() => link,
             };
@@ -98,7 +103,7 @@ impl Broker {
         match link.exchange(dialer, &self.address, request(topic, &batches, dialer.timeout)).await {
             Ok(response) => self.settle(link, topic, batches, &response),
             Err(error) => {
-                let failure = if error.is::<Silent>() { Failure::Other } else { Failure::Moved };
+                let failure = if error.is::<Silent>() { Failure::Outage } else { Failure::Moved };
                 // The rest of the queue would wait for the same failure, one timeout after another.
                 let rest = std::mem::take(&mut *self.queue.lock());
                 finish(batches.into_values().flatten().chain(rest), &Err(failure(error.to_string())));
@@ -109,10 +114,12 @@ impl Broker {
     /// The oldest records that fit into `bytes_max`, and at least one.
     fn take(&self, bytes_max: usize) -> Batches {
         let (mut queue, mut batches, mut bytes) = (self.queue.lock(), Batches::new(), 0);
-        while let Some(next) = queue
-            .pop_front_if(|next| batches.is_empty() || bytes + next.record.approximate_size() <= bytes_max)
+        let size =
+            |waiting: &Waiting| if waiting.alone { bytes_max + 1 } else { waiting.record.approximate_size() };
+        while let Some(next) =
+            queue.pop_front_if(|next| batches.is_empty() || bytes + size(next) <= bytes_max)
         {
-            bytes += next.record.approximate_size();
+            bytes += size(&next);
             batches.entry(next.partition).or_default().push(next);
         }
         batches
@@ -129,23 +136,31 @@ impl Broker {
                 continue;
             };
             let too_large = matches!(code, Code::MessageTooLarge | Code::RecordListTooLarge);
-            if too_large && batch.len() > 1 {
-                let bytes: usize = batch.iter().map(|waiting| waiting.record.approximate_size()).sum();
-                link.request_bytes_max = link.request_bytes_max.min(bytes / 2);
+            let invalid = matches!(code, Code::InvalidRecord | Code::InvalidTimestamp);
+            // A broker refuses a whole batch for one record.
+            if (too_large || invalid) && batch.len() > 1 {
+                if too_large {
+                    let bytes: usize = batch.iter().map(|waiting| waiting.record.approximate_size()).sum();
+                    link.request_bytes_max = link.request_bytes_max.min(bytes / 2);
+                }
                 let mut queue = self.queue.lock();
-                batch.into_iter().rev().for_each(|waiting| queue.push_front(waiting));
+                batch
+                    .into_iter()
+                    .rev()
+                    .for_each(|waiting| queue.push_front(Waiting { alone: invalid, ..waiting }));
                 continue;
             }
-            let remedy = if too_large {
-                "raise the topic's max.message.bytes"
-            } else {
-                "check the brokers and the topic's ACLs"
+            let check = "check the brokers and the topic's ACLs";
+            let (failure, remedy): (fn(String) -> Failure, _) = match code {
+                _ if too_large => (Failure::Rejected, "raise the topic's max.message.bytes"),
+                _ if invalid => {
+                    (Failure::Rejected, "check the topic's rules for records and their timestamps")
+                }
+                Code::NotLeaderOrFollower | Code::LeaderNotAvailable | Code::UnknownTopicOrPartition => {
+                    (Failure::Moved, check)
+                }
+                _ => (Failure::Outage, check),
             };
-            let moved = matches!(
-                code,
-                Code::NotLeaderOrFollower | Code::LeaderNotAvailable | Code::UnknownTopicOrPartition
-            );
-            let failure = if moved { Failure::Moved } else { Failure::Other };
             finish(batch, &Err(failure(format!("cannot write to topic {topic}: {code}; {remedy}"))));
         }
     }

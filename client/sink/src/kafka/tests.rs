@@ -27,6 +27,8 @@ struct Cluster {
     leader: usize,
     throttle_ms: i32,
     batch_bytes_max: Option<usize>,
+    /// The response to each batch that has this key.
+    refusal: Option<(&'static str, Code)>,
     /// Instead of handling the next produce request.
     hang_up: bool,
     stored: Vec<String>,
@@ -95,6 +97,10 @@ impl Cluster {
                 Some(Code::NotLeaderOrFollower)
             } else if self.batch_bytes_max.is_some_and(|max| (input.position() - start) as usize > max) {
                 Some(Code::MessageTooLarge)
+            } else if let Some((key, code)) = self.refusal
+                && records.iter().any(|record| record.key.as_deref() == Some(key.as_bytes()))
+            {
+                Some(code)
             } else {
                 for key in records.into_iter().map(|record| record.key.unwrap()) {
                     assert_eq!(record::partition(&key, PARTITIONS as usize), partition as usize);
@@ -164,6 +170,7 @@ impl Setup {
     }
 
     /// Delivers events of these sizes at once, with their positions as keys, and returns the errors.
+    /// Those that cost no attempt start with `outage`.
     async fn deliver(&self, sizes: &[usize]) -> Vec<String> {
         let deliveries = sizes.iter().enumerate().map(|(key, &bytes)| async move {
             let event = serde_json::json!({
@@ -173,7 +180,10 @@ impl Setup {
             let event = event.to_string();
             self.kafka.deliver(&serde_json::from_str(&event).unwrap(), &event).await
         });
-        join_all(deliveries).await.into_iter().filter_map(|result| Some(result.err()?.to_string())).collect()
+        let errors = join_all(deliveries).await.into_iter().filter_map(Result::err);
+        errors
+            .map(|error| format!("{}: {error}", if error.is::<Outage>() { "outage" } else { "rejected" }))
+            .collect()
     }
 
     fn check_stored_once(&self, count: usize) {
@@ -198,6 +208,7 @@ async fn a_refused_batch_is_split_and_only_an_oversized_record_fails() {
     let setup = Setup::start(Cluster { batch_bytes_max: Some(20_000), ..Cluster::default() }).await;
     let errors = setup.deliver(&[[2000; 100].as_slice(), &[30_000]].concat()).await;
     assert!(errors.len() == 1 && errors[0].contains("raise the topic's max.message.bytes"), "{errors:?}");
+    assert!(errors[0].starts_with("rejected"), "{errors:?}");
     setup.check_stored_once(100);
     assert_eq!(setup.deliver(&[2000]).await, [""; 0]);
     assert_eq!(setup.cluster.lock().producers, 1, "the failure closed the connection");
@@ -219,11 +230,35 @@ async fn a_wrong_password_or_topic_is_named() {
     let mut setup = Setup::start(Cluster::default()).await;
     let login = |password: &str| Some(SaslConfig::Plain(Credentials::new("user".into(), password.into())));
     setup.kafka.dialer.sasl = login("wrong");
-    assert!(setup.deliver(&[1]).await[0].contains("SaslAuthenticationFailed"));
+    let error = setup.deliver(&[1]).await.remove(0);
+    assert!(error.starts_with("outage") && error.contains("SaslAuthenticationFailed"), "{error}");
     setup.kafka.dialer.sasl = login("right");
     setup.kafka.topic = "absent".to_owned();
-    assert!(setup.deliver(&[1]).await[0].contains("Kafka has no topic absent"));
+    assert!(setup.deliver(&[1]).await[0].starts_with("outage: Kafka has no topic absent"));
     setup.kafka.topic = "t".to_owned();
     assert_eq!(setup.deliver(&[1]).await, [""; 0]);
     setup.check_stored_once(1);
+}
+
+#[tokio::test]
+async fn only_a_record_that_is_at_fault_costs_an_attempt() {
+    let setup = Setup::start(Cluster::default()).await;
+    for code in [Code::InvalidRecord, Code::InvalidTimestamp] {
+        setup.cluster.lock().refusal = Some(("20", code));
+        let errors = setup.deliver(&[10; 21]).await;
+        assert!(errors.len() == 1 && errors[0].starts_with("rejected"), "{errors:?}");
+        setup.check_stored_once(20);
+    }
+    for code in [
+        Code::LeaderNotAvailable,
+        Code::NotEnoughReplicas,
+        Code::NotEnoughReplicasAfterAppend,
+        Code::RequestTimedOut,
+        Code::TopicAuthorizationFailed,
+        Code::KafkaStorageError,
+    ] {
+        setup.cluster.lock().refusal = Some(("0", code));
+        let errors = setup.deliver(&[10]).await;
+        assert!(errors[0].starts_with("outage"), "{errors:?}");
+    }
 }

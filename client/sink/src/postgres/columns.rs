@@ -125,7 +125,7 @@ impl<'a> Columns<'a> {
 
     async fn put(&self, records: &[Record]) -> Result<()> {
         let rows: Result<Vec<_>> = records.iter().map(|record| self.layout.row(record)).collect();
-        let rows = rows.map_err(|error| Refusal::Invalid(format!("{error:#}")))?;
+        let rows = rows.map_err(|error| Refusal::new(&format!("{error:#}")))?;
         let keys: Vec<_> = records.iter().map(key_of).collect();
         let updated = self.overwrite(&keys, &rows).await?;
         let (keys, rows): (Vec<&Key>, Vec<&String>) =
@@ -134,7 +134,7 @@ impl<'a> Columns<'a> {
             return Ok(());
         }
         let inserted = self.session.query(&self.layout.insert, &[&rows]).await?;
-        ensure!(inserted.len() == keys.len(), Refusal::Invalid("a trigger skipped the row".to_owned()));
+        ensure!(inserted.len() == keys.len(), Refusal::new("a trigger skipped the row"));
         inserted.iter().zip(keys).try_for_each(|(row, key)| self.check_key(row, key))
     }
 
@@ -148,8 +148,8 @@ impl<'a> Columns<'a> {
             self.check_key(&row, &key)?;
             match row.try_get::<_, Option<bool>>(2)? {
                 Some(true) => {}
-                Some(false) => bail!(Refusal::Conflict("an identity column cannot be updated".to_owned())),
-                None => bail!(Refusal::Invalid("an identity column has no value".to_owned())),
+                Some(false) => bail!(Refusal::new("an identity column cannot be updated").conflict()),
+                None => bail!(Refusal::new("an identity column has no value")),
             }
             updated.insert(key);
         }
@@ -161,7 +161,8 @@ impl<'a> Columns<'a> {
         let actual = self.layout.key(&row.try_get::<_, Vec<String>>(0)?);
         ensure!(
             actual == *expected,
-            Refusal::Invalid(format!("the row would have the key {actual}; store the document there"))
+            Refusal::new("the row would have another key")
+                .with_details(format!("the row would have the key {actual}; store the document there"))
         );
         Ok(())
     }

@@ -38,7 +38,8 @@ impl<'a> Rejects<'a> {
         let insert = format!("INSERT INTO {list} VALUES ($1, $2, $3, $4, $5)");
         for (key, cause) in refusals {
             let (id, sort) = (key.id.as_bytes(), key.sort.as_deref().unwrap_or_default().as_bytes());
-            session.execute(&insert, &[name, &id, &sort, &cause.to_string(), &cause.is_conflict()]).await?;
+            let details = format!("{:.500}", cause.details);
+            session.execute(&insert, &[name, &id, &sort, &details, &cause.is_conflict]).await?;
         }
         Ok(())
     }

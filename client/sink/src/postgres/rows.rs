@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Error, Result, bail, ensure};
+use anyhow::{Error, Result, ensure};
 use borough_client::Json;
 use borough_client::http_api::Record;
+use borough_postgres::errors::{DataError, is_about_server};
 use borough_postgres::key::Key;
 use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, DOCUMENT_BYTES_MAX};
 use tokio_postgres::Client;
@@ -70,35 +71,43 @@ pub fn arrays(keys: &[Key]) -> [Vec<&str>; 2] {
     keys.iter().map(|key| (key.id.as_str(), key.sort.as_deref().unwrap_or_default())).unzip().into()
 }
 
-/// Why a document cannot be a row.
+/// Why a document cannot be a row. It prints without the document's values, so it can be logged.
 #[derive(Debug, thiserror::Error)]
-pub enum Refusal {
-    /// It can, once another row has changed.
-    #[error("{0:.500}")]
-    Conflict(String),
-    #[error("{0:.500}")]
-    Invalid(String),
+#[error("{cause:.500}")]
+pub struct Refusal {
+    cause: String,
+    /// For `borough_rejects`. It may quote values.
+    pub details: String,
+    /// It can be a row once another row has changed.
+    pub is_conflict: bool,
 }
 
 pub type Refusals = BTreeMap<Key, Refusal>;
 
 impl Refusal {
-    pub fn is_conflict(&self) -> bool {
-        matches!(self, Self::Conflict(_))
+    /// `cause` has none of the document's values.
+    pub fn new(cause: &str) -> Self {
+        Self { cause: cause.to_owned(), details: cause.to_owned(), is_conflict: false }
     }
 
-    /// Gives the error back unless the data caused it.
+    pub fn with_details(self, details: String) -> Self {
+        Self { details, ..self }
+    }
+
+    pub fn conflict(self) -> Self {
+        Self { is_conflict: true, ..self }
+    }
+
+    /// Fails unless the data caused the error.
     fn of(error: Error) -> Result<Self> {
-        let Some(cause) = error.downcast_ref().and_then(tokio_postgres::Error::as_db_error) else {
-            return error.downcast();
-        };
-        let message = cause.message().to_owned();
-        if [SqlState::UNIQUE_VIOLATION, SqlState::EXCLUSION_VIOLATION].contains(cause.code()) {
-            return Ok(Self::Conflict(message));
-        }
+        let cause = error.downcast_ref().and_then(tokio_postgres::Error::as_db_error);
+        let Some(cause) = cause.filter(|cause| !is_about_server(cause)) else { return error.downcast() };
+        let summary = DataError::from(cause);
         // Bad values, constraints, size limits, and types such as `tsvector` that report a syntax error.
         let is_data = ["22", "23", "54", "42601"].iter().any(|class| cause.code().code().starts_with(class));
-        if is_data { Ok(Self::Invalid(message)) } else { Err(error) }
+        ensure!(is_data, summary);
+        let is_conflict = [SqlState::UNIQUE_VIOLATION, SqlState::EXCLUSION_VIOLATION].contains(cause.code());
+        Ok(Self { cause: summary.to_string(), details: cause.message().to_owned(), is_conflict })
     }
 }
 
@@ -108,7 +117,7 @@ pub fn deleted(result: Result<u64, tokio_postgres::Error>) -> Result<()> {
         && cause.code().code().starts_with("23")
         && cause.datatype().is_none()
     {
-        bail!("cannot delete a row: {}; drop the constraint", cause.message());
+        return Err(Error::new(DataError::from(cause)).context("cannot delete a row; drop the constraint"));
     }
     Ok(result.map(drop)?)
 }

@@ -164,7 +164,7 @@ impl Rest {
             if needed >= until.saturating_duration_since(Instant::now()) {
                 return Err(error);
             }
-            tracing::debug!(operation = %call.operation, attempts, ?pause, %error, "retrying");
+            tracing::debug!(operation = %call.operation, attempts, ?pause, error = summary(&error), "retrying");
             tokio::time::sleep(pause).await;
             if is_overload(&error) && !self.wait_for_budget(until).await {
                 return Err(error);
@@ -257,6 +257,13 @@ impl Rest {
         }
         request.body(out.body.clone().unwrap_or_default()).map_err(|error| invalid(&error))
     }
+}
+
+/// For the log. It leaves out a response's text, in which a proxy can repeat the URL with its filter.
+fn summary(error: &Error) -> String {
+    error
+        .problem()
+        .map_or_else(|| error.to_string(), |problem| format!("{} ({})", problem.title, problem.status))
 }
 
 fn is_overload(error: &Error) -> bool {

@@ -80,6 +80,10 @@ fn foreign_problem(endpoint: &Endpoint, answer: &Answer) -> Problem {
     let base = &endpoint.base;
     let detail = match (answer.status, answer.header("location")) {
         (300..400, Some(location)) => format!("{base} redirects to {location}"),
+        // Errors get logged, and this may be a router's response with documents, whose headers a proxy has dropped.
+        (200..300, _) if answer.body.starts_with(b"{") => {
+            format!("{base} sent JSON, but no Borough-Node header")
+        }
         (200..300, _) => format!("{base} sent no Borough-Node header and {}", excerpt(&answer.body)),
         _ => format!("{base} sent {}", excerpt(&answer.body)),
     };

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use borough_client::Error;
+use borough_postgres::errors::without_values;
 use borough_postgres::migration::slot;
 use borough_postgres::migration::source::{Lock, Source, is_database_error};
 use tokio::time::sleep;
@@ -38,12 +39,12 @@ pub async fn run(migration: &Migration) -> Result<()> {
                 return Ok(());
             }
             Ok(None) => {}
-            Err(error) if run.may_pass(&error) => run.note(&format!("retrying: {error:#}")),
+            Err(error) if run.may_pass(&error) => run.note(&format!("retrying: {:#}", without_values(error))),
             Err(error) => {
                 if run.started {
                     migration.note("stopping; the slot retains WAL until you run this again or abort");
                 }
-                return Err(error);
+                return Err(without_values(error));
             }
         }
         source = loop {
