@@ -5,7 +5,7 @@ use std::time::Duration;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{
     ClusterStatus, Collection, CollectionOptions, FormatUpgrade, OperationList, OperationStatus,
-    RebalancePlan, StorageEngine,
+    RebalancePlan, RepairTime, StorageEngine, TimeRepairPlan,
 };
 use bytes::Bytes;
 use http::Method;
@@ -152,6 +152,27 @@ impl Admin {
     pub async fn purge(&self) -> Result<OperationStatus> {
         let out = Outgoing::write(Method::POST, "/admin/v1/cluster:purge".to_owned()).repeatable();
         self.typed("start a purge".to_owned(), out, Outcome::Applied).await
+    }
+
+    /// Which stored times lie in the future.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] when the clocks disagree, or a node is too old.
+    pub async fn time_repair_plan(&self) -> Result<TimeRepairPlan> {
+        let path = "/admin/v1/cluster:repairTime?validateOnly=true".to_owned();
+        let operation = "plan a time repair".to_owned();
+        let out = Outgoing::write(Method::POST, path).json(encode(&operation, &RepairTime::default())?);
+        self.typed(operation, out.repeatable(), Outcome::NotApplied).await
+    }
+
+    /// Starts to set back the stored times that a wrong clock has put in the future, and raises the data format to 5.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] when the clocks disagree, there is nothing to repair, or a node is too old or down.
+    pub async fn repair_time(&self, repair: &RepairTime) -> Result<OperationStatus> {
+        let (path, operation) = ("/admin/v1/cluster:repairTime".to_owned(), "repair the time".to_owned());
+        let out = Outgoing::write(Method::POST, path).json(encode(&operation, repair)?);
+        self.typed(operation, out.repeatable(), Outcome::Applied).await
     }
 
     /// What a rebalance would do now.

@@ -242,6 +242,14 @@ pub enum ClusterCommand {
     /// This raises the data format to 4, like `borough cluster upgrade`.
     #[command(after_help = "Example:\n  borough cluster purge --wait")]
     Purge(PurgeArgs),
+    /// Set back the stored times that a wrong clock has put in the future
+    ///
+    /// Correct the clocks first. The command says what it will do to TTLs, jobs and idempotency keys, and asks before it
+    /// starts. Requests continue meanwhile, and no expired document returns.
+    ///
+    /// This raises the data format to 5, like `borough cluster upgrade`.
+    #[command(after_help = "Example:\n  borough cluster repair-time --wait")]
+    RepairTime(RepairTimeArgs),
     /// Pause an operation. Moves in progress finish; no new ones start
     #[command(after_help = "Example:\n  borough cluster pause 7")]
     Pause(OperationArgs),
@@ -359,6 +367,26 @@ pub struct PurgeArgs {
     /// Wait for completion and show progress
     #[arg(long)]
     pub wait: bool,
+}
+
+#[derive(Debug, Args)]
+#[non_exhaustive]
+pub struct RepairTimeArgs {
+    #[command(flatten)]
+    pub target: Target,
+    /// Documents with at most this long left by the wrong time keep only that; the others keep their expiry time. 0s changes none
+    #[arg(long, value_name = "DURATION", value_parser = duration_or_zero, default_value = "1h")]
+    pub ttl_max: std::time::Duration,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub yes: bool,
+    /// Wait for completion and show progress
+    #[arg(long)]
+    pub wait: bool,
+}
+
+fn duration_or_zero(text: &str) -> Result<std::time::Duration, &'static str> {
+    if text == "0s" { Ok(std::time::Duration::ZERO) } else { time::duration(text) }
 }
 
 #[derive(Debug, Args)]

@@ -28,6 +28,7 @@ pub mod migrate;
 pub mod operations;
 pub mod pid1;
 pub mod query;
+pub(crate) mod repair_time;
 pub mod rollback;
 pub mod sink;
 pub mod status;

@@ -163,6 +163,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Cluster(ClusterCommand::SetReplicas(args)) => failing(operations::set_replicas(args)),
         Command::Cluster(ClusterCommand::SetEngine(args)) => failing(operations::set_engine(args)),
         Command::Cluster(ClusterCommand::Purge(args)) => failing(operations::purge(args)),
+        Command::Cluster(ClusterCommand::RepairTime(args)) => failing(commands::repair_time::run(args)),
         Command::Cluster(ClusterCommand::Undrain(args)) => failing(operations::undrain(args)),
         Command::Cluster(ClusterCommand::Remove(args)) => failing(operations::remove(args)),
         Command::Cluster(ClusterCommand::Split(args)) => failing(operations::split(args)),

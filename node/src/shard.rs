@@ -25,6 +25,9 @@ pub mod tests;
 pub(crate) use index_scan::Member;
 pub use machine::ShardMachine;
 
+/// A read advances the shard's time no further beyond the node's.
+const TICK_AHEAD_MS_MAX: u64 = 1000;
+
 /// A running shard replica.
 #[derive(Clone)]
 pub struct Shard {
@@ -212,7 +215,7 @@ impl Shard {
             let Some(record) = record else { return Ok(ReadNow::Waits) };
             found.add(&stored, record)?;
         }
-        if found.newest_deadline > time_ms {
+        if found.newest_deadline > self.machine.expired_until_ms(time_ms) {
             return Ok(ReadNow::Waits);
         }
         let Some(index) = self.group.state.settled() else { return Ok(ReadNow::Found(found.items)) };
@@ -291,6 +294,10 @@ impl Shard {
             }
             if let Some(result) = self.machine.read_committed(clock, &holders, read()).await? {
                 return Ok(result);
+            }
+            // It is the shard's time from before a repair, or that of a clock which has been corrected.
+            if now_ms > crate::clock::now_ms().saturating_add(TICK_AHEAD_MS_MAX) {
+                return Err(ShardReadError::Time("it was set back during the read".to_owned()));
             }
             // Only the leader's clock has hidden a document, which a write in the log may still renew.
             let tick = wire::Command { stamp_ms: now_ms, ..Default::default() };

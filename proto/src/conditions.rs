@@ -71,6 +71,7 @@ kinds! {
 
     LINK_SLOW "link_slow" "latency";
     CLOCK_WRONG "clock_wrong" "clocks";
+    TIME_AHEAD "time_ahead" "time";
 
     DISK_FULL "disk_full" "disks";
     WRITES_BLOCKED "writes_blocked" "disks";

@@ -79,6 +79,10 @@ pub struct Diagnostics {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = u32, required = false))]
     pub data_format: Option<u32>,
+    /// The router's system clock, in milliseconds since the Unix epoch. Routers before release 0.5 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = u64, required = false))]
+    pub router_clock_ms: Option<u64>,
     /// The state of the router that responded.
     pub router_tls: Exposure,
     pub nodes: Vec<NodeDiagnostics>,

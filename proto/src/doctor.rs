@@ -136,6 +136,7 @@ impl Report {
                 processes::versions(&mut report, found, nodes);
                 report.check_conditions(&mut raised, NODE_CHECKS);
                 processes::clocks(&mut report, &found.nodes);
+                processes::clocks_ahead(&mut report, found, now_ms);
                 report.take(&mut raised, "clocks");
             }
             processes::routers(&mut report, &found.nodes);

@@ -21,6 +21,7 @@ mod replicas;
 mod size;
 mod start;
 mod subscription;
+mod time_repair;
 mod transaction;
 mod update;
 mod upgrade;
@@ -47,6 +48,7 @@ pub use subscription::{
     PullRequest, RedriveRequest, RedriveResult, SeekRequest, SubscriptionList, SubscriptionOptions,
     SubscriptionStatus, WhenFull,
 };
+pub use time_repair::{RepairTime, TIME_AHEAD_MS_MAX, TimeRepairPlan};
 pub use transaction::{AddRequest, BatchAdd, Numbers, TransactionOp};
 pub use update::{BatchUpdate, DeleteAllRequest, Deletion, Elements, OrCreate, UpdateRequest};
 pub use upgrade::FormatUpgrade;

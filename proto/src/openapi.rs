@@ -101,7 +101,7 @@ pub(crate) fn node_states() -> Object {
 
 /// `kind` of an operation.
 pub(crate) fn operation_kinds() -> Object {
-    one_of(["rebalance", "drain", "repair", "index", "split", "merge", "replicas", "engine", "purge"])
+    one_of(["rebalance", "drain", "repair", "index", "split", "merge", "replicas", "engine", "purge", "time"])
 }
 
 /// `state` of an operation.

@@ -111,8 +111,12 @@ impl ClusterCalls {
     /// # Errors
     /// 404, 409, 503, or 504 when the outcome is not known.
     pub async fn operate(&self, call: Call, deadline: Instant) -> Result<wire::OperateReply, Refusal> {
-        let changes =
-            !matches!(call, Call::Get(_) | Call::Rebalance(wire::Rebalance { validate_only: true }));
+        let changes = !matches!(
+            call,
+            Call::Get(_)
+                | Call::Rebalance(wire::Rebalance { validate_only: true })
+                | Call::RepairTime(wire::TimeRepairRequest { validate_only: true, .. })
+        );
         let request = wire::OperateRequest { forwarded: false, call: Some(call) };
         let in_doubt = AtomicUsize::new(0);
         let ask = async |mut client: ClusterClient<FencedChannel>| {

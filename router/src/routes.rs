@@ -202,6 +202,7 @@ table! { |method|
     Target::SetReplicas => "/admin/v1/cluster:setReplicas", admin(Post);
     Target::SetEngine => "/admin/v1/cluster:setEngine", admin(Post);
     Target::Purge => "/admin/v1/cluster:purge", admin(Post);
+    Target::RepairTime => "/admin/v1/cluster:repairTime", admin(Post);
     Target::HotKeys => "/admin/v1/hot-keys", admin(Get);
     Target::QueryShapes => "/admin/v1/query-shapes", admin(Get).or(&[Monitor]);
     Target::Diagnostics => "/admin/v1/diagnostics", admin(Get).or(&[Monitor]);

@@ -262,14 +262,14 @@ fn is_reshard(operation: &OperationStatus) -> bool {
 /// What an operation's progress is counted in.
 pub fn unit(operation: &OperationStatus) -> &'static str {
     match operation.kind.as_str() {
-        "index" | "split" | "merge" => "shards",
+        "index" | "split" | "merge" | "time" => "shards",
         "engine" | "purge" => "nodes",
         _ => "moves",
     }
 }
 
 /// One line about an operation.
-fn told(operation: &OperationStatus) -> Result<()> {
+pub(super) fn told(operation: &OperationStatus) -> Result<()> {
     let unit = unit(operation);
     let label = match operation.ended_ms {
         Some(_) if is_reshard(operation) => "reason",
@@ -333,7 +333,7 @@ pub async fn follow(admin: &Admin, mut operation: OperationStatus) -> Result<Ope
 }
 
 /// Follows an operation and prints how it ended.
-async fn watch(admin: &Admin, started: OperationStatus) -> Result<()> {
+pub(super) async fn watch(admin: &Admin, started: OperationStatus) -> Result<()> {
     let operation = follow(admin, started).await?;
     let id = &operation.id;
     told(&operation)?;

@@ -65,6 +65,7 @@ mod slow {
     pub mod slow_links;
     pub mod slow_start;
     pub mod tenants;
+    pub mod time_repair;
     pub mod unavailable;
     pub mod unconfirmed;
 }

@@ -31,9 +31,10 @@ pub async fn run(node: Arc<Node>) {
 }
 
 /// Whether it was applied. Like a sweep, it is proposed even on a full disk.
-async fn propose(shard: &Shard, task: wire::ChangeTask) -> bool {
+async fn propose(shard: &Shard, task: wire::ChangeTask, known_repair: Option<u64>) -> bool {
     let change_task = Some(Box::new(task));
-    let command = wire::Command { stamp_ms: clock::now_ms(), change_task, ..Default::default() };
+    let command =
+        wire::Command { stamp_ms: clock::now_ms(), change_task, known_repair, ..Default::default() };
     matches!(timeout(PROPOSE_MAX, shard.group.propose(proposal(&command))).await, Ok(Ok(_)))
 }
 
@@ -58,7 +59,7 @@ async fn follow_settings(node: &Arc<Node>) {
         }
         let update = |(shard, limits): (Shard, Option<wire::ChangeLimits>)| async move {
             let task = wire::ChangeTask { limits, settings: Some(settings.clone()), ..Default::default() };
-            if propose(&shard, task).await {
+            if propose(&shard, task, None).await {
                 crash::reached("recording-on");
             }
         };
@@ -81,11 +82,13 @@ async fn trim(node: &Arc<Node>) {
 
 /// Whether more is due.
 async fn trim_once(shard: Shard, retention: Duration) -> bool {
-    let now_ms = clock::now_ms().max(shard.machine.header().time_ms);
+    let Header { time_ms, repair, .. } = shard.machine.header();
+    let now_ms = clock::now_ms().max(time_ms);
     let retention_ms = u64::try_from(clock::extend_retention(retention).as_millis()).unwrap_or(u64::MAX);
     let before_ms = now_ms.saturating_sub(retention_ms);
+    let task = wire::ChangeTask { trim_before_ms: Some(before_ms), ..Default::default() };
     is_due(&shard, now_ms, before_ms).await
-        && propose(&shard, wire::ChangeTask { trim_before_ms: Some(before_ms), ..Default::default() }).await
+        && propose(&shard, task, Some(repair)).await
         && is_due(&shard, now_ms, before_ms).await
 }
 

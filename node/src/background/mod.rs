@@ -21,6 +21,7 @@ pub(crate) mod scrub;
 mod shrink;
 mod strain;
 pub mod subscriptions;
+pub(crate) mod time_repair;
 
 use std::time::Duration;
 

@@ -266,6 +266,10 @@ async fn check_claims(shard: &Shard, barrier: u64) -> Result<(), String> {
 fn unswept(shard: &Shard, map: &ClusterMap, through_ms: u64) -> Result<Option<&'static str>, StoreError> {
     let storage = shard.group.state.space();
     let is_gone = |id: u64| id <= map.epoch() && map.subscription_by_id(id).is_none();
+    // Its cursor can have the key of a deleted document.
+    if shard.machine.header().repairing {
+        return Ok(Some("its time is being repaired"));
+    }
     if shard.machine.queues.borrow().all().any(|queue| is_gone(queue.info.id)) {
         return Ok(Some("the events of a deleted subscription are being removed"));
     }

@@ -164,6 +164,8 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
             term: view.term,
             applied_index: *group.state.applied_index().borrow(),
             keys: header.documents,
+            time_ms: header.time_ms,
+            repaired: header.repaired(),
             // Nothing is in a new replica before its snapshot is whole.
             bytes: match header.document_bytes {
                 0 => group.state.staged_bytes.load(Ordering::Relaxed),
@@ -207,6 +209,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         cache_hit_ratio: node.cache.hit_ratio(),
         replicas: replicas.collect(),
         version: node.version(),
+        time_ms: clock::now_ms(),
         diagnostics: serde_json::to_string(&diagnostics(node)).unwrap_or_default(),
         leaving: node.leaving.load(Ordering::Relaxed),
         silences: node.observed.lock().told(),

@@ -67,10 +67,14 @@ async fn maintain(node: &Arc<Node>, leader: Leader) -> Leader {
 
 /// After a leader whose clock was ahead, the shard's time would stand still, and no lease would end for that long.
 async fn keep_time_running(leader: &Leader) {
-    let time_ms = leader.machine().header().time_ms;
+    let crate::state::Header { time_ms, repair, .. } = leader.machine().header();
     let has_leases = leader.machine().queues.borrow().all().any(|queue| queue.delivered > 0);
     if has_leases && time_ms > now_ms().saturating_add(AHEAD_MS_MAX) {
-        let tick = wire::Command { stamp_ms: time_ms.saturating_add(ADVANCE_MS), ..Default::default() };
+        let tick = wire::Command {
+            stamp_ms: time_ms.saturating_add(ADVANCE_MS),
+            known_repair: Some(repair),
+            ..Default::default()
+        };
         // The next poll tries again.
         let _ = tokio::time::timeout(STEP_TIMEOUT, leader.shard.group.propose(proposal(&tick))).await;
     }

@@ -21,7 +21,7 @@ use crate::placement::catalog;
 use crate::placement::catalog::operations::{absence, holds_replicas};
 use crate::placement::observe::Observed;
 use crate::placement::progress::{rebalance_plan, status};
-use crate::placement::{conversion, plan};
+use crate::placement::{conversion, plan, time_repair};
 
 /// Between two looks at who has reported.
 const HEAR_EVERY: Duration = Duration::from_millis(20);
@@ -58,6 +58,7 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
         | Call::Remove(_)
         | Call::Reshard(_)
         | Call::SetReplicas(_)
+        | Call::RepairTime(_)
         | Call::SetEngine(_) => hear_all(node, term, Duration::MAX).await,
         Call::Get(_) | Call::Undrain(_) | Call::Control(_) | Call::RaiseFormat(_) | Call::Purge(_) => {
             hear_all(node, term, REPORTS_DUE).await
@@ -139,6 +140,21 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
             }
         }
         Call::Purge(_) => Change::StartPurge(now_ms()),
+        Call::RepairTime(request) => {
+            let (observed, stamp_ms) = (node.observed.lock(), now_ms());
+            let found = time_repair::plan(&catalog, map, &observed, stamp_ms);
+            match time_repair::obstacle(map, &observed, request.router_ms, stamp_ms) {
+                Some(why) => return refused(Kind::Refused, why),
+                None if request.validate_only => return answer(&found),
+                None if found.ahead_ms == 0 && found.operation.is_none() => {
+                    return refused(Kind::Refused, "no stored time lies in the future; nothing to repair");
+                }
+                None => Change::StartTimeRepair(wire::StartTimeRepair {
+                    stamp_ms,
+                    ttl_max_ms: request.ttl_max_ms,
+                }),
+            }
+        }
         Call::RaiseFormat(format) => Change::RaiseFormat(format),
         Call::Undrain(id) => Change::Undrain(wire::Undrain { node: id }),
         Call::Control(control) => {

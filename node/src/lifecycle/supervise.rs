@@ -67,6 +67,7 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         ("lost files", crate::background::lost_files::run(shared()).map(Ok).boxed()),
         ("engine conversion", crate::background::convert::run(shared()).map(Ok).boxed()),
         ("purge", crate::background::purge::run(shared()).map(Ok).boxed()),
+        ("time repair", crate::background::time_repair::run(shared()).map(Ok).boxed()),
         ("open files", crate::background::open_files::run(shared()).map(Ok).boxed()),
         ("scrub", scrub::run(shared()).map(Ok).boxed()),
         ("log compaction", housekeeping::compact(shared()).map(Ok).boxed()),

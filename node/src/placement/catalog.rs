@@ -19,6 +19,7 @@ pub mod reshard;
 mod security;
 pub(crate) mod standby;
 mod subscriptions;
+pub(crate) mod time_repairs;
 pub(crate) mod unconfirmed;
 
 /// The collection that exists from the start.
@@ -70,6 +71,7 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
         Some(Change::StartPurge(stamp_ms)) => purges::start(catalog, stamp_ms),
         Some(Change::PurgeSettled(operation)) => purges::settle(catalog, operation),
         Some(Change::NodePurged(step)) => purges::finish_node(catalog, step),
+        Some(Change::StartTimeRepair(start)) => time_repairs::start(catalog, start),
         Some(Change::Confirmed(epoch)) => unconfirmed::confirm(catalog, epoch),
         Some(Change::Undrain(undrain)) => operations::undrain(catalog, undrain.node),
         Some(Change::RemoveNode(remove)) => operations::remove_node(catalog, remove.node),

@@ -13,3 +13,4 @@ pub mod progress;
 pub(crate) mod purge;
 pub mod reshard;
 pub mod status;
+pub(crate) mod time_repair;

@@ -441,7 +441,10 @@ fn ended(catalog: &wire::Catalog, map: &wire::ClusterMap, outlook: &Outlook) -> 
         _ if operation.kind() == OperationKind::Index => false,
         OperationState::Running if is_reshard(operation) => false,
         OperationState::Running
-            if matches!(operation.kind(), OperationKind::Engine | OperationKind::Purge) =>
+            if matches!(
+                operation.kind(),
+                OperationKind::Engine | OperationKind::Purge | OperationKind::Time
+            ) =>
         {
             false
         }

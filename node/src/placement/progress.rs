@@ -71,6 +71,7 @@ pub fn status(
         OperationKind::Replicas => "replicas",
         OperationKind::Engine => "engine",
         OperationKind::Purge => "purge",
+        OperationKind::Time => "time",
     };
     let state = match operation.state() {
         OperationState::Running | OperationState::Cancelling | OperationState::Unspecified => "running",
@@ -97,6 +98,8 @@ pub fn status(
     };
     if let (OperationKind::Index, Some(map)) = (operation.kind(), &catalog.map) {
         super::builds::describe(map, operation, observed, &mut status);
+    } else if let (OperationKind::Time, Some(map)) = (operation.kind(), &catalog.map) {
+        super::time_repair::describe(map, operation, observed, &mut status);
     } else if super::catalog::reshard::is_reshard(operation) {
         super::reshard::describe(operation, observed, &mut status);
     } else if let Some(map) = &catalog.map {

@@ -12,6 +12,27 @@ use super::catalog::operations::is_open;
 use super::catalog::purges::current;
 use super::observe::Observed;
 
+/// A time that is further ahead comes from a wrong clock.
+const AHEAD_MS_MAX: u64 = 5000;
+
+fn is_ahead(time_ms: u64, of_ms: u64) -> bool {
+    time_ms > of_ms.saturating_add(AHEAD_MS_MAX)
+}
+
+/// Whether a purge was requested at an earlier time after `erased_through_ms` had been recorded. That time is then known
+/// to be wrong, also once the clocks have passed it.
+fn is_refuted(catalog: &wire::Catalog) -> bool {
+    let purges = || catalog.operations.iter().filter_map(|it| Some((it, it.purge.as_ref()?.through_ms)));
+    let last_done = purges().rfind(|(it, _)| it.state() == OperationState::Done).map_or(0, |(it, _)| it.id);
+    let requests = purges().filter(|(it, _)| it.id >= last_done).map(|(_, through_ms)| through_ms);
+    requests.chain([catalog.purge_requested_ms]).any(|time_ms| is_ahead(catalog.erased_through_ms, time_ms))
+}
+
+/// The value of `erasedThrough`, unless it is or was in the future (I20).
+pub(crate) fn erased_through_ms(catalog: &wire::Catalog, now_ms: u64) -> Option<u64> {
+    Some(catalog.erased_through_ms).filter(|time_ms| (1..=now_ms).contains(time_ms) && !is_refuted(catalog))
+}
+
 fn report(observed: &Observed, operation: u64, node: u64) -> Option<&wire::PurgeReport> {
     observed.latest(NodeId(node))?.purge.as_ref().filter(|report| report.operation == operation)
 }
@@ -28,7 +49,7 @@ fn unsettled(map: &wire::ClusterMap, observed: &Observed, operation: u64) -> Vec
     map.shards.iter().map(|shard| shard.id).filter(|id| !settled.contains(id)).collect()
 }
 
-/// The steps that are due. A `period` of zero starts no purges.
+/// The steps that are due. With a `period` of zero, a purge starts only to replace one with a future time.
 pub(crate) fn next(
     catalog: &wire::Catalog,
     map: &wire::ClusterMap,
@@ -41,9 +62,16 @@ pub(crate) fn next(
         let since = Duration::from_millis(stamp_ms.abs_diff(catalog.purge_requested_ms));
         // A setting must not end the possibility of a rollback.
         let is_due = !period.is_zero() && since >= period && map.format >= format::V4;
-        return Vec::from_iter(is_due.then_some(Change::StartPurge(stamp_ms)));
+        let is_wrong = is_ahead(catalog.erased_through_ms, stamp_ms) && !is_refuted(catalog);
+        return Vec::from_iter((is_due || is_wrong).then_some(Change::StartPurge(stamp_ms)));
     };
     let operation = running.id;
+    if is_ahead(purge.through_ms, stamp_ms) {
+        // It would vouch for what is deleted while it runs.
+        let again = (running.state() == OperationState::Running).then_some(Change::StartPurge(stamp_ms));
+        let cancel = wire::ControlOperation { operation, control: wire::Control::Cancel.into() };
+        return again.into_iter().chain([Change::ControlOperation(cancel)]).collect();
+    }
     if running.state() != OperationState::Running {
         return Vec::new();
     }

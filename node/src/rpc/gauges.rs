@@ -77,7 +77,8 @@ fn cluster(node: &Node) {
     let backup = catalog.last_backup.as_ref().filter(|_| leads);
     let age = |time_ms| seconds_since(time_ms, clock::now_ms()).unwrap_or(f64::INFINITY);
     gauge!("borough_cluster_backup_age_seconds").set(backup.map_or(0.0, |backup| age(backup.time_ms)));
-    let erased_ms = if leads { catalog.erased_through_ms } else { 0 };
+    let erased_ms =
+        crate::placement::purge::erased_through_ms(&catalog, clock::now_ms()).filter(|_| leads).unwrap_or(0);
     gauge!("borough_erased_through_timestamp_seconds").set(erased_ms as f64 / 1e3);
     gauge!("borough_cluster_standby").set(u8::from(details.standby.is_some()));
     let lag =
@@ -89,14 +90,16 @@ fn cluster(node: &Node) {
 }
 
 /// The age of the oldest unfinished operation of each kind.
-fn operation_ages_ms(operations: &[OperationStatus], now_ms: u64) -> [(&'static str, u64); 9] {
-    ["rebalance", "drain", "repair", "split", "merge", "index", "replicas", "engine", "purge"].map(|kind| {
-        // These go through all the data, which may take days without being stuck. They count only while they wait.
-        let may_take_days = matches!(kind, "index" | "replicas" | "engine" | "purge");
-        let open = operations.iter().filter(|item| item.kind == kind && item.ended_ms.is_none());
-        let counted = open.filter(|item| !may_take_days || item.waits.is_some());
-        (kind, counted.map(|item| now_ms.saturating_sub(item.started_ms)).max().unwrap_or(0))
-    })
+fn operation_ages_ms(operations: &[OperationStatus], now_ms: u64) -> [(&'static str, u64); 10] {
+    ["rebalance", "drain", "repair", "split", "merge", "index", "replicas", "engine", "purge", "time"].map(
+        |kind| {
+            // These go through all the data, which may take days without being stuck. They count only while they wait.
+            let may_take_days = matches!(kind, "index" | "replicas" | "engine" | "purge");
+            let open = operations.iter().filter(|item| item.kind == kind && item.ended_ms.is_none());
+            let counted = open.filter(|item| !may_take_days || item.waits.is_some());
+            (kind, counted.map(|item| now_ms.saturating_sub(item.started_ms)).max().unwrap_or(0))
+        },
+    )
 }
 
 fn replicas(node: &Node) {
@@ -186,7 +189,7 @@ mod tests {
             let operations = [OperationStatus { kind, waits, started_ms: 1, ended_ms, ..Default::default() }];
             operation_ages_ms(&operations, 8).iter().map(|(_, age_ms)| age_ms).sum::<u64>()
         };
-        let kinds = (1..1000).filter_map(|number: i32| OperationKind::try_from(number).ok());
+        let kinds = (1..2000).filter_map(|number: i32| OperationKind::try_from(number).ok());
         for kind in kinds.map(|kind| format!("{kind:?}").to_lowercase()) {
             assert_eq!(age_ms(&kind, Some("it is paused"), None), 7, "{kind}");
             assert_eq!(age_ms(&kind, Some("it has failed"), Some(2)), 0, "{kind}");

@@ -35,6 +35,13 @@ pub(crate) struct Member {
     expired_until_ms: u64,
 }
 
+impl Member {
+    fn may_leave_out(&self, deadline: u64) -> bool {
+        self.expired_until_ms == u64::MAX
+            || deadline <= self.shard.machine.expired_until_ms(self.expired_until_ms)
+    }
+}
+
 impl Shard {
     /// Reads or counts rows after the caller's barrier; also returns the log index included.
     ///
@@ -113,7 +120,7 @@ impl Shard {
                 Ok(merged) => {
                     let mut parts = merged.parts.iter();
                     members.retain(|member| {
-                        parts.next().is_some_and(|part| part.newest_deadline <= member.expired_until_ms)
+                        parts.next().is_some_and(|part| member.may_leave_out(part.newest_deadline))
                     });
                     if members.len() == asked {
                         break merged;

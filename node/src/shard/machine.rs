@@ -33,6 +33,8 @@ pub struct ShardMachine {
     replica: ReplicaId,
     pub(super) cache: Arc<Cache>,
     header: Mutex<Header>,
+    /// The shard's time after the last batch. Unlike the header, it is set before that batch's effects are visible.
+    next_time_ms: AtomicU64,
     /// As the last batch has left it. Of the space that was loaded last.
     memory: Mutex<Memory>,
     pub indexes: ArcSwap<Indexes>,
@@ -75,6 +77,7 @@ impl ShardMachine {
             replica,
             cache,
             header: Mutex::default(),
+            next_time_ms: AtomicU64::new(u64::MAX),
             memory: Mutex::default(),
             indexes: ArcSwap::default(),
             rows: RwLock::default(),
@@ -101,6 +104,12 @@ impl ShardMachine {
     /// Counters and time of the shard as applied here.
     pub fn header(&self) -> Header {
         *self.header.lock()
+    }
+
+    /// The newest deadline that a read may have left out as expired, if the shard had `time_ms` when it began. A repair
+    /// may have set the time back since, and later writes have deadlines below `time_ms`.
+    pub(super) fn expired_until_ms(&self, time_ms: u64) -> u64 {
+        time_ms.min(self.next_time_ms.load(Ordering::Acquire))
     }
 
     /// What the limits per shard are multiplied by; see [`super::limits`].
@@ -144,7 +153,7 @@ impl ShardMachine {
         let holders = self.locks.holders(holders);
         self.locks.resolved(&holders, true).await;
         let (result, newest_deadline) = read.await?;
-        if clock == Clock::Leader && newest_deadline > time_ms {
+        if clock == Clock::Leader && newest_deadline > self.expired_until_ms(time_ms) {
             return Ok(None);
         }
         if newest_deadline > 0 && !defect::has(Defect::TrustClocks) {
@@ -190,6 +199,7 @@ impl Machine for ShardMachine {
         *self.sizes.lock() = Sizes::load(space, &header)?.all().collect();
         self.locks.reset(table);
         self.indexes.store(Arc::new(indexes));
+        self.next_time_ms.store(header.time_ms, Ordering::Release);
         *self.header.lock() = header;
         Ok(())
     }
@@ -227,6 +237,8 @@ impl Machine for ShardMachine {
         let no_readers = self.rows.write();
         let new_indexes = indexes.filter(|indexes| !Arc::ptr_eq(&self.indexes.load(), indexes)).cloned();
         self.row_cache.before_batch(&self.cache, space, &applied.batch);
+        self.next_time_ms.store(applied.header.time_ms, Ordering::Release);
+        self.keys_evicted_ms.fetch_min(applied.header.time_ms, Ordering::Relaxed);
         space.apply(applied.batch)?;
         self.emptied.after_batch(&applied.touched);
         if let Some(rules) = applied.memory.rules().filter(|_| applied.header.has_changes)

@@ -135,6 +135,7 @@ impl Shard {
         // may be ahead of its: what tells those writes from new ones must outlive every one of them.
         let settled = self.group.led_for().is_some_and(|led| led > DEADLINE_MAX);
         let (now, shard, deleted) = (now_ms(), self.clone(), Arc::clone(deleted));
+        let known_repair = Some(self.machine.header().repair);
         let age_min = keys_age_min.map(clock::extend_retention);
         let limits = SweepLimits {
             expire_max: limits.expire_max.max(behind),
@@ -175,7 +176,8 @@ impl Shard {
         // From format 4 a sweep closes what it empties, also as the shard's first entry in that format.
         let format = Some(format::of(map)).filter(|&format| format >= format::V4).unwrap_or(0);
         let expire_max = u64::from(sweep.expire_max);
-        let command = wire::Command { stamp_ms: now, format, sweep: Some(sweep), ..Default::default() };
+        let command =
+            wire::Command { stamp_ms: now, format, sweep: Some(sweep), known_repair, ..Default::default() };
         let (before, expired_before) = (self.machine.header(), self.machine.expired.load(Ordering::Relaxed));
         let proposed = tokio::time::timeout(PROPOSE_MAX, self.group.propose(proposal(&command))).await;
         let removed = self.machine.expired.load(Ordering::Relaxed) - expired_before;

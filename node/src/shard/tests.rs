@@ -104,6 +104,18 @@ async fn a_listing_has_a_document_whose_renewal_was_on_its_way_at_its_deadline()
     alone.end().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_read_that_began_before_a_time_repair_does_not_undo_it() {
+    let alone = Alone::start(Duration::from_millis(1)).await;
+    alone.write(1_000, vec![ttl(put("live", "{}"), 50)]).await;
+    let keys = [wire::DocumentKey { collection: 1, id: "live".to_owned(), sort: None }];
+    let wrong_ms = crate::clock::now_ms() + 3_600_000;
+    let read = alone.shard.read(&keys, wrong_ms, Clock::Leader).await;
+    assert!(matches!(read, Err(ShardReadError::Time(_))));
+    assert!(alone.shard.machine.header().time_ms < wrong_ms);
+    alone.end().await;
+}
+
 /// The node's map has not heard of the deletion.
 #[tokio::test(start_paused = true)]
 async fn a_closed_collection_is_neither_read_nor_written() {

@@ -84,6 +84,8 @@ struct Coordinator<'h, H> {
     index: u64,
     /// The session has moved past this command.
     stale: bool,
+    /// The shard's last time repair when the attempts were planned.
+    repair: u64,
 }
 
 /// Tells participants that inquire to keep waiting, until it is dropped.
@@ -120,6 +122,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
             in_order: false,
             index,
             stale: false,
+            repair: host.machine().header().repair,
         }
     }
 
@@ -212,6 +215,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
         if header.is_closed() {
             return Err(sealed());
         }
+        self.repair = header.repair;
         // The documents and claims of earlier units.
         let mut used = BTreeMap::new();
         for transaction in &mut self.transactions {
@@ -268,6 +272,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
             session: self.session,
             units: proposals.into_iter().map(|unit| unit.unwrap_or_else(skipped)).collect(),
             forget: take_finished(self.host),
+            known_repair: Some(self.repair),
             ..Default::default()
         };
         let (reply, index) = self.host.propose(&mut command, self.deadline).await?;

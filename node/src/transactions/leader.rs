@@ -75,6 +75,9 @@ impl Leader {
             None if indexes.closed().may_lack_rules(command) => {
                 Fault::new(FaultCode::NotFresh, "this node has not received the latest rules yet")
             }
+            None if self.shard.machine.header().outdates(command) => {
+                Fault::new(FaultCode::NotFresh, "the shard's time was repaired meanwhile")
+            }
             None => sealed(),
         }
     }
@@ -313,7 +316,9 @@ fn rules_of(map: &ClusterMap, command: &wire::Command) -> BTreeMap<u32, wire::Ru
 fn resolve_expiry(shard: &Shard, command: &mut wire::Command) {
     for op in command.units.iter_mut().flat_map(|unit| &mut unit.ops) {
         if let Some(expires_ms) = op.expires_ms.take() {
-            let applied_at = command.stamp_ms.max(shard.machine.header().time_ms);
+            let header = shard.machine.header();
+            command.known_repair.get_or_insert(header.repair);
+            let applied_at = command.stamp_ms.max(header.time_ms);
             op.ttl_ms = Some(expires_ms.saturating_sub(applied_at));
         }
     }

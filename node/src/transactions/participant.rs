@@ -177,6 +177,10 @@ fn answer_from_memory(host: &impl Host, unit: &wire::Unit) -> Result<Option<wire
         }
         // A close is proposed even if it changes nothing, which proves that the node with this map leads.
         Some((_, Kind::Resolve(_) | Kind::CloseDeleted(_))) => Ok(None),
+        Some((_, Kind::RepairTime(_))) if host.map().wire().format < borough_proto::format::V5 => {
+            Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"))
+        }
+        Some((_, Kind::RepairTime(_))) => Ok(None),
         Some((_, Kind::Erase(erase))) if erase.elsewhere => Ok(None),
         Some((_, Kind::CloseIndex(id))) => {
             // A definition that is missing may not be applied here yet.

@@ -1,7 +1,7 @@
 //! Applies log entries to an overlay. An entry's session is checked first, and then each unit is applied atomically.
 //!
-//! An entry's effects form one batch (I4). Time comes from the entry's stamp and never goes backwards (I5). A
-//! duplicate gets its first outcome, or is reported as stale (I9).
+//! An entry's effects form one batch (I4). Time comes from the entry's stamp and only a repair sets it back (I5).
+//! A duplicate gets its first outcome, or is reported as stale (I9).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -200,6 +200,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     fn apply_command(&mut self, command: &wire::Command) -> Result<wire::CommandReply, StoreError> {
+        if self.header.outdates(command) {
+            return Ok(wire::CommandReply { sealed: true, ..Default::default() });
+        }
         self.header.time_ms = self.header.time_ms.max(command.stamp_ms);
         command.forget.iter().for_each(|&txn| self.forget_decision(txn));
         if self.indexes.closed().used_by(command).is_some() || self.indexes.closed().may_lack_rules(command) {

@@ -9,6 +9,7 @@ mod retention;
 mod rules;
 #[cfg(test)]
 mod tests;
+mod time_repair;
 
 use std::ops::Bound;
 

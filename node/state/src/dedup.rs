@@ -189,6 +189,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.store_key(key, &record)
     }
 
+    /// Gives the record that the entry `age` points to the shard's time. Returns its size.
+    pub(super) fn restamp_key(&mut self, age: Bytes, key: Bytes) -> Result<usize, StoreError> {
+        let record = KeyRecord { stamp_ms: self.header.time_ms, ..self.remove_key(age, key.clone())? };
+        self.store_key(key, &record).map(|()| record.encoded_len())
+    }
+
     fn store_key(&mut self, key: Bytes, record: &KeyRecord) -> Result<(), StoreError> {
         let (age, value) = (record.age(), Bytes::from(record.encode_to_vec()));
         self.count_key(record, record_bytes(&age, &key, &value), true)?;

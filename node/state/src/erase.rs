@@ -17,17 +17,13 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::index::Indexes;
-use super::{Apply, View, changes, damaged, keys, read, sessions};
+use super::visit::STEP_BYTES;
+use super::{Apply, View, changes, damaged, keys, sessions};
 use crate::store::{KeyRange, StoreError};
 
 // All replicas must agree on these.
 /// An erasure lapses this long after its last step.
 const LAPSE_MS: u64 = 30_000;
-/// A step reads this much, and each stored value counts as at least `VALUE_BYTES_MIN`.
-const STEP_BYTES: usize = 2 << 20;
-const VALUE_BYTES_MIN: usize = 512;
-/// A step also ends once it has written this many change records for backups.
-const STEP_RECORDS: usize = 16_384;
 /// The erasures that a new one looks at, to remove those that have lapsed.
 const TIDIED_MAX: usize = 256;
 
@@ -163,7 +159,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
             collections: progress.collections.clone(),
             indexes: Arc::clone(&self.indexes),
         };
-        let is_done = !self.is_locked_in_deleted(&erase.id) && self.erase_stages(&subject, &mut progress)?;
+        // A time repair moves idempotency records in the order that they are scanned in.
+        let is_done = !self.header.repairing
+            && !self.is_locked_in_deleted(&erase.id)
+            && self.erase_stages(&subject, &mut progress)?;
         if is_done && erase.finish {
             self.overlay.remove(key);
             erase.key.iter().try_for_each(|key| self.store_done(key))?;
@@ -196,7 +195,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 std::mem::take(&mut self.sessions).write_back(&mut self.overlay);
             }
             for range in self.ranges_to_erase(subject, progress) {
-                if !self.erase_range(subject, range, &mut progress.cursor, &mut budget)? {
+                let visit = |apply: &mut Self, key, value| apply.erase_value(subject, key, value);
+                if !self.visit_range(range, &mut progress.cursor, &mut budget, &visit)? {
                     return Ok(false);
                 }
             }
@@ -241,42 +241,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
     }
 
-    /// Continues after `cursor`. Returns whether it has reached the end.
-    fn erase_range(
-        &mut self,
-        subject: &Subject,
-        range: KeyRange,
-        cursor: &mut Bytes,
-        budget: &mut usize,
-    ) -> Result<bool, StoreError> {
-        let range = match range {
-            (Bound::Included(first), to) if first <= *cursor => (Bound::Excluded(cursor.clone()), to),
-            range => range,
-        };
-        if read::is_empty(&range) {
-            return Ok(true);
-        }
-        let (mut found, mut bytes, mut is_all) = (Vec::new(), 0, true);
-        for stored in self.overlay.scan(range) {
-            let (key, value) = stored?;
-            if bytes >= *budget {
-                is_all = false;
-                break;
-            }
-            bytes += value.len().max(VALUE_BYTES_MIN);
-            found.push((key, value));
-        }
-        for (key, value) in found {
-            if *budget == 0 || self.position >= STEP_RECORDS {
-                return Ok(false);
-            }
-            *cursor = Bytes::copy_from_slice(&key);
-            let read_bytes = value.len().max(VALUE_BYTES_MIN) + self.erase_value(subject, key, value)?;
-            *budget = budget.saturating_sub(read_bytes);
-        }
-        Ok(is_all)
-    }
-
     /// Returns the bytes that it has read besides `value`.
     fn erase_value(&mut self, subject: &Subject, key: Bytes, value: Bytes) -> Result<usize, StoreError> {
         match key.first().copied() {
@@ -304,6 +268,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.header.erasing_until_ms = progress.until_ms;
         }
         self.overlay.put(key, progress.encode_to_vec().into());
+    }
+
+    /// Lets all erasures lapse.
+    pub(super) fn end_erasures(&mut self) -> Result<(), StoreError> {
+        self.header.erasing_until_ms = 0;
+        for key in self.overlay.first(keys::prefixed(&[keys::ERASURE]), usize::MAX, |key, _| Ok(key))? {
+            self.overlay.remove(key);
+        }
+        Ok(())
     }
 
     fn remove_lapsed(&mut self) -> Result<(), StoreError> {

@@ -20,6 +20,8 @@ use crate::store::StoreError;
 
 /// The most sessions that one sweep drops. All replicas must agree on it (I5).
 const SESSIONS_MAX: usize = 256;
+/// Likewise, the most documents that a step of a time repair removes.
+const REPAIR_DOCUMENTS_MAX: u32 = 1000;
 /// The leader limits a sweep to about this many bytes of documents, because writes wait while each replica reads them.
 pub(super) const SWEPT_BYTES_MAX: usize = 8 << 20;
 
@@ -221,6 +223,18 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         self.sweep_keys(sweep)?;
         self.sweep_sessions(sweep.sessions_before_ms)
+    }
+
+    /// Removes as many expired documents as a sweep does. Returns whether none is left.
+    pub(super) fn sweep_expired(&mut self) -> Result<bool, StoreError> {
+        let range = keys::numbered_until(keys::EXPIRY, self.header.time_ms);
+        let sizes = self.overlay.scan(range.clone()).map(|entry| {
+            let key = keys::parse_expiry(&entry?.0).map(|(_, key)| key).unwrap_or_default();
+            Ok(self.overlay.get(&key)?.map_or(0, |record| record.len()))
+        });
+        let count = sweep_size(sizes, REPAIR_DOCUMENTS_MAX)?;
+        self.sweep_documents(count.unwrap_or(0))?;
+        Ok(self.overlay.first(range, 1, |_, _| Ok(()))?.is_empty())
     }
 
     fn sweep_documents(&mut self, expire_max: u32) -> Result<(), StoreError> {

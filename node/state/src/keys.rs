@@ -40,6 +40,7 @@ pub(super) const COPY_CURSOR: u8 = b'y';
 pub(super) const ERASURE: u8 = b'E';
 pub(super) const CLOSED: [u8; 1] = *b"X";
 pub(super) const RULES: [u8; 1] = *b"f";
+pub(super) const TIME_REPAIR: [u8; 1] = *b"R";
 pub(super) const MEASURED_THROUGH: [u8; 1] = *b"T";
 pub(super) const HEADER: [u8; 1] = *b"m";
 

@@ -35,6 +35,7 @@
 //! | `y` | source shard | how far it has been copied |
 //! | `q` | kind, subscription, event, hash | a subscription, an unacknowledged event, a copy of its record, its time, or a deferred expiry |
 //! | `E` | hash of id, collection | how far an erasure has come |
+//! | `R` | | how far a time repair has come |
 //! | `m` | | [`Header`] |
 //! | `r` | reserved to the raft layer | |
 
@@ -71,10 +72,12 @@ pub mod subscriptions;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod tests;
+mod time_repair;
 pub mod txn;
 mod update;
 mod user_data;
 mod validate;
+mod visit;
 
 use borough_storage::{fault, store};
 use bytes::Bytes;
@@ -131,7 +134,7 @@ impl<S: Space + ?Sized> View for S {
 /// A shard's metadata. The counters are exact.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Header {
-    /// The shard's time: the largest stamp applied, milliseconds since the Unix epoch.
+    /// The shard's time: the largest stamp applied since the last time repair, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "1")]
     pub time_ms: u64,
     /// Added to log indexes in positions, which keeps them above restored versions. It never falls.
@@ -206,6 +209,11 @@ pub struct Header {
     /// Every idempotency record with a later stamp and a document is in the index of bodies.
     #[prost(uint64, tag = "812")]
     pub keys_unlisted_ms: u64,
+    /// The operation of the last time repair that has begun here, and whether it is unfinished. Format 5.
+    #[prost(uint64, tag = "1040")]
+    pub repair: u64,
+    #[prost(bool, tag = "1041")]
+    pub repairing: bool,
 }
 
 /// The last slot of a log entry. Leaders keep the changes of one entry far below it.
@@ -222,7 +230,19 @@ impl Header {
         self.position(index, SLOT_MAX)
     }
 
-    /// The fields that no entry may lower, with their names.
+    /// Whether a time repair has begun since `command` was planned by the shard's time.
+    #[doc(hidden)]
+    pub fn outdates(&self, command: &borough_proto::wire::Command) -> bool {
+        command.known_repair.is_some_and(|known| known < self.repair)
+    }
+
+    /// The operation of the last time repair, once it is finished.
+    #[doc(hidden)]
+    pub fn repaired(&self) -> u64 {
+        if self.repairing { 0 } else { self.repair }
+    }
+
+    /// The fields that no entry may lower, with their names. A time repair lowers the times among them.
     fn monotonic(&self) -> [(&'static str, u64); 6] {
         [
             ("time_ms", self.time_ms),

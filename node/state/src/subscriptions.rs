@@ -19,6 +19,7 @@ mod redrive;
 mod select;
 #[cfg(test)]
 mod tests;
+pub(crate) mod time_repair;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -233,6 +234,9 @@ pub struct Entry {
     /// The time of the next attempt, if the worker chose one.
     #[prost(uint64, optional, tag = "362")]
     retry_ms: Option<u64>,
+    /// The last time repair that had begun when `until_ms` was set. Format 5.
+    #[prost(uint64, tag = "1040")]
+    repair: u64,
 }
 
 impl Entry {

@@ -117,6 +117,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 Ok(in_state(State::Committed))
             }
             Some(Kind::Erase(erase)) => self.erase(erase).map(in_state),
+            Some(Kind::RepairTime(repair)) => self.repair_time(repair).map(in_state),
             // A placeholder for a unit that this entry does not attempt.
             None => Ok(blocked(unit)),
         }

@@ -115,7 +115,7 @@ fn stuck(operation: &OperationStatus, now_ms: u64) -> Option<Condition> {
         _ => "remove the cause".to_owned(),
     };
     let remedy = match kind.as_str() {
-        "repair" => first,
+        "repair" | "time" => first,
         _ => format!("{first}, or run `borough cluster cancel {id}`"),
     };
     let message = format!("{kind} {id} has not finished after {hours} h: {reason}");

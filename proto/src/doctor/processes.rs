@@ -6,7 +6,7 @@ use super::Level::{Error, Warning};
 use super::Report;
 use crate::diagnostics::{Diagnostics, NodeDiagnostics};
 use crate::format;
-use crate::http_api::{NodeStatus, TokenList, parse_time};
+use crate::http_api::{NodeStatus, TIME_AHEAD_MS_MAX, TokenList, parse_time};
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -106,6 +106,22 @@ pub(super) fn clocks(report: &mut Report, nodes: &[NodeDiagnostics]) {
         let seconds = (latest - earliest) as f64 / 1e3;
         let problem = format!("the clock of {ahead} is {seconds:.1} s ahead of {behind}");
         report.add(Warning, problem, "synchronize the clocks, for example with `timedatectl set-ntp true`");
+    }
+}
+
+/// Clocks that are all ahead have nobody to outvote them, so the nodes cannot notice it.
+pub(super) fn clocks_ahead(report: &mut Report, found: &Diagnostics, now_ms: u64) {
+    let router_ms = found.router_clock_ms.unwrap_or(now_ms);
+    let clock =
+        |node: &NodeDiagnostics| router_ms.saturating_add_signed(node.clock_offset_ms - node.clock_error_ms);
+    let ahead_ms = found.nodes.iter().map(clock).min().unwrap_or(0).saturating_sub(now_ms);
+    if ahead_ms > TIME_AHEAD_MS_MAX {
+        let ahead = crate::conditions::text::duration(ahead_ms / 1000);
+        let problem = format!(
+            "the clock of every node is {ahead} ahead of this machine's, so documents may expire early"
+        );
+        let fix = "correct the wrong clocks; if they were the nodes', then run `borough cluster repair-time --wait`";
+        report.add(Error, problem, fix);
     }
 }
 

@@ -24,7 +24,7 @@ fn healthy() -> Value {
     json!({
         "status": status,
         "required": true,
-        "found": {"routerVersion": "", "dataFormat": 5, "routerTls": tls, "nodes": [node], "unreachable": []},
+        "found": {"routerVersion": "", "routerClockMs": DAY_MS, "dataFormat": 5, "routerTls": tls, "nodes": [node], "unreachable": []},
         "expires": "2030-01-01T00:00:00Z",
     })
 }
@@ -167,6 +167,7 @@ fn each_fault_gives_exactly_its_finding() {
         ("/found/nodes/0/idempotency/explicitLimit", json!(true), "retries", Warning),
         ("/found/nodes/0/idempotency/refusing", json!(true), "retries", Error),
         ("/found/nodes/0/clockOffsetMs", json!(-1400), "clocks", Warning),
+        ("/found/routerClockMs", json!(2 * DAY_MS), "clocks", Error),
         ("/found/nodes/0/tls/exposed", json!(true), "exposure", Warning),
         ("/found/nodes/0/tls/certificates/0/expiresMs", json!(10 * DAY_MS), "certificates", Warning),
         ("/found/routerTls/certificates/0/expiresMs", json!(2 * DAY_MS), "certificates", Error),

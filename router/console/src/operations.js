@@ -60,7 +60,7 @@ function operationRow(operation) {
     [time(startedMs), muted(` · ${duration((endedMs ?? Date.now()) - startedMs)}`)],
     isOpen(operation) && may("admin") && div("row",
       button(toggle, () => post(`${path}:${toggle.toLowerCase()}`)),
-      confirmed("Cancel", `operation ${id}`, effect, `${path}:cancel`)),
+      kind !== "time" && confirmed("Cancel", `operation ${id}`, effect, `${path}:cancel`)),
   ];
 }
 

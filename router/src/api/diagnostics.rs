@@ -97,6 +97,7 @@ pub(super) async fn collect(call: &Call<'_>) -> Result<Diagnostics, Refusal> {
     report.router_version = env!("CARGO_PKG_VERSION").to_owned();
     report.data_format = Some(format::of(&*call.map().await?));
     report.router_tls = recorder::exposure();
+    report.router_clock_ms = Some(borough_proto::token::now_ms());
     (report.nodes, report.unreachable) = (nodes.into_values().collect(), unreachable);
     Ok(report)
 }

@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::format;
-use borough_proto::http_api::{FormatUpgrade, SetEngine, SetReplicas};
+use borough_proto::http_api::{FormatUpgrade, RepairTime, SetEngine, SetReplicas};
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, REPLICAS_MAX};
 use borough_proto::problem::ProblemKind;
 use borough_proto::wire::{self, Control, operate_request::Call as Request};
@@ -129,6 +129,26 @@ pub async fn purge(call: &Call<'_>) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
     raise_format(call, format::V4).await?;
     started(ask(call, Request::Purge(true)).await?)
+}
+
+/// `POST /admin/v1/cluster:repairTime`: the plan, or the operation that was started or is under way.
+///
+/// # Errors
+/// 400; 409 when the clocks disagree, there is nothing to repair or the data format cannot rise to 5; 503, 504.
+pub async fn repair_time(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
+    let validate_only = Query::parse(call.head.uri.query(), &[Param::ValidateOnly])?.validate_only;
+    let RepairTime { ttl_max_ms, .. } =
+        parse(&call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?)?;
+    check_nodes(call, format::V5).await?;
+    let request =
+        wire::TimeRepairRequest { validate_only, ttl_max_ms, router_ms: borough_proto::token::now_ms() };
+    let reply = ask(call, Request::RepairTime(request)).await?;
+    if validate_only {
+        return Ok(json(StatusCode::OK, reply.json));
+    }
+    reached(call, reply.epoch).await?;
+    started(reply)
 }
 
 /// `POST /admin/v1/cluster:upgrade`.

@@ -134,6 +134,8 @@ pub enum Target<'a> {
     Cluster,
     /// `/admin/v1/cluster:purge`
     Purge,
+    /// `/admin/v1/cluster:repairTime`
+    RepairTime,
     /// `/admin/v1/cluster:setEngine`
     SetEngine,
     /// `/admin/v1/cluster:setReplicas`
@@ -242,6 +244,7 @@ impl<'a> Target<'a> {
             "/metrics" => return Ok(Self::Metrics),
             "/admin/v1/cluster" => return Ok(Self::Cluster),
             "/admin/v1/cluster:purge" => return Ok(Self::Purge),
+            "/admin/v1/cluster:repairTime" => return Ok(Self::RepairTime),
             "/admin/v1/cluster:setEngine" => return Ok(Self::SetEngine),
             "/admin/v1/cluster:setReplicas" => return Ok(Self::SetReplicas),
             "/admin/v1/cluster:upgrade" => return Ok(Self::Upgrade),

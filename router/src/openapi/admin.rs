@@ -6,7 +6,8 @@ use borough_proto::diagnostics::{Diagnostics, HotKeys, QueryShapes};
 use borough_proto::doctor::Report;
 use borough_proto::http_api::{
     ClusterEventList, ClusterStatus, Collection, CollectionList, CollectionOptions, CollectionPatch,
-    FormatUpgrade, OperationList, OperationStatus, RebalancePlan, SetEngine, SetReplicas,
+    FormatUpgrade, OperationList, OperationStatus, RebalancePlan, RepairTime, SetEngine, SetReplicas,
+    TimeRepairPlan,
 };
 use borough_proto::replicas::Marker;
 
@@ -21,6 +22,7 @@ use super::problems::{BodyProblems, CallProblems, Problem};
     set_engine,
     mark_replicas,
     purge,
+    repair_time,
     hot_keys,
     query_shapes,
     diagnostics,
@@ -101,6 +103,18 @@ fn mark_replicas() {}
     responses((status = 202, description = "Started; `Location` is the operation.", body = OperationStatus),
         (status = 409, response = Problem), CallProblems))]
 fn purge() {}
+
+/// Set back the stored times that a wrong clock has put in the future
+///
+/// Requests continue meanwhile, and no expired document returns. With `validateOnly=true` it only returns what it finds.
+/// Sending it again returns the same operation while that runs. It raises the data format to 5. 409 means that the clocks
+/// disagree, that there is nothing to repair, that shards are being split or merged, or that a node is too old or down.
+#[utoipa::path(post, path = "/admin/v1/cluster:repairTime", operation_id = "repairTime", tag = "admin", params(ValidateOnly, Timeout),
+    request_body(content = RepairTime, example = json!({"ttlMaxMs": 3_600_000})),
+    responses((status = 200, description = "The plan, with `validateOnly`.", body = TimeRepairPlan),
+        (status = 202, description = "Started; `Location` is the operation.", body = OperationStatus),
+        (status = 409, response = Problem), BodyProblems, CallProblems))]
+fn repair_time() {}
 
 /// List the most used keys
 #[utoipa::path(get, path = "/admin/v1/hot-keys", operation_id = "hotKeys", tag = "admin", params(Timeout),

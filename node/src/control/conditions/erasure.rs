@@ -4,6 +4,7 @@ use borough_proto::conditions::{Condition, Kind, text};
 use borough_proto::format;
 
 use super::Facts;
+use crate::placement::purge::erased_through_ms;
 
 const FINISH: &str = "remove what the purge in `borough cluster status` waits for, or run `borough cluster purge`; \
                       if purges take longer than purge-period, raise it";
@@ -17,11 +18,9 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
         let message = "purge-period has no effect below data format 4, so deleted data stays in files";
         return vec![Kind::ERASURE_OVERDUE.warning("cluster", message, "run `borough cluster upgrade`")];
     }
-    let first = facts.catalog.operations.iter().find(|operation| operation.purge.is_some());
-    let since_ms = match facts.catalog.erased_through_ms {
-        0 => first.map_or(facts.now_ms, |operation| operation.started_ms),
-        through_ms => through_ms,
-    };
+    let purges = facts.catalog.operations.iter().filter(|operation| operation.purge.is_some());
+    let first_ms = purges.map(|operation| operation.started_ms).min();
+    let since_ms = erased_through_ms(facts.catalog, facts.now_ms).or(first_ms).unwrap_or(facts.now_ms);
     let age_ms = facts.now_ms.saturating_sub(since_ms);
     let age = text::duration(age_ms / 1000);
     let message =

@@ -15,7 +15,7 @@ use crate::clock::now_ms;
 use crate::config::Config;
 use crate::node::Node;
 use crate::placement::observe::Observed;
-use crate::placement::{conversion, status};
+use crate::placement::{conversion, purge, status};
 
 mod backups;
 
@@ -34,6 +34,8 @@ mod nodes;
 mod quotas;
 
 mod standby;
+
+mod time;
 
 mod zones;
 
@@ -58,6 +60,8 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     nodes::starting,
 
     quotas::conditions,
+
+    time::conditions,
 
     zones::conditions,
 
@@ -104,7 +108,7 @@ fn document(catalog: &wire::Catalog, observed: &Observed, config: &Config, now_m
     let mut details = ClusterDetails::default();
     details.base = status::document(catalog, observed);
     details.backup = catalog.last_backup.as_ref().map(Into::into);
-    details.erased_through = Some(catalog.erased_through_ms).filter(|&time_ms| time_ms > 0).map(format_time);
+    details.erased_through = purge::erased_through_ms(catalog, now_ms).map(format_time);
     let starting = details.base.nodes.iter().filter(|node| node.state == "starting");
     details.starting = starting.filter_map(|node| observed.starting(NodeId(node.id)).cloned()).collect();
     let mut raised = Vec::new();

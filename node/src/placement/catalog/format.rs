@@ -39,6 +39,7 @@ fn needed_by(command: &wire::CatalogCommand) -> u32 {
         {
             format::V3
         }
+        Some(Change::StartTimeRepair(_)) => format::V5,
         Some(Change::SetReplicas(_)) => format::V3,
         Some(Change::SetEngine(_) | Change::StartPurge(_)) => format::V4,
         Some(Change::SetChanges(set)) if set.images.is_some() => format::V2,

@@ -254,6 +254,9 @@ pub(super) fn control(catalog: &mut wire::Catalog, control: &wire::ControlOperat
         (Cancel, _) if operation.kind() == OperationKind::Repair => refuse(format!(
             "operation {id} rebuilds missing replicas and would restart immediately; pause it instead"
         )),
+        (Cancel, _) if operation.kind() == OperationKind::Time => {
+            refuse(format!("operation {id} would leave shards half repaired; pause it instead"))
+        }
         (Cancel, _) => {
             cancel(operation);
             if operation.kind() == OperationKind::Drain {

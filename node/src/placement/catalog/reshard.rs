@@ -74,6 +74,9 @@ pub(crate) fn unconfirmed_deletion(map: &wire::ClusterMap) -> Option<String> {
 }
 
 fn start(catalog: &mut wire::Catalog, start: &Start, started_ms: u64) -> Result<wire::CatalogReply, String> {
+    if let Some(repair) = super::time_repairs::current(catalog) {
+        return Err(format!("operation {} is repairing the shards' time; wait for it", repair.id));
+    }
     let map = catalog.map.as_mut().ok_or("the cluster is not initialised")?;
     obstacle(map).map_or(Ok(()), Err)?;
     let find = |&id: &u32| {

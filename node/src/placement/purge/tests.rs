@@ -182,3 +182,26 @@ async fn the_period_counts_from_the_last_request_and_never_raises_the_format() {
     cluster.control(1, Cancel);
     assert_eq!([5999, 6000].map(|now_ms| is_due(&cluster, now_ms)), [false, true]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_future_time_is_never_believed_and_its_purge_is_repeated() {
+    let (mut cluster, now_ms, wrong_ms) = (Cluster::new(), 1000, 900_000);
+    let take_steps = |cluster: &mut Cluster| {
+        let steps = next(&cluster.catalog, cluster.map(), &cluster.observed, Duration::ZERO, now_ms);
+        steps.into_iter().map(|step| cluster.apply(step)).count()
+    };
+    cluster.apply(Change::StartPurge(wrong_ms));
+    cluster.apply(Change::PurgeSettled(1));
+    cluster.finish(&[1, 2, 3], wrong_ms);
+    assert_eq!([wrong_ms, now_ms].map(|at| erased_through_ms(&cluster.catalog, at)), [Some(wrong_ms), None]);
+    assert_eq!((take_steps(&mut cluster), cluster.purging().through_ms), (1, now_ms));
+    cluster.control(2, Cancel);
+    assert_eq!(take_steps(&mut cluster), 0, "the operator has the last word");
+    // The clock is ahead again, or has caught up.
+    cluster.apply(Change::StartPurge(2 * wrong_ms));
+    assert_eq!(erased_through_ms(&cluster.catalog, 2 * wrong_ms), None);
+    assert_eq!((take_steps(&mut cluster), cluster.purging().operation), (2, 4));
+    cluster.settle();
+    cluster.finish(&[1, 2, 3], now_ms + 10);
+    assert_eq!(erased_through_ms(&cluster.catalog, now_ms + 10), Some(now_ms));
+}

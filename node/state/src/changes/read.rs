@@ -98,7 +98,9 @@ pub fn oldest(header: &Header, rules: &Rules, filter: &ChangeFilter) -> Result<(
     };
     let starts = rules.trimmed.iter().chain([&rule]).map(|rule| (rule.since, rule.since_ms));
     let trimmed = rules.reserve_start(filter).unwrap_or((header.changes_trimmed, header.changes_trimmed_ms));
-    Ok(starts.fold(trimmed, Ord::max))
+    let (position, time_ms) = starts.fold(trimmed, Ord::max);
+    // A time repair leaves these times as they are.
+    Ok((position, if header.repair == 0 { time_ms } else { time_ms.min(header.time_ms) }))
 }
 
 /// All records in (`after`, `through`].

@@ -64,7 +64,9 @@ fn hold_key(name: &str) -> Bytes {
     [&[keys::HOLD], name.as_bytes()].concat().into()
 }
 
-fn holds_in<V: View + ?Sized>(overlay: &Overlay<'_, V>) -> Result<Vec<(String, Hold)>, StoreError> {
+pub(super) fn holds_in<V: View + ?Sized>(
+    overlay: &Overlay<'_, V>,
+) -> Result<Vec<(String, Hold)>, StoreError> {
     overlay.first(keys::prefixed(&[keys::HOLD]), usize::MAX, |key, value| {
         Ok((String::from_utf8_lossy(&key.slice(1..)).into_owned(), decode(value)?))
     })

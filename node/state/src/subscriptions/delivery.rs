@@ -47,7 +47,7 @@ pub(super) enum Verdict {
     Deliver,
     /// Its document has expired.
     Cancel,
-    /// It was queued at format 3, which could not read its time.
+    /// It was queued at format 3, which could not read its time, or by a time that has been repaired since.
     WaitUntil(u64),
 }
 
@@ -80,12 +80,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms) {
             return Ok(Verdict::Cancel);
         }
-        let unread_ms = || {
-            let path = queue.info.not_before.as_deref().filter(|_| record.scheduled_ms.is_none())?;
+        let is_early = self.header.format >= format::V5 && record.scheduled_ms > Some(now_ms);
+        let asked_ms = || {
+            let path =
+                queue.info.not_before.as_deref().filter(|_| is_early || record.scheduled_ms.is_none())?;
             let document = source(&record, record.after.as_ref().or(stored.as_ref().map(|it| &it.body))?);
-            let text = job::field_text(document, path).filter(|_| job::due_ms(document, path).is_none())?;
+            let text = job::field_text(document, path)
+                .filter(|_| is_early || job::due_ms(document, path).is_none())?;
             Time::parse_or_unix(&text).map(Time::unix_ms_ceil)
         };
-        Ok(unread_ms().filter(|&due_ms| due_ms > now_ms).map_or(Verdict::Deliver, Verdict::WaitUntil))
+        Ok(asked_ms().filter(|&due_ms| due_ms > now_ms).map_or(Verdict::Deliver, Verdict::WaitUntil))
     }
 }

@@ -180,7 +180,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         time.map(Time::unix_ms_ceil)
     }
 
-    fn wait_until(&mut self, queue: &mut Queue, record: ChangeRecord, due_ms: u64) {
+    pub(super) fn wait_until(&mut self, queue: &mut Queue, record: ChangeRecord, due_ms: u64) {
         let scheduled_ms = (self.header.format >= format::V4).then_some(due_ms);
         // Never in the past, where a release would have to read the tombstones of earlier jobs.
         let record = ChangeRecord { due_ms: due_ms.max(self.header.time_ms).max(1), scheduled_ms, ..record };
@@ -378,7 +378,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
-    fn remove_waiting(
+    pub(super) fn remove_waiting(
         &mut self,
         queue: &mut Queue,
         key: Bytes,

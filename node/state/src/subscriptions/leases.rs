@@ -34,8 +34,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 Verdict::WaitUntil(due_ms) => self.postpone(&mut queue, &entry.without_attempt(), due_ms)?,
                 Verdict::Deliver => {
                     queue.delivered += u64::from(entry.lease == 0);
-                    let lease = self.header.end_of(self.entry);
-                    let entry = Entry { lease, until_ms: outcome.until_ms, retry_ms: None, ..entry };
+                    let (lease, repair) = (self.header.end_of(self.entry), self.header.repair);
+                    let entry = Entry { lease, until_ms: outcome.until_ms, retry_ms: None, repair, ..entry };
                     self.store_entry(&queue, &entry);
                     outcome.leases.push(entry.last_lease());
                 }
@@ -66,6 +66,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             (update.delay_ms.map(|delay_ms| until_ms.saturating_add(delay_ms)), 0);
         // Only a failure is followed by the subscription's `retryDelay`.
         let next_ms = retry_ms.or(update.unstarted.then_some(until_ms));
+        // A time repair would take a job that is postponed now for one from before it.
+        let (repair, retry_ms) = (self.header.repair, retry_ms.filter(|_| !self.header.repairing));
         for lease in update.leases.iter().take(WINDOW) {
             let entry = self.entry_with(&queue, lease)?.filter(|entry| entry.until_ms > now_ms);
             let entry = entry.map(|entry| if update.unstarted { entry.without_attempt() } else { entry });
@@ -75,7 +77,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
                     moved_bytes += entry.bytes;
                     self.postpone(&mut queue, &entry, due_ms)?;
                 }
-                (Some(entry), _) => self.store_entry(&queue, &Entry { until_ms, retry_ms: next_ms, ..entry }),
+                (Some(entry), _) => {
+                    self.store_entry(&queue, &Entry { until_ms, retry_ms: next_ms, repair, ..entry })
+                }
                 (None, _) => {}
             }
             outcome.accepted.push(entry.is_some());

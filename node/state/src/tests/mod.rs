@@ -16,6 +16,8 @@ mod reads;
 #[cfg(test)]
 mod rules;
 #[cfg(test)]
+pub(crate) mod time_repair;
+#[cfg(test)]
 mod tombstones;
 
 use std::collections::BTreeMap;

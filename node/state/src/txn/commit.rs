@@ -122,8 +122,20 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(crate) fn forget_decision(&mut self, txn: Txn) {
         let Some(decision) = self.transactions.decisions.get(&txn) else { return };
         if !decision.participants.is_empty() || self.header.time_ms > txn.expires_ms {
-            self.overlay.remove(keys::transaction(keys::DECISION, txn));
-            self.publish(Event::Forgotten(txn));
+            self.remove_decision(txn);
         }
+    }
+
+    /// Drops all abort records.
+    pub(crate) fn forget_aborts(&mut self) {
+        let aborts = self.transactions.decisions.values().filter(|decision| decision.participants.is_empty());
+        for txn in Vec::from_iter(aborts.map(|decision| decision.txn)) {
+            self.remove_decision(txn);
+        }
+    }
+
+    fn remove_decision(&mut self, txn: Txn) {
+        self.overlay.remove(keys::transaction(keys::DECISION, txn));
+        self.publish(Event::Forgotten(txn));
     }
 }

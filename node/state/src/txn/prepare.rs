@@ -14,6 +14,7 @@ use crate::fault::defect::{self, Defect};
 use crate::record::Record;
 use crate::size::size_of_record;
 use crate::store::StoreError;
+use crate::time_repair::Repair;
 use crate::{Apply, View, damaged, keys};
 
 #[derive(Clone, PartialEq, Message)]
@@ -147,7 +148,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if resolve.commit {
             let record = self.prepare_record(txn)?;
             self.transaction = Some(txn.nonce);
-            self.apply_intents(record.intents)?;
+            let repair = self.repair_since(record.entry)?;
+            self.apply_intents(record.intents, repair)?;
         }
         self.overlay.remove(key);
         self.publish(Event::Resolved(prepared));
@@ -155,12 +157,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// The changes keep the versions of the prepare, but get positions in this entry: consumers have passed the others.
-    fn apply_intents(&mut self, mut intents: Vec<Intent>) -> Result<(), StoreError> {
+    fn apply_intents(&mut self, mut intents: Vec<Intent>, repair: Option<Repair>) -> Result<(), StoreError> {
         intents.retain(|intent| intent.writes);
         let slots = self.position..self.position + intents.len();
         for (intent, slot) in intents.into_iter().zip(slots.clone()) {
-            let (old, new) =
+            let (old, mut new) =
                 (self.stored(&intent.key)?, intent.record.as_ref().map(Record::decode).transpose()?);
+            if let Some((new, repair)) = new.as_mut().zip(repair) {
+                new.expires_ms = new.expires_ms.map(|expires_ms| repair.deadline(expires_ms));
+            }
             let kind = match (intent.kind(), &new) {
                 (kind, Some(_)) => kind,
                 (ChangeKind::Created, None) => ChangeKind::Expired,

@@ -490,3 +490,72 @@ proptest! {
         world.remove();
     }
 }
+
+const YEAR_MS: u64 = 365 * 24 * 3_600_000;
+
+impl World {
+    /// Takes one step of a repair at the current time, and returns whether it is finished.
+    fn repair_time(&mut self) -> bool {
+        self.apply(crate::tests::time_repair::repair_step(self.now_ms));
+        self.check_jobs();
+        !self.shard.header().repairing
+    }
+}
+
+#[test]
+fn after_a_time_repair_jobs_wait_for_their_times_and_delays_keep_what_they_have_left() {
+    let mut world = World::with_jobs_at(format::V5, &[wire::ChangeKind::Created]);
+    world.set(job("far", 2 * YEAR_MS));
+    world.now_ms = YEAR_MS;
+    for id in ["leased", "extended", "retried"] {
+        world.set(job(id, 1));
+    }
+    let leases = world.take_at(YEAR_MS);
+    let lease = |id: &str| Vec::from_iter(leases.iter().copied().filter(|lease| lease.hash == hash_id(id)));
+    world.end(&lease("retried"), Some(300));
+    world.set(job("queued early", 5000));
+    world.run(Task::Release(wire::ReleaseJobs::default()));
+    world.set(job("still waiting", 6000));
+    world.set(put("at once", "{}"));
+
+    world.now_ms = 1000;
+    assert!(!world.repair_time());
+    let update = wire::UpdateLeases { leases: lease("extended"), extend_ms: Some(200), ..Default::default() };
+    world.run(Task::Update(update));
+    assert!(world.repair_time());
+    assert_eq!(oldest_ms(&world.shard.view, &world.queue()).unwrap(), Some(1000));
+    for (due_ms, id) in [(1000, "at once"), (1012, "leased"), (1202, "extended"), (1300, "retried")]
+        .into_iter()
+        .chain([(5000, "queued early"), (6000, "still waiting"), (2 * YEAR_MS, "far")])
+    {
+        assert!(due_ms == 1000 || world.work_at(due_ms - 1).is_empty(), "{id} is early");
+        assert_eq!(world.work_at(due_ms), [id]);
+    }
+    world.now_ms = 1001;
+    world.trim();
+    assert_eq!(world.shard.header().changes_bytes, 0, "change records age again");
+}
+
+proptest! {
+    #[test]
+    fn a_time_repair_beside_random_work_leaves_no_job_behind(steps in prop::collection::vec((0..100_u8, any::<u8>()), 3..90)) {
+        let mut world = World::with_jobs_at(format::V5, &[wire::ChangeKind::Created]);
+        world.redefine(|info| info.max_attempts = 0);
+        let (before, rest) = steps.split_at(steps.len() * 2 / 3);
+        world.now_ms = YEAR_MS;
+        before.iter().for_each(|&(kind, n)| world.random_step(kind, n));
+        world.now_ms = 1000;
+        world.repair_time();
+        rest.iter().for_each(|&(kind, n)| world.random_step(kind, n));
+        prop_assert!(world.repair_time());
+        for (_, stored) in world.stored(ENTRY) {
+            let entry = world.queue().decode_entry(stored).unwrap();
+            prop_assert!(entry.stamp_ms.max(entry.until_ms).max(entry.retry_ms.unwrap_or(0)) < 10_000, "{:?}", entry);
+        }
+        let replica = MemoryView::default();
+        for entries in world.log.chunks(7) {
+            apply_group(&replica, &|batch| replica.write(batch), entries);
+        }
+        prop_assert_eq!(dump(&replica), dump(&world.shard.view));
+    }
+}

@@ -1,0 +1,23 @@
+//! Stored times that a wrong clock has put in the future.
+
+use borough_proto::conditions::{Condition, Kind, text};
+
+use super::Facts;
+use crate::placement::time_repair;
+
+const REPAIR: &str = "make sure that all clocks are right, then run `borough cluster repair-time --wait`";
+
+pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
+    let plan = time_repair::plan(facts.catalog, facts.map, facts.observed, facts.now_ms);
+    let ahead = text::duration(plan.ahead_ms / 1000);
+    let message = match plan.shards.len() {
+        0 => {
+            format!("a backup's lease ends {ahead} in the future, so no other job can write to its location")
+        }
+        count => format!(
+            "the time of {count} of {} shards is up to {ahead} ahead of the clocks, so documents do not expire and jobs run early",
+            facts.map.shards.len()
+        ),
+    };
+    Vec::from_iter((plan.ahead_ms > 0).then(|| Kind::TIME_AHEAD.error("cluster", message, REPAIR)))
+}
