@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use borough_proto::http_api::TIME_AHEAD_MS_MAX;
 use borough_proto::wire::step_reply::State;
 use borough_proto::wire::{self, Fault, FaultCode, step::Kind};
 use tokio::time::Instant;
@@ -179,6 +180,11 @@ fn answer_from_memory(host: &impl Host, unit: &wire::Unit) -> Result<Option<wire
         Some((_, Kind::Resolve(_) | Kind::CloseDeleted(_))) => Ok(None),
         Some((_, Kind::RepairTime(_))) if host.map().wire().format < borough_proto::format::V5 => {
             Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"))
+        }
+        Some((_, Kind::RepairTime(step)))
+            if step.time_ms.abs_diff(crate::clock::now_ms()) > TIME_AHEAD_MS_MAX =>
+        {
+            Err(Fault::new(FaultCode::NotFresh, "this node's time differs from the repair's"))
         }
         Some((_, Kind::RepairTime(_))) => Ok(None),
         Some((_, Kind::Erase(erase))) if erase.elsewhere => Ok(None),

@@ -27,15 +27,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Checks the entry that was just applied to a shard whose header was `before`.
     pub(super) fn check_invariants(&self, before: &Header, command: &wire::Command) {
         let index = self.entry;
-        // A repair sets the time back when it begins, and the time of the last eviction when it ends.
-        let may_fall = match (before.repairing, self.header.repairing) {
-            (false, true) => "time_ms",
-            (true, false) => "keys_evicted_ms",
-            (false, false) | (true, true) => "",
-        };
+        let repairs = before.repairing || before.repair != self.header.repair;
+        let may_fall = |name: &str| repairs && matches!(name, "time_ms" | "keys_evicted_ms");
         for ((name, before), (_, after)) in before.monotonic().into_iter().zip(self.header.monotonic()) {
             assert!(
-                after >= before || name == may_fall,
+                after >= before || may_fall(name),
                 "entry {index} lowered {name} from {before} to {after}"
             );
         }
