@@ -170,6 +170,9 @@ pub struct LimitsConfig {
     /// Bytes of writes proposed and not yet applied; more are refused with `busy`.
     #[garde(range(min = 2 << 20))]
     pub proposed_bytes_max: u64,
+    /// The work that one write request may do in a shard that this node leads, beyond writing its documents.
+    #[garde(range(min = 1_000_000))]
+    pub request_work_max: u64,
     /// How long a backup's cut may hold writes back. Zero is `auto`: it follows the round trips to the peers.
     #[serde(with = "zero_duration_is_auto")]
     #[garde(if(cond = !self.cut_hold_max.is_zero(), custom(at_least::<1>)))]
@@ -268,6 +271,7 @@ impl Default for LimitsConfig {
             queue_delay_max: admission::QUEUE_DELAY_MAX,
             queue_length_min: admission::QUEUE_LENGTH_MIN,
             proposed_bytes_max: 64 << 20,
+            request_work_max: borough_proto::work::BUDGET_DEFAULT,
             cut_hold_max: Duration::ZERO,
             engine_buffer_bytes_max: 64 << 20,
             idempotency_bytes_max: 0,

@@ -112,6 +112,8 @@ impl Decimal {
 /// A JSON number's sign, its digits, how many of them precede the point, and the text of its exponent.
 fn split(text: &str) -> Option<(bool, Digits, i64, &str)> {
     let (negative, text) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
+    // Other JSON may be long, and is not searched.
+    text.bytes().next().filter(u8::is_ascii_digit)?;
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
     let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());

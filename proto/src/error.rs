@@ -153,7 +153,7 @@ impl wire::CommandReply {
     pub fn omit_merged_documents(&mut self) {
         let replies = self.units.iter_mut().flat_map(|unit| &mut unit.ops);
         let produced = |op: &&mut wire::OpReply| op.status() != wire::OpStatus::Checked && !op.returned;
-        replies.filter(produced).for_each(|op| op.document.clear());
+        replies.filter(produced).for_each(|op| op.document = bytes::Bytes::new());
     }
 }
 

@@ -55,6 +55,8 @@ pub mod token;
 pub mod unconfirmed;
 pub mod units;
 pub mod update;
+#[doc(hidden)]
+pub mod work;
 pub mod write;
 
 /// The generated protobuf messages and gRPC services of `proto/borough/v1`.

@@ -37,6 +37,7 @@ macro_rules! added {
 added! {
     NO_INDEX = "no-index", 400, "No index serves the query";
     QUERY_TOO_COSTLY = "query-too-costly", 400, "The query reads too much";
+    WRITE_TOO_COSTLY = "write-too-costly", 400, "The write needs too much work";
     TOO_MANY_SHARDS = "too-many-shards", 400, "The watch covers too many shards";
     CHANGES_NOT_RECORDED = "changes-not-recorded", 409, "Changes are not recorded";
     UNIQUE_VIOLATION = "unique-violation", 409, "The value is taken";

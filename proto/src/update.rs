@@ -7,10 +7,11 @@ use serde_json::value::RawValue;
 use crate::document::{flags, inspect};
 use crate::error::ProblemType;
 use crate::http_api::{AddRequest, UpdateRequest};
-use crate::index::path::{self, Step};
+use crate::index::path::{self, Lookup, Reached, Step};
 use crate::index::{Expression, Invalid, arrays};
 use crate::limits::{UPDATE_ARRAYS_MAX, UPDATE_SET_MAX, UPDATE_VALUES_MAX};
 use crate::problem::FullProblem;
+use crate::work::Work;
 use crate::write::{raw_bytes, ttl};
 use crate::{ClusterMap, add, wire};
 
@@ -112,11 +113,12 @@ pub fn validate(update: &wire::Update) -> Result<(), FullProblem> {
     validate_set(&update.set)?;
     let added = update.add.iter().map(|field| ("add", field.path.as_str()));
     let paths = added.chain(update.arrays.iter().map(|array| (member_of(array), array.path.as_str())));
-    let mut earlier = Vec::<Vec<Step<'_>>>::new();
+    let (mut earlier, work) = (Vec::<Vec<Step<'_>>>::new(), Work::unlimited());
+    let patch = Lookup::new(&update.merge, &work);
     for (member, path) in paths.chain(update.set.iter().map(|field| ("set", field.path.as_str()))) {
         let steps = path::steps(path);
         if earlier.iter().any(|other| steps.starts_with(other) || other.starts_with(&steps))
-            || (!update.merge.is_empty() && touches(&update.merge, &steps))
+            || (!update.merge.is_empty() && touches(&patch, path, &steps))
         {
             return Err(overlap(member, path));
         }
@@ -177,10 +179,11 @@ fn validate_at(field: &str, path: &str, value: &str) -> Result<(), FullProblem> 
 }
 
 /// Whether a merge patch names the path of `steps`, or replaces or removes one of its parents.
-fn touches(patch: &[u8], steps: &[Step<'_>]) -> bool {
-    let Some((Step::Member(name), rest)) = steps.split_first() else { return true };
-    let Ok(members) = serde_json::from_slice::<BTreeMap<String, &RawValue>>(patch) else { return true };
-    members.get(&**name).is_some_and(|inner| touches(inner.get().as_bytes(), rest))
+fn touches(patch: &Lookup<'_, '_>, path: &str, steps: &[Step<'_>]) -> bool {
+    let Some(Reached { json, taken, .. }) = patch.reach(path, steps) else { return true };
+    // A patch replaces an array whole.
+    let only_members = steps.iter().take(taken + 1).all(|step| matches!(step, Step::Member(_)));
+    !(taken < steps.len() && only_members && json.starts_with('{'))
 }
 
 fn overlap(member: &str, path: &str) -> FullProblem {
@@ -216,6 +219,8 @@ mod tests {
             (r#"{"merge":{"a":{"b":1}},"set":{".a[0]":1}}"#, Some("set..a[0]")),
             (r#"{"add":{".a[0].n":1},"remove":{"a":[1]}}"#, Some("remove.a")),
             (r#"{"add":{".a[0]":1,"b.c":1},"set":{".a[1]":1,".[\"b.c\"]":1}}"#, None),
+            (r#"{"merge":{"a":[{}]},"set":{".a[0].b":1}}"#, Some("set..a[0].b")),
+            (r#"{"merge":{"a":{}},"set":{".a.b[0]":1}}"#, None),
             ("{}", None),
         ] {
             assert_eq!(refused_field(json).as_deref(), field, "{json}");

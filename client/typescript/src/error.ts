@@ -19,7 +19,8 @@ export type ErrorCode =
   | ("bad-response" | "body-dropped" | "batch-failed" | "not-sent")
   // The request
   | ("bad-request" | "malformed-json" | "bad-id" | "bad-parameter" | "bad-header")
-  | ("bad-page-token" | "too-many-shards" | "no-index" | "query-too-costly" | "too-large")
+  | ("bad-page-token" | "too-many-shards" | "no-index" | "too-large")
+  | ("query-too-costly" | "write-too-costly")
   | ("unauthorized" | "forbidden" | "precondition-required" | "idempotency-key-reused")
   // The data
   | ("document-not-found" | "collection-not-found" | "not-found" | "already-exists" | "conflict")

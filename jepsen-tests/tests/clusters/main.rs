@@ -34,6 +34,7 @@ mod slow {
     pub mod chaos;
     pub mod clocks;
     pub mod conversion;
+    pub mod costly;
     pub mod cuts;
     pub mod damage;
     pub mod defects;

@@ -34,7 +34,7 @@ impl Scans {
         Arc::new(Self { threads, answered: AtomicBool::new(false), expected_until: Mutex::new(None) })
     }
 
-    /// Waits for one of the threads. Each request of a scan is short, so long scans take turns.
+    /// Waits for one of the threads. A scan soon gives it back, so long ones take turns.
     pub async fn turn(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.threads).acquire_owned().await.ok()
     }

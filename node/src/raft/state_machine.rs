@@ -77,6 +77,21 @@ pub trait Machine: Send + Sync + 'static {
         position: (Bytes, Bytes),
     ) -> Result<Vec<Reply>, StoreError>;
 
+    /// Like [`Self::apply`], but it may stop after any command, and returns only the replies up to there.
+    /// It calls `position` once with their number, before any effect is visible.
+    ///
+    /// # Errors
+    /// [`StoreError`]; the replica then stops.
+    #[doc(hidden)]
+    fn apply_some(
+        &self,
+        space: &VersionedSpace,
+        commands: &[(u64, Bytes)],
+        position: &mut dyn FnMut(usize) -> (Bytes, Bytes),
+    ) -> Result<Vec<Reply>, StoreError> {
+        self.apply(space, commands, position(commands.len()))
+    }
+
     /// What the limits on the group's log are multiplied by.
     fn limit_factor(&self) -> u64 {
         1
@@ -393,44 +408,57 @@ impl ReplicaState {
         self.stopped.store(true, Ordering::Relaxed);
     }
 
-    async fn apply(self: &Arc<Self>, items: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
-        if items.is_empty() {
-            return Ok(());
+    async fn apply(self: &Arc<Self>, mut items: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
+        while !items.is_empty() {
+            let state = Arc::clone(self);
+            items = self.applies.run(move || state.apply_batch(items)).await??;
+            if !items.is_empty() {
+                tokio::task::yield_now().await;
+            }
         }
-        let state = Arc::clone(self);
-        self.applies.run(move || state.apply_batch(items)).await?
+        Ok(())
     }
 
-    fn apply_batch(&self, items: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
-        let Some((last, _)) = items.last() else { return Ok(()) };
-        let (marker, last) = (Scrub::marker_in(last), last.log_id);
+    /// Returns the items that the machine has left for the next batch.
+    fn apply_batch(
+        &self,
+        mut items: Vec<EntryResponder<TypeConfig>>,
+    ) -> io::Result<Vec<EntryResponder<TypeConfig>>> {
+        let Some(mut last) = items.last().map(|(entry, _)| entry.log_id) else { return Ok(items) };
         let mut position = self.position.lock();
         if self.stopped.load(Ordering::Relaxed) {
-            return Ok(());
+            return Ok(Vec::new());
         }
-        self.invariants.check(|at| items.iter().for_each(|(entry, _)| at.apply(entry.log_id.index)));
-        let mut membership_after = None;
         let mut commands = Vec::with_capacity(items.len());
         for (entry, _) in &items {
-            match &entry.payload {
-                EntryPayload::Blank => {}
-                EntryPayload::Normal(proposal) => {
-                    commands.push((entry.log_id.index, proposal_message(proposal)));
-                }
-                EntryPayload::Membership(membership) => {
+            if let EntryPayload::Normal(proposal) = &entry.payload {
+                commands.push((entry.log_id.index, proposal_message(proposal)));
+            }
+        }
+        let (mut membership_after, mut later) = (None, Vec::new());
+        let mut end_batch = |applied: usize| {
+            if let Some(&(next, _)) = commands.get(applied) {
+                later = items.split_off(items.partition_point(|(entry, _)| entry.log_id.index < next));
+                last = items.last().map_or(last, |(entry, _)| entry.log_id);
+            }
+            self.invariants.check(|at| items.iter().for_each(|(entry, _)| at.apply(entry.log_id.index)));
+            for (entry, _) in &items {
+                if let EntryPayload::Membership(membership) = &entry.payload {
                     let membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                     membership_after = Some(Position::new(Some(last), membership));
                 }
             }
-        }
-        let encoded = membership_after.as_mut().unwrap_or(&mut *position).encoded_at(&last);
-        let record = (Bytes::from_static(APPLIED_KEY), encoded);
-        self.applying.store(last.index, Ordering::Release);
+            self.applying.store(last.index, Ordering::Release);
+            let encoded = membership_after.as_mut().unwrap_or(&mut *position).encoded_at(&last);
+            (Bytes::from_static(APPLIED_KEY), encoded)
+        };
         let timed = self.timeline.begin(Stage::Apply, commands.iter().map(|(index, _)| *index));
-        let replies =
-            self.machine.apply(&self.space.load().space, &commands, record).map_err(io::Error::other)?;
+        let replies = self.machine.apply_some(&self.space.load().space, &commands, &mut end_batch);
+        let replies = replies.map_err(io::Error::other)?;
         drop(timed);
-        assert_eq!(replies.len(), commands.len(), "{}: replies to the commands up to {last}", self.id);
+        let applied = commands.partition_point(|&(index, _)| index <= last.index);
+        assert_eq!(replies.len(), applied, "{}: replies to the commands up to {last}", self.id);
+        let marker = items.last().and_then(|(entry, _)| Scrub::marker_in(entry));
         position.applied = Some(last);
         if let Some(next) = membership_after {
             let voters = next.voters();
@@ -465,7 +493,7 @@ impl ReplicaState {
             }
         }
         self.drain_if_due();
-        Ok(())
+        Ok(later)
     }
 
     /// Starts a background drain of the write buffer if enough is buffered.

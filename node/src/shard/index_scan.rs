@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use borough_proto::wire;
+use borough_proto::work::Work;
 
 use super::row_cache::Cached;
 use super::{Clock, Shard, ShardReadError, Wait};
@@ -25,6 +26,8 @@ const INLINE_STEPS: u64 = 640;
 const CHUNK_STEPS: u64 = 4096;
 /// The same for a scan beside other requests: about a fifth of a millisecond.
 const SHORT_CHUNK_STEPS: u64 = 96;
+/// The steps of one turn on a thread. A costly document ends a turn too.
+const TURN_STEPS: u64 = 32 * CHUNK_STEPS;
 
 /// A shard that is ready for a merge.
 #[derive(Clone)]
@@ -189,52 +192,52 @@ async fn merge(selector: &Arc<Selector>, members: &[Member]) -> Result<Merge, Sh
     if inline && advance_merge(&mut merge, members, steps, true)? {
         return Ok(merge);
     }
-    let (members, is_first) = (members.to_vec(), !inline && !selector.is_long());
-    if selector.is_scan() {
-        return Box::pin(scan(merge, members, is_first.then_some(steps))).await;
-    }
-    on_thread(move || {
-        let mut is_first = is_first;
-        while !advance_merge(&mut merge, &members, CHUNK_STEPS, std::mem::take(&mut is_first))? {
-            // On a busy core, short requests would otherwise wait for the end of this thread's time slice.
-            std::thread::yield_now();
-        }
-        Ok(merge)
-    })
-    .await
+    let is_first = !inline && !selector.is_long();
+    // Most need no more than these steps, which they take without waiting for a turn.
+    let first_steps = if selector.is_scan() { is_first.then_some(steps) } else { Some(TURN_STEPS) };
+    Box::pin(complete(merge, members.into(), first_steps, is_first)).await
 }
 
-/// Completes a merge that may read many rows. It takes its `first_steps` without waiting for a turn, since most need
-/// no more.
-async fn scan(
+/// Completes a merge on blocking threads, for as long as its caller waits.
+async fn complete(
     mut merge: Merge,
-    members: Vec<Member>,
-    first_steps: Option<u64>,
+    members: Arc<[Member]>,
+    mut first_steps: Option<u64>,
+    mut is_first: bool,
 ) -> Result<Merge, ShardReadError> {
-    if let Some(steps) = first_steps {
-        let members = members.clone();
-        let first =
-            move || advance_merge(&mut merge, &members, steps, true).map(|is_complete| (merge, is_complete));
-        match on_thread(first).await? {
-            (complete, true) => return Ok(complete),
-            (begun, false) => merge = begun,
-        }
-    }
     let Some(scans) = members.first().map(|first| Arc::clone(&first.shard.machine.cache.scans)) else {
         return Ok(merge);
     };
-    // A scan whose caller has left must not keep others waiting.
-    let (turn, caller) = (scans.turn().await, Arc::new(()));
-    let waiting = Arc::downgrade(&caller);
-    on_thread(move || {
-        let _turn = turn;
-        let steps = || if scans.has_company() { SHORT_CHUNK_STEPS } else { CHUNK_STEPS };
-        while waiting.strong_count() > 0 && !advance_merge(&mut merge, &members, steps(), false)? {
-            std::thread::yield_now();
+    let caller = Arc::new(());
+    loop {
+        let own_steps = first_steps.take().filter(|_| !merge.has_costly());
+        let turn = if own_steps.is_some() { None } else { scans.turn().await };
+        let (members, scans, waiting) = (Arc::clone(&members), Arc::clone(&scans), Arc::downgrade(&caller));
+        let take_turn = move || {
+            let (_turn, wanted) = (turn, waiting.clone());
+            // Before the locks are taken.
+            merge.test_costly(&Work::as_long_as(move || wanted.strong_count() > 0))?;
+            let mut left = own_steps.unwrap_or(TURN_STEPS);
+            while left > 0 && waiting.strong_count() > 0 && !merge.has_costly() {
+                let steps = match own_steps {
+                    Some(steps) if merge.selector.is_scan() => steps,
+                    None if scans.has_company() => SHORT_CHUNK_STEPS,
+                    Some(_) | None => CHUNK_STEPS,
+                };
+                if advance_merge(&mut merge, &members, steps, std::mem::take(&mut is_first))? {
+                    return Ok((merge, true));
+                }
+                left = left.saturating_sub(steps);
+                // On a busy core, short requests would otherwise wait for the end of this thread's time slice.
+                std::thread::yield_now();
+            }
+            Ok((merge, false))
+        };
+        match on_thread(take_turn).await? {
+            (complete, true) => return Ok(complete),
+            (begun, false) => (merge, is_first) = (begun, false),
         }
-        Ok(merge)
-    })
-    .await
+    }
 }
 
 async fn on_thread<T: Send + 'static>(

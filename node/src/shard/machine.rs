@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
+use borough_proto::exchange::costly::in_place;
+use borough_proto::work::effort::INLINE_EFFORT_MAX;
 use borough_proto::{ReplicaId, wire};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -210,18 +212,46 @@ impl Machine for ShardMachine {
         commands: &[(u64, Bytes)],
         position: (Bytes, Bytes),
     ) -> Result<Vec<Reply>, StoreError> {
+        self.apply_until(space, commands, usize::MAX, &mut |_| position.clone())
+    }
+
+    fn apply_some(
+        &self,
+        space: &VersionedSpace,
+        commands: &[(u64, Bytes)],
+        position: &mut dyn FnMut(usize) -> (Bytes, Bytes),
+    ) -> Result<Vec<Reply>, StoreError> {
+        self.apply_until(space, commands, INLINE_EFFORT_MAX, position)
+    }
+}
+
+impl ShardMachine {
+    /// Ends the batch once its effort and its writes pass `effort_max`. Small entries can name large documents, so only
+    /// this bounds its time and memory (I8).
+    fn apply_until(
+        &self,
+        space: &VersionedSpace,
+        commands: &[(u64, Bytes)],
+        effort_max: usize,
+        position: &mut dyn FnMut(usize) -> (Bytes, Bytes),
+    ) -> Result<Vec<Reply>, StoreError> {
         let (before, cpu_before) = (self.header(), (self.factor() > 1).then(thread_cpu_time));
         // Whatever fails from here on, nothing of it is taken for what the space holds.
         let memory = std::mem::take(&mut *self.memory.lock());
         let mut apply = state::resume(space, before, memory);
-        let mut replies = Vec::with_capacity(commands.len());
+        let (mut replies, mut effort) = (Vec::with_capacity(commands.len()), 0);
         for (index, bytes) in commands {
-            replies.push(match wire::Command::decode(bytes.clone()) {
+            if effort + apply.written_bytes() > effort_max {
+                break;
+            }
+            replies.push(match in_place(bytes.len(), || wire::Command::decode(bytes.clone())) {
                 Ok(command) => {
                     if !state::txn::releases_locks(&command) {
                         self.last_write.store(*index, Ordering::Release);
                     }
-                    Reply::Shard(apply.apply(*index, &command)?)
+                    let own = apply.effort(&command);
+                    effort += own;
+                    Reply::Shard(in_place(own, || apply.apply(*index, &command))?)
                 }
                 // The same bytes on every replica: all of them skip it alike (I5).
                 Err(error) => {
@@ -231,7 +261,7 @@ impl Machine for ShardMachine {
             });
         }
         let mut applied = apply.finish();
-        let (key, value) = position;
+        let (key, value) = position(replies.len());
         applied.batch.changes.push((key, Some(value)));
         let indexes = applied.memory.indexes().filter(|_| applied.header.has_tables);
         let no_readers = self.rows.write();
@@ -255,7 +285,7 @@ impl Machine for ShardMachine {
         let TrimmedKeys { evicted_ms, bodies_dropped } = applied.memory.trimmed_keys;
         self.expired.fetch_add(applied.memory.expired, Ordering::Relaxed);
         *self.memory.lock() = applied.memory;
-        self.writes.fetch_add(commands.len() as u64, Ordering::Relaxed);
+        self.writes.fetch_add(replies.len() as u64, Ordering::Relaxed);
         for (key, record) in applied.touched {
             if defect::has(Defect::StaleCache) {
                 continue;

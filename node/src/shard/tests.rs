@@ -161,3 +161,30 @@ fn a_batch_waits_for_readers_also_in_a_shard_without_indexes() {
         }
     });
 }
+
+#[tokio::test(start_paused = true)]
+async fn small_entries_that_name_a_large_document_are_not_batched() {
+    use crate::raft::Machine as _;
+    use prost::Message as _;
+
+    let alone = Alone::start(Duration::from_secs(1)).await;
+    let large = format!(r#"{{"text":"{}"}}"#, "x".repeat(600_000));
+    alone.write(1, vec![put("large", &large), put("small", "{}")]).await;
+    let patch = |id: &str, number: u64| merge(id, &format!(r#"{{"n":{number}}}"#));
+    // They reach the log together, and each gets its reply.
+    futures::future::join_all((0..4).map(|number| alone.write(2, vec![patch("large", number)]))).await;
+    let (storage, mut index) = (alone.shard.group.state.space(), alone.shard.group.state.applied());
+    for (id, expected) in [("small", 4), ("large", 1)] {
+        let entry = |number| command(3, vec![unit(vec![patch(id, number)])]).encode_to_vec().into();
+        let commands: Vec<(u64, bytes::Bytes)> =
+            (1..=4).map(|number| (index + number, entry(number))).collect();
+        let mut position = |applied: usize| {
+            assert_eq!(applied, expected);
+            (bytes::Bytes::from_static(b"r/test"), bytes::Bytes::new())
+        };
+        let replies = alone.shard.machine.apply_some(&storage.space, &commands, &mut position).unwrap();
+        assert_eq!(replies.len(), expected);
+        index += 4;
+    }
+    alone.end().await;
+}

@@ -9,9 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use borough_proto::ShardId;
+use borough_proto::exchange::costly::in_place;
 use borough_proto::limits::{BATCH_ITEMS_MAX, TRANSACTION_CLAIMS_MAX};
 use borough_proto::wire::{self, Fault, FaultCode, Outcome, Txn};
+use borough_proto::work::effort::REQUEST_PASSES;
 use futures::future::join_all;
+use prost::Message as _;
 use tokio::time::Instant;
 
 use super::participant::{Wait, acquire, contended, merge_locks, quiescing};
@@ -43,7 +46,10 @@ pub async fn write<H: Host>(host: &H, mut command: wire::Command, deadline: Inst
             return Ok(earlier);
         }
     }
-    Box::pin(Coordinator::new(host, command, earlier, age_ms, deadline).run(age_ms > 0)).await
+    // It computes the claims of every put.
+    let effort = command.encoded_len() * REQUEST_PASSES;
+    let coordinator = in_place(effort, || Coordinator::new(host, command, earlier, age_ms, deadline));
+    Box::pin(coordinator.run(age_ms > 0)).await
 }
 
 /// Whether one log entry will probably be enough. Apply checks again.
@@ -128,6 +134,12 @@ impl<'h, H: Host> Coordinator<'h, H> {
 
     fn done(&self) -> usize {
         self.transactions.iter().filter(|transaction| transaction.outcome.is_some()).count()
+    }
+
+    /// The budget that the finished units have left. Otherwise each round of a batch would get a whole one.
+    fn work_left(&self) -> Option<u64> {
+        let spent = self.transactions.iter().filter(|one| one.outcome.is_some()).map(|one| one.work);
+        self.host.work_max().map(|max| spent.fold(max, u64::saturating_sub))
     }
 
     fn attempts(&self) -> impl Iterator<Item = &Attempt> {
@@ -218,6 +230,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
         self.repair = header.repair;
         // The documents and claims of earlier units.
         let mut used = BTreeMap::new();
+        let (mut budget, mut effort) = (self.work_left(), 0);
         for transaction in &mut self.transactions {
             transaction.attempt = None;
             if transaction.outcome.is_some() {
@@ -227,7 +240,12 @@ impl<'h, H: Host> Coordinator<'h, H> {
             let mut keys = locks_of(&transaction.unit);
             if !keys.keys().any(|key| used.contains_key(key)) {
                 let own = transaction.unit_for(self.host.id());
-                let rehearsed = txn::rehearse(&storage.space, header, machine.indexes.load_full(), &own);
+                let rehearsal =
+                    txn::Rehearsal::new(&storage.space, header, machine.indexes.load_full(), &own);
+                effort += rehearsal.effort;
+                let before = budget;
+                let rehearsed = in_place(effort, || rehearsal.run(&mut budget));
+                transaction.work = before.zip(budget).map_or(0, |(before, after)| before - after);
                 let txn = Txn {
                     nonce: self.host.random(),
                     expires_ms: header.time_ms.saturating_add(COMMIT_WITHIN_MS),
@@ -272,6 +290,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
             session: self.session,
             units: proposals.into_iter().map(|unit| unit.unwrap_or_else(skipped)).collect(),
             forget: take_finished(self.host),
+            work_max: self.work_left(),
             known_repair: Some(self.repair),
             ..Default::default()
         };

@@ -155,6 +155,11 @@ impl Host for Leader {
         now_ms().max(self.shard.machine.header().time_ms)
     }
 
+    fn work_max(&self) -> Option<u64> {
+        let is_counted = borough_proto::format::of(&self.map()) >= borough_proto::format::V5;
+        is_counted.then_some(self.node.config.limits.request_work_max)
+    }
+
     async fn propose(&self, command: &mut wire::Command, deadline: Instant) -> Result<Entry, Fault> {
         let urgent = state::txn::releases_locks(command);
         if !urgent {
@@ -166,6 +171,9 @@ impl Host for Leader {
         command.format = borough_proto::format::stamp(&map);
         command.quotas = crate::quotas::of_command(&self.node, &map, self.id(), command);
         command.rules = rules_of(&map, command);
+        // A coordinator gives what its earlier entries have left.
+        let budget = self.work_max().filter(|_| command.units.iter().any(|unit| !unit.ops.is_empty()));
+        command.work_max = budget.map(|max| command.work_max.unwrap_or(max).min(max));
         command.map_epoch = if command.format >= borough_proto::format::V4 { map.epoch() } else { 0 };
         resolve_expiry(&self.shard, command);
         let proposal = proposal(&*command);

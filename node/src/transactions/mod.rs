@@ -51,6 +51,12 @@ pub trait Host: Clone + Send + Sync + 'static {
     /// The time at which an entry would be applied now.
     fn now_ms(&self) -> u64;
 
+    /// The budget of one request in this shard. `None` is unlimited.
+    #[doc(hidden)]
+    fn work_max(&self) -> Option<u64> {
+        None
+    }
+
     /// For transaction ids and jitter.
     fn random(&self) -> u64 {
         rand::random()

@@ -3,7 +3,7 @@
 //! An attempt prepares each shard once. When it finds that it lacks a claim, or that a claim must be taken over, it is
 //! aborted, and the next attempt uses what it has learned.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use borough_proto::index::row::{Source, claims_of};
 use borough_proto::wire::step_reply::State;
@@ -29,6 +29,8 @@ pub(super) struct Transaction {
     refusal: Option<Vec<wire::OpReply>>,
     pub attempt: Option<Attempt>,
     pub outcome: Option<wire::UnitReply>,
+    /// What its last rehearsal took from the budget.
+    pub work: u64,
 }
 
 /// The operations in one shard.
@@ -109,7 +111,7 @@ impl Transaction {
                 part.changes.extend(predict(map, op));
             }
         }
-        Self { unit, home, parts, takeovers: Vec::new(), refusal: None, attempt: None, outcome }
+        Self { unit, home, parts, takeovers: Vec::new(), refusal: None, attempt: None, outcome, work: 0 }
     }
 
     /// Starts over if a participant was split or merged. Call it only between attempts.
@@ -142,9 +144,14 @@ impl Transaction {
         self.parts.values().flat_map(|part| &part.changes).filter(move |change| change.kind() == kind)
     }
 
-    /// Whether this transaction makes the owner of `claim` release its value.
-    fn releases(&self, claim: &Claim) -> bool {
-        self.changes(Change::Released).any(|change| change.claim == claim.key && change.owner == claim.owner)
+    /// The claims that are `wanted` or whose owners this transaction makes release their values, and the others.
+    fn split_released(&self, claims: Vec<Claim>, wanted: fn(&Claim) -> bool) -> (Vec<Claim>, Vec<Claim>) {
+        if claims.is_empty() {
+            return Default::default();
+        }
+        let released: BTreeSet<_> =
+            self.changes(Change::Released).map(|change| (&change.claim, &change.owner)).collect();
+        claims.into_iter().partition(|claim| wanted(claim) || released.contains(&(&claim.key, &claim.owner)))
     }
 
     /// Whether this transaction writes the claim's owner, which did not have the value when that write was evaluated.
@@ -157,12 +164,11 @@ impl Transaction {
 
     /// The changes in `shard` on which this attempt's claims rely.
     fn expected(&self, shard: ShardId) -> Vec<ValueChange> {
+        let taken: BTreeSet<_> = self.takeovers.iter().map(|claim| (&claim.key, &claim.owner)).collect();
         let relied_on = |change: &&ValueChange| match change.kind() {
             Change::Gained => true,
             Change::Kept => false,
-            Change::Released => {
-                self.takeovers.iter().any(|claim| claim.key == change.claim && claim.owner == change.owner)
-            }
+            Change::Released => taken.contains(&(&change.claim, &change.owner)),
         };
         self.parts.get(&shard).into_iter().flat_map(|part| &part.changes).filter(relied_on).cloned().collect()
     }
@@ -212,21 +218,20 @@ impl Transaction {
 
     /// The claims to take, by shard. Refuses the transaction if two of its documents gain the same value.
     fn claims(&mut self, map: &ClusterMap) -> BTreeMap<ShardId, Vec<Claim>> {
-        let takeovers = std::mem::take(&mut self.takeovers).into_iter();
-        self.takeovers = takeovers.filter(|claim| claim.owner.is_none() || self.releases(claim)).collect();
+        let takeovers = std::mem::take(&mut self.takeovers);
+        self.takeovers = self.split_released(takeovers, |claim| claim.owner.is_none()).0;
+        // The last takeover of a value counts.
+        let mut versions = BTreeMap::new();
+        versions.extend(self.takeovers.iter().map(|claim| (&claim.key, claim.replaces)));
         let mut claims = BTreeMap::<ShardId, Vec<Claim>>::new();
-        let mut duplicate = None;
+        let (mut owners, mut duplicate) = (BTreeMap::new(), None);
         for change in self.changes(Change::Gained) {
             let Some(key) = &change.claim else { continue };
             let claims = claims.entry(shard_of(map, &key.id)).or_default();
-            if claims.iter().any(|other| other.key == change.claim && other.owner != change.owner) {
+            if owners.insert(key, &change.owner).is_some_and(|other| *other != change.owner) {
                 duplicate = Some(Claim { key: change.claim.clone(), ..Claim::default() });
             }
-            let replaces = self
-                .takeovers
-                .iter()
-                .rfind(|claim| claim.key == change.claim)
-                .map_or(0, |claim| claim.replaces);
+            let replaces = versions.get(&change.claim).copied().unwrap_or(0);
             claims.push(Claim { key: change.claim.clone(), owner: change.owner.clone(), replaces });
         }
         if let Some(duplicate) = duplicate {
@@ -328,8 +333,8 @@ impl Transaction {
     pub fn end_attempt(&mut self) -> Vec<Claim> {
         // A blocked shard has not said whether it releases a value.
         let attempt = self.attempt.take().filter(|attempt| !attempt.blocked && self.outcome.is_none());
-        let conflicts = attempt.into_iter().flat_map(|attempt| attempt.conflicts);
-        let (released, others): (Vec<_>, _) = conflicts.partition(|claim| self.releases(claim));
+        let conflicts = attempt.map(|attempt| attempt.conflicts).unwrap_or_default();
+        let (released, others) = self.split_released(conflicts, |_| false);
         self.takeovers.extend(released);
         others
     }
@@ -341,7 +346,7 @@ impl Transaction {
 
     /// The claim's owner has the value: refuses the transaction if it gives that value to another document.
     pub fn refuse_value(&mut self, claim: &Claim) {
-        if self.may_release(claim) {
+        if self.refusal.is_some() || self.may_release(claim) {
             return;
         }
         let wanted = |change: &&ValueChange| change.claim == claim.key && change.owner != claim.owner;
@@ -353,7 +358,7 @@ impl Transaction {
             .max();
         if let (Some(position), Some(key)) = (position, &claim.key) {
             let taken = wire::OpReply { index: key.collection, ..status(OpStatus::Taken) };
-            self.refusal.get_or_insert(refused_at(self.unit.ops.len(), position, taken));
+            self.refusal = Some(refused_at(self.unit.ops.len(), position, taken));
         }
     }
 

@@ -10,6 +10,7 @@ use borough_proto::{format, wire};
 use bytes::Bytes;
 use prost::Message;
 
+use super::budget::Budget;
 use super::changes::Rules;
 use super::dedup::retention::TrimmedKeys;
 use super::expire::Swept;
@@ -37,10 +38,11 @@ pub struct Apply<'v, V: View + ?Sized> {
     pub(super) trimmed_keys: TrimmedKeys,
     pub(super) sizes: Sizes,
     pub(super) quotas: Quotas,
+    pub(super) budget: Budget,
     /// What the documents that the current entry's units store must meet, by collection.
     pub(super) document_rules: BTreeMap<u32, wire::Rules>,
     /// Whether `indexes`, `transactions`, `queues` and `rules` were read from the view.
-    loaded: bool,
+    pub(super) loaded: bool,
     pub(super) indexes: Arc<Indexes>,
     /// What a rollback restores, if the current unit has changed `indexes`.
     pub(super) indexes_before: Option<Arc<Indexes>>,
@@ -133,6 +135,7 @@ pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> App
         trimmed_keys: TrimmedKeys::default(),
         sizes: memory.sizes.for_next_batch(),
         quotas: Quotas::default(),
+        budget: Budget::default(),
         document_rules: BTreeMap::new(),
         loaded,
         indexes,
@@ -226,6 +229,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         let changes_bytes = self.header.changes_bytes;
         self.quotas.begin_entry(&command.quotas);
+        self.budget = Budget(command.work_max);
         if self.document_rules != command.rules {
             self.document_rules.clone_from(&command.rules);
         }

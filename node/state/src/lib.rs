@@ -41,11 +41,13 @@
 
 mod add;
 mod apply;
+mod budget;
 pub mod changes;
 mod closed;
 pub mod copy;
 pub mod dedup;
 mod delete_all;
+mod effort;
 mod emptied;
 mod erase;
 mod expire;

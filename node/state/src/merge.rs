@@ -16,7 +16,10 @@ use borough_proto::limits;
 use borough_proto::wire::OpStatus;
 use bytes::Bytes;
 
-pub(super) use self::set::set;
+pub(super) use self::set::{Edits, patch_of};
+
+/// The form of a larger object is replaced by a number, so that it is not copied again into each of its parents.
+const OBJECT_FORM_BYTES_MAX: usize = 256;
 
 /// A document after a merge.
 #[derive(Debug, PartialEq, Eq)]
@@ -346,8 +349,8 @@ impl<'a> Cursor<'a> {
         self.take(b']')
     }
 
-    /// Consumes any value, and appends its [`canonical`] form. No form is a prefix of another.
-    fn canonical(&mut self, depth: usize, format: u32, out: &mut Vec<u8>) -> Result<(), MergeError> {
+    /// Consumes any value, and appends its form. No form is a prefix of another.
+    fn canonical(&mut self, depth: usize, forms: &mut Forms, out: &mut Vec<u8>) -> Result<(), MergeError> {
         // UTF-8 never contains 0xff.
         let text = |out: &mut Vec<u8>, kind: u8, text: &str| {
             out.extend([kind].iter().chain(text.as_bytes()).chain(&[0xff]))
@@ -355,28 +358,35 @@ impl<'a> Cursor<'a> {
         match self.token() {
             Some(b'[') => {
                 out.push(b'[');
-                self.array(depth, |cursor| cursor.canonical(depth + 1, format, out))?;
+                self.array(depth, |cursor| cursor.canonical(depth + 1, forms, out))?;
                 out.push(b']');
             }
             Some(b'{') => {
                 let mut members = BTreeMap::new();
                 self.object(depth, |cursor, name| {
                     let mut value = Vec::new();
-                    cursor.canonical(depth + 1, format, &mut value)?;
+                    cursor.canonical(depth + 1, forms, &mut value)?;
                     members.insert(unescaped(name).ok_or_else(|| cursor.malformed())?, value);
                     Ok(())
                 })?;
+                let start = out.len();
                 out.push(b'{');
                 for (name, value) in members {
                     text(out, b'"', &name);
                     out.extend(value);
                 }
                 out.push(b'}');
+                if out.len() - start > OBJECT_FORM_BYTES_MAX {
+                    let next = forms.objects.len();
+                    let number = *forms.objects.entry(out.split_off(start)).or_insert(next);
+                    out.push(b'#');
+                    out.extend(number.to_be_bytes());
+                }
             }
             Some(b'"') => text(out, b'"', &unescaped(self.string()?).ok_or_else(|| self.malformed())?),
             _ => {
                 let raw = self.value()?;
-                let parse = if format >= V4 { Decimal::parse_long } else { Decimal::parse };
+                let parse = if forms.format >= V4 { Decimal::parse_long } else { Decimal::parse };
                 match parse(raw) {
                     Some(number) => number.encode(out),
                     None => text(out, b'=', raw),
@@ -434,11 +444,23 @@ pub(super) fn elements(array: &str) -> Result<Vec<&str>, MergeError> {
     Ok(elements)
 }
 
-/// Bytes that are the same for equal JSON values, whatever their spelling and the order of their members.
-/// Below data format 4, numbers of more than 40 digits must be spelled alike.
-pub(super) fn canonical(value: &str, format: u32) -> Result<Vec<u8>, MergeError> {
-    let mut out = Vec::new();
-    Cursor::new(value).canonical(1, format, &mut out).map(|()| out)
+/// Gives JSON values a **form**: bytes that are the same for equal values, whatever their spelling and the order of their
+/// members. Below data format 4, numbers of more than 40 digits must be spelled alike.
+pub(super) struct Forms {
+    format: u32,
+    /// The numbers of large objects. So only the forms from one instance can be compared.
+    objects: BTreeMap<Vec<u8>, usize>,
+}
+
+impl Forms {
+    pub fn new(format: u32) -> Self {
+        Self { format, objects: BTreeMap::new() }
+    }
+
+    pub fn of(&mut self, value: &str) -> Result<Vec<u8>, MergeError> {
+        let mut out = Vec::with_capacity(value.len() + 8);
+        Cursor::new(value).canonical(1, self, &mut out).map(|()| out)
+    }
 }
 
 /// Decodes the JSON string `raw`, which includes its quotes.
@@ -533,6 +555,14 @@ mod tests {
         assert_eq!(refused("{}", &nested(limits::DOCUMENT_DEPTH_MAX + 1), None), OpStatus::InvalidMerge);
         assert_eq!(refused(&nested(5000), r#"{"b":1}"#, None), OpStatus::InvalidMerge);
         assert_eq!(refused(&"[".repeat(100_000), "{}", None), OpStatus::InvalidMerge);
+    }
+
+    #[test]
+    fn large_objects_have_the_same_form_only_if_they_are_equal() {
+        let (mut forms, long) = (Forms::new(V4), "x".repeat(OBJECT_FORM_BYTES_MAX));
+        let [one, equal, other] = [r#""n":1,"s":"L""#, r#""s":0,"s":"L", "n":1.0"#, r#""n":2,"s":"L""#]
+            .map(|members| forms.of(&format!(r#"[{{"o":{{{}}}}}]"#, members.replace('L', &long))).unwrap());
+        assert!(one == equal && one != other && one.len() < long.len());
     }
 
     fn json() -> impl Strategy<Value = Json> {

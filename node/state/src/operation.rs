@@ -1,7 +1,9 @@
 //! Runs operations on documents: preconditions, the new record, and the counters and expiry entries that follow it.
 
+use borough_proto::index::path::Lookup;
 use borough_proto::key::hash_id;
 use borough_proto::wire::{self, OpStatus, op::Action};
+use borough_proto::work::Work;
 use borough_proto::{format, limits};
 use bytes::Bytes;
 
@@ -29,7 +31,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             if !reply.succeeded() {
                 return Ok(refused_at(ops.len(), replies.len(), reply));
             }
-            // Up to this many operations, the limits of one document bound the work. Larger units need format 4.
+            // Up to this many operations, the limits of one document bound the bytes. Larger units need format 4.
             if ops.len() > limits::BATCH_ITEMS_MAX
                 && (touched_bytes > limits::TRANSACTION_STORED_BYTES_MAX
                     || self.changes.len() > limits::TRANSACTION_CLAIMS_MAX)
@@ -69,7 +71,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
         *touched_bytes += old.as_ref().map_or(0, |record| record.body.len());
         let live = old.as_ref().filter(|record| record.is_visible(self.header.time_ms));
         let format = self.header.format;
-        if let Some(reply) = unmet(op, action, live, format) {
+        let (share, body) = (self.budget.for_operation(), live.map_or(&[][..], |live| &live.body[..]));
+        let rewrites = matches!(action, Action::Merge(_) | Action::Add(_) | Action::Update(_));
+        let lookup = if rewrites { Lookup::paid(body, &share.work) } else { Lookup::new(body, &share.work) };
+        let stopped = unmet(op, action, live, &lookup, format);
+        if let Some(reply) = self.budget.settle(&share).or(stopped) {
             return Ok(reply);
         }
         let deadline = op.ttl_ms.map(|ttl_ms| self.header.time_ms.saturating_add(ttl_ms));
@@ -91,20 +97,24 @@ impl<V: View + ?Sized> Apply<'_, V> {
                     .map_err(|refused| status(refused.into()))
             }
             (Action::Add(add), Some(live)) => {
-                add::document(live, add, op).map(|merged| patched(live, merged))
+                add::document(&lookup, add, op).map(|merged| patched(live, merged))
             }
             (Action::Update(update), Some(live)) => {
-                update::document(&live.body, update, op, format).map(|merged| patched(live, merged))
+                update::document(&lookup, update, op, format).map(|merged| patched(live, merged))
             }
             (Action::Update(update), None) => match &update.create {
-                Some(start) => update::document(&start.document, update, op, format).map(|merged| {
-                    let expires_ms =
-                        update.create_ttl_ms.map(|ttl_ms| self.header.time_ms.saturating_add(ttl_ms));
-                    (
-                        OpStatus::Created,
-                        Some(Record { flags: merged.flags, version, expires_ms, body: merged.body }),
+                Some(start) => {
+                    update::document(&Lookup::paid(&start.document, &share.work), update, op, format).map(
+                        |merged| {
+                            let expires_ms =
+                                update.create_ttl_ms.map(|ttl_ms| self.header.time_ms.saturating_add(ttl_ms));
+                            (
+                                OpStatus::Created,
+                                Some(Record { flags: merged.flags, version, expires_ms, body: merged.body }),
+                            )
+                        },
                     )
-                }),
+                }
                 None => Err(status(OpStatus::NotFound)),
             },
             (Action::DeleteAll(all), _) => return self.delete_all(op, all),
@@ -121,7 +131,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 return Ok(with_document(success(OpStatus::Checked, live), op, live));
             }
         };
-        match result {
+        match self.budget.settle(&share).map_or(result, Err) {
             Ok((done, record)) => {
                 if let Some(refusal) = record.as_ref().and_then(|record| self.check_rules(op, record)) {
                     return Ok(refusal);
@@ -140,7 +150,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 }
                 self.note_growth(slot - self.position, &key, old.as_ref(), record.as_ref());
                 let changed_before = self.overlay.changed_bytes;
-                let violation = self.replace(key, old.as_ref(), record.as_ref())?;
+                let bytes = old.iter().chain(&record).map(|record| record.body.len()).sum();
+                let share = self.budget.for_write(bytes, record.is_none());
+                let violation = self.replace_within(key, old.as_ref(), record.as_ref(), &share.work)?;
+                let violation = self.budget.settle(&share).or(violation);
                 *touched_bytes += self.overlay.changed_bytes - changed_before;
                 let shown = record.as_ref().or(live);
                 Ok(violation.unwrap_or_else(|| with_document(success(done, record.as_ref()), op, shown)))
@@ -162,7 +175,19 @@ impl<V: View + ?Sized> Apply<'_, V> {
         old: Option<&Record>,
         new: Option<&Record>,
     ) -> Result<Option<wire::OpReply>, StoreError> {
-        let violation = if self.indexes.is_empty() { None } else { self.update_indexes(&key, old, new)? };
+        self.replace_within(key, old, new, &Work::unlimited())
+    }
+
+    /// If that exhausts `work`, rows are missing and the unit must be rolled back.
+    fn replace_within(
+        &mut self,
+        key: Bytes,
+        old: Option<&Record>,
+        new: Option<&Record>,
+        work: &Work,
+    ) -> Result<Option<wire::OpReply>, StoreError> {
+        let violation =
+            if self.indexes.is_empty() { None } else { self.update_indexes(&key, old, new, work)? };
         match (old, new) {
             (_, Some(new)) => self.write(key, old, new)?,
             (Some(old), None) => self.remove(key, old, old.body.len())?,
@@ -216,7 +241,13 @@ pub(super) fn is_well_formed(id: &str, sort: Option<&str>) -> bool {
 }
 
 /// The reply to an operation whose options or precondition stop it.
-fn unmet(op: &wire::Op, action: &Action, live: Option<&Record>, format: u32) -> Option<wire::OpReply> {
+fn unmet<'a>(
+    op: &'a wire::Op,
+    action: &Action,
+    live: Option<&Record>,
+    lookup: &Lookup<'a, '_>,
+    format: u32,
+) -> Option<wire::OpReply> {
     let creates = matches!(action, Action::Update(update) if update.create.is_some());
     let needs_document = !creates
         && matches!(action, Action::Merge(_) | Action::Add(_) | Action::Update(_) | Action::Delete(_));
@@ -227,7 +258,7 @@ fn unmet(op: &wire::Op, action: &Action, live: Option<&Record>, format: u32) -> 
     }
     op.precondition.as_ref().and_then(|precondition| refusal(precondition, live)).or_else(|| {
         let condition = op.options.as_ref()?.condition.as_ref()?;
-        let holds = live.map_or(creates, |live| update::holds(condition, op, live, format));
+        let holds = live.map_or(creates, |live| update::holds(condition, op, live.flags, lookup, format));
         let version = live.map_or(0, |live| live.version);
         (!holds).then(|| wire::OpReply { version, ..status(OpStatus::ConditionFailed) })
     })

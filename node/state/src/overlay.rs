@@ -16,6 +16,8 @@ type Change = Option<Option<Bytes>>;
 pub(super) struct Overlay<'v, V: View + ?Sized> {
     pub view: &'v V,
     changes: BTreeMap<Bytes, Option<Bytes>>,
+    /// What was read from the view for the next entry, before that is applied.
+    ahead: BTreeMap<Bytes, Option<Bytes>>,
     /// Earlier states of keys that the current unit changed, oldest first.
     undo_log: Vec<(Bytes, Change)>,
     pub in_unit: bool,
@@ -30,6 +32,7 @@ impl<'v, V: View + ?Sized> Overlay<'v, V> {
         Self {
             view,
             changes: BTreeMap::new(),
+            ahead: BTreeMap::new(),
             undo_log: Vec::new(),
             in_unit: false,
             changed: None,
@@ -38,10 +41,24 @@ impl<'v, V: View + ?Sized> Overlay<'v, V> {
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        match self.changes.get(key) {
+        match self.changes.get(key).or_else(|| self.ahead.get(key)) {
             Some(change) => Ok(change.clone()),
             None => self.view.get(key),
         }
+    }
+
+    /// The size of the value under `key`, which is kept for [`Self::get`]. That also reports any error.
+    pub fn read_ahead(&mut self, key: Bytes) -> usize {
+        let Ok(value) = self.get(&key) else { return 0 };
+        let bytes = value.as_ref().map_or(0, Bytes::len);
+        if !self.changes.contains_key(&key) {
+            self.ahead.insert(key, value);
+        }
+        bytes
+    }
+
+    pub fn forget_read_ahead(&mut self) {
+        self.ahead.clear();
     }
 
     pub fn put(&mut self, key: Bytes, value: Bytes) {

@@ -8,11 +8,15 @@ use super::{Apply, View, status};
 
 impl<V: View + ?Sized> Apply<'_, V> {
     /// The refusal if `op` must not store `record`.
-    pub(super) fn check_rules(&self, op: &wire::Op, record: &Record) -> Option<wire::OpReply> {
+    pub(super) fn check_rules(&mut self, op: &wire::Op, record: &Record) -> Option<wire::OpReply> {
+        let rules = self.document_rules.get(&op.collection)?;
         let document =
             Source { id: &op.id, sort: op.sort.as_deref(), flags: record.flags, body: &record.body };
-        let rule = self.document_rules.get(&op.collection)?.failed_by(document)?;
-        Some(wire::OpReply { rule: rule.to_owned(), ..status(OpStatus::BadValue) })
+        let share = self.budget.for_write(record.body.len(), false);
+        let failed = rules.failed_within(document, &share.work);
+        let refusal =
+            failed.map(|rule| wire::OpReply { rule: rule.to_owned(), ..status(OpStatus::BadValue) });
+        self.budget.settle(&share).or(refusal)
     }
 }
 

@@ -19,6 +19,8 @@ use bytes::Bytes;
 
 pub use claims::covers;
 pub(super) use claims::drop_superseded;
+#[doc(hidden)]
+pub use commit::Rehearsal;
 pub use commit::{find_refusal, rehearse};
 pub use table::{Decision, Event, Prepared, Table};
 

@@ -11,6 +11,8 @@ pub mod changes;
 pub mod channel;
 #[doc(hidden)]
 pub mod cluster_time;
+#[doc(hidden)]
+pub mod costly;
 mod data;
 pub mod fence;
 pub mod forward;

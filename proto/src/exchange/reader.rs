@@ -71,7 +71,7 @@ impl<C: ReadContext> Reader<'_, C> {
     }
 }
 
-fn failure(shard: ShardId, why: Why, detail: &str) -> ForwardError {
+pub(super) fn failure(shard: ShardId, why: Why, detail: &str) -> ForwardError {
     let retry_after = matches!(why, Why::Overloaded | Why::Contended).then_some(Duration::from_secs(1));
     ForwardError {
         shard,

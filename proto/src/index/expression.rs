@@ -8,17 +8,20 @@ mod grammar;
 mod tests;
 
 use std::cell::OnceCell;
+use std::cmp::Ordering;
 
 use smallvec::SmallVec;
 
 use super::filter::Operator;
 use super::like::Pattern;
+use super::path::Lookup;
 use super::row::Source;
 use super::value::Value;
 use super::{Invalid, case_folding, path};
 use crate::decimal::Decimal;
 use crate::format;
 use crate::wire::FieldKind;
+use crate::work::{FOLDED_BYTE, TIME, Work};
 
 /// A parsed condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -140,21 +143,36 @@ impl Expression {
 
     /// The same for a shard in this data format. Below 4, a number that no index could hold passes no test.
     pub fn matches_in_format(&self, document: Source<'_>, format: u32) -> bool {
-        let paths: path::PerPath<&str> = self.fields.iter().map(|field| field.path.as_str()).collect();
-        self.matches_found(document, &path::find_all(document.body, &paths), format)
+        self.matches_in(document, &Lookup::new(document.body, &Work::unlimited()), format)
     }
 
-    /// The same, where `stored` starts with what the body has in each of its fields.
+    /// The same, with a `lookup` of the document's body.
+    #[doc(hidden)]
+    pub fn matches_in<'a>(&self, document: Source<'a>, lookup: &Lookup<'a, '_>, format: u32) -> bool {
+        let paths: path::PerPath<&str> = self.fields.iter().map(|field| field.path.as_str()).collect();
+        self.matches_found(document, lookup, &lookup.find_all(&paths), format)
+    }
+
+    /// The same, where `stored` starts with what `lookup` has found in each of its fields.
     pub(super) fn matches_found<'a>(
-        &'a self,
+        &self,
         document: Source<'a>,
+        lookup: &Lookup<'a, '_>,
         stored: &[path::Found<'a>],
         format: u32,
     ) -> bool {
-        let stored = self.fields.iter().zip(stored.iter().copied());
-        let found: SmallVec<[Found<'a>; 2]> =
-            stored.map(|(field, stored)| Found::new(field, document, stored, format)).collect();
+        let subject = Subject { root: &self.root, document, lookup, format };
+        let stored = self.fields.iter().zip(stored.iter().copied()).enumerate();
+        let found: SmallVec<[Found<'a, '_>; 2]> =
+            stored.map(|(position, (field, stored))| Found::new(&subject, position, field, stored)).collect();
         self.root.holds(&found)
+    }
+
+    /// The number of its comparisons, each of which may read the whole document.
+    pub(super) fn comparisons(&self) -> usize {
+        let mut count = 0;
+        self.root.for_each_test(&mut |_, _| count += 1);
+        count
     }
 
     /// `earlier AND path TEST`.
@@ -181,38 +199,55 @@ impl Expression {
     }
 }
 
-/// What a document has in one field, decoded on first use.
-struct Found<'a> {
-    field: &'a Field,
+/// What all fields share while one document is tested.
+struct Subject<'a, 'e> {
+    root: &'e Node,
     document: Source<'a>,
-    stored: path::Found<'a>,
+    lookup: &'e Lookup<'a, 'e>,
     format: u32,
-    plain: Decoded<'a>,
-    as_time: Decoded<'a>,
+}
+
+/// What a document has in one field, decoded on first use.
+struct Found<'a, 'e> {
+    subject: &'e Subject<'a, 'e>,
+    /// Among the condition's fields.
+    position: usize,
+    field: &'e Field,
+    stored: path::Found<'a>,
+    plain: Decoded<'a, 'e>,
+    as_time: Decoded<'a, 'e>,
     /// For `ILIKE`.
     case_folded: OnceCell<String>,
 }
 
+/// The elements that a condition asks for in one field, sorted, each with whether the array has it.
+type Wanted<'e> = SmallVec<[(&'e Value<'static>, bool); 2]>;
+
 #[derive(Default)]
-struct Decoded<'a> {
+struct Decoded<'a, 'e> {
     value: OnceCell<Option<Value<'a>>>,
-    /// Sorted.
-    elements: OnceCell<Vec<Value<'a>>>,
+    /// The array's own elements are not kept, because many paths can lead to the same ones.
+    wanted: OnceCell<Wanted<'e>>,
 }
 
-impl<'a> Found<'a> {
-    fn new(field: &'a Field, document: Source<'a>, stored: path::Found<'a>, format: u32) -> Self {
+impl<'a, 'e> Found<'a, 'e> {
+    fn new(subject: &'e Subject<'a, 'e>, position: usize, field: &'e Field, stored: path::Found<'a>) -> Self {
         let (plain, as_time, case_folded) = Default::default();
-        Self { field, document, stored, format, plain, as_time, case_folded }
+        Self { subject, position, field, stored, plain, as_time, case_folded }
+    }
+
+    fn work(&self) -> &Work {
+        self.subject.lookup.work()
     }
 
     fn long_number(&self, json: &str) -> Option<Value<'a>> {
-        Decimal::parse_to_compare(json).filter(|_| self.format >= format::V4).map(Value::Number)
+        Decimal::parse_to_compare(json).filter(|_| self.subject.format >= format::V4).map(Value::Number)
     }
 
     /// What a test compares.
     fn read(&self, mut value: Value<'a>, as_time: bool) -> Option<Value<'a>> {
         if as_time {
+            self.work().charge(TIME, 1);
             return value.indexed_as(FieldKind::Timestamp);
         }
         if self.field.ignore_case {
@@ -221,7 +256,7 @@ impl<'a> Found<'a> {
         Some(value)
     }
 
-    fn decoded(&self, as_time: bool) -> &Decoded<'a> {
+    fn decoded(&self, as_time: bool) -> &Decoded<'a, 'e> {
         if as_time { &self.as_time } else { &self.plain }
     }
 
@@ -234,34 +269,62 @@ impl<'a> Found<'a> {
 
     fn value(&self, as_time: bool) -> Option<&Value<'a>> {
         let find = || {
-            let value = self.document.value_from(&self.field.path, || self.stored);
+            if !self.work().decode(self.json().unwrap_or_default()) {
+                return None;
+            }
+            let value = self.subject.document.value_from(&self.field.path, || self.stored);
             self.read(value.or_else(|| self.long_number(self.json()?))?, as_time)
         };
         self.decoded(as_time).value.get_or_init(find).as_ref()
     }
 
-    fn elements(&self, as_time: bool) -> &[Value<'a>] {
-        self.decoded(as_time).elements.get_or_init(|| {
-            let all = path::elements(self.stored, &self.field.path).unwrap_or_default();
-            let decode =
-                |json| self.read(Value::from_json(json).or_else(|| self.long_number(json))?, as_time);
-            let mut values: Vec<_> = all.into_iter().filter_map(decode).collect();
-            values.sort_unstable();
-            values
-        })
+    /// Goes through the array once, for all elements that the condition asks for in this field.
+    fn search(&self, as_time: bool) -> Wanted<'e> {
+        let mut wanted = Wanted::new();
+        self.subject.root.for_each_test(&mut |field, test| {
+            let (test, is_time) = if let Test::Time(inner) = test { (&**inner, true) } else { (test, false) };
+            if let Test::Has(element) = test
+                && (field, is_time) == (self.position, as_time)
+            {
+                wanted.push((element, false));
+            }
+        });
+        wanted.sort_unstable();
+        wanted.dedup();
+        self.subject.lookup.elements(&self.field.path, self.stored, |json| {
+            let own = Value::from_json(json).or_else(|| self.long_number(json));
+            if let Some(own) = own.and_then(|own| self.read(own, as_time))
+                && let Ok(place) = wanted.binary_search_by(|(element, _)| order(element, &own))
+                && let Some((_, is_present)) = wanted.get_mut(place)
+            {
+                *is_present = true;
+            }
+            true
+        });
+        wanted
+    }
+
+    fn has(&self, element: &Value<'static>, as_time: bool) -> bool {
+        let wanted = self.decoded(as_time).wanted.get_or_init(|| self.search(as_time));
+        wanted.iter().any(|&(other, is_present)| is_present && other == element)
     }
 
     fn is_like(&self, pattern: &Pattern) -> bool {
         let Some(Value::Text(text)) = self.value(false) else { return false };
-        if pattern.is_folded {
-            pattern.matches(self.case_folded.get_or_init(|| text.chars().map(case_folding::fold).collect()))
-        } else {
-            pattern.matches(text)
+        if !pattern.pay(text.len(), self.work()) {
+            return false;
         }
+        if !pattern.is_folded {
+            return pattern.matches(text);
+        }
+        pattern.matches(self.case_folded.get_or_init(|| {
+            self.work().charge(FOLDED_BYTE, text.len());
+            text.chars().map(case_folding::fold).collect()
+        }))
     }
 
     fn has_type(&self, wanted: Type) -> bool {
-        let json = self.document.added(&self.field.path).map_or_else(|| self.json(), |_| Some("\""));
+        let json = self.subject.document.added(&self.field.path).map_or_else(|| self.json(), |_| Some("\""));
         let first = json.and_then(|json| json.bytes().next());
         match wanted {
             Type::Number => matches!(first, Some(b'-' | b'0'..=b'9')),
@@ -275,7 +338,7 @@ impl<'a> Found<'a> {
 
     fn passes(&self, test: &Test, as_time: bool) -> bool {
         match test {
-            Test::Has(element) => contains(self.elements(as_time), element),
+            Test::Has(element) => self.has(element, as_time),
             Test::In(values) => self.value(as_time).is_some_and(|own| contains(values, own)),
             Test::Compare(operator, value) => {
                 self.value(as_time).is_some_and(|own| compares(own, *operator, value))
@@ -291,6 +354,10 @@ fn contains<'a>(sorted: &[Value<'a>], value: &Value<'a>) -> bool {
     sorted.binary_search(value).is_ok()
 }
 
+fn order<'a>(one: &Value<'a>, other: &Value<'a>) -> Ordering {
+    one.cmp(other)
+}
+
 fn compares<'a>(own: &Value<'a>, operator: Operator, value: &Value<'a>) -> bool {
     own.kind() == value.kind() && operator.holds(own.cmp(value))
 }
@@ -302,12 +369,21 @@ fn fold(value: &mut Value<'_>) {
 }
 
 impl Node {
-    fn holds(&self, found: &[Found<'_>]) -> bool {
+    fn holds(&self, found: &[Found<'_, '_>]) -> bool {
         match self {
             Self::All(nodes) => nodes.iter().all(|node| node.holds(found)),
             Self::Any(nodes) => nodes.iter().any(|node| node.holds(found)),
             Self::Not(node) => !node.holds(found),
             Self::Test(field, test) => found.get(*field).is_some_and(|found| found.passes(test, false)),
+        }
+    }
+
+    /// Visits each test with the position of its field.
+    fn for_each_test<'e>(&'e self, visit: &mut dyn FnMut(usize, &'e Test)) {
+        match self {
+            Self::All(nodes) | Self::Any(nodes) => nodes.iter().for_each(|node| node.for_each_test(visit)),
+            Self::Not(node) => node.for_each_test(visit),
+            Self::Test(field, test) => visit(*field, test),
         }
     }
 

@@ -3,10 +3,9 @@
 //! The parts between `%` have fixed lengths, so the leftmost place of each is the best one. Matching therefore never
 //! backtracks, and takes time linear in the text.
 
-use std::collections::BTreeMap;
-
 use super::{Invalid, case_folding};
 use crate::limits::PATTERN_PART_CHARS_MAX;
+use crate::work::{PATTERN_BYTE, SEARCHED_BYTE, Work};
 
 /// Bounds the work of planning an `ILIKE`. The nodes test the rest.
 const FOLDED_PREFIX_CHARS_MAX: usize = 64;
@@ -46,7 +45,7 @@ impl Pattern {
             Some(start) => (start, Some(part)),
             None => (part, None),
         };
-        let middle = parts.filter(|part| !part.is_empty()).map(|part| Needle::new(&part));
+        let middle = parts.filter(|part| !part.is_empty()).map(Needle::new);
         Ok(Self {
             source: source.to_owned(),
             is_folded,
@@ -86,6 +85,12 @@ impl Pattern {
         (!least.is_empty()).then_some([least, greatest])
     }
 
+    /// Pays for matching a text of this length.
+    pub fn pay(&self, text_bytes: usize, work: &Work) -> bool {
+        work.charge(PATTERN_BYTE, self.source.len())
+            && (self.middle.is_empty() || work.charge(SEARCHED_BYTE, text_bytes))
+    }
+
     pub fn matches(&self, text: &str) -> bool {
         let fits =
             |wanted: Option<char>, own: Option<char>| own.is_some() && (wanted.is_none() || wanted == own);
@@ -94,8 +99,15 @@ impl Pattern {
             return false;
         }
         let Some(end) = &self.end else { return rest.next().is_none() };
-        end.iter().rev().all(|&wanted| fits(wanted, rest.next_back()))
-            && self.middle.iter().try_fold(rest.as_str(), |rest, needle| needle.after(rest)).is_some()
+        if !end.iter().rev().all(|&wanted| fits(wanted, rest.next_back())) {
+            return false;
+        }
+        let mut places = None;
+        let after = self.middle.iter().try_fold(rest.as_str(), |rest, needle| match needle {
+            Needle::Text(needle) => rest.split_once(needle.as_str()).map(|(_, rest)| rest),
+            Needle::WithWildcard(part) => places.get_or_insert_with(Places::new).after(part, rest),
+        });
+        after.is_some()
     }
 }
 
@@ -103,18 +115,13 @@ impl Pattern {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Needle {
     Text(String),
-    /// For the shift-and algorithm (Baeza-Yates and Gonnet, 1992). Each bit stands for a place in the part.
-    Places {
-        of_character: BTreeMap<char, u128>,
-        of_wildcards: u128,
-        last: u128,
-    },
+    WithWildcard(Part),
 }
 
 const _: () = assert!(PATTERN_PART_CHARS_MAX <= u128::BITS as usize);
 
 impl Needle {
-    fn new(part: &[Option<char>]) -> Result<Self, Invalid> {
+    fn new(part: Part) -> Result<Self, Invalid> {
         if let Some(text) = part.iter().copied().collect::<Option<String>>() {
             return Ok(Self::Text(text));
         }
@@ -125,30 +132,52 @@ impl Needle {
             );
             return Err(Invalid::new("filter", detail).limit(PATTERN_PART_CHARS_MAX));
         }
-        let (mut of_character, mut of_wildcards, mut last) = (BTreeMap::<char, u128>::new(), 0_u128, 0_u128);
-        for (place, wanted) in part.iter().enumerate() {
-            last = 1 << place;
-            match wanted {
-                Some(character) => *of_character.entry(*character).or_default() |= last,
-                None => of_wildcards |= last,
-            }
-        }
-        Ok(Self::Places { of_character, of_wildcards, last })
+        Ok(Self::WithWildcard(part))
+    }
+}
+
+/// For the shift-and algorithm (Baeza-Yates and Gonnet, 1992). Each bit stands for a place in a part. There is a table for
+/// each seven bits of a character, and the character is at the places on which all three agree.
+struct Places(Box<[[u128; 128]; 3]>);
+
+impl Places {
+    fn new() -> Self {
+        Self(Box::new([[0; 128]; 3]))
     }
 
-    /// What follows its first occurrence.
-    fn after<'a>(&self, text: &'a str) -> Option<&'a str> {
-        match self {
-            Self::Text(needle) => text.split_once(needle.as_str()).map(|(_, rest)| rest),
-            Self::Places { of_character, of_wildcards, last } => {
-                let (mut rest, mut reached) = (text.chars(), 0_u128);
-                while reached & last == 0 {
-                    let fitting = of_character.get(&rest.next()?).copied().unwrap_or(0) | of_wildcards;
-                    reached = ((reached << 1) | 1) & fitting;
+    #[inline]
+    fn of(&self, character: char) -> u128 {
+        let ([low, middle, high], code) = (&*self.0, character as usize);
+        let entry = |table: &[u128; 128], bits: usize| match table.get(bits & 127) {
+            Some(places) => *places,
+            None => 0,
+        };
+        entry(low, code) & entry(middle, code >> 7) & entry(high, code >> 14)
+    }
+
+    /// Enters the characters of `part`, or removes them again.
+    fn toggle(&mut self, part: &[Option<char>]) {
+        for (place, character) in part.iter().enumerate().filter_map(|(place, one)| Some((place, (*one)?))) {
+            for (table, shift) in self.0.iter_mut().zip([0, 7, 14]) {
+                if let Some(places) = table.get_mut((character as usize >> shift) & 127) {
+                    *places ^= 1 << place;
                 }
-                Some(rest.as_str())
             }
         }
+    }
+
+    /// What follows the first occurrence of `part`.
+    fn after<'a>(&mut self, part: &[Option<char>], text: &'a str) -> Option<&'a str> {
+        let wildcards = part.iter().rfold(0_u128, |later, one| (later << 1) | u128::from(one.is_none()));
+        let (mut rest, mut reached, last) = (text.chars(), 0_u128, 1_u128 << part.len().saturating_sub(1));
+        self.toggle(part);
+        while reached & last == 0
+            && let Some(character) = rest.next()
+        {
+            reached = ((reached << 1) | 1) & (self.of(character) | wildcards);
+        }
+        self.toggle(part);
+        (reached & last != 0).then_some(rest.as_str())
     }
 }
 
@@ -173,8 +202,8 @@ mod tests {
     proptest! {
         #[test]
         fn matching_agrees_with_backtracking(
-            source in r"(a|é|%|%|_|\\[a%_\\]){0,7}",
-            texts in prop::collection::vec(r"(a|a|é|é|[%_\\]){0,7}", 30)
+            source in r"(a|é|😀|%|%|_|\\[a%_\\]){0,7}",
+            texts in prop::collection::vec(r"(a|a|é|é|i|á|😀|\x{F600}|[%_\\]){0,7}", 30)
         ) {
             let (pattern, characters) = (Pattern::parse(&source, false).unwrap(), Vec::from_iter(source.chars()));
             for text in texts {

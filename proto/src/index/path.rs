@@ -1,5 +1,7 @@
-//! Field paths such as `address.city`, and finding them in JSON text without building a tree.
+//! Field paths such as `address.city`, and finding them in JSON text without decoding it.
 
+mod lookup;
+mod outline;
 mod steps;
 
 use std::fmt;
@@ -9,9 +11,13 @@ use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use smallvec::{SmallVec, smallvec};
 
+#[doc(hidden)]
+pub use self::lookup::{Lookup, Reached};
+pub(super) use self::outline::Outline;
 pub use self::steps::{Step, canonical, extended_len, has_each, is_extended, steps};
 use super::Invalid;
 use crate::limits::FIELD_PATH_BYTES_MAX;
+use crate::work::{SIBLING, Work};
 
 /// One item for each path. A scan makes several of these for each row, so the usual ones need no allocation.
 pub(crate) type PerPath<T> = SmallVec<[T; 8]>;
@@ -75,15 +81,8 @@ pub fn validate_plain(path: &str, member: &str) -> Result<(), Invalid> {
 ///
 /// A path with `[]` finds the array that the first `[]` goes through. [`elements`] takes the remaining steps.
 pub fn find<'a>(document: &'a [u8], path: &str) -> Found<'a> {
-    if is_extended(path) {
-        return follow(document, &steps(path));
-    }
-    let ((name, rest), mut value) = (split(path), [None]);
-    match (pick(document, &[name], &mut value), value) {
-        (Err(_), _) => Found::NoObject,
-        (Ok(()), [None]) => Found::Nothing,
-        (Ok(()), [Some(value)]) => rest.map_or(Found::Value(value), |rest| find(value.as_bytes(), rest)),
-    }
+    let found = Lookup::new(document, &Work::unlimited()).find_all(&[path]);
+    found.first().copied().unwrap_or(Found::NoObject)
 }
 
 /// The JSON of each element of the array that was `found` at `path`. Empty if it is missing, and `None` if it is no
@@ -93,19 +92,12 @@ pub fn elements<'a>(found: Found<'a>, path: &str) -> Option<Vec<&'a str>> {
     if !has_each(path) {
         return array(json.as_bytes());
     }
-    let (steps, mut values) = (steps(path), vec![json]);
-    for step in steps.iter().skip_while(|step| **step != Step::Each) {
-        let mut inner = Vec::new();
-        for json in values {
-            match (step, descend(json.as_bytes(), step)) {
-                (Step::Each, _) => inner.extend(array(json.as_bytes()).unwrap_or_default()),
-                (_, Found::Value(value)) => inner.push(value),
-                (_, Found::Nothing | Found::NoObject) => {}
-            }
-        }
-        values = inner;
-    }
-    values.retain(|json| *json != "null");
+    let steps: Vec<_> = steps(path).into_iter().skip_while(|step| *step != Step::Each).collect();
+    let mut values = Vec::new();
+    Outline::new(json.as_bytes()).each(0, &steps, &Work::unlimited(), &mut |json| {
+        values.extend((json != "null").then_some(json));
+        true
+    });
     Some(values)
 }
 
@@ -114,43 +106,16 @@ pub(super) fn array(json: &[u8]) -> Option<Vec<&str>> {
     Some(elements.into_iter().map(RawValue::get).collect())
 }
 
-/// Takes the steps before the first `[]`.
-fn follow<'a>(json: &'a [u8], steps: &[Step<'_>]) -> Found<'a> {
-    let Some((step, rest)) = steps.split_first() else { return Found::NoObject };
-    match (descend(json, step), rest.first()) {
-        (Found::Value(value), Some(Step::Each)) if !value.starts_with('[') => Found::NoObject,
-        (Found::Value(value), Some(Step::Member(_) | Step::Position(_))) => follow(value.as_bytes(), rest),
-        (found, _) => found,
-    }
-}
-
-/// Takes a step that leads to one value. The first byte is tested because an error is costly, once for each element.
-fn descend<'a>(json: &'a [u8], step: &Step<'_>) -> Found<'a> {
-    let value = match (step, json.trim_ascii_start().first()) {
-        (Step::Member(name), Some(b'{')) => {
-            let mut value = [None];
-            pick(json, &[&**name], &mut value).ok().and_then(|()| value.into_iter().next())
-        }
-        (Step::Position(position), Some(b'[')) => {
-            array(json).map(|all| all.get(*position as usize).copied().filter(|json| *json != "null"))
-        }
-        (Step::Member(_) | Step::Position(_) | Step::Each, _) => None,
-    };
-    value.map_or(Found::NoObject, |value| value.map_or(Found::Nothing, Found::Value))
-}
-
-/// Like [`find`] for each path. Unless one starts with a dot, it reads every object only once.
-pub(crate) fn find_all<'a>(document: &'a [u8], paths: &[&str]) -> PerPath<Found<'a>> {
-    if paths.iter().any(|path| is_extended(path)) {
-        return paths.iter().map(|path| find(document, path)).collect();
-    }
+/// Like [`find`] for each of these paths without a leading dot. It reads every object on their way once.
+fn pick_all<'a>(document: &'a [u8], paths: &[&str], work: &Work) -> PerPath<Found<'a>> {
     let mut names: PerPath<&str> = paths.iter().map(|path| split(path).0).collect();
     names.sort_unstable();
     names.dedup();
     let mut values: PerPath<Option<&'a str>> = smallvec![None; names.len()];
-    if paths.is_empty() || pick(document, &names, &mut values).is_err() {
+    let Ok(members) = pick(document, &names, &mut values) else {
         return smallvec![Found::NoObject; paths.len()];
-    }
+    };
+    work.charge(SIBLING, members * paths.len());
     let mut found: PerPath<Found<'a>> = smallvec![Found::Nothing; paths.len()];
     for (&name, &value) in names.iter().zip(values.iter()) {
         let Some(value) = value else { continue };
@@ -168,7 +133,7 @@ pub(crate) fn find_all<'a>(document: &'a [u8], paths: &[&str]) -> PerPath<Found<
         if inner.is_empty() {
             continue;
         }
-        for (slot, value) in slots.into_iter().zip(find_all(value.as_bytes(), &inner)) {
+        for (slot, value) in slots.into_iter().zip(pick_all(value.as_bytes(), &inner, work)) {
             *slot = value;
         }
     }
@@ -181,7 +146,8 @@ fn split(path: &str) -> (&str, Option<&str>) {
 }
 
 /// Sets `values` to those of the members with these sorted `names`, unless they are missing or null.
-fn pick<'a>(object: &'a [u8], names: &[&str], values: &mut [Option<&'a str>]) -> serde_json::Result<()> {
+/// Returns the number of all members.
+fn pick<'a>(object: &'a [u8], names: &[&str], values: &mut [Option<&'a str>]) -> serde_json::Result<usize> {
     serde_json::Deserializer::from_slice(object).deserialize_map(Members { names, values })
 }
 
@@ -191,21 +157,23 @@ struct Members<'m, 'de> {
 }
 
 impl<'de> Visitor<'de> for Members<'_, 'de> {
-    type Value = ();
+    type Value = usize;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
+        let mut count = 0;
         while let Some(position) = object.next_key_seed(NameIn(self.names))? {
+            count += 1;
             if let Some(value) = position.and_then(|position| self.values.get_mut(position)) {
                 *value = Some(object.next_value::<&RawValue>()?.get()).filter(|json| *json != "null");
             } else {
                 object.next_value::<IgnoredAny>()?;
             }
         }
-        Ok(())
+        Ok(count)
     }
 }
 
@@ -235,6 +203,10 @@ impl Visitor<'_> for NameIn<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn find_all<'a>(document: &'a [u8], paths: &[&str]) -> PerPath<Found<'a>> {
+        Lookup::new(document, &Work::unlimited()).find_all(paths)
+    }
 
     #[test]
     fn finds_nested_escaped_and_repeated_members() {

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::value::RawValue;
-
 use super::Invalid;
 use super::filter::within;
-use super::path::{self, Step};
+use super::path::{self, Outline, Step};
 use crate::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use crate::limits::PROJECTION_FIELDS_MAX;
 use crate::wire;
@@ -43,7 +41,8 @@ impl Projection {
     }
 
     fn last_position(&self) -> Option<u32> {
-        self.0.keys().rev().find_map(|step| match step {
+        // Only `[]` sorts after positions.
+        self.0.keys().rev().take(2).find_map(|step| match step {
             Step::Position(position) => Some(*position),
             Step::Member(_) | Step::Each => None,
         })
@@ -56,40 +55,65 @@ impl Projection {
                 document.flags &= !flag;
             }
         }
-        document.body = self.pick(&document.body).unwrap_or_else(|| "{}".to_owned()).into();
+        let mut kept = String::new();
+        if !self.pick(&Outline::new(&document.body), 0, &mut kept) {
+            kept.push_str("{}");
+        }
+        document.body = kept.into();
     }
 
-    /// `None` if `json` has none of the fields.
-    fn pick(&self, json: &[u8]) -> Option<String> {
-        if json.starts_with(b"[") {
-            return self.pick_elements(json);
+    fn get<'s>(&'s self, step: &Step<'s>) -> Option<Option<&'s Self>> {
+        let steps: &BTreeMap<Step<'s>, _> = &self.0;
+        steps.get(step).map(Option::as_ref)
+    }
+
+    /// Appends what `projection` keeps of `value`. False, and appends nothing, if the value has none of the fields.
+    fn keep(projection: Option<&Self>, outline: &Outline<'_>, value: usize, out: &mut String) -> bool {
+        let Some(projection) = projection else {
+            out.push_str(outline.json(value));
+            return true;
+        };
+        projection.pick(outline, value, out)
+    }
+
+    fn pick(&self, outline: &Outline<'_>, value: usize, out: &mut String) -> bool {
+        if outline.json(value).starts_with('[') {
+            return self.pick_elements(outline, value, out);
         }
-        let members: BTreeMap<String, &RawValue> = serde_json::from_slice(json).ok()?;
-        let kept = self.0.iter().filter_map(|(step, inner)| {
-            let Step::Member(name) = step else { return None };
-            let (value, name) = (members.get(&**name)?.get(), serde_json::Value::from(&**name));
-            Some(match inner {
-                Some(inner) => format!("{name}:{}", inner.pick(value.as_bytes())?),
-                None => format!("{name}:{value}"),
-            })
-        });
-        let kept: Vec<_> = kept.collect();
-        (!kept.is_empty()).then(|| format!("{{{}}}", kept.join(",")))
+        let (mut named, start) = (BTreeMap::new(), out.len());
+        for (name, member) in outline.members(value) {
+            if let Some(inner) = self.get(&Step::Member(name.into())) {
+                named.insert(name, (member, inner));
+            }
+        }
+        for (name, (member, inner)) in named {
+            let before = out.len();
+            out.push(if before == start { '{' } else { ',' });
+            out.push_str(&serde_json::to_string(name).unwrap_or_default());
+            out.push(':');
+            if !Self::keep(inner, outline, member, out) {
+                out.truncate(before);
+            }
+        }
+        let has_fields = out.len() > start;
+        out.extend(has_fields.then_some('}'));
+        has_fields
     }
 
     /// Elements keep their positions, so the same paths work on the result. An empty object or null fills each gap.
-    fn pick_elements(&self, json: &[u8]) -> Option<String> {
-        let each = self.0.get(&Step::Each);
-        let last = if each.is_some() { u32::MAX } else { self.last_position()? };
-        let kept = (0..=last).zip(path::array(json)?).map(|(position, element)| {
-            let gap = if element.starts_with('{') { "{}" } else { "null" };
-            match each.or_else(|| self.0.get(&Step::Position(position))) {
-                Some(None) => element.to_owned(),
-                Some(Some(inner)) => inner.pick(element.as_bytes()).unwrap_or_else(|| gap.to_owned()),
-                None => gap.to_owned(),
+    fn pick_elements(&self, outline: &Outline<'_>, value: usize, out: &mut String) -> bool {
+        let each = self.get(&Step::Each);
+        let Some(last) = each.map(|_| u32::MAX).or_else(|| self.last_position()) else { return false };
+        out.push('[');
+        for (position, element) in (0..=last).zip(outline.elements(value)) {
+            out.extend((position > 0).then_some(','));
+            let wanted = each.or_else(|| self.get(&Step::Position(position)));
+            if !wanted.is_some_and(|inner| Self::keep(inner, outline, element, out)) {
+                out.push_str(if outline.json(element).starts_with('{') { "{}" } else { "null" });
             }
-        });
-        Some(format!("[{}]", kept.collect::<Vec<_>>().join(",")))
+        }
+        out.push(']');
+        true
     }
 }
 

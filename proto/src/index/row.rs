@@ -4,6 +4,7 @@
 //! length and text of the id, and the sort key. Positions are unique across shards. The bytes of a descending field are
 //! inverted there, but not in its claim. An array field gives one row for each distinct element, and null gives none.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use base64::Engine as _;
@@ -12,12 +13,13 @@ use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
 use super::global;
-use super::path::{self, Found, find};
+use super::path::{Found, Lookup, PerPath};
 use super::value::Value;
 use crate::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use crate::key::hash_id;
 use crate::limits::{ARRAY_ELEMENTS_MAX, INDEX_VALUE_BYTES_MAX, UNIQUE_ARRAY_ELEMENTS_MAX};
 use crate::wire;
+use crate::work::{TIME, Work};
 
 /// Longer values are hashed, so that a claim's id fits the limit of ids.
 const CLAIM_VALUE_BYTES_MAX: usize = 180;
@@ -38,12 +40,8 @@ impl<'a> From<&'a wire::Document> for Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// The value at `path` as callers see the document, or `None` if it cannot be indexed.
-    pub(super) fn value(&self, path: &str) -> Option<Value<'a>> {
-        self.value_from(path, || find(self.body, path))
-    }
-
-    /// The same, where `stored` gives what the body has at `path`.
+    /// The value at `path` as callers see the document, or `None` if it cannot be indexed. `stored` gives what the body
+    /// has there.
     pub(super) fn value_from(&self, path: &str, stored: impl FnOnce() -> Found<'a>) -> Option<Value<'a>> {
         self.added(path).map(|text| Value::Text(text.into())).or_else(|| match stored() {
             Found::Value(json) => Value::from_json(json),
@@ -58,11 +56,6 @@ impl<'a> Source<'a> {
             "sort" if self.flags & DOCUMENT_ADD_SORT != 0 => self.sort,
             _ => None,
         }
-    }
-
-    /// The JSON of each element of the array at `path`. Empty if it is missing, and `None` if it is no array.
-    pub(super) fn elements(&self, path: &str) -> Option<Vec<&'a str>> {
-        path::elements(find(self.body, path), path)
     }
 }
 
@@ -146,9 +139,28 @@ pub fn row(index: &wire::IndexInfo, document: Source<'_>) -> Result<Option<Row>,
 /// # Errors
 /// [`BadValue`].
 pub fn rows(index: &wire::IndexInfo, document: Source<'_>) -> Result<Vec<Placed>, BadValue> {
-    if !index.covers(document) {
+    rows_in(index, document, &Lookup::new(document.body, &Work::unlimited()))
+}
+
+/// The same, with a `lookup` of the document's body, which all of its indexes can share. The rows are sorted by
+/// [`Row::values`].
+///
+/// # Errors
+/// [`BadValue`].
+#[doc(hidden)]
+pub fn rows_in<'a>(
+    index: &wire::IndexInfo,
+    document: Source<'a>,
+    lookup: &Lookup<'a, '_>,
+) -> Result<Vec<Placed>, BadValue> {
+    if !index.covers_in(document, lookup) {
         return Ok(Vec::new());
     }
+    // The `id` and `sort` that a read adds need no search.
+    let all = LazyCell::new(|| {
+        lookup.find_all(&index.fields.iter().map(|field| field.path.as_str()).collect::<PerPath<_>>())
+    });
+    let found = |position: u32| all.get(position as usize).copied().unwrap_or(Found::NoObject);
     let inverted = index.fields.iter().any(|field| field.descending).then(Vec::new);
     let mut rows = vec![Placed {
         row: Row { values: Vec::with_capacity(48), complete: true },
@@ -171,14 +183,17 @@ pub fn rows(index: &wire::IndexInfo, document: Source<'_>) -> Result<Vec<Placed>
             if placed.row.values.len() > bytes_max { Err(BadValue(position)) } else { Ok(()) }
         };
         if field.array {
-            let elements = elements(index, field, document).ok_or(BadValue(position))?;
+            let elements = elements(index, field, lookup, found(position)).ok_or(BadValue(position))?;
             rows = rows.pop().map(|earlier| vec![earlier; elements.len()]).unwrap_or_default();
             for (placed, element) in rows.iter_mut().zip(&elements) {
                 extend(placed, &|values| values.extend_from_slice(element))?;
             }
         } else {
-            let value = document.value(&field.path).and_then(|value| value.indexed_as(field.kind()));
-            let value = value.ok_or(BadValue(position))?;
+            let value = document.value_from(&field.path, || match found(position) {
+                Found::Value(json) if !lookup.work().decode(json) => Found::Nothing,
+                found => found,
+            });
+            let value = value.and_then(|value| value.indexed_as(field.kind())).ok_or(BadValue(position))?;
             nulls += usize::from(value == Value::Null);
             for placed in &mut rows {
                 placed.row.complete = nulls == 0;
@@ -190,21 +205,26 @@ pub fn rows(index: &wire::IndexInfo, document: Source<'_>) -> Result<Vec<Placed>
 }
 
 /// The encodings of an array's elements other than null; `None` if it does not fit the field.
-fn elements(
+fn elements<'a>(
     index: &wire::IndexInfo,
     field: &wire::IndexField,
-    document: Source<'_>,
+    lookup: &Lookup<'a, '_>,
+    found: Found<'a>,
 ) -> Option<BTreeSet<Vec<u8>>> {
-    let mut elements = BTreeSet::new();
-    for json in document.elements(&field.path)?.into_iter().filter(|&json| json != "null") {
-        let mut encoding = Vec::new();
-        Value::from_json(json)?.indexed_as(field.kind())?.encode(field.ignore_case, &mut encoding);
-        elements.insert(encoding);
-        if elements.len() > index.elements_max() {
-            return None;
+    let (mut elements, mut encoding, kind) = (BTreeSet::new(), Vec::new(), field.kind());
+    let fits = lookup.elements(&field.path, found, |json| {
+        lookup.work().charge(TIME, usize::from(kind == wire::FieldKind::Timestamp));
+        let Some(value) = Value::from_json(json).and_then(|value| value.indexed_as(kind)) else {
+            return false;
+        };
+        encoding.clear();
+        value.encode(field.ignore_case, &mut encoding);
+        if !elements.contains(&encoding) {
+            elements.insert(encoding.clone());
         }
-    }
-    Some(elements)
+        elements.len() <= index.elements_max()
+    });
+    fits.then_some(elements)
 }
 
 /// How the positions of partition `id` begin in an index with partition scope.

@@ -6,9 +6,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use super::definition::validate_name;
+use super::path::Lookup;
 use super::row::Source;
 use super::{Expression, Invalid, arrays};
 use crate::limits::{CLUSTER_CONDITIONS_BYTES_MAX, CONDITION_BYTES_MAX, RULES_MAX};
+use crate::work::Work;
 use crate::{ClusterMap, format, wire};
 
 /// Bytes of text whose parsed form a thread keeps (I8).
@@ -26,9 +28,9 @@ thread_local! {
 }
 
 /// The catalog accepts no condition that does not parse. If a damaged one gets here, no document meets it.
-fn holds(condition: &str, document: Source<'_>) -> bool {
+fn holds<'a>(condition: &str, document: Source<'a>, lookup: &Lookup<'a, '_>) -> bool {
     let test = |parsed: &Option<Expression>| {
-        parsed.as_ref().is_some_and(|parsed| parsed.matches_in_format(document, format::V4))
+        parsed.as_ref().is_some_and(|parsed| parsed.matches_in(document, lookup, format::V4))
     };
     PARSED.with_borrow_mut(|parsed| {
         if let Some(known) = parsed.by_text.get(condition) {
@@ -89,7 +91,11 @@ pub fn check_room(map: &wire::ClusterMap, bytes: usize, member: &str) -> Result<
 impl wire::IndexInfo {
     /// Whether the document belongs in the index.
     pub fn covers(&self, document: Source<'_>) -> bool {
-        self.condition.is_empty() || holds(&self.condition, document)
+        self.covers_in(document, &Lookup::new(document.body, &Work::unlimited()))
+    }
+
+    pub(super) fn covers_in<'a>(&self, document: Source<'a>, lookup: &Lookup<'a, '_>) -> bool {
+        self.condition.is_empty() || holds(&self.condition, document, lookup)
     }
 }
 
@@ -155,7 +161,16 @@ impl wire::Rules {
 
     /// The first rule, by name, that the document fails.
     pub fn failed_by(&self, document: Source<'_>) -> Option<&str> {
-        self.pairs().find(|(_, condition)| !holds(condition, document)).map(|(name, _)| name.as_str())
+        self.failed_within(document, &Work::unlimited())
+    }
+
+    /// The same, as part of `work`.
+    #[doc(hidden)]
+    pub fn failed_within(&self, document: Source<'_>, work: &Work) -> Option<&str> {
+        let lookup = Lookup::new(document.body, work);
+        self.pairs()
+            .find(|(_, condition)| !holds(condition, document, &lookup))
+            .map(|(name, _)| name.as_str())
     }
 
     /// # Errors
@@ -252,7 +267,8 @@ mod tests {
     fn parsed_conditions_take_bounded_memory() {
         for number in 0..200 {
             let condition = format!("a = {number} OR b = \"{}\"", "x".repeat(4000));
-            assert_eq!(holds(&condition, document(r#"{"a":150}"#)), number == 150);
+            let index = wire::IndexInfo { condition, ..Default::default() };
+            assert_eq!(index.covers(document(r#"{"a":150}"#)), number == 150);
         }
         let kept = PARSED.with_borrow(|parsed| parsed.by_text.keys().map(String::len).sum::<usize>());
         assert!(kept <= PARSED_BYTES_MAX + CONDITION_BYTES_MAX, "{kept}");

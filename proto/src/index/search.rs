@@ -31,13 +31,14 @@ use self::fit::Fit;
 use self::scope::{Access, Scope};
 use self::terms::{Key, Terms, only_branch};
 use super::filter::Criteria;
-use super::path::{self, Found, PerPath};
+use super::path::{Found, Lookup, PerPath};
 use super::{Expression, Invalid, Projection, arrays, plan, row};
 use crate::error::ProblemType;
 use crate::http_api::{QueryPlan, QueryRequest};
 use crate::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 use crate::problem::{FullProblem, ProblemKind};
 use crate::wire::{self, IndexState};
+use crate::work::Work;
 use crate::{ClusterMap, format};
 
 /// Takes the place of the index in the token of a page that the nodes have sorted.
@@ -351,18 +352,30 @@ impl Refinement {
         self.filter.as_ref().map_or(0, |filter| filter.fields.len())
     }
 
+    /// About how often it may read a document.
+    #[doc(hidden)]
+    pub fn passes(&self) -> usize {
+        self.filter.as_ref().map_or(0, Expression::comparisons) + usize::from(self.projection.is_some())
+    }
+
     pub fn matches(&self, document: &wire::Document) -> bool {
-        self.filter.as_ref().is_none_or(|filter| filter.matches_stored(document.into()))
+        self.find(document.into(), &[], &Work::unlimited()).is_some()
     }
 
     /// If the document matches, what it has at each of `paths`. It is searched once, for those and for the filter.
     #[doc(hidden)]
-    pub fn find<'a>(&self, document: row::Source<'a>, paths: &[String]) -> Option<PerPath<Found<'a>>> {
+    pub fn find<'a>(
+        &self,
+        document: row::Source<'a>,
+        paths: &[String],
+        work: &Work,
+    ) -> Option<PerPath<Found<'a>>> {
         let tested = self.filter.iter().flat_map(|filter| &filter.fields).map(|field| &field.path);
         let all: PerPath<&str> = tested.chain(paths).map(String::as_str).collect();
-        let mut found = path::find_all(document.body, &all);
-        if self.filter.as_ref().is_some_and(|filter| !filter.matches_found(document, &found, format::CURRENT))
-        {
+        let lookup = Lookup::new(document.body, work);
+        let mut found = lookup.find_all(&all);
+        let holds = |filter: &Expression| filter.matches_found(document, &lookup, &found, format::CURRENT);
+        if !self.filter.as_ref().is_none_or(holds) || work.is_exhausted() {
             return None;
         }
         let tested = self.tested_fields().min(found.len());

@@ -101,6 +101,14 @@ impl<'a> Named<'a> {
                     format!("the returned documents would have more than {RETURNED_BYTES_MAX} bytes");
                 FullProblem::new(Kind::TooLarge, detail).at("return").over(RETURNED_BYTES_MAX)
             }
+            OpStatus::TooMuchWork if reply.over_budget => {
+                let detail = format!(
+                    "the request used up its budget of work in one shard at {} (limits.request-work-max); \
+                     send fewer operations, or simplify their conditions and updates or the collection's rules and indexes",
+                    self.name()
+                );
+                FullProblem::new(ProblemKind::WRITE_TOO_COSTLY, detail)
+            }
             OpStatus::TooMuchWork => {
                 let detail = format!(
                     "a transaction of more than {BATCH_ITEMS_MAX} operations can read and write at most \

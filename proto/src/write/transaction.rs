@@ -6,10 +6,12 @@ use crate::document::present;
 use crate::error::ProblemType;
 use crate::http_api::{AddRequest, TransactionOp};
 use crate::idempotency::{CLAIM, Key, only_delete, position_of};
+use crate::index::path::Lookup;
 use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
 use crate::problem::FullProblem;
 use crate::wire::{self, OpStatus};
-use crate::{ClusterMap, add, update};
+use crate::work::Work;
+use crate::{ClusterMap, add, format, update};
 
 /// Gives each operation a valid `id`: its own, or the `partition` that the path names.
 ///
@@ -165,11 +167,10 @@ fn plan(map: &ClusterMap, op: TransactionOp) -> Result<wire::Op, FullProblem> {
     }
     let mut write = Write::new(op.id.unwrap_or_default(), op.sort, change)
         .map_err(|problem| member.into_iter().fold(problem, FullProblem::within))?;
-    if let Some(condition) = op.condition {
-        update::condition(&condition)?;
-        if write.options.condition.replace(condition).is_some() {
-            return Err(bad("\"if\" is given both in the operation and in its update").at("if"));
-        }
+    if let Some(condition) = op.condition
+        && write.options.condition.replace(condition).is_some()
+    {
+        return Err(bad("\"if\" is given both in the operation and in its update").at("if"));
     }
     (write.options.if_exists, write.options.returns) = (op.if_exists, op.returns);
     let op = Write { precondition, ttl_ms, ..write }.into_op(info)?;
@@ -185,22 +186,33 @@ pub fn test_reads(
     ops: &[TransactionOp],
     documents: &[Option<wire::Document>],
 ) -> Result<(), Refused> {
-    for (position, (op, document)) in ops.iter().zip(documents).enumerate() {
-        let Some(text) = &op.condition else { continue };
-        let collection = map.collection(&op.collection).map_or(0, |info| info.id);
-        let condition =
-            update::condition_in(map, collection, text).map_err(|problem| problem.within_op(position))?;
-        let holds = document.as_ref().map_or(op.if_exists, |found| condition.matches_stored(found.into()));
-        if !holds {
-            let version = document.as_ref().map_or(0, |found| found.version);
-            let reply =
-                wire::OpReply { status: OpStatus::ConditionFailed.into(), version, ..Default::default() };
-            let named = Named::new(&op.collection, op.id.as_deref().unwrap_or_default(), op.sort.as_deref());
-            named.status(&reply, map).map_err(|mut refused| {
-                refused.problem.op = u32::try_from(position).ok();
-                refused
-            })?;
-        }
+    let (mut reads, work) = (ops.iter().zip(documents).enumerate(), Work::unlimited());
+    reads.try_for_each(|(position, (op, document))| test_read(map, position, op, document.as_ref(), &work))
+}
+
+/// One operation of [`test_reads`].
+pub(crate) fn test_read(
+    map: &ClusterMap,
+    position: usize,
+    op: &TransactionOp,
+    document: Option<&wire::Document>,
+    work: &Work,
+) -> Result<(), Refused> {
+    let Some(text) = &op.condition else { return Ok(()) };
+    let collection = map.collection(&op.collection).map_or(0, |info| info.id);
+    let condition =
+        update::condition_in(map, collection, text).map_err(|problem| problem.within_op(position))?;
+    let matches = |found: &wire::Document| {
+        condition.matches_in(found.into(), &Lookup::new(&found.body, work), format::CURRENT)
+    };
+    if document.map_or(op.if_exists, matches) {
+        return Ok(());
     }
-    Ok(())
+    let version = document.map_or(0, |found| found.version);
+    let reply = wire::OpReply { status: OpStatus::ConditionFailed.into(), version, ..Default::default() };
+    let named = Named::new(&op.collection, op.id.as_deref().unwrap_or_default(), op.sort.as_deref());
+    named.status(&reply, map).map(drop).map_err(|mut refused| {
+        refused.problem.op = u32::try_from(position).ok();
+        refused
+    })
 }

@@ -6,6 +6,7 @@ use axum::body::Body;
 use axum::response::Response;
 use borough_proto::document::put_presented;
 use borough_proto::error::ProblemType;
+use borough_proto::exchange::costly;
 use borough_proto::http_api::{BatchKey, ReadKey, Record};
 use borough_proto::index::Projection;
 use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
@@ -124,12 +125,7 @@ async fn read(call: &Call<'_>, keys: &[Wanted<'_>], query: &Query) -> Result<Res
             Ok(answer) => {
                 trace.note(&answer);
                 for (&position, item) in positions.iter().zip(answer.body.items) {
-                    if let (Some(slot), Some(mut document)) = (got.get_mut(position), item.document) {
-                        if let Some(projection) =
-                            keys.get(position).and_then(|wanted| wanted.projection.as_ref())
-                        {
-                            projection.apply(&mut document);
-                        }
+                    if let (Some(slot), Some(document)) = (got.get_mut(position), item.document) {
                         *slot = Got::Document(document);
                     }
                 }
@@ -145,6 +141,13 @@ async fn read(call: &Call<'_>, keys: &[Wanted<'_>], query: &Query) -> Result<Res
             }
         }
     }
+    let mut projected = Vec::new();
+    for (wanted, got) in keys.iter().zip(&mut got) {
+        if let (Some(projection), Got::Document(document)) = (&wanted.projection, got) {
+            projected.push((projection, document));
+        }
+    }
+    costly::project(projected, call.deadline).await?;
     let bytes =
         got.iter().map(|got| if let Got::Document(document) = got { document.body.len() + 128 } else { 64 });
     let mut items = Items::new(bytes.sum());

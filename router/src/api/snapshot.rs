@@ -1,10 +1,12 @@
 //! Read-only transactions: several documents as they were at one moment.
 
+use std::sync::Arc;
+
 use axum::response::Response;
 use borough_proto::error::ProblemType;
+use borough_proto::exchange::costly;
 use borough_proto::http_api::TransactionOp;
 use borough_proto::write::check_item;
-use borough_proto::write::transaction::test_reads;
 use borough_proto::{ClusterMap, wire};
 use http::StatusCode;
 
@@ -20,7 +22,11 @@ use crate::http::refusal::Refusal;
 ///
 /// # Errors
 /// 400 if an operation does more than read.
-pub async fn read(call: &Call<'_>, map: &ClusterMap, ops: &[TransactionOp]) -> Result<Response, Refusal> {
+pub async fn read(
+    call: &Call<'_>,
+    map: &Arc<ClusterMap>,
+    ops: &[TransactionOp],
+) -> Result<Response, Refusal> {
     let keys = ops
         .iter()
         .enumerate()
@@ -28,7 +34,7 @@ pub async fn read(call: &Call<'_>, map: &ClusterMap, ops: &[TransactionOp]) -> R
     let keys = keys.collect::<Result<Vec<_>, _>>()?;
     let mut reader = reader(call, map);
     let documents = reader.snapshot(&keys).await?;
-    test_reads(map, ops, &documents)?;
+    costly::test_reads(map, ops, &documents, call.deadline).await??;
     let mut items = Items::new(4096);
     for ((op, key), document) in ops.iter().zip(&keys).zip(documents) {
         let got = document.map_or(Got::Absent, Got::Document);

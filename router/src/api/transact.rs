@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::ClusterMap;
+use borough_proto::exchange::costly::check_write;
 use borough_proto::http_api::TransactionOp;
 use borough_proto::http_api::headers::BODY;
 use borough_proto::limits::{BATCH_BYTES_MAX, TRANSACTION_OPS_MAX};
@@ -33,15 +34,15 @@ pub async fn transact(
 ) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
     let body = call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?;
-    let requested = operations(&body, partition)?;
+    let requested = check_write(body.len(), call.deadline, || operations(&body, partition)).await??;
     authorize(call, &requested)?;
     let map = map_with_collections(call, &requested).await?;
     if requested.iter().any(|op| op.get) {
         return Box::pin(snapshot::read(call, &map, &requested)).await;
     }
     let key = call.key()?;
-    let mut transaction =
-        Transaction::new(&map, requested, partition, key.as_ref().map(|key| (key, &*body)))?;
+    let plan = || Transaction::new(&map, requested, partition, key.as_ref().map(|key| (key, &*body)));
+    let mut transaction = check_write(body.len(), call.deadline, plan).await??;
     // Its documents have been copied, and the write may take long.
     drop(body);
     let unit = std::mem::take(&mut transaction.unit);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use borough_proto::error::ProblemType;
+use borough_proto::exchange::costly;
 use borough_proto::http_api::{BatchKey, ReadKey};
 use borough_proto::index::Projection;
 use borough_proto::problem::FullProblem;
@@ -63,7 +64,16 @@ impl Direct {
             }
             None => Vec::new(),
         };
-        let answers = way.read_many(&asked, part).await;
+        let mut answers = way.read_many(&asked, part).await;
+        let mut projected = Vec::new();
+        for ((_, positions), answer) in parts.iter().zip(&mut answers) {
+            let Ok(answer) = answer else { continue };
+            for (&position, item) in positions.iter().zip(&mut answer.body.items) {
+                projected
+                    .extend(projections.get(position).and_then(Option::as_ref).zip(item.document.as_mut()));
+            }
+        }
+        costly::project(projected, way.until).await.map_err(|error| way.failed(error))?;
         let mut items: Vec<BatchItem> =
             keys.iter().map(|key| blank(key.id.clone(), key.sort.clone())).collect();
         for ((_, positions), answer) in parts.iter().zip(answers) {
@@ -72,12 +82,7 @@ impl Direct {
                 let Some(item) = items.get_mut(position) else { continue };
                 match &mut answers {
                     Ok(answers) => match answers.next().and_then(|answer| answer.document) {
-                        Some(mut document) => {
-                            if let Some(Some(projection)) = projections.get(position) {
-                                projection.apply(&mut document);
-                            }
-                            found(item, document, way)?;
-                        }
+                        Some(document) => found(item, document, way)?,
                         None => fail(
                             item,
                             FullProblem::new(ProblemType::DocumentNotFound, "there is no such document"),

@@ -1,11 +1,12 @@
 //! Transactions, snapshots and the deletion of partitions.
 
+use borough_proto::exchange::costly;
 use borough_proto::http_api::{DeleteAllRequest, Deletion, TransactionOp};
 use borough_proto::problem::FullProblem;
 use borough_proto::wire;
 use borough_proto::write::check_item;
 use borough_proto::write::delete_all::{self, Scope};
-use borough_proto::write::transaction::{Transaction, resolve_ids, test_reads};
+use borough_proto::write::transaction::{Transaction, resolve_ids};
 
 use super::batch::{blank, found};
 use super::{Direct, Way};
@@ -70,7 +71,8 @@ impl Way<'_> {
             keys.push(wire::DocumentKey { collection: info.id, id, sort: op.sort.clone() });
         }
         let documents = self.reader().snapshot(&keys).await.map_err(|error| self.failed(error))?;
-        test_reads(&self.map, &ops, &documents).map_err(|refused| self.call.refused(refused))?;
+        let tested = costly::test_reads(&self.map, &ops, &documents, self.until).await;
+        tested.map_err(|error| self.failed(error))?.map_err(|refused| self.call.refused(refused))?;
         let mut items = Vec::with_capacity(keys.len());
         for (key, document) in keys.into_iter().zip(documents) {
             let mut item = BatchItem { status: 404, ..blank(key.id, key.sort) };

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use borough_proto::exchange::costly::check_write;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::subscription_call::Call;
 use borough_proto::wire::{self, Fault, FaultCode, catalog_command::Change, data_reply::Result as Answer};
 use borough_proto::write::delete_all;
 use borough_proto::{ClusterMap, format};
+use prost::Message as _;
 use tokio::time::Instant;
 
 use crate::control::meta_leader;
@@ -25,7 +27,10 @@ pub(super) async fn serve_write(
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
     format::unguard(&mut command);
-    state::validate(&command).map_err(|detail| Fault::new(FaultCode::Invalid, detail))?;
+    let checked = check_write(command.encoded_len(), deadline, || state::validate(&command)).await;
+    let late =
+        |detail| Fault::new(FaultCode::DeadlineExceeded, detail).with_outcome(wire::Outcome::NotApplied);
+    checked.map_err(|error| late(error.detail))?.map_err(|detail| Fault::new(FaultCode::Invalid, detail))?;
     // Check leadership first, because a follower's reasons to refuse need not apply to the leader.
     let leader = Leader::new(node, shard)?;
     // See `format::guard`.

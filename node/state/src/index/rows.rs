@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use borough_proto::format;
-use borough_proto::index::path::find;
-use borough_proto::index::row::{BadValue, Placed, Source, claims_of_row, partition_prefix, rows};
+use borough_proto::index::path::Lookup;
+use borough_proto::index::row::{BadValue, Placed, Source, claims_of_row, partition_prefix, rows, rows_in};
 use borough_proto::wire::{self, IndexInfo, OpStatus, value_change::Kind};
+use borough_proto::work::Work;
 use bytes::Bytes;
 use prost::Message;
 
@@ -43,8 +44,12 @@ impl<'a> ParsedKey<'a> {
         Ok(Self { key, collection, id, sort })
     }
 
+    fn source(&self, record: &'a Record) -> Source<'a> {
+        Source { id: self.id, sort: self.sort, flags: record.flags, body: &record.body }
+    }
+
     pub fn rows(&self, index: &IndexInfo, record: &Record) -> Result<Vec<Placed>, BadValue> {
-        rows(index, Source { id: self.id, sort: self.sort, flags: record.flags, body: &record.body })
+        rows(index, self.source(record))
     }
 
     /// The key and value under which `row` is stored.
@@ -67,6 +72,17 @@ impl<'a> ParsedKey<'a> {
     }
 }
 
+/// A document before or after a write. All of its indexes share one lookup.
+struct Version<'a, 'w> {
+    record: &'a Record,
+    lookup: Lookup<'a, 'w>,
+}
+
+/// Searches the sorted rows of one document.
+fn has_row(rows: &[Placed], wanted: &Placed) -> bool {
+    rows.binary_search_by(|placed| placed.row.values.cmp(&wanted.row.values)).is_ok()
+}
+
 fn bad_value(index: &IndexInfo, BadValue(field): BadValue) -> wire::OpReply {
     wire::OpReply { index: index.id, field, ..status(OpStatus::BadValue) }
 }
@@ -78,12 +94,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
         key: &Bytes,
         old: Option<&Record>,
         new: Option<&Record>,
+        work: &Work,
     ) -> Result<Option<wire::OpReply>, StoreError> {
         let (subject, indexes) = (ParsedKey::parse(key)?, Arc::clone(&self.indexes));
+        let [old, new] = [old, new]
+            .map(|record| record.map(|record| Version { record, lookup: Lookup::new(&record.body, work) }));
         let mut refusal = None;
         for index in indexes.of(subject.collection) {
             if !index.is_counter() {
-                let violation = self.update_row(index, &subject, old, new)?;
+                let violation = self.update_row(index, &subject, old.as_ref(), new.as_ref())?;
                 // A deleted index refuses nothing, although it is maintained until every shard has closed it.
                 refusal = refusal.or(violation.filter(|_| !indexes.closed().contains(index.info.id)));
             } else if old.is_some() != new.is_some() && (index.built || *key <= index.cursor) {
@@ -93,19 +112,22 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(refusal)
     }
 
-    fn update_row(
+    fn update_row<'a>(
         &mut self,
         state: &Index,
-        subject: &ParsedKey<'_>,
-        old: Option<&Record>,
-        new: Option<&Record>,
+        subject: &ParsedKey<'a>,
+        old: Option<&Version<'a, '_>>,
+        new: Option<&Version<'a, '_>>,
     ) -> Result<Option<wire::OpReply>, StoreError> {
         let index = &state.info;
         // An expired document has released its values, although its row stays until it is swept.
-        let live =
-            old.filter(|old| old.is_visible(self.header.time_ms) || defect::has(Defect::ExpiredOwnerCounts));
-        let [before, computed] =
-            [old, new].map(|record| record.map_or(Ok(Vec::new()), |record| subject.rows(index, record)));
+        let live = old.filter(|old| {
+            old.record.is_visible(self.header.time_ms) || defect::has(Defect::ExpiredOwnerCounts)
+        });
+        let rows_of = |version: Option<&Version<'a, '_>>| {
+            version.map_or(Ok(Vec::new()), |one| rows_in(index, subject.source(one.record), &one.lookup))
+        };
+        let (before, computed) = (rows_of(old), rows_of(new));
         if new.is_none() && state.violations > 0 && self.header.format >= format::V4 {
             // The list has its key, which a paused build would keep.
             self.set_listed(state, subject.key, false)?;
@@ -115,22 +137,23 @@ impl<V: View + ?Sized> Apply<'_, V> {
         // In a partial index, a change of other fields can bring a value in.
         let may_be_old = index.condition.is_empty() || before.is_err();
         let (before, after) = (before.unwrap_or_default(), computed.as_deref().unwrap_or_default());
-        for row in before.iter().filter(|row| !after.contains(row)) {
+        for row in before.iter().filter(|row| !has_row(after, row)) {
             self.remove_row(index, subject, row);
         }
         let Some(new) = new else { return Ok(None) };
         for row in after {
-            let same = before.contains(row);
-            if !same || old.is_some_and(|old| old.expires_ms != new.expires_ms) {
-                let (key, value) = subject.entry(index, row, new.expires_ms);
+            let same = has_row(&before, row);
+            if !same || old.is_some_and(|old| old.record.expires_ms != new.record.expires_ms) {
+                let (key, value) = subject.entry(index, row, new.record.expires_ms);
                 self.overlay.put(key, value);
             }
             let kind = if same && live.is_some() { Kind::Kept } else { Kind::Gained };
             self.changes.extend(subject.changes(index, row, kind));
         }
         // A document that is older than the index stays writable until it is repaired.
-        let untouched = |old: &Record| {
-            index.fields.iter().all(|field| find(&old.body, &field.path) == find(&new.body, &field.path))
+        let untouched = |old: &Version<'a, '_>| {
+            let paths: Vec<_> = index.fields.iter().map(|field| field.path.as_str()).collect();
+            old.lookup.find_all(&paths) == new.lookup.find_all(&paths)
         };
         Ok(computed.err().and_then(|bad| match state.rule() {
             Rule::Accept => None,

@@ -14,6 +14,7 @@ use borough_proto::index::search::{Fold, Refinement};
 use borough_proto::index::{Invalid, global};
 use borough_proto::limits::{IN_VALUES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
 use borough_proto::wire;
+use borough_proto::work::Work;
 use bytes::Bytes;
 use prost::Message as _;
 
@@ -24,10 +25,12 @@ use crate::fault::defect::{self, Defect};
 use crate::record::{Borrowed, Record};
 use crate::store::{KeyRange, Scan, StoreError};
 use crate::txn::Table;
-use crate::{View, damaged, decode_document, keys, read};
+use crate::{View, damaged, keys, read};
 
 /// Searching this many bytes of a document counts as one more step of a chunk.
-const STEP_BYTES: u64 = 256;
+const STEP_BYTES: usize = 256;
+/// A document that takes more [effort](borough_proto::work::effort) is tested between chunks, so apply never waits for it.
+const CHUNK_DOCUMENT_EFFORT_MAX: usize = 256 << 10;
 
 /// A request that was checked.
 #[derive(Debug)]
@@ -38,6 +41,8 @@ pub struct Selector {
     /// The empty fold that takes the matches in place of the reply, and the fields that it needs.
     fold: Option<Fold>,
     paths: Vec<String>,
+    /// About how often it may read each document.
+    passes: usize,
     runs: Vec<Run>,
     /// The request had no `select`. Its work is not bounded, and its reply has `more` in place of `resume`.
     is_range: bool,
@@ -82,7 +87,9 @@ impl Selector {
         select.bytes_max = select.bytes_max.min(QUERY_BYTES_MAX);
         let fold = Fold::of(&scan, &select)?;
         let paths = fold.as_ref().map(Fold::paths).unwrap_or_default();
-        Ok(Self { refinement: Refinement::new(&select)?, scan, select, fold, paths, runs, is_range: false })
+        let refinement = Refinement::new(&select)?;
+        let passes = refinement.passes() + paths.len() / 2;
+        Ok(Self { refinement, scan, select, fold, paths, passes, runs, is_range: false })
     }
 
     /// A page of the rows from `scan.start` to `scan.end`.
@@ -95,6 +102,7 @@ impl Selector {
             refinement: Refinement::default(),
             fold: None,
             paths: Vec::new(),
+            passes: 0,
             runs,
             is_range: true,
         }
@@ -236,6 +244,15 @@ pub struct Part {
     pub newest_deadline: u64,
 }
 
+/// A document that was read, but not tested yet.
+#[derive(Debug)]
+struct Candidate {
+    shard: usize,
+    rank: Bytes,
+    key: Bytes,
+    record: Bytes,
+}
+
 /// A selection in progress.
 #[derive(Debug)]
 pub struct Merge {
@@ -247,6 +264,10 @@ pub struct Merge {
     /// The rank of the last row that was taken.
     last: Option<Bytes>,
     reply_bytes: u64,
+    /// Of all documents so far.
+    effort: usize,
+    /// The document that has ended the last chunk.
+    costly: Option<Candidate>,
     fold: Option<Fold>,
     pub reply: wire::IndexScanReply,
 }
@@ -264,6 +285,8 @@ impl Merge {
             heads: BinaryHeap::new(),
             last: None,
             reply_bytes: 0,
+            effort: 0,
+            costly: None,
             fold,
             reply,
         }
@@ -279,11 +302,26 @@ impl Merge {
         views: &[&V],
         may_go_on: impl Fn(u64) -> bool,
     ) -> Result<bool, StoreError> {
+        self.test_costly(&Work::unlimited())?;
         let is_complete = self.take_rows(views, may_go_on)?;
         if let Some(fold) = self.fold.take_if(|_| is_complete) {
             fold.finish(&mut self.reply);
         }
         Ok(is_complete)
+    }
+
+    /// Whether the last chunk has ended at a document that is costly to test.
+    pub fn has_costly(&self) -> bool {
+        self.costly.is_some()
+    }
+
+    /// Tests that document, which needs no view. If that exhausts `work`, the reply is wrong.
+    ///
+    /// # Errors
+    /// `Damaged`.
+    pub fn test_costly(&mut self, work: &Work) -> Result<(), StoreError> {
+        let Some(Candidate { shard, rank, key, record }) = self.costly.take() else { return Ok(()) };
+        self.test(shard, &rank, &key, &record, work)
     }
 
     fn take_rows<V: View + ?Sized>(
@@ -292,9 +330,11 @@ impl Merge {
         may_go_on: impl Fn(u64) -> bool,
     ) -> Result<bool, StoreError> {
         let (selector, mut open) = (Arc::clone(&self.selector), Open::new());
-        let (reverse, bytes_before) = (selector.scan.reverse, self.reply.bytes_read);
+        let (reverse, effort_before) = (selector.scan.reverse, self.effort);
         let (runs, mut taken) = (selector.runs.len().max(1), 0);
-        while may_go_on(taken + (self.reply.bytes_read - bytes_before) / STEP_BYTES) {
+        while self.costly.is_none()
+            && may_go_on(taken + bytes_u64((self.effort - effort_before) / STEP_BYTES))
+        {
             taken += 1;
             let next = (self.started / runs, self.started % runs);
             if let Some((&view, run)) = views.get(next.0).zip(selector.runs.get(next.1)) {
@@ -359,7 +399,7 @@ impl Merge {
         value: Bytes,
     ) -> Result<(), StoreError> {
         let is_full = self.selector.is_range && self.is_full();
-        let Selector { scan, select, refinement, .. } = &*self.selector;
+        let Selector { scan, select, refinement, passes, .. } = &*self.selector;
         let Some(part) = self.parts.get_mut(shard) else { return Ok(()) };
         let (row, record) = if scan.index == 0 || scan.global {
             let expires_ms = Borrowed::decode(&value)?.expires_ms;
@@ -379,68 +419,76 @@ impl Merge {
             self.reply.more = true;
             return Ok(());
         }
-        if self.fold.is_some() {
-            return self.add_to_fold(view, key, rest, record);
-        }
         let (tested, is_sent) = (refinement.tested_fields(), !scan.count && !select.ranks_only);
-        let (mut document, mut owner) = (None, Bytes::new());
-        if let Some(claim) = record.as_ref().filter(|_| scan.global) {
-            owner = Record::decode(claim)?.body;
-        } else if tested > 0 || is_sent || record.is_some() {
-            let stored = keys::scoped(keys::DOCUMENT, scan.collection, rest);
-            let record = match record {
-                Some(record) => record,
-                None => document_of_row(view, &stored)?,
-            };
-            self.reply.bytes_read += bytes_u64(record.len() * tested.max(1));
-            let whole = decode_document(&stored, &record)?;
-            if !refinement.matches(&whole) {
+        let needs_document = match (&self.fold, &record) {
+            (Some(fold), _) if fold.skips(rest) => return Ok(()),
+            (Some(_), _) => true,
+            (None, Some(claim)) if scan.global => {
+                self.add(shard, rank, None, Record::decode(claim)?.body);
                 return Ok(());
             }
-            document = is_sent.then(|| refinement.project(whole));
+            (None, record) => tested > 0 || is_sent || record.is_some(),
+        };
+        if !needs_document {
+            self.add(shard, rank, None, Bytes::new());
+            return Ok(());
         }
-        if scan.count {
-            self.reply.count += 1;
+        let stored: Bytes;
+        let (key, record) = match record {
+            Some(record) => (key, record),
+            None => {
+                stored = keys::scoped(keys::DOCUMENT, scan.collection, rest);
+                (&stored, document_of_row(view, &stored)?)
+            }
+        };
+        self.reply.bytes_read += bytes_u64(record.len() * tested.max(1));
+        self.effort += record.len() * (*passes).max(1);
+        if record.len() * passes > CHUNK_DOCUMENT_EFFORT_MAX {
+            self.costly = Some(Candidate { shard, rank: rank.clone(), key: key.clone(), record });
+            return Ok(());
+        }
+        self.test(shard, rank, key, &record, &Work::unlimited())
+    }
+
+    /// Adds the document to the fold or the reply if it matches.
+    fn test(
+        &mut self,
+        shard: usize,
+        rank: &Bytes,
+        key: &[u8],
+        record: &Bytes,
+        work: &Work,
+    ) -> Result<(), StoreError> {
+        let Selector { scan, select, refinement, paths, .. } = &*self.selector;
+        let (id, sort) =
+            keys::parse_document_key(key).ok_or_else(|| damaged("document key", &"it is malformed"))?;
+        let Borrowed { flags, version, expires_ms, body } = Borrowed::decode(record)?;
+        let document = row::Source { id, sort, flags, body };
+        let Some(found) = refinement.find(document, paths, work) else { return Ok(()) };
+        let whole = || {
+            let (id, sort, body) = (id.to_owned(), sort.map(str::to_owned), record.slice_ref(body));
+            refinement.project(wire::Document { id, sort, version, expires_ms, flags, body })
+        };
+        if let Some(fold) = &mut self.fold {
+            fold.add(document, &found, whole);
         } else {
+            let sent = (!scan.count && !select.ranks_only).then(whole);
+            self.add(shard, rank, sent, Bytes::new());
+        }
+        Ok(())
+    }
+
+    /// Counts a match, or makes it an item of the reply.
+    fn add(&mut self, shard: usize, rank: &Bytes, document: Option<wire::Document>, owner: Bytes) {
+        if self.selector.scan.count {
+            self.reply.count += 1;
+        } else if let Some(part) = self.parts.get_mut(shard) {
             self.reply_bytes += bytes_u64(
                 rank.len() + owner.len() + document.as_ref().map_or(0, |document| document.body.len()),
             );
             part.items += 1;
             self.reply.items.push(wire::IndexItem { position: rank.clone(), document, owner });
         }
-        Ok(())
-    }
-
-    /// Adds the document at this position among the keys if it matches. A row that is the document has its `record`.
-    fn add_to_fold<V: View + ?Sized>(
-        &mut self,
-        view: &V,
-        key: &Bytes,
-        position: &[u8],
-        record: Option<Bytes>,
-    ) -> Result<(), StoreError> {
-        let Selector { scan, refinement, paths, .. } = &*self.selector;
-        let Some(fold) = self.fold.as_mut().filter(|fold| !fold.skips(position)) else { return Ok(()) };
-        let stored: Bytes;
-        let (key, record) = match record {
-            Some(record) => (key, record),
-            None => {
-                stored = keys::scoped(keys::DOCUMENT, scan.collection, position);
-                (&stored, document_of_row(view, &stored)?)
-            }
-        };
-        self.reply.bytes_read += bytes_u64(record.len() * refinement.tested_fields().max(1));
-        let (id, sort) =
-            keys::parse_document_key(key).ok_or_else(|| damaged("document key", &"it is malformed"))?;
-        let Borrowed { flags, version, expires_ms, body } = Borrowed::decode(&record)?;
-        let document = row::Source { id, sort, flags, body };
-        if let Some(found) = refinement.find(document, paths) {
-            fold.add(document, &found, || {
-                let (id, sort, body) = (id.to_owned(), sort.map(str::to_owned), record.slice_ref(body));
-                refinement.project(wire::Document { id, sort, version, expires_ms, flags, body })
-            });
-        }
-        Ok(())
     }
 }
 

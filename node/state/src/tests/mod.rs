@@ -24,6 +24,8 @@ use std::collections::BTreeMap;
 
 use borough_proto::document::{flags, inspect};
 use borough_proto::wire::{self, OpStatus, op::Action};
+use borough_proto::write::transaction::Transaction;
+use borough_proto::{ClusterMap, format};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use proptest::prelude::*;
@@ -176,6 +178,36 @@ pub fn put(id: &str, body: &str) -> wire::Op {
 
 pub fn merge(id: &str, patch: &str) -> wire::Op {
     op(id, Action::Merge(wire::Merge { patch: Bytes::copy_from_slice(patch.as_bytes()) }))
+}
+
+/// An operation of a transaction in collection 1, from its JSON without `collection` and `id`.
+pub fn planned(id: &str, mut json: Json) -> wire::Op {
+    let collections = vec![wire::CollectionInfo { id: 1, name: "c".to_owned(), ..Default::default() }];
+    let map = ClusterMap::try_from(wire::ClusterMap { collections, ..Default::default() }).unwrap();
+    (json["collection"], json["id"]) = ("c".into(), id.into());
+    let ops = vec![serde_json::from_str(&json.to_string()).unwrap()];
+    Transaction::new(&map, ops, None, None).unwrap().unit.ops.remove(0)
+}
+
+/// The entry that defines an index of collection 1 on these number fields. Those with `[]` are arrays.
+pub fn define(id: u32, paths: &[String], condition: &str) -> wire::Command {
+    let field = |path: &String| wire::IndexField {
+        path: path.clone(),
+        kind: wire::FieldKind::Number.into(),
+        array: path.contains("[]"),
+        ..Default::default()
+    };
+    let (fields, condition) = (paths.iter().map(field).collect(), condition.to_owned());
+    let index = wire::IndexInfo { id, collection: 1, fields, condition, ..Default::default() };
+    let task = Some(wire::index_task::Task::Define(index));
+    wire::Command { index_task: Some(Box::new(wire::IndexTask { task })), ..Default::default() }
+}
+
+/// An entry of data format 5 with this budget, and these rules for collection 1.
+pub fn budgeted(work_max: Option<u64>, rules: &[String], units: Vec<wire::Unit>) -> wire::Command {
+    let names = (0..rules.len()).map(|number| format!("r{number}")).collect();
+    let rules = (!rules.is_empty()).then(|| (1, wire::Rules { names, conditions: rules.to_vec() }));
+    wire::Command { format: format::V5, work_max, rules: rules.into_iter().collect(), ..command(0, units) }
 }
 
 pub fn delete(id: &str) -> wire::Op {

@@ -22,15 +22,42 @@ pub fn rehearse<V: View + ?Sized>(
     indexes: Arc<Indexes>,
     unit: &wire::Unit,
 ) -> Result<Option<Vec<wire::ValueChange>>, StoreError> {
-    let mut apply = begin(view, header);
-    apply.indexes = indexes;
-    if let Some(idempotency) = &unit.idempotency
-        && apply.stored_outcome(idempotency, 0)?.is_some()
-    {
-        return Ok(None);
+    Rehearsal::new(view, header, indexes, unit).run(&mut None)
+}
+
+/// The same in two steps, so that the caller can choose a thread for the second.
+#[doc(hidden)]
+pub struct Rehearsal<'a, V: View + ?Sized> {
+    apply: Apply<'a, V>,
+    unit: &'a wire::Unit,
+    /// See [`Apply::effort`].
+    pub effort: usize,
+}
+
+impl<'a, V: View + ?Sized> Rehearsal<'a, V> {
+    pub fn new(view: &'a V, header: Header, indexes: Arc<Indexes>, unit: &'a wire::Unit) -> Self {
+        let mut apply = begin(view, header);
+        apply.indexes = indexes;
+        let effort = apply.effort_of_units(std::slice::from_ref(unit), |_| 0);
+        Self { apply, unit, effort }
     }
-    let succeeds = apply.run(&unit.ops)?.iter().all(wire::OpReply::succeeded);
-    Ok(succeeds.then_some(apply.changes))
+
+    /// Deducts its work from `budget`. It tests no rules, so an entry with the same budget refuses whatever it does.
+    ///
+    /// # Errors
+    /// [`StoreError`] of the engine.
+    pub fn run(self, budget: &mut Option<u64>) -> Result<Option<Vec<wire::ValueChange>>, StoreError> {
+        let Self { mut apply, unit, .. } = self;
+        if let Some(idempotency) = &unit.idempotency
+            && apply.stored_outcome(idempotency, 0)?.is_some()
+        {
+            return Ok(None);
+        }
+        apply.budget.0 = *budget;
+        let succeeds = apply.run(&unit.ops)?.iter().all(wire::OpReply::succeeded);
+        *budget = apply.budget.0;
+        Ok(succeeds.then_some(apply.changes))
+    }
 }
 
 /// The replies to all `count` operations of a transaction, if one of those at `positions` was refused.

@@ -5,11 +5,13 @@
 //! reads the ordinary rows of all shards instead. Both have the same ranks, and so the same page tokens.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
 use super::{Merged, Pending, Run, Wanted};
+use crate::exchange::costly;
 use crate::exchange::reader::snapshot::READ_KEYS_MAX;
 use crate::exchange::reader::{ForwardError, ReadContext, Reader, Why, failure};
 use crate::index::global;
@@ -27,7 +29,7 @@ const LATER_READS_MIN: usize = 8;
 
 /// The documents that one page has read.
 struct Candidates {
-    refinement: Refinement,
+    refinement: Arc<Refinement>,
     after: Option<Bytes>,
     /// Their encoded keys.
     seen: HashSet<Bytes>,
@@ -61,7 +63,7 @@ impl<C: ReadContext> Reader<'_, C> {
             .map_err(|invalid| failure(home, Why::Internal, &invalid.to_string()))?;
         let (seen, bytes, matches) =
             (HashSet::with_capacity(wanted as usize), AtomicUsize::new(0), BTreeMap::new());
-        let mut candidates = Candidates { refinement, after, seen, bytes, matches };
+        let mut candidates = Candidates { refinement: Arc::new(refinement), after, seen, bytes, matches };
         (run.homes, run.is_strict) = (homes, !relaxed);
         let merged = self.read_candidates(run, &mut candidates, wanted).await;
         (run.homes, run.is_strict) = (Vec::new(), false);
@@ -177,28 +179,29 @@ impl<C: ReadContext> Reader<'_, C> {
             Ok(answers) => answers,
             Err(error) => return error.map_or(Ok(false), Err),
         };
+        let (mut ranks, mut documents) = (Vec::new(), Vec::new());
         for answer in answers {
             let answer = answer?;
             self.context.observe(&answer);
             run.asked.insert(answer.shard);
             for document in answer.body.items.into_iter().filter_map(|item| item.document) {
-                candidates.add(run, document);
+                if let Some(rank) = run.selection.rank_of(&document)
+                    && candidates.after.as_ref().is_none_or(|after| run.follows(&rank, after))
+                {
+                    ranks.push(rank);
+                    documents.push(Some(document));
+                }
             }
         }
+        let refined = costly::refine(&candidates.refinement, documents, self.deadline).await?;
+        candidates
+            .matches
+            .extend(ranks.into_iter().zip(refined).filter_map(|(rank, one)| Some((rank, one?))));
         Ok(true)
     }
 }
 
 impl Candidates {
-    fn add(&mut self, run: &Run<'_>, document: wire::Document) {
-        if let Some(rank) = run.selection.rank_of(&document)
-            && self.after.as_ref().is_none_or(|after| run.follows(&rank, after))
-            && self.refinement.matches(&document)
-        {
-            self.matches.insert(rank, document);
-        }
-    }
-
     /// Takes the first `wanted` matches.
     fn page(&mut self, reverse: bool, wanted: u32, has_more_rows: bool) -> Merged {
         let mut merged = Merged::default();
@@ -207,7 +210,7 @@ impl Candidates {
                 if reverse { self.matches.pop_last() } else { self.matches.pop_first() }
         {
             merged.count += 1;
-            merged.documents.push(self.refinement.project(document));
+            merged.documents.push(document);
             merged.after = Some(rank);
         }
         merged.after.take_if(|_| !has_more_rows && self.matches.is_empty());

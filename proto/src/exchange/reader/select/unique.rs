@@ -6,7 +6,10 @@
 //! A session may have seen a document without seeing its claim. So after followers have served its two reads, the
 //! other shards that it has seen are searched for the value. If one has it, a replica lags, and the leaders decide.
 
+use std::sync::Arc;
+
 use super::{Pending, Run, Wanted};
+use crate::exchange::costly;
 use crate::exchange::reader::{ForwardError, ReadContext, Reader, Why, failure};
 use crate::index::row::{claim_owner, claims_of};
 use crate::index::search::{Refinement, Selection};
@@ -36,7 +39,7 @@ impl<C: ReadContext> Reader<'_, C> {
         let Some(document) = owner else { return Ok(None) };
         run.asked.insert(self.shard_of(&document.id)?);
         run.rows_read += 1;
-        Ok(refinement.matches(&document).then(|| refinement.project(document)))
+        Ok(costly::refine(&Arc::new(refinement), vec![Some(document)], self.deadline).await?.pop().flatten())
     }
 
     /// Whether the value is in a shard that the session has seen, other than that of `owner`.
