@@ -49,7 +49,7 @@ pub(super) fn versions(report: &mut Report, found: &Diagnostics, nodes: &[NodeSt
 }
 
 /// The fixes that a cluster lacks below each format. Features that raise the format by themselves are not listed.
-const FORMAT_GAINS: [(u32, &[&str]); 2] = [
+const FORMAT_GAINS: [(u32, &[&str]); 3] = [
     (
         format::V3,
         &[
@@ -73,6 +73,7 @@ const FORMAT_GAINS: [(u32, &[&str]); 2] = [
             "`raft.lease-reads`",
         ],
     ),
+    (format::V5, &["refusing writes that would hold up their shard (`limits.request-work-max`)"]),
 ];
 
 /// Only a warning: a cluster stays at its format on purpose for as long as a rollback must be possible.

@@ -159,6 +159,7 @@ fn each_fault_gives_exactly_its_finding() {
         ("/status/operations/0/startedMs", json!(0), "operations", Warning),
         ("/found/dataFormat", json!(2), "data format", Warning),
         ("/found/dataFormat", json!(3), "data format", Warning),
+        ("/found/dataFormat", json!(4), "data format", Warning),
         ("/found/dataFormat", json!(null), "data format", Warning),
         ("/found/unreachable", json!([2]), "connectivity", Warning),
         ("/found/nodes/0/diskFull", json!(true), "disks", Error),
