@@ -81,9 +81,10 @@ pub async fn raise(leader: &Leader, raise: wire::Raise, deadline: Instant) -> Re
     if raise.floor > FLOOR_MAX {
         return Err(invalid("the backup's versions are out of range"));
     }
+    let known_repair = Some(leader.shard.machine.header().repair);
     // A backup from a cluster whose clock was ahead must not expire the documents of other collections.
     let raise = wire::Raise { time_ms: raise.time_ms.min(leader.now_ms()), ..raise };
-    let mut command = wire::Command { raise: Some(Box::new(raise)), ..Default::default() };
+    let mut command = wire::Command { raise: Some(Box::new(raise)), known_repair, ..Default::default() };
     leader.propose(&mut command, deadline).await?;
     crash::reached("versions-raised");
     for subscription in subscriptions(leader, &restore, deadline).await? {
