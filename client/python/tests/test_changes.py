@@ -129,6 +129,25 @@ def test_a_worker_retries_failures_in_order_through_faults(
     assert not faults and not backlog(cluster, queue)
 
 
+def test_a_worker_logs_no_values(connect: Connect, proxy: Proxy, queue: str, caplog: pytest.LogCaptureFixture) -> None:
+    class Counter(pydantic.BaseModel):
+        n: int
+
+    caplog.set_level("DEBUG", "borough")
+    db = connect(proxy.url)
+    db.collection(queue).put(("a", "1"), {"n": "MARKER"})
+    counters = db.collection(queue, Counter)
+    proxy.plan(
+        lambda _: response(200, b'{"n":"MARKER"}'),
+        lambda _: response(502, b"no route to /v1/users?filter=MARKER"),
+        then=forward,
+    )
+    with running(db, queue, lambda job: print(counters.get(job.key))):
+        until(lambda: "does not fit the model (n: int_parsing)" in caplog.text)
+    assert "status 502" in caplog.text
+    assert "MARKER" not in caplog.text
+
+
 def test_a_worker_extends_leases_and_finishes_its_jobs_when_stopped(
     connect: Connect, cluster: Cluster, proxy: Proxy, queue: str
 ) -> None:

@@ -8,6 +8,9 @@ import { getterOf, kindOf, lossOf } from "./values.js";
 /** A collection's `revive`, without its types. */
 export type Revive = Record<string, ((stored: unknown) => unknown) | undefined> | undefined;
 
+/** Its cause can quote the stored value. */
+export class ReviveError extends TypeError {}
+
 /** Converts the fields of a document that has just been parsed. */
 export function revived<D>(document: D, revive: Revive): D {
   if (!revive || !isObject(document)) return document;
@@ -19,7 +22,7 @@ export function revived<D>(document: D, revive: Revive): D {
       // Failing the call would hide a write's success, and one odd document would block a page or a queue.
       Object.defineProperty(document, name, {
         get() {
-          throw new TypeError(`cannot revive the field ${name}: ${String(cause)}`, { cause });
+          throw new ReviveError(`cannot revive the field ${name}`, { cause });
         },
         set: (value: unknown) => Object.defineProperty(document, name, { value, writable: true }),
       });

@@ -2,6 +2,7 @@
 
 import { checkTimeout, sleep } from "./call.js";
 import { BoroughError, invalid, isRetryable } from "./error.js";
+import { ReviveError } from "./stored.js";
 import type { Delivery, Subscription } from "./subscription.js";
 import { RETRY_PAUSE_MS, WAIT_MS } from "./watch.js";
 
@@ -41,13 +42,18 @@ function unknownIfRetryable(error: unknown): ["unknown"] {
   throw error;
 }
 
+/** Leaves out the causes of the client's own errors, such as a parser's, because they quote documents. */
+function loggable(error: unknown): unknown {
+  return error instanceof BoroughError || error instanceof ReviveError ? error.stack : error;
+}
+
 export async function runWorker<T>(
   subscription: Subscription<T>,
   handler: (job: Job<T>) => unknown,
   options: WorkerOptions<T>,
 ): Promise<void> {
   const { concurrency = 10, leaseMs = 30_000, signal } = options;
-  const { onError = (error) => console.error(`subscription ${subscription.name}:`, error) } = options;
+  const { onError = (error) => console.error(`subscription ${subscription.name}:`, loggable(error)) } = options;
   if (!(Number.isInteger(concurrency) && concurrency > 0)) {
     throw invalid("concurrency must be a whole number above 0");
   }

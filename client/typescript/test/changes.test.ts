@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { Duplex, PassThrough, Readable, Writable } from "node:stream";
 import { pipeline } from "node:stream/promises";
 import { after, test } from "node:test";
+import { format } from "node:util";
 import type { Change, Job, Watch } from "borough-client";
 import { startCluster } from "borough-client/testing";
 import { fails, faulty, lostReply, noReply, pass, refusal, rewritten, schema, until, type Fault } from "./faults.js";
@@ -164,6 +165,17 @@ test("a worker keeps the order of each id, retries failures and bounds its concu
   assert.deepEqual([...done.values()], Array(5).fill([0, 1, 2]));
   assert.ok(most <= 3 && errors.length >= 5, `${most} at once, ${errors.length} errors`);
   assert.match(await cluster.run("subscription", "show", "work"), /"events":0/);
+});
+
+test("a worker logs no value that it cannot revive", async (context) => {
+  const [stop, lines] = [new AbortController(), [] as string[]];
+  context.mock.method(console, "error", (...parts: unknown[]) => void lines.push(format(...parts)));
+  await db.collection("jobs").put("odd", { n: "MARKER" });
+  const handler = (job: Job<{ n: bigint }>) => (job.attempt === 1 ? job.data?.n : stop.abort());
+  const revive = { n: (stored: unknown) => BigInt(stored as string) };
+  await db.subscription<{ n: bigint }>("work", { revive }).run(handler, { signal: stop.signal });
+  assert.match(lines.join(), /cannot revive the field n/);
+  assert.doesNotMatch(lines.join(), /MARKER/);
 });
 
 test("a worker that is stopped finishes the jobs of its pull in flight", async () => {

@@ -215,7 +215,9 @@ class Call(Generic[R]):
             error = self._problem(reply)
         except errors.MALFORMED as cause:
             self._settings.routers.shun(self.router)
-            message = f"{self.request.operation}: the response from {self.router} is damaged ({cause!r})"
+            # Errors get logged, and the `repr` of a Unicode error has the whole body.
+            why = f"{type(cause).__name__}: {cause}"
+            message = f"{self.request.operation}: the response from {self.router} is damaged ({why})"
             error = errors.ConnectionFailed(message, outcome="unknown") if from_router else self._foreign(reply)
         error.request_id = headers.get("x-request-id")
         if headers.get("retry-after", "").isdecimal():
@@ -234,9 +236,11 @@ class Call(Generic[R]):
 
     def _foreign(self, reply: Reply) -> BoroughError:
         status = reply.status
+        # It may be a router's response with documents, whose headers a proxy has dropped.
+        body = "a JSON body" if status < 300 and reply.body.startswith(b"{") else f"body {reply.body[:200]!r}"
         message = (
             f"{self.request.operation}: the response from {self.router} is not a Borough router's: "
-            f"status {status}, body {reply.body[:200]!r}"
+            f"status {status}, {body}"
         )
         if status in _GATEWAY_REFUSALS:
             return errors.class_of(status)(message, status=status)
@@ -257,7 +261,9 @@ class Call(Generic[R]):
         elsewhere = error.type is None and len(self._failed) < routers
         pause = max(0 if elsewhere else backoff(len(self._failed)), error.retry_after or 0)
         if again and in_time(pause, self.deadline) and self._wrong_servers < _WRONG_SERVER_ATTEMPTS * routers:
-            log.debug("retrying in %.3f s after: %s", pause, error)
+            # A proxy's response can repeat the URL with its filter.
+            cause = f"{self.request.operation}: status {error.status}" if error.status and not error.type else error
+            log.debug("retrying in %.3f s after: %s", pause, cause)
             return pause
         if self.in_doubt and error.type not in errors.REMEMBERED:
             raise errors.unknown(error, self._key)

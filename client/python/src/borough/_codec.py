@@ -51,6 +51,12 @@ class Codec(Generic[T]):
         return value, encode
 
 
+def misfits(error: DecodeError) -> str:
+    """Where and how a document does not fit its model, without the values that the error quotes."""
+    faults: list[Any] = getattr(error.__cause__, "errors", list)()
+    return ", ".join(f"{'.'.join(map(str, fault['loc']))}: {fault['type']}" for fault in faults)
+
+
 def _object(document: Any) -> Mapping[str, Any]:
     if not isinstance(document, Mapping):
         raise InvalidRequest(f"a document must be a JSON object, not {type(document).__name__}")

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Generic, TypeVar
 
 from .._call import Reply, Request, backoff, log
-from .._codec import Codec
-from .._errors import BoroughError, InvalidRequest, RetryAfter, from_problem
+from .._codec import Codec, misfits
+from .._errors import BoroughError, DecodeError, InvalidRequest, RetryAfter, from_problem
 from .._json import encoded, expect, join
 from .._results import Job, change_fields
 from .._wire import EVENTS_MAX, Duration, duration_text, seconds
@@ -214,6 +214,9 @@ class _Worker(Generic[T]):
                             continue
                 except RetryAfter as retry:
                     delay = retry.delay
+                except DecodeError as error:
+                    text = "job %r of %s failed in attempt %d: a document does not fit the model (%s)"
+                    log.error(text, job.id, self._subscription.name, job.attempt, misfits(error))
                 except Exception:  # noqa: BLE001
                     log.exception("job %r of %s failed in attempt %d", job.id, self._subscription.name, job.attempt)
                 await self._give_back(jobs[position:], delay)
