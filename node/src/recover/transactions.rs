@@ -187,7 +187,8 @@ impl Comparison<'_> {
                     | Kind::Rehearse(_)
                     | Kind::CloseIndex(_)
                     | Kind::CloseDeleted(_)
-                    | Kind::Erase(_) => {}
+                    | Kind::Erase(_)
+                    | Kind::RepairTime(_) => {}
                 }
             }
         }
