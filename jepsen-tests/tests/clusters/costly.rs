@@ -6,6 +6,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use borough_proto::error::ProblemType;
 use borough_proto::problem::ProblemKind;
 use futures::future::try_join_all;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
@@ -41,7 +42,7 @@ fn times(count: usize, collection: &str, mut op: Value) -> Value {
 
 async fn prepare(http: &Http) -> Result<()> {
     let (numbers, text) = (json!(vec![1; 500_000]), json!({"t": "a".repeat(1_000_000), "u": "x"}));
-    let deep = (0..55).fold(numbers.clone(), |inner, _| json!({"a": inner}));
+    let deep = (0..55).fold(numbers.clone(), |inner, _| Value::from_iter([("a", inner)]));
     let arrays = json!({"a": [[[[[[numbers]]]]]]});
     let documents =
         [("texts", text.clone()), ("unique", text), ("deep", deep), ("arrays", arrays), ("small", json!({}))];
@@ -92,7 +93,9 @@ fn costliest() -> Vec<(&'static str, Value)> {
     let check = |condition: String| json!({"check": true, "if": condition});
     let set = Map::from_iter((0..64).map(|n| (format!("{down}[{}]", 9000 + n), json!(1))));
     let key = json!({"collection": "deep", "id": "eve", "fields": [format!("{down}[]")]});
+    let lists = Map::from_iter((0..16).map(|n| (format!("list{n}"), json!(vec![1; 1000]))));
     vec![
+        (TRANSACT, times(100, "small", json!({"update": {"addToSet": lists}}))),
         (TRANSACT, times(100, "arrays", check(spellings()))),
         (TRANSACT, times(100, "texts", check(patterns()))),
         (TRANSACT, times(50, "unique", json!({"patch": {}, "if": patterns()}))),
@@ -130,7 +133,7 @@ async fn the_costliest_requests_stop_no_server() -> Result<()> {
                 if is_read {
                     ensure!([200, 400, 503].contains(&answer.status), "{}: {}", answer.what, answer.status);
                 } else {
-                    answer.refused_as(&[ProblemKind::WRITE_TOO_COSTLY])?;
+                    answer.refused_as(&[ProblemKind::WRITE_TOO_COSTLY, ProblemType::Overloaded.into()])?;
                 }
             }
         }

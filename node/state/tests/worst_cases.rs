@@ -96,7 +96,7 @@ fn the_worst_cases_have_bounded_work_and_memory() -> Result<(), Box<dyn Error>> 
         ),
         case("64 elements", &flat, check(|n| format!("NOT a:{}", n + 2)), true),
         case("64 deep paths", &deep, check(|n| format!("{down}[{n}] = 1")), true),
-        case("64 last positions", &flat, check(|n| format!(".a[{}] = 1", 499_999 - n)), true),
+        case("64 last positions", &flat, check(|n| format!(".a[{}] = 1", 499_999 - n)), false),
         case("64 paths into each element", &flat, check(|n| format!("NOT .a[].k{n}:1")), false),
         case("64 members of a wide object", &wide, check(|n| format!(".k{n:05}[0] = null")), true),
         case("64 patterns", &text, check(pattern), false),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use axum::body::Body;
 use borough_proto::ClusterMap;
 use borough_proto::error::ProblemType;
-use borough_proto::http_api::{headers as names, valid_collection_name};
+use borough_proto::http_api::{Elements, headers as names, valid_collection_name};
 use borough_proto::idempotency::Key;
 use borough_proto::session::Session;
 use borough_proto::wire::{CollectionInfo, Freshness, Idempotency};
@@ -29,6 +29,9 @@ use crate::http::body;
 use crate::http::headers::{self, CacheControl};
 use crate::http::refusal::Refusal;
 use crate::http::room::{Room, Taken};
+
+/// The memory of a short string, counted for the copies that nodes make too.
+const LISTED_VALUE_BYTES: usize = 64;
 
 /// A request whose common headers were read.
 pub struct Call<'a> {
@@ -229,6 +232,20 @@ impl<'a> Call<'a> {
     /// 413, 400, 503.
     pub async fn untyped_body(&self, body: &mut Body, bytes_max: usize) -> Result<Bytes, Refusal> {
         self.idle(body::read(&self.head.headers, body, bytes_max, &self.body, self.deadline)).await
+    }
+
+    /// Takes room for the lists of updates. A value can have two bytes in the body, but is a string of its own from here
+    /// to every replica.
+    ///
+    /// # Errors
+    /// 503.
+    pub fn hold_lists<'l>(&self, lists: impl IntoIterator<Item = &'l Elements>) -> Result<(), Refusal> {
+        let values: usize = lists.into_iter().flat_map(Elements::values).map(Vec::len).sum();
+        if values == 0 || self.body.more_up_to_most(values * LISTED_VALUE_BYTES) {
+            Ok(())
+        } else {
+            Err(body::no_room())
+        }
     }
 
     /// The caller's `Idempotency-Key`.

@@ -36,6 +36,8 @@ pub async fn transact(
     let body = call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?;
     let requested = check_write(body.len(), call.deadline, || operations(&body, partition)).await??;
     authorize(call, &requested)?;
+    let updates = requested.iter().filter_map(|op| op.update.as_ref());
+    call.hold_lists(updates.flat_map(|update| [&update.append, &update.add_to_set, &update.remove]))?;
     let map = map_with_collections(call, &requested).await?;
     if requested.iter().any(|op| op.get) {
         return Box::pin(snapshot::read(call, &map, &requested)).await;

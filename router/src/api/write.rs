@@ -77,6 +77,7 @@ pub async fn update(
     require_precondition(info, !conditions.is_empty(), "if-match")?;
     let text = call.body(body, DOCUMENT_BYTES_MAX, JSON).await?;
     let request: Box<UpdateRequest> = parse(&text)?;
+    call.hold_lists([&request.append, &request.add_to_set, &request.remove])?;
     if request.condition.is_some() {
         call.may_access(Right::Read, &info.name, id).map_err(|refusal| refusal.field("if"))?;
     }

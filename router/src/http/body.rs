@@ -70,7 +70,7 @@ fn too_large(bytes_max: usize) -> Refusal {
     Refusal::new(ProblemType::TooLarge, format!("the body is larger than {bytes_max} bytes")).limit(bytes_max)
 }
 
-fn no_room() -> Refusal {
+pub fn no_room() -> Refusal {
     crate::metrics::refused("bodies");
     let detail = "too much request data in flight (limits.body-bytes-max)";
     Refusal::new(ProblemType::Overloaded, detail).retry_after(Duration::from_secs(1))

@@ -78,6 +78,12 @@ impl<R: Deref<Target = Room>> Taken<R> {
         fits
     }
 
+    /// Like [`Self::more`], but stops at three quarters of the room, so that the request still fits beside small ones.
+    pub fn more_up_to_most(&self, bytes: usize) -> bool {
+        let most = (self.room.bytes_max / 4 * 3).saturating_sub(self.bytes.load(Ordering::Relaxed));
+        self.more(bytes.min(most))
+    }
+
     /// Takes more in any case, and answers whether there was so much room.
     fn take(&self, bytes: usize) -> bool {
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -132,6 +138,14 @@ impl AsRef<[u8]> for Held {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn requests_that_outgrow_the_room_run_one_at_a_time() {
+        let (room, client) = (Room::new(1600, 0), fair::tests::clients(1)[0]);
+        let [first, second] = [(); 2].map(|()| Taken::nothing(&room, client));
+        assert!(first.more(100) && second.more(100) && first.more_up_to_most(5000));
+        assert!(!second.more_up_to_most(5000) && second.more(400));
+    }
 
     #[test]
     fn a_client_that_fills_the_room_does_not_keep_a_light_one_out() {
