@@ -21,9 +21,9 @@ use crate::{ClusterMap, ShardId, wire};
 /// After this long, a read lets the next one have its thread.
 const TURN: Duration = Duration::from_millis(20);
 
-/// Reads can take until their deadlines, so they get half of the CPUs, and writes do not wait behind them.
+/// Reads can take until their deadlines, so they get half of the CPUs, and other requests do not wait behind them.
 static READS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new((cpus() / 2).max(1)));
-static WRITES: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cpus()));
+static CHECKS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cpus()));
 
 fn cpus() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
@@ -49,18 +49,18 @@ pub fn in_place<T>(effort: usize, work: impl FnOnce() -> T) -> T {
     if needs_thread(effort) { tokio::task::block_in_place(work) } else { work() }
 }
 
-/// Parses or checks a write of this size [`in_place`]. Large ones take turns.
+/// Parses or checks a request of this size [`in_place`]. Large ones take turns.
 ///
 /// # Errors
 /// If it gets no turn before the deadline.
-pub async fn check_write<T>(
+pub async fn check_request<T>(
     bytes: usize,
     deadline: Instant,
     check: impl FnOnce() -> T,
 ) -> Result<T, ForwardError> {
     let effort = bytes * REQUEST_PASSES;
     let _turn = if needs_thread(effort) {
-        Some(Box::pin(timeout_at(deadline, WRITES.acquire())).await.map_err(|_| late())?)
+        Some(Box::pin(timeout_at(deadline, CHECKS.acquire())).await.map_err(|_| late())?)
     } else {
         None
     };
@@ -192,10 +192,10 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn other_tasks_run_beside_a_large_write() {
+    async fn other_tasks_run_beside_the_check_of_a_large_request() {
         let (tasks, (done, wait)) = (tokio_util::task::TaskTracker::new(), std::sync::mpsc::channel());
         let (others, far) = (tasks.clone(), Instant::now() + Duration::from_secs(3600));
-        let writing = tasks.spawn(check_write(INLINE_EFFORT_MAX, far, move || {
+        let writing = tasks.spawn(check_request(INLINE_EFFORT_MAX, far, move || {
             others.spawn(async move { done.send(()) });
             wait.recv_timeout(Duration::from_secs(60))
         }));

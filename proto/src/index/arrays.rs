@@ -19,6 +19,7 @@ pub(super) fn misuse_among<'a>(
     condition: &Expression,
 ) -> Option<String> {
     let path = |field: usize| condition.fields.get(field).map(|field| field.path.as_str());
+    let indexes = indexes.filter(|index| index.fields.iter().any(|field| field.array));
     let complete: Vec<_> = indexes.filter(|index| index.is_complete_for(Some(condition))).collect();
     let arrays = complete.iter().flat_map(|index| &index.fields).filter(|field| field.array);
     let is_array = |field| arrays.clone().any(|array| Some(array.path.as_str()) == path(field));

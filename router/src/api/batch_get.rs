@@ -40,7 +40,7 @@ pub(super) enum Got {
 pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) -> Result<Response, Refusal> {
     let query = Query::parse(call.head.uri.query(), &[Param::View, Param::Full])?;
     let body = call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?;
-    let request: BatchGetBody = parse(&body)?;
+    let request: BatchGetBody = costly::check_request(body.len(), call.deadline, || parse(&body)).await??;
     check_count("ids", request.ids.len())?;
     let mut wanted = Vec::with_capacity(request.ids.len());
     for (position, KeyBody(key)) in request.ids.into_iter().enumerate() {
@@ -69,7 +69,9 @@ pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) 
 /// Also 404 if a collection does not exist.
 pub async fn across_collections(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
     let query = Query::parse(call.head.uri.query(), &[])?;
-    let request: BatchGetKeysBody = parse(&call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?)?;
+    let body = call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?;
+    let request: BatchGetKeysBody =
+        costly::check_request(body.len(), call.deadline, || parse(&body)).await??;
     check_count("keys", request.keys.len())?;
     let at = |position: usize, refusal: Refusal| {
         let place = format!("keys[{position}]");

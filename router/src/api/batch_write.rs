@@ -3,7 +3,7 @@
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::document::etag;
-use borough_proto::exchange::costly::check_write;
+use borough_proto::exchange::costly::check_request;
 use borough_proto::limits::BATCH_BYTES_MAX;
 use borough_proto::wire::CollectionInfo;
 use borough_proto::write::batch::{Batch, BatchOp};
@@ -32,7 +32,7 @@ pub async fn batch_write(
 ) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
     let body = call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?;
-    let request: BatchWriteBody = check_write(body.len(), call.deadline, || parse(&body)).await??;
+    let request: BatchWriteBody = check_request(body.len(), call.deadline, || parse(&body)).await??;
     let key = call.key()?;
     check_count("writes", request.writes.len())?;
     for write in &request.writes {
@@ -50,7 +50,7 @@ pub async fn batch_write(
         allowed.map_err(|refusal| refusal.within(&format!("writes[{position}].{kind}")))?;
     }
     let plan = || Batch::new(&map, info, request.writes, key.as_ref().map(|key| (key, &*body)));
-    let mut batch = check_write(body.len(), call.deadline, plan).await?;
+    let mut batch = check_request(body.len(), call.deadline, plan).await?;
     // Its documents have been copied, and the writes may take long.
     drop(body);
     call.claim(info.id, batch.claim.take()).await?;

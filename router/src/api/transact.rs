@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::ClusterMap;
-use borough_proto::exchange::costly::check_write;
+use borough_proto::exchange::costly::check_request;
 use borough_proto::http_api::TransactionOp;
 use borough_proto::http_api::headers::BODY;
 use borough_proto::limits::{BATCH_BYTES_MAX, TRANSACTION_OPS_MAX};
@@ -34,7 +34,7 @@ pub async fn transact(
 ) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
     let body = call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?;
-    let requested = check_write(body.len(), call.deadline, || operations(&body, partition)).await??;
+    let requested = check_request(body.len(), call.deadline, || operations(&body, partition)).await??;
     authorize(call, &requested)?;
     let updates = requested.iter().filter_map(|op| op.update.as_ref());
     call.hold_lists(updates.flat_map(|update| [&update.append, &update.add_to_set, &update.remove]))?;
@@ -44,7 +44,7 @@ pub async fn transact(
     }
     let key = call.key()?;
     let plan = || Transaction::new(&map, requested, partition, key.as_ref().map(|key| (key, &*body)));
-    let mut transaction = check_write(body.len(), call.deadline, plan).await??;
+    let mut transaction = check_request(body.len(), call.deadline, plan).await??;
     // Its documents have been copied, and the write may take long.
     drop(body);
     let unit = std::mem::take(&mut transaction.unit);

@@ -5,6 +5,7 @@ use std::fmt;
 
 use axum::body::{Body, HttpBody as _};
 use borough_proto::error::ProblemType;
+use borough_proto::exchange::costly::check_request;
 use borough_proto::index::Expression;
 use borough_proto::limits::BATCH_BYTES_MAX;
 use http::Method;
@@ -27,16 +28,19 @@ pub async fn check(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> Res
         Err(refusal) if refusal.status() == 413 => return Ok(()),
         text => text?,
     };
-    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text);
+    let is_read = reads(&call.head.method);
+    let found = Box::pin(check_request(text.len(), call.deadline, || first_that_matters(&text, is_read)));
+    let Some(name) = found.await? else { return Ok(()) };
+    let detail = format!("this request takes no body, so {name:?} would be ignored; {advice}");
+    Err(Refusal::new(ProblemType::BadRequest, detail).field(&name))
+}
+
+fn first_that_matters(text: &[u8], is_read: bool) -> Option<String> {
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
     let mut members = Members(Vec::new());
     // A condition also counts if a syntax error follows it, as in `{"if":"a = 1",}`.
     let _malformed = serde_json::Deserializer::from_slice(text).deserialize_map(&mut members);
-    let is_read = reads(&call.head.method);
-    let Some((name, _)) = members.0.iter().find(|(name, value)| matters(name, value.get(), is_read)) else {
-        return Ok(());
-    };
-    let detail = format!("this request takes no body, so {name:?} would be ignored; {advice}");
-    Err(Refusal::new(ProblemType::BadRequest, detail).field(name))
+    members.0.into_iter().find(|(name, value)| matters(name, value.get(), is_read)).map(|(name, _)| name)
 }
 
 /// The members of an object, as far as it could be read.

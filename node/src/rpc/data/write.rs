@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use borough_proto::exchange::costly::check_write;
+use borough_proto::exchange::costly::check_request;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::subscription_call::Call;
 use borough_proto::wire::{self, Fault, FaultCode, catalog_command::Change, data_reply::Result as Answer};
@@ -27,7 +27,7 @@ pub(super) async fn serve_write(
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
     format::unguard(&mut command);
-    let checked = check_write(command.encoded_len(), deadline, || state::validate(&command)).await;
+    let checked = check_request(command.encoded_len(), deadline, || state::validate(&command)).await;
     let late =
         |detail| Fault::new(FaultCode::DeadlineExceeded, detail).with_outcome(wire::Outcome::NotApplied);
     checked.map_err(|error| late(error.detail))?.map_err(|detail| Fault::new(FaultCode::Invalid, detail))?;
