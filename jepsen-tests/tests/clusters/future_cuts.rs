@@ -109,12 +109,9 @@ async fn one_shard_in_the_future_spoils_no_backup() -> Result<()> {
     to.says(&by_time, "restored cut 3").await?;
     ensure!(location.join(&chain).exists());
 
-    // What a worker leaves in the catalog if it is killed while the nodes' clocks are ahead.
+    // What release 0.4 recorded for such a cut.
     let connection = borough_backup::connect(source.seeds(), None, None, HEAL_LIMIT)?;
-    let (client, year, minute) =
-        (&connection.client, Duration::from_millis(YEAR_MS), Duration::from_secs(60));
-    client.lease("place", "killed", year).await?;
-    client.lease("place", "next", minute).await?;
+    let (client, minute) = (&connection.client, Duration::from_secs(60));
     let start = client.start_chain("chain", minute).await?;
     client.renew_chain("chain", &start, minute, Some((9, now_ms() + YEAR_MS))).await?;
     let status = http.get("/admin/v1/cluster").expect(200).await?.json()?;

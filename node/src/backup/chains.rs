@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::age::is_future;
 use borough_proto::positions::Positions;
 use borough_proto::wire::{self, Fault, FaultCode, catalog_command::Change, hold_change::Action};
 use tokio::time::{Instant, sleep, timeout};
@@ -69,22 +68,6 @@ async fn propose(
     };
     let mut command = wire::Command { change_task: Some(Box::new(task)), ..Default::default() };
     leader.propose(&mut command, deadline).await.map(drop)
-}
-
-/// What must precede `change` if it asks for a lease that was taken under a clock that was ahead. Its holder may have
-/// been killed, and no backup could run until that time has come.
-pub(crate) fn release_future_lease(node: &Node, change: &wire::BackupChange) -> Option<wire::BackupChange> {
-    use wire::backup_change::Action::Lease;
-    let Some(Lease(wanting)) = change.action.as_ref().filter(|_| change.keep_ms > 0) else { return None };
-    let (stamp_ms, held) = (now_ms(), node.catalog.catalog().backup_leases.remove(&change.name)?);
-    (held.holder != *wanting && is_future(held.expires_ms, stamp_ms.saturating_add(change.keep_ms))).then(
-        || wire::BackupChange {
-            stamp_ms,
-            name: change.name.clone(),
-            keep_ms: 0,
-            action: Some(Lease(held.holder)),
-        },
-    )
 }
 
 /// Runs until the node stops. What fails is tried again in the next round.

@@ -157,5 +157,9 @@ mod tests {
         assert!(run(&mut catalog, split()).refused.contains("repairing"));
         let cancel = wire::ControlOperation { operation: 1, control: wire::Control::Cancel.into() };
         assert!(run(&mut catalog, Change::ControlOperation(cancel)).refused.contains("pause"));
+
+        catalog.chain_expires_ms.insert("chain".to_owned(), NOW + DAY);
+        run(&mut catalog, Change::EndOperation(wire::EndOperation { operation: 1, ..Default::default() }));
+        assert!(catalog.chain_expires_ms.is_empty(), "the next backup must be a full one");
     }
 }

@@ -90,9 +90,6 @@ impl BackupService {
                     refuse_standby(map.wire())?;
                     check_caller(map.wire(), format)?;
                 }
-                if let Some(release) = chains::release_future_lease(&self.node, &change) {
-                    self.propose(Change::Backup(release), deadline).await?;
-                }
                 self.propose(Change::Backup(wire::BackupChange { stamp_ms: now_ms(), ..change }), deadline)
                     .await
             }

@@ -191,7 +191,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
     }
 
-    /// The document keeps its version, and has no change record. Backups and standbys learn of its expiry as usual.
+    /// The document keeps its version, and has no change record. So the repair's end also ends the backup chains.
     fn repair_deadline(&mut self, repair: &Repair, entry: &Bytes) -> Result<usize, StoreError> {
         let (_, key) =
             keys::parse_expiry(entry).ok_or_else(|| damaged("expiry index", &"an entry has no deadline"))?;

@@ -341,6 +341,7 @@ pub(super) fn end(catalog: &mut wire::Catalog, end: &wire::EndOperation) -> wire
     if is_outdated || is_converting || is_purging || operation.moves.iter().any(is_unfinished) {
         return wire::CatalogReply::default();
     }
+    let repairs_time = operation.kind() == OperationKind::Time;
     let purged_ms = operation.purge.as_ref().map(|purge| purge.through_ms);
     let (id, node, drain, remove) =
         (operation.id, operation.node, operation.kind() == OperationKind::Drain, operation.remove);
@@ -366,6 +367,10 @@ pub(super) fn end(catalog: &mut wire::Catalog, end: &wire::EndOperation) -> wire
     }
     if let Some(through_ms) = purged_ms.filter(|_| state == OperationState::Done) {
         super::purges::record_end(catalog, through_ms, end.stamp_ms);
+    }
+    if repairs_time {
+        // Moved deadlines leave no change records, so a restore of an incremental backup would bring back the wrong ones.
+        catalog.chain_expires_ms.clear();
     }
     if let Some(operation) = operation_mut(catalog, id) {
         operation.state = state.into();
