@@ -127,7 +127,7 @@ fn check_writes(calls: &[Call], events: &[Event], findings: &mut Findings) {
             (*least, *most) = (*least + usize::from(happened), *most + 1);
         }
         if happened {
-            check_request(call, &write, &seen, findings);
+            check_write(call, &write, &seen, findings);
         }
     }
     for event in by_value.into_values().flatten() {
@@ -139,7 +139,7 @@ fn check_writes(calls: &[Call], events: &[Event], findings: &mut Findings) {
 }
 
 /// `seen` must be exactly the puts and patches of `write`.
-fn check_request(call: &Call, write: &Write, seen: &[&Event], findings: &mut Findings) {
+fn check_write(call: &Call, write: &Write, seen: &[&Event], findings: &mut Findings) {
     let stores = write.ops.iter().enumerate().filter(|(_, op)| op.put.is_some() || op.patch.is_some());
     let transactions: BTreeSet<_> = seen.iter().map(|event| &event.transaction).collect();
     let mut wrong = seen.len() > stores.clone().count() || transactions.len() > 1;
