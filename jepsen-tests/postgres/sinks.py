@@ -18,9 +18,9 @@ def sink(url: str, name: str, mode: str, more: str = "", table: str = "") -> str
     return "\n".join(["[[postgres]]", *(f"{key} = {json.dumps(value)}" for key, value in settings.items()), more, ""])
 
 
-def start(borough: Borough, *sinks: str, **env: str) -> Process:
+def start(borough: Borough, *sinks: str, lease: str = "2s", **env: str) -> Process:
     file = borough.directory / f"sinks-{len(borough.processes)}.toml"
-    file.write_text("lease = '2s'\n" + "".join(sinks))
+    file.write_text(f"lease = '{lease}'\n" + "".join(sinks))
     return borough.start("sink", "run", "--config", file, **env)
 
 

@@ -138,8 +138,8 @@ def test_a_document_that_does_not_fit_waits_alone(borough: Borough, database: Da
         "2": ({"name": "\0"}, "unsupported Unicode escape"),
         "3": ({}, "not-null constraint"),
         "4": ({"name": "long"}, "value too long"),
-        "5": ({"name": "a", "number": 6}, 'would have the key "6"'),
-        "9": ({"name": "a", "number": 10}, 'would have the key "10"'),
+        "5": ({"name": "a", "number": 6}, "would have another key"),
+        "9": ({"name": "a", "number": 10}, "would have another key"),
         "007": ({"name": "a"}, "unique constraint"),
         "x": ({"name": "a"}, "invalid input syntax"),
     }
@@ -149,6 +149,7 @@ def test_a_document_that_does_not_fit_waits_alone(borough: Borough, database: Da
         worker.wait_for(cause)
     drain(borough, "users", left=len(cases))
     assert database.value("SELECT count(*) FROM borough_rejects") == len(cases)
+    assert 'would have the key "6"' in database.value("SELECT error FROM borough_rejects WHERE id = '5'")
     assert database.sql("TABLE users ORDER BY 1") == [(1, "old"), (7, "old"), (8, "new"), (9, "old")]
 
     database.sql("ALTER TABLE users ADD age int")
@@ -156,6 +157,42 @@ def test_a_document_that_does_not_fit_waits_alone(borough: Borough, database: Da
     drain(borough, "users")
     assert database.sql("TABLE users ORDER BY 1") == [(1, "new", 3), (7, "old", None), (8, "new", None)]
     assert database.sql("TABLE borough_rejects") == []
+
+
+def test_no_value_is_logged_and_only_a_documents_fault_costs_an_attempt(borough: Borough, database: Database) -> None:
+    database.sql("""CREATE EXTENSION hstore;
+        CREATE TABLE users (id text PRIMARY KEY, born date, tags hstore, note text);
+        CREATE FUNCTION complain() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            RAISE NOTICE '%', NEW;
+            IF NEW.note IS NOT NULL THEN RAISE '%', NEW.note; END IF;
+            RETURN NEW;
+        END $$;
+        CREATE TRIGGER complain BEFORE INSERT ON users FOR EACH ROW EXECUTE FUNCTION complain();
+        ALTER TABLE users ENABLE ALWAYS TRIGGER complain""")
+    borough.run("collection", "create", "users")
+    borough.run("collection", "create", "letters", "--sort-key")
+    borough.run("subscription", "create", "users", "--collection=users", "--dead-letters=letters", "--max-attempts=1")
+    # A lease that ends on a slow machine would cost the only attempt.
+    worker = start(borough, sink(database.url, "users", "columns"), lease="10m", BOROUGH_LOG="trace")
+    worker.wait_for("connected")
+    faulty = {"born": {"born": "MARKER"}, "note": {"note": "MARKER"}, "tags": {"tags": {"a": 9876543210}}}
+    for key, document in faulty.items():
+        write(borough, "users", [(key, document)])
+        drain(borough, "users")
+    worker.wait_for("invalid date or time (SQLSTATE 22007)")
+    assert "MARKER" in database.value("SELECT error FROM borough_rejects WHERE id = 'born'")
+
+    # The insert waits for this row, until its session is ended.
+    with database.connect() as other, other.transaction(force_rollback=True):
+        other.execute("INSERT INTO users (id) VALUES ('healthy')")
+        write(borough, "users", [("healthy", {"tags": {"a": "MARKER"}})])
+        waiting = "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'transactionid' AND NOT granted"
+        wait_until(lambda: database.sql(waiting))
+    drain(borough, "users")
+    assert database.sql("SELECT id FROM users") == [("healthy",)]
+    assert sorted(letter["id"] for letter in borough.documents("letters")) == list(faulty)
+    assert "MARKER" not in worker.output()
+    assert "9876543210" not in worker.output()
 
 
 def test_each_obstacle_is_named_with_its_remedy(borough: Borough, database: Database) -> None:

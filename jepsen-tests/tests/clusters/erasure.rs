@@ -3,6 +3,7 @@
 #![cfg(target_os = "linux")]
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
+mod logs;
 mod long;
 mod person;
 mod search;

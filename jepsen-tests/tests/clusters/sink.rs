@@ -13,6 +13,7 @@ use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, STOP_LIMIT};
 use jepsen_tests::process::Process;
 use jepsen_tests::wait::until;
 use serde_json::json;
+use tokio::net::TcpSocket;
 
 use crate::watch::write_round;
 use receiver::{HANG, Receiver};
@@ -44,6 +45,37 @@ async fn logged(worker: &Process, text: &str) -> Result<()> {
         Ok(())
     })
     .await
+}
+
+/// It refuses connections, and nobody else can take it.
+fn closed_port() -> Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind("127.0.0.1:0".parse()?)?;
+    Ok(socket)
+}
+
+/// From now on, the first failed attempt makes an event a dead letter.
+async fn allow_one_attempt(cluster: &Cluster) -> Result<()> {
+    cluster.http().put("/admin/v1/collections/letters", &json!({"sortKey": true})).expect(201).await?;
+    let one_attempt = json!({"collection": "users", "deadLetters": "letters", "maxAttempts": 1});
+    cluster.http().put("/admin/v1/subscriptions/out", &one_attempt).expect(200).await.map(drop)
+}
+
+/// Runs a worker until it has failed twice for each of `ids` with this `cause`, which one attempt would not allow.
+async fn outlast(cluster: &Cluster, config: &str, cause: &str, ids: usize) -> Result<()> {
+    // A lease that ends on a slow machine would cost the only attempt.
+    let mut worker = worker_with_lease(cluster, &cause.replace(' ', "-"), "10m", config)?;
+    until(HEAL_LIMIT, cause, || async {
+        let log = worker.stderr();
+        let failures = |id| {
+            log.lines().filter(|line| line.contains(cause) && line.contains(&format!("id=\"{id}\""))).count()
+        };
+        ensure!((0..ids).all(|id| failures(id) >= 2), "{}", worker.log_tail(5));
+        Ok(())
+    })
+    .await?;
+    ensure!(worker.terminate(STOP_LIMIT).await?.success());
+    Ok(())
 }
 
 async fn drained(cluster: &Cluster) -> Result<()> {
@@ -115,12 +147,10 @@ async fn webhooks_lose_nothing_to_a_failing_receiver_or_a_killed_worker() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retry_after_costs_no_attempt_and_410_stops_only_its_own_sink() -> Result<()> {
+async fn outages_cost_no_attempt_and_410_stops_only_its_own_sink() -> Result<()> {
     let cluster = start().await?;
     let http = &cluster.http();
-    http.put("/admin/v1/collections/letters", &json!({"sortKey": true})).expect(201).await?;
-    let one_attempt = json!({"collection": "users", "deadLetters": "letters", "maxAttempts": 1});
-    http.put("/admin/v1/subscriptions/out", &one_attempt).expect(200).await?;
+    allow_one_attempt(&cluster).await?;
     http.put("/admin/v1/subscriptions/old", &json!({"collection": "users"})).expect(201).await?;
     let (busy, gone) = (Receiver::start(cluster.dir()).await?, Receiver::start(cluster.dir()).await?);
     gone.log().status = 410;
@@ -128,10 +158,13 @@ async fn retry_after_costs_no_attempt_and_410_stops_only_its_own_sink() -> Resul
     let [out, old] = [("out", &busy.http), ("old", &gone.http)].map(|(name, url)| {
         format!("[[webhook]]\nsubscription = '{name}'\nurl = '{url}/MARKER'\nsecret-file = 'secret'\n")
     });
-    // A lease that ends on a slow machine would cost the only attempt.
+    http.put("/v1/users/0", &json!({"round": 0})).expect(201).await?;
+    let closed = closed_port()?;
+    let unreachable = out.replace(&busy.http, &format!("http://{}", closed.local_addr()?));
+    outlast(&cluster, &unreachable, "no response from", 1).await?;
+
+    // A stop during a pause costs no attempt either.
     let mut stopped = worker_with_lease(&cluster, "stopped", "10m", &out)?;
-    http.put("/v1/users/1", &json!({"round": 0})).expect(201).await?;
-    // Nor does a stop during the pause cost it.
     logged(&stopped, "pausing, as the receiver asks").await?;
     ensure!(stopped.terminate(STOP_LIMIT).await?.success());
     busy.log().deferred.clear();
@@ -148,13 +181,19 @@ async fn retry_after_costs_no_attempt_and_410_stops_only_its_own_sink() -> Resul
         busy.log().status = next;
     }
     drained(&cluster).await?;
-    check_eq!(busy.log().accepted.clone(), [("1".to_owned(), 0)]);
+    check_eq!(busy.log().accepted.clone(), [("0".to_owned(), 0)]);
     ensure!(busy.log().deferred.windows(2).all(|pair| (pair[1] - pair[0]).as_secs() >= 1));
+
+    busy.log().status = 500;
+    http.put("/v1/users/1", &json!({"round": 0})).expect(201).await?;
+    drained(&cluster).await?;
+    let letters = http.get("/v1/letters").expect(200).await?.json()?;
+    check_eq!((&letters["items"][0]["id"], letters["items"].get(1)), (&json!("1"), None));
 
     busy.log().status = 410;
     http.put("/v1/users/2", &json!({"round": 0})).expect(201).await?;
     check_eq!(sinks.wait_end(HEAL_LIMIT).await?.code(), Some(1));
     let status = http.get("/admin/v1/subscriptions/old").expect(200).await?.json()?;
-    check_eq!(status["backlog"]["events"], 2);
+    check_eq!(status["backlog"]["events"], 3);
     Ok(())
 }

@@ -12,7 +12,10 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::receiver::terminate_tls;
-use super::{IDS, check_rounds, drained, logged, start, worker};
+use super::{
+    IDS, allow_one_attempt, check_rounds, closed_port, drained, logged, outlast, start, worker,
+    worker_with_lease,
+};
 use crate::external::stdout;
 use crate::watch::write_round;
 
@@ -59,6 +62,13 @@ fn header<'a>(record: &'a Value, name: &str) -> Option<&'a str> {
     record["headers"].as_array()?.chunks(2).find(|pair| pair[0] == name)?[1].as_str()
 }
 
+fn rounds(records: &[Value]) -> impl Iterator<Item = (String, u64)> {
+    records.iter().filter_map(|record| {
+        let document: Value = serde_json::from_str(record["payload"].as_str()?).ok()?;
+        Some((record["key"].as_str()?.to_owned(), document["round"].as_u64()?))
+    })
+}
+
 fn partitions(records: &[Value]) -> BTreeSet<(&str, u64)> {
     records.iter().filter_map(|record| record["key"].as_str().zip(record["partition"].as_u64())).collect()
 }
@@ -90,10 +100,7 @@ async fn records_arrive_in_order_in_the_partition_of_their_key() -> Result<()> {
     drained(&cluster).await.with_context(|| second.log_tail(5))?;
 
     let records = read(&broker, "user-events")?;
-    check_rounds(records.iter().filter_map(|record| {
-        let document: Value = serde_json::from_str(record["payload"].as_str()?).ok()?;
-        Some((record["key"].as_str()?.to_owned(), document["round"].as_u64()?))
-    }))?;
+    check_rounds(rounds(&records))?;
     let last: BTreeMap<_, _> =
         records.iter().filter_map(|record| Some((record["key"].as_str()?, record))).collect();
     check_eq!(
@@ -117,4 +124,37 @@ async fn records_arrive_in_order_in_the_partition_of_their_key() -> Result<()> {
     stdout(Command::new("timeout").args(produce).arg(keys))?;
     check_eq!(partitions(&records), partitions(&read(&broker, "reference")?));
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs kcat: .ci/full kafka"]
+async fn an_outage_makes_no_dead_letters() -> Result<()> {
+    let cluster = start().await?;
+    let (http, (kafka, broker)) = (&cluster.http(), start_brokers(cluster.dir()).await?);
+    allow_one_attempt(&cluster).await?;
+    let config = sink(&broker, "user-events") + "timeout = '2s'";
+    write_round(http, "users", IDS, 0).await?;
+    outlast(&cluster, &sink(&broker, "absent"), "Kafka has no topic", IDS).await?;
+    let closed = closed_port()?;
+    outlast(
+        &cluster,
+        &sink(&closed.local_addr()?.to_string(), "user-events"),
+        "cannot connect to Kafka",
+        IDS,
+    )
+    .await?;
+
+    // The brokers stop answering on connections that are open.
+    let running = worker_with_lease(&cluster, "running", "10m", &config)?;
+    drained(&cluster).await?;
+    kafka.signal(Signal::SIGSTOP)?;
+    write_round(http, "users", IDS, 1).await?;
+    write_round(http, "users", IDS, 2).await?;
+    logged(&running, "Kafka did not answer").await?;
+    kafka.signal(Signal::SIGCONT)?;
+    drained(&cluster).await?;
+    logged(&running, "deliveries succeed again").await?;
+
+    check_eq!(http.get("/v1/letters").expect(200).await?.json()?["items"], json!([]));
+    check_rounds(rounds(&read(&broker, "user-events")?))
 }
