@@ -151,7 +151,7 @@ proptest! {
     /// Random writes, sessions and sweeps run before, between and after the steps.
     #[test]
     fn replicas_agree_and_no_future_time_is_left(log in log_strategy(60), at in any::<Index>(), size in 1..8_usize) {
-        let (before, after) = log.split_at(at.index(log.len()));
+        let (before, after) = log.split_at(at.index(log.len() + 1));
         let ahead = |command: &wire::Command| wire::Command { stamp_ms: command.stamp_ms + WRONG, ..command.clone() };
         let mut all: Vec<_> = before.iter().map(ahead).collect();
         all.push(repair_step(1));
