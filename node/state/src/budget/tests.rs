@@ -66,7 +66,12 @@ fn counted_work_is_fixed() {
         shard.apply(define(id, &[".a[]".to_owned()], &condition));
     }
     all.push(counted(&shard, &[], delete("a")));
-    assert_eq!(all, [0; 18]);
+    let (checks, writes) = all.split_at(conditions.len());
+    assert_eq!(
+        checks,
+        [424_370, 455_501, 1_103_774, 1_104_638, 1_454_742, 3_664_486, 504_782, 585_198, 905_086]
+    );
+    assert_eq!(writes, [0, 0, 0, 1_364_600, 44_149, 0, 1_944_048, 3_556_346, 6_916_906]);
 }
 
 #[test]
@@ -91,7 +96,7 @@ fn a_refusal_changes_nothing_but_a_resolve_and_a_lone_delete_are_never_refused()
     shard.apply(budgeted(None, &[], Vec::new()));
     let (before, txn) = (dump(&shard.view), wire::Txn { nonce: 1, expires_ms: u64::MAX });
     let prepare = |ops| wire::Unit { ops, ..step_unit(txn, Kind::Prepare(1)) };
-    let (first, patch) = (put("b", "{}"), merge("a", r#"{"n":2}"#));
+    let (first, patch) = (put("b", r#"{"a":[1],"o":[{"n":1}]}"#), merge("a", r#"{"n":2}"#));
     let rules = vec![condition; 8];
     for (rules, op) in [(&[][..], costly_check()), (&rules[..], patch.clone()), (&[][..], patch.clone())] {
         for unit in [unit(vec![first.clone(), op.clone()]), prepare(vec![first.clone(), op])] {

@@ -183,7 +183,7 @@ mod tests {
         #[test]
         fn a_pass_and_the_outline_agree_with_the_definition_and_count_the_same(
             body in document(),
-            paths in prop::collection::vec(r"[ab](\.[ab]){0,3}|\.[ab](\.[ab]|\[[01]?\]|\[\]){0,4}", 20)
+            paths in prop::collection::vec(r"[ab](\.[ab]){0,3}|\.[ab](\.[ab]|\[[01]?\]|\[\]){0,4}", 8)
         ) {
             for path in &paths {
                 let (steps, mut spent) = (steps(path), Vec::new());

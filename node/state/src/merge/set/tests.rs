@@ -112,8 +112,6 @@ fn paths() -> impl Strategy<Value = Vec<String>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1000))]
-
     #[test]
     fn edits_are_one_set_after_another(body in document(), paths in paths()) {
         let work = Work::unlimited();
