@@ -1,16 +1,18 @@
 //! What a lost cluster or another restore has given out is never taken for this cluster's own.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::Client;
 use borough_proto::session::Session;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
+use jepsen_tests::process::Process;
 use serde_json::{Value, json};
 
-use super::{Shell, one_node};
-use crate::subscriptions::Queue;
+use super::{Shell, one_node, printed};
+use crate::subscriptions::{Queue, each};
 
 const WRITES: usize = 30;
 const PATH: &str = "/v1/users/a";
@@ -25,7 +27,7 @@ struct Given {
 }
 
 fn direct(cluster: &Cluster) -> Result<Client> {
-    Ok(Client::builder().direct(cluster.seeds()).deadline(HEAL_LIMIT).build()?)
+    Ok(Client::builder().direct(cluster.seeds()).deadline(Duration::from_secs(60)).build()?)
 }
 
 async fn use_cluster(cluster: &Cluster, writes: usize) -> Result<Given> {
@@ -80,9 +82,9 @@ async fn rejects(cluster: &Cluster, own: &Given, other: &Given) -> Result<()> {
         ensure!(continued.status == 400 && continued.to_string().contains("bad-page-token"), "{continued}");
     }
     http.get(&format!("/v1/tasks:watch?pageToken={}", other.feed)).expect(410).await?;
-    let queue = Queue::at(http, "tasks");
-    check_eq!(queue.acknowledge(&other.leased).await?, [400]);
-    check_eq!(queue.backlog("events").await?, 1);
+    let acknowledge = json!({"subscription": "tasks", "ackIds": each(&other.leased, "/ackId")});
+    http.post("/v1/tasks:acknowledge", &acknowledge).expect(400).await?;
+    check_eq!(Queue::at(http, "tasks").backlog("events").await?, 1);
     Ok(())
 }
 
@@ -105,8 +107,8 @@ async fn etags_and_tokens_belong_to_one_cluster() -> Result<()> {
     Shell::new(&recovered, &salvaged.backup).ok("restore --from @").await?;
     let standby = Shell::new(&promoted, &from.backup);
     let line = standby.words("standby run --from @");
-    let worker = jepsen_tests::process::Process::start("standby", promoted.dir(), &line, &standby.env)?;
-    super::printed(&worker, "installed cut 1 ", 1).await?;
+    let worker = Process::start("standby", promoted.dir(), &line, &standby.env)?;
+    printed(&worker, "installed cut 1 ", 1).await?;
     standby.ok("standby promote --from @").await?;
 
     // The lost cluster's log is the longest, so the others cannot satisfy its sessions by chance.
