@@ -170,8 +170,9 @@ def test_no_value_is_logged_and_only_a_documents_fault_costs_an_attempt(borough:
         CREATE TRIGGER complain BEFORE INSERT ON users FOR EACH ROW EXECUTE FUNCTION complain();
         ALTER TABLE users ENABLE ALWAYS TRIGGER complain""")
     borough.run("collection", "create", "users")
-    borough.run("collection", "create", "letters", "--sort-key")
-    borough.run("subscription", "create", "users", "--collection=users", "--dead-letters=letters", "--max-attempts=1")
+    # Collections are deleted in the order of their names, and this one must outlive the subscription.
+    borough.run("collection", "create", "waste", "--sort-key")
+    borough.run("subscription", "create", "users", "--collection=users", "--dead-letters=waste", "--max-attempts=1")
     # A lease that ends on a slow machine would cost the only attempt.
     worker = start(borough, sink(database.url, "users", "columns"), lease="10m", BOROUGH_LOG="trace")
     worker.wait_for("connected")
@@ -190,7 +191,7 @@ def test_no_value_is_logged_and_only_a_documents_fault_costs_an_attempt(borough:
         wait_until(lambda: database.sql(waiting))
     drain(borough, "users")
     assert database.sql("SELECT id FROM users") == [("healthy",)]
-    assert sorted(letter["id"] for letter in borough.documents("letters")) == list(faulty)
+    assert sorted(letter["id"] for letter in borough.documents("waste")) == list(faulty)
     assert "MARKER" not in worker.output()
     assert "9876543210" not in worker.output()
 
