@@ -2,7 +2,7 @@
 //!
 //! Replicas must refuse the same operations (I5), so these prices, and where they are charged, are part of data format 5
 //! and must never change. They describe the request and the document, not the code: a faster lookup still charges the
-//! same. One unit takes about a nanosecond.
+//! same.
 
 pub mod effort;
 

@@ -58,7 +58,12 @@ async fn prepare(http: &Http) -> Result<()> {
 }
 
 async fn refusals_name_the_setting_and_change_nothing(http: &Http, others: &[String]) -> Result<()> {
-    let costly = json!({"collection": "texts", "id": "eve", "check": true, "if": patterns()});
+    // Commas count as elements but take no time, so no step outlasts its timeout on a busy machine.
+    let commas = json!({"some": [",".repeat(200_000)], "many": [",".repeat(600_000)], "u": "y"});
+    for collection in ["texts", "unique"] {
+        http.put(&format!("/v1/{collection}/commas"), &commas).expect(201).await?;
+    }
+    let costly = json!({"collection": "texts", "id": "commas", "update": {"remove": {"many": [1]}}});
     // The refusing shard is the coordinator or a participant.
     for (other, position) in others.iter().flat_map(|other| [(other, 0), (other, 1)]) {
         let mut ops = vec![json!({"collection": "small", "id": other, "put": {}})];
@@ -71,15 +76,14 @@ async fn refusals_name_the_setting_and_change_nothing(http: &Http, others: &[Str
     }
     // Unique values make each item a log entry of its own.
     for collection in ["texts", "unique"] {
-        let ten = Vec::from_iter(patterns().split(" AND ").take(10)).join(" AND ");
-        let writes = json!({"writes": vec![json!({"update": {"id": "eve", "merge": {}, "if": ten}}); 4]});
+        let writes = json!({"writes": vec![json!({"update": {"id": "commas", "remove": {"some": [1]}}}); 4]});
         let items = http.post(&format!("/v1/{collection}:batchWrite"), &writes).expect(200).await?.json()?;
         check_eq!(
             [0, 1, 2, 3].map(|item| items["items"][item]["status"].clone()),
             [200, 200, 400, 400].map(Value::from)
         );
     }
-    for (filter, expected) in [(patterns(), 1), (format!("NOT ({})", patterns()), 0)] {
+    for (filter, expected) in [(patterns(), 2), (format!("NOT ({})", patterns()), 0)] {
         let query = json!({"filter": filter, "scan": true, "fields": ["u"]});
         let page = http.post("/v1/texts:query", &query).expect(200).await?.json()?;
         check_eq!(page["items"].as_array().map(Vec::len), Some(expected));
