@@ -9,20 +9,19 @@ use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
 use super::field::Field;
-use super::processes::{choose, kill, launch};
+use super::processes::{choose, kill, launch, restart};
 use crate::preload::layout::Word;
-use crate::wait::until;
 
 /// Below a week, so that a node on its own would adopt the step within [`STEP_LASTS`].
 const STEP_SECONDS: Range<i64> = 60..6 * 86_400;
 const STEP_LASTS: Duration = Duration::from_secs(16);
 const BOOT_SECONDS: Range<i64> = 60..400 * 86_400;
-/// How long a restarted node is given to lead again, and how long its clock stays wrong after that.
-const LEAD_LIMIT: Duration = Duration::from_secs(10);
+/// How often a leader is restarted so that a wrong node takes over, and how long the clock stays wrong after that.
+const HANDOVERS_MAX: usize = 3;
 const BOOT_LASTS: Duration = Duration::from_secs(6);
 
-/// Steps the clocks of `leader`, of as many nodes as still are a minority, and of a router. Then restarts those nodes with
-/// clocks that are wrong in the other direction, and finally corrects all.
+/// Steps the clocks of `leader`, of as many nodes as still are a minority, and of a router: ahead, and then behind. Then
+/// restarts those nodes with wrong clocks, and finally corrects all.
 pub async fn run(
     field: &Field<'_>,
     leader: usize,
@@ -33,15 +32,15 @@ pub async fn run(
     let others: Vec<usize> = awake.iter().copied().filter(|&at| at != leader).collect();
     let mut nodes = choose(rng, &others, members.saturating_sub(3) / 2)?;
     nodes.push(leader);
-    let sign = if rng.random_bool(0.5) { 1 } else { -1 };
-    let (step, boot) = (sign * rng.random_range(STEP_SECONDS), -sign * rng.random_range(BOOT_SECONDS));
+    let step = rng.random_range(STEP_SECONDS);
+    // Mostly ahead, which is what deletes documents.
+    let boot = rng.random_range(BOOT_SECONDS) * if rng.random_bool(0.75) { 1 } else { -1 };
 
-    let before = set_clocks(field, &nodes, step)?;
-    tokio::time::sleep(STEP_LASTS).await;
-    let times = set_clocks(field, &nodes, 0)? - before;
-    ensure!(times > 0, "no node read its wrong clock");
-    // Long enough for the workload to see what the way back does to expiry.
-    tokio::time::sleep(BOOT_LASTS).await;
+    for seconds in [step, -step] {
+        let before = set_clocks(field, &nodes, seconds)?;
+        tokio::time::sleep(STEP_LASTS).await;
+        ensure!(set_clocks(field, &nodes, 0)? > before, "no node read its wrong clock");
+    }
 
     let booted = restart_wrong(field, &nodes, boot).await;
     set_clocks(field, &nodes, 0)?;
@@ -56,15 +55,22 @@ async fn restart_wrong(field: &Field<'_>, nodes: &[usize], seconds: i64) -> anyh
     for &at in nodes {
         launch(field, at).await?;
     }
-    let led = until(LEAD_LIMIT, "a leader with a wrong clock", || async {
-        let status = field.status().await?;
-        let mut leaders = status.shards.iter().filter_map(|shard| field.position(shard.leader?).ok());
-        ensure!(leaders.any(|at| nodes.contains(&at)), "other nodes lead");
-        Ok(())
-    })
-    .await;
+    let mut led = false;
+    // Until then the status can still show the killed processes as leaders.
     tokio::time::sleep(BOOT_LASTS).await;
-    Ok(led.is_ok())
+    for handovers in 0..=HANDOVERS_MAX {
+        field.rest().await?;
+        let shards = field.status().await?.shards;
+        let leaders: Vec<usize> =
+            shards.iter().filter_map(|shard| field.position(shard.leader?).ok()).collect();
+        led = leaders.iter().any(|at| nodes.contains(at));
+        match leaders.first() {
+            Some(&at) if !led && handovers < HANDOVERS_MAX => restart(field, at, None).await?,
+            _ => break,
+        }
+    }
+    tokio::time::sleep(BOOT_LASTS).await;
+    Ok(led)
 }
 
 /// Returns how often the nodes have read a wrong time so far.
