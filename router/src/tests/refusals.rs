@@ -249,6 +249,8 @@ async fn a_condition_in_a_body_that_is_not_used_is_refused() {
 #[tokio::test]
 async fn a_late_body_is_not_applied_and_can_be_retried() {
     let world = World::new().await;
+    // This waits for the cluster map, which the short deadlines below could not.
+    assert_eq!(world.put("/v1/users/a", "{}").await.status, 201);
     for (method, path) in [
         ("PUT", "/v1/users/a"),
         ("PATCH", "/v1/users/a"),
