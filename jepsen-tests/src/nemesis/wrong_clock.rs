@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::field::Field;
 use super::processes::{choose, kill, launch, restart};
 use crate::preload::layout::Word;
+use crate::wait::until;
 
 /// Below a week, so that a node on its own would adopt the step within [`STEP_LASTS`].
 const STEP_SECONDS: Range<i64> = 60..6 * 86_400;
@@ -19,6 +20,7 @@ const BOOT_SECONDS: Range<i64> = 60..400 * 86_400;
 /// How often a leader is restarted so that a wrong node takes over, and how long the clock stays wrong after that.
 const HANDOVERS_MAX: usize = 3;
 const BOOT_LASTS: Duration = Duration::from_secs(6);
+const STATUS_LIMIT: Duration = Duration::from_secs(30);
 
 /// Steps the clocks of `leader`, of as many nodes as still are a minority, and of a router: ahead, and then behind. Then
 /// restarts those nodes with wrong clocks, and finally corrects all.
@@ -60,7 +62,7 @@ async fn restart_wrong(field: &Field<'_>, nodes: &[usize], seconds: i64) -> anyh
     tokio::time::sleep(BOOT_LASTS).await;
     for handovers in 0..=HANDOVERS_MAX {
         field.rest().await?;
-        let shards = field.status().await?.shards;
+        let shards = until(STATUS_LIMIT, "the cluster status", || field.status()).await?.shards;
         let leaders: Vec<usize> =
             shards.iter().filter_map(|shard| field.position(shard.leader?).ok()).collect();
         led = leaders.iter().any(|at| nodes.contains(at));
