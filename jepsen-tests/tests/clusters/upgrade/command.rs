@@ -2,7 +2,6 @@
 
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -32,13 +31,9 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     let load = Load::start(old, cluster.ids_by_shard("load", 4).await?, shape);
     let created_with = data_format(new).await?;
     ensure!(matches!(created_with.as_u64(), Some(1..=4)), "{created_with}");
-    if created_with == 4 {
-        Box::pin(the_command_changes_nothing(&mut cluster, &load, new, released)).await?;
-        return load.stop(50).await.map(drop);
-    }
 
     // All nodes are old, including the meta leader.
-    let lacks_format_3 = created_with != 3;
+    let lacks_format_3 = created_with.as_u64() < Some(3);
     borough(new, "cluster upgrade", 1, "is too old for data format 5").await?;
     if lacks_format_3 {
         borough(old, "cluster upgrade", 1, "is too old for this command").await?;
@@ -82,10 +77,10 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     until(LIMIT, "the doctor's advice", || borough(new, "doctor", 0, "run `borough cluster upgrade`"))
         .await?;
 
-    let raised = format!("from {created_with} to 4; nodes can no longer be rolled back");
+    let raised = format!("from {created_with} to 5; nodes can no longer be rolled back");
     let printed = until(LIMIT, "the upgrade", || borough(new, "cluster upgrade", 0, &raised)).await?;
     ensure!(printed.contains("warning: the data format rose"), "{printed}");
-    ensure!(!borough(new, "cluster upgrade", 0, "already 4").await?.contains("warning"));
+    ensure!(!borough(new, "cluster upgrade", 0, "already 5").await?.contains("warning"));
     borough(new, "cluster set-replicas 3 --wait", 0, "(replicas) done").await?;
     borough(old, "cluster status", 0, "replicas").await?;
     let advice = until(LIMIT, "a healthy cluster", || borough(new, "doctor", 0, "data format")).await?;
@@ -98,25 +93,6 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     rollback_is_refused(&mut cluster, last, released).await?;
     load.stop(50).await?;
     until(LIMIT, "equal replicas", || borough(new, "cluster check", 0, "")).await.map(drop)
-}
-
-/// The release already has the newest format, so no node is too old for it, and each can still be rolled back.
-async fn the_command_changes_nothing(
-    cluster: &mut Cluster,
-    load: &Load,
-    http: &Http,
-    released: Option<PathBuf>,
-) -> Result<()> {
-    let nodes = cluster.members(LIMIT).await?;
-    for binary in [None, released] {
-        for &node in &nodes {
-            switch(cluster, load, node, binary.clone()).await?;
-            let printed =
-                until(LIMIT, "the command", || borough(http, "cluster upgrade", 0, "already 4")).await?;
-            ensure!(!printed.contains("warning"), "{printed}");
-        }
-    }
-    Ok(())
 }
 
 fn with_consumers() -> Value {
