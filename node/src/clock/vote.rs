@@ -4,6 +4,7 @@
 //! what a majority has not passed. If all members answer, that leaves the median. Only raw wall clocks set these bounds, so
 //! an error in node time cannot sustain itself. Node times merely choose within them.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::{LARGE_STEP, Reading, SLEW_MAX, TOLERANCE};
@@ -77,7 +78,7 @@ impl Poll {
             lows.push(wall.saturating_sub(answer.error()));
             highs.push(wall + answer.error());
         }
-        lows.sort_by(|a, b| b.cmp(a));
+        lows.sort_by_key(|&low| Reverse(low));
         highs.sort();
         Some((*lows.get(self.members / 2)?, *highs.get(self.members / 2)?))
     }
