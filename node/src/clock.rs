@@ -94,6 +94,8 @@ pub(crate) struct Standing {
     pub unchecked: AtomicBool,
     /// A majority of clocks has confirmed it, directly or through a peer.
     pub confirmed: AtomicBool,
+    /// It may step far forward once a majority answers, which would end every TTL that was counted from it.
+    pub far_behind: AtomicBool,
 }
 
 impl Standing {
@@ -110,6 +112,8 @@ pub(crate) fn follow(poll: &Poll, standing: &Standing) {
     let before = clock.advance(now);
     let confirmed = clock.follow(now, poll, standing.confirmed.load(Ordering::Acquire));
     let step_seconds = clock.time.as_secs_f64() - before.as_secs_f64();
+    let far_behind = !confirmed && poll.is_far_behind_all_clocks(now, clock.time);
+    standing.far_behind.store(far_behind, Ordering::Release);
     drop(clock);
     standing.confirmed.fetch_or(confirmed, Ordering::AcqRel);
     if step_seconds.abs() > 0.0 {

@@ -248,6 +248,19 @@ fn a_majority_confirms_a_long_downtime() {
 }
 
 #[test]
+fn a_time_is_far_behind_only_if_no_clock_supports_it() {
+    let later = shifted(START, 8 * DAY);
+    let now = Reading { boot: HOUR, wall: later };
+    for (peers, expected) in [(&[][..], true), (&[later], true), (&[later, START], false)] {
+        let answer = |&wall| Answer { asked: HOUR, answered: HOUR, wall, confirmed: None };
+        let poll = Poll { answers: peers.iter().map(answer).collect(), members: 7, stored: START };
+        let time = poll.count(now, later, false).time;
+        assert_eq!((time, poll.is_far_behind_all_clocks(now, time)), (START, expected));
+        assert!(!poll.is_far_behind_all_clocks(now, later));
+    }
+}
+
+#[test]
 fn a_step_of_most_clocks_is_followed_once_it_lasts_and_so_is_its_correction() {
     for (size, stepped) in [(1, 1), (2, 2), (3, 2), (3, 3), (5, 3)] {
         let mut cluster = Cluster::right(size);

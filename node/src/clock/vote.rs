@@ -52,6 +52,12 @@ impl Poll {
         self.answers.len() >= self.members / 2
     }
 
+    /// Whether `time` is only where the stored time left off, and every clock says that a long time has passed since.
+    pub(super) fn is_far_behind_all_clocks(&self, now: Reading, time: Duration) -> bool {
+        let mut clocks = self.answers.iter().map(|answer| answer.wall).chain([now.wall]);
+        clocks.all(|wall| wall > time + LARGE_STEP)
+    }
+
     pub(super) fn count(&self, now: Reading, node_time: Duration, was_confirmed: bool) -> Outcome {
         let peer_times =
             || self.answers.iter().filter_map(|it| Some((it.error(), it.aged(it.confirmed?, now))));

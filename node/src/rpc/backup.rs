@@ -84,7 +84,10 @@ impl BackupService {
         };
         match call {
             None => Ok(done(())),
-            Some(Call::Time(_)) => Ok(wire::BackupReply { number: now_ms(), ..Default::default() }),
+            Some(Call::Time(_)) => {
+                let number = self.node.peers.clock.confirmed_ms().unwrap_or(0);
+                Ok(wire::BackupReply { number, ..Default::default() })
+            }
             Some(Call::Catalog(change)) => {
                 if matches!(change.action, Some(wire::backup_change::Action::StartChain(_))) {
                     refuse_standby(map.wire())?;

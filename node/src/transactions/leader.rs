@@ -113,6 +113,10 @@ impl Leader {
         if state::txn::spans_shards(command) && self.shard.machine.is_quiet() {
             return Err(participant::quiescing());
         }
+        if self.node.peers.clock.far_behind.load(Ordering::Acquire) && sets_ttl(command) {
+            let why = "a TTL needs the time, and too few nodes are up to confirm this node's clock; start the others";
+            return Err(Fault { retry_after_ms: 1000, ..Fault::new(FaultCode::Busy, why) });
+        }
         self.admit_events(command.units.iter().flat_map(|unit| &unit.ops))?;
         admit_session(&self.shard, command)?;
         admit_outcome(&self.shard, command)
@@ -315,6 +319,14 @@ fn rules_of(map: &ClusterMap, command: &wire::Command) -> BTreeMap<u32, wire::Ru
         }
     }
     all
+}
+
+fn sets_ttl(command: &wire::Command) -> bool {
+    command.units.iter().flat_map(|unit| &unit.ops).any(|op| {
+        let creates =
+            matches!(&op.action, Some(wire::op::Action::Update(update)) if update.create_ttl_ms.is_some());
+        creates || (op.ttl_ms.is_some() && op.expires_ms.is_none())
+    })
 }
 
 /// Converts absolute expiry times to TTLs, the only form that the log holds.
