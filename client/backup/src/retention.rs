@@ -16,8 +16,9 @@ use crate::{Chain, Event, Observer, Report, Storage};
 
 /// How long a file in `CHAIN/restores` or `standbys` protects a chain.
 pub const MARK_LIFETIME: Duration = Duration::from_secs(24 * 3600);
-/// A pause between two chains that is longer than this and than `keep` may be a jump of all clocks.
-const PAUSE_MAX: Duration = Duration::from_secs(3 * 24 * 3600);
+/// A pause between two chains that is longer than this and than `keep` may be a jump of all clocks. Monthly backups
+/// stay below it, because each of their runs would otherwise keep an old chain until the next.
+const PAUSE_MAX: Duration = Duration::from_secs(35 * 24 * 3600);
 /// How long such a pause ages no chain, so that the operator can correct the clocks.
 const DOUBT: Duration = Duration::from_secs(24 * 3600);
 
