@@ -30,7 +30,7 @@ GROWTH = {"constructible_struct_adds_field", "enum_variant_added", "enum_struct_
 CLAP_GROWTH = GROWTH | {"constructible_struct_adds_private_field"}
 CLAP_TRAITS = {"Args", "Subcommand", "ValueEnum"}
 # Matched against `FILE TYPE`.
-PROTOBUF = r".*/borough\.v1\.rs \w+"
+PROTOBUF = r".*/borough\.v1\.rs \w+|node/state/src/lib\.rs Header"
 SETTINGS = r"(node|node/storage|router)/src/config(/\w+)?\.rs \w+|proto/src/tls\.rs (ClusterTlsConfig|Mode)"
 MISSING = {
     f"{kind}_missing"
