@@ -156,6 +156,8 @@ proptest! {
         let mut all: Vec<_> = before.iter().map(ahead).collect();
         all.push(repair_step(1));
         all.extend(after.iter().flat_map(|command| [command.clone(), repair_step(1)]));
+        // A short log ends before the repair: one step sweeps, one sets the time back, and one corrects the records.
+        all.extend([1; 3].map(repair_step));
         let (entries, views) = (numbered(&all), [MemoryView::default(), MemoryView::default()]);
         for (view, size) in views.iter().zip([usize::MAX, size]) {
             let mut memory = Memory::default();
