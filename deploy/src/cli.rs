@@ -485,7 +485,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 99, "a command was added or lost");
+        assert_eq!(count, 100, "a command was added or lost");
     }
 
     #[test]
