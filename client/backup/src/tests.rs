@@ -178,7 +178,8 @@ async fn a_time_is_found_across_cuts_from_the_future() {
 #[tokio::test]
 async fn wrong_dates_neither_keep_old_chains_nor_delete_young_ones() {
     // The chains, the day on which those older than 10 days are deleted, and the first cuts of those that stay.
-    let cases: [(&[[u64; 3]], u64, &[u64]); 8] = [
+    type Case = (&'static [[u64; 3]], u64, &'static [u64]);
+    let cases: [Case; 8] = [
         // Monthly backups.
         (&[[1, 1, 1], [32, 32, 32]], 32, &[4]),
         (&[[1, 2, 900], [900, 5, 6], [7, 8, 14]], 14, &[1, 4, 7]),

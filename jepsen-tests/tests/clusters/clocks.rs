@@ -114,7 +114,8 @@ async fn wrong_router(cluster: &Cluster) -> Result<()> {
     set_clock(shim, -YEAR)?;
     let request = json!({"name": "hour", "rights": ["read"], "ttl": "1h"});
     let created = http.post("/admin/v1/tokens", &request).expect(201).await?.json()?;
-    let bearer = format!("Bearer {}", created["token"].as_str().context("no token")?);
+    let bearer =
+        format!("Bearer {}", created.get("token").and_then(serde_json::Value::as_str).context("no token")?);
     for seconds in [YEAR, 0] {
         set_clock(shim, seconds)?;
         http.get("/v1/users/day-0").header("authorization", &bearer).expect(200).await?;

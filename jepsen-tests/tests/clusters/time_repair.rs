@@ -48,7 +48,7 @@ async fn refused(operator: &Operator, line: &str, text: &str) -> Result<String> 
 async fn erased_through_ms(http: &Http) -> Result<Option<u64>> {
     let status =
         until(HEAL_LIMIT, "the status", || http.get("/admin/v1/cluster").expect(200)).await?.json()?;
-    Ok(status["erasedThrough"].as_str().and_then(parse_time))
+    Ok(status.get("erasedThrough").and_then(|time| parse_time(time.as_str()?)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
