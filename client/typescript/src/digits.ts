@@ -101,7 +101,7 @@ export function withDigits(document: unknown, json: unknown, changed: unknown): 
       if (exact(first) === exact(value)) return value;
       if (exact(value).length >= TELLING_DIGITS) return first;
     }
-    throw invalid(`cannot tell which stored digits belong to ${path}; change it in place`, path);
+    throw invalid(`cannot match ${path} to its stored digits; change it in place`, path);
   }
 
   function walk(before: unknown, value: unknown, own: unknown, path: string, outer?: Pool): unknown {

@@ -127,7 +127,7 @@ function checkUrl(text: string): string {
   const url = normalised(text);
   if (url) return url;
   // It may contain a password, so the message does not quote it.
-  throw invalid("a router's URL must be http:// or https://, without credentials or a query");
+  throw invalid("a router's URL must be http or https, without credentials or a query");
 }
 
 /** The system's code of a failed `fetch`, which wraps it. */

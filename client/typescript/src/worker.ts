@@ -42,18 +42,20 @@ function unknownIfRetryable(error: unknown): ["unknown"] {
   throw error;
 }
 
-/** Leaves out the causes of the client's own errors, such as a parser's, because they quote documents. */
-function loggable(error: unknown): unknown {
-  return error instanceof BoroughError || error instanceof ReviveError ? error.stack : error;
-}
-
 export async function runWorker<T>(
   subscription: Subscription<T>,
   handler: (job: Job<T>) => unknown,
   options: WorkerOptions<T>,
 ): Promise<void> {
   const { concurrency = 10, leaseMs = 30_000, signal } = options;
-  const { onError = (error) => console.error(`subscription ${subscription.name}:`, loggable(error)) } = options;
+  const {
+    // Leaves out the causes of the client's own errors, such as a parser's, because they quote documents.
+    onError = (error) =>
+      console.error(
+        `subscription ${subscription.name}:`,
+        error instanceof BoroughError || error instanceof ReviveError ? error.stack : error,
+      ),
+  } = options;
   if (!(Number.isInteger(concurrency) && concurrency > 0)) {
     throw invalid("concurrency must be a whole number above 0");
   }
@@ -122,7 +124,7 @@ export async function runWorker<T>(
         if (status === "expired" || !holds()) break;
         await sleep(RETRY_PAUSE_MS);
       }
-      throw new BoroughError("lease-expired", "a finished job lost its lease and may run again");
+      throw new BoroughError("lease-expired", "a job lost its lease and may run again");
     } catch (error) {
       report(error, job);
       return false;
