@@ -231,7 +231,7 @@ pub enum ClusterCommand {
     /// Nodes convert one at a time, replica by replica, while requests continue. None restarts. All must be up and have
     /// enough free disk space. New nodes get that engine too. Cancelling the operation keeps the converted replicas.
     ///
-    /// This raises the data format to 4, like `borough cluster upgrade`.
+    /// This raises the data format to at least 4, after which nodes cannot be rolled back to 0.3.
     #[command(after_help = "Example:\n  borough cluster set-engine fjall --wait")]
     SetEngine(SetEngineArgs),
     /// Remove everything that was deleted before now from the files of all nodes
@@ -239,7 +239,7 @@ pub enum ClusterCommand {
     /// Requests continue meanwhile. Each node purges its logs, and rewrites the replicas that had deletions or changes.
     /// A node that is down holds the operation back. Backups, standbys and removed nodes keep their copies.
     ///
-    /// This raises the data format to 4, like `borough cluster upgrade`.
+    /// This raises the data format to at least 4, after which nodes cannot be rolled back to 0.3.
     #[command(after_help = "Example:\n  borough cluster purge --wait")]
     Purge(PurgeArgs),
     /// Set back the stored times that a wrong clock has put in the future
