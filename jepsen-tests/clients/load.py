@@ -60,7 +60,11 @@ class Write:
 async def audit(store: Store, collection: str, writes: list[Write]) -> list[str]:
     """Describes the writes whose outcome the cluster contradicts."""
     ids = sorted({key for write in writes for key in write.ids})
-    documents = dict(zip(ids, await store.get(collection, ids), strict=True))
+    # A batch is no snapshot, and a transaction with an unknown outcome can commit between two of its reads.
+    earlier, found = None, await store.get(collection, ids)
+    while found != earlier:
+        earlier, found = found, await store.get(collection, ids)
+    documents = dict(zip(ids, found, strict=True))
     wrong = []
     for write in writes:
         counts = [(documents[key] or {}).get(write.field, 0) for key in write.ids]
