@@ -79,8 +79,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
             return Ok(reply);
         }
         let deadline = op.ttl_ms.map(|ttl_ms| self.header.time_ms.saturating_add(ttl_ms));
-        let patched = |live: &Record, merged: merge::Merged| {
-            let expires_ms = deadline.or(live.expires_ms.filter(|_| !op.clears_expiry()));
+        let kept = live.filter(|_| rewrites && !op.clears_expiry()).map(|live| self.repaired_deadline(live));
+        let expires_ms = deadline.or(kept.transpose()?.flatten());
+        let patched = |merged: merge::Merged| {
             (OpStatus::Merged, Some(Record { flags: merged.flags, version, expires_ms, body: merged.body }))
         };
         let result = match (action, live) {
@@ -93,15 +94,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
             )),
             (Action::Merge(merge), Some(live)) => {
                 merge::document(&live.body, &merge.patch, &op.id, op.sort.as_deref())
-                    .map(|merged| patched(live, merged))
+                    .map(patched)
                     .map_err(|refused| status(refused.into()))
             }
-            (Action::Add(add), Some(live)) => {
-                add::document(&lookup, add, op).map(|merged| patched(live, merged))
-            }
-            (Action::Update(update), Some(live)) => {
-                update::document(&lookup, update, op, format).map(|merged| patched(live, merged))
-            }
+            (Action::Add(add), Some(_)) => add::document(&lookup, add, op).map(patched),
+            (Action::Update(update), Some(_)) => update::document(&lookup, update, op, format).map(patched),
             (Action::Update(update), None) => match &update.create {
                 Some(start) => {
                     update::document(&Lookup::paid(&start.document, &share.work), update, op, format).map(

@@ -103,6 +103,16 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(self.repair_progress()?.map(|progress| progress.repair).filter(|repair| repair.entry > index))
     }
 
+    /// The deadline that a stored document has once the running repair, if any, has reached it. A write that keeps a
+    /// deadline needs this one, because the repair passes over the documents that were written since it began.
+    pub(super) fn repaired_deadline(&self, record: &Record) -> Result<Option<u64>, StoreError> {
+        let Some(expires_ms) = record.expires_ms else { return Ok(None) };
+        let repair = self.repair_progress()?.map(|progress| progress.repair);
+        let pending =
+            repair.filter(|repair| record.version <= repair.position && expires_ms > repair.from_ms);
+        Ok(Some(pending.map_or(expires_ms, |repair| repair.deadline(expires_ms))))
+    }
+
     fn repair_progress(&self) -> Result<Option<Progress>, StoreError> {
         let stored = if self.header.repairing { self.overlay.get(&keys::TIME_REPAIR)? } else { None };
         stored.map(Progress::decode).transpose().map_err(|error| damaged("time repair", &error))

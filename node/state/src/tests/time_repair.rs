@@ -78,6 +78,22 @@ fn expired_documents_stay_gone_and_only_short_ttls_move() {
 }
 
 #[test]
+fn a_deadline_moves_once_if_its_document_is_patched_during_the_repair() {
+    let mut shard = Shard::default();
+    for number in 0..5000 {
+        shard.op(WRONG, ttl(put(&format!("code{number:04}"), "{}"), 60_000));
+    }
+    assert!(!shard.repair_once() && !shard.repair_once());
+    let (ids, moved) = (["code0000", "code4999"], Some(NOW + 60_000));
+    assert_eq!(ids.map(|id| shard.deadline(id)), [moved, Some(WRONG + 60_000)]);
+    for id in ids {
+        assert!(shard.op(NOW, merge(id, r#"{"n":1}"#)).succeeded());
+    }
+    shard.repair();
+    assert_eq!(ids.map(|id| shard.deadline(id)), [moved, moved]);
+}
+
+#[test]
 fn a_standby_keeps_its_documents_as_they_are_and_nothing_happens_below_format_5() {
     let mut shard = Shard::default();
     shard.op(NOW, ttl(put("kept", "{}"), HOUR));
