@@ -210,6 +210,7 @@ impl<T> Search<T> {
     }
 
     /// Computes the named values for each group of matches, in the order of the groups. Without `group_by`, there is one.
+    /// An item's `skipped` counts the values that its sums and means left out because they are not numbers.
     ///
     /// ```no_run
     /// # async fn run(orders: borough_client::Collection<serde_json::Value>) -> borough_client::Result<()> {

@@ -7,7 +7,7 @@ use borough_transfer::export::one_line;
 use crate::cli::AggregateArgs;
 use crate::commands::client;
 use crate::commands::documents::COUNT_DEADLINE;
-use crate::exit::print;
+use crate::exit::{print, say};
 
 /// # Errors
 /// When no index narrows the filter, or the result is past a limit.
@@ -21,8 +21,18 @@ pub async fn run(args: AggregateArgs) -> Result<()> {
     let search = if args.scan { search.scan() } else { search };
     let group_by: Vec<_> = args.group_by.iter().map(String::as_str).collect();
     let select: Vec<_> = args.select.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
-    for item in search.aggregate(&group_by, &select).await? {
-        print(&format!("{}\n", one_line(&serde_json::to_string(&item)?)))?;
+    let items = search.aggregate(&group_by, &select).await?;
+    for item in &items {
+        print(&format!("{}\n", one_line(&serde_json::to_string(item)?)))?;
+    }
+    for (name, _) in select {
+        let total: Option<u64> = items.iter().filter_map(|item| item.skipped.get(name).copied()).sum();
+        match total {
+            Some(0) => {}
+            Some(1) => say(&format!("warning: {name} skipped 1 value that is not a number")),
+            Some(count) => say(&format!("warning: {name} skipped {count} values that are not numbers")),
+            None => say(&format!("warning: {name} may have skipped values; older nodes do not count them")),
+        }
     }
     Ok(())
 }

@@ -103,4 +103,8 @@ pub struct AggregateItem {
     /// The result for each name in `select`.
     #[cfg_attr(feature = "openapi", schema(value_type = crate::openapi::Document))]
     pub values: BTreeMap<String, Box<RawValue>>,
+    /// For each sum or mean that left out values other than null, such as the string `"9.99"`: how many.
+    /// The count is null if a node of release 0.4 may have left out some.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub skipped: BTreeMap<String, Option<u64>>,
 }

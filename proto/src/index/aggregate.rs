@@ -153,7 +153,13 @@ impl AggregatePlan {
                 .unwrap_or_else(|| RawValue::NULL.to_owned())
         };
         let values = self.outputs.iter().map(|(name, output)| (name.clone(), raw(value(*output)))).collect();
+        let skipped = self.outputs.iter().filter_map(|(name, output)| {
+            let (Output::Sum(at) | Output::Mean(at)) = *output else { return None };
+            let count = group.values.get(at)?.skipped;
+            (count != Some(0)).then(|| (name.clone(), count))
+        });
+        let skipped = skipped.collect();
         let fields = self.group_by.iter().cloned().zip(group.fields.into_iter().map(|json| raw(Some(json))));
-        AggregateItem { group: fields.collect(), values }
+        AggregateItem { group: fields.collect(), values, skipped }
     }
 }

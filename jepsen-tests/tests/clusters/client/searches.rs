@@ -31,8 +31,9 @@ pub async fn run(client: &Client, way: &str) -> Result<()> {
         let page = Box::pin(search.order_by_descending("n").page()).await?;
         check_eq!(String::from_iter(page.items.iter().map(|found| found.id.as_str())), expected);
     }
-    let totals = all.clone().aggregate(&[], &[("n", Aggregation::sum("n"))]).await?;
-    check_eq!(serde_json::to_value(totals)?, json!([{"group": {}, "values": {"n": 3}}]));
+    let select = [("n", Aggregation::sum("n")), ("t", Aggregation::avg("text"))];
+    let expected = json!([{"group": {}, "values": {"n": 3, "t": null}, "skipped": {"t": 3}}]);
+    check_eq!(serde_json::to_value(all.clone().aggregate(&[], &select).await?)?, expected);
 
     let edit = Edit::new().set(&path(["hits", "a.b"]), &Value::Null);
     check_eq!(all.clone().range("n", 1..).update_many(edit).no_ttl().await?, 2);

@@ -53,6 +53,14 @@ async fn in_partition(http: &Http) -> Result<()> {
     }
     let body = json!({"select": {"last": {"max": "sort"}, "sum": {"sum": "total"}}});
     check_eq!(items(http, "receipts/a", &body).await?[0]["values"], json!({"last": "2", "sum": 0.3}));
+
+    for key in ["a/3", "c/1"] {
+        http.put(&format!("/v1/receipts/{key}"), &json!({"total": "9.99"})).expect(201).await?;
+    }
+    check_eq!(items(http, "receipts/a", &body).await?[0]["skipped"], json!({"sum": 1}));
+    let printed = borough(http, "aggregate receipts --select t=sum:total", "", 0).await?;
+    let printed = printed.says("warning: t skipped 2 values that are not numbers")?;
+    check_eq!(printed.out, "{\"group\":{},\"values\":{\"t\":5.3},\"skipped\":{\"t\":2}}\n");
     Ok(())
 }
 

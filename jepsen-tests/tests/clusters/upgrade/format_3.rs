@@ -97,9 +97,13 @@ async fn use_format_4(http: &Http, other: &Http, name: &str) -> Result<()> {
     other.put(&path("/b"), &same_time(1)).expect(409).await?;
     other.put(&path("/b"), &same_time(0)).expect(201).await?;
     http.post(&path("/a:update"), &json!({"set": {"n": 5}})).expect(200).await?;
-    let sum = json!({"select": {"n": {"sum": "n"}}, "scan": true});
+    let sum = json!({"select": {"n": {"sum": "n"}, "at": {"sum": "at"}}, "scan": true});
     let totals = other.post(&path(":aggregate"), &sum).expect(200).await?.json()?;
     check_eq!(totals.pointer("/items/0/values/n"), Some(&json!(5)));
+    // A router of 0.4 reports nothing as skipped, and a node of 0.4 makes the count unknown.
+    if let Some(skipped) = totals.pointer("/items/0/skipped") {
+        ensure!([json!({"at": 2}), json!({"at": null})].contains(skipped), "{skipped}");
+    }
 
     until(LIMIT, "the erasure", || async {
         let step = http.post(&path("/a:deleteAll"), &json!({"erase": true})).expect(200).await?.json()?;

@@ -85,7 +85,8 @@ impl<C: ReadContext> Reader<'_, C> {
 }
 
 fn json_bytes(item: &AggregateItem) -> usize {
-    item.group.iter().chain(&item.values).map(|(name, value)| name.len() + value.get().len()).sum()
+    let members = item.group.iter().chain(&item.values).map(|(name, value)| name.len() + value.get().len());
+    members.chain(item.skipped.keys().map(String::len)).sum()
 }
 
 fn too_large(limit: usize, what: &str) -> FullProblem {

@@ -21,6 +21,8 @@ use crate::wire::{self, AggregateGroup, MeasureKind, PartialValue};
 const REPLY_BYTES_MAX: usize = 1 << 20;
 /// Arrays and objects that are nested deeper are compared as text.
 const DEPTH_MAX: usize = 16;
+/// About the size of a [`PartialValue`]. It is fixed, so that a result within the limits stays so in later versions.
+const VALUE_BYTES: usize = 88;
 
 /// Partial results, in the order of their keys.
 #[derive(Debug, Clone)]
@@ -90,7 +92,8 @@ impl Groups {
         let group = match groups.get_mut(key.as_slice()) {
             Some(group) => group,
             None => {
-                let values = vec![PartialValue::default(); request.measures.len()];
+                let empty = PartialValue { skipped: Some(0), ..Default::default() };
+                let values = vec![empty; request.measures.len()];
                 let fields = fields().map(|field| field.json().into_owned()).collect();
                 let group = AggregateGroup { key: Bytes::copy_from_slice(key), fields, count: 0, values };
                 *bytes += size(&group);
@@ -111,6 +114,10 @@ impl Groups {
 
     /// Adds a group of a node's reply.
     pub fn merge(&mut self, mut other: AggregateGroup) {
+        // An older node does not say what it skipped, but that is nothing if every document had a number.
+        for value in other.values.iter_mut().filter(|value| value.terms == other.count) {
+            value.skipped = Some(0);
+        }
         let Some(group) = self.groups.get_mut(&other.key) else {
             // A slice would keep the whole message in memory.
             other.key = Bytes::copy_from_slice(&other.key);
@@ -183,6 +190,7 @@ impl<'a> Field<'a> {
                     self.refusal(&format!("a number with digits over {SUM_PLACES_MAX} places from the point"))
                 })?;
             }
+            MeasureKind::Sum if json != "null" => value.skipped = value.skipped.map(|count| count + 1),
             MeasureKind::Min | MeasureKind::Max if json != "null" => {
                 buffer.clear();
                 self.encode(buffer)?;
@@ -241,9 +249,8 @@ fn offer(kept: &mut PartialValue, kind: MeasureKind, key: &[u8], json: &str) {
 }
 
 fn size(group: &AggregateGroup) -> usize {
-    let value = |value: &PartialValue| {
-        size_of::<PartialValue>() + value.key.len() + value.json.len() + 32 * value.limbs.len()
-    };
+    let value =
+        |value: &PartialValue| VALUE_BYTES + value.key.len() + value.json.len() + 32 * value.limbs.len();
     let fields: usize = group.fields.iter().map(|json| size_of::<String>() + json.len()).sum();
     size_of::<AggregateGroup>() + group.key.len() + fields + group.values.iter().map(value).sum::<usize>()
 }

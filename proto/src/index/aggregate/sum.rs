@@ -29,6 +29,7 @@ pub(super) fn add(sum: &mut PartialValue, number: &str) -> Option<()> {
 
 pub(super) fn merge(sum: &mut PartialValue, other: &PartialValue) {
     sum.terms = sum.terms.saturating_add(other.terms);
+    sum.skipped = sum.skipped.zip(other.skipped).map(|(ours, theirs)| ours.saturating_add(theirs));
     other.limbs.iter().for_each(|(&at, &value)| add_limb(sum, at, value));
 }
 

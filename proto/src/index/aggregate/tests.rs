@@ -134,8 +134,42 @@ fn values_skip_what_they_cannot_use_and_times_compare_as_instants() {
         r#""a":3.5,"b":1.75,"c":1,"d":"7","e":"2026-03-01T09:00:00+02:00","f":null,"g":null,"h":"d""#;
     assert_eq!(
         items(json!({"select": select}), &documents),
-        [format!(r#"{{"group":{{}},"values":{{{values}}}}}"#)]
+        [format!(r#"{{"group":{{}},"values":{{{values}}},"skipped":{{"a":1,"b":1,"f":2}}}}"#)]
     );
+}
+
+#[test]
+fn each_group_counts_the_values_that_its_sums_skip() {
+    let documents = [
+        r#"{"k":1,"n":"9.99"}"#,
+        r#"{"k":2,"n":null}"#,
+        r#"{"k":1,"n":true}"#,
+        r#"{"k":1,"n":-4}"#,
+        r#"{"k":2}"#,
+        r#"{"k":1,"n":[1]}"#,
+        r#"{"k":2,"n":5}"#,
+        r#"{"k":1,"n":{}}"#,
+    ];
+    assert_eq!(
+        items(json!({"groupBy": ["k"], "select": {"s": {"sum": "n"}}}), &documents),
+        [r#"{"group":{"k":1},"values":{"s":-4},"skipped":{"s":4}}"#, r#"{"group":{"k":2},"values":{"s":5}}"#]
+    );
+}
+
+#[test]
+fn what_an_older_node_skips_is_unknown_unless_it_had_only_numbers() {
+    let plan = plan(json!({"select": {"s": {"sum": "n"}}})).unwrap();
+    let (number, text) = (r#"{"n":1}"#, r#"{"n":"1"}"#);
+    for (document, expected) in [(number, Some(1)), (text, None), ("{}", None)] {
+        let mut older = reply(&plan, &[number, document]).groups.remove(0);
+        older.values[0].skipped = None;
+        let newer = reply(&plan, &[text]).groups.remove(0);
+        for parts in [[&older, &newer], [&newer, &older]] {
+            let mut groups = Groups::new(plan.request.clone());
+            parts.into_iter().for_each(|part| groups.merge(part.clone()));
+            assert_eq!(plan.item(groups.take().groups.remove(0)).skipped["s"], expected, "{document}");
+        }
+    }
 }
 
 #[test]
