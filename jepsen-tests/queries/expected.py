@@ -81,6 +81,7 @@ class Groups:
                     right[0] = number(str(right[0].value.normalize(digits)))
                 named[f"v{n}"] = right or [None]
             row["values"] = named
+            row["skipped"] = {f"v{n}": count for n, count in enumerate(row["skipped"]) if count != number("0")}
             row["group"] = {by.path: right for by, right in zip(query.group, row["group"], strict=True)}
         self.ranks = [row["rank"] for row in self.rows]
 
@@ -97,12 +98,16 @@ class Groups:
                 return f"position {position} has {dumps(item['group'])}, not {dumps(self.rows[position]['group'])}"
             if not fits(item["values"], row["values"]):
                 return f"{dumps(item)} must have one each of {dumps(row['values'])}"
+            if item.get("skipped", {}) != row["skipped"]:
+                return f"{dumps(item)} must have skipped {dumps(row['skipped'])}"
             left.remove(row)
         return None
 
     def corruptions(self, right: Result) -> Iterator[tuple[str, Result]]:
         if right.groups:
             first, *rest = right.groups
+            if "skipped" in first:
+                yield "skipped", Result(groups=[first | {"skipped": {}}, *rest])
             yield "lost", Result(groups=rest)
             for part in ("group", "values"):
                 for name in first[part]:

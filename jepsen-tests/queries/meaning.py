@@ -160,6 +160,14 @@ def measure(selected: Measure) -> str:
         ORDER BY {sort_keys("k", selected.function == "max")} FETCH FIRST ROW WITH TIES"""
 
 
+def skipped(selected: Measure) -> str:
+    """Counts the values in the group `members` that a sum or a mean leaves out."""
+    if selected.field is None or selected.function not in ("sum", "avg"):
+        return "0"
+    kind = f"jsonb_typeof({value_at(selected.field.path)})"
+    return f"(SELECT count(*) FROM unnest(members) document WHERE {kind} NOT IN ('number', 'null'))"
+
+
 def aggregate(query: Query) -> str:
     """Selects a JSON array of the groups in order. Each has its rank, and the right results for each of its values."""
     names = [f"k{n}" for n in range(len(query.group))]
@@ -176,5 +184,6 @@ def aggregate(query: Query) -> str:
             FROM (SELECT document {keys} FROM {matches(query)}) found GROUP BY {", ".join(names) or "()"})
         SELECT to_jsonb(ARRAY(
             SELECT jsonb_build_object(
-                'rank', rank, 'group', jsonb_build_array({group}), 'values', jsonb_build_array({values}))
+                'rank', rank, 'group', jsonb_build_array({group}), 'values', jsonb_build_array({values}),
+                'skipped', jsonb_build_array({", ".join(map(skipped, query.select))}))
             FROM groups ORDER BY rank))"""
