@@ -64,6 +64,11 @@ async fn run_in(args: &DevArgs, zones: Option<Zones>, dir: &Path) -> Result<()> 
     }
     let slow = args.delay.filter(|&delay| delay > DEFAULT_DELAY_MAX);
     let flags = slow.map(|delay| slow_link_flags(u64::try_from(delay.as_millis() * 2).unwrap_or(u64::MAX)));
+    let mut node_args: Vec<_> = flags.iter().flat_map(|flags| flags.split(' ')).map(str::to_owned).collect();
+    // A warning about throwaway data would teach people to ignore warnings.
+    if std::env::var_os("BOROUGH_BACKUP_AGE_MAX").is_none() {
+        node_args.push("--set=backup-age-max=0s".to_owned());
+    }
     let options = Options {
         nodes: usize::from(args.nodes),
         shards: args.shards.unwrap_or(crate::local_cluster::SHARDS),
@@ -71,7 +76,7 @@ async fn run_in(args: &DevArgs, zones: Option<Zones>, dir: &Path) -> Result<()> 
         engine: args.engine.clone(),
         router_port: args.port,
         secure: args.secure,
-        node_args: flags.iter().flat_map(|flags| flags.split(' ')).map(str::to_owned).collect(),
+        node_args,
         ..Options::new(std::env::current_exe().context("find this program")?, dir)
     };
     let mut cluster = LocalCluster::prepare_in(options, zones)?;

@@ -8,6 +8,7 @@ use std::process::Output;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use borough_proto::http_api::ClusterDetails;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Node, Options, STOP_LIMIT, Timing, status, whole};
@@ -485,6 +486,14 @@ async fn dev_life(dir: &Path) -> anyhow::Result<()> {
         check_eq!(identity["node"].as_u64(), Some(node.id), "identity in {}", node.data_dir);
     }
     dev.http.put("/v1/users/kept", &json!({"v": 1})).expect(201).await?;
+    let with_data = until(LIMIT, "the status to count the document", || async {
+        let shown: ClusterDetails =
+            serde_json::from_slice(&dev.http.get("/admin/v1/cluster").expect(200).await?.body)?;
+        ensure!(shown.base.shards.iter().any(|shard| shard.keys > 0), "it has no keys");
+        Ok(shown)
+    });
+    let conditions = with_data.await?.conditions.context("no conditions")?;
+    ensure!(conditions.iter().all(|found| found.check != "backups"), "{conditions:?}");
 
     let victim = file.nodes.last().context("no node")?.clone();
     let pid = victim.pid.context("no pid")?;
