@@ -11,7 +11,7 @@ mod node;
 mod quorum;
 pub mod text;
 
-pub use cluster::of_status;
+pub use cluster::{of_status, of_status_with_builds};
 pub use node::{of_node, slow_link_flags};
 pub use quorum::{LOST_QUORUM_REMEDY, lost_quorum};
 

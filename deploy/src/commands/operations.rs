@@ -18,7 +18,7 @@ use crate::cli::{
 };
 use crate::commands::client;
 use crate::exit::{print, say, warn};
-use crate::terminal::{confirm, new_table};
+use crate::terminal::{self, confirm, new_table};
 
 /// Between two looks at an operation.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -137,11 +137,12 @@ fn replicas_warning(before: Option<u32>, after: u32) -> Option<String> {
 /// # Errors
 /// When there is none of that id, or it has ended.
 pub async fn pause(args: OperationArgs) -> Result<()> {
-    let paused = admin(&args.target)?.pause(&args.operation).await?;
+    let admin = admin(&args.target)?;
+    let paused = admin.pause(&args.operation).await?;
     if paused.kind == "repair" {
         warn("the shards of this repair stay short of replicas until you resume it");
     }
-    told(&paused)
+    told_with_index(&admin, &paused).await
 }
 
 /// Goes on with a paused operation.
@@ -149,7 +150,8 @@ pub async fn pause(args: OperationArgs) -> Result<()> {
 /// # Errors
 /// When there is none of that id, or it has ended.
 pub async fn resume(args: OperationArgs) -> Result<()> {
-    told(&admin(&args.target)?.resume(&args.operation).await?)
+    let admin = admin(&args.target)?;
+    told_with_index(&admin, &admin.resume(&args.operation).await?).await
 }
 
 /// Cancels an operation.
@@ -157,7 +159,8 @@ pub async fn resume(args: OperationArgs) -> Result<()> {
 /// # Errors
 /// When there is none of that id, or it has ended.
 pub async fn cancel(args: OperationArgs) -> Result<()> {
-    let cancelled = admin(&args.target)?.cancel(&args.operation).await?;
+    let admin = admin(&args.target)?;
+    let cancelled = admin.cancel(&args.operation).await?;
     match cancelled.kind.as_str() {
         "replicas" => warn("every shard returns to its previous number of replicas"),
         "engine" => {
@@ -167,7 +170,7 @@ pub async fn cancel(args: OperationArgs) -> Result<()> {
         "index" => warn("the unfinished index is deleted, and no longer checks writes"),
         _ => {}
     }
-    told(&cancelled)
+    told_with_index(&admin, &cancelled).await
 }
 
 /// Moves everything off a node.
@@ -270,6 +273,22 @@ pub fn unit(operation: &OperationStatus) -> &'static str {
 
 /// One line about an operation.
 pub(super) fn told(operation: &OperationStatus) -> Result<()> {
+    print(&summary(&operation.kind, operation))
+}
+
+/// Names the index of a build, but only on a terminal, because scripts parse the piped line.
+async fn told_with_index(admin: &Admin, operation: &OperationStatus) -> Result<()> {
+    if operation.kind == "index"
+        && let Some(size) = terminal::size()
+        && let Ok(status) = admin.describe_cluster().await
+    {
+        let line = summary(&operation.title(&status.index_builds), operation);
+        return print(&terminal::wrap(&line, size.columns));
+    }
+    told(operation)
+}
+
+fn summary(title: &str, operation: &OperationStatus) -> String {
     let unit = unit(operation);
     let label = match operation.ended_ms {
         Some(_) if is_reshard(operation) => "reason",
@@ -277,16 +296,15 @@ pub(super) fn told(operation: &OperationStatus) -> Result<()> {
         _ => "waits",
     };
     let waits = operation.waits.as_ref().map(|why| format!(", {label}: {why}")).unwrap_or_default();
-    print(&format!(
-        "operation {} ({}) {}: {} of {} {unit}, {} of {}{waits}\n",
+    format!(
+        "operation {} ({title}) {}: {} of {} {unit}, {} of {}{waits}\n",
         operation.id,
-        operation.kind,
         operation.state,
         operation.moves_done,
         operation.moves_total,
         HumanBytes(operation.bytes_done),
         HumanBytes(operation.bytes_total),
-    ))
+    )
 }
 
 /// Follows an operation to its end, with a bar on a terminal and a line for each change elsewhere.

@@ -93,7 +93,7 @@ fn render(json: &[u8], args: &StatusArgs, window: Option<Size>) -> Result<String
     let Some(size) = window else { return Ok(full::render(&status.base)) };
     let role = status.standby.as_ref().map(|standby| terminal::wrap(&standby.to_string(), size.columns));
     let tables = role.unwrap_or_default()
-        + &compact::render(&status.base, args.shards, size.columns)
+        + &compact::render(&status.base, &status.index_builds, args.shards, size.columns)
         + &status.engine.as_ref().map(|engine| format!("engine: {engine}\n")).unwrap_or_default()
         + if status.started_small { "started small: shards split when they must\n" } else { "" }
         + &routers(&status, size.columns)

@@ -1,5 +1,7 @@
 //! Turns changes of the catalog and of the conditions into events.
 
+use std::collections::BTreeMap;
+
 use borough_proto::conditions::{Kind, LOST_QUORUM_REMEDY, Severity};
 use borough_proto::exchange::fence::Run;
 use borough_proto::http_api::{ClusterEvent, OperationStatus};
@@ -9,6 +11,7 @@ use super::conditions;
 use crate::clock::now_ms;
 use crate::health;
 use crate::node::Node;
+use crate::placement::builds;
 use crate::placement::event_log::event;
 
 /// Remembers what a member of the meta group saw last, so that it can continue as the leader.
@@ -51,8 +54,9 @@ impl Recorder {
             observed.lead(view.term).tick(map.wire());
             observed.knows_all(map.wire())
         };
-        let status = conditions::status(node, &node.catalog.catalog());
-        events.extend(status.base.operations.iter().flat_map(operation));
+        let catalog = node.catalog.catalog();
+        let (status, names) = (conditions::status(node, &catalog), builds::recorded_names(&catalog));
+        events.extend(status.base.operations.iter().flat_map(|one| operation(one, &names)));
         let raised = status.conditions.unwrap_or_default();
         let log = &mut node.observed.lock().events;
         log.extend(events);
@@ -93,11 +97,14 @@ fn membership(before: &[wire::NodeInfo], after: &[wire::NodeInfo], now_ms: u64) 
 }
 
 /// These depend only on the catalog, so recording them again adds nothing.
-fn operation(operation: &OperationStatus) -> impl Iterator<Item = ClusterEvent> {
-    let OperationStatus { id, kind, state, .. } = operation;
+fn operation(
+    operation: &OperationStatus,
+    index_builds: &BTreeMap<String, String>,
+) -> impl Iterator<Item = ClusterEvent> {
+    let OperationStatus { id, state, .. } = operation;
     let subject = format!("operation {id}");
     let of_node = operation.node.map(|node| format!(" of node {node}")).unwrap_or_default();
-    let name = format!("{subject} ({kind}{of_node})");
+    let name = format!("{subject} ({}{of_node})", operation.title(index_builds));
     let started = event(operation.started_ms, "operation_started", &subject, &format!("{name} started"));
     let ended = operation.ended_ms.map(|ended_ms| {
         let reason = operation.waits.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();

@@ -1,11 +1,13 @@
 //! The progress of index builds, derived from the shard leaders' reports.
 
+use std::collections::BTreeMap;
+
 use borough_proto::http_api::OperationStatus;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::{self, IndexProgress, OperationState};
 use borough_proto::{ShardId, format};
 
-use super::catalog::indexes::is_open_build;
+use super::catalog::indexes::{self, is_open_build};
 use super::observe::Observed;
 
 /// The most documents that an operation lists as needing repair.
@@ -83,6 +85,22 @@ fn next(
 /// The number of documents that keep an index from becoming ready.
 pub(crate) fn blocking(map: &wire::ClusterMap, observed: &Observed, index: u32) -> u64 {
     reports(map, observed, index).iter().map(|shard| shard.violations).sum()
+}
+
+/// By operation id, the names that builds have recorded. They never change.
+pub(crate) fn recorded_names(catalog: &wire::Catalog) -> BTreeMap<String, String> {
+    let named = catalog.operations.iter().filter(|build| !build.index_name.is_empty());
+    named.map(|build| (build.id.to_string(), build.index_name.clone())).collect()
+}
+
+/// Also names the builds from before format 5, while their indexes exist.
+pub(crate) fn names(catalog: &wire::Catalog) -> BTreeMap<String, String> {
+    let from_map = |build: &wire::Operation| {
+        let map = catalog.map.as_ref()?;
+        let index = map.indexes.iter().find(|index| index.operation == build.id)?;
+        Some((build.id.to_string(), indexes::name(map, index)?))
+    };
+    catalog.operations.iter().filter_map(from_map).chain(recorded_names(catalog)).collect()
 }
 
 /// Fills in the progress of a build, counting shards as moves.
@@ -194,6 +212,19 @@ mod tests {
         ] {
             let change = decide(catalog, shards, all_led);
             assert_eq!(record(catalog, change), expected, "{shards:?}");
+        }
+    }
+
+    #[test]
+    fn a_build_is_named_at_any_format_and_records_its_name_from_format_5() {
+        for format in [format::V4, format::V5] {
+            let catalog = &mut building(format);
+            let id = catalog.operations.last().unwrap().id.to_string();
+            let named = BTreeMap::from([(id, "users/main".to_owned())]);
+            assert_eq!(names(catalog), named);
+            let index = catalog.map.as_ref().unwrap().indexes.first().cloned();
+            record(catalog, Some(Change::Index(wire::IndexChange { index, delete: true, stamp_ms: 0 })));
+            assert_eq!(names(catalog), if format == format::V5 { named } else { BTreeMap::new() });
         }
     }
 

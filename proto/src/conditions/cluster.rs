@@ -11,6 +11,17 @@ const OPERATION_HOURS_MAX: u64 = 6;
 
 /// `meta` is the meta group, if the caller has the cluster map.
 pub fn of_status(status: &ClusterStatus, meta: Option<&wire::ShardInfo>, now_ms: u64) -> Vec<Condition> {
+    of_status_with_builds(status, &BTreeMap::new(), meta, now_ms)
+}
+
+/// Like [`of_status`], and names the index of a stuck build.
+#[doc(hidden)]
+pub fn of_status_with_builds(
+    status: &ClusterStatus,
+    index_builds: &BTreeMap<String, String>,
+    meta: Option<&wire::ShardInfo>,
+    now_ms: u64,
+) -> Vec<Condition> {
     let members: Vec<&NodeStatus> = status.nodes.iter().filter(|node| node.state != "removed").collect();
     let mut found = Vec::from_iter(lost_quorum(meta, status));
     // A group without a quorum cannot replace a replica, so removing its node would never finish.
@@ -22,7 +33,7 @@ pub fn of_status(status: &ClusterStatus, meta: Option<&wire::ShardInfo>, now_ms:
     found.extend(shards(&status.shards, !failed.is_empty(), !starting.is_empty()));
     found.extend(redundancy(status.replication_factor, members.len()));
     found.extend(zones(&status.shards, &members));
-    found.extend(status.operations.iter().filter_map(|operation| stuck(operation, now_ms)));
+    found.extend(status.operations.iter().filter_map(|operation| stuck(operation, index_builds, now_ms)));
     found
 }
 
@@ -100,7 +111,11 @@ fn zones(shards: &[ShardStatus], nodes: &[&NodeStatus]) -> Option<Condition> {
     (count > 0).then(|| Kind::SHARED_ZONE.warning("cluster", message, remedy))
 }
 
-fn stuck(operation: &OperationStatus, now_ms: u64) -> Option<Condition> {
+fn stuck(
+    operation: &OperationStatus,
+    index_builds: &BTreeMap<String, String>,
+    now_ms: u64,
+) -> Option<Condition> {
     let OperationStatus { id, kind, state, .. } = operation;
     let hours = now_ms.saturating_sub(operation.started_ms) / HOUR_MS;
     // A conversion or a purge may copy all the data, which can take days.
@@ -118,6 +133,7 @@ fn stuck(operation: &OperationStatus, now_ms: u64) -> Option<Condition> {
         "repair" | "time" => first,
         _ => format!("{first}, or run `borough cluster cancel {id}`"),
     };
-    let message = format!("{kind} {id} has not finished after {hours} h: {reason}");
+    let index = index_builds.get(id).map(|name| format!(" ({name})")).unwrap_or_default();
+    let message = format!("{kind} {id}{index} has not finished after {hours} h: {reason}");
     Some(Kind::OPERATION_STUCK.warning(format!("operation {id}"), message, remedy))
 }

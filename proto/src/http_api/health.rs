@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterStatus, StartProgress};
+use super::{ClusterStatus, OperationStatus, StartProgress};
 use crate::age::seconds_since;
 use crate::conditions::{self, Condition, Severity, text};
 use crate::wire::{self, standby::Phase};
@@ -18,6 +18,9 @@ pub const EVENTS_MAX: usize = 500;
 pub struct ClusterDetails {
     #[serde(flatten)]
     pub base: ClusterStatus,
+    /// By operation id, the `COLLECTION/INDEX` of each index build. Below data format 5, only while the index exists.
+    #[serde(default, rename = "indexBuilds", skip_serializing_if = "BTreeMap::is_empty")]
+    pub index_builds: BTreeMap<String, String>,
     /// The newest finished backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<LastBackup>,
@@ -51,6 +54,14 @@ impl ClusterDetails {
     /// The reported conditions or, for an older cluster, those that follow from its nodes, shards and operations.
     pub fn conditions_at(&self, now_ms: u64) -> Vec<Condition> {
         self.conditions.clone().unwrap_or_else(|| conditions::of_status(&self.base, None, now_ms))
+    }
+}
+
+impl OperationStatus {
+    /// The kind, followed by the index if [`ClusterDetails::index_builds`] names one.
+    #[doc(hidden)]
+    pub fn title(&self, index_builds: &BTreeMap<String, String>) -> String {
+        index_builds.get(&self.id).map_or_else(|| self.kind.clone(), |name| format!("{} {name}", self.kind))
     }
 }
 

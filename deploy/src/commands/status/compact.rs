@@ -15,7 +15,12 @@ const UNHEALTHY_MAX: usize = 8;
 /// Spaces between columns.
 const GAP: u16 = 2;
 
-pub fn render(status: &ClusterStatus, all_shards: bool, columns: u16) -> String {
+pub fn render(
+    status: &ClusterStatus,
+    index_builds: &BTreeMap<String, String>,
+    all_shards: bool,
+    columns: u16,
+) -> String {
     let summary = format!(
         "cluster {}  epoch {}\n{}\n{} (replication factor {})",
         status.cluster_id,
@@ -29,7 +34,7 @@ pub fn render(status: &ClusterStatus, all_shards: bool, columns: u16) -> String 
     let mut sections = vec![
         wrap(&summary, columns),
         nodes(&status.nodes, columns),
-        unfinished.map(|one| wrap(&operation(one), columns)).collect(),
+        unfinished.map(|one| wrap(&operation(one, index_builds), columns)).collect(),
         shards(status, all_shards, columns),
     ];
     sections.retain(|section| !section.is_empty());
@@ -70,12 +75,13 @@ fn nodes(nodes: &[NodeStatus], columns: u16) -> String {
     table(NODES, nodes.iter().map(node_row), &optional, columns)
 }
 
-fn operation(operation: &OperationStatus) -> String {
-    let OperationStatus { id, kind, state, moves_done, moves_total, .. } = operation;
+fn operation(operation: &OperationStatus, index_builds: &BTreeMap<String, String>) -> String {
+    let OperationStatus { id, state, moves_done, moves_total, .. } = operation;
+    let title = operation.title(index_builds);
     let (done, total) = (HumanBytes(operation.bytes_done), HumanBytes(operation.bytes_total));
     let unit = crate::commands::operations::unit(operation);
     let waiting = operation.waits.as_ref().map(|reason| format!("; waiting: {reason}")).unwrap_or_default();
-    format!("operation {id} ({kind}) {state}: {moves_done}/{moves_total} {unit}, {done} of {total}{waiting}")
+    format!("operation {id} ({title}) {state}: {moves_done}/{moves_total} {unit}, {done} of {total}{waiting}")
 }
 
 fn shards(status: &ClusterStatus, all: bool, columns: u16) -> String {
@@ -125,6 +131,10 @@ mod tests {
     use borough_proto::http_api::ShardStatus;
 
     use super::*;
+
+    fn render(status: &ClusterStatus, all_shards: bool, columns: u16) -> String {
+        super::render(status, &BTreeMap::new(), all_shards, columns)
+    }
 
     fn healthy() -> ClusterStatus {
         let node = |id| NodeStatus {

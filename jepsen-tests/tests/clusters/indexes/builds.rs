@@ -1,7 +1,9 @@
 //! Index builds over existing data: repair, pause, cancel and deletion.
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
+use borough_proto::conditions::of_status_with_builds;
 use borough_proto::error::ProblemType;
+use borough_proto::http_api::ClusterDetails;
 use borough_proto::problem::ProblemKind;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
@@ -11,6 +13,7 @@ use jepsen_tests::wait::until;
 use serde_json::json;
 
 use super::{index_path, load, read, unique_email, wait_for, walk};
+use crate::cli_usage::terminal::shows;
 
 pub async fn run(http: &Http) -> Result<()> {
     let mut cases = Cases::new();
@@ -57,7 +60,23 @@ async fn repair(http: &Http) -> Result<()> {
 async fn cancel(http: &Http) -> Result<()> {
     let operation = blocked_build(http, "abandoned").await?;
     crate::transfer::borough(http, "export abandoned --full", "", 0).await?.says("is not ready")?;
-    http.post(&format!("{operation}:cancel"), &json!({})).expect(200).await?;
+    let id = operation.rsplit('/').next().context("no id")?;
+    let named = format!("operation {id} (index abandoned/main)");
+    shows(http.base(), "cluster status", &named).await?;
+    let status: ClusterDetails =
+        serde_json::from_slice(&http.get("/admin/v1/cluster").expect(200).await?.body)?;
+    let much_later = of_status_with_builds(&status.base, &status.index_builds, None, u64::MAX);
+    let stuck = format!("index {id} (abandoned/main) has not finished");
+    ensure!(much_later.iter().any(|found| found.message.starts_with(&stuck)), "{much_later:?}");
+    until(HEAL_LIMIT, "an event that names the index", || async {
+        let events = http.get("/admin/v1/events").expect(200).await?;
+        ensure!(String::from_utf8_lossy(&events.body).contains(&format!("{named} started")), "{events}");
+        Ok(())
+    })
+    .await?;
+    let piped = crate::transfer::borough(http, &format!("cluster pause {id}"), "", 0).await?.out;
+    ensure!(piped.starts_with(&format!("operation {id} (index) paused")), "{piped}");
+    shows(http.base(), &format!("cluster cancel {id}"), &named).await?;
     wait_for(http, &operation, "state", "cancelled").await?;
     is_gone(http, "abandoned").await
 }

@@ -15,7 +15,7 @@ use crate::clock::now_ms;
 use crate::config::Config;
 use crate::node::Node;
 use crate::placement::observe::Observed;
-use crate::placement::{conversion, purge, status};
+use crate::placement::{builds, conversion, purge, status};
 
 mod backups;
 
@@ -44,7 +44,10 @@ const CONDITIONS_MAX: usize = 200;
 
 #[rustfmt::skip]
 const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
-    |facts| conditions::of_status(facts.status, facts.map.meta.as_ref(), facts.now_ms),
+    |facts| {
+        let names = builds::names(facts.catalog);
+        conditions::of_status_with_builds(facts.status, &names, facts.map.meta.as_ref(), facts.now_ms)
+    },
 
     damage::conditions,
 
@@ -107,6 +110,7 @@ pub(crate) fn status(node: &Node, catalog: &wire::Catalog) -> ClusterDetails {
 fn document(catalog: &wire::Catalog, observed: &Observed, config: &Config, now_ms: u64) -> ClusterDetails {
     let mut details = ClusterDetails::default();
     details.base = status::document(catalog, observed);
+    details.index_builds = builds::names(catalog);
     details.backup = catalog.last_backup.as_ref().map(Into::into);
     details.erased_through = purge::erased_through_ms(catalog, now_ms).map(format_time);
     let starting = details.base.nodes.iter().filter(|node| node.state == "starting");

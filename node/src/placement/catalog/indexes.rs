@@ -37,16 +37,29 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> 
             }
             let (id, operation) = (map.next_collection, catalog.next_operation.max(1));
             let (state, round) = (IndexState::Building.into(), u32::from(map.format >= format::V4));
+            let index_name = name(map, &wanted).filter(|_| map.format >= format::V5).unwrap_or_default();
             map.indexes.push(wire::IndexInfo { id, operation, state, round, ..wanted });
             map.next_collection += 1;
             map.epoch += 1;
             let kind = OperationKind::Index.into();
             operations::add(
                 catalog,
-                wire::Operation { kind, index: id, started_ms: change.stamp_ms, ..Default::default() },
+                wire::Operation {
+                    kind,
+                    index: id,
+                    index_name,
+                    started_ms: change.stamp_ms,
+                    ..Default::default()
+                },
             )
         }
     }
+}
+
+/// `COLLECTION/INDEX`.
+pub(crate) fn name(map: &wire::ClusterMap, index: &wire::IndexInfo) -> Option<String> {
+    let collection = map.collections.iter().find(|info| info.id == index.collection)?;
+    Some(format!("{}/{}", collection.name, index.name))
 }
 
 /// A change that is late or repeated does nothing.
