@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::ClusterMap;
 use crate::document::DocumentError;
 use crate::error::{Problem, ProblemType};
-use crate::http_api::{FieldType, TtlError};
+use crate::http_api::{FieldType, IndexDefinition, TtlError};
 use crate::index::Invalid;
 use crate::limits::{DOCUMENT_BYTES_MAX, INDEX_VALUE_BYTES_MAX, NUMBER_DIGITS_MAX};
 use crate::place::join;
@@ -97,6 +97,12 @@ pub struct FullProblem {
     /// When a router got no answer from the cluster: whether a node's expired certificate is the cause.
     #[serde(rename = "certificateExpired", default, skip_serializing_if = "Option::is_none")]
     pub certificate_expired: Option<bool>,
+    /// For `no-index`: the query does not look mistaken, and `:query` or `:aggregate` would serve it with `scan`.
+    #[serde(rename = "canScan", default, skip_serializing_if = "std::ops::Not::not")]
+    pub can_scan: bool,
+    /// Beside `can_scan`: the index that would serve the request, if one would.
+    #[serde(rename = "suggestedIndex", default, skip_serializing_if = "Option::is_none")]
+    pub suggested_index: Option<Box<IndexDefinition>>,
 }
 
 impl FullProblem {
@@ -239,7 +245,15 @@ fn of_counter(reply: &wire::OpReply, field: &wire::AddField) -> FullProblem {
 
 impl From<Problem> for FullProblem {
     fn from(base: Problem) -> Self {
-        Self { base: Box::new(base), index: None, rule: None, oldest: None, certificate_expired: None }
+        Self {
+            base: Box::new(base),
+            index: None,
+            rule: None,
+            oldest: None,
+            certificate_expired: None,
+            can_scan: false,
+            suggested_index: None,
+        }
     }
 }
 

@@ -148,6 +148,10 @@ impl Modify for AddedMembers {
             problem.properties.insert("rule".to_owned(), String::schema());
             problem.properties.insert("oldest".to_owned(), String::schema());
             problem.properties.insert("certificateExpired".to_owned(), bool::schema());
+            problem.properties.insert("canScan".to_owned(), bool::schema());
+            problem
+                .properties
+                .insert("suggestedIndex".to_owned(), Ref::from_schema_name("IndexDefinition").into());
         }
         for name in ["Collection", "CollectionOptions"] {
             if let Some(RefOr::T(Schema::Object(collection))) = schemas.get_mut(name) {

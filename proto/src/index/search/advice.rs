@@ -5,7 +5,7 @@ use serde_json::json;
 use super::fit::Fit;
 use super::scope::Scope;
 use super::terms::{Relation, Term, Terms, branches};
-use crate::http_api::FieldType;
+use crate::http_api::{FieldType, Index};
 use crate::index::shape::{GUESSED_TYPES, suggested_name};
 use crate::index::{Invalid, arrays};
 use crate::limits::{IN_VALUES_MAX, INDEX_FIELDS_MAX};
@@ -82,10 +82,13 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
         }
     };
     let parameter = if terms.list.is_empty() && !terms.has_others { "orderBy" } else { "filter" };
-    FullProblem::invalid(
-        ProblemKind::NO_INDEX,
-        Invalid::new(parameter, hint(scope, terms).unwrap_or_else(advice)),
-    )
+    let hint = hint(scope, terms);
+    let can_scan = hint.is_none() && !exact;
+    let problem =
+        FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, hint.unwrap_or_else(advice)));
+    let suggested_index = (can_scan && creation(scope, terms).is_some())
+        .then(|| Box::new(Index::from(&ideal(scope, terms)).definition()));
+    FullProblem { can_scan, suggested_index, ..problem }
 }
 
 /// What a query that scans or sorts needs in order to do neither.

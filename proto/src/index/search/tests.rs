@@ -61,9 +61,21 @@ fn a_likely_mistake_gets_a_hint_instead_of_an_index() {
             [posted(&map, filter, order_by, false).unwrap_err(), in_url(filter, order_by).unwrap_err()]
         {
             assert!(problem.detail.contains(hint) && !problem.detail.contains("PUT"), "{}", problem.detail);
+            assert!(!problem.can_scan && problem.suggested_index.is_none(), "{}", problem.detail);
         }
     }
     assert!(posted(&map, "", "-up", false).is_ok() && in_url("", "-up").is_ok());
+}
+
+#[test]
+fn a_query_that_only_lacks_an_index_says_so_in_members() {
+    let map = map(IndexState::Ready);
+    let by_age = IndexDefinition::new([IndexField::string("city"), IndexField::number("age")]);
+    for (filter, index) in [(r#"city = "Oslo" AND age > 3"#, Some(by_age)), ("NOT age = 3", None)] {
+        let problem = posted(&map, filter, "", false).unwrap_err();
+        assert_eq!((problem.can_scan, problem.suggested_index), (true, index.map(Box::new)), "{filter}");
+        assert!(posted(&map, filter, "", true).is_ok(), "{filter}");
+    }
 }
 
 #[test]
