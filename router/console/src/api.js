@@ -17,9 +17,11 @@ export const may = (right) =>
 
 export class ApiError extends Error {
   /** @param {Problem} problem */
-  constructor({ status, detail, outcome }) {
+  constructor(problem) {
+    const { status, detail, outcome } = problem;
     super(outcome === "unknown" ? `${detail}. The change may or may not have been applied.` : detail);
     this.status = status;
+    this.problem = problem;
   }
 }
 

@@ -2,7 +2,8 @@
 import { admin, get, may, query, session } from "./api.js";
 import { target } from "./store.js";
 import {
-  amount, ask, badge, button, bytes, card, checkbox, code, dialog, div, field, form, h, labelled, replace, split, submit, table, toast, warning,
+  amount, ask, badge, button, bytes, capitalized, card, checkbox, code, dialog, div, field, form, h, labelled, muted, replace, split, submit,
+  table, toast, warning,
 } from "./ui.js";
 
 /** @param {string} name */
@@ -100,8 +101,12 @@ function parseField(text) {
   return { field, type: types[0], ...Object.fromEntries(chosen.map(([, member]) => [member, true])) };
 }
 
-/** @param {string} collection */
-export async function showIndexes(collection) {
+/** For example `byCityAge`. @param {IndexField[]} fields */
+const nameFor = (fields) =>
+  `by${fields.flatMap((part) => part.field.match(/[a-z0-9]+/gi) ?? []).map(capitalized).join("")}`.slice(0, 64);
+
+/** @param {string} collection @param {IndexField[]} [suggested] Fills in the form. */
+export async function showIndexes(collection, suggested) {
   const base = `${path(collection)}/indexes`;
   const list = div("card");
   /** @param {Index} index */
@@ -113,14 +118,17 @@ export async function showIndexes(collection) {
   ];
   async function load() {
     const rows = (await admin("GET", base)).items.map(row);
-    replace(list, table("Indexes", ["Name", "Fields", "State", "Actions"], rows, "A filter needs an index on its fields."));
+    replace(list, table("Indexes", ["Name", "Fields", "State", "Actions"], rows, "No indexes."));
   }
   await load();
   ask(`Indexes of ${collection}`, [
     list,
     div("fields",
-      field("Name", "name", { required: true, placeholder: "byPrice" }),
-      field("Fields", "fields", { required: true, placeholder: "name:ignore-case, tags:array, at:timestamp:desc" })),
+      field("Name", "name", { required: true, placeholder: "byPrice", value: suggested && nameFor(suggested) }),
+      field("Fields", "fields", {
+        required: true, placeholder: "name:ignore-case, tags:array, at:timestamp:desc", value: suggested?.map(spelled).join(", "),
+      })),
+    suggested && muted("A field without a type is a string. Check the types against your documents."),
     field("Only documents where", "where", { placeholder: "deletedAt = null" }),
     checkbox("Unique", "unique"),
     checkbox("Global: faster queries by the first field, slower writes", "global"),

@@ -1,11 +1,11 @@
 // The documents page. The collection and the search are in the URL, so that they can be shared.
-import { may, session } from "./api.js";
+import { ApiError, may, session } from "./api.js";
 import {
   collectionPicker, createCollection, deleteCollection, editQuotas, editRules, link, listCollections, showIndexes, sizeBadges,
 } from "./collections.js";
 import { createDocument, deleteItems } from "./editor.js";
-import { groups, results } from "./results.js";
-import { badge, button, card, checkbox, div, empty, field, form, heading, replace, submit } from "./ui.js";
+import { groups, results, SCAN_BYTES_MAX } from "./results.js";
+import { badge, button, bytes, card, checkbox, code, div, empty, failure, field, form, h, heading, replace, submit } from "./ui.js";
 
 /** @param {Collection} collection @param {Values} search */
 function searchFields({ sortKey }, { id, filter, orderBy, start, end, reverse, fields, scan, groupBy, select }) {
@@ -27,6 +27,17 @@ function searchFields({ sortKey }, { id, filter, orderBy, start, end, reverse, f
   ];
 }
 
+/** Shows a missing index with the console's own remedies, and any other error as it is. @param {string} name @param {unknown} error @param {Action} scan */
+function refusal(name, error, scan) {
+  if (!(error instanceof ApiError && error.problem.canScan)) return failure(error);
+  const fields = error.problem.suggestedIndex?.fields;
+  return h("div", { class: "notice warn stack tight", role: "alert" },
+    h("p", {}, `No index serves this search, and the console scans by itself only up to ${bytes(SCAN_BYTES_MAX)}. `,
+      "Choose ", h("b", {}, "Scan without an index"), " to read the whole collection",
+      fields && [may("schema") ? ", or create an index on " : ", or ask for an index on ", code(fields.map((part) => part.field).join(", "))], "."),
+    div("row", button("Scan without an index", scan), may("schema") && button("Create index…", () => showIndexes(name, fields))));
+}
+
 /** The partition to which the token is confined in this collection, if any. @param {string} name */
 function ownPartition(name) {
   const grants = session.identity?.grants.filter((grant) => grant.collections?.includes(name) ?? true) ?? [];
@@ -39,7 +50,14 @@ function browser(collection, params) {
   const output = div("", empty("This token cannot read documents."));
   const sizes = div("row");
   const ofId = div("row");
+  const first = { id: ownPartition(name), ...Object.fromEntries(params) };
+  const searchForm = form(run, searchFields(collection, first));
   let reload = () => {};
+
+  function scan() {
+    searchForm.scan.checked = true;
+    searchForm.requestSubmit();
+  }
 
   /** @param {Values} search */
   function run(search) {
@@ -47,7 +65,7 @@ function browser(collection, params) {
     if (!may("read")) return;
     const canDelete = may("write") && sortKey !== false && Boolean(search.id);
     replace(ofId, canDelete && button("Delete all items…", () => deleteItems(name, search.id, () => reload())));
-    const found = (search.groupBy || search.select ? groups : results)(collection, search);
+    const found = (search.groupBy || search.select ? groups : results)(collection, search, (error) => refusal(name, error, scan));
     replace(output, found.element);
     const measure = async () => {
       const badges = await sizeBadges(name, search.id);
@@ -60,8 +78,7 @@ function browser(collection, params) {
     reload();
   }
 
-  const search = { id: ownPartition(name), ...Object.fromEntries(params) };
-  run(search);
+  run(first);
   return card(name, [
     sizes,
     sortKey && badge("", "sorted"),
@@ -74,7 +91,7 @@ function browser(collection, params) {
     ],
     ofId,
     may("write") && button("New document", () => createDocument(collection, () => reload()), { class: "primary" }),
-  ], may("read") && div("pad", form(run, searchFields(collection, search))), output);
+  ], may("read") && div("pad", searchForm), output);
 }
 
 /** @type {Page} */

@@ -25,6 +25,9 @@ export const time = (value) => new Date(value).toLocaleString(undefined, { dateS
 /** @param {string} text @param {number} length */
 export const shorten = (text, length) => (text.length > length ? `${text.slice(0, length)}…` : text);
 
+/** @param {string} text */
+export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
 /** Splits a list, but not inside a quoted name. @param {string} text */
 export const split = (text = "", separator = ",") =>
   (text.match(RegExp(`("(\\\\.|[^"])*"|[^${separator}])+`, "g")) ?? []).map((part) => part.trim());

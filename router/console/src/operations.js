@@ -39,9 +39,10 @@ function operationRow(operation) {
   const path = `operations/${id}`;
   const reshards = kind === "split" || kind === "merge";
   const detailTable = reshards ? newShardTable : moveTable;
+  const index = live.cluster?.indexBuilds?.[id];
   const details = async () => dialog(`Operation ${id}`, detailTable((await admin("GET", path)).moves ?? []));
   const toggle = state === "paused" ? "Resume" : "Pause";
-  let effect = kind === "index" ? "The index is deleted." : "Finished moves stay. Moves in progress are rolled back.";
+  let effect = kind === "index" ? `The index${index ? ` ${index}` : ""} is deleted.` : "Finished moves stay. Moves in progress are rolled back.";
   if (kind === "replicas") effect = "The shards return to the previous replica count.";
   if (kind === "engine") effect = "Converted replicas stay as they are.";
   if (kind === "purge") effect = "Deleted data stays in files until the next purge.";
@@ -50,7 +51,7 @@ function operationRow(operation) {
   const byBytes = (reshards || kind === "engine") && isOpen(operation);
   const [value, max] = byBytes ? [operation.bytesDone, operation.bytesTotal] : [movesDone, movesTotal];
   return [
-    button(`#${id} ${kind}${node ? ` of node ${node}` : ""}`, details, { class: "link" }),
+    button(`#${id} ${kind}${index ? ` ${index}` : ""}${node ? ` of node ${node}` : ""}`, details, { class: "link" }),
     badge(state),
     [
       h("progress", { value, max: max || 1, "aria-hidden": "true" }), `${movesDone} of ${movesTotal} `,

@@ -1,8 +1,5 @@
 // Shows conditions and findings with their remedies, and how far a standby is behind.
-import { badge, card, code, div, duration, facts, h, muted, tone } from "./ui.js";
-
-/** @param {string} text */
-const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+import { badge, capitalized, card, code, div, duration, facts, h, muted, tone } from "./ui.js";
 
 /** Remedies put commands in backticks. @param {string} text */
 const withCommands = (text) => text.split("`").map((part, index) => (index % 2 ? code(part) : part));

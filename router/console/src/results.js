@@ -1,32 +1,55 @@
 // Runs a listing, query or lookup, and shows the documents one page at a time.
-import { get, hasStatus, post, query } from "./api.js";
+import { ApiError, get, hasStatus, post, query } from "./api.js";
 import { editDocument } from "./editor.js";
 import { items, members } from "./json.js";
 import { load, target } from "./store.js";
-import { button, code, div, empty, failure, muted, patch, plural, shorten, split, table } from "./ui.js";
+import { button, code, div, empty, muted, patch, plural, shorten, split, table } from "./ui.js";
 
 const COLUMNS_MAX = 12;
+/** Reading this much costs a cluster little, and usually takes one request. */
+export const SCAN_BYTES_MAX = 10 * 1024 ** 2;
 
 /** Such a search uses `:query`; others are listings. @param {Values} search */
 const isQuery = ({ filter, orderBy, fields }) => Boolean(filter || orderBy || fields);
 
-/** @param {string} collection @param {Values} search @param {object} options Further members of the request. */
-function runQuery(collection, { id, filter, orderBy, fields, scan }, options) {
-  const body = { filter, orderBy, scan: Boolean(scan), fields: fields ? split(fields) : undefined };
-  return post(`${target(collection, id)}:query`, JSON.stringify({ ...body, ...options }));
+/** A query that looks mistaken is left out, because a scan would hide the advice. @param {unknown} error */
+const lacksIndex = (error) =>
+  error instanceof ApiError && (error.problem.canScan || error.problem.type === "urn:borough:problem:index-building");
+
+/**
+ * Sends the requests of one search. If no index serves it and the collection is small, it scans from then on, as the page tokens require.
+ * @param {string} collection @param {Values} search @returns {Ask}
+ */
+function asker(collection, { id, filter, scan }) {
+  let scans = Boolean(scan);
+  const isSmall = () => get(`${target(collection)}:size`).then((text) => JSON.parse(text).bytes <= SCAN_BYTES_MAX, () => false);
+  return async (verb, body) => {
+    const send = () => post(`${target(collection, id)}:${verb}`, JSON.stringify({ filter, scan: scans, ...body }));
+    try {
+      return await send();
+    } catch (error) {
+      if (!lacksIndex(error) || !(await isSmall())) throw error;
+      scans = true;
+      return send();
+    }
+  };
 }
+
+/** @param {Ask} ask @param {Values} search @param {object} options Further members of the request. */
+const runQuery = (ask, { orderBy, fields }, options) => ask("query", { orderBy, fields: fields ? split(fields) : undefined, ...options });
 
 /** @param {string} collection @param {Values} search @returns {Promise<number>} */
 async function countMatches(collection, search) {
+  const ask = asker(collection, search);
   const path = `${target(collection)}:count?${query({ filter: search.filter })}`;
-  const total = async () => JSON.parse(await runQuery(collection, search, { pageSize: 1, fields: [], totalSize: true })).totalSize;
+  const total = async () => JSON.parse(await runQuery(ask, search, { pageSize: 1, fields: [], totalSize: true })).totalSize;
   const count = async () => JSON.parse(await get(path)).count;
   // A total is bounded, and a count needs an index for the whole filter.
   return search.filter || search.orderBy ? total().catch(count) : count();
 }
 
-/** @param {Collection} info @param {Values} search @param {string} [pageToken] @returns {Promise<Rows>} */
-async function fetchPage({ name: collection, sortKey }, search, pageToken) {
+/** @param {Collection} info @param {Values} search @param {Ask} ask @param {string} [pageToken] @returns {Promise<Rows>} */
+async function fetchPage({ name: collection, sortKey }, search, ask, pageToken) {
   const { id, filter, orderBy, start, end, reverse } = search;
   if (isQuery(search) && (start || end || reverse)) throw new Error('In a query, filter and order by the field "sort" instead.');
   if (!id && (start || end || reverse)) throw new Error("Enter an id to list a range of its sort keys.");
@@ -42,7 +65,7 @@ async function fetchPage({ name: collection, sortKey }, search, pageToken) {
   if (id === "." || id === "..") throw new Error(`Browsers cannot put "${id}" in a path. Clear the id to list its documents.`);
   const params = query({ keys: "true", view: "stored", pageSize: "50", pageToken, start, end, reverse });
   const text = await (isQuery(search)
-    ? runQuery(collection, search, { pageSize: 50, pageToken, explain: true })
+    ? runQuery(ask, search, { pageSize: 50, pageToken, explain: true })
     : get(`${target(collection, id)}?${params}`));
   const page = JSON.parse(text);
   const rows = items(text).map((item, index) => ({
@@ -70,15 +93,16 @@ function documentTable(rows, changed) {
   return table("Documents", [sorted ? "Id / sort key" : "Id", ...names.map((name) => shorten(name, 40))], cells, "No documents.");
 }
 
-/** The results of one search. `reload` fetches them. @param {Collection} collection @param {Values} search */
-export function results(collection, search) {
+/** The results of one search. `reload` fetches them. @param {Collection} collection @param {Values} search @param {Explain} explain */
+export function results(collection, search, explain) {
+  const ask = asker(collection.name, search);
   const [list, pager, count] = [div("", empty("Loading…")), div("row"), muted()];
   /** @type {string[]} The page tokens that led to the current page. */
   let trail = [];
 
   /** @param {string[]} tokens */
   async function show(tokens) {
-    const { rows, next, plan } = await fetchPage(collection, search, tokens.at(-1));
+    const { rows, next, plan } = await fetchPage(collection, search, ask, tokens.at(-1));
     trail = tokens;
     patch(list, rows.length || !next ? documentTable(rows, reload) : empty("No match so far. The search continues on the next page."));
     patch(pager, plan && muted(`Read ${plural(plan.rowsRead, "row")} ${plan.index ? `of ${plan.index}` : "without an index"}`, plan.sorted && ", and sorted the matches"),
@@ -88,7 +112,7 @@ export function results(collection, search) {
   }
 
   function reload() {
-    show(trail).catch((error) => patch(list, div("pad", failure(error))));
+    show(trail).catch((error) => patch(list, div("pad", explain(error))));
     if (search.id) return;
     countMatches(collection.name, search)
       .then((total) => patch(count, plural(total, "document")), () => patch(count, "Count unavailable"));
@@ -97,8 +121,9 @@ export function results(collection, search) {
   return { element: div("results", list, div("bar", count, pager)), reload };
 }
 
-/** Like `results`, for an aggregate. @param {Collection} collection @param {Values} search */
-export function groups({ name }, { id, filter, scan, ...search }) {
+/** Like `results`, for an aggregate. @param {Collection} collection @param {Values} search @param {Explain} explain */
+export function groups({ name }, search, explain) {
+  const ask = asker(name, search);
   const [element, groupBy, columns] = [div("results", empty("Loading…")), split(search.groupBy), split(search.select)];
   const select = Object.fromEntries(columns.map((column, index) => {
     const [, kind = column, field = true] = /^(\w+)\((.+)\)$/.exec(column) ?? [];
@@ -109,8 +134,8 @@ export function groups({ name }, { id, filter, scan, ...search }) {
     const [group, values] = [...members(item).values()].map(members);
     return [...groupBy.map((path) => group.get(path)), ...columns.map((_, index) => values.get(`${index}`))].map(cell);
   }
-  const reload = () => post(`${target(name, id)}:aggregate`, JSON.stringify({ filter, scan: Boolean(scan), groupBy, select }))
-    .then((text) => table("Groups", [...groupBy, ...columns], items(text).map(row)), (error) => div("pad", failure(error)))
+  const reload = () => ask("aggregate", { groupBy, select })
+    .then((text) => table("Groups", [...groupBy, ...columns], items(text).map(row)), (error) => div("pad", explain(error)))
     .then((result) => patch(element, result));
   return { element, reload };
 }

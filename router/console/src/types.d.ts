@@ -12,7 +12,9 @@ interface Polled<T> { value?: T; error: string; poll(): Promise<void> }
 type Page = (root: HTMLElement, params: URLSearchParams, signal: AbortSignal) => void | Promise<void>;
 
 interface Call { method: string; path: string; headers?: Record<string, string>; body?: string }
-interface Problem { status: number; type?: string; detail: string; outcome?: string }
+interface Problem {
+  status: number; type?: string; detail: string; outcome?: string; canScan?: boolean; suggestedIndex?: Pick<Index, "fields">;
+}
 interface Key { collection: string; id: string; sort?: string }
 interface Stored { text: string; etag: string; expires?: string }
 interface Collection {
@@ -35,6 +37,7 @@ interface Cluster {
   nodes: ClusterNode[];
   shards: Shard[];
   operations: Operation[];
+  indexBuilds?: Values;
   backup?: { chain: string; cut: number; timeMs: number };
   standby?: Standby;
   erasedThrough?: string;
@@ -89,4 +92,6 @@ type ShardFigure = "keys" | "bytes" | "readsPerSecond" | "writesPerSecond";
 type IndexField = Index["fields"][number];
 type Source = "cluster" | "router" | "none";
 type Search = Record<string, string | null | undefined>;
+type Explain = (error: unknown) => Child;
+type Ask = (verb: "query" | "aggregate", body: object) => Promise<string>;
 type Format = (value: number) => string;

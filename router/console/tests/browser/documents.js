@@ -100,11 +100,11 @@ test("queries and counts use an index created in the console", async (t) => {
   await user.signIn();
   await user.sees("3 documents");
   await user.submit({ Filter: "price>=10" }, "Search");
-  assert.match(await user.top.getByRole("alert").innerText(), /index/);
+  await user.sees("Read 3 rows without an index");
   await user.press("Indexes");
   await user.submit({ Name: "byPrice", Fields: "price:number" }, "Create index");
   await user.press("Operations", "link");
-  await user.seesRow(/index done/);
+  await user.seesRow(/index products\/byPrice done/);
   await user.page.goBack();
   await user.submit({ "Order by": "price desc" }, "Search");
   await user.sees("2 documents");
@@ -116,7 +116,60 @@ test("queries and counts use an index created in the console", async (t) => {
   await user.press("Indexes");
   await user.seesRow(/byPrice price:number ready/);
   for (const button of ["Delete…", "Delete"]) await user.press(button);
-  await user.sees("A filter needs an index");
+  await user.sees("No indexes.");
+});
+
+test("a small collection is scanned, unless the search looks mistaken", async (t) => {
+  await cluster.call("PUT", "/admin/v1/collections/customers", {});
+  const writes = Array.from({ length: 91 }, (_, n) => ({ put: { id: `c${n}`, document: { country: n < 60 ? "Germany" : "Peru", n } } }));
+  await cluster.call("POST", "/v1/customers:batchWrite", { writes });
+  const user = await visit(t, cluster, { hash: "#documents?collection=customers" });
+  await user.signIn();
+  await user.submit({ Filter: 'country = "Germany"' }, "Search");
+  await user.sees("60 documents");
+  await user.screenshot("first filter");
+  await user.press("Next");
+  await user.sees("Page 2");
+  assert.equal(await user.top.getByRole("cell", { name: "Germany" }).count(), 10);
+  await user.submit({ Compute: "count, max(n)" }, "Search");
+  await user.seesRow(/^60 59$/);
+  await user.submit({ Compute: "", Filter: "", "Order by": "n desc" }, "Search");
+  await user.sees("91 documents");
+  await user.seesRow(/^c90 /);
+
+  // Duplicates keep this build from ending.
+  await cluster.call("PUT", "/admin/v1/collections/customers/indexes/byCountry", { fields: [{ field: "country" }], unique: true });
+  await user.submit({ "Order by": "", Filter: 'country = "Peru"' }, "Search");
+  await user.sees("31 documents");
+  await user.submit({ Filter: 'country:"Peru"' }, "Search");
+  await user.sees("country = VALUE");
+  await cluster.call("DELETE", "/admin/v1/collections/customers/indexes/byCountry");
+  await user.press("Operations", "link");
+  await user.seesRow(/index customers\/byCountry cancelled/);
+});
+
+test("a large collection offers a scan and the index that it lacks", async (t) => {
+  await cluster.call("PUT", "/admin/v1/collections/pages", {});
+  for (let n = 0; n < 11; n++) await cluster.call("PUT", `/v1/pages/p${n}`, { meta: { year: 2020 + n }, text: "x".repeat(1_000_000) });
+  const user = await visit(t, cluster, { hash: "#documents?collection=pages&filter=meta.year>2028&fields=meta" });
+  await user.signIn();
+  await user.sees("or create an index on meta.year.");
+  assert.doesNotMatch(await user.top.getByRole("alert").innerText(), /PUT|"scan"/);
+  await user.screenshot("large collection");
+  await user.press("Scan without an index");
+  await user.sees("Read 11 rows without an index");
+  await user.press("Scan without an index", "checkbox");
+  await user.submit({ Compute: "count" }, "Search");
+  await user.press("Create index…");
+  assert.equal(await user.field("Fields").inputValue(), "meta.year:number");
+  await user.screenshot("suggested index");
+  await user.press("Create index");
+  await user.press("Operations", "link");
+  await user.seesRow(/index pages\/byMetaYear done/);
+  await user.screenshot("named builds");
+  await user.page.goBack();
+  await user.submit({ Compute: "" }, "Search");
+  await user.sees("Read 2 rows of byMetaYear");
 });
 
 test("an index can ignore the case of one field, with a warning if another does not", async (t) => {

@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { setUp, visit } from "../browser.js";
 import { Cluster } from "../cluster.js";
 
-const cluster = setUp({ nodes: 3, env: { BOROUGH_LIMITS__CUT_HOLD_MAX: "2s" } });
+const cluster = setUp({ nodes: 3, env: { BOROUGH_LIMITS__CUT_HOLD_MAX: "2s", BOROUGH_BACKUP_AGE_MAX: "2days" } });
 const MARKUP = "<img src=x onerror=alert(1)>";
 
 /** The exit code. @param {string} to */
