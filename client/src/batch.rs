@@ -1,6 +1,7 @@
 //! Many documents in one request. Batches are not atomic: each item has a result of its own
 //! ([`Client::transact`](crate::Client::transact) is atomic).
 
+use std::fmt;
 use std::future::IntoFuture;
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -211,6 +212,23 @@ pub struct BatchWrite<T> {
 pub struct ItemKey {
     pub(crate) id: String,
     pub(crate) sort: Option<String>,
+}
+
+impl ItemKey {
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    pub fn sort(&self) -> Option<&str> {
+        self.sort.as_deref()
+    }
+}
+
+impl fmt::Display for ItemKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.id)?;
+        self.sort.iter().try_for_each(|sort| write!(f, "/{sort}"))
+    }
 }
 
 impl From<&str> for ItemKey {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::problem::{FullProblem, ProblemKind};
 
+use crate::batch::ItemKey;
 use crate::document::Etag;
 
 /// `Result` with the client's [`Error`].
@@ -40,12 +41,17 @@ pub struct Refusal {
     pub rule: Option<String>,
     /// When a router got no answer from the cluster: whether a node's expired certificate is the cause.
     pub certificate_expired: Option<bool>,
+    /// See [`Error::stopped_at`].
+    pub(crate) stopped_at: Option<ItemKey>,
 }
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Problem { title, status, detail, .. } = &self.problem;
         write!(f, "{}: {title} ({status}): {detail}", self.operation)?;
+        if let Some(key) = &self.stopped_at {
+            write!(f, "; stopped at {key} after changing 0 documents")?;
+        }
         match &self.request_id {
             Some(id) => write!(f, " [request {id}]"),
             None => Ok(()),
@@ -182,10 +188,15 @@ pub enum Error {
     RuleViolation { rule: String, refusal: Box<Refusal> },
     /// A [`WriteMany`](crate::WriteMany) failed after it had changed `count` documents, and perhaps more. Its outcome is
     /// unknown, and [`Error::problem`] is that of `source`. Another update could change a document twice.
-    #[error("stopped after changing {count} documents")]
+    #[error(
+        "stopped{} after changing {count} documents",
+        .stopped_at.as_ref().map(|key| format!(" at {key}")).unwrap_or_default()
+    )]
     #[non_exhaustive]
     Incomplete {
         count: u64,
+        /// See [`Error::stopped_at`].
+        stopped_at: Option<ItemKey>,
         #[source]
         source: Box<Error>,
     },
@@ -384,6 +395,25 @@ impl Error {
         }
     }
 
+    /// The document whose write has stopped a [`WriteMany`](crate::WriteMany).
+    pub fn stopped_at(&self) -> Option<&ItemKey> {
+        match self {
+            Self::Incomplete { stopped_at, .. } => stopped_at.as_ref(),
+            other => other.refusal()?.stopped_at.as_ref(),
+        }
+    }
+
+    /// The error of a [`WriteMany`](crate::WriteMany) that this has stopped after `count` documents.
+    pub(crate) fn stopping(self, stopped_at: Option<ItemKey>, count: u64) -> Self {
+        if count > 0 || self.outcome() != Outcome::NotApplied {
+            return Self::Incomplete { count, stopped_at, source: Box::new(self) };
+        }
+        match self.refusal().filter(|refusal| stopped_at.is_some() && is_from_borough(&refusal.problem)) {
+            Some(refusal) => Self::from_refusal(Refusal { stopped_at, ..refusal.clone() }),
+            None => self,
+        }
+    }
+
     /// How long the cluster asked to wait before the next attempt.
     pub fn retry_after(&self) -> Option<Duration> {
         self.refusal().and_then(|refusal| refusal.retry_after)
@@ -462,6 +492,7 @@ impl Refusal {
             idempotency_key: None,
             retry_after,
             current: None,
+            stopped_at: None,
         }
     }
 }

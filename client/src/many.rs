@@ -1,7 +1,7 @@
 //! Updates or deletes all documents that a search finds, page by page.
 //!
-//! A batch writes a page at the versions that the search saw. An `if` could not replace that: it keeps case where an
-//! index ignores it, and a batch's delete has none. Only a document that has changed since is tested with `if`.
+//! A batch writes a page at the versions that the search saw. If a document has changed since, the page is read again,
+//! because a write's `if` does not test exactly as a search does.
 
 use std::collections::HashSet;
 use std::future::IntoFuture;
@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::UpdateRequest;
-use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
 use serde_json::Value;
+use tokio::time::Instant;
 
 use crate::batch::{BatchWrite, ItemKey, no_ttl_text, ttl_text};
 use crate::document::Doc;
 use crate::error::{Error, Result};
-use crate::search::Search;
+use crate::search::{Search, SearchPage};
 use crate::transaction::operation_on;
 use crate::transport::Call;
 use crate::update::Edit;
@@ -27,7 +27,8 @@ const PAGE_SIZE: u32 = 50;
 /// Changes the documents that a [`Search`] finds, and returns their number. It is not atomic. A document that no longer
 /// matches is skipped, and none is changed twice. The search's deadline covers each request.
 ///
-/// A failure is [`Error::Incomplete`] if any document was or may have been changed.
+/// A failure is [`Error::Incomplete`] if any document was or may have been changed. [`Error::stopped_at`] names the
+/// document at fault.
 #[derive(Debug)]
 #[must_use = "nothing happens until it is awaited"]
 pub struct WriteMany {
@@ -39,7 +40,8 @@ pub struct WriteMany {
 
 impl WriteMany {
     pub(crate) fn new<T>(search: Search<T>, edit: Option<Edit>) -> Self {
-        let mut search = search.fields::<Value>(Vec::<String>::new()).page_size(PAGE_SIZE);
+        let mut search = search.fields::<Value>(Vec::<String>::new()).page_size(PAGE_SIZE).explain();
+        search.request.any_order = true;
         // A follower could leave out recent documents.
         (search.call.session, search.call.max_stale) = (None, None);
         Self { search, edit, ttl: None }
@@ -73,7 +75,16 @@ impl WriteMany {
         };
         match fault {
             Some(detail) => Err(Error::refused(&search.call.operation, ProblemType::BadRequest, detail)),
-            None => Ok(Progress { search, condition, update, ttl, count: 0 }),
+            None => Ok(Progress {
+                search,
+                condition,
+                update,
+                ttl,
+                count: 0,
+                done: HashSet::new(),
+                outdated: HashSet::new(),
+                stopped_at: None,
+            }),
         }
     }
 }
@@ -87,8 +98,7 @@ impl IntoFuture for WriteMany {
             let mut progress = self.start()?;
             match progress.run().await {
                 Ok(()) => Ok(progress.count),
-                Err(error) if progress.count == 0 && error.outcome() == Outcome::NotApplied => Err(error),
-                Err(error) => Err(Error::Incomplete { count: progress.count, source: Box::new(error) }),
+                Err(error) => Err(error.stopping(progress.stopped_at, progress.count)),
             }
         })
     }
@@ -101,52 +111,112 @@ struct Progress {
     ttl: Option<String>,
     /// The documents that have certainly been changed.
     count: u64,
+    /// The updated ones, which a later page can find again.
+    done: HashSet<ItemKey>,
+    /// The documents that others changed first, and that have not been written since.
+    outdated: HashSet<ItemKey>,
+    stopped_at: Option<ItemKey>,
+}
+
+fn key_of(found: &Doc<Value>) -> ItemKey {
+    ItemKey { id: found.id.clone(), sort: found.sort.clone() }
 }
 
 impl Progress {
     async fn run(&mut self) -> Result<()> {
-        let (mut pages, mut seen) = (self.search.clone().pages(), HashSet::new());
-        while let Some(mut page) = pages.try_next().await? {
-            if self.update.is_some() {
-                // An update can move a document ahead in the index, where a later page finds it again.
-                page.items.retain(|found| seen.insert((found.id.clone(), found.sort.clone())));
+        // The second pass finds the documents that others have moved to an earlier page.
+        for only_outdated in [false, true] {
+            let mut next = Some(self.search.clone());
+            while let Some(search) = next.filter(|_| !only_outdated || !self.outdated.is_empty()) {
+                let token = Box::pin(self.finish_page(&search, only_outdated)).await?;
+                next = token.map(|token| search.page_token(token));
             }
-            self.write(&page.items).await?;
         }
         Ok(())
     }
 
-    async fn write(&mut self, page: &[Doc<Value>]) -> Result<()> {
+    /// Writes a page until nothing in it is outdated, and returns the token of the next.
+    async fn finish_page(
+        &mut self,
+        search: &Search<Value>,
+        mut only_outdated: bool,
+    ) -> Result<Option<String>> {
+        let mut page = Box::pin(search.clone().page()).await?;
+        let (next, until) = (page.next.take(), Instant::now() + search.call.deadline);
+        while let Some((key, conflict)) = self.write(page, only_outdated).await? {
+            if Instant::now() >= until {
+                self.stopped_at = Some(key);
+                return Err(conflict);
+            }
+            (page, only_outdated) = (Box::pin(search.clone().page()).await?, true);
+        }
+        Ok(next)
+    }
+
+    /// Returns one of the documents that were outdated, if any.
+    async fn write(
+        &mut self,
+        page: SearchPage<Value>,
+        only_outdated: bool,
+    ) -> Result<Option<(ItemKey, Error)>> {
+        let (SearchPage { mut items, plan, .. }, mut distinct) = (page, HashSet::new());
+        items.retain(|found| {
+            let key = key_of(found);
+            !self.done.contains(&key)
+                && (!only_outdated || self.outdated.contains(&key))
+                && distinct.insert(key)
+        });
         let search = &self.search;
         let mut batch = BatchWrite::<Value>::new(search.core.clone(), search.collection.clone())
             .deadline(search.call.deadline);
-        for found in page {
-            let key = ItemKey { id: found.id.clone(), sort: found.sort.clone() };
+        for found in &items {
             batch = match &self.update {
-                Some(update) => batch.update(key, Edit::from(update.clone())).expiry(self.ttl.clone()),
-                None => batch.delete(key),
+                Some(update) => {
+                    batch.update(key_of(found), Edit::from(update.clone())).expiry(self.ttl.clone())
+                }
+                None => batch.delete(key_of(found)),
             }
             .if_match(found);
         }
-        let results = batch.await?;
+        let results = batch.await.inspect_err(|_| self.stopped_at = items.first().map(key_of))?;
         let mut failed = Vec::new();
-        for (found, result) in page.iter().zip(results) {
+        for (found, result) in items.iter().zip(results) {
             match result {
-                Ok(_) => self.count += 1,
+                Ok(_) => self.note_written(key_of(found)),
                 Err(error) => failed.push((found, error)),
             }
         }
         // An unknown outcome comes first, so that no other error hides it.
         failed.sort_by_key(|(_, error)| error.outcome() == Outcome::NotApplied);
+        let (is_if_safe, mut conflict) = (plan.is_none_or(|plan| !plan.stricter_than_if), None);
         for (found, error) in failed {
-            let is_changed = self.repeat(found, error).await?;
-            self.count += u64::from(is_changed);
+            let key = key_of(found);
+            match self.repeat(found, error, is_if_safe && self.outdated.contains(&key)).await {
+                Ok(()) => self.note_written(key),
+                Err(Error::NotFound(_)) => {}
+                Err(error @ Error::PreconditionFailed { .. }) => {
+                    self.outdated.insert(key.clone());
+                    conflict.get_or_insert((key, error));
+                }
+                Err(error) => {
+                    self.stopped_at = Some(key);
+                    return Err(error);
+                }
+            }
         }
-        Ok(())
+        Ok(conflict)
     }
 
-    /// Repeats a write that failed in its batch, if that can help. Returns whether the document was changed.
-    async fn repeat(&self, found: &Doc<Value>, error: Error) -> Result<bool> {
+    fn note_written(&mut self, key: ItemKey) {
+        self.count += 1;
+        self.outdated.remove(&key);
+        if self.update.is_some() {
+            self.done.insert(key);
+        }
+    }
+
+    /// Repeats a write that failed in its batch, if that can help. Only an `if` can catch a document that keeps changing.
+    async fn repeat(&self, found: &Doc<Value>, error: Error, uses_if: bool) -> Result<()> {
         if error.outcome() != Outcome::NotApplied {
             return Err(error);
         }
@@ -154,14 +224,10 @@ impl Progress {
         if result.as_ref().is_err_and(Error::is_retryable) {
             result = self.write_one(found, found.etag.as_str(), None).await;
         }
-        if matches!(result, Err(Error::PreconditionFailed { .. })) {
+        if uses_if && matches!(result, Err(Error::PreconditionFailed { .. })) {
             result = self.write_one(found, "*", self.condition.clone()).await;
         }
-        match result {
-            Ok(()) => Ok(true),
-            Err(Error::PreconditionFailed { .. } | Error::NotFound(_)) => Ok(false),
-            Err(error) => Err(error),
-        }
+        result
     }
 
     async fn write_one(&self, found: &Doc<Value>, etag: &str, condition: Option<String>) -> Result<()> {

@@ -42,7 +42,7 @@ pub struct Search<T> {
     pub(crate) collection: String,
     partition: Option<String>,
     conditions: Vec<String>,
-    request: QueryRequest,
+    pub(crate) request: QueryRequest,
     kind: PhantomData<fn() -> T>,
 }
 

@@ -391,6 +391,7 @@ fn reply(result: Result<Value>) -> Value {
         "op": problem.and_then(|problem| problem.op),
         "rule": error.refusal().and_then(|refusal| refusal.rule.as_ref()),
         "count": count,
+        "id": error.stopped_at().map(|key| key.id()),
         "key": error.idempotency_key(),
         "message": error.to_string(),
     }})

@@ -48,6 +48,11 @@ pub struct QueryRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub explain: Option<bool>,
+    /// The caller accepts matches in any order, and more than once. It travels as `Prefer: any-order`, because older
+    /// routers refuse unknown members.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub any_order: bool,
 }
 
 /// One page of a `:query`.
@@ -119,6 +124,10 @@ pub struct QueryPlan {
     /// Nothing narrowed the collection.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub scanned: bool,
+    /// The filter may leave out a document that a write's `if` with the same text accepts, because it ignores the case of
+    /// text or reads it as a time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stricter_than_if: bool,
 }
 
 /// The body of `POST /v1:batchGet`.

@@ -10,9 +10,11 @@ mod fold;
 mod masked;
 mod scope;
 mod sort;
+mod stricter;
 mod terms;
 #[cfg(test)]
 mod tests;
+mod turns;
 mod url;
 
 use std::collections::BTreeSet;
@@ -30,6 +32,7 @@ pub use self::url::UrlPlan;
 use self::fit::Fit;
 use self::scope::{Access, Scope};
 use self::terms::{Key, Terms, only_branch};
+use self::turns::Turn;
 use super::filter::Criteria;
 use super::path::{Found, Lookup, PerPath};
 use super::{Expression, Invalid, Projection, arrays, plan, row};
@@ -77,6 +80,10 @@ pub struct Selection {
     pub(crate) ids: Option<BTreeSet<String>>,
     /// Those of an `OR`, which are read in its place. No two have the same match.
     branches: Vec<Selection>,
+    /// Set if it is one of those, and they are read one after another.
+    turn: Option<Turn>,
+    /// See [`QueryPlan::stricter_than_if`].
+    is_stricter_than_if: bool,
     /// The nodes sort the matches by these keys, and ranks are those of the sort.
     pub(crate) sort: Option<wire::Sort>,
     /// The data format that nodes must know for its filter and fields.
@@ -172,6 +179,12 @@ impl Search {
         if let Some(token) = token {
             selection.resume(token)?;
         }
+        if self.request.any_order && self.order.is_empty() && selection.skip == 0 && !selection.total_size {
+            selection = selection.in_turns();
+        }
+        if let Some(filter) = self.request.filter.as_ref().filter(|_| self.request.explain == Some(true)) {
+            selection.is_stricter_than_if = stricter::than_if(&scope, filter);
+        }
         Ok(selection)
     }
 
@@ -217,6 +230,8 @@ impl Selection {
             advice: None,
             ids: None,
             branches: Vec::new(),
+            turn: None,
+            is_stricter_than_if: false,
             sort: None,
             format: format::V3,
             fingerprint: 0,
@@ -247,6 +262,7 @@ impl Selection {
             indexes: indexes.into_iter().collect(),
             sorted: self.sorts(),
             scanned: self.scans(),
+            stricter_than_if: self.is_stricter_than_if,
             ..QueryPlan::default()
         }
     }
@@ -303,8 +319,15 @@ impl Selection {
 
     /// The token of the page after `rank`.
     pub fn token(&self, rank: &[u8]) -> String {
+        match &self.turn {
+            Some(turn) => self.token_of(&[&turn.prefix[..], rank].concat()),
+            None => self.token_of(rank),
+        }
+    }
+
+    fn token_of(&self, rank: &[u8]) -> String {
         let checksum = xxh3_64_with_seed(rank, self.fingerprint).to_be_bytes();
-        let index = if self.sort.is_some() { SORTED } else { self.scan.index };
+        let index = if self.sort.is_some() || self.turn.is_some() { SORTED } else { self.scan.index };
         URL_SAFE_NO_PAD.encode([&index.to_be_bytes()[..], rank, &checksum].concat())
     }
 

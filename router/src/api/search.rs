@@ -30,7 +30,9 @@ pub async fn query(
     info: &CollectionInfo,
     partition: Option<&str>,
 ) -> Result<Response, Refusal> {
-    let request: QueryRequest = parse(&read_body(call, body).await?)?;
+    let mut request: QueryRequest = parse(&read_body(call, body).await?)?;
+    let preferences = call.head.headers.get_all("prefer").into_iter().filter_map(|value| value.to_str().ok());
+    request.any_order = preferences.flat_map(|list| list.split(',')).any(|name| name.trim() == "any-order");
     let explain = request.explain == Some(true);
     let search = Search::new(request)?;
     let plan = || search.plan(&call.app.forwarder.watch().map(), info, partition);

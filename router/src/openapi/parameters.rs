@@ -211,6 +211,14 @@ pub struct Freshness {
     cache_control: String,
 }
 
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+pub struct AnyOrder {
+    /// `any-order`: allow matches to come more than once, which makes the pages of an `OR` without `orderBy` cheaper.
+    #[param(rename = "Prefer", required = false)]
+    prefer: String,
+}
+
 /// What every write takes.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]

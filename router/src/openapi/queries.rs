@@ -6,7 +6,7 @@ use borough_proto::http_api::{
     AggregateReply, AggregateRequest, BatchGetKeysRequest, BatchReply, QueryPage, QueryRequest,
 };
 
-use super::parameters::{Freshness, InCollection, OfId, Session, Timeout};
+use super::parameters::{AnyOrder, Freshness, InCollection, OfId, Session, Timeout};
 use super::problems::{BodyProblems, CallProblems, Problem, ReadProblems};
 
 #[derive(utoipa::OpenApi)]
@@ -15,7 +15,7 @@ pub struct Routes;
 
 /// Query a collection with any filter
 #[utoipa::path(post, path = "/v1/{collection}:query", operation_id = "queryDocuments", tag = "collections",
-    params(InCollection, Freshness, Session, Timeout),
+    params(InCollection, AnyOrder, Freshness, Session, Timeout),
     request_body(content = QueryRequest, example = json!({
         "filter": "city IN (\"London\", \"Paris\") AND retired != true", "scan": true, "fields": ["name"], "totalSize": true
     })),

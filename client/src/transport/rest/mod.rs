@@ -248,8 +248,11 @@ impl Rest {
         request: QueryRequest,
     ) -> Result<QueryPage> {
         let id = partition.map(|id| format!("/{}", encoded(id))).unwrap_or_default();
-        let out = read(call, Method::POST, format!("/v1/{collection}{id}:query"))
+        let mut out = read(call, Method::POST, format!("/v1/{collection}{id}:query"))
             .json(body(&call.operation, &request)?);
+        if request.any_order {
+            out = out.header(HeaderName::from_static("prefer"), HeaderValue::from_static("any-order"));
+        }
         decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)
     }
 

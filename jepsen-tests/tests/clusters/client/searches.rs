@@ -60,6 +60,12 @@ pub async fn run(client: &Client, way: &str) -> Result<()> {
     let partly = all.clone().update_many(Edit::new().add("n", 1)).await.err().context("no rule applied")?;
     ensure!(matches!(partly, Error::Incomplete { count: 2, .. }), "{partly:?}");
     check_eq!(partly.outcome(), Outcome::Unknown);
+    let refused = all.clone().equals("n", 5).update_many(Edit::new().add("n", 1)).await.err();
+    let refused = refused.context("no rule applied")?;
+    ensure!(matches!(refused, Error::RuleViolation { .. }), "{refused:?}");
+    for error in [partly, refused] {
+        check_eq!(error.stopped_at().map(|key| key.id()), Some("2"), "{error}");
+    }
 
     ensure!(
         matches!(docs.search().delete_many().await, Err(Error::Invalid(_))),

@@ -57,9 +57,30 @@ pub async fn articles(http: &Http) -> Result<()> {
         found.sort_by_key(Value::as_u64);
         check_eq!(json!(found), times, "{filter}");
     }
+    in_any_order(http, overlapping).await?;
     let by_key = r#"/v1/articles:count?filter=id IN ("3", "1", "2", "none") AND draft != true"#;
     let counted: Value = http.get(by_key).expect(200).await?.json()?;
     check_eq!(counted["count"], 2);
+    Ok(())
+}
+
+/// Each page reads only its own rows, as writes to all matches need.
+async fn in_any_order(http: &Http, filter: &str) -> Result<()> {
+    let mut body = json!({"filter": filter, "pageSize": 7, "fields": ["time"], "explain": true});
+    let (mut times, mut rows_read) = (Vec::new(), 0);
+    loop {
+        let request = http.post("/v1/articles:query", &body).header("Prefer", "any-order");
+        let page: Value = request.expect(200).await?.json()?;
+        times.extend(field(page["items"].as_array().map_or(&[][..], Vec::as_slice), "time"));
+        rows_read += page["plan"]["rowsRead"].as_u64().unwrap_or_default();
+        let Some(token) = page.get("nextPageToken") else { break };
+        body["pageToken"] = token.clone();
+    }
+    // A node may read somewhat more than its share of a page.
+    ensure!(rows_read <= 2 * times.len() as u64, "{rows_read} rows for {} matches", times.len());
+    times.sort_by_key(Value::as_u64);
+    times.dedup();
+    check_eq!(times, expected(filter, "time")?);
     Ok(())
 }
 

@@ -279,7 +279,10 @@ impl<C: ReadContext> Reader<'_, C> {
         let merged = self.merge(run, after, selection.page_size, false).await?;
         Ok(Found {
             documents: merged.documents,
-            next_page_token: merged.after.map(|rank| selection.token(&rank)),
+            next_page_token: merged
+                .after
+                .map(|rank| selection.token(&rank))
+                .or_else(|| selection.next_turn()),
         })
     }
 

@@ -205,6 +205,8 @@ impl<'a> Scope<'a> {
             advice: None,
             ids,
             branches: Vec::new(),
+            turn: None,
+            is_stricter_than_if: false,
             sort: None,
             format: if is_dotted {
                 format::V4

@@ -149,6 +149,48 @@ fn each_query_gets_the_cheapest_plan_that_finds_all_matches() {
 }
 
 #[test]
+fn a_plan_says_whether_an_if_could_accept_more() {
+    for (filter, is_stricter) in [
+        (r#"name = "a" AND name LIKE "a%" AND name != null AND code != "a" AND code > "a""#, false),
+        (r#"NOT at < TIMESTAMP "2026-03-01" AND NOT name != "a""#, false),
+        (r#"name != "a""#, true),
+        (r#"x = 1 OR name NOT IN ("a")"#, true),
+        (r#"name > "a""#, true),
+        (r#"at < "2026-03-01T00:00:00Z""#, true),
+    ] {
+        let (filter, yes) = (Some(filter.to_owned()), Some(true));
+        let search =
+            Search::new(QueryRequest { filter, scan: yes, explain: yes, ..Default::default() }).unwrap();
+        let selection = search.plan(&varied(), &wire::CollectionInfo::default(), None).unwrap();
+        assert_eq!(selection.explain().stricter_than_if, is_stricter, "{search:?}");
+    }
+}
+
+#[test]
+fn branches_take_turns_and_start_again_if_the_plan_changes() {
+    let plan = |map: &ClusterMap, any_order, page_token| {
+        let filter = Some(r#"name = "a" OR code > "c""#.to_owned());
+        let search =
+            Search::new(QueryRequest { filter, page_token, any_order, ..Default::default() }).unwrap();
+        search.plan(map, &wire::CollectionInfo::default(), None).unwrap()
+    };
+    let (map, first_key) = (varied(), row::key_position("a", None));
+    let second = plan(&map, true, plan(&map, true, None).next_turn());
+    assert_eq!((second.scan.index, second.after.clone(), second.next_turn()), (5, None, None));
+    let token = Some(second.token(b"rank"));
+    let continued = plan(&map, true, token.clone());
+    assert_eq!((continued.scan.index, continued.after), (5, Some(Bytes::from("rank"))));
+
+    let other = map_of(&[(IndexField::string("name"), ""), (IndexField::string("code"), "")]);
+    let replanned = plan(&other, true, token.clone());
+    assert_eq!((replanned.scan.index, replanned.after), (1, None));
+    // As on a router that ignores the preference.
+    let by_key = plan(&map, false, token);
+    assert!(by_key.sort.is_some() && by_key.after.as_deref() < Some(&first_key[..]));
+    assert_eq!(plan(&map, true, Some(by_key.token(&first_key))).after, Some(first_key.into()));
+}
+
+#[test]
 fn a_scan_compares_and_sorts_as_the_complete_indexes_do() {
     let filter = r#"name != "secret" AND email != "secret" AND x = "secret""#;
     let selection = posted(&varied(), filter, "at, name desc, email", true).unwrap();
