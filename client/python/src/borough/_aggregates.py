@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal, TypedDict
 
 from ._json import Json
@@ -26,3 +26,8 @@ class Group:
     """Their value in each of those fields."""
     values: Json
     """The result for each name in `select`."""
+    skipped: dict[str, int | None] = field(default_factory=dict, compare=False)
+    """For each sum or average that left out values other than numbers and null: how many.
+
+    The count is `None` if a node of release 0.4 may have left out some.
+    """

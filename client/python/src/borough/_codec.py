@@ -2,37 +2,47 @@
 
 from __future__ import annotations
 
+import inspect
+import warnings
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, get_origin
 
+from ._aggregates import Aggregation, Group
 from ._errors import DecodeError, InvalidRequest, Outcome
-from ._json import Json, dumps
+from ._filters import OrderBy, Where, numeric_paths
+from ._json import Decimals, Json, dumps
+from ._paths import steps
 
 if TYPE_CHECKING:
     from ._models import Model
 
 T = TypeVar("T")
+_REMEDY = "give the client `decimals_as_numbers=True`, and `update` the documents that have strings"
 
 
 class Codec(Generic[T]):
     """Converts between documents and `T`. Dictionaries pass unchanged, and pydantic handles all other types."""
 
-    def __init__(self, model: type[T] | None) -> None:
+    def __init__(self, model: type[T] | None, decimals: Decimals = "float") -> None:
         origin = get_origin(model) or model
         # It keeps only the type, so that results can be pickled.
         self._type: Any = None if isinstance(origin, type) and issubclass(origin, dict) else model
+        self._decimals = decimals
         if self._type is not None:
-            _model(cast(Any, model))
+            self._model()
+
+    def _model(self) -> Model:
+        return _model(self._type, self._decimals)
 
     def encode(self, value: T) -> bytes:
-        return dumps(_object(value if self._type is None else _model(self._type).write(value)))
+        return dumps(_object(value if self._type is None else self._model().write(value)))
 
     def decode(self, document: Json, name: str, outcome: Outcome = "not-applied") -> T:
         if self._type is None:
             return cast(T, document)
         try:
-            return cast(T, _model(self._type).read(document))
+            return cast(T, self._model().read(document))
         except ValueError as error:
             raise DecodeError(f"document {name!r} does not fit the model: {error}", outcome=outcome) from error
 
@@ -40,7 +50,7 @@ class Codec(Generic[T]):
         """Returns the value that `update` hands to its function, and the encoder for that function's result."""
         document = keys | stored
         value = self.decode(document, keys["id"])
-        value, revise = (value, _object) if self._type is None else _model(self._type).reviser(document, value)
+        value, revise = (value, _object) if self._type is None else self._model().reviser(document, value)
         added = [(name, text) for name, text in keys.items() if name not in stored]
 
         def encode(changed: T) -> bytes:
@@ -49,6 +59,32 @@ class Codec(Generic[T]):
             return dumps({name: member for name, member in members if (name, member) not in added}, exact=True)
 
         return value, encode
+
+    def warn_of_text(self, where: Where | None, order_by: OrderBy | None = None) -> None:
+        """Warns if a request takes a `Decimal` for a number, although the model writes a string."""
+        if self._type is not None and self._decimals != "number":
+            for path in filter(self._is_decimal, numeric_paths(where, order_by)):
+                _warn(f"{path}: the model stores a Decimal as a string, which does not compare as a number; {_REMEDY}")
+
+    def refuse_partial_sums(self, select: Mapping[str, Aggregation], groups: list[Group]) -> None:
+        for name, asked in select.items():
+            counts = [group.skipped[name] for group in groups if name in group.skipped]
+            if counts and self._is_decimal(path := asked.get("sum") or asked.get("avg", "")):
+                if count := sum(filter(None, counts)):
+                    reason = f"{name!r} skipped {count} of its values, because they are not stored as numbers"
+                    raise InvalidRequest(f"{path}: {reason}; {_REMEDY}", field=path)
+                _warn(f"{path}: {name!r} may have skipped strings, which nodes of release 0.4 do not report")
+
+    def _is_decimal(self, path: str) -> bool:
+        return self._type is not None and self._model().is_decimal(steps(path))
+
+
+def _warn(message: str) -> None:
+    """Names the line of the program that called the client."""
+    frame, level = inspect.currentframe(), 1
+    while frame and frame.f_globals.get("__name__", "").startswith("borough."):
+        frame, level = frame.f_back, level + 1
+    warnings.warn(message, stacklevel=level)
 
 
 def misfits(error: DecodeError) -> str:
@@ -64,12 +100,12 @@ def _object(document: Any) -> Mapping[str, Any]:
 
 
 @lru_cache(maxsize=1024)
-def _model(kind: Any) -> Model:
+def _model(kind: Any, decimals: Decimals) -> Model:
     try:
         from ._models import Model
     except ImportError as error:
         raise ImportError("models other than TypedDict need pydantic: install borough-client[pydantic]") from error
-    return Model(kind)
+    return Model(kind, decimals)
 
 
 PLAIN: Codec[Json] = Codec(None)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from types import EllipsisType
@@ -26,6 +26,8 @@ class Condition:
 
     _text: str
     _operator: str | None = None
+    _numeric: tuple[str, ...] = field(default=(), repr=False, compare=False)
+    """The paths that it compares with a number."""
 
     def __and__(self, other: Condition) -> Condition:
         return self._join("AND", other)
@@ -34,7 +36,7 @@ class Condition:
         return self._join("OR", other)
 
     def __invert__(self) -> Condition:
-        return Condition(f"NOT ({self._text})")
+        return Condition(f"NOT ({self._text})", None, self._numeric)
 
     def __bool__(self) -> NoReturn:
         raise TypeError("combine conditions with &, | and ~; `and`, `or`, `not` and `a < b < c` would drop one")
@@ -46,7 +48,7 @@ class Condition:
         if not isinstance(other, Condition):
             raise TypeError("put each comparison in parentheses: (a == 1) & (b == 2)")
         parts = (part._text if part._operator in (None, operator) else f"({part._text})" for part in (self, other))
-        return Condition(f" {operator} ".join(parts), operator)
+        return Condition(f" {operator} ".join(parts), operator, tuple(dict.fromkeys(self._numeric + other._numeric)))
 
 
 @dataclass(frozen=True)
@@ -54,6 +56,7 @@ class Order:
     """A field in descending order, made with `Field.desc`."""
 
     _text: str
+    _path: str = field(default="", repr=False, compare=False)
 
 
 class Field:
@@ -62,37 +65,49 @@ class Field:
     def __init__(self, path: str) -> None:
         if not isinstance(path, str):
             raise InvalidRequest(f"a field path must be a string, not {type(path).__name__}")
-        self._name = _literal(path)
+        self._path, self._name = path, _literal(path)
+
+    def _compare(self, operator: str, value: Scalar) -> Condition:
+        return Condition(f"{self._name} {operator} {_literal(value)}", None, (self._path,) if _is_number(value) else ())
+
+    def _among(self, operator: str, values: Iterable[Scalar]) -> Condition:
+        if isinstance(values, (str, bytes)):
+            raise InvalidRequest("expected a list of values, not one string")
+        values = list(values)
+        numeric = (self._path,) if any(map(_is_number, values)) else ()
+        return Condition(f"{self._name} {operator} ({', '.join(map(_literal, values))})", None, numeric)
 
     def __eq__(self, value: Scalar) -> Condition:  # type: ignore[override]
-        return Condition(f"{self._name} = {_literal(value)}")
+        return self._compare("=", value)
 
     def __ne__(self, value: Scalar) -> Condition:  # type: ignore[override]
-        return Condition(f"{self._name} != {_literal(value)}")
+        return self._compare("!=", value)
 
     def __lt__(self, value: Scalar) -> Condition:
-        return Condition(f"{self._name} < {_literal(value)}")
+        return self._compare("<", value)
 
     def __le__(self, value: Scalar) -> Condition:
-        return Condition(f"{self._name} <= {_literal(value)}")
+        return self._compare("<=", value)
 
     def __gt__(self, value: Scalar) -> Condition:
-        return Condition(f"{self._name} > {_literal(value)}")
+        return self._compare(">", value)
 
     def __ge__(self, value: Scalar) -> Condition:
-        return Condition(f"{self._name} >= {_literal(value)}")
+        return self._compare(">=", value)
 
     def is_in(self, values: Iterable[Scalar]) -> Condition:
         """The field equals one of up to 1,000 values."""
-        return Condition(f"{self._name} IN ({_literals(values)})")
+        return self._among("IN", values)
 
     def not_in(self, values: Iterable[Scalar]) -> Condition:
         """The field equals none of up to 1,000 values."""
-        return Condition(f"{self._name} NOT IN ({_literals(values)})")
+        return self._among("NOT IN", values)
 
     def contains(self, element: Scalar) -> Condition:
         """The field is an array with this element."""
-        return Condition(f"{self._name}:{_literal(element)}")
+        # A path such as `.items[].price` names the elements itself.
+        numeric = (self._path, f"{self._path}[]") if _is_number(element) else ()
+        return Condition(f"{self._name}:{_literal(element)}", None, numeric)
 
     def like(self, pattern: str) -> Condition:
         """The field is a string that matches SQL's pattern. For text from users, call one of the three tests below."""
@@ -125,7 +140,7 @@ class Field:
 
     def desc(self) -> Order:
         """For `order_by`: the highest value first."""
-        return Order(f"{self._name} desc")
+        return Order(f"{self._name} desc", self._path)
 
 
 Where = Condition | Mapping[str, Scalar]
@@ -170,10 +185,16 @@ def _literal(value: Scalar) -> str:
     return dumps(value).decode()
 
 
-def _literals(values: Iterable[Scalar]) -> str:
-    if isinstance(values, (str, bytes)):
-        raise InvalidRequest("expected a list of values, not one string")
-    return ", ".join(map(_literal, values))
+def _is_number(value: Scalar) -> bool:
+    return isinstance(value, (int, float, Decimal)) and not isinstance(value, bool)
+
+
+def numeric_paths(where: Where | None, order_by: OrderBy | None) -> list[str]:
+    """The paths whose results differ if their numbers are stored as strings."""
+    paths = [key._path for key in _keys(order_by)]
+    if isinstance(where, Condition):
+        return [*where._numeric, *paths]
+    return [name for name, value in (where or {}).items() if _is_number(value)] + paths
 
 
 def filter_text(where: Where | None) -> str | None:
@@ -192,9 +213,10 @@ def condition_text(where: Where | None) -> str | None:
     return None if where is None else filter_text(where) or "id NOT IN ()"
 
 
+def _keys(order_by: OrderBy | None) -> list[Field | Order]:
+    keys = [order_by] if isinstance(order_by, (str, Field, Order)) else order_by or ()
+    return [key if isinstance(key, (Field, Order)) else Field(key) for key in keys]
+
+
 def order_text(order_by: OrderBy | None) -> str | None:
-    if order_by is None:
-        return None
-    keys = [order_by] if isinstance(order_by, (str, Field, Order)) else order_by
-    named = (key if isinstance(key, (Field, Order)) else Field(key) for key in keys)
-    return ", ".join(key._text if isinstance(key, Order) else key._name for key in named) or None
+    return ", ".join(key._text if isinstance(key, Order) else key._name for key in _keys(order_by)) or None

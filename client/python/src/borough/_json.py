@@ -7,13 +7,15 @@ import re
 from collections.abc import Callable, Mapping
 from decimal import Decimal
 from functools import lru_cache
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 from ._errors import InvalidRequest
 from ._paths import Path, refusal
 
 T = TypeVar("T")
 Json = dict[str, Any]
+Decimals = Literal["float", "exact", "number"]
+"""A client reads fractions as floats, or exactly, or it also writes the `Decimal` of a model as a number."""
 
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 # The standard encoder writes both keys of `{1: "a", "1": "b"}`, and a reader then gets only one value.

@@ -168,6 +168,7 @@ class Ops(Generic[T]):
             remove=changes.get("remove"),
             **{"if": filter_text(changes.get("where"))},
         )
+        self._codec.warn_of_text(changes.get("where"))
         create_ttl = wire.ttl_text(changes.get("create_ttl"))
         if changes.get("or_create") is not None:
             members["orCreate"] = join(encoded(document=dict(changes["or_create"]), ttl=create_ttl))
@@ -220,4 +221,5 @@ class Ops(Generic[T]):
             "ifExists": bool(if_exists),
             "return": bool(returning),
         }
+        self._codec.warn_of_text(where)
         return Op(self._collection, *wire.split(key), action, members, options, self._codec)

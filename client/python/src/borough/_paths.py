@@ -2,12 +2,23 @@
 
 from __future__ import annotations
 
+import json
+import re
 from typing import Any
 
 from ._errors import InvalidRequest
 
 Path = tuple[str | int, ...]
 MISSING: Any = object()
+_STEP = re.compile(r'\[("(?:[^"\\]|\\.)*"|[0-9]*)\]|([^.\[]+)')
+
+
+def steps(text: str) -> Path:
+    """The steps of a field path, with position 0 for every element. The cluster refuses one that is malformed."""
+    try:
+        return tuple(name or json.loads(inside or "0") for inside, name in _STEP.findall(text))
+    except ValueError:
+        return ()
 
 
 def refusal(path: Path, reason: str) -> InvalidRequest:

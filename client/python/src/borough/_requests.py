@@ -132,7 +132,10 @@ def delete_all(path: str, id: str, erase: bool) -> Request[tuple[int, bool]]:
 def aggregate(path: str, members: Mapping[str, bytes], headers: Mapping[str, str]) -> Request[list[Group]]:
     def read(reply: Reply) -> list[Group]:
         found = expect(list, reply.json()["items"])
-        return [Group(expect(dict, item["group"]), expect(dict, item["values"])) for item in found]
+        return [
+            Group(expect(dict, item["group"]), expect(dict, item["values"]), expect(dict, item.get("skipped", {})))
+            for item in found
+        ]
 
     return Request(f"aggregate {path[4:]}", "POST", f"{path}:aggregate", read, join(members), headers)
 

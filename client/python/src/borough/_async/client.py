@@ -15,7 +15,7 @@ from .._cache import Cache
 from .._call import Settings
 from .._codec import PLAIN, Codec
 from .._errors import InvalidRequest
-from .._json import Json, parser
+from .._json import Decimals, Json, parser
 from .._ops import Op, Ref
 from .._results import Document, Written, typed
 from .._routers import Ca, Routers
@@ -47,6 +47,7 @@ class AsyncClient:
         max_connections: int = 100,
         headers: Mapping[str, str] | None = None,
         decimals: bool = False,
+        decimals_as_numbers: bool = False,
         cache_bytes: int = 0,
         cache_entries: int = 10_000,
         follow_leader: bool = False,
@@ -61,6 +62,7 @@ class AsyncClient:
             max_connections: Calls beyond this number wait. Watches and workers do not count.
             headers: More headers for every request.
             decimals: Read numbers with a fraction or an exponent as `Decimal` instead of `float`.
+            decimals_as_numbers: Store the `Decimal` of a model as a number instead of a string. It implies `decimals`.
             cache_bytes: Keeps up to this many bytes of documents, for `get` with `max_stale`. Zero keeps none.
             cache_entries: Keeps no more than this many documents.
             follow_leader: Prefers the one of `routers` that runs inside the leader's node.
@@ -81,10 +83,11 @@ class AsyncClient:
             Routers(routers, follow_leader),
             wire.seconds(timeout),
             {"user-agent": "borough-python", **extra},
-            parser(Decimal if decimals else float),
+            parser(Decimal if decimals or decimals_as_numbers else float),
             Cache(cache_bytes, cache_entries) if cache_bytes else None,
         )
         self._sender = Sender(settings, Connections(transport, settings.routers.tls(ca), max_connections), token)
+        self._decimals: Decimals = "number" if decimals_as_numbers else "exact" if decimals else "float"
 
     @overload
     def collection(self, name: str) -> AsyncCollection[Json]: ...
@@ -92,7 +95,7 @@ class AsyncClient:
     def collection(self, name: str, model: type[T]) -> AsyncCollection[T]: ...
     def collection(self, name: str, model: type[Any] | None = None) -> AsyncCollection[Any]:
         """A collection's documents: dictionaries, a `TypedDict`, or with pydantic, its models and dataclasses."""
-        return AsyncCollection(self._sender, wire.collection_name(name), Codec(model))
+        return AsyncCollection(self._sender, wire.collection_name(name), Codec(model, self._decimals))
 
     @overload
     def subscription(self, name: str) -> AsyncSubscription[Json]: ...

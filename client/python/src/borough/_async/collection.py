@@ -53,7 +53,9 @@ class AsyncCollection(Generic[T]):
     def ref(self, key: Key, *, fields: Iterable[str] | None = None, where: Where | None = None) -> Ref:
         """Names a document for the client's `batch_get`, which takes `fields`, or `snapshot`, which takes `where`."""
         codec = self._codec if fields is None else PLAIN
-        return Ref(self.name, *wire.split(key), wire.names(fields), condition_text(where), codec)
+        condition = condition_text(where)
+        self._codec.warn_of_text(where)
+        return Ref(self.name, *wire.split(key), wire.names(fields), condition, codec)
 
     async def get(
         self,
@@ -295,6 +297,7 @@ class AsyncCollection(Generic[T]):
         if where is None or (condition is None and partition is None and not scan):
             message = "without a condition, every document would change; pass `{}` and `scan=True` to allow that"
             raise errors.InvalidRequest(message, count=0)
+        self._codec.warn_of_text(where)
         # A session would let a follower leave out recent documents.
         latest = AsyncCollection(dataclasses.replace(self._sender, session=None), self.name, PLAIN)
         query = latest.query(where, partition=partition, page_size=PAGE_SIZE, scan=scan, timeout=timeout)
@@ -319,6 +322,7 @@ class AsyncCollection(Generic[T]):
         """
         paging = Paging(self._sender, self._path(partition), limit, page_size, wire.freshness(max_stale), timeout)
         members = encoded(filter=filter_text(where), orderBy=order_text(order_by), skip=skip, scan=scan)
+        self._codec.warn_of_text(where, order_by)
         return AsyncQuery(paging, members, self._codec)
 
     def list(
@@ -343,6 +347,7 @@ class AsyncCollection(Generic[T]):
     ) -> int:
         """Counts exactly. One index must serve all of `where`; for other conditions, use a query's `count`."""
         target = f"/v1/{self.name}:count" + wire.query_string(filter=filter_text(where))
+        self._codec.warn_of_text(where)
 
         def read(reply: Reply) -> int:
             return expect(int, reply.json()["count"])
@@ -363,12 +368,17 @@ class AsyncCollection(Generic[T]):
     ) -> builtins.list[Group]:
         """Computes the values of `select` for each group of matches, in the groups' order. Without `group_by`, one.
 
-        It needs an index as `query` does. Fractions are exact only if the client has `decimals=True`.
+        It needs an index as `query` does. Fractions are exact only if the client has `decimals=True`. A sum or
+        an average that skips values of a model's `Decimal` field raises `InvalidRequest`. For others, see `skipped`.
         """
         fields = [group_by] if isinstance(group_by, str) else list(group_by)
         members = encoded(filter=filter_text(where), groupBy=fields or None, select=select, scan=scan)
         request = requests.aggregate(self._path(partition), members, wire.freshness(max_stale))
-        return await self._sender.send(request, timeout)
+        groups = await self._sender.send(request, timeout)
+        self._codec.refuse_partial_sums(select or {}, groups)
+        extremes = [path for asked in (select or {}).values() if (path := asked.get("min") or asked.get("max"))]
+        self._codec.warn_of_text(where, extremes)
+        return groups
 
     async def size(self, partition: str | None = None, *, timeout: Duration | None = None) -> Size:
         """The stored bytes of the collection or of one id."""

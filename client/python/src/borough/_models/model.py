@@ -3,24 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from decimal import Decimal
 from functools import cached_property
 from typing import Any
 
 from pydantic import TypeAdapter
 
 from .._errors import InvalidRequest
-from .._json import Json, dumps
+from .._json import Decimals, Json, dumps
 from .._paths import MISSING, Path, refusal, value_at
+from .decimals import Places, leaves, place, remember, remembered, stored_numbers, survives_float, with_numbers
 from .iterators import Recording
 from .merging import UNMATCHED_KEYS, Merge, Old
 from .reading import prepared
 from .schema import Schema
-from .writing import Object, Place, Writer, differences, parts
+from .writing import DecimalText, Object, Place, Writer, differences, parts
 
 
 class Model:
-    def __init__(self, kind: Any) -> None:
-        self._kind, self._adapter = kind, TypeAdapter(kind)
+    def __init__(self, kind: Any, decimals: Decimals) -> None:
+        self._kind, self._adapter, self._decimals = kind, TypeAdapter(kind), decimals
         generic = getattr(kind, "__pydantic_generic_metadata__", None)
         self._class: type = (generic["origin"] or kind) if generic else object
         self._unwanted: set[str] = set()
@@ -36,8 +38,15 @@ class Model:
             return Schema(dict(self._kind.__pydantic_core_schema__))
         return Schema(dict(self._adapter.core_schema))
 
+    def is_decimal(self, path: Path) -> bool:
+        return self._schema.has_decimals and self._schema.is_decimal(path)
+
     def read(self, document: Json) -> Any:
         """Raises `ValueError` if it does not fit."""
+        remember(value := self._validate(document), stored_numbers(self._schema, document))
+        return value
+
+    def _validate(self, document: Json) -> Any:
         if self._schema.needs_preparing:
             document = prepared(self._schema, self._schema.root, document)
         if self._unwanted:
@@ -48,7 +57,30 @@ class Model:
     def write(self, value: Any) -> Any:
         document, writer = self._dump(value, strict=True)
         self._settle_doubts(document, writer)
-        return _without_empty_id(document)
+        return self._with_numbers(_without_empty_id(document), remembered(value))
+
+    def _with_numbers(self, document: Any, places: Places) -> Any:
+        """Makes a number of each `Decimal` at these places, or with the client's option, of all but a key."""
+        everywhere = self._decimals == "number"
+        if not places and not everywhere:
+            return document
+        numbers = {
+            path: Decimal(leaf)
+            for path, leaf in leaves(document)
+            if isinstance(leaf, DecimalText)
+            and (place(path) in places or (everywhere and path not in (("id",), ("sort",))))
+        }
+        rounded = [path for path, number in numbers.items() if not survives_float(number)]
+        if rounded and self._decimals != "float":
+            # Pydantic still goes through a float for a union, `Any` and a validator's input.
+            reread = self._try_reread(with_numbers(document, numbers))
+            kept = {Decimal(leaf) for _, leaf in leaves(reread) if isinstance(leaf, DecimalText)}
+            rounded = [path for path in rounded if reread is not MISSING and numbers[path] not in kept]
+        for path in rounded:
+            if everywhere:
+                raise refusal(path, "it would read back with fewer digits; round it, or give it a plain Decimal field")
+            del numbers[path]
+        return with_numbers(document, numbers)
 
     def _settle_doubts(self, document: Json, writer: Writer) -> None:
         if writer.doubts or writer.omissions or writer.converted_keys or self._schema.is_ambiguous:
@@ -82,7 +114,7 @@ class Model:
 
     def _merging(self, stored: Json, dumped: Any) -> Callable[[Any], Any]:
         origins: dict[object, Old] = {}
-        old = Old(dumped, stored, origins)
+        old, numbers = Old(dumped, stored, origins), stored_numbers(self._schema, stored)
 
         def revise(changed: Any) -> Any:
             new, writer = self._dump(changed, strict=True)
@@ -90,7 +122,7 @@ class Model:
                 return new
 
             def merge(allowed: set[Path] | None) -> tuple[Json, Merge]:
-                merger = Merge(origins, new, allowed)
+                merger = Merge(origins, new, allowed, numbers, self._decimals != "float")
                 document = merger.object(old, new, ())
                 return document if stored.get("id", "") is None else _without_empty_id(document), merger
 
@@ -99,7 +131,7 @@ class Model:
                 self._settle_doubts(new, writer)
             else:
                 self._refuse_losses(new, reread, writer)
-            return document
+            return self._with_numbers(document, frozenset())
 
         return revise
 
@@ -142,7 +174,7 @@ class Model:
         # What JSON cannot hold is refused here, with its path.
         dumps(document)
         try:
-            return self._dump(self.read(document), strict=False)[0]
+            return self._dump(self._validate(document), strict=False)[0]
         except ValueError:
             raise
         except Exception as error:

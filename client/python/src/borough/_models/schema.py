@@ -100,7 +100,8 @@ class Schema:
         self.custom = self._custom(root)
         self.dict_fields = [field for node in nodes if node["type"] == "typed-dict" for field in self.fields(node)]
         misnamed = any(field.restorable for fields in self._fields.values() for field in fields)
-        self.needs_preparing = misnamed or any(node["type"] == "decimal" for node in nodes)
+        self.has_decimals = any(node["type"] == "decimal" for node in nodes)
+        self.needs_preparing = misnamed or self.has_decimals
         self._unions = [{part.get("cls") for part in self._walk(node)} for node in nodes if self._is_ambiguous(node)]
         self.is_ambiguous = bool(self._unions)
         """Somewhere, only pydantic can tell which class an object is read as."""
@@ -151,6 +152,21 @@ class Schema:
             return None
         tags = [value_at(value, path) for path in _paths(union["discriminator"])]
         return next((node for tag, node in union["choices"].items() if getattr(tag, "value", tag) in tags), None)
+
+    def is_decimal(self, path: Path, node: Node | None = None) -> bool:
+        """Whether the document can have a `Decimal` at this path, in the form that pydantic gives it."""
+        node = node or self.root
+        if node["type"] in ("union", "tagged-union"):
+            return any(self.is_decimal(path, choice) for choice in _children(node))
+        if node["type"] in FIELD_LISTS:
+            fields = (field for field in self.fields(node) if field.custom is not Custom.PLAIN)
+            return any((field.written,) == path[:1] and self.is_decimal(path[1:], field.node) for field in fields)
+        if "items_schema" in node or "values_schema" in node:
+            parts = [node["values_schema"]] if "values_schema" in node else _children(node)
+            return bool(path) and any(self.is_decimal(path[1:], part) for part in parts)
+        if inner := self.inner(node):
+            return self.is_decimal(path, inner)
+        return node["type"] == "decimal" and not path
 
     def are_rivals(self, one: Any, other: Any) -> bool:
         """Whether two classes are in one union that has no discriminator."""

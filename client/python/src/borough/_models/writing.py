@@ -85,6 +85,13 @@ class Writer:
             self._refuse_hidden_losses(value, dumped, path, place)
             if place.custom is Custom.WRAP and isinstance(value, float) and not math.isfinite(value) and dumped is None:
                 self.traits[path], self.doubts[path] = str(value), f"{value} is not a JSON number"
+            if (
+                place.custom is Custom.WRAP
+                and isinstance(value, Decimal)
+                and value.is_finite()
+                and dumped == str(value)
+            ):
+                return DecimalText(dumped)
             result = self._container(value, dumped, path, place)
             # The serializer may have moved the parts, so a merge must not go by their identity.
             for part in objects(result):
