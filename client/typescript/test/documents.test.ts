@@ -317,6 +317,9 @@ test("patterns, times, types and paths select, sort and group, and users' text s
   const groups = await events.aggregate({ groupBy: ["open"], select: { n: { count: true }, cost: { sum: "cost" } }, scan: true });
   const rows = groups.map(({ group, values }): [boolean | null, number, unknown] => [group.open, values.n, values.cost]);
   assert.deepEqual(rows, [[null, 1, null], [true, 2, 0.3]]);
+  assert.ok(groups.every(({ skipped }) => !skipped));
+  const [titles] = await events.aggregate({ select: { title: { sum: "title" } }, scan: true });
+  assert.deepEqual([titles?.values.title, titles?.skipped?.title], [null, 3]);
 
   assert.ok((await events.update("a", { add: { [path("hits", odd)]: 1 } }, { ttlMs: 600_000 })).expires);
   const { data, expires } = await events.update("a", { set: { hits: { b: 1 } } }, { ttlMs: Infinity });
