@@ -3,7 +3,7 @@ import { ApiError, get, hasStatus, post, query } from "./api.js";
 import { editDocument } from "./editor.js";
 import { items, members } from "./json.js";
 import { load, target } from "./store.js";
-import { button, code, div, empty, muted, patch, plural, shorten, split, table } from "./ui.js";
+import { button, code, div, empty, muted, patch, plural, shorten, split, table, warning } from "./ui.js";
 
 const COLUMNS_MAX = 12;
 /** Reading this much costs a cluster little, and usually takes one request. */
@@ -134,8 +134,20 @@ export function groups({ name }, search, explain) {
     const [group, values] = [...members(item).values()].map(members);
     return [...groupBy.map((path) => group.get(path)), ...columns.map((_, index) => values.get(`${index}`))].map(cell);
   }
+  /** @param {string} text */
+  function show(text) {
+    /** @type {{ skipped?: Record<string, number | null> }[]} */
+    const all = JSON.parse(text).items;
+    const notes = columns.map((column, index) => {
+      const counts = all.map(({ skipped }) => skipped?.[index]);
+      if (counts.includes(null)) return warning(`${column} may have skipped values. Older nodes do not count them.`);
+      const total = counts.map((count) => count ?? 0).reduce((sum, count) => sum + count, 0);
+      return total > 0 && warning(`${column} skipped ${plural(total, "value")}, because it takes only numbers.`);
+    });
+    return [notes.some(Boolean) && div("pad", notes), table("Groups", [...groupBy, ...columns], items(text).map(row))];
+  }
   const reload = () => ask("aggregate", { groupBy, select })
-    .then((text) => table("Groups", [...groupBy, ...columns], items(text).map(row)), (error) => div("pad", explain(error)))
+    .then(show, (error) => div("pad", explain(error)))
     .then((result) => patch(element, result));
   return { element, reload };
 }

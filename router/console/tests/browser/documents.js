@@ -192,6 +192,8 @@ test("aggregates, sorted scans and the index that they lack", async (t) => {
   await user.signIn();
   await user.submit({ "Group by": "shop", Compute: "count, sum(total)" }, "Search");
   await user.seesRow(/^a 2 0\.3$/);
+  await user.submit({ Compute: "sum(total), avg(shop)" }, "Search");
+  await user.sees("avg(shop) skipped 3 values");
   await user.press("Scan without an index", "checkbox");
   await user.submit({ "Group by": "", Compute: "", Filter: 'shop = "secret"', "Order by": "total" }, "Search");
   await user.sees("and sorted the matches");
