@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use borough_proto::index::path::canonical;
+use borough_proto::index::path::{canonical, guess};
 use serde_json::Value;
 
 /// One step of a [`path`].
@@ -41,7 +41,9 @@ pub fn path<'a>(steps: impl IntoIterator<Item = impl Into<Step<'a>>>) -> String 
         };
         text.extend(["[", inside.as_str(), "]"]);
     }
-    canonical(&text).into_owned()
+    let short = canonical(&text).into_owned();
+    // With its dot, a name such as `a[0]` is never taken for a mistake.
+    if guess(&short).is_some() { text } else { short }
 }
 
 /// Whether a test of text tells upper from lower case.

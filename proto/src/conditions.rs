@@ -63,6 +63,7 @@ kinds! {
     LEADER_ZONE_UNKNOWN "leader_zone_unknown" "zones";
     OPERATION_STUCK "operation_stuck" "operations";
     INDEX_BLOCKED "index_blocked" "operations";
+    PATH_SUSPECT "path_suspect" "operations";
     ERASURE_OVERDUE "erasure_overdue" "operations";
     OPEN_FILES_HIGH "open_files_high" "engines";
     ENGINE_CACHE_SMALL "engine_cache_small" "engines";

@@ -3,6 +3,7 @@
 pub mod aggregate;
 pub(crate) mod arrays;
 mod case_folding;
+mod checks;
 pub mod conflict;
 pub mod definition;
 mod expression;

@@ -8,7 +8,7 @@ use crate::ClusterMap;
 use crate::document::DocumentError;
 use crate::error::{Problem, ProblemType};
 use crate::http_api::{FieldType, IndexDefinition, TtlError};
-use crate::index::Invalid;
+use crate::index::{Invalid, path};
 use crate::limits::{DOCUMENT_BYTES_MAX, INDEX_VALUE_BYTES_MAX, NUMBER_DIGITS_MAX};
 use crate::place::join;
 use crate::wire::{self, OpStatus};
@@ -158,6 +158,18 @@ impl FullProblem {
 
     /// Explains a refusal caused by an index, a rule, a counter or a lock. `added` has the operation's [`crate::add::fields`].
     pub fn of_reply(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Self> {
+        let problem = Self::of_status(reply, map, added)?;
+        let advice = match reply.status() {
+            _ if !reply.misread.is_empty() => Some(reply.misread.clone()),
+            OpStatus::NotANumber | OpStatus::NotAnArray | OpStatus::NoSuchPlace => {
+                problem.field.as_deref().and_then(path::guess)
+            }
+            _ => None,
+        };
+        Some(advice.iter().fold(problem, |problem, advice| problem.and(advice)))
+    }
+
+    fn of_status(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Self> {
         match reply.status() {
             OpStatus::Blocked => {
                 Some(Self::new(ProblemKind::CONTENDED, "the document stayed locked until the deadline"))
@@ -177,6 +189,10 @@ impl FullProblem {
             OpStatus::NotAnArray => {
                 let path = &added.get(reply.field as usize)?.path;
                 Some(Self::new(ProblemKind::NOT_AN_ARRAY, format!("{path:?} is not an array")).at(path))
+            }
+            OpStatus::NoSuchPlace if !reply.misread.is_empty() => {
+                let path = &added.get(reply.field as usize)?.path;
+                Some(Self::new(ProblemType::InvalidMerge, "the path lacks its leading dot").at(path))
             }
             OpStatus::NoSuchPlace => {
                 let path = &added.get(reply.field as usize)?.path;
@@ -221,7 +237,14 @@ fn of_index(reply: &wire::OpReply, map: &ClusterMap) -> FullProblem {
             "{path:?} must be null or a {expected}{size}, and the indexed values must fit in {INDEX_VALUE_BYTES_MAX} bytes"
         )
     };
-    let mut problem = FullProblem::new(kind, format!("index {}: {rule}", index.name));
+    let through_array = || {
+        let (parent, rest) = field.path.split_once('.').filter(|_| index.unique && index.checks_paths())?;
+        let advice = format!("to reach into an array, the index needs a path such as .{parent}[].{rest}");
+        (!parent.is_empty()).then_some(advice)
+    };
+    let doubt = index.doubt().or_else(through_array).filter(|_| !taken && index.defined_in > 0);
+    let doubt = doubt.map(|doubt| format!("; {doubt}")).unwrap_or_default();
+    let mut problem = FullProblem::new(kind, format!("index {}: {rule}{doubt}", index.name));
     problem.index = Some(index.name.clone());
     problem.field = Some(field.path.clone());
     problem.limit = (!taken).then_some(if field.array { index.elements_max() } else { limit } as u64);

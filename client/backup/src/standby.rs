@@ -278,9 +278,8 @@ impl<'a> Standby<'a> {
             (self.observer)(Event::Notice(text));
         }
         // An older meta leader would drop the options that it does not know.
-        if plan.cut.data_format() >= format::V4 {
-            format::check_nodes_for(self.client.map().await?.wire(), format::V4)
-                .map_err(anyhow::Error::msg)?;
+        if let needed @ format::V4.. = plan.cut.data_format() {
+            format::check_nodes_for(self.client.map().await?.wire(), needed).map_err(anyhow::Error::msg)?;
         }
         Ok(self.client.begin_round(begin).await?)
     }

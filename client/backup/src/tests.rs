@@ -257,9 +257,22 @@ fn every_bit_of_a_json_file_is_checked_and_a_newer_format_is_named() {
 }
 
 #[test]
+fn a_cut_keeps_the_meaning_of_rules_and_indexes() {
+    let rules =
+        wire::Rules { names: vec!["r".into()], conditions: vec!["a = 1".into()], defined_in: vec![5] };
+    let info = wire::CollectionInfo { rules: Some(rules), ..Default::default() };
+    let index = wire::IndexInfo { defined_in: 5, literal_paths: true, ..Default::default() };
+    let map = wire::ClusterMap { indexes: vec![index.clone()], ..Default::default() };
+    let json = serde_json::to_string(&Collection::new(&info, &map)).unwrap();
+    let read: Collection = serde_json::from_str(&json).unwrap();
+    assert_eq!((read.info(), read.indexes[0].info(0), read.data_format()), (info, index, 5));
+}
+
+#[test]
 fn only_cuts_with_definitions_of_data_format_4_need_format_3() {
     use crate::format::Content as _;
-    let rules = wire::Rules { names: vec!["r".into()], conditions: vec!["a = 1".into()] };
+    let rules =
+        wire::Rules { names: vec!["r".into()], conditions: vec!["a = 1".into()], defined_in: Vec::new() };
     for (rules, condition, format) in [(None, "", 1), (Some(rules), "", 3), (None, "a = 1", 3)] {
         let info = wire::CollectionInfo { rules, ..Default::default() };
         let indexes = vec![wire::IndexInfo { condition: condition.into(), ..Default::default() }];

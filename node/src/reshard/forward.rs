@@ -288,7 +288,8 @@ impl<'a> Forward<'a> {
         let order = |one: &Bytes, other: &Bytes| if reverse { other.cmp(one) } else { one.cmp(other) };
         let (mut all, mut folds) = (wire::IndexScanReply { selected: true, ..Default::default() }, true);
         for (shard, hashes) in self.within(scan.hashes) {
-            let part = self.rows(shard, wire::IndexScan { hashes, ..scan.clone() }).await?;
+            let mut part = self.rows(shard, wire::IndexScan { hashes, ..scan.clone() }).await?;
+            wire::PathCheck::merge(&mut all.checks, std::mem::take(&mut part.checks));
             all.selected &= part.selected;
             all.rows_read += part.rows_read;
             all.bytes_read += part.bytes_read;

@@ -97,7 +97,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
                     .map(patched)
                     .map_err(|refused| status(refused.into()))
             }
-            (Action::Add(add), Some(_)) => add::document(&lookup, add, op).map(patched),
+            (Action::Add(add), Some(_)) => {
+                match update::misread(&lookup, add.fields.iter().map(|field| &field.path), format) {
+                    Some(refusal) => Err(refusal),
+                    None => add::document(&lookup, add, op).map(patched),
+                }
+            }
             (Action::Update(update), Some(_)) => update::document(&lookup, update, op, format).map(patched),
             (Action::Update(update), None) => match &update.create {
                 Some(start) => {
@@ -255,9 +260,13 @@ fn unmet<'a>(
     }
     op.precondition.as_ref().and_then(|precondition| refusal(precondition, live)).or_else(|| {
         let condition = op.options.as_ref()?.condition.as_ref()?;
-        let holds = live.map_or(creates, |live| update::holds(condition, op, live.flags, lookup, format));
+        let holds = live.map_or(Ok(creates), |live| update::holds(condition, op, live.flags, lookup, format));
         let version = live.map_or(0, |live| live.version);
-        (!holds).then(|| wire::OpReply { version, ..status(OpStatus::ConditionFailed) })
+        (holds != Ok(true)).then(|| wire::OpReply {
+            version,
+            misread: holds.err().unwrap_or_default(),
+            ..status(OpStatus::ConditionFailed)
+        })
     })
 }
 

@@ -14,8 +14,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
             Source { id: &op.id, sort: op.sort.as_deref(), flags: record.flags, body: &record.body };
         let share = self.budget.for_write(record.body.len(), false);
         let failed = rules.failed_within(document, &share.work);
-        let refusal =
-            failed.map(|rule| wire::OpReply { rule: rule.to_owned(), ..status(OpStatus::BadValue) });
+        let refusal = failed.map(|(rule, misread)| wire::OpReply {
+            rule: rule.to_owned(),
+            misread: misread.unwrap_or_default(),
+            ..status(OpStatus::BadValue)
+        });
         self.budget.settle(&share).or(refusal)
     }
 }
@@ -32,7 +35,11 @@ mod tests {
     use crate::txn::step_unit;
 
     fn solvent(units: Vec<wire::Unit>) -> wire::Command {
-        let rules = wire::Rules { names: vec!["solvent".into()], conditions: vec!["n >= 0".into()] };
+        let rules = wire::Rules {
+            names: vec!["solvent".into()],
+            conditions: vec!["n >= 0".into()],
+            defined_in: Vec::new(),
+        };
         wire::Command { format: format::V4, rules: [(1, rules)].into(), ..command(0, units) }
     }
 

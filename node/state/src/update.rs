@@ -7,7 +7,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use borough_proto::index::Expression;
-use borough_proto::index::path::{Found, Lookup, is_extended};
+use borough_proto::index::path::{self, Found, Lookup, is_extended};
 use borough_proto::index::row::Source;
 use borough_proto::wire::{self, OpStatus};
 use borough_proto::work::Work;
@@ -15,17 +15,28 @@ use borough_proto::work::Work;
 use super::merge::{self, Edits, Forms, MergeError, Merged};
 use super::{add, status};
 
-/// Whether the document of `op` matches `condition`.
+/// Whether the document of `op` matches `condition`. The error explains a path that lacks its leading dot.
 pub(super) fn holds<'a>(
     condition: &str,
     op: &'a wire::Op,
     flags: u32,
     live: &Lookup<'a, '_>,
     format: u32,
-) -> bool {
+) -> Result<bool, String> {
     let document = Source { id: &op.id, sort: op.sort.as_deref(), flags, body: live.body() };
-    live.work().parse(condition)
-        && Expression::parse(condition).is_ok_and(|expression| expression.matches_in(document, live, format))
+    let parsed = live.work().parse(condition).then(|| Expression::parse(condition).ok()).flatten();
+    parsed.map_or(Ok(false), |expression| expression.test_in(document, live, format))
+}
+
+/// The refusal if one of the `paths` to change would create a member such as `items[0]` beside the array `items`.
+pub(super) fn misread<'p>(
+    before: &Lookup<'_, '_>,
+    paths: impl Iterator<Item = &'p String>,
+    format: u32,
+) -> Option<wire::OpReply> {
+    let mut paths = (0..).zip(paths).filter(|_| format >= borough_proto::format::V5);
+    let (field, misread) = paths.find_map(|(field, path)| Some((field, path::misread(before, path)?)))?;
+    Some(wire::OpReply { field, misread, ..status(OpStatus::NoSuchPlace) })
 }
 
 /// The document after `update`, or the refusal that names the field.
@@ -38,6 +49,10 @@ pub(super) fn document(
 ) -> Result<Merged, wire::OpReply> {
     let read =
         update.add.iter().map(|field| &field.path).chain(update.arrays.iter().map(|change| &change.path));
+    if let Some(refusal) = misread(before, read.clone().chain(update.set.iter().map(|set| &set.path)), format)
+    {
+        return Err(refusal);
+    }
     let found = before.find_all(&read.map(String::as_str).collect::<Vec<_>>());
     let sums = update.add.iter().zip(&found);
     let sums =

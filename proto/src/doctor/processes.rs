@@ -73,7 +73,14 @@ const FORMAT_GAINS: [(u32, &[&str]); 3] = [
             "`raft.lease-reads`",
         ],
     ),
-    (format::V5, &["refusing writes that would hold up their shard (`limits.request-work-max`)"]),
+    (
+        format::V5,
+        &[
+            "refusing writes that would hold up their shard (`limits.request-work-max`)",
+            "finding a numeric `id` by its text in `if`",
+            "refusing writes with a path that lacks its leading dot",
+        ],
+    ),
 ];
 
 /// Only a warning: a cluster stays at its format on purpose for as long as a rollback must be possible.

@@ -1,6 +1,6 @@
 //! Keeps costly work on requests and documents off the async runtime, where it would hold up every other request (I8).
 
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -154,16 +154,23 @@ pub async fn project(
 pub(super) async fn refine(
     refinement: &Arc<Refinement>,
     documents: Vec<Option<wire::Document>>,
+    checks: &mut Vec<wire::PathCheck>,
     deadline: Instant,
 ) -> Result<Vec<Option<wire::Document>>, ForwardError> {
     let bytes: usize = documents.iter().flatten().map(|document| document.body.len()).sum();
+    let shared = Arc::new(Mutex::new(std::mem::take(checks)));
+    let own = Arc::clone(&shared);
     let (effort, refinement) = (bytes * refinement.passes(), Arc::clone(refinement));
     let refined = read(documents, effort, deadline, move |document, work| {
-        let matching = document.take().filter(|found| refinement.find(found.into(), &[], work).is_some());
+        let mut checks = own.lock().unwrap_or_else(PoisonError::into_inner);
+        let matching =
+            document.take().filter(|found| refinement.find(found.into(), &[], &mut checks, work).is_some());
         *document = matching.map(|found| refinement.project(found));
         true
     });
-    refined.await
+    let refined = refined.await;
+    *checks = std::mem::take(&mut *shared.lock().unwrap_or_else(PoisonError::into_inner));
+    refined
 }
 
 #[cfg(test)]

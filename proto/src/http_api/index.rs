@@ -46,10 +46,15 @@ impl IndexDefinition {
         Self { fields, unique: false, scope: IndexScope::Collection, condition: None }
     }
 
-    /// Whether both define the same index. Unlike `==`, it disregards how `where` is written.
+    /// Whether both define the same index. Unlike `==`, it disregards how paths and `where` are written.
     pub fn is_same_as(&self, other: &Self) -> bool {
         let [own, theirs] = [self, other].map(|one| one.condition.as_deref().unwrap_or_default());
-        (&self.fields, self.unique, self.scope) == (&other.fields, other.unique, other.scope)
+        let fields = |one: &Self| -> Vec<_> {
+            let respelled =
+                |own: &IndexField| IndexField { field: canonical(&own.field).into_owned(), ..own.clone() };
+            one.fields.iter().map(respelled).collect()
+        };
+        (fields(self), self.unique, self.scope) == (fields(other), other.unique, other.scope)
             && rules::is_same(own, theirs)
     }
 

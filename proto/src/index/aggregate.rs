@@ -70,7 +70,10 @@ impl Aggregate {
         }
         within("groupBy", self.group_by.len(), GROUP_FIELDS_MAX, "fields")?;
         within("select", select.len(), AGGREGATE_SELECT_MAX, "members")?;
-        self.group_by.iter().try_for_each(|field| path::validate_single(field, "groupBy"))?;
+        for field in &self.group_by {
+            path::validate_single(field, "groupBy")?;
+            self.search.check(field, "groupBy");
+        }
         for (name, Aggregation { count, sum, avg, min, max }) in select {
             within("select", name.len(), AGGREGATE_NAME_BYTES_MAX, "bytes in a name")?;
             let member = format!("select.{name}");
@@ -102,6 +105,7 @@ impl Aggregate {
     /// Returns its position.
     fn measure(&mut self, kind: MeasureKind, field: &str, member: &str) -> Result<usize, Invalid> {
         path::validate_single(field, member)?;
+        self.search.check(field, member);
         let measure = (kind, field.to_owned());
         Ok(self.measures.iter().position(|known| *known == measure).unwrap_or_else(|| {
             self.measures.push(measure);

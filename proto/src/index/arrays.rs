@@ -33,7 +33,12 @@ pub(super) fn explain(path: &str) -> String {
     )
 }
 
-fn is_has(test: &Test) -> bool {
+/// The converse, for a field that is searched for an element.
+pub(super) fn explain_single(path: &str) -> String {
+    format!("{path:?} is no array, so it has no elements; to compare it, write {path} = VALUE")
+}
+
+pub(super) fn is_has(test: &Test) -> bool {
     matches!(test, Test::Has(_)) || matches!(test, Test::Time(inner) if is_has(inner))
 }
 

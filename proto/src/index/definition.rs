@@ -2,6 +2,7 @@
 
 use super::{Invalid, path, rules};
 use crate::format;
+use crate::http_api::IndexDefinition;
 use crate::limits::{
     ARRAY_INDEXES_MAX, GLOBAL_INDEXES_MAX, INDEX_FIELDS_MAX, INDEX_NAME_BYTES_MAX, INDEXES_MAX,
     UNIQUE_INDEXES_MAX,
@@ -9,6 +10,34 @@ use crate::limits::{
 use crate::wire::{self, FieldKind};
 
 impl wire::IndexInfo {
+    /// A new index in a cluster with this data format. It records the format only if its meaning can depend on that,
+    /// so that older releases can restore the backups of the others.
+    #[doc(hidden)]
+    pub fn defined(definition: IndexDefinition, format: u32) -> Self {
+        let is_doubtful = |path: &str| path::has_subscript(path) || (definition.unique && path.contains('.'));
+        let written = || definition.fields.iter().map(|field| field.field.as_str());
+        let has_doubtful = written().any(|path| !path::is_extended(path) && is_doubtful(path));
+        let literal_paths = !has_doubtful && written().any(|path| is_doubtful(&path::canonical(path)));
+        let index = Self::from(definition);
+        if format >= format::V5 && (has_doubtful || literal_paths || index.format() >= format::V4) {
+            Self { defined_in: format, literal_paths, ..index }
+        } else {
+            index
+        }
+    }
+
+    /// Whether it refuses the documents in which it would misread a field.
+    pub(crate) fn checks_paths(&self) -> bool {
+        self.defined_in >= format::V5 && !self.literal_paths
+    }
+
+    /// Explains the first of its paths that looks as if it lacks its leading dot.
+    #[doc(hidden)]
+    pub fn doubt(&self) -> Option<String> {
+        let field = self.fields.iter().find(|field| !self.literal_paths && path::has_subscript(&field.path));
+        field.and_then(|field| path::guess(&field.path)).or_else(|| rules::doubt(&self.condition))
+    }
+
     /// The oldest data format whose nodes, routers and backup jobs understand it.
     pub fn format(&self) -> u32 {
         let has_new_paths = self.fields.iter().any(|field| path::is_extended(&field.path));

@@ -4,6 +4,8 @@
 //! Logic has two values, a missing field is null, and a comparison across types is false.
 
 mod grammar;
+mod keys;
+mod paths;
 #[cfg(test)]
 mod tests;
 
@@ -310,7 +312,8 @@ impl<'a, 'e> Found<'a, 'e> {
     }
 
     fn is_like(&self, pattern: &Pattern) -> bool {
-        let Some(Value::Text(text)) = self.value(false) else { return false };
+        let key = self.other_spelling().filter(|key| matches!(key, Value::Text(_)));
+        let Some(Value::Text(text)) = key.as_ref().or_else(|| self.value(false)) else { return false };
         if !pattern.pay(text.len(), self.work()) {
             return false;
         }
@@ -374,7 +377,9 @@ impl Node {
             Self::All(nodes) => nodes.iter().all(|node| node.holds(found)),
             Self::Any(nodes) => nodes.iter().any(|node| node.holds(found)),
             Self::Not(node) => !node.holds(found),
-            Self::Test(field, test) => found.get(*field).is_some_and(|found| found.passes(test, false)),
+            Self::Test(field, test) => {
+                found.get(*field).is_some_and(|found| found.passes(test, false) || found.passes_as_key(test))
+            }
         }
     }
 

@@ -109,6 +109,13 @@ impl<'a> Criteria<'a> {
     }
 }
 
+/// The paths of an `orderBy` as they are written. Empty if it is malformed.
+pub(super) fn written_order(order_by: &str) -> Vec<Cow<'_, str>> {
+    let parser = Parser::new("orderBy", order_by);
+    let paths = parser.and_then(|parser| parser.list(Parser::ordered_path, Parser::comma));
+    paths.unwrap_or_default()
+}
+
 pub(super) fn within(parameter: &str, count: usize, limit: usize, unit: &str) -> Result<(), Invalid> {
     if count > limit {
         return Err(Invalid::new(parameter, format!("has {count} {unit}; the limit is {limit}")).limit(limit));
@@ -189,6 +196,11 @@ impl<'a> Parser<'a> {
         Ok(Order { field, descending: !self.keyword("asc") && self.keyword("desc") })
     }
 
+    fn ordered_path(&mut self) -> Result<Cow<'a, str>, Invalid> {
+        let path = { *self }.field()?;
+        self.order().map(|_| path)
+    }
+
     /// A path as it is written.
     pub fn field(&mut self) -> Result<Cow<'a, str>, Invalid> {
         let token = self.token();
@@ -242,6 +254,8 @@ impl<'a> Parser<'a> {
             "" => "the end".to_owned(),
             rest => format!("{:?}", rest.chars().take(20).collect::<String>()),
         };
-        Invalid::new(self.parameter, format!("expected {what} at character {column}, found {found}"))
+        let advice = path::mistakes::syntax_advice(self.text, self.rest);
+        let advice = advice.map(|advice| format!("; {advice}")).unwrap_or_default();
+        Invalid::new(self.parameter, format!("expected {what} at character {column}, found {found}{advice}"))
     }
 }

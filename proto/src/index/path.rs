@@ -1,6 +1,7 @@
 //! Field paths such as `address.city`, and finding them in JSON text without decoding it.
 
 mod lookup;
+pub(super) mod mistakes;
 mod outline;
 mod steps;
 
@@ -13,6 +14,8 @@ use smallvec::{SmallVec, smallvec};
 
 #[doc(hidden)]
 pub use self::lookup::{Lookup, Reached};
+#[doc(hidden)]
+pub use self::mistakes::{guess, has_subscript, misread};
 pub(super) use self::outline::Outline;
 pub use self::steps::{Step, canonical, extended_len, has_each, is_extended, steps};
 use super::Invalid;

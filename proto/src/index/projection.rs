@@ -13,6 +13,11 @@ use crate::wire;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Projection(BTreeMap<Step<'static>, Option<Projection>>);
 
+/// For a path such as `items[0].qty`, the one that it looks like.
+pub(super) fn with_dot(path: &str) -> Option<String> {
+    path::has_subscript(path).then(|| format!(".{path}")).filter(|dotted| !path::steps(dotted).is_empty())
+}
+
 impl Projection {
     /// # Errors
     /// When there are too many paths, or one is malformed.
@@ -22,7 +27,9 @@ impl Projection {
         for (position, path) in paths.iter().enumerate() {
             let member = format!("fields[{position}]");
             path::validate(path, &member)?;
-            if !projection.add(&path::steps(path)) {
+            // A document has either the array or the member that is named like its element, so both are kept.
+            let dotted = with_dot(path);
+            if !dotted.iter().chain([path]).all(|path| projection.add(&path::steps(path))) {
                 return Err(Invalid::new(member, "one array cannot have both [] and a position"));
             }
         }
@@ -133,6 +140,7 @@ mod tests {
             ("id", r#"{"id":"7"}"#),
             (r#".["id"]"#, r#"{"id":"7"}"#),
             (".list[].a .o.a[1] .n[0]", r#"{"list":[{"a":1}],"o":{"a":[null,2]}}"#),
+            ("list[].a o.a[1] n[0]", r#"{"list":[{"a":1}],"o":{"a":[null,2]}}"#),
             (".list[].b .o.a[0]", r#"{"list":[{}],"o":{"a":[1]}}"#),
         ] {
             let paths: Vec<_> = paths.split(' ').map(str::to_owned).collect();

@@ -13,7 +13,7 @@ use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
 use super::global;
-use super::path::{Found, Lookup, PerPath};
+use super::path::{Found, Lookup, PerPath, mistakes};
 use super::value::Value;
 use crate::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use crate::key::hash_id;
@@ -68,7 +68,7 @@ pub struct Row {
     pub complete: bool,
 }
 
-/// The field at this position of the index has the wrong type or exceeds the size limit.
+/// The field at this position of the index has the wrong type, exceeds the size limit, or would be misread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BadValue(pub u32);
 
@@ -153,7 +153,7 @@ pub fn rows_in<'a>(
     document: Source<'a>,
     lookup: &Lookup<'a, '_>,
 ) -> Result<Vec<Placed>, BadValue> {
-    if !index.covers_in(document, lookup) {
+    if !index.covers_in(document, lookup).ok_or(BadValue(0))? {
         return Ok(Vec::new());
     }
     // The `id` and `sort` that a read adds need no search.
@@ -182,6 +182,15 @@ pub fn rows_in<'a>(
             }
             if placed.row.values.len() > bytes_max { Err(BadValue(position)) } else { Ok(()) }
         };
+        // A unique index would otherwise accept the duplicates that it was meant to refuse.
+        if index.checks_paths()
+            && (mistakes::misread(lookup, &field.path).is_some()
+                || (index.unique
+                    && found(position) == Found::NoObject
+                    && mistakes::respelled(lookup, &field.path).is_some()))
+        {
+            return Err(BadValue(position));
+        }
         if field.array {
             let elements = elements(index, field, lookup, found(position)).ok_or(BadValue(position))?;
             rows = rows.pop().map(|earlier| vec![earlier; elements.len()]).unwrap_or_default();

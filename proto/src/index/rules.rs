@@ -1,12 +1,12 @@
 //! The conditions that definitions hold: a collection's rules, and the `where` of a partial index.
 //!
-//! Replicas test them in apply, so they always mean what they did in data format 4 (I5).
+//! Replicas test them in apply, so each keeps the meaning of the data format in which it was defined (I5).
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use super::definition::validate_name;
-use super::path::Lookup;
+use super::path::{self, Lookup};
 use super::row::Source;
 use super::{Expression, Invalid, arrays};
 use crate::limits::{CLUSTER_CONDITIONS_BYTES_MAX, CONDITION_BYTES_MAX, RULES_MAX};
@@ -28,9 +28,16 @@ thread_local! {
 }
 
 /// The catalog accepts no condition that does not parse. If a damaged one gets here, no document meets it.
-fn holds<'a>(condition: &str, document: Source<'a>, lookup: &Lookup<'a, '_>) -> bool {
+/// The error explains a path that lacks its leading dot.
+fn holds<'a>(
+    (condition, defined_in): (&str, u32),
+    document: Source<'a>,
+    lookup: &Lookup<'a, '_>,
+) -> Result<bool, String> {
     let test = |parsed: &Option<Expression>| {
-        parsed.as_ref().is_some_and(|parsed| parsed.matches_in(document, lookup, format::V4))
+        parsed
+            .as_ref()
+            .map_or(Ok(false), |parsed| parsed.test_in(document, lookup, defined_in.max(format::V4)))
     };
     PARSED.with_borrow_mut(|parsed| {
         if let Some(known) = parsed.by_text.get(condition) {
@@ -51,6 +58,13 @@ pub(super) fn parse(condition: &str, member: &str) -> Result<Expression, Invalid
         return Err(Invalid::new(member, detail).limit(CONDITION_BYTES_MAX));
     }
     Expression::parse(condition).map_err(|invalid| Invalid { field: member.to_owned(), ..invalid })
+}
+
+/// Explains the first path of `condition` that looks as if it lacks its leading dot.
+#[doc(hidden)]
+pub fn doubt(condition: &str) -> Option<String> {
+    let parsed = condition.contains('[').then(|| Expression::parse(condition).ok())??;
+    parsed.plain_paths().find(|path| path::has_subscript(path)).and_then(path::guess)
 }
 
 /// Whether two conditions have the same `AND` terms, however they are written.
@@ -91,11 +105,15 @@ pub fn check_room(map: &wire::ClusterMap, bytes: usize, member: &str) -> Result<
 impl wire::IndexInfo {
     /// Whether the document belongs in the index.
     pub fn covers(&self, document: Source<'_>) -> bool {
-        self.covers_in(document, &Lookup::new(document.body, &Work::unlimited()))
+        self.covers_in(document, &Lookup::new(document.body, &Work::unlimited())) == Some(true)
     }
 
-    pub(super) fn covers_in<'a>(&self, document: Source<'a>, lookup: &Lookup<'a, '_>) -> bool {
-        self.condition.is_empty() || holds(&self.condition, document, lookup)
+    /// `None` if its condition misreads the document.
+    pub(super) fn covers_in<'a>(&self, document: Source<'a>, lookup: &Lookup<'a, '_>) -> Option<bool> {
+        if self.condition.is_empty() {
+            return Some(true);
+        }
+        holds((&self.condition, self.defined_in), document, lookup).ok()
     }
 }
 
@@ -150,7 +168,7 @@ impl wire::Op {
 impl From<BTreeMap<String, String>> for wire::Rules {
     fn from(rules: BTreeMap<String, String>) -> Self {
         let (names, conditions) = rules.into_iter().unzip();
-        Self { names, conditions }
+        Self { names, conditions, defined_in: Vec::new() }
     }
 }
 
@@ -159,18 +177,37 @@ impl wire::Rules {
         self.names.iter().zip(&self.conditions)
     }
 
-    /// The first rule, by name, that the document fails.
-    pub fn failed_by(&self, document: Source<'_>) -> Option<&str> {
-        self.failed_within(document, &Work::unlimited())
+    /// Each rule's name, with its condition and the data format of that.
+    fn definitions(&self) -> impl Iterator<Item = (&str, (&str, u32))> {
+        let formats = self.defined_in.iter().copied().chain(std::iter::repeat(0));
+        self.pairs()
+            .zip(formats)
+            .map(|((name, condition), format)| (name.as_str(), (condition.as_str(), format)))
     }
 
-    /// The same, as part of `work`.
+    /// Gives the rules the meaning of the cluster's `format`, except those that `current` already has.
     #[doc(hidden)]
-    pub fn failed_within(&self, document: Source<'_>, work: &Work) -> Option<&str> {
+    pub fn define_in(&mut self, format: u32, current: Option<&Self>) {
+        let defined_in = |(name, condition): (&String, &String)| {
+            let mut kept = current.into_iter().flat_map(Self::definitions);
+            let kept = kept.find(|&(own, (text, _))| own == name && text == condition);
+            kept.map_or(if format >= format::V5 { format } else { 0 }, |(_, (_, format))| format)
+        };
+        let formats: Vec<_> = self.pairs().map(defined_in).collect();
+        self.defined_in = if formats.iter().any(|&format| format > 0) { formats } else { Vec::new() };
+    }
+
+    /// The first rule, by name, that the document fails.
+    pub fn failed_by(&self, document: Source<'_>) -> Option<&str> {
+        self.failed_within(document, &Work::unlimited()).map(|(name, _)| name)
+    }
+
+    /// The same, as part of `work`. It also explains a path, if that is the cause.
+    #[doc(hidden)]
+    pub fn failed_within(&self, document: Source<'_>, work: &Work) -> Option<(&str, Option<String>)> {
         let lookup = Lookup::new(document.body, work);
-        self.pairs()
-            .find(|(_, condition)| !holds(condition, document, &lookup))
-            .map(|(name, _)| name.as_str())
+        let mut results = self.definitions().map(|(name, rule)| (name, holds(rule, document, &lookup)));
+        results.find(|(_, result)| *result != Ok(true)).map(|(name, result)| (name, result.err()))
     }
 
     /// # Errors
@@ -225,6 +262,37 @@ mod tests {
         assert!(rows(&index, document(r#"{"email":7}"#)).is_err());
         for body in [r#"{"email":"x","deletedAt":1}"#, r#"{"email":7,"deletedAt":1}"#] {
             assert_eq!(rows(&index, document(body)), Ok(Vec::new()));
+        }
+    }
+
+    #[test]
+    fn a_rule_keeps_its_meaning_until_it_changes() {
+        let cart = Source { id: "1", ..document(r#"{"id":1,"items":[{"sku":"a"}]}"#) };
+        for condition in [r#"id != "1""#, r#"NOT items[].sku:"b""#] {
+            let named = |name: &str| (name.to_owned(), condition.to_owned());
+            let (mut old, mut both) = (rules([named("a")]), rules([named("a"), named("b")]));
+            old.define_in(format::V4, None);
+            assert_eq!((old.failed_by(cart), old.defined_in.len()), (None, 0), "{condition}");
+            both.define_in(format::V5, Some(&old));
+            assert_eq!(both.failed_by(cart), Some("b"), "{condition}");
+        }
+    }
+
+    #[test]
+    fn only_an_index_of_format_5_refuses_a_document_that_it_would_misread() {
+        let on = |path: &str| IndexDefinition::new([IndexField::string(path)]);
+        let user = document(r#"{"name":"a","emails":[{"address":"x"}],"tags":[1],"tags[0]":"t"}"#);
+        for (definition, is_refused) in [
+            (on("emails[].address"), true),
+            (on("emails.address").unique(), true),
+            (on("name").only_where("emails[0].address != null"), true),
+            (on("emails.address"), false),
+            (on(".emails.address").unique(), false),
+            (on(r#".["emails[0]"]"#), false),
+            (on("tags[0]"), false),
+        ] {
+            let refuses = |format| rows(&wire::IndexInfo::defined(definition.clone(), format), user).is_err();
+            assert_eq!([format::V4, format::V5].map(refuses), [false, is_refused], "{definition:?}");
         }
     }
 

@@ -33,19 +33,22 @@ use self::fit::Fit;
 use self::scope::{Access, Scope};
 use self::terms::{Key, Terms, only_branch};
 use self::turns::Turn;
-use super::filter::Criteria;
-use super::path::{Found, Lookup, PerPath};
+use super::filter::{Criteria, within, written_order};
+use super::path::{self, Found, Lookup, PerPath};
+use super::projection::with_dot;
 use super::{Expression, Invalid, Projection, arrays, plan, row};
 use crate::error::ProblemType;
 use crate::http_api::{QueryPlan, QueryRequest};
 use crate::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 use crate::problem::{FullProblem, ProblemKind};
-use crate::wire::{self, IndexState};
+use crate::wire::{self, IndexState, PathCheck, PathUse};
 use crate::work::Work;
 use crate::{ClusterMap, format};
 
 /// Takes the place of the index in the token of a page that the nodes have sorted.
 const SORTED: u32 = u32::MAX;
+/// More than the paths that one request can have.
+const CHECKS_MAX: usize = 256;
 
 /// A query that was checked, but not planned yet.
 #[derive(Debug, Clone)]
@@ -55,6 +58,7 @@ pub struct Search {
     order: Vec<Key>,
     /// The index must serve the whole filter.
     exact: bool,
+    checks: Vec<PathCheck>,
 }
 
 /// How to run a [`Search`].
@@ -114,7 +118,17 @@ impl Search {
             let invalid = Invalid::new("pageSize", format!("must be a number from 1 to {PAGE_SIZE_MAX}"));
             return Err(bad(invalid.limit(PAGE_SIZE_MAX as usize)));
         }
-        Ok(Self { request, filter, order, exact: false })
+        let mut checks = filter.as_ref().map(Expression::checks).unwrap_or_default();
+        let ordered = written_order(request.order_by.as_deref().unwrap_or_default());
+        checks.extend(ordered.iter().filter_map(|path| PathCheck::of(path, "orderBy", PathUse::AnyValue)));
+        let projected = request.fields.iter().flatten().filter(|path| with_dot(path).is_none());
+        checks.extend(projected.filter_map(|path| PathCheck::of(path, "fields", PathUse::AnyValue)));
+        Ok(Self { request, filter, order, exact: false, checks })
+    }
+
+    /// Also checks this path of the request against the matches.
+    pub(super) fn check(&mut self, path: &str, member: &str) {
+        self.checks.extend(PathCheck::of(path, member, PathUse::AnyValue));
     }
 
     /// Of equally good indexes it takes the oldest. Later pages stay with the index of the first.
@@ -352,6 +366,8 @@ fn decode(token: &str) -> Option<(u32, Bytes)> {
 pub struct Refinement {
     filter: Option<Expression>,
     projection: Option<Projection>,
+    /// The number of checks that may search each document again.
+    unusual_paths: usize,
 }
 
 impl Refinement {
@@ -364,7 +380,14 @@ impl Refinement {
             let narrowed = filter.and_then(|filter| only_branch(filter, branch));
             filter = Some(narrowed.ok_or_else(|| Invalid::new("filter", "has no such branch"))?);
         }
+        within("filter", select.checks.len(), CHECKS_MAX, "paths to check")?;
+        select.checks.iter().try_for_each(|check| path::validate(&check.path, "filter"))?;
         Ok(Self {
+            unusual_paths: select
+                .checks
+                .iter()
+                .filter(|check| path::mistakes::is_unusual(&check.path))
+                .count(),
             filter: filter.map(|filter| filter.ignoring_case(&select.ignore_case)),
             projection: select.projects.then(|| Projection::new(&select.fields)).transpose()?,
         })
@@ -378,19 +401,23 @@ impl Refinement {
     /// About how often it may read a document.
     #[doc(hidden)]
     pub fn passes(&self) -> usize {
-        self.filter.as_ref().map_or(0, Expression::comparisons) + usize::from(self.projection.is_some())
+        self.filter.as_ref().map_or(0, Expression::comparisons)
+            + usize::from(self.projection.is_some())
+            + self.unusual_paths
     }
 
     pub fn matches(&self, document: &wire::Document) -> bool {
-        self.find(document.into(), &[], &Work::unlimited()).is_some()
+        self.find(document.into(), &[], &mut [], &Work::unlimited()).is_some()
     }
 
     /// If the document matches, what it has at each of `paths`. It is searched once, for those and for the filter.
+    /// `checks` learn from it: those of the filter always, and the others if it matches.
     #[doc(hidden)]
     pub fn find<'a>(
         &self,
         document: row::Source<'a>,
         paths: &[String],
+        checks: &mut [PathCheck],
         work: &Work,
     ) -> Option<PerPath<Found<'a>>> {
         let tested = self.filter.iter().flat_map(|filter| &filter.fields).map(|field| &field.path);
@@ -398,10 +425,20 @@ impl Refinement {
         let lookup = Lookup::new(document.body, work);
         let mut found = lookup.find_all(&all);
         let holds = |filter: &Expression| filter.matches_found(document, &lookup, &found, format::CURRENT);
-        if !self.filter.as_ref().is_none_or(holds) || work.is_exhausted() {
+        let (is_match, tested) =
+            (self.filter.as_ref().is_none_or(holds), self.tested_fields().min(found.len()));
+        for check in
+            checks.iter_mut().filter(|check| check.is_open() && (is_match || check.member == "filter"))
+        {
+            let known =
+                all.iter().zip(&found).find(|(path, _)| **path == check.path).map(|(_, found)| *found);
+            if let Some(at_path) = known.or_else(|| lookup.find_all(&[check.path.as_str()]).pop()) {
+                check.observe(&lookup, at_path, all.get(..tested).unwrap_or_default());
+            }
+        }
+        if !is_match || work.is_exhausted() {
             return None;
         }
-        let tested = self.tested_fields().min(found.len());
         found.drain(..tested);
         Some(found)
     }

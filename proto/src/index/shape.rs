@@ -119,7 +119,9 @@ impl<'a> Shape<'a> {
         }
         let parameter = if self.criteria.comparisons.is_empty() { "orderBy" } else { "filter" };
         let detail = format!("needs an index on ({}); {caution}create it with {advice}", paths.join(", "));
-        FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, detail))
+        let problem = FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, detail));
+        let guess = paths.iter().find_map(|path| super::path::guess(path));
+        guess.iter().fold(problem, |problem, guess| problem.and(guess))
     }
 
     fn compared_kind(&self, path: &str) -> Option<wire::FieldKind> {

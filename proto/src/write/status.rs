@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::delete_all::protected;
 use crate::error::{Outcome, ProblemType};
+use crate::index::Invalid;
 use crate::limits::{
     BATCH_ITEMS_MAX, DOCUMENT_BYTES_MAX, RETURNED_BYTES_MAX, TRANSACTION_CLAIMS_MAX,
     TRANSACTION_STORED_BYTES_MAX,
@@ -91,6 +92,9 @@ impl<'a> Named<'a> {
             OpStatus::Deleted => return Ok(204),
             OpStatus::Skipped => return Ok(404),
             OpStatus::NotFound => self.not_found(),
+            OpStatus::ConditionFailed if !reply.misread.is_empty() => {
+                Invalid::new("if", &reply.misread).into()
+            }
             OpStatus::ConditionFailed => {
                 let detail = format!("the condition is false for {}", self.name());
                 let problem = FullProblem::new(Kind::PreconditionFailed, detail).at("if");

@@ -202,14 +202,16 @@ pub(crate) fn test_read(
     let collection = map.collection(&op.collection).map_or(0, |info| info.id);
     let condition =
         update::condition_in(map, collection, text).map_err(|problem| problem.within_op(position))?;
-    let matches = |found: &wire::Document| {
-        condition.matches_in(found.into(), &Lookup::new(&found.body, work), format::CURRENT)
+    let test = |found: &wire::Document| {
+        condition.test_in(found.into(), &Lookup::new(&found.body, work), format::CURRENT)
     };
-    if document.map_or(op.if_exists, matches) {
-        return Ok(());
-    }
+    let misread = match document.map_or(Ok(op.if_exists), test) {
+        Ok(true) => return Ok(()),
+        other => other.err().unwrap_or_default(),
+    };
     let version = document.map_or(0, |found| found.version);
-    let reply = wire::OpReply { status: OpStatus::ConditionFailed.into(), version, ..Default::default() };
+    let reply =
+        wire::OpReply { status: OpStatus::ConditionFailed.into(), version, misread, ..Default::default() };
     let named = Named::new(&op.collection, op.id.as_deref().unwrap_or_default(), op.sort.as_deref());
     named.status(&reply, map).map(drop).map_err(|mut refused| {
         refused.problem.op = u32::try_from(position).ok();

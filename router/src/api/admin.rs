@@ -213,9 +213,16 @@ async fn patch_info(
 
 async fn put_info(
     call: &Call<'_>,
-    info: wire::CollectionInfo,
+    mut info: wire::CollectionInfo,
     kept: Option<wire::KeptOptions>,
 ) -> Result<(StatusCode, wire::CollectionInfo), Refusal> {
+    if let Some(rules) = &mut info.rules {
+        let map = call.map().await?;
+        rules.define_in(
+            format::of(&map),
+            map.collection(&info.name).and_then(|current| current.rules.as_ref()),
+        );
+    }
     let reply = call.app.cluster.put_collection(info.clone(), kept, call.deadline).await?;
     if !reply.refused.is_empty() {
         return Err(Refusal::new(ProblemType::Conflict, reply.refused));

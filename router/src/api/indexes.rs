@@ -3,8 +3,8 @@
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
-use borough_proto::http_api::{Index, IndexDefinition, IndexList};
-use borough_proto::index::{conflict, definition};
+use borough_proto::http_api::{Index, IndexDefinition, IndexField, IndexList};
+use borough_proto::index::{Invalid, conflict, definition};
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, PAGE_BYTES_MAX};
 use borough_proto::problem::ProblemKind;
 use borough_proto::wire::{self, CollectionInfo};
@@ -18,6 +18,8 @@ use tokio::time::Instant;
 use super::admin::reached;
 use super::call::Call;
 use super::confirm;
+use super::query::reader;
+use crate::auth::{Ids, Right};
 use crate::http::answer::{empty, json_value};
 use crate::http::json::parse;
 use crate::http::query::Query;
@@ -108,12 +110,15 @@ async fn put(
         let detail = "the fields are those of a partial index, so the definition needs its \"where\"";
         return Err(Refusal::new(ProblemType::BadRequest, detail).field("where"));
     }
-    let wanted = wire::IndexInfo { collection: info.id, name: name.to_owned(), ..wanted.into() };
-    let map = call.map().await?;
+    let (map, written) = (call.map().await?, wanted.fields.clone());
+    let wanted = wire::IndexInfo::defined(wanted, format::of(&map));
+    let wanted = wire::IndexInfo { collection: info.id, name: name.to_owned(), ..wanted };
     definition::validate(&wanted, map.wire())?;
     // An older meta leader would drop the options that it does not know.
     format::check_nodes_for(map.wire(), wanted.format())
         .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+    let is_new = known(call, info, name).is_none();
+    let doubt = if is_new { Box::pin(check_paths(call, &map, info, &written)).await? } else { None };
     let until = end_of_waiting(call);
     let is_built = known(call, info, name).is_some_and(|index| index.state() == wire::IndexState::Ready);
     let is_quick = async { Ok(!is_built && is_empty(call, &map, info, until).await) };
@@ -123,13 +128,38 @@ async fn put(
     }
     let index = known(call, info, name).unwrap_or(wire::IndexInfo { operation: reply.operation, ..wanted });
     let status = if reply.changed { StatusCode::ACCEPTED } else { StatusCode::OK };
-    let mut response = json_value(status, &with_warnings(&index, &call.app.forwarder.watch().map()));
+    let mut shown = with_warnings(&index, &call.app.forwarder.watch().map());
+    shown.warnings.extend(doubt.or_else(|| index.doubt()));
+    let mut response = json_value(status, &shown);
     if reply.changed
         && let Ok(location) = HeaderValue::try_from(format!("/admin/v1/operations/{}", reply.operation))
     {
         response.headers_mut().insert(LOCATION, location);
     }
     Ok(response)
+}
+
+/// Compares the fields of a new index with the stored documents. It refuses a certain mistake, and returns a warning
+/// for a likely one. A shard that does not answer soon holds nothing up, because the build checks its documents too.
+async fn check_paths(
+    call: &Call<'_>,
+    map: &ClusterMap,
+    info: &CollectionInfo,
+    fields: &[IndexField],
+) -> Result<Option<String>, Refusal> {
+    if call.caller.may(Right::Read, Some(info.name.as_str()), Ids::All).is_err() {
+        return Ok(None);
+    }
+    let (mut reader, mut warning) = (reader(call, map), None);
+    reader.deadline = call.arrived + (call.deadline - call.arrived) / 4;
+    for (position, field) in fields.iter().enumerate() {
+        let Ok(Some(check)) = reader.check_path(info.id, &field.field).await else { continue };
+        if check.is_certain {
+            return Err(Invalid::new(format!("fields[{position}].field"), check.advice).into());
+        }
+        warning.get_or_insert(check.advice);
+    }
+    Ok(warning)
 }
 
 fn with_warnings(info: &wire::IndexInfo, map: &ClusterMap) -> Index {

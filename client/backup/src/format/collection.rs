@@ -25,16 +25,24 @@ pub struct Collection {
     max_partition_bytes: Option<u64>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     rules: BTreeMap<String, String>,
+    /// In the order of their names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    rules_defined_in: Vec<u32>,
     changes: Option<Images>,
     pub indexes: Vec<Index>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Index {
     pub name: String,
     pub definition: IndexDefinition,
     pub ready: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    defined_in: Option<u32>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    literal_paths: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -46,9 +54,27 @@ enum Images {
 }
 
 impl Index {
+    fn new(info: &wire::IndexInfo) -> Self {
+        let index = http_api::Index::from(info);
+        Self {
+            definition: index.definition(),
+            ready: index.is_ready(),
+            name: index.name,
+            defined_in: Some(info.defined_in).filter(|&format| format > 0),
+            literal_paths: info.literal_paths,
+        }
+    }
+
     pub(crate) fn info(&self, collection: u32) -> wire::IndexInfo {
         let state = if self.ready { wire::IndexState::Ready } else { wire::IndexState::Building }.into();
-        wire::IndexInfo { collection, name: self.name.clone(), state, ..self.definition.clone().into() }
+        wire::IndexInfo {
+            collection,
+            name: self.name.clone(),
+            state,
+            defined_in: self.defined_in.unwrap_or(0),
+            literal_paths: self.literal_paths,
+            ..self.definition.clone().into()
+        }
     }
 }
 
@@ -56,7 +82,9 @@ impl Collection {
     /// The oldest data format that has its rules and indexes.
     pub(crate) fn data_format(&self) -> u32 {
         let least = if self.rules.is_empty() { format::V2 } else { format::V4 };
-        self.indexes.iter().map(|index| index.info(self.id).format()).fold(least, u32::max)
+        let defined =
+            self.indexes.iter().filter_map(|index| index.defined_in).chain(self.rules_defined_in.clone());
+        self.indexes.iter().map(|index| index.info(self.id).format()).chain(defined).fold(least, u32::max)
     }
 
     pub(crate) fn new(info: &wire::CollectionInfo, map: &wire::ClusterMap) -> Self {
@@ -70,7 +98,7 @@ impl Collection {
             incarnation,
             max_bytes,
             max_partition_bytes,
-            rules: _,
+            rules,
         } = info.clone();
         let images = map.changes.as_ref().and_then(|settings| settings.get_collections(id));
         let changes = images.map(|images| match images {
@@ -78,9 +106,7 @@ impl Collection {
             wire::Images::After => Images::After,
             wire::Images::Both => Images::Both,
         });
-        let indexes = (map.indexes.iter().filter(|index| index.collection == id).map(http_api::Index::from))
-            .map(|index| Index { definition: index.definition(), ready: index.is_ready(), name: index.name })
-            .collect();
+        let indexes = map.indexes.iter().filter(|index| index.collection == id).map(Index::new).collect();
         Self {
             id,
             name,
@@ -91,6 +117,7 @@ impl Collection {
             max_bytes,
             max_partition_bytes,
             rules: info.rules_by_name(),
+            rules_defined_in: rules.map(|rules| rules.defined_in).unwrap_or_default(),
             changes,
             indexes,
         }
@@ -107,7 +134,10 @@ impl Collection {
             incarnation,
             max_bytes: self.max_bytes,
             max_partition_bytes: self.max_partition_bytes,
-            rules: (!self.rules.is_empty()).then(|| self.rules.clone().into()),
+            rules: (!self.rules.is_empty()).then(|| wire::Rules {
+                defined_in: self.rules_defined_in.clone(),
+                ..self.rules.clone().into()
+            }),
         }
     }
 

@@ -5,7 +5,7 @@ use std::fmt;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use borough_proto::http_api::{CollectionPatch, IndexDefinition, SubscriptionOptions, format_ttl};
-use borough_proto::index::path::canonical;
+use borough_proto::index::path::{canonical, has_subscript};
 use borough_proto::limits::RETRY_DELAY_MAX;
 use borough_proto::place::{join, place};
 use borough_proto::subscription::TYPES;
@@ -81,9 +81,12 @@ fn collection(place: &str, mut members: Members) -> Result<Collection> {
             let definition = table(&place, definition)?;
             let mut definition: IndexDefinition =
                 typed(&definition).map_err(|error| explain(&place, &error))?;
-            // The cluster stores one spelling of each path.
+            // The cluster stores one spelling of each path, but must see that a doubtful one was quoted.
             for field in &mut definition.fields {
-                field.field = canonical(&field.field).into_owned();
+                let stored = canonical(&field.field).into_owned();
+                if !has_subscript(&stored) {
+                    field.field = stored;
+                }
                 field.partial &= definition.condition.is_none();
             }
             found.indexes.insert(name, definition);

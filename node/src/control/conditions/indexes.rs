@@ -1,6 +1,7 @@
-//! Index builds that wait for documents to be repaired. They never end by themselves.
+//! Index builds that wait for documents to be repaired, and definitions whose paths look mistaken. Neither ends by itself.
 
 use borough_proto::conditions::{Condition, Kind};
+use borough_proto::index::rules;
 use borough_proto::wire::{IndexInfo, IndexState};
 
 use super::Facts;
@@ -27,4 +28,23 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
         Some(Kind::INDEX_BLOCKED.warning(subject, message, remedy))
     };
     facts.map.indexes.iter().filter(|index| index.state() != IndexState::Ready).filter_map(blocked).collect()
+}
+
+pub(super) fn suspect_paths(facts: &Facts<'_>) -> Vec<Condition> {
+    let mut doubts = Vec::new();
+    for info in &facts.map.collections {
+        for index in facts.map.indexes.iter().filter(|index| index.collection == info.id) {
+            doubts.extend(index.doubt().map(|doubt| (format!("index {}/{}", info.name, index.name), doubt)));
+        }
+        for (name, condition) in info.rules_by_name() {
+            doubts
+                .extend(rules::doubt(&condition).map(|doubt| (format!("rule {}/{name}", info.name), doubt)));
+        }
+    }
+    let warning = |(subject, doubt): (String, String)| {
+        let message =
+            format!("{subject} may have no effect, because a path seems to lack its leading dot: {doubt}");
+        Kind::PATH_SUSPECT.warning(subject, message, "replace it with one that has the path that you mean")
+    };
+    doubts.into_iter().map(warning).collect()
 }

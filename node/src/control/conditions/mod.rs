@@ -56,6 +56,7 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     erasure::conditions,
 
     indexes::conditions,
+    indexes::suspect_paths,
 
     jobs::conditions,
 

@@ -10,6 +10,7 @@ use super::refuse;
 /// alike in every build (I5), so the answer for a released command never changes.
 fn needed_by(command: &wire::CatalogCommand) -> u32 {
     match &command.change {
+        Some(change) if defines_format_5(change) => format::V5,
         Some(change) if defines_format_4(change) => format::V4,
         Some(Change::RaiseFormat(to)) => (*to).clamp(format::V2, format::CURRENT),
         Some(Change::Subscription(wire::SubscriptionChange { action: Some(Action::Put(info)), .. }))
@@ -48,6 +49,26 @@ fn needed_by(command: &wire::CatalogCommand) -> u32 {
             format::V2
         }
         _ => 0,
+    }
+}
+
+/// Whether `change` brings rules or an index with the meaning of format 5, as a restore can.
+fn defines_format_5(change: &Change) -> bool {
+    use wire::backup_change::Action::{BeginRestore, BeginRound};
+    let is_new = |index: &wire::IndexInfo| index.defined_in > 0;
+    let have_new_rules = |all: &[wire::CollectionInfo]| {
+        all.iter().flat_map(|info| &info.rules).any(|rules| !rules.defined_in.is_empty())
+    };
+    match change {
+        Change::PutCollection(put) => have_new_rules(put.collection.as_slice()),
+        Change::Index(change) => !change.delete && change.index.as_ref().is_some_and(is_new),
+        Change::Backup(wire::BackupChange { action: Some(BeginRestore(begin)), .. }) => {
+            have_new_rules(&begin.collections)
+        }
+        Change::Backup(wire::BackupChange { action: Some(BeginRound(begin)), .. }) => {
+            have_new_rules(&begin.collections) || begin.indexes.iter().any(is_new)
+        }
+        _ => false,
     }
 }
 
@@ -133,7 +154,11 @@ mod tests {
             wire::CatalogCommand { change }
         };
         let rules = |condition: &str| {
-            Some(wire::Rules { names: vec!["r".into()], conditions: vec![condition.into()] })
+            Some(wire::Rules {
+                names: vec!["r".into()],
+                conditions: vec![condition.into()],
+                defined_in: Vec::new(),
+            })
         };
         let index = Some(wire::IndexInfo { condition: "a = 1".to_owned(), ..Default::default() });
         let partial = Some(Change::Index(wire::IndexChange { index, ..Default::default() }));

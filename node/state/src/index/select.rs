@@ -276,7 +276,8 @@ impl Merge {
     /// Over as many shards as there are `times`, at each of which that shard is read.
     pub fn new(selector: Arc<Selector>, times: impl IntoIterator<Item = u64>) -> Self {
         let parts = times.into_iter().map(|now_ms| Part { now_ms, ..Part::default() }).collect();
-        let reply = wire::IndexScanReply { selected: !selector.is_range, ..Default::default() };
+        let checks = selector.select.checks.clone();
+        let reply = wire::IndexScanReply { selected: !selector.is_range, checks, ..Default::default() };
         let fold = selector.fold.clone();
         Self {
             selector,
@@ -464,7 +465,9 @@ impl Merge {
             keys::parse_document_key(key).ok_or_else(|| damaged("document key", &"it is malformed"))?;
         let Borrowed { flags, version, expires_ms, body } = Borrowed::decode(record)?;
         let document = row::Source { id, sort, flags, body };
-        let Some(found) = refinement.find(document, paths, work) else { return Ok(()) };
+        let Some(found) = refinement.find(document, paths, &mut self.reply.checks, work) else {
+            return Ok(());
+        };
         let whole = || {
             let (id, sort, body) = (id.to_owned(), sort.map(str::to_owned), record.slice_ref(body));
             refinement.project(wire::Document { id, sort, version, expires_ms, flags, body })

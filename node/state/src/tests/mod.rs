@@ -206,7 +206,8 @@ pub fn define(id: u32, paths: &[String], condition: &str) -> wire::Command {
 /// An entry of data format 5 with this budget, and these rules for collection 1.
 pub fn budgeted(work_max: Option<u64>, rules: &[String], units: Vec<wire::Unit>) -> wire::Command {
     let names = (0..rules.len()).map(|number| format!("r{number}")).collect();
-    let rules = (!rules.is_empty()).then(|| (1, wire::Rules { names, conditions: rules.to_vec() }));
+    let rules = (!rules.is_empty())
+        .then(|| (1, wire::Rules { names, conditions: rules.to_vec(), defined_in: Vec::new() }));
     wire::Command { format: format::V5, work_max, rules: rules.into_iter().collect(), ..command(0, units) }
 }
 

@@ -54,6 +54,9 @@ impl<C: ReadContext> Reader<'_, C> {
                 return Ok(Err(too_slow(&plan.selection)));
             }
         }
+        if let Some(problem) = self.mistake(&plan.selection, &walk.checks).await? {
+            return Ok(Err(problem));
+        }
         let mut groups = groups.take().groups;
         if groups.is_empty() && plan.request.group_by.is_empty() {
             groups.push(wire::AggregateGroup::default());

@@ -4,6 +4,7 @@
 //! merges its shards' rows itself. Those that it leaves out are asked separately.
 
 mod global;
+mod paths;
 mod unique;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,6 +61,8 @@ struct Run<'a> {
     homes: Vec<(ShardId, Bytes)>,
     /// Rows are read linearizably, whatever the request allows.
     is_strict: bool,
+    /// What the documents so far show about the query's paths.
+    checks: Vec<wire::PathCheck>,
 }
 
 impl<'a> Run<'a> {
@@ -72,6 +75,7 @@ impl<'a> Run<'a> {
             work: Work::default(),
             homes: Vec::new(),
             is_strict: false,
+            checks: selection.select.checks.clone(),
         }
     }
 
@@ -212,7 +216,11 @@ impl<C: ReadContext> Reader<'_, C> {
             Some(UrlPlan::Selection(selection)) => {
                 let Some(ranges) = selection.ranges() else {
                     let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
-                    return Ok(self.total(&mut run, false).await?.unwrap_or_default());
+                    let total = self.total(&mut run, false).await?.unwrap_or_default();
+                    let mistake = self.mistake(selection, &run.checks).await?;
+                    return mistake.map_or(Ok(total), |problem| {
+                        Err(failure(ShardId(0), Why::Invalid, &problem.detail))
+                    });
                 };
                 self.check_nodes(format::V3)?;
                 let scan =
@@ -258,6 +266,9 @@ impl<C: ReadContext> Reader<'_, C> {
                     "use :count, or a filter that an index narrows further",
                 )));
             }
+        }
+        if let Some(problem) = self.mistake(selection, &run.checks).await? {
+            return Ok(Err(problem));
         }
         selected.plan = QueryPlan {
             shards: u32::try_from(run.asked.len()).unwrap_or(u32::MAX),
@@ -417,6 +428,7 @@ impl<C: ReadContext> Reader<'_, C> {
                         });
                     }
                 }
+                wire::PathCheck::merge(&mut run.checks, std::mem::take(&mut reply.checks));
                 run.rows_read += reply.rows_read;
                 run.work =
                     Work { rows: run.work.rows + reply.rows_read, bytes: run.work.bytes + reply.bytes_read };

@@ -29,6 +29,7 @@ pub(super) struct Walk<'a> {
     pub asked: BTreeSet<ShardId>,
     pub rows_read: u64,
     pub bytes_read: u64,
+    pub checks: Vec<wire::PathCheck>,
 }
 
 /// What is left of one shard's rows.
@@ -99,7 +100,7 @@ impl<C: ReadContext> Reader<'_, C> {
                 legs.push_back(Leg { source, shard, ids, hashes: None, after: None });
             }
         }
-        Ok(Walk { legs, asked: BTreeSet::new(), rows_read: 0, bytes_read: 0 })
+        Ok(Walk { legs, asked: BTreeSet::new(), rows_read: 0, bytes_read: 0, checks: Vec::new() })
     }
 
     /// The replies of the next round, or `None` at the end. `prepare` adds the fold to each request.
@@ -127,7 +128,8 @@ impl<C: ReadContext> Reader<'_, C> {
         pace.was_available |= is_available;
         let answered = answered?;
         let mut replies = Vec::with_capacity(asked);
-        for (leg, (_, reply)) in due.into_iter().zip(answered) {
+        for (leg, (_, mut reply)) in due.into_iter().zip(answered) {
+            wire::PathCheck::merge(&mut walk.checks, std::mem::take(&mut reply.checks));
             walk.asked.insert(leg.shard);
             walk.rows_read += reply.rows_read;
             walk.bytes_read += reply.bytes_read;

@@ -71,8 +71,13 @@ pub fn canonical(path: &str) -> Cow<'_, str> {
     if let Some(names) = steps.iter().map(plain_name).collect::<Option<Vec<_>>>() {
         return names.join(".").into();
     }
+    dotted(&steps).into()
+}
+
+/// The spelling with a leading dot.
+pub(super) fn dotted(steps: &[Step<'_>]) -> String {
     let text: String = steps.iter().map(spelled).collect();
-    Cow::Owned(if is_extended(&text) { text } else { format!(".{text}") })
+    if is_extended(&text) { text } else { format!(".{text}") }
 }
 
 fn plain_name<'s>(step: &'s Step<'_>) -> Option<&'s str> {

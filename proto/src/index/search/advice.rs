@@ -7,7 +7,7 @@ use super::scope::Scope;
 use super::terms::{Relation, Term, Terms, branches};
 use crate::http_api::{FieldType, Index};
 use crate::index::shape::{GUESSED_TYPES, suggested_name};
-use crate::index::{Invalid, arrays};
+use crate::index::{Invalid, arrays, path};
 use crate::limits::{IN_VALUES_MAX, INDEX_FIELDS_MAX};
 use crate::problem::{FullProblem, ProblemKind};
 use crate::wire::{self, FieldKind, IndexField, IndexState};
@@ -88,6 +88,8 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
         FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, hint.unwrap_or_else(advice)));
     let suggested_index = (can_scan && creation(scope, terms).is_some())
         .then(|| Box::new(Index::from(&ideal(scope, terms)).definition()));
+    let guess = scope.search.checks.iter().find_map(|check| path::guess(&check.path));
+    let problem = guess.iter().fold(problem, |problem, guess| problem.and(guess));
     FullProblem { can_scan, suggested_index, ..problem }
 }
 
@@ -146,8 +148,10 @@ pub(super) fn hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
         let has_text = term.kinds().contains(&FieldKind::String);
         match (term.relation == Relation::Has, field.array) {
             (false, true) => Some(arrays::explain(path)),
-            (true, false) => {
-                Some(format!("{path:?} is no array, so it has no elements; to compare it, write {path} = VALUE"))
+            (true, false) => Some(arrays::explain_single(path)),
+            _ if term.respells_key(field) => {
+                let kind = FieldType::from(field.kind());
+                Some(format!("{path:?} is indexed as a {kind}; to use that index, compare it with a {kind}"))
             }
             _ => (has_text && field.kind() == FieldKind::Timestamp).then(|| {
                 format!("{path:?} is indexed as a timestamp; to compare it as one, write TIMESTAMP before the string")

@@ -189,6 +189,7 @@ impl<'a> Scope<'a> {
         if ids.is_some() {
             select.choices.push(wire::Choice { rank: Some(0), ..Default::default() });
         }
+        select.checks.clone_from(&self.search.checks);
         select.projects = request.fields.is_some();
         select.fields = request.fields.clone().unwrap_or_default();
         let is_dotted = select.fields.iter().any(|field| path::is_extended(field));

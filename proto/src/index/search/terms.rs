@@ -133,7 +133,10 @@ impl<'a> Terms<'a> {
 
     /// Whether all matches have the same value in this field, so that it has no effect on their order.
     pub fn is_constant(&self, path: &str) -> bool {
-        self.on(path).any(|term| term.relation == Relation::OneOf && term.values.len() <= 1)
+        // Documents that are found by their key can have different numbers there.
+        let is_key =
+            |term: &Term<'_>| matches!(path, "id" | "sort") && term.kinds().contains(&FieldKind::String);
+        self.on(path).any(|term| term.relation == Relation::OneOf && term.values.len() <= 1 && !is_key(term))
     }
 
     /// Whether the filter treats this field as an array.
@@ -230,12 +233,22 @@ impl<'a> Term<'a> {
         kinds.map(|kind| if self.is_time { FieldKind::Timestamp } else { kind }).collect()
     }
 
+    /// Whether it asks for a key in the other spelling than `field` has, which its rows cannot answer.
+    pub fn respells_key(&self, field: &wire::IndexField) -> bool {
+        let other = match (self.path, field.kind()) {
+            ("id" | "sort", FieldKind::Number) => FieldKind::String,
+            ("id", FieldKind::String) => FieldKind::Number,
+            _ => return false,
+        };
+        self.kinds().contains(&other)
+    }
+
     /// Whether the rows of `field` say what it asks. Those of times say nothing about spelling, nor others about time.
     pub fn is_served_by(&self, field: &wire::IndexField) -> bool {
         match (self.relation == Relation::Prefix, field.kind() == FieldKind::Timestamp) {
             (true, _) => field.kind() == FieldKind::String && self.prefixes(field).is_some(),
             (false, true) => self.is_time || self.kinds().is_empty(),
-            (false, false) => !self.is_time,
+            (false, false) => !self.is_time && !self.respells_key(field),
         }
     }
 }

@@ -193,7 +193,8 @@ impl<C: ReadContext> Reader<'_, C> {
                 }
             }
         }
-        let refined = costly::refine(&candidates.refinement, documents, self.deadline).await?;
+        let refined =
+            costly::refine(&candidates.refinement, documents, &mut run.checks, self.deadline).await?;
         candidates
             .matches
             .extend(ranks.into_iter().zip(refined).filter_map(|(rank, one)| Some((rank, one?))));

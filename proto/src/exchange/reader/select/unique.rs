@@ -39,7 +39,10 @@ impl<C: ReadContext> Reader<'_, C> {
         let Some(document) = owner else { return Ok(None) };
         run.asked.insert(self.shard_of(&document.id)?);
         run.rows_read += 1;
-        Ok(costly::refine(&Arc::new(refinement), vec![Some(document)], self.deadline).await?.pop().flatten())
+        Ok(costly::refine(&Arc::new(refinement), vec![Some(document)], &mut run.checks, self.deadline)
+            .await?
+            .pop()
+            .flatten())
     }
 
     /// Whether the value is in a shard that the session has seen, other than that of `owner`.

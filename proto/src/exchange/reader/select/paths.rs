@@ -1,0 +1,68 @@
+//! Decides on the paths that a query's nodes have found suspect.
+//!
+//! A page may hold only documents that lack a field, so the collection is searched before a name is called a mistake.
+
+use super::super::{ForwardError, ReadContext, Reader};
+use super::Run;
+use crate::CollectionId;
+use crate::error::ProblemType;
+use crate::http_api::QueryRequest;
+use crate::index::search::{Search, Selection};
+use crate::problem::FullProblem;
+use crate::wire::{PathCheck, PathUse};
+
+impl<C: ReadContext> Reader<'_, C> {
+    /// The refusal for the first of `checks` that has found a mistake.
+    pub(in crate::exchange::reader) async fn mistake(
+        &mut self,
+        selection: &Selection,
+        checks: &[PathCheck],
+    ) -> Result<Option<FullProblem>, ForwardError> {
+        let (collection, partition) = (selection.scan.collection, selection.partition.as_deref());
+        for check in checks.iter().filter(|check| check.is_suspect()) {
+            if check.is_certain || !Box::pin(self.probe(collection, partition, check)).await?.is_present {
+                return Ok(Some(FullProblem::invalid(ProblemType::BadParameter, check.invalid())));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Checks a path that is about to be indexed against the stored documents. `None` if they suggest no mistake.
+    ///
+    /// # Errors
+    /// The first error of a shard.
+    #[doc(hidden)]
+    pub async fn check_path(
+        &mut self,
+        collection: u32,
+        path: &str,
+    ) -> Result<Option<PathCheck>, ForwardError> {
+        let Some(check) = PathCheck::of(path, "fields", PathUse::AnyValue) else { return Ok(None) };
+        Ok(Some(self.probe(collection, None, &check).await?).filter(PathCheck::is_suspect))
+    }
+
+    /// Scans for one document that has the path, as far as one page of a query may.
+    async fn probe(
+        &mut self,
+        collection: u32,
+        partition: Option<&str>,
+        check: &PathCheck,
+    ) -> Result<PathCheck, ForwardError> {
+        let request = QueryRequest {
+            filter: Some(check.presence()),
+            scan: Some(true),
+            page_size: Some(1),
+            fields: Some(Vec::new()),
+            ..QueryRequest::default()
+        };
+        let info = self.map.collection_by_id(CollectionId(collection));
+        let planned = info.and_then(|info| Search::new(request).ok()?.plan(self.map, info, partition).ok());
+        let Some(mut selection) = planned else { return Ok(check.clone()) };
+        selection.select.checks = vec![check.clone()];
+        let mut run = Run::new(&selection);
+        let found = self.page_after(&mut run, None).await?;
+        let mut check = run.checks.pop().unwrap_or_else(|| check.clone());
+        check.is_present |= !found.documents.is_empty();
+        Ok(check)
+    }
+}

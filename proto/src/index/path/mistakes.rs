@@ -1,0 +1,314 @@
+//! Recognises plain paths that were meant as something else, such as `items[0].qty`, `a->>'b'` or `price * qty`.
+//!
+//! Any of them can also be a member's name, so a document decides. Apply calls [`misread`] and [`respelled`], which
+//! are therefore part of data format 5.
+
+use super::steps::dotted;
+use super::{Found, Lookup, Step, canonical, has_each, is_extended, steps};
+
+/// A longer path or expression is compared with the document only this far, which bounds the work.
+const PARTS_MAX: usize = 6;
+const NO_EXPRESSIONS: &str = "Borough computes no expressions, so name one field, such as address.city, and store \
+     a computed value in a field of its own";
+
+/// What a path was probably meant as.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Meant {
+    Path(String),
+    Expression,
+}
+
+impl Meant {
+    fn of(steps: &[Step<'_>]) -> Self {
+        Self::Path(canonical(&dotted(steps)).into_owned())
+    }
+
+    fn advice(&self) -> String {
+        match self {
+            Self::Path(path) if has_each(path) => format!(
+                "write {path}, which is an array: a condition finds an element with {path}:VALUE, an index needs \
+                 \"array\": true, and an order, an aggregate or an update needs a position, as in {}",
+                path.replace("[]", "[0]")
+            ),
+            Self::Path(path) => format!("write it as in {path}"),
+            Self::Expression => NO_EXPRESSIONS.to_owned(),
+        }
+    }
+
+    /// Shows both spellings of `path`.
+    pub(crate) fn explain(&self, path: &str) -> String {
+        let (advice, literal) = (self.advice(), dotted(&steps(path)));
+        format!(
+            "{path:?} is taken as plain member names; {advice}. If you do mean those names, write {literal}"
+        )
+    }
+}
+
+/// Whether `path` has more than names of letters and digits, joined by dots, or is another database's name for `id`.
+pub(crate) fn is_unusual(path: &str) -> bool {
+    !is_extended(path) && (is_foreign_id(path) || !path.chars().all(is_in_word))
+}
+
+fn is_in_word(next: char) -> bool {
+    next.is_alphanumeric() || matches!(next, '_' | '.')
+}
+
+fn is_foreign_id(path: &str) -> bool {
+    matches!(path, "_id" | "__name__")
+}
+
+/// The part of `name` before a subscript, and the first character of the JSON that it would reach into.
+fn subscripted(name: &str) -> Option<(&str, char)> {
+    let (parent, inside) = name.split_once('[').filter(|(parent, _)| !parent.is_empty())?;
+    let is_position =
+        inside.trim_start_matches(|next| matches!(next, '0'..='9' | '*' | '-')).starts_with(']');
+    if is_position { Some((parent, '[')) } else { inside.starts_with(['"', '\'']).then_some((parent, '{')) }
+}
+
+/// Whether `path` looks as if it lacks its leading dot, like `items[0].qty`.
+#[doc(hidden)]
+pub fn has_subscript(path: &str) -> bool {
+    !is_extended(path) && path.contains('[') && path.split('.').any(|name| subscripted(name).is_some())
+}
+
+/// Explains a path with a subscript, if the document has the array or object before that and no member of the whole
+/// name.
+#[doc(hidden)]
+pub fn misread(document: &Lookup<'_, '_>, path: &str) -> Option<String> {
+    if !has_subscript(path) {
+        return None;
+    }
+    let own = steps(path);
+    let (found, missing) = own.split_at_checked(document.reach(path, &own)?.taken)?;
+    let Some(Step::Member(name)) = missing.first() else { return None };
+    let (parent, bracket) = subscripted(name)?;
+    let container = first(document, &[found, &[Step::Member(parent.into())]].concat())?;
+    container.starts_with(bracket).then(|| Meant::of(&fitted(document, path)).explain(path))
+}
+
+/// The path at which the document has a value, if it has one where another database would look for `path`.
+pub(crate) fn respelled(document: &Lookup<'_, '_>, path: &str) -> Option<Meant> {
+    if is_extended(path) {
+        return None;
+    }
+    let meant = fitted(document, path);
+    let has_value = || meant == [Step::Member("id".into())] || first(document, &meant).is_some();
+    (meant != steps(path) && has_value()).then(|| Meant::of(&meant))
+}
+
+/// What the document suggests for a path at which it has `found` no value. Other documents may still have one.
+pub(crate) fn suspect(document: &Lookup<'_, '_>, path: &str, found: Found<'_>) -> Option<Meant> {
+    if (found == Found::NoObject || is_unusual(path))
+        && let Some(meant) = respelled(document, path)
+    {
+        return Some(meant);
+    }
+    if path.contains('.') && memchr::memmem::find(document.body(), path.as_bytes()).is_some() {
+        let whole = [Step::Member(path.into())];
+        if first(document, &whole).is_some() {
+            return Some(Meant::of(&whole));
+        }
+    }
+    let is_length = found == Found::NoObject && path.ends_with(".length");
+    (is_length || (is_unusual(path) && is_expression(document, path))).then_some(Meant::Expression)
+}
+
+/// The same without a document, for a request that is refused anyway or a definition that needs a second look.
+#[doc(hidden)]
+pub fn guess(path: &str) -> Option<String> {
+    if is_extended(path) {
+        return None;
+    }
+    let meant = foreign_steps(path);
+    if meant != steps(path) && matches!(meant.first(), Some(Step::Member(_))) {
+        return Some(Meant::of(&meant).explain(path));
+    }
+    has_clear_operator(path).then(|| Meant::Expression.explain(path))
+}
+
+/// Advice for a filter or an order whose parser has stopped before `rest`.
+pub(crate) fn syntax_advice(text: &str, rest: &str) -> Option<String> {
+    let joined = text.replace(" ->", "->").replace("->> ", "->>").replace("-> ", "->");
+    let mut words = joined.split(|next: char| next.is_whitespace() || "=<!,()".contains(next));
+    let is_foreign = |word: &&str| {
+        word.starts_with(|next: char| next.is_alphabetic() || matches!(next, '_' | '$'))
+            && ["->", "['", "[\""].iter().any(|mark| word.contains(mark))
+    };
+    if let Some(word) = words.find(is_foreign) {
+        let path = word.split_once("::").map_or(word, |(path, _)| path);
+        return Some(Meant::of(&foreign_steps(path)).advice());
+    }
+    let is_call = rest.starts_with('(') && text.strip_suffix(rest)?.ends_with(is_in_word);
+    let has_operator = ["* ", "/ ", "+ ", "- ", "% ", "||"].iter().any(|operator| rest.starts_with(operator));
+    (is_call || has_operator).then(|| NO_EXPRESSIONS.to_owned())
+}
+
+/// Reads `path` as JavaScript, JSONPath, PostgreSQL or MongoDB would.
+fn foreign_steps(path: &str) -> Vec<Step<'_>> {
+    let mut rest = if is_foreign_id(path) { "id" } else { path.strip_prefix('$').unwrap_or(path) };
+    let mut steps = Vec::new();
+    while !rest.is_empty() {
+        if let Some(later) = ["->>", "->", ".", "]", " "].iter().find_map(|mark| rest.strip_prefix(mark)) {
+            rest = later;
+            continue;
+        }
+        rest = rest.strip_prefix("$[").or_else(|| rest.strip_prefix('[')).unwrap_or(rest);
+        if let Some(quote) = rest.chars().next().filter(|next| "\"'`".contains(*next)) {
+            let inside = rest.strip_prefix(quote).unwrap_or_default();
+            let (name, later) = inside.split_once(quote).unwrap_or((inside, ""));
+            steps.push(Step::Member(name.into()));
+            rest = later;
+            continue;
+        }
+        let end = rest.find(['.', '[', ']']).into_iter().chain(rest.find("->")).min();
+        let (name, later) = rest.split_at(end.unwrap_or(rest.len()));
+        steps.push(match name.trim() {
+            "" | "*" | "$" => Step::Each,
+            // No position counts from the end, so this can only be an example.
+            "-1" => Step::Position(0),
+            name => name.parse().map_or(Step::Member(name.into()), Step::Position),
+        });
+        rest = later;
+    }
+    steps
+}
+
+/// [`foreign_steps`], with `[]` where the document has an array, and a name where it has an object.
+fn fitted<'p>(document: &Lookup<'_, '_>, path: &'p str) -> Vec<Step<'p>> {
+    let (mut steps, mut parent) = (Vec::new(), Some("{"));
+    for step in foreign_steps(path) {
+        match (step, parent.and_then(|json| json.chars().next())) {
+            (step @ Step::Member(_), Some('[')) => steps.extend([Step::Each, step]),
+            (Step::Position(name), Some('{')) => steps.push(Step::Member(name.to_string().into())),
+            (step, _) => steps.push(step),
+        }
+        parent = parent.filter(|_| steps.len() < PARTS_MAX).and_then(|_| first(document, &steps));
+    }
+    steps
+}
+
+/// The first value other than null that `steps` lead to.
+fn first<'a>(document: &Lookup<'a, '_>, steps: &[Step<'_>]) -> Option<&'a str> {
+    let path = dotted(steps);
+    let found = document.find_all(&[&path]).pop()?;
+    let Found::Value(json) = found else { return None };
+    if !steps.contains(&Step::Each) {
+        return Some(json);
+    }
+    let mut element = None;
+    document.elements(&path, found, |json| element.replace(json).is_some());
+    element
+}
+
+fn has_clear_operator(path: &str) -> bool {
+    ["*", "->", "||", "()", "(1)", " + ", " - ", " / ", " % "].iter().any(|operator| path.contains(operator))
+}
+
+/// Names such as `unit-price`, `km/h` and `weight(kg)` are common, so their parts must be fields of the document.
+fn is_expression(document: &Lookup<'_, '_>, path: &str) -> bool {
+    if has_clear_operator(path) {
+        return true;
+    }
+    let words = |text: &str| -> Vec<String> {
+        let all = text.split(|next| !is_in_word(next)).filter(|word| !word.is_empty());
+        all.take(PARTS_MAX).map(str::to_owned).collect()
+    };
+    let is_field = |word: &String| first(document, &steps(word)).is_some();
+    if let Some((_, arguments)) = path.split_once('(').filter(|(name, _)| name.ends_with(is_in_word)) {
+        return words(arguments).iter().any(|word| word == "id" || is_field(word));
+    }
+    let lower = path.to_ascii_lowercase();
+    if lower.contains("::") || lower.contains(" as ") || lower.ends_with(" desc") || lower.ends_with(" asc") {
+        return words(path).first().is_some_and(is_field);
+    }
+    let mut operands = words(path);
+    // `line-2` is more likely a name.
+    operands.retain(|word| path.contains('-') || !word.starts_with(|next: char| next.is_ascii_digit()));
+    path.contains(['+', '-', '/', '%', ',']) && !operands.is_empty() && operands.iter().all(is_field)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::super::find;
+    use super::*;
+    use crate::index::Expression;
+    use crate::work::Work;
+
+    const ORDER: &[u8] =
+        br#"{"items":[{"qty":1},{"sku":"a"}], "a":{"b":1}, "price":2, "cost":1, "at":"2026-03-01",
+        "x.y":1, "hits":{"7":1}, "empty":[], "own":[1], "own[0]":null, "o":{"list":[[1]]}}"#;
+
+    #[test]
+    fn a_subscript_is_misread_only_beside_its_array_or_object() {
+        for (path, meant) in [
+            ("items[0].qty", Some(".items[0].qty")),
+            ("items[].sku", Some(".items[].sku:VALUE")),
+            ("items[*].sku", Some(".items[].sku:VALUE")),
+            ("empty[3]", Some(".empty[3]")),
+            ("o.list[0][0]", Some(".o.list[0][0]")),
+            (r#"hits["example.org"]"#, Some(r#".hits["example.org"]"#)),
+            ("own[0]", None),
+            ("missing[0]", None),
+            ("price[0]", None),
+            ("a[b]", None),
+            (r#".["items[0]"]"#, None),
+        ] {
+            let explained = misread(&Lookup::new(ORDER, &Work::unlimited()), path);
+            assert_eq!(explained.is_some(), meant.is_some(), "{path}: {explained:?}");
+            assert!(explained.unwrap_or_default().contains(meant.unwrap_or_default()), "{path}");
+        }
+    }
+
+    #[test]
+    fn other_notations_and_expressions_are_suspect_and_ordinary_names_are_not() {
+        let of = |path: &str| suspect(&Lookup::new(ORDER, &Work::unlimited()), path, find(ORDER, path));
+        for (paths, meant) in [
+            ("items.0.qty; $.items[0].qty; items->0->>'qty'", ".items[0].qty"),
+            ("items.sku; items.$.sku; items.$[].sku; items.*.sku", ".items[].sku"),
+            ("$.a.b; a->>'b'; a -> 'b'; a['b']; a[b]; `a`.`b`; $a.b", "a.b"),
+            ("_id; __name__; $.id", "id"),
+            ("hits[7]", "hits.7"),
+            ("x.y", r#".["x.y"]"#),
+        ] {
+            for path in paths.split("; ") {
+                assert_eq!(of(path), Some(Meant::Path(meant.to_owned())), "{path}");
+            }
+        }
+        let expressions = "qty * unit; price-cost; price/100; price+1; day(at); count(*); count(id); *; -price; \
+            price desc; at::date; price AS p; price,cost; items.length; data->>'c'";
+        for path in expressions.split("; ") {
+            assert_eq!(of(path), Some(Meant::Expression), "{path}");
+        }
+        let names = "unit-price; price-2; km/h; price (USD); price(net); first name; c++; $ref; og:title; a.c; \
+            items.other; empty.x; price.x; sales.2024; tags[]";
+        for path in names.split("; ") {
+            assert_eq!(of(path), None, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_syntax_error_shows_the_spelling_of_a_path() {
+        for (text, advice) in [
+            (r#"a->>'b' = "x""#, "as in a.b"),
+            (r#"n = 1 AND a -> 'b' ->> 'c' = "x""#, "as in a.b.c"),
+            ("(a->>'n')::int > 1", "as in a.n"),
+            (r#"hits["example.org"] > 1"#, r#"as in .hits["example.org"]"#),
+            ("day(at) = 1", "no expressions"),
+            ("price * qty > 1", "no expressions"),
+        ] {
+            let detail = Expression::parse(text).unwrap_err().detail;
+            assert!(detail.contains(advice), "{text}: {detail}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn no_path_causes_a_panic_or_an_endless_loop(path in r#"(items|a|->|[.\[\]$*'"`0é (-]){1,8}"#) {
+            let work = Work::unlimited();
+            let document = Lookup::new(ORDER, &work);
+            let _ = (misread(&document, &path), suspect(&document, &path, Found::NoObject), guess(&path));
+        }
+    }
+}
