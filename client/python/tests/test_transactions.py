@@ -84,6 +84,7 @@ def test_many_writes_match_as_a_query_does_and_name_a_broken_rule(db: borough.Cl
     with pytest.raises(borough.OutcomeUnknown) as partial:
         accounts.update_many(where, add={"balance": -1})
     assert (partial.value.count, partial.value.rule, partial.value.retryable) == (2, "solvent", False)
+    assert str(partial.value).endswith(f"; stopped at '{id}-0' after changing 2 documents")
     with pytest.raises(borough.RuleViolation) as refused:
         accounts.update_many(where, add={"balance": -5})
     assert (refused.value.count, refused.value.rule, refused.value.outcome) == (0, "solvent", "not-applied")

@@ -3,16 +3,11 @@
 import type { Core } from "./call.js";
 import { filterText, type Filter, type Scalar } from "./filter.js";
 import { isObject, stringifyJson } from "./json.js";
-import { checkOptions, READ, type OptionNames } from "./options.js";
+import { checkOptions, READ } from "./options.js";
 import { scope, SELECTORS } from "./query.js";
 import { readCall, readHeaders, send } from "./transport.js";
 import type { At, Data, Fields, ReadOptions, Stored } from "./types.js";
 import { expect, itemsOf } from "./wire.js";
-
-const OPTIONS: OptionNames = [
-  [...READ, "where", "groupBy", "select", "scan", "partition"],
-  [...SELECTORS, "limit"],
-];
 
 type Field<T> = Fields<T>[number];
 export type GroupBy<T> = Fields<T>;
@@ -47,7 +42,7 @@ export interface Group<T, S, G extends readonly string[]> {
 }
 
 export function aggregate<T, R>(core: Core, collection: string, options: AggregateOptions<T, unknown, unknown>): Promise<R[]> {
-  checkOptions("aggregate", options, OPTIONS);
+  checkOptions("aggregate", options, [[...READ, "where", "groupBy", "select", "scan", "partition"], [...SELECTORS, "limit"]]);
   const { where, groupBy, select, scan } = options;
   return send(readCall(core, `aggregate ${collection}`, options), {
     method: "POST",

@@ -3,16 +3,12 @@
 import type { Call, Core } from "./call.js";
 import { BoroughError, fromProblem, invalid, isFinal, isRetryable } from "./error.js";
 import { isObject, stringifyJson } from "./json.js";
+import { BATCH_BYTES_MAX, BATCH_ITEMS_MAX, PARALLEL_READS } from "./limits.js";
 import { batchText, checkOps, toResult, type Op } from "./op.js";
 import { checkOptions, EXPIRY, GUARDS, KEYED, READ } from "./options.js";
 import { readCall, readHeaders, send, writeCall, type Reply } from "./transport.js";
 import type { DeleteAllOptions, KeyedOptions, ReadOptions } from "./types.js";
 import { expect, isDots, itemsOf, segment } from "./wire.js";
-
-const ITEMS_MAX = 100;
-/** The limit of a request, less room for the envelope. */
-const BYTES_MAX = 8 * 2 ** 20 - 1024;
-const PARALLEL_READS = 4;
 
 /** At least one write of a batch failed. */
 export class BatchError extends BoroughError {
@@ -68,9 +64,9 @@ export async function batchGet(core: Core, ops: readonly Op[], options?: ReadOpt
   const parts: unknown[][] = [];
   let next = 0;
   async function readParts(): Promise<void> {
-    while (next * ITEMS_MAX < ops.length) {
+    while (next * BATCH_ITEMS_MAX < ops.length) {
       const number = next++;
-      const part = ops.slice(number * ITEMS_MAX, next * ITEMS_MAX);
+      const part = ops.slice(number * BATCH_ITEMS_MAX, next * BATCH_ITEMS_MAX);
       const keys = part.map((op) => ({ collection: op.collection, ...op.key, ...op.options }));
       parts[number] = await send(call, {
         method: "POST",
@@ -111,7 +107,7 @@ function split(ops: readonly Op[]): Part[] {
     const [text, document] = [batchText(op, position), documentOf(op)];
     const bytes = encoder.encode(text).length + 1;
     let part = open.get(op.collection);
-    const full = part && (part.writes.length === ITEMS_MAX || part.bytes + bytes > BYTES_MAX);
+    const full = part && (part.writes.length === BATCH_ITEMS_MAX || part.bytes + bytes > BATCH_BYTES_MAX);
     if (!part || full || part.documents.has(document)) {
       part = { collection: op.collection, writes: [], bytes: 0, documents: new Set() };
       open.set(op.collection, part);
@@ -126,9 +122,9 @@ function split(ops: readonly Op[]): Part[] {
 
 /** What the attempts so far have shown of one write. */
 interface Progress {
-  settled: boolean;
-  unknown: boolean;
-  result: unknown;
+  settled?: boolean;
+  unknown?: boolean;
+  result?: unknown;
 }
 
 /**
@@ -148,20 +144,19 @@ async function writePart(call: Call, part: Part, key: string | undefined): Promi
     changes: ops,
     decode: (reply: Reply) => itemResults(call, ops, reply),
   };
-  const isOpen = (result: unknown) => result instanceof BoroughError && !isFinal(result);
-  const items = ops.map((): Progress => ({ settled: false, unknown: false, result: undefined }));
+  const items = ops.map((): Progress => ({}));
   for (let again = true; again; ) {
     const answer = await send(call, request).catch((error: unknown) => error as BoroughError);
     for (const [position, item] of items.entries()) {
       if (item.settled) continue;
       item.result = Array.isArray(answer) ? answer[position] : copy(answer);
-      item.settled = !isOpen(item.result);
+      item.settled = !(item.result instanceof BoroughError) || isFinal(item.result);
       if (item.result instanceof BoroughError) {
         const { outcome } = call.fail(item.result, item.unknown || call.unknown);
         item.unknown = outcome === "unknown";
       }
     }
-    const retry = ({ result }: { result: unknown }) => isRetryable(result) && result.code !== "internal";
+    const retry = ({ result }: Progress) => isRetryable(result) && result.code !== "internal";
     again = Array.isArray(answer) && items.some(retry) && (await call.pause());
   }
   return items.map(({ result }) => result);
@@ -175,7 +170,7 @@ function copy(error: BoroughError): BoroughError {
 /** Returns each write's result or error. */
 export async function writeAll(call: Call, ops: readonly Op[]): Promise<unknown[]> {
   checkOps(ops);
-  const results = new Array<unknown>(ops.length);
+  const results: unknown[] = [];
   const repeated = call.unknown;
   const lastWrite = new Map(ops.map((op, position) => [documentOf(op), position]));
   let stopped = false;

@@ -1,11 +1,7 @@
 /** The documents that `get` has read with `maxStaleMs`. docs/internals/client-cache.md explains the rules. */
 
+import { CACHE_ENTRY_BYTES, CACHE_WRITES_MAX, LAG_SECONDS_MAX } from "./limits.js";
 import type { KeyParts } from "./wire.js";
-
-const WRITES_MAX = 10_000;
-const ENTRY_BYTES = 512;
-/** Routers take this many seconds, or more, for any age. */
-const LAG_SECONDS_MAX = 4_294_968;
 
 /** What a write may have changed: one document, or without a collection all of an id. */
 export interface Scope {
@@ -97,7 +93,7 @@ export class Cache {
     this.#entries.delete(key);
     if (!found) return;
     // A string takes up to two bytes for each unit.
-    const bytes = ENTRY_BYTES + 2 * (found.text.length + key.length);
+    const bytes = CACHE_ENTRY_BYTES + 2 * (found.text.length + key.length);
     if (bytes > this.#bytesMax) return;
     // This machine's clock may be behind the cluster's. `Date` is rounded down to seconds.
     const lifetimeMs = found.expires - Math.max(stamp.sentWall, Date.parse(date ?? "") + 1000 || 0);
@@ -113,7 +109,7 @@ export class Cache {
     const now = performance.now();
     if (!scopes) this.#forgotten = now;
     for (const scope of scopes ?? []) renew(this.#writes, nameOf(scope), now);
-    while (this.#writes.size > WRITES_MAX) {
+    while (this.#writes.size > CACHE_WRITES_MAX) {
       this.#forgotten = Math.max(this.#forgotten, shift(this.#writes));
     }
   }

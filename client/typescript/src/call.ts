@@ -2,14 +2,10 @@
 
 import { onAbort } from "./abort.js";
 import { BoroughError, invalid, isFinal } from "./error.js";
+import { KEY_PREFIX_MAX, PAUSE_MAX_MS, PAUSE_MIN_MS } from "./limits.js";
 import type { Seen } from "./session.js";
 import type { Revive } from "./stored.js";
 import type { Transport } from "./transport.js";
-
-const PAUSE_MIN_MS = 20;
-const PAUSE_MAX_MS = 1000;
-/** A key has at most 256 bytes, and this leaves room for the number of a part. */
-const KEY_PREFIX_MAX = 240;
 
 /** What the objects of one client or session share. */
 export interface Core {

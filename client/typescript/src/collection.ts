@@ -21,11 +21,7 @@ import { checkCollection, duration, expect, queryString, segment, ttlText } from
 import { splitKey, withData, type KeyParts } from "./wire.js";
 
 const UNAPPLIED = [...GUARDS, ...EXPIRY, "orCreate"];
-const GET_OPTIONS: OptionNames = [[...READ, "refreshAheadMs", "stored"]];
-const CREATE_OPTIONS: OptionNames = [[...KEYED, "ttlMs", "ifAbsent"], UNAPPLIED];
 const WRITE_OPTIONS: OptionNames = [[...KEYED, "ttlMs", "ifMatch", "ifAbsent"], UNAPPLIED];
-const MODIFY_OPTIONS: OptionNames = [[...CALL, "ttlMs", "orCreate"], [...UNAPPLIED, "idempotencyKey"]];
-const DELETE_OPTIONS: OptionNames = [[...KEYED, "ifMatch", "ifAbsent", "ifExists"], GUARDS];
 
 /** `Omit` alone keeps only the fields that all members of a union have. */
 type WithoutId<T> = Omit<T, "id"> | (T extends unknown ? Omit<T, "id"> : never);
@@ -91,7 +87,7 @@ export class Collection<T> {
 
   /** The document, or `null` if a router says that there is none. */
   async get(key: Key, options: GetOptions = {}): Promise<(Doc<T> & { refresh?: true }) | null> {
-    checkOptions("get", options, GET_OPTIONS);
+    checkOptions("get", options, [[...READ, "refreshAheadMs", "stored"]]);
     const call = readCall(this.#core, `get ${this.name}`, options);
     const { maxStaleMs = -1, refreshAheadMs, stored } = options;
     const { seen, transport } = this.#core;
@@ -119,7 +115,7 @@ export class Collection<T> {
     document: WithoutId<T> & { id?: string; sort?: string },
     options: KeyedOptions & Ttl = {},
   ): Promise<Written & Doc<T>> {
-    checkOptions("create", options, CREATE_OPTIONS);
+    checkOptions("create", options, [[...KEYED, "ttlMs", "ifAbsent"], UNAPPLIED]);
     const { revive } = this.#core;
     const sent = send(writeCall(this.#core, `create ${this.name}`, options), {
       method: "POST",
@@ -186,7 +182,7 @@ export class Collection<T> {
 
   /** Returns whether there was a document. */
   async delete(key: Key, options: KeyedOptions & { ifMatch?: string } = {}): Promise<boolean> {
-    checkOptions("delete", options, DELETE_OPTIONS);
+    checkOptions("delete", options, [[...KEYED, "ifMatch", "ifAbsent", "ifExists"], GUARDS]);
     const deleted = await send(writeCall(this.#core, `delete ${this.name}`, options), {
       method: "DELETE",
       path: this.#path(splitKey(key)),
@@ -360,7 +356,7 @@ export class Collection<T> {
     options: WriteOptions & ModifyOptions<T>,
   ): Promise<Written & Doc<T>> {
     const { orCreate, ttlMs } = options;
-    checkOptions("an update with a function", options, MODIFY_OPTIONS);
+    checkOptions("an update with a function", options, [[...CALL, "ttlMs", "orCreate"], [...UNAPPLIED, "idempotencyKey"]]);
     const call = readCall(this.#core, `update ${this.name}`, options);
     const { revive } = this.#core;
     for (;;) {

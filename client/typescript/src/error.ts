@@ -62,6 +62,8 @@ export class BoroughError extends Error {
   declare rule?: string;
   /** How many documents a failed `updateMany` or `deleteMany` has certainly changed. */
   declare count?: number;
+  /** The document whose write has stopped one of those. */
+  declare stoppedAt?: { id: string; sort?: string };
   /** The position of the transaction's operation that failed. */
   declare op?: number;
   /** The key under which the write was sent. */

@@ -1,10 +1,14 @@
-/** Writes by filter: pages of keys, and batches that change only the documents that still match. */
+/**
+ * Writes by filter. A batch writes a page at the versions that the query saw. If a document has changed since, the page is
+ * read again, because a write's `if` does not test exactly as a query does.
+ */
 
 import { documentOf, transact, writeAll } from "./batch.js";
-import type { Core } from "./call.js";
-import { BoroughError, invalid, isBoroughError } from "./error.js";
+import type { Call, Core } from "./call.js";
+import { invalid, isBoroughError, type BoroughError } from "./error.js";
 import { and, conditionText, filterText, type Filter } from "./filter.js";
 import { snapshot } from "./json.js";
+import { WRITE_PAGE_SIZE } from "./limits.js";
 import { changesBody, Op, tailsOf } from "./op.js";
 import { CALL, checkOptions, EXPIRY, GUARDS } from "./options.js";
 import { query, SELECTORS } from "./query.js";
@@ -12,8 +16,6 @@ import { writeCall } from "./transport.js";
 import type { CallOptions, Changes, Ttl } from "./types.js";
 import { keyOf, ttlText, type KeyParts } from "./wire.js";
 
-/** A request may update 60 MiB in one shard, and a document may have 1 MiB. */
-const PAGE_SIZE = 50;
 const TAKEN = [...CALL, "scan", "partition"];
 const REFUSED = [...GUARDS, ...SELECTORS, "limit", "idempotencyKey"];
 
@@ -25,8 +27,8 @@ export interface ManyOptions extends CallOptions {
   partition?: string;
 }
 
-/** Builds the write of one document, under its ETag or else under a condition. */
-type Write = (key: KeyParts, guard: { ifMatch: string } | { if: string }) => Op;
+/** Builds the write of one document. */
+type Write = (key: KeyParts, guard: { ifMatch: string; if?: string }) => Op;
 
 export function updateMany<T>(core: Core, name: string, where: Filter<T>, changes: Changes<T>, options: ManyOptions & Ttl = {}) {
   checkOptions("updateMany", options, [[...TAKEN, "ttlMs"], [...REFUSED, ...EXPIRY, "orCreate"]]);
@@ -51,33 +53,61 @@ async function writeMany<T>(core: Core, name: string, where: Filter<T>, options:
   const scope = { scan, ...("partition" in options && { partition: options.partition }) };
   // The cluster lists everything for a query without a filter.
   if (!(filterText(where) || scan || "partition" in scope)) throw invalid("an empty filter needs `scan` or `partition`");
-  // Without the session, which would let a follower leave out recent documents.
-  const keys = query({ transport: core.transport }, name, { ...limits, ...scope, where, fields: [], pageSize: PAGE_SIZE });
-  // An update can move a document to a later page.
-  const seen = new Set<string>();
-  const isNew = (op: Op) => seen.size < seen.add(documentOf(op)).size;
-  const again = (key: KeyParts) =>
-    transact(core, [write(key, { if: condition })], limits).catch((error: unknown) => error);
-  let count = 0;
-  let errors: BoroughError[] = [];
-  try {
-    for await (const { items } of keys.pages()) {
-      const ops = items.map((item) => write(keyOf(item), { ifMatch: item.etag })).filter(isNew);
-      const first = await writeAll(writeCall(core, `batchWrite ${name}`, limits), ops);
-      // Only a document that has changed since the page is tested again, since a query may ignore case and `if` does not.
-      const results = await Promise.all(
-        ops.map(async ({ key }, n) => (isBoroughError(first[n], "precondition-failed") ? again(key) : first[n])),
-      );
-      count += results.filter((result) => result !== null && !isBoroughError(result)).length;
-      const isSkipped = (result: unknown) => isBoroughError(result, "precondition-failed", "document-not-found");
-      errors = results.filter((result): result is BoroughError => isBoroughError(result) && !isSkipped(result));
-      if (errors[0]) throw errors[0];
+  /** An update can move a document to a later page. */
+  const done = new Set<string>();
+  /** The documents that others changed first, and that have not been written since. */
+  const outdated = new Set<string>();
+  let unknown = false;
+
+  /** Writes a page until nothing in it is outdated, and returns the token of the next. */
+  async function finishPage(pageToken: string | undefined, onlyOutdated: boolean, first?: Call) {
+    const keys = { ...limits, ...scope, where, fields: [], pageSize: WRITE_PAGE_SIZE, pageToken, explain: true };
+    // Without the session, which would let a follower leave out recent documents.
+    const page = await query({ transport: core.transport }, name, keys, { prefer: "any-order" }).page();
+    const found = new Map<string, Op>();
+    for (const item of page.items) {
+      const op = write(keyOf(item), { ifMatch: item.etag });
+      if (onlyOutdated ? outdated.has(documentOf(op)) : !done.has(documentOf(op))) found.set(documentOf(op), op);
     }
-    return count;
+    const call = writeCall(core, `batchWrite ${name}`, limits);
+    const ops = [...found.values()];
+    const results = await writeAll(call, ops);
+    let failure: BoroughError | undefined, conflict: BoroughError | undefined;
+    for (const [position, op] of ops.entries()) {
+      let result = results[position];
+      // Only an `if` can catch a document that keeps changing.
+      if (isBoroughError(result, "precondition-failed") && outdated.has(documentOf(op)) && !page.plan?.stricterThanIf) {
+        result = await transact(core, [write(op.key, { ifMatch: "*", if: condition })], limits).catch((error: unknown) => error);
+      }
+      if (result === null || isBoroughError(result, "document-not-found")) continue;
+      if (isBoroughError(result)) {
+        result.stoppedAt = op.key;
+        unknown ||= result.outcome === "unknown";
+        outdated.add(documentOf(op));
+        if (result.code === "precondition-failed") conflict = result;
+        else failure ??= result;
+      } else {
+        done.add(documentOf(op));
+        outdated.delete(documentOf(op));
+      }
+    }
+    if (first && first.leftMs < 1) failure ??= conflict;
+    if (failure) throw failure;
+    if (conflict) await finishPage(pageToken, true, first ?? call);
+    return page.nextPageToken;
+  }
+
+  try {
+    let token: string | undefined;
+    while ((token = await finishPage(token, false)));
+    // A second pass finds the documents that others have moved to an earlier page.
+    while (outdated.size > 0 && (token = await finishPage(token, true)));
+    return done.size;
   } catch (error) {
     if (isBoroughError(error)) {
-      if (count > 0 || errors.some(({ outcome }) => outcome !== "not-applied")) error.outcome = "unknown";
-      error.count = count;
+      if (done.size > 0 || unknown) error.outcome = "unknown";
+      error.count = done.size;
+      error.message += `; stopped${error.stoppedAt ? ` at ${error.stoppedAt.id}` : ""} after changing ${done.size} documents`;
       // It is that of one batch, and cannot repeat the call.
       delete error.idempotencyKey;
     }

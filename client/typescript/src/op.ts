@@ -3,6 +3,7 @@
 import { invalid } from "./error.js";
 import { conditionText, type Filter } from "./filter.js";
 import { isObject, stringifyAt } from "./json.js";
+import { PATH_BYTES_MAX, TAILS_MAX } from "./limits.js";
 import { checkOptions, EXPIRY, GUARDS, type OptionNames } from "./options.js";
 import { revived, toStored, type Revive } from "./stored.js";
 import type { Changes, Doc, Fields, Item, Key, Patch } from "./types.js";
@@ -56,10 +57,6 @@ export function checkDocument<T>(document: T): T {
   if (isObject(document) && typeof document.then !== "function") return document;
   throw invalid("a document must be an object");
 }
-
-const PATH_BYTES_MAX = 128;
-/** Leaves most of a condition's 64 comparisons to the caller. */
-const TAILS_MAX = 16;
 
 /**
  * The paths just past the end of the typed arrays in a patch, as far as a condition can name them. These arrays are

@@ -4,20 +4,15 @@ import type { Core } from "./call.js";
 import { invalid } from "./error.js";
 import { filterText, orderText, type Filter, type OrderBy } from "./filter.js";
 import { parseExact, stringifyJson } from "./json.js";
-import { checkOptions, READ, type OptionNames } from "./options.js";
+import { PAGE_SIZE_MAX } from "./limits.js";
+import { checkOptions, READ } from "./options.js";
 import { fromStored } from "./stored.js";
 import { readCall, readHeaders, send } from "./transport.js";
 import type { Doc, Item, ReadOptions, StoredOption } from "./types.js";
 import { expect, itemsOf, queryString, segment, toDoc, toItem, type WireItem } from "./wire.js";
 
-const PAGE_SIZE_MAX = 1000;
 const PAGE = [...READ, "partition", "limit", "pageSize", "pageToken"];
 export const SELECTORS = ["where", "filter", "start", "end", "skip", "offset", "orderBy", "order", "reverse", "stored"];
-const LIST_OPTIONS: OptionNames = [[...PAGE, "start", "end", "reverse", "stored"], SELECTORS];
-const QUERY_OPTIONS: OptionNames = [
-  [...PAGE, "where", "orderBy", "fields", "skip", "totalSize", "scan", "explain"],
-  SELECTORS,
-];
 
 /** The deadline applies to each page. */
 export interface PageOptions extends ReadOptions {
@@ -60,8 +55,18 @@ export interface Page<I> {
   /** Absent on the last page. Other pages may be short, or even empty. */
   nextPageToken?: string;
   totalSize?: number;
-  /** `indexes` are those of an `or`. `sorted` says that no index gave the order. */
-  plan?: { index?: string; indexes?: string[]; scanned?: boolean; sorted?: boolean; shards: number; rowsRead: number };
+  plan?: {
+    index?: string;
+    /** Those of an `or`. */
+    indexes?: string[];
+    scanned?: boolean;
+    /** No index gave the order. */
+    sorted?: boolean;
+    /** The filter may leave out a document that it accepts as a write's `if`. */
+    stricterThanIf?: boolean;
+    shards: number;
+    rowsRead: number;
+  };
 }
 
 type Load<I> = (size: number | undefined, token: string | undefined, first: boolean) => Promise<Page<I>>;
@@ -114,9 +119,9 @@ export class Cursor<I> implements AsyncIterable<I> {
   }
 
   async toArray(): Promise<I[]> {
-    const pages: I[][] = [];
-    for await (const page of this.pages()) pages.push(page.items);
-    return pages.flat();
+    const items: I[] = [];
+    for await (const item of this) items.push(item);
+    return items;
   }
 
   /** The first item, or `null` if there is none. */
@@ -140,7 +145,7 @@ export function scope(collection: string, options: { partition?: string }): stri
 }
 
 export function list<T>(core: Core, collection: string, options: ListOptions): Cursor<Item<T>> {
-  checkOptions("list", options, LIST_OPTIONS);
+  checkOptions("list", options, [[...PAGE, "start", "end", "reverse", "stored"], SELECTORS]);
   const { start, end, reverse, stored } = options;
   const path = scope(collection, options) + ("partition" in options ? ":list" : "");
   const fixed = { keys: true, start, end, reverse: reverse || undefined, view: stored ? "stored" : undefined };
@@ -163,8 +168,9 @@ export function query<T, R>(
   core: Core,
   collection: string,
   options: QueryOptions<T, unknown>,
+  headers?: Record<string, string>,
 ): Cursor<Doc<R>> {
-  checkOptions("query", options, QUERY_OPTIONS);
+  checkOptions("query", options, [[...PAGE, "where", "orderBy", "fields", "skip", "totalSize", "scan", "explain"], SELECTORS]);
   const { where, orderBy, fields, skip, totalSize, scan, explain } = options;
   const path = `${scope(collection, options)}:query`;
   const order = orderText(orderBy);
@@ -173,7 +179,7 @@ export function query<T, R>(
     send(readCall(core, `query ${collection}`, options), {
       method: "POST",
       path,
-      headers: readHeaders(options),
+      headers: headers ?? readHeaders(options),
       body: stringifyJson({ ...fixed, pageSize, pageToken, totalSize: first && totalSize }),
       decode: ({ body }) => toPage(body, (item) => toDoc<R>(item, core.revive)),
     });

@@ -3,8 +3,9 @@
  * replace each other. The format is that of `proto/src/session.rs`.
  */
 
+import { SESSION_SHARDS_MAX } from "./limits.js";
+
 const CLUSTER = 2 ** 32 - 1;
-const SHARDS_MAX = 256;
 /** The token that only a linearizable read satisfies. */
 const EVERYTHING = "Ag";
 
@@ -21,8 +22,8 @@ export class Seen {
     for (const [shard, index] of other ?? []) {
       this.#indexes.set(shard, Math.max(index, this.#indexes.get(shard) ?? 0));
     }
-    if (this.#indexes.size > SHARDS_MAX) this.#indexes.delete(CLUSTER);
-    this.token = other && this.#indexes.size <= SHARDS_MAX ? encode(this.#indexes) : EVERYTHING;
+    if (this.#indexes.size > SESSION_SHARDS_MAX) this.#indexes.delete(CLUSTER);
+    this.token = other && this.#indexes.size <= SESSION_SHARDS_MAX ? encode(this.#indexes) : EVERYTHING;
   }
 }
 

@@ -3,12 +3,13 @@
 import type { Core } from "./call.js";
 import { BoroughError } from "./error.js";
 import { stringifyJson } from "./json.js";
+import { EVENTS_MAX } from "./limits.js";
 import { CALL, checkOptions } from "./options.js";
 import { readCall, send } from "./transport.js";
 import type { CallOptions } from "./types.js";
 import { toChange, type Change } from "./watch.js";
 import { duration, expect, itemsOf } from "./wire.js";
-import { EVENTS_MAX, runWorker, type Job, type WorkerOptions } from "./worker.js";
+import { runWorker, type Job, type WorkerOptions } from "./worker.js";
 
 /** A leased event. */
 export interface Delivery<T> extends Change<T> {

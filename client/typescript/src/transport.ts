@@ -10,6 +10,8 @@ import { Call, checkTimeout, type Core } from "./call.js";
 import { BoroughError, fromProblem, invalid } from "./error.js";
 import { BodyFailed, exchangeOf, type Exchange, type Fetch, type Incoming } from "./exchange.js";
 import { parseJson, randomKey } from "./json.js";
+import { ATTEMPT_MIN_MS, DOUBTED_KEYS_MAX, ROUTER_TIMEOUT_MAX_MS, SHUN_MS } from "./limits.js";
+import { UNFOLLOW_MS, WRONG_SERVER_ATTEMPTS } from "./limits.js";
 import { checkOptions } from "./options.js";
 import type { CallOptions, KeyedOptions, ReadOptions } from "./types.js";
 
@@ -63,19 +65,10 @@ interface Router {
   shunnedUntil: number;
 }
 
-const SHUN_MS = 5000;
-const UNFOLLOW_MS = 10_000;
-const ATTEMPT_MIN_MS = 100;
-const ROUTER_TIMEOUT_MAX_MS = 60_000;
-/** Attempts for each router that may reach the wrong kind of server before the call fails. */
-const WRONG_SERVER_ATTEMPTS = 3;
-const DOUBTED_KEYS_MAX = 10_000;
 const HEADER_VALUE = /^[!-~]+(?: +[!-~]+)*$/;
 /** Node's codes for failures before a request is sent. Browsers give none. */
 const NO_CONNECTION = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/;
 const NO_TLS = /CERT_|_CERT|^UNABLE_TO_VERIFY_LEAF_SIGNATURE$|^ERR_SSL_WRONG_VERSION_NUMBER$/;
-
-const OPTIONS = ["url", "token", "timeoutMs", "fetch", "cacheBytes", "cacheEntries", "followLeader"];
 
 const utf8 = new TextDecoder("utf-8", { fatal: true });
 
@@ -146,13 +139,13 @@ export class Transport {
   readonly #follows: boolean;
   /** Keys of writes that ended as unknown or partial. A repeat that is refused does not settle them. */
   readonly #doubted = new Set<string>();
-  #turn = 0;
+  #turn: number;
   /** The leader that a response named last, and that response's shard. */
   #leader: { url: string; shard: string | null } | undefined;
   #followFrom = 0;
 
   constructor(options: ClientOptions) {
-    checkOptions("Borough", options, [OPTIONS]);
+    checkOptions("Borough", options, [["url", "token", "timeoutMs", "fetch", "cacheBytes", "cacheEntries", "followLeader"]]);
     const { url, token, timeoutMs = 10_000, fetch, cacheBytes = 0, cacheEntries = 10_000 } = options;
     const urls = url ?? (environment("BOROUGH_ROUTER") ?? "http://127.0.0.1:8080").split(",");
     this.#routers = [urls].flat().map((url) => ({ url: checkUrl(url.trim()), shunnedUntil: 0 }));

@@ -4,16 +4,13 @@ import { onAbort } from "./abort.js";
 import { sleep, type Core } from "./call.js";
 import { isRetryable, type BoroughError } from "./error.js";
 import { isObject } from "./json.js";
+import { POLL_WAIT_MS, RETRY_PAUSE_MS } from "./limits.js";
 import { CALL, checkOptions } from "./options.js";
 import { Source } from "./source.js";
 import { revived, type Revive } from "./stored.js";
 import { readCall, send } from "./transport.js";
 import type { CallOptions } from "./types.js";
 import { duration, expect, itemsOf, queryString, type WirePage } from "./wire.js";
-
-export const WAIT_MS = 10_000;
-export const RETRY_PAUSE_MS = 250;
-const OPTIONS = [...CALL, "from", "token", "pageSize", "images", "slice", "onError"];
 
 /** `current` and `complete` come only with `from: "documents"`. Newer routers may add types. */
 export type ChangeType =
@@ -162,10 +159,13 @@ export class Watch<T> extends Source implements AsyncIterable<Change<T>> {
 
 /** `subject` is a collection, or `partitions/ID`. */
 export async function watch<T>(core: Core, subject: string, options: WatchOptions = {}) {
-  checkOptions("watch", options, [OPTIONS, ["where", "filter", "partition", "pageToken"]]);
+  checkOptions("watch", options, [
+    [...CALL, "from", "token", "pageSize", "images", "slice", "onError"],
+    ["where", "filter", "partition", "pageToken"],
+  ]);
   const { from, pageSize, images, slice, timeoutMs = core.transport.timeoutMs } = options;
   const fixed = { from, pageSize, images, slice: slice?.join("/") };
-  const poll = (pageToken: string | undefined, signal: AbortSignal | undefined, waitMs = WAIT_MS) =>
+  const poll = (pageToken: string | undefined, signal: AbortSignal | undefined, waitMs = POLL_WAIT_MS) =>
     // With several routers, an attempt gets half of the deadline.
     send(readCall(core, `watch ${subject}`, { signal, timeoutMs: timeoutMs + 2 * waitMs }), {
       method: "GET",

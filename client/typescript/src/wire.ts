@@ -107,9 +107,7 @@ export function toDoc<T>(item: WireItem, revive: Revive): Doc<T> {
 /** A write that returned no document still succeeded, so only reading its `data` fails. */
 export function withData<W extends object>(written: W, data: unknown): W & { data: never } {
   const missing = () => {
-    const message =
-      "the write was applied, but returned no document: the token cannot read, " +
-      "or the cluster no longer has the document that it stored for retries";
+    const message = "the write was applied, but returned no document: the token cannot read, or the stored response is gone";
     throw new BoroughError("body-dropped", message, { outcome: "applied" });
   };
   if (data === undefined) Object.defineProperty(written, "data", { get: missing });

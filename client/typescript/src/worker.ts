@@ -2,15 +2,10 @@
 
 import { checkTimeout, sleep } from "./call.js";
 import { BoroughError, invalid, isRetryable } from "./error.js";
+import { BACKOFF_MAX_MS, BACKOFF_MIN_MS, EVENTS_MAX, POLL_WAIT_MS } from "./limits.js";
+import { RETRY_PAUSE_MS, STOPPABLE_WAIT_MS } from "./limits.js";
 import { ReviveError } from "./stored.js";
 import type { Delivery, Subscription } from "./subscription.js";
-import { RETRY_PAUSE_MS, WAIT_MS } from "./watch.js";
-
-export const EVENTS_MAX = 1000;
-/** A worker that stops lets its pull finish, because jobs in an abandoned response would each lose an attempt. */
-const STOPPABLE_WAIT_MS = 1000;
-const BACKOFF_MIN_MS = 100;
-const BACKOFF_MAX_MS = 30_000;
 
 export interface Job<T> extends Delivery<T> {
   /** Aborts when the lease is lost, because another worker may then have the job. */
@@ -159,7 +154,7 @@ export async function runWorker<T>(
     lease.lost.abort(new BoroughError("lease-expired", "the job's lease has ended"));
   }
 
-  const waitMs = signal ? STOPPABLE_WAIT_MS : WAIT_MS;
+  const waitMs = signal ? STOPPABLE_WAIT_MS : POLL_WAIT_MS;
   // An extension that waits for an unavailable shard does not delay the next one.
   const timer = setInterval(() => void extend(), leaseMs / 3);
   try {

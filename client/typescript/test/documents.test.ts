@@ -334,7 +334,8 @@ test("writes by filter change each match once, skip what no longer matches, and 
   await db.transact(range(120).map((n) => accounts.op.put(`n${n}`, { balance: n })));
   assert.equal(await accounts.updateMany({ balance: gte(0) }, { add: { balance: 1000 } }), 120);
   const broken = await fails(accounts.updateMany({ balance: gte(0) }, { add: { balance: -1001 } }), "rule-violation", "unknown");
-  assert.equal(broken.rule, "solvent");
+  assert.deepEqual([broken.rule, broken.stoppedAt], ["solvent", { id: "n0" }]);
+  assert.match(broken.message, new RegExp(`; stopped at n0 after changing ${broken.count} documents$`));
   assert.ok(broken.count && broken.count === (await accounts.count({ balance: lt(1000) })));
   assert.equal((await fails(accounts.updateMany({ id: "n0" }, { set: { balance: -1 } }), "rule-violation")).count, 0);
 

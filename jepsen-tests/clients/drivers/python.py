@@ -196,7 +196,7 @@ def failure(error: Exception) -> Any:
     if not isinstance(error, borough.BoroughError):
         return {"crash": "".join(traceback.format_exception(error))}
     members = {name: getattr(error, name) for name in ("outcome", "type", "field", "op", "rule", "count")}
-    return {"error": members | {"key": error.idempotency_key, "message": str(error)}}
+    return {"error": members | {"id": error.stopped_at, "key": error.idempotency_key, "message": str(error)}}
 
 
 async def answer(line: str) -> None:

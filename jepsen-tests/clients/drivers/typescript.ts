@@ -214,7 +214,8 @@ async function work(client: borough.Borough, call: Call): Promise<unknown> {
 function failure(error: unknown) {
   if (!borough.isBoroughError(error)) return { crash: error instanceof Error ? error.stack : String(error) };
   const { outcome, field = null, op = null, rule = null, count = null, idempotencyKey: key = null, message } = error;
-  return { error: { outcome, type: error.problem ? error.code : null, field, op, rule, count, key, message } };
+  const id = error.stoppedAt?.id ?? null;
+  return { error: { outcome, type: error.problem ? error.code : null, field, op, rule, count, id, key, message } };
 }
 
 for await (const line of createInterface({ input: process.stdin })) {

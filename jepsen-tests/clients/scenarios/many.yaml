@@ -23,6 +23,44 @@
       expect: {ok: 2}
     - stored: {counters: <write.after>}
 
+- name: a changed document is tested as the query tests it
+  schema: {collections: {$people: &people {indexes: {byTeam: {fields: [{field: team}, {field: name, ignoreCase: true}]}}}}}
+  each:
+    write: [{name: update, op: update_many, after: {n: 1004}}, {name: delete, op: delete_many, after: null}]
+  steps:
+    - store: {$people: [{id: a, team: x, name: Ann, n: 1}, {id: b, team: x, name: Ben, n: 1}]}
+    - call: {op: <write.op>, collection: $people, where: [[team, "=", x], [name, "=", ann]], field: n, amount: 1000}
+      faults_to: ":batchWrite"
+      faults: [{for: [2, 5], repeat: {first: [{store: {$people: [{id: a, team: x, name: Ann, n: "#"}]}}]}}]
+      expect: {ok: 1}
+    - call: {op: <write.op>, collection: $people, where: [[team, "=", x], [name, "!=", ann]], field: n, amount: 1000}
+      faults_to: ":batchWrite"
+      faults:
+        - first: [{store: {$people: [{id: b, team: x, name: Ben, n: 2}]}}]
+        - first: [{store: {$people: [{id: b, team: x, name: ANN, n: 3}]}}]
+      expect: {ok: 0}
+    - stored: {$people: {a: <write.after>, b: {n: 3}}}
+
+- name: a document that keeps changing is written, or else named
+  schema: {collections: {$people: {with: *people, requirePreconditions: true}}}
+  steps:
+    - call: {with: &put {op: put, collection: $people, id: a, document: {team: x, name: Ann}}, if_absent: true}
+    - call: {op: delete_many, collection: $people, where: [[team, "=", x], [name, "=", ann]], deadline_ms: 400}
+      faults: &overtaken [{to: ":batchWrite", always: true, first: [{meanwhile: {with: *put, if_match: "*"}}]}]
+      expect: {error: {type: precondition-failed, outcome: not-applied, id: a}}
+    - call: {op: delete_many, collection: $people, where: [[team, "=", x], [name, "=", Ann]]}
+      faults: *overtaken
+      expect: {ok: 1}
+
+- name: a document that others move to an earlier page is still found
+  steps:
+    - *many
+    - call: *raise
+      faults_to: *writes
+      faults: [pass, {first: [{store: {counters: [{id: $0070, tag: $, n: 0}]}}]}]
+      expect: {ok: 110}
+    - stored: {counters: {$0000: {n: 1000}, $0070: {n: 1000}}}
+
 - name: a failure halfway has the count, and an unknown outcome
   steps:
     - *many
@@ -37,5 +75,5 @@
     - call: {with: *raise, amount: -2}
       faults_to: *writes
       faults: [lose-reply]
-      expect: {error: {type: rule-violation, rule: positive, outcome: not-applied}}
+      expect: {error: {type: rule-violation, rule: positive, outcome: not-applied, id: $a}}
     - stored: {counters: {$a: {n: 1}}}

@@ -29,6 +29,8 @@ class BoroughError(Exception):
     limit: int | None = None
     count: int | None = None
     """The documents that `update_many` or `delete_many` has certainly changed."""
+    stopped_at: str | tuple[str, str] | None = None
+    """The key of the document whose write has stopped one of those."""
     op: int | None = None
     """The position of the operation that failed a transaction."""
     etag: str | None = None

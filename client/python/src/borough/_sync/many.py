@@ -1,22 +1,24 @@
 # Generated from _async/many.py by scripts/generate.py. Do not edit.
 """Updates or deletes all documents that a query finds, page by page.
 
-A batch writes a page at the versions that the query saw. An `if` could not replace that: it keeps case where an index
-ignores it, and a batch's delete has none. Only a document that has changed since is tested with `if`.
+A batch writes a page at the versions that the query saw. If a document has changed since, the page is read again,
+because a write's `if` does not test exactly as a query does.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from .. import _errors as errors
 from .. import _requests as requests
+from .._codec import PLAIN
 from .._errors import BoroughError
 from .._json import Json
 from .._ops import Op
-from .._results import Document
+from .._results import Document, Page
 from .._wire import Duration, Key
 from .pages import Query
 from .sender import Sender
@@ -34,47 +36,88 @@ class Many:
     timeout: Duration | None
     count: int = 0
     """The documents that have certainly been changed."""
+    done: set[Key] = field(default_factory=set)
+    """The updated ones, which a later page can find again."""
+    outdated: set[Key] = field(default_factory=set)
+    """The documents that others changed first, and that have not been written since."""
 
     def run(self, query: Query[Json]) -> int:
-        seen: set[Key] = set()
+        query = Query(replace(query._paging, headers={"prefer": "any-order"}), query._members, PLAIN)
         try:
-            for page in query.pages():
-                found = [document for document in page.items if document.key not in seen]
-                if self.op.action == "update":
-                    # It can move a document ahead in the index, where a later page finds it again.
-                    seen.update(document.key for document in found)
-                self._write(found)
+            token = self._finish_page(query, None, only_outdated=False)
+            while token is not None:
+                token = self._finish_page(query, token, only_outdated=False)
+            # A second pass finds the documents that others have moved to an earlier page.
+            while self.outdated and (token := self._finish_page(query, token, only_outdated=True)):
+                pass
         except BoroughError as cause:
+            place = "" if cause.stopped_at is None else f" at {cause.stopped_at!r}"
+            message = f"{cause}; stopped{place} after changing {self.count} documents"
             error = errors.unknown(cause, None) if self.count and cause.outcome == "not-applied" else cause
             # No key covers the whole call.
-            error.count, error.idempotency_key = self.count, None
+            error.args, error.count, error.idempotency_key = (message,), self.count, None
             if error.outcome == "unknown":
                 error.retryable = False
             raise error from error.__cause__
         return self.count
 
-    def _write(self, found: Sequence[Document[Json]]) -> None:
-        ops, deadline = [self._on(document, document.etag) for document in found], self._deadline()
+    def _finish_page(self, query: Query[Json], token: str | None, *, only_outdated: bool) -> str | None:
+        """Writes a page until nothing in it is outdated, and returns the token of the next."""
+        first = page = query.page(token, explain=True)
+        deadline = self._deadline()
+        while conflict := self._write(page, only_outdated):
+            if time.monotonic() >= deadline:
+                raise conflict
+            page, only_outdated = query.page(token, explain=True), True
+        return first.next_page_token
+
+    def _write(self, page: Page[Document[Json]], only_outdated: bool) -> BoroughError | None:
+        """Returns the error of one of the documents that were outdated, if any."""
+        found = {
+            document.key: document
+            for document in page.items
+            if document.key not in self.done and (not only_outdated or document.key in self.outdated)
+        }
+        ops = [self._on(document, document.etag) for document in found.values()]
         try:
-            results: Sequence[Any] = self.sender.batch_write(ops, deadline, None)
+            results: Sequence[Any] = self.sender.batch_write(ops, self._deadline(), None)
         except errors.BatchError as error:
             results = error.results
-        failed = [pair for pair in zip(found, results, strict=True) if isinstance(pair[1], BoroughError)]
-        self.count += sum(not isinstance(result, BoroughError) and not result.skipped for result in results)
+        failed: list[tuple[Key, BoroughError]] = []
+        for key, result in zip(found, results, strict=True):
+            if isinstance(result, BoroughError):
+                failed.append((key, result))
+            elif not result.skipped:
+                self._note_written(key)
+        is_if_safe, conflict = not (page.plan or {}).get("stricterThanIf"), None
         # An unknown outcome comes first, so that no other error hides it.
-        for document, failure in sorted(failed, key=lambda pair: pair[1].outcome != "unknown"):
-            if isinstance(failure, errors.PreconditionFailed):
-                self.count += self._write_if_matching(document)
-            elif not isinstance(failure, errors.DocumentNotFound):
-                raise failure
+        for key, failure in sorted(failed, key=lambda pair: pair[1].outcome != "unknown"):
+            # Only an `if` can catch a document that keeps changing.
+            uses_if = isinstance(failure, errors.PreconditionFailed) and is_if_safe and key in self.outdated
+            left = self._write_if_matching(found[key]) if uses_if else failure
+            if left is None or isinstance(left, errors.DocumentNotFound):
+                continue
+            left.stopped_at = key
+            if not isinstance(left, errors.PreconditionFailed):
+                raise left
+            self.outdated.add(key)
+            conflict = conflict or left
+        return conflict
 
-    def _write_if_matching(self, document: Document[Json]) -> bool:
+    def _write_if_matching(self, document: Document[Json]) -> BoroughError | None:
         try:
             request = requests.transact([self._on(document, "*", self.condition)])
             self.sender.write(request, self._deadline(), None)
-        except errors.PreconditionFailed:
-            return False
-        return True
+        except BoroughError as error:
+            return error
+        self._note_written(document.key)
+        return None
+
+    def _note_written(self, key: Key) -> None:
+        self.count += 1
+        self.outdated.discard(key)
+        if self.op.action == "update":
+            self.done.add(key)
 
     def _on(self, document: Document[Json], etag: str, condition: str | None = None) -> Op:
         options = self.op._options | {"ifMatch": etag, "if": condition}
