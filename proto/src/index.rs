@@ -17,6 +17,7 @@ pub mod row;
 pub mod rules;
 pub mod search;
 mod shape;
+mod spelling;
 pub mod value;
 
 pub use expression::Expression;

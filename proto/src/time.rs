@@ -5,6 +5,8 @@
 
 use jiff::civil::{Date, date};
 
+use crate::format;
+
 #[cfg(test)]
 mod tests;
 
@@ -47,7 +49,11 @@ impl Time {
     /// Reads RFC 3339 and its common variants, such as `2031-03-01 09:00+01`, `2031-03-01`, `20310301T080000Z` and
     /// `Sat, 01 Mar 2031 08:00:00 GMT`. A time without an offset is UTC.
     pub fn parse(text: &str) -> Option<Self> {
-        let mut text = Cursor(text.trim_ascii().as_bytes());
+        Self::parse_in_format(text, format::CURRENT)
+    }
+
+    pub(crate) fn parse_in_format(text: &str, format: u32) -> Option<Self> {
+        let mut text = Cursor(text.trim_ascii().as_bytes(), format);
         let time = text.attempt(Cursor::date_and_time).or_else(|| text.year_last())?;
         // Go appends a reading of its monotonic clock.
         (text.0.is_empty() || text.skip(" m=")).then_some(time)
@@ -56,8 +62,14 @@ impl Time {
     /// Also reads PostgreSQL's `infinity`, and Unix time to the millisecond. The size of a number tells its unit.
     /// Small ones are no times, because they are more likely durations.
     pub fn parse_or_unix(text: &str) -> Option<Self> {
+        Self::parse_or_unix_in_format(text, format::CURRENT)
+    }
+
+    /// The same for a shard in this data format.
+    #[doc(hidden)]
+    pub fn parse_or_unix_in_format(text: &str, format: u32) -> Option<Self> {
         let millis = match text.trim_ascii().parse::<f64>() {
-            Err(_) => return Self::parse(text),
+            Err(_) => return Self::parse_in_format(text, format),
             Ok(_) if text.eq_ignore_ascii_case("infinity") => (END / 1000 - 1) as f64,
             // The second range is the year 9999, which stands for "never". As milliseconds it would be a day in 1978.
             Ok(seconds @ (1e8..1e11 | 253_370_678_400.0..253_402_387_200.0)) => (seconds * 1e3).round(),
@@ -95,9 +107,9 @@ impl Time {
     }
 }
 
-/// The text that is left. Dates, times and offsets are in microseconds.
+/// The text that is left, and the data format. Dates, times and offsets are in microseconds.
 #[derive(Clone, Copy)]
-struct Cursor<'a>(&'a [u8]);
+struct Cursor<'a>(&'a [u8], u32);
 
 impl Cursor<'_> {
     /// Consumes nothing if `read` fails.
@@ -244,6 +256,9 @@ impl Cursor<'_> {
             Some(sign) => sign * self.clock(25)?.0,
             None => is_utc.then_some(0)?,
         };
+        if self.1 >= format::V5 && self.attempt(|text| text.go_zone(offset)).is_some() {
+            return Some(offset);
+        }
         self.0 = match self.0 {
             [b'[', .., b']'] | [b' ', b'(', .., b')'] => &[],
             [b' ', rest @ ..] => match rest.iter().take_while(|letter| letter.is_ascii_uppercase()).count() {
@@ -254,6 +269,16 @@ impl Cursor<'_> {
             _ => self.0,
         };
         Some(offset)
+    }
+
+    /// The names in Go's spelling that are not in capitals: Guam's, and the offset again for a zone without a name.
+    fn go_zone(&mut self, offset: i64) -> Option<()> {
+        self.one_of(&[" "])?;
+        if let Some(rest) = self.0.strip_prefix(b"ChST") {
+            self.0 = rest;
+            return Some(());
+        }
+        (self.sign()? * self.clock(25)?.0 == offset).then_some(())
     }
 
     fn mail_zone(&mut self) -> Option<i64> {

@@ -3,7 +3,7 @@
 //! `apply` is a pure function of the catalog and the command (I5). Epochs only grow (I6), and ids are never reused.
 
 use borough_proto::http_api::valid_collection_name;
-use borough_proto::index::rules::check_room;
+use borough_proto::index::rules::{check_format, check_room};
 use borough_proto::{GroupId, ShardId, key, limits, wire};
 use wire::catalog_command::Change;
 
@@ -249,7 +249,8 @@ fn put_collection(catalog: &mut wire::Catalog, wanted: wire::CollectionInfo) -> 
     if let Some(rules) = &wanted.rules {
         let current = map.collections.iter().find(|info| info.name == wanted.name);
         let growth = wanted.rule_bytes().saturating_sub(current.map_or(0, wire::CollectionInfo::rule_bytes));
-        if let Err(invalid) = rules.validate().and_then(|()| check_room(map, growth, "rules")) {
+        let is_known = rules.conditions.iter().try_for_each(|rule| check_format(rule, map.format, "rules"));
+        if let Err(invalid) = rules.validate().and_then(|()| check_room(map, growth, "rules")).and(is_known) {
             return refuse(invalid.to_string());
         }
     }

@@ -79,6 +79,7 @@ const FORMAT_GAINS: [(u32, &[&str]); 3] = [
             "refusing writes that would hold up their shard (`limits.request-work-max`)",
             "finding a numeric `id` by its text in `if`",
             "refusing writes with a path that lacks its leading dot",
+            "Go's numeric zone names and `İ` in `if`, jobs, and new indexes and rules",
         ],
     ),
 ];

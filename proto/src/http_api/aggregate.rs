@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 #[non_exhaustive]
 pub struct AggregateRequest {
     /// As in `:query`.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "super::query::condition", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 65536))]
     pub filter: Option<String>,
     /// Fields whose distinct values form the groups. Without it, all matches form one group.

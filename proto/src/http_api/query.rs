@@ -1,6 +1,6 @@
 //! JSON types of `:query` and `/v1:batchGet`.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 use crate::document::{etag, present};
@@ -13,11 +13,11 @@ use crate::wire;
 #[non_exhaustive]
 pub struct QueryRequest {
     /// Comparisons, `IN` and `:`, joined by `AND`, `OR` and `NOT`: `author IN ("a", "b") AND draft != true`.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "condition", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 65536))]
     pub filter: Option<String>,
     /// Fields separated by commas, each optionally with `desc`. If no index serves them, the nodes sort the matches.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "order", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub order_by: Option<String>,
     /// The most items of the page: 100 unless given.
@@ -53,6 +53,25 @@ pub struct QueryRequest {
     #[doc(hidden)]
     #[serde(skip)]
     pub any_order: bool,
+}
+
+/// Other databases take an object here, so the error has an example.
+pub(super) fn condition<'de, D: Deserializer<'de>>(member: D) -> Result<Option<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "must be a string, such as \"age > 18 AND active = true\"")]
+    enum Condition {
+        Text(String),
+    }
+    Ok(Option::<Condition>::deserialize(member)?.map(|Condition::Text(text)| text))
+}
+
+fn order<'de, D: Deserializer<'de>>(member: D) -> Result<Option<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "must be a string, such as \"price desc, name\"")]
+    enum Order {
+        Text(String),
+    }
+    Ok(Option::<Order>::deserialize(member)?.map(|Order::Text(text)| text))
 }
 
 /// One page of a `:query`.

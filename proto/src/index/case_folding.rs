@@ -3,7 +3,16 @@
 //! Apply uses it, so the table is part of data format 4 and must never change (I5). The standard library's tables
 //! change with the compiler.
 
-pub(super) fn fold(character: char) -> char {
+use crate::format;
+
+/// The table leaves it alone, because it has no simple folding outside Turkish. Its lower case is `i`.
+pub(super) const DOTTED_I: char = 'İ';
+
+pub(super) fn fold_in_format(character: char, format: u32) -> char {
+    if character == DOTTED_I && format >= format::V5 { 'i' } else { fold(character) }
+}
+
+fn fold(character: char) -> char {
     if character.is_ascii() {
         return character.to_ascii_lowercase();
     }
@@ -18,10 +27,11 @@ pub(super) fn fold(character: char) -> char {
 
 /// The other characters that fold to `folded`.
 pub(super) fn unfold(folded: char) -> impl Iterator<Item = char> {
-    RUNS.iter().filter_map(move |&(first, last, step, target)| {
+    let listed = RUNS.iter().filter_map(move |&(first, last, step, target)| {
         let offset = u32::from(folded).checked_sub(target)?;
         char::from_u32(first + offset).filter(|_| offset <= last - first && offset.is_multiple_of(step))
-    })
+    });
+    listed.chain((folded == 'i').then_some(DOTTED_I))
 }
 
 /// Code points that all move by the same distance: the first, the last, the step between them, and what the first becomes.

@@ -6,7 +6,7 @@
 use super::path::mistakes::{self, Meant};
 use super::path::{self, Found, Lookup};
 use super::{Invalid, arrays};
-use crate::wire::{PathCheck, PathUse};
+use crate::wire::{FieldKind, PathCheck, PathUse};
 
 impl PathCheck {
     /// For a path as the request has it in `member`. `None` if it cannot be a mistake.
@@ -29,6 +29,13 @@ impl PathCheck {
     pub(super) fn observe(&mut self, document: &Lookup<'_, '_>, found: Found<'_>, tested: &[&str]) {
         let path = self.path.as_str();
         if let Found::Value(json) = found {
+            let kind = match json.chars().next() {
+                Some('"') => Some(FieldKind::String),
+                Some('t' | 'f') => Some(FieldKind::Boolean),
+                Some('-' | '0'..='9') => Some(FieldKind::Number),
+                _ => None,
+            };
+            self.kind = self.kind.or(kind.map(Into::into));
             let elements = json.strip_prefix('[');
             match (self.used(), elements) {
                 (PathUse::OneValue, Some(rest)) if rest.trim_start().starts_with(']') => {}
@@ -78,6 +85,7 @@ impl PathCheck {
         }
         for (own, other) in all.iter_mut().zip(reply) {
             own.is_present |= other.is_present;
+            own.kind = own.kind.or(other.kind);
             if !own.is_certain && (other.is_certain || own.advice.is_empty()) {
                 (own.advice, own.is_certain) = (other.advice, other.is_certain);
             }

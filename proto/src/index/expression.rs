@@ -4,10 +4,12 @@
 //! Logic has two values, a missing field is null, and a comparison across types is false.
 
 mod grammar;
+mod inference;
 mod keys;
 mod paths;
 #[cfg(test)]
 mod tests;
+mod times;
 
 use std::cell::OnceCell;
 use std::cmp::Ordering;
@@ -39,6 +41,8 @@ pub(super) struct Field {
     ignore_case: bool,
     /// It was written with a leading dot, which `path` may have lost.
     is_extended: bool,
+    /// It is compared with a time whose spelling needs data format 5.
+    has_new_time: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,7 +109,35 @@ impl Expression {
     /// The lowest data format whose nodes can parse its text.
     pub fn format(&self) -> u32 {
         let is_new = self.fields.iter().any(|field| field.is_extended) || self.root.needs_format_4();
-        if is_new { format::V4 } else { format::V3 }
+        if self.has_new_time() {
+            format::V5
+        } else if is_new {
+            format::V4
+        } else {
+            format::V3
+        }
+    }
+
+    fn has_new_time(&self) -> bool {
+        self.fields.iter().any(|field| field.has_new_time)
+    }
+
+    /// Refuses a time that the nodes of a cluster in this data format may be unable to parse.
+    pub(crate) fn check_format(&self, format: u32, member: &str) -> Result<(), Invalid> {
+        if format >= format::V5 || !self.has_new_time() {
+            return Ok(());
+        }
+        let detail = "has a time whose zone name needs data format 5; leave the name out, or run `borough cluster upgrade`";
+        Err(Invalid::new(member, detail))
+    }
+
+    /// Each test, with the path of its field.
+    pub(super) fn tests(&self) -> Vec<(&str, &Test)> {
+        let mut tests = Vec::new();
+        self.root.for_each_test(&mut |field, test| {
+            tests.extend(self.fields.get(field).map(|field| (field.path.as_str(), test)));
+        });
+        tests
     }
 
     /// Whether each `AND` term of `other` is also one of its own, so that `other` holds wherever it does.
@@ -163,6 +195,10 @@ impl Expression {
         stored: &[path::Found<'a>],
         format: u32,
     ) -> bool {
+        // As in older nodes, which cannot parse it (I5).
+        if format < format::V5 && self.has_new_time() {
+            return false;
+        }
         let subject = Subject { root: &self.root, document, lookup, format };
         let stored = self.fields.iter().zip(stored.iter().copied()).enumerate();
         let found: SmallVec<[Found<'a, '_>; 2]> =
@@ -186,6 +222,7 @@ impl Expression {
             path: path.to_owned(),
             ignore_case: false,
             is_extended: path::is_extended(path),
+            has_new_time: false,
         });
         Self { root: Node::All(vec![root, test]), fields }
     }
@@ -250,7 +287,7 @@ impl<'a, 'e> Found<'a, 'e> {
     fn read(&self, mut value: Value<'a>, as_time: bool) -> Option<Value<'a>> {
         if as_time {
             self.work().charge(TIME, 1);
-            return value.indexed_as(FieldKind::Timestamp);
+            return value.indexed_in_format(FieldKind::Timestamp, self.subject.format);
         }
         if self.field.ignore_case {
             fold(&mut value);
@@ -320,9 +357,10 @@ impl<'a, 'e> Found<'a, 'e> {
         if !pattern.is_folded {
             return pattern.matches(text);
         }
-        pattern.matches(self.case_folded.get_or_init(|| {
+        let format = self.subject.format;
+        pattern.in_format(format).matches(self.case_folded.get_or_init(|| {
             self.work().charge(FOLDED_BYTE, text.len());
-            text.chars().map(case_folding::fold).collect()
+            text.chars().map(|character| case_folding::fold_in_format(character, format)).collect()
         }))
     }
 

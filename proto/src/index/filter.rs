@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use serde_json::value::RawValue;
 
 use super::value::Value;
-use super::{BeyondRange, Invalid, arrays, path};
+use super::{BeyondRange, Invalid, arrays, path, spelling};
 use crate::limits::{FILTER_BYTES_MAX, FILTER_COMPARISONS_MAX, INDEX_FIELDS_MAX, NUMBER_DIGITS_MAX};
 use crate::wire::FieldKind;
 
@@ -181,7 +181,8 @@ impl<'a> Parser<'a> {
     pub fn value(&mut self, operator: Operator) -> Result<Value<'a>, Invalid> {
         let token = self.token();
         let value = Value::from_json(token).ok_or_else(|| {
-            self.expected(&format!("a string in double quotes, a number of at most {NUMBER_DIGITS_MAX} digits, true, false or null"))
+            let what = format!("a string in double quotes, a number of at most {NUMBER_DIGITS_MAX} digits, true, false or null");
+            self.misspelled(&what, spelling::of_value)
         })?;
         if value == Value::Null && operator != Operator::Equal {
             return Err(self.expected("a value that has an order"));
@@ -206,7 +207,9 @@ impl<'a> Parser<'a> {
         let token = self.token();
         let field = match Value::from_json(token) {
             Some(Value::Text(quoted)) => quoted,
-            _ if token.is_empty() || token.starts_with('"') => return Err(self.expected("a field name")),
+            _ if token.is_empty() || token.starts_with('"') => {
+                return Err(self.misspelled("a field name", spelling::of_field));
+            }
             _ => token.into(),
         };
         path::validate(&field, self.parameter)?;
@@ -215,7 +218,11 @@ impl<'a> Parser<'a> {
     }
 
     fn and(&mut self) -> Result<(), Invalid> {
-        if self.keyword("AND") { Ok(()) } else { Err(self.expected("AND (OR and NOT are not supported)")) }
+        if self.keyword("AND") {
+            Ok(())
+        } else {
+            Err(self.misspelled("AND (OR and NOT are not supported)", spelling::of_connective))
+        }
     }
 
     fn comma(&mut self) -> Result<(), Invalid> {
@@ -249,12 +256,23 @@ impl<'a> Parser<'a> {
     }
 
     pub fn expected(&self, what: &str) -> Invalid {
+        self.misspelled(what, |_, _| None)
+    }
+
+    /// The same, with the advice of a function in [`spelling`].
+    pub fn misspelled(&self, what: &str, advise: fn(&str, &str) -> Option<String>) -> Invalid {
         let column = self.text.chars().count() - self.rest.chars().count() + 1;
         let found = match self.rest {
             "" => "the end".to_owned(),
             rest => format!("{:?}", rest.chars().take(20).collect::<String>()),
         };
-        let advice = path::mistakes::syntax_advice(self.text, self.rest);
+        let of_path = path::mistakes::syntax_advice(self.text, self.rest);
+        let advice = if self.parameter == "orderBy" {
+            of_path.or_else(|| Some(spelling::ORDER.to_owned()))
+        } else {
+            let before = self.text.strip_suffix(self.rest).unwrap_or_default().trim_end();
+            spelling::of_text(self.text).or_else(|| advise(before, self.rest)).or(of_path)
+        };
         let advice = advice.map(|advice| format!("; {advice}")).unwrap_or_default();
         Invalid::new(self.parameter, format!("expected {what} at character {column}, found {found}{advice}"))
     }

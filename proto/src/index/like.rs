@@ -4,6 +4,7 @@
 //! backtracks, and takes time linear in the text.
 
 use super::{Invalid, case_folding};
+use crate::format;
 use crate::limits::PATTERN_PART_CHARS_MAX;
 use crate::work::{PATTERN_BYTE, SEARCHED_BYTE, Work};
 
@@ -15,8 +16,8 @@ type Part = Vec<Option<char>>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Pattern {
-    source: String,
-    /// It is of `ILIKE`, so the text must be [folded](case_folding::fold) as the parts are.
+    pub source: String,
+    /// It is of `ILIKE`, so the text must be [folded](case_folding::fold_in_format) as the parts are.
     pub is_folded: bool,
     /// What precedes the first wildcard.
     prefix: String,
@@ -24,11 +25,25 @@ pub(super) struct Pattern {
     middle: Vec<Needle>,
     /// `None` without `%`.
     end: Option<Part>,
+    /// What it is in data format 4, if that differs.
+    older: Option<Box<Pattern>>,
 }
 
 impl Pattern {
     pub fn parse(source: &str, is_folded: bool) -> Result<Self, Invalid> {
-        let literal = |character| Some(if is_folded { case_folding::fold(character) } else { character });
+        let differs = is_folded && source.contains(case_folding::DOTTED_I);
+        let older = differs.then(|| Self::parse_in_format(source, is_folded, format::V4)).transpose()?;
+        Ok(Self { older: older.map(Box::new), ..Self::parse_in_format(source, is_folded, format::V5)? })
+    }
+
+    pub fn in_format(&self, format: u32) -> &Self {
+        self.older.as_deref().filter(|_| format < format::V5).unwrap_or(self)
+    }
+
+    fn parse_in_format(source: &str, is_folded: bool, format: u32) -> Result<Self, Invalid> {
+        let literal = |character| {
+            Some(if is_folded { case_folding::fold_in_format(character, format) } else { character })
+        };
         let dangling =
             || Invalid::new("filter", "has a pattern that ends with a backslash; double it to match one");
         let (mut parts, mut part, mut characters) = (Vec::new(), Part::new(), source.chars());
@@ -53,6 +68,7 @@ impl Pattern {
             start,
             middle: middle.collect::<Result<_, _>>()?,
             end,
+            older: None,
         })
     }
 
@@ -234,6 +250,7 @@ mod tests {
             ("1-Ada%", true, "1- 1-", "1-ada 1-ada"),
             ("MarK%", true, "", "mark mar\u{212a}"),
             ("Sé", true, "", "sÉ ſé"),
+            ("İz", true, "", "iz İz"),
         ] {
             let pattern = Pattern::parse(source, is_folded).unwrap();
             let shown = |ignores| pattern.prefixes(ignores).map(|both| both.join(" ")).unwrap_or_default();

@@ -202,7 +202,9 @@ pub fn rows_in<'a>(
                 Found::Value(json) if !lookup.work().decode(json) => Found::Nothing,
                 found => found,
             });
-            let value = value.and_then(|value| value.indexed_as(field.kind())).ok_or(BadValue(position))?;
+            let value = value
+                .and_then(|value| value.indexed_in_format(field.kind(), index.defined_in))
+                .ok_or(BadValue(position))?;
             nulls += usize::from(value == Value::Null);
             for placed in &mut rows {
                 placed.row.complete = nulls == 0;
@@ -223,7 +225,9 @@ fn elements<'a>(
     let (mut elements, mut encoding, kind) = (BTreeSet::new(), Vec::new(), field.kind());
     let fits = lookup.elements(&field.path, found, |json| {
         lookup.work().charge(TIME, usize::from(kind == wire::FieldKind::Timestamp));
-        let Some(value) = Value::from_json(json).and_then(|value| value.indexed_as(kind)) else {
+        let Some(value) =
+            Value::from_json(json).and_then(|value| value.indexed_in_format(kind, index.defined_in))
+        else {
             return false;
         };
         encoding.clear();

@@ -67,6 +67,15 @@ pub fn doubt(condition: &str) -> Option<String> {
     parsed.plain_paths().find(|path| path::has_subscript(path)).and_then(path::guess)
 }
 
+/// Checks that every replica can parse a condition in a cluster with this data format. A malformed one passes.
+///
+/// # Errors
+/// Names `member`.
+#[doc(hidden)]
+pub fn check_format(condition: &str, format: u32, member: &str) -> Result<(), Invalid> {
+    Expression::parse(condition).map_or(Ok(()), |parsed| parsed.check_format(format, member))
+}
+
 /// Whether two conditions have the same `AND` terms, however they are written.
 pub fn is_same(one: &str, other: &str) -> bool {
     let parsed = || Expression::parse(one).ok().zip(Expression::parse(other).ok());
@@ -294,6 +303,19 @@ mod tests {
             let refuses = |format| rows(&wire::IndexInfo::defined(definition.clone(), format), user).is_err();
             assert_eq!([format::V4, format::V5].map(refuses), [false, is_refused], "{definition:?}");
         }
+    }
+
+    #[test]
+    fn an_index_keeps_the_times_and_letters_of_its_format() {
+        let visit = document(r#"{"at":"2026-03-01 05:00:00 -0300 -03","city":"İzmir"}"#);
+        let count = |definition: IndexDefinition| {
+            [format::V4, format::V5].map(|format| {
+                rows(&wire::IndexInfo::defined(definition.clone(), format), visit).ok().map(|rows| rows.len())
+            })
+        };
+        assert_eq!(count(IndexDefinition::new([IndexField::timestamp("at")])), [None, Some(1)]);
+        let partial = IndexDefinition::new([IndexField::string("at")]).only_where(r#"city ILIKE "izmir""#);
+        assert_eq!(count(partial), [Some(0), Some(1)]);
     }
 
     #[test]

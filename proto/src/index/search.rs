@@ -5,6 +5,7 @@
 //! splits and merges.
 
 mod advice;
+mod doubts;
 mod fit;
 mod fold;
 mod masked;
@@ -14,6 +15,7 @@ mod stricter;
 mod terms;
 #[cfg(test)]
 mod tests;
+mod times;
 mod turns;
 mod url;
 
@@ -24,6 +26,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub(crate) use self::doubts::Doubt;
 pub use self::fold::Fold;
 #[cfg(feature = "exchange")]
 pub(crate) use self::sort::{Best, rounded_up};
@@ -33,6 +36,7 @@ use self::fit::Fit;
 use self::scope::{Access, Scope};
 use self::terms::{Key, Terms, only_branch};
 use self::turns::Turn;
+use super::expression::Test;
 use super::filter::{Criteria, within, written_order};
 use super::path::{self, Found, Lookup, PerPath};
 use super::projection::with_dot;
@@ -58,6 +62,8 @@ pub struct Search {
     order: Vec<Key>,
     /// The index must serve the whole filter.
     exact: bool,
+    /// The `FIELD=VALUE` of a URL, which `filter` has and its text lacks.
+    parameters: Vec<(String, Test)>,
     checks: Vec<PathCheck>,
 }
 
@@ -88,6 +94,7 @@ pub struct Selection {
     turn: Option<Turn>,
     /// See [`QueryPlan::stricter_than_if`].
     is_stricter_than_if: bool,
+    pub(crate) doubts: Vec<Doubt>,
     /// The nodes sort the matches by these keys, and ranks are those of the sort.
     pub(crate) sort: Option<wire::Sort>,
     /// The data format that nodes must know for its filter and fields.
@@ -123,7 +130,7 @@ impl Search {
         checks.extend(ordered.iter().filter_map(|path| PathCheck::of(path, "orderBy", PathUse::AnyValue)));
         let projected = request.fields.iter().flatten().filter(|path| with_dot(path).is_none());
         checks.extend(projected.filter_map(|path| PathCheck::of(path, "fields", PathUse::AnyValue)));
-        Ok(Self { request, filter, order, exact: false, checks })
+        Ok(Self { request, filter, order, exact: false, parameters: Vec::new(), checks })
     }
 
     /// Also checks this path of the request against the matches.
@@ -146,16 +153,20 @@ impl Search {
         {
             return Err(FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new("filter", detail)));
         }
-        let scope = Scope::new(self, map, collection, partition);
-        let terms = Terms::new(self.filter.as_ref(), &self.order);
+        let timed = self.with_times(map, collection, partition).map_err(bad)?;
+        let scope = Scope::new(timed.as_ref().unwrap_or(self), map, collection, partition);
+        let terms = Terms::new(scope.search.filter.as_ref(), &self.order);
         let (scan, token) = (self.request.scan == Some(true), self.request.page_token.as_deref());
         let continued = token.and_then(decode).map(|(index, _)| index);
         let wants_index = !scan && !matches!(continued, Some(0 | SORTED));
         let best = wants_index.then(|| self.best(&scope, &terms, continued)).flatten();
+        let best = best.filter(|fit| self.exact || !terms.is_misordered_by(fit.index));
         let by_key = match (self.order.as_slice(), partition) {
             _ if self.exact => None,
             ([], _) => (scan || partition.is_some() || self.filter.is_none()).then_some(false),
-            ([key], Some(_)) => (key.path == "sort").then_some(key.descending),
+            ([key], Some(_)) => {
+                (key.path == "sort" && !scope.sort_key("sort").as_time).then_some(key.descending)
+            }
             _ => None,
         };
         let mut selection = match (best, by_key) {
@@ -174,7 +185,14 @@ impl Search {
             }
             (building, None) => {
                 let may_sort = !self.exact && advice::order_hint(&scope, &terms).is_none();
-                match (may_sort.then(|| scope.unordered()).flatten(), building) {
+                // An index that has times in the order of their text can still provide the matches.
+                let misordered = || {
+                    let fit = self
+                        .best(&scope, &terms, None)
+                        .filter(|fit| fit.index.state() == IndexState::Ready)?;
+                    Some(scope.selection(Access::Index(Box::new(fit)), &[]))
+                };
+                match (may_sort.then(|| scope.unordered().or_else(misordered)).flatten(), building) {
                     (Some(found), _)
                         if found.ids.is_some() && self.order.is_empty() && continued != Some(SORTED) =>
                     {
@@ -199,6 +217,9 @@ impl Search {
         if let Some(filter) = self.request.filter.as_ref().filter(|_| self.request.explain == Some(true)) {
             selection.is_stricter_than_if = stricter::than_if(&scope, filter);
         }
+        if let Some(filter) = scope.search.filter.as_ref().filter(|_| selection.ids.is_none()) {
+            selection.doubts = doubts::of(&scope, filter);
+        }
         Ok(selection)
     }
 
@@ -212,11 +233,19 @@ impl Search {
         let fits = scope.fits(terms).into_iter().filter(|fit| serves(fit) && (fit.is_whole || !self.exact));
         fits.min_by_key(|fit| {
             let is_ready = fit.index.state() == IndexState::Ready;
-            std::cmp::Reverse((is_ready, continued == Some(fit.index.id), fit.merit()))
+            let is_ordered = !terms.is_misordered_by(fit.index);
+            let orders_times = terms.order.iter().any(|key| fit.index.says_time(&key.path));
+            std::cmp::Reverse((
+                is_ready,
+                is_ordered,
+                continued == Some(fit.index.id),
+                fit.merit(),
+                orders_times,
+            ))
         })
     }
 
-    /// How its matches are ordered by the field at `path`, with the case and type that indexes give that.
+    /// How its matches are ordered by the field at `path`, with the case and type that indexes and the filter give that.
     pub(crate) fn sort_key(
         &self,
         map: &ClusterMap,
@@ -224,7 +253,8 @@ impl Search {
         partition: Option<&str>,
         path: &str,
     ) -> wire::SortKey {
-        Scope::new(self, map, collection, partition).sort_key(path)
+        let timed = self.with_times(map, collection, partition).ok().flatten();
+        Scope::new(timed.as_ref().unwrap_or(self), map, collection, partition).sort_key(path)
     }
 }
 
@@ -246,6 +276,7 @@ impl Selection {
             branches: Vec::new(),
             turn: None,
             is_stricter_than_if: false,
+            doubts: Vec::new(),
             sort: None,
             format: format::V3,
             fingerprint: 0,

@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 
 use crate::decimal::Decimal;
+use crate::format;
 use crate::time::Time;
 use crate::wire::FieldKind;
 
@@ -54,9 +55,15 @@ impl<'a> Value<'a> {
 
     /// What a document's value is in an index field of this type. `None` if it does not fit.
     pub(crate) fn indexed_as(self, kind: FieldKind) -> Option<Self> {
+        self.indexed_in_format(kind, format::CURRENT)
+    }
+
+    /// The same with the times of this data format.
+    pub(super) fn indexed_in_format(self, kind: FieldKind, format: u32) -> Option<Self> {
         match (&self, kind) {
             (Self::Text(text), FieldKind::Timestamp) => {
-                Decimal::parse(&Time::parse(text)?.unix_micros().to_string()).map(Self::Number)
+                Decimal::parse(&Time::parse_in_format(text, format)?.unix_micros().to_string())
+                    .map(Self::Number)
             }
             _ => self.kind().is_none_or(|own| own == kind).then_some(self),
         }

@@ -48,6 +48,20 @@ fn common_spellings_agree() {
 }
 
 #[test]
+fn every_zone_name_of_go_is_read_from_format_5() {
+    for text in [
+        "2031-03-01 05:00:00 -0300 -03",
+        "2031-03-01 13:45:00 +0545 +0545 m=+0.01",
+        "2031-03-01 08:00:00 +0000 +00",
+        "2031-03-01 18:00:00 +1000 ChST",
+    ] {
+        assert_eq!(read(text), Some((MORNING, true)), "{text}");
+        assert!(Time::parse_or_unix_in_format(text, format::V4).is_none(), "{text}");
+    }
+    assert_eq!(read("2031-03-01 05:00:00 -0300 +03"), None);
+}
+
+#[test]
 fn doubtful_text_is_no_time() {
     for text in [
         "",

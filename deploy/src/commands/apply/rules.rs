@@ -15,13 +15,18 @@ pub async fn failing(client: &Client, wanted: &Definitions, current: &Definition
         let Some(existing) = current.collections.get(name) else { continue };
         let before = rules(&existing.options);
         let folds = existing.indexes.values().flat_map(|index| &index.fields).any(|field| field.ignore_case);
-        let caveat = if folds { ", which ignores case where an index does" } else { "" };
         for (rule, condition) in rules(&collection.options) {
             if before.get(&rule) == Some(&condition) {
                 continue;
             }
             let filter = format!("NOT ({condition})");
-            let counted = if folds {
+            let has_times = Expression::parse(&condition).is_ok_and(|rule| !rule.times_as_text().is_empty());
+            let caveat = match (folds, has_times) {
+                (true, _) => ", which ignores case where an index does",
+                (false, true) => ", which compares times as instants where an index does",
+                (false, false) => "",
+            };
+            let counted = if folds || has_times {
                 count_here(client, name, &condition).await
             } else {
                 count(client, name, &filter).await
@@ -42,7 +47,7 @@ pub async fn failing(client: &Client, wanted: &Definitions, current: &Definition
     warnings
 }
 
-/// Reads every document, because a filter ignores case where an index does, and a rule never does.
+/// Reads every document, because a filter reads case and times as the indexes do, and a rule never does.
 async fn count_here(client: &Client, collection: &str, condition: &str) -> Result<u64> {
     let (rule, mut failing) = (Expression::parse(condition)?, 0);
     let mut documents = client.raw(collection).search().scan().page_size(1000).stream();

@@ -32,7 +32,8 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> 
         )),
         None => {
             let has_room = rules::check_room(map, wanted.condition.len(), "where");
-            if let Err(invalid) = definition::validate(&wanted, map).and(has_room) {
+            let is_known = rules::check_format(&wanted.condition, map.format, "where");
+            if let Err(invalid) = definition::validate(&wanted, map).and(has_room).and(is_known) {
                 return refuse(invalid.to_string());
             }
             let (id, operation) = (map.next_collection, catalog.next_operation.max(1));

@@ -87,7 +87,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let document = source(&record, record.after.as_ref().or(stored.as_ref().map(|it| &it.body))?);
             let text = job::field_text(document, path)
                 .filter(|_| is_early || job::due_ms(document, path).is_none())?;
-            Time::parse_or_unix(&text).map(Time::unix_ms_ceil)
+            Time::parse_or_unix_in_format(&text, self.header.format).map(Time::unix_ms_ceil)
         };
         Ok(asked_ms().filter(|&due_ms| due_ms > now_ms).map_or(Verdict::Deliver, Verdict::WaitUntil))
     }

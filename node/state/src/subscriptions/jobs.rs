@@ -173,7 +173,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if self.header.format < format::V4 {
             return job::due_ms(document, path);
         }
-        let time = Time::parse_or_unix(&job::field_text(document, path)?);
+        let time = Time::parse_or_unix_in_format(&job::field_text(document, path)?, self.header.format);
         if time.is_none() {
             (queue.unreadable_times, queue.unreadable_at_ms) = (queue.unreadable_times(now_ms) + 1, now_ms);
         }

@@ -5,11 +5,13 @@
 use std::borrow::Cow;
 
 use super::{Expression, Field, Node, Test, Type};
+use crate::format;
 use crate::index::filter::{Operator, Parser, canonical};
 use crate::index::like::Pattern;
 use crate::index::value::Value;
-use crate::index::{Invalid, arrays, path};
+use crate::index::{Invalid, arrays, path, spelling};
 use crate::limits::{EXPRESSION_BYTES_MAX, EXPRESSION_COMPARISONS_MAX, EXPRESSION_DEPTH_MAX, IN_VALUES_MAX};
+use crate::time::Time;
 use crate::wire::FieldKind;
 
 const TYPES: [(&str, Type); 6] = [
@@ -22,22 +24,35 @@ const TYPES: [(&str, Type); 6] = [
 ];
 
 pub(super) fn parse(text: &str) -> Result<Expression, Invalid> {
-    let parser = Parser::bounded("filter", text, EXPRESSION_BYTES_MAX)?;
-    let mut grammar = Grammar { parser, fields: Vec::new(), comparisons: 0 };
+    let mut grammar = Grammar::new(text, &[])?;
     let root = grammar.any(0)?;
     if !grammar.parser.rest.is_empty() {
-        return Err(grammar.parser.expected("AND, OR or the end"));
+        return Err(grammar.parser.misspelled("AND, OR or the end", spelling::of_connective));
     }
     Ok(Expression { root, fields: grammar.fields })
+}
+
+/// For each string in these fields that is a time without `TIMESTAMP`, the bytes from there to the end.
+pub(super) fn times_as_text(text: &str, paths: &[&str]) -> Vec<usize> {
+    let Ok(mut grammar) = Grammar::new(text, paths) else { return Vec::new() };
+    grammar.any(0).map(|_| grammar.times_as_text).unwrap_or_default()
 }
 
 struct Grammar<'a> {
     parser: Parser<'a>,
     fields: Vec<Field>,
     comparisons: usize,
+    /// The paths for [`times_as_text`], and its result.
+    times: &'a [&'a str],
+    times_as_text: Vec<usize>,
 }
 
 impl<'a> Grammar<'a> {
+    fn new(text: &'a str, times: &'a [&'a str]) -> Result<Self, Invalid> {
+        let parser = Parser::bounded("filter", text, EXPRESSION_BYTES_MAX)?;
+        Ok(Self { parser, fields: Vec::new(), comparisons: 0, times, times_as_text: Vec::new() })
+    }
+
     fn any(&mut self, depth: usize) -> Result<Node, Invalid> {
         self.joined("OR", Self::all, Node::Any, depth)
     }
@@ -66,7 +81,11 @@ impl<'a> Grammar<'a> {
         }
         if self.parser.skip("(") {
             let node = self.any(depth + 1)?;
-            return if self.parser.skip(")") { Ok(node) } else { Err(self.parser.expected("AND, OR or )")) };
+            return if self.parser.skip(")") {
+                Ok(node)
+            } else {
+                Err(self.parser.misspelled("AND, OR or )", spelling::of_connective))
+            };
         }
         if !self.is_at_whole_field() && self.parser.keyword("NOT") {
             return Ok(self.term(depth + 1)?.negated_if(true));
@@ -101,7 +120,7 @@ impl<'a> Grammar<'a> {
         }
         if let Some((negate, is_folded)) = pattern_start(&mut self.parser) {
             let Some(Value::Text(source)) = Value::from_json(self.parser.token()) else {
-                return Err(self.parser.expected("a pattern in double quotes"));
+                return Err(self.parser.misspelled("a pattern in double quotes", spelling::of_pattern));
             };
             self.parser.skip(self.parser.token());
             let pattern = Box::new(Pattern::parse(&source, is_folded)?);
@@ -111,14 +130,15 @@ impl<'a> Grammar<'a> {
             return Ok(Node::Test(field, Test::Is(wanted)).negated_if(negate));
         }
         if self.parser.keyword("IS") {
-            let types =
-                "NUMBER, STRING, BOOLEAN, ARRAY, OBJECT or TIMESTAMP (for null, write = null or != null)";
+            let types = "NUMBER, STRING, BOOLEAN, ARRAY, OBJECT or TIMESTAMP (for a value, write = null, != null, = true or = false)";
             return Err(self.parser.expected(types));
         }
         let negate = self.parser.skip("!=");
         let operator = if negate { Some(Operator::Equal) } else { self.parser.operator() };
-        let operator = operator
-            .ok_or_else(|| self.parser.expected("one of =, !=, <, <=, >, >=, :, IN (, LIKE, ILIKE and IS"))?;
+        let operator = operator.ok_or_else(|| {
+            self.parser
+                .misspelled("one of =, !=, <, <=, >, >=, :, IN (, LIKE, ILIKE and IS", spelling::of_operator)
+        })?;
         Ok(self.with_value(field, operator, |value| Test::Compare(operator, value))?.negated_if(negate))
     }
 
@@ -141,7 +161,12 @@ impl<'a> Grammar<'a> {
             known.is_extended |= is_extended;
             return Ok(position);
         }
-        self.fields.push(Field { path: path.into_owned(), ignore_case: false, is_extended });
+        self.fields.push(Field {
+            path: path.into_owned(),
+            ignore_case: false,
+            is_extended,
+            has_new_time: false,
+        });
         Ok(self.fields.len() - 1)
     }
 
@@ -152,7 +177,7 @@ impl<'a> Grammar<'a> {
         operator: Operator,
         test: impl FnOnce(Value<'static>) -> Test,
     ) -> Result<Node, Invalid> {
-        let test = match self.instant()? {
+        let test = match self.instant(field, operator)? {
             Some(instant) => Test::Time(Box::new(test(instant))),
             None => test(self.parser.value(operator)?.into_owned()),
         };
@@ -170,14 +195,28 @@ impl<'a> Grammar<'a> {
     }
 
     /// `None` unless `TIMESTAMP` comes next.
-    fn instant(&mut self) -> Result<Option<Value<'static>>, Invalid> {
+    fn instant(&mut self, field: usize, operator: Operator) -> Result<Option<Value<'static>>, Invalid> {
+        let Some(field) = self.fields.get_mut(field) else { return Ok(None) };
         if !self.parser.keyword("TIMESTAMP") {
+            // A key names one document, even if it is spelled like a time.
+            let names_key = operator == Operator::Equal && matches!(field.path.as_str(), "id" | "sort");
+            if self.times.contains(&field.path.as_str())
+                && !names_key
+                && matches!(Value::from_json(self.parser.token()), Some(Value::Text(text)) if Time::parse(&text).is_some())
+            {
+                self.times_as_text.push(self.parser.rest.len());
+            }
             return Ok(None);
         }
         let token = self.parser.token();
         let text = Value::from_json(token).filter(|value| *value != Value::Null);
-        let Some(instant) = text.and_then(|text| text.indexed_as(FieldKind::Timestamp)) else {
-            return Err(self.parser.expected(r#"a time such as "2026-03-01T09:00:00Z""#));
+        let read = |format| text.clone()?.indexed_in_format(FieldKind::Timestamp, format);
+        let older = read(format::V4);
+        field.has_new_time |= older.is_none();
+        let Some(instant) = older.or_else(|| read(format::V5)) else {
+            return Err(self
+                .parser
+                .misspelled(r#"a time such as "2026-03-01T09:00:00Z""#, spelling::of_value));
         };
         self.parser.skip(token);
         Ok(Some(instant.into_owned()))
@@ -193,7 +232,7 @@ impl<'a> Grammar<'a> {
             if count == IN_VALUES_MAX {
                 return Err(too_many("values after one IN", IN_VALUES_MAX));
             }
-            match self.instant()? {
+            match self.instant(field, Operator::Equal)? {
                 Some(instant) => instants.push(instant),
                 None => values.push(self.parser.value(Operator::Equal)?.into_owned()),
             }

@@ -99,6 +99,27 @@ fn patterns_times_and_types_mean_what_the_manual_says() {
 }
 
 #[test]
+fn the_dotted_i_and_numeric_zone_names_count_from_format_5() {
+    let body = r#"{"city":"İzmir", "plain":"izmir", "at":"2026-03-01 05:00:00 -0300 -03", "utc":"2026-03-01T08:00Z"}"#;
+    let document = Source { id: "", sort: None, flags: 0, body: body.as_bytes() };
+    let literal = r#"utc = TIMESTAMP "2026-03-01 05:00:00 -0300 -03""#;
+    for (text, in_format_4) in [
+        (r#"city ILIKE "izmir""#, false),
+        (r#"plain ILIKE "%İR""#, false),
+        (r#"city ILIKE "İZMIR""#, true),
+        ("at IS TIMESTAMP", false),
+        (r#"at = TIMESTAMP "2026-03-01T08:00Z""#, false),
+        (literal, false),
+    ] {
+        let parsed = Expression::parse(text).unwrap();
+        let holds = [format::V4, format::V5].map(|format| parsed.matches_in_format(document, format));
+        assert_eq!(holds, [in_format_4, true], "{text}");
+        assert_eq!(parsed.format() == format::V5, text == literal, "{text}");
+        assert_eq!(parsed.check_format(format::V4, "if").is_err(), text == literal, "{text}");
+    }
+}
+
+#[test]
 fn refusals_of_patterns_times_and_types_say_what_to_write() {
     for (text, cause) in [
         (r#"a LIKE "x\\""#, "ends with a backslash"),

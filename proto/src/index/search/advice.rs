@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::fit::Fit;
 use super::scope::Scope;
-use super::terms::{Relation, Term, Terms, branches};
+use super::terms::{Relation, Term, Terms};
 use crate::http_api::{FieldType, Index};
 use crate::index::shape::{GUESSED_TYPES, suggested_name};
 use crate::index::{Invalid, arrays, path};
@@ -20,7 +20,8 @@ fn indexed<'a>(scope: &Scope<'a>, path: &str) -> Option<&'a IndexField> {
 pub(super) fn ideal(scope: &Scope<'_>, terms: &Terms<'_>) -> wire::IndexInfo {
     let field = |path: &str| {
         let (known, compared) = (indexed(scope, path), terms.on(path).flat_map(|term| term.kinds()).next());
-        let time = compared.filter(|&kind| kind == FieldKind::Timestamp);
+        let time = compared.or(terms.says_time(path).then_some(FieldKind::Timestamp));
+        let time = time.filter(|&kind| kind == FieldKind::Timestamp);
         let kind = time.or(known.map(IndexField::kind)).or(compared).unwrap_or_default();
         let has_ilike = terms.on(path).any(Term::is_ilike);
         let ignore_case = kind == FieldKind::String && known.map_or(has_ilike, |field| field.ignore_case);
@@ -64,13 +65,15 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
     let exact = scope.search.exact;
     let advice = || {
         let missing = if exact { creation(scope, terms) } else { missing(scope, terms) };
-        let partial = partial(scope, terms).map(|partial| format!("; {partial}")).unwrap_or_default();
+        let partial = partial(scope, terms)
+            .map(|partial| format!("{partial}; as it is, the query "))
+            .unwrap_or_default();
         match (missing, exact) {
-            (Some(missing), true) => format!("{missing}{partial}"),
-            (Some(missing), false) => format!("{missing}, or set \"scan\": true{partial}"),
+            (Some(missing), true) => format!("{partial}{missing}"),
+            (Some(missing), false) => format!("{partial}{missing}, or set \"scan\": true"),
             (None, true) => {
                 format!(
-                    "no single index can serve all of it; use POST /v1/{}:query{partial}",
+                    "{partial}cannot be served by a single index; use POST /v1/{}:query",
                     scope.collection.name
                 )
             }
@@ -95,7 +98,8 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
 
 /// What a query that scans or sorts needs in order to do neither.
 pub(super) fn remedy(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
-    let Some(index) = scope.search.best(scope, terms, None).map(|fit| fit.index) else {
+    let best = scope.search.best(scope, terms, None).map(|fit| fit.index);
+    let Some(index) = best.filter(|index| !terms.is_misordered_by(index)) else {
         return missing(scope, terms);
     };
     let needed = match (index.state() == IndexState::Ready, scope.search.request.scan == Some(true)) {
@@ -109,8 +113,7 @@ pub(super) fn remedy(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
 /// The index for the whole query, or else for a branch of an `OR`, or else for the order.
 fn missing(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     let for_branch = |place: usize| {
-        let nodes = Some(branches(terms.nodes.get(place).copied()?)).filter(|nodes| nodes.len() > 1)?;
-        let all = nodes.into_iter().map(|node| terms.in_branch(place, node));
+        let all = terms.in_branches(place)?.into_iter();
         let unserved = all.filter(|branch| scope.narrowest(branch).is_none());
         let needed: Vec<_> = unserved.map(|branch| creation(scope, &branch)).collect::<Option<_>>()?;
         needed.first().map(|first| format!("has a branch of OR that {first}"))
@@ -134,10 +137,10 @@ pub(super) fn partial(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
             && Fit::new(index, terms).is_some()
     })?;
     let (name, condition) = (&index.name, &index.condition);
-    Some(if index.is_complete_for(scope.search.filter.as_ref()) {
+    Some(if terms.is_within(index, &[]) {
         format!("index {name} is partial, and its condition heeds case in a field where queries ignore it")
     } else {
-        format!("index {name} is partial, and serves only a filter that includes {condition}")
+        format!("index {name} is partial, and serves only a filter that implies {condition}")
     })
 }
 
@@ -154,7 +157,7 @@ pub(super) fn hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
                 Some(format!("{path:?} is indexed as a {kind}; to use that index, compare it with a {kind}"))
             }
             _ => (has_text && field.kind() == FieldKind::Timestamp).then(|| {
-                format!("{path:?} is indexed as a timestamp; to compare it as one, write TIMESTAMP before the string")
+                format!(r#"{path:?} is indexed as a timestamp; compare it with a whole time, as in TIMESTAMP "2026-03-01""#)
             }),
         }
     };

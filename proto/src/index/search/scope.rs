@@ -7,7 +7,7 @@ use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::fit::Fit;
-use super::terms::{Relation, Terms, branches};
+use super::terms::{Relation, Terms};
 use super::{Search, Selection};
 use crate::index::value::Value;
 use crate::index::{Expression, path, row};
@@ -16,7 +16,7 @@ use crate::wire::{self, IndexInfo, IndexState};
 use crate::{ClusterMap, format};
 
 impl IndexInfo {
-    /// Whether the documents that its condition leaves out cannot match `filter`.
+    /// Whether `filter` repeats its condition, so that the documents which that leaves out cannot match.
     pub(crate) fn is_complete_for(&self, filter: Option<&Expression>) -> bool {
         self.condition.is_empty()
             || filter.is_some_and(|filter| {
@@ -31,8 +31,11 @@ pub(super) struct Scope<'a> {
     pub map: &'a ClusterMap,
     pub collection: &'a wire::CollectionInfo,
     pub partition: Option<&'a str>,
-    /// The indexes that are complete for the filter, oldest first. Others have no effect on the search.
+    /// The indexes that have all matches of the filter, or of a branch that they serve. Others have no effect on the
+    /// search. The oldest come first, but those whose condition is only inferred come last.
     pub usable: Vec<&'a IndexInfo>,
+    /// If there is a partial index: the fields in which the filter may ignore case.
+    folded: Vec<String>,
 }
 
 /// How the matches of some terms are found.
@@ -53,21 +56,28 @@ impl<'a> Scope<'a> {
         partition: Option<&'a str>,
     ) -> Self {
         let filter = search.filter.as_ref();
-        let mut usable: Vec<_> =
-            map.indexes_of(collection.id).filter(|index| index.is_complete_for(filter)).collect();
-        // An index's condition heeds case, so it lacks some matches of the same words in a filter that ignores it.
+        let (mut usable, mut folded): (Vec<_>, _) = (map.indexes_of(collection.id).collect(), Vec::new());
         if usable.iter().any(|index| !index.condition.is_empty()) {
+            let terms = Terms::new(filter, &[]);
+            let branches: Vec<_> =
+                (0..terms.nodes.len()).filter_map(|place| terms.in_branches(place)).flatten().collect();
+            let is_usable = |index: &IndexInfo, folded: &[String]| {
+                let serves =
+                    |branch: &Terms<'_>| Fit::new(index, branch).is_some() && branch.is_within(index, folded);
+                terms.is_within(index, folded) || branches.iter().any(serves)
+            };
+            usable.retain(|index| is_usable(index, &[]));
             let fields = usable.iter().flat_map(|index| &index.fields).filter(|field| field.ignore_case);
-            let paths: Vec<_> = fields.map(|field| field.path.clone()).collect();
-            let folded = filter.map(|filter| filter.clone().ignoring_case(&paths));
-            usable.retain(|index| index.is_complete_for(folded.as_ref()));
+            folded = fields.map(|field| field.path.clone()).collect();
+            usable.retain(|index| folded.is_empty() || is_usable(index, &folded));
+            usable.sort_by_cached_key(|index| !index.is_complete_for(filter));
         }
-        Self { search, map, collection, partition, usable }
+        Self { search, map, collection, partition, usable, folded }
     }
 
     /// The definition that decides on a field's case and type: that in an index which is `used`, or else the oldest.
     /// An index decides even where it is not used, so that results do not depend on the plan.
-    fn field(&self, used: &[&'a IndexInfo], path: &str) -> Option<&'a wire::IndexField> {
+    pub fn field(&self, used: &[&'a IndexInfo], path: &str) -> Option<&'a wire::IndexField> {
         let ready = self.usable.iter().filter(|index| index.state() == IndexState::Ready);
         used.iter().chain(ready).copied().flat_map(|index| &index.fields).find(|field| field.path == path)
     }
@@ -81,7 +91,8 @@ impl<'a> Scope<'a> {
             path: path.to_owned(),
             descending: false,
             ignore_case: self.ignores_case(&[], path),
-            as_time: self.field(&[], path).is_some_and(|field| field.kind() == wire::FieldKind::Timestamp),
+            as_time: self.usable.iter().any(|index| index.says_time(path))
+                || self.search.filter.as_ref().is_some_and(|filter| filter.says_time(path)),
         }
     }
 
@@ -89,7 +100,25 @@ impl<'a> Scope<'a> {
     pub fn fits(&self, terms: &Terms<'_>) -> Vec<Fit<'a>> {
         let indexes =
             self.usable.iter().copied().filter(|index| index.partition_scope == self.partition.is_some());
-        indexes.filter_map(|index| Fit::new(index, terms)).collect()
+        let fits = indexes.filter_map(|index| Fit::new(index, terms));
+        let mut fits: Vec<_> = fits.filter(|fit| terms.is_within(fit.index, &self.folded)).collect();
+        // An inference must not change the case in which another index has served the query so far.
+        let is_stated = |index: &IndexInfo| index.is_complete_for(self.search.filter.as_ref());
+        let overrules = |one: &IndexInfo, other: &IndexInfo| {
+            let differs = |own: &wire::IndexField| {
+                other
+                    .fields
+                    .iter()
+                    .any(|theirs| theirs.path == own.path && theirs.ignore_case != own.ignore_case)
+            };
+            one.fields.iter().any(differs)
+                && one.state() == IndexState::Ready
+                && is_stated(one)
+                && !is_stated(other)
+        };
+        let fitting: Vec<_> = fits.iter().map(|fit| fit.index).collect();
+        fits.retain(|fit| !fitting.iter().any(|other| overrules(other, fit.index)));
+        fits
     }
 
     /// The only ids that can match. Only in an unsorted collection is a document's own `id` always its key.
@@ -135,8 +164,7 @@ impl<'a> Scope<'a> {
 
     /// Reads each branch of the `OR` that is the filter's term in this place.
     fn union(&self, terms: &Terms<'_>, place: usize) -> Option<Selection> {
-        let nodes = Some(branches(terms.nodes.get(place).copied()?)).filter(|nodes| nodes.len() > 1)?;
-        let accesses = nodes.into_iter().map(|node| self.narrowest(&terms.in_branch(place, node)));
+        let accesses = terms.in_branches(place)?.into_iter().map(|branch| self.narrowest(&branch));
         let accesses: Vec<_> = accesses.collect::<Option<_>>()?;
         let used: Vec<_> = accesses.iter().filter_map(Access::index).collect();
         // All branches must test the same filter, and each index must have all the matches of its branch.
@@ -208,6 +236,7 @@ impl<'a> Scope<'a> {
             branches: Vec::new(),
             turn: None,
             is_stricter_than_if: false,
+            doubts: Vec::new(),
             sort: None,
             format: if is_dotted {
                 format::V4

@@ -16,7 +16,7 @@ pub(super) fn than_if(scope: &Scope<'_>, text: &str) -> bool {
         let mut declared =
             scope.usable.iter().flat_map(|index| &index.fields).filter(|own| Some(&own.path) == path);
         declared.any(|own| own.ignore_case || own.kind() == FieldKind::Timestamp)
-            || tests.iter().any(|&(own, test, _)| own == field && matches!(test, Test::Time(_)))
+            || path.is_some_and(|path| filter.says_time(path))
     };
     tests.iter().any(|&(field, test, is_negated)| {
         let reads_text =

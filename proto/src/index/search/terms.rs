@@ -118,8 +118,43 @@ impl<'a> Terms<'a> {
         })
     }
 
+    /// Whether the condition of `index` holds for every match. It heeds case, also where the filter has a `folded` field.
+    pub fn is_within(&self, index: &wire::IndexInfo, folded: &[String]) -> bool {
+        if index.condition.is_empty() {
+            return true;
+        }
+        let Some((filter, condition)) = self.filter.zip(Expression::parse(&index.condition).ok()) else {
+            return false;
+        };
+        let part = |root: Node| Expression { root, fields: filter.fields.clone() };
+        // `for_index` would leave out such a term, although the query means something else by it.
+        let seems_settled = |node: &&Node| {
+            let term = part((*node).clone());
+            condition.implies(&term) && !condition.implies(&term.ignoring_case(folded))
+        };
+        let all = part(Node::All(self.nodes.iter().copied().cloned().collect())).ignoring_case(folded);
+        all.implies(&condition) || (all.entails(&condition) && !self.nodes.iter().any(seems_settled))
+    }
+
+    pub fn says_time(&self, path: &str) -> bool {
+        self.filter.is_some_and(|filter| filter.says_time(path))
+    }
+
+    /// Whether `index` orders a field as text that the filter says is a time.
+    pub fn is_misordered_by(&self, index: &wire::IndexInfo) -> bool {
+        self.order
+            .iter()
+            .any(|key| index.has_field(&key.path, FieldKind::String) && self.says_time(&key.path))
+    }
+
+    /// The terms of each branch, if there is an `OR` in this place.
+    pub fn in_branches(&self, place: usize) -> Option<Vec<Self>> {
+        let nodes = Some(branches(self.nodes.get(place).copied()?)).filter(|nodes| nodes.len() > 1)?;
+        Some(nodes.into_iter().map(|node| self.in_branch(place, node)).collect())
+    }
+
     /// The terms of the matches of `branch`, which belongs to the `OR` in this place.
-    pub fn in_branch(&self, place: usize, branch: &'a Node) -> Self {
+    fn in_branch(&self, place: usize, branch: &'a Node) -> Self {
         let others = self.nodes.iter().enumerate().filter(|&(own, _)| own != place).map(|(_, &node)| node);
         Self::of(self.filter, branch.terms().into_iter().chain(others).collect(), &[], |_| true)
     }
@@ -163,7 +198,7 @@ impl<'a> Terms<'a> {
 }
 
 /// What `OR` joins, through any parentheses.
-pub(super) fn branches(node: &Node) -> Vec<&Node> {
+fn branches(node: &Node) -> Vec<&Node> {
     match node {
         Node::Any(nodes) => nodes.iter().flat_map(branches).collect(),
         Node::All(_) | Node::Not(_) | Node::Test(..) => vec![node],

@@ -112,6 +112,83 @@ fn varied() -> ClusterMap {
     ])
 }
 
+fn described(map: &ClusterMap, filter: &str, order_by: &str) -> String {
+    posted(map, filter, order_by, false).map_or("refused".to_owned(), |selection| {
+        let QueryPlan { index, indexes, sorted, scanned, .. } = selection.explain();
+        assert!(!scanned, "{filter}");
+        let words = index.into_iter().chain(indexes).chain(sorted.then(|| "sorted".to_owned()));
+        words.collect::<Vec<_>>().join(" ")
+    })
+}
+
+#[test]
+fn a_partial_index_serves_the_filters_that_imply_its_condition() {
+    let map = map_of(&[
+        (IndexField::string("email").ignore_case(), r#"email != """#),
+        (IndexField::string("phone"), "phone != null"),
+        (IndexField::number("n"), r#"status IN ("active", "trial")"#),
+        (IndexField::timestamp("at"), r#"at > TIMESTAMP "2026-01-01""#),
+        (IndexField::number("m"), r#"email != "root""#),
+        (IndexField::string("nick").ignore_case(), r#"nick != """#),
+        (IndexField::string("nick"), ""),
+    ]);
+    for (filter, expected) in [
+        (r#"email = "A""#, "i1"),
+        (r#"email IN ("a", "")"#, "refused"),
+        (r#"email = "a" OR phone LIKE "1%""#, "i1 i2"),
+        (r#"email = "" OR phone = "1""#, "refused"),
+        (r#"n = 1 AND status = "active""#, "i3"),
+        (r#"n = 1 AND status != "gone""#, "refused"),
+        (r#"at > "2026-03-01""#, "i4"),
+        (r#"at > "2025-03-01""#, "refused"),
+        // The filter leaves out "Root", whom the index has.
+        (r#"m = 1 AND email != "root" AND email != """#, "refused"),
+        (r#"nick = "A""#, "i7"),
+    ] {
+        assert_eq!(described(&map, filter, ""), expected, "{filter}");
+    }
+    let parameter = [("email".to_owned(), "a".to_owned())];
+    assert!(UrlPlan::new(&map, &wire::CollectionInfo::default(), None, ("", "", &parameter)).is_ok());
+}
+
+#[test]
+fn a_field_compares_as_a_time_where_the_filter_or_an_index_says_so() {
+    let map = map_of(&[
+        (IndexField::string("both"), ""),
+        (IndexField::timestamp("both"), ""),
+        (IndexField::timestamp("at"), ""),
+        (IndexField::string("text"), ""),
+        (IndexField::timestamp("due"), "open = true"),
+        (IndexField::number("n"), r#"at > "2026-01-01""#),
+    ]);
+    // The number of times in what the nodes test, and whether they order by instant.
+    for (filter, order_by, times, as_time) in [
+        (r#"at>"2026-03-01" AND NOT at IN ("2026-03-02", "x") AND x = "2026-03-01""#, "at", 2, true),
+        (r#"x > TIMESTAMP "2026-03-01" AND x < "2026-03-02" AND x > "2026""#, "x", 2, true),
+        (r#"x IS TIMESTAMP AND x < "2026-03-02""#, "x", 2, true),
+        (r#"x < "2026-03-02""#, "x", 0, false),
+        (r#"both > "2026-03-01""#, "both", 0, true),
+        (r#"due > "2026-03-01""#, "due", 0, false),
+        (r#"due > "2026-03-01" AND open = true"#, "due", 1, true),
+        (r#"n = 1 AND at > "2026-01-01""#, "n", 0, false),
+        (r#"sort = "2026-03-01" AND sort > TIMESTAMP "2026-01-01""#, "n", 1, false),
+    ] {
+        let Selection { select, sort, .. } = posted(&map, filter, order_by, true).unwrap();
+        let found = (select.filter.matches("TIMESTAMP").count(), sort.unwrap().keys[0].as_time);
+        assert_eq!(found, (times, as_time), "{}", select.filter);
+    }
+    for (filter, order_by, expected) in [
+        (r#"both > "2026-03-01""#, "both", "i1"),
+        (r#"both > TIMESTAMP "2026-03-01""#, "both", "i2"),
+        ("", "both", "i2"),
+        ("text != null", "text", "i4"),
+        ("text IS TIMESTAMP", "text", "i4 sorted"),
+        (r#"text > "2026" AND text < TIMESTAMP "2026-03-01""#, "text", "i4 sorted"),
+    ] {
+        assert_eq!(described(&map, filter, order_by), expected, "{filter} by {order_by}");
+    }
+}
+
 #[test]
 fn each_query_gets_the_cheapest_plan_that_finds_all_matches() {
     let map = varied();
@@ -122,7 +199,8 @@ fn each_query_gets_the_cheapest_plan_that_finds_all_matches() {
         (r#"name ILIKE "Ad%""#, "at", "i1 sorted"),
         (r#"code ILIKE "Ad%""#, "", "refused"),
         (r#"at > TIMESTAMP "2026-03-01""#, "at desc", "i2"),
-        (r#"at > "2026-03-01""#, "", "refused"),
+        (r#"at > "2026-03-01""#, "", "i2"),
+        (r#"at > "2026-03""#, "", "refused"),
         ("at > 5", "", "refused"),
         (r#"code > TIMESTAMP "2026-03-01""#, "", "refused"),
         (r#"email = "a" AND gone = null"#, "", "i3"),
@@ -136,13 +214,7 @@ fn each_query_gets_the_cheapest_plan_that_finds_all_matches() {
         (r#"id IN ("a", 7)"#, "x", "sorted"),
         ("", "x", "refused"),
     ] {
-        let described = posted(&map, filter, order_by, false).map_or("refused".to_owned(), |selection| {
-            let QueryPlan { index, indexes, sorted, scanned, .. } = selection.explain();
-            assert!(!scanned, "{filter}");
-            let words = index.into_iter().chain(indexes).chain(sorted.then(|| "sorted".to_owned()));
-            words.collect::<Vec<_>>().join(" ")
-        });
-        assert_eq!(described, expected, "{filter} by {order_by}");
+        assert_eq!(described(&map, filter, order_by), expected, "{filter} by {order_by}");
     }
     let detail = posted(&map, r#"email = "a""#, "", false).unwrap_err().detail.clone();
     assert!(detail.contains("i3 is partial") && detail.contains("gone = null"), "{detail}");

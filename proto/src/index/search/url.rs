@@ -133,7 +133,8 @@ fn search(
         })?;
         let test = Test::Compare(Operator::Equal, value);
         let test = if kind == wire::FieldKind::Timestamp { Test::Time(Box::new(test)) } else { test };
-        search.filter = Some(Expression::and(search.filter.take(), &comparison.field, test));
+        search.filter = Some(Expression::and(search.filter.take(), &comparison.field, test.clone()));
+        search.parameters.push((comparison.field.into_owned(), test));
     }
     Ok(Search { exact: true, ..search })
 }

@@ -1,0 +1,147 @@
+//! Comparisons that parse, but may be another language's spelling of something else, such as `age > "18"` or
+//! `name LIKE "a*"`. The documents decide, so that a filter which is right for them is never refused.
+
+use serde_json::json;
+
+use super::scope::Scope;
+use crate::http_api::FieldType;
+use crate::index::expression::Test;
+use crate::index::filter::Operator;
+use crate::index::value::Value;
+use crate::index::{Expression, spelling};
+use crate::wire::FieldKind;
+
+/// Each doubt may cost two scans.
+const DOUBTS_MAX: usize = 8;
+const VALUES_MAX: usize = 20;
+const VALUE_BYTES_MAX: usize = 60;
+
+/// The query is refused if no document meets `written`, and one meets `meant`.
+#[derive(Debug, Clone)]
+#[cfg_attr(not(feature = "exchange"), allow(dead_code))]
+pub(crate) struct Doubt {
+    /// If set, it matters only once the query has met another type than this in that field.
+    pub expected: Option<(String, FieldKind)>,
+    /// Holds for a document that the comparison suits. `None` if an index rules that out.
+    pub written: Option<String>,
+    /// Holds for a document that the other spelling would compare differently.
+    pub meant: String,
+    /// Shows the right spelling.
+    pub detail: String,
+}
+
+pub(super) fn of(scope: &Scope<'_>, filter: &Expression) -> Vec<Doubt> {
+    let (tests, mut doubts) = (filter.tests(), Vec::new());
+    for &(path, test) in &tests {
+        let Some(wanted) = kind_of(test) else { continue };
+        doubts.extend(of_pattern(path, test, scope.search.request.scan == Some(true)));
+        let declared = scope.field(&[], path).map(|field| match field.kind() {
+            FieldKind::Timestamp => FieldKind::String,
+            kind => kind,
+        });
+        // A filter that asks for several types in a field knows what it holds, and a key has two.
+        let is_other =
+            |other: &Test| matches!(other, Test::Is(_)) || kind_of(other).is_some_and(|kind| kind != wanted);
+        if declared == Some(wanted)
+            || matches!(path, "id" | "sort")
+            || tests.iter().any(|&(own, other)| own == path && is_other(other))
+        {
+            continue;
+        }
+        doubts.extend(alternatives(path, test).into_iter().map(|(meant, detail)| Doubt {
+            expected: declared.is_none().then(|| (path.to_owned(), wanted)),
+            written: declared.is_none().then(|| format!("{} IS {}", json!(path), FieldType::from(wanted))),
+            meant: format!("{} {meant}", json!(path)),
+            detail,
+        }));
+    }
+    doubts.truncate(DOUBTS_MAX);
+    doubts
+}
+
+/// The values that `test` compares with, other than null.
+fn values(test: &Test) -> impl Iterator<Item = &Value<'static>> {
+    let all: &[Value<'static>] = match test {
+        Test::Compare(_, value) => std::slice::from_ref(value),
+        Test::In(values) => values,
+        Test::Has(_) | Test::Time(_) | Test::Like(_) | Test::Is(_) => &[],
+    };
+    all.iter().filter(|value| **value != Value::Null)
+}
+
+/// The one type of single values that can pass `test`.
+fn kind_of(test: &Test) -> Option<FieldKind> {
+    if matches!(test, Test::Time(_) | Test::Like(_)) {
+        return test.needs_single_value().then_some(FieldKind::String);
+    }
+    let kind = values(test).next()?.kind();
+    kind.filter(|_| values(test).all(|value| value.kind() == kind))
+}
+
+/// The JSON of a number or a boolean, if it is short.
+fn literal(value: &Value<'_>) -> Option<String> {
+    match value {
+        Value::Boolean(value) => Some(value.to_string()),
+        Value::Number(number) => number.fits_counter().then(|| number.to_string()),
+        Value::Null | Value::Text(_) => None,
+    }
+}
+
+/// With quotes if it has none, and without them if it has.
+fn requoted(value: &Value<'_>) -> Option<String> {
+    let Value::Text(text) = value else { return literal(value).map(|json| format!("\"{json}\"")) };
+    literal(&Value::from_json(text)?)
+}
+
+/// `true` for 1 and `false` for 0, and the other way round.
+fn as_flag(value: &Value<'_>) -> Option<String> {
+    let json = literal(value)?;
+    let pairs = [("1", "true"), ("0", "false"), ("true", "1"), ("false", "0")];
+    pairs.into_iter().find(|(own, _)| *own == json).map(|(_, other)| other.to_owned())
+}
+
+/// Tests for what `test` may have been meant to find, each with the advice.
+fn alternatives(path: &str, test: &Test) -> Vec<(String, String)> {
+    let holds = |kind: &str, advice: &str| {
+        vec![(format!("IS {kind}"), format!("{path:?} is a {kind} in the documents; {advice}"))]
+    };
+    let converted = |convert: fn(&Value<'_>) -> Option<String>| {
+        let list: Vec<_> = values(test).take(VALUES_MAX).filter_map(convert).collect();
+        let detail =
+            format!("{path:?} has another type in the documents; write the value as {}", list.first()?);
+        Some((format!("IN ({})", list.join(", ")), detail))
+    };
+    match test {
+        Test::Compare(Operator::Equal, _) | Test::In(_) => {
+            converted(requoted).into_iter().chain(converted(as_flag)).collect()
+        }
+        Test::Compare(_, Value::Number(_)) => {
+            holds("string", r#"store numbers there, or for a time, compare with TIMESTAMP "2026-03-01""#)
+        }
+        Test::Compare(_, value @ Value::Text(text)) => match requoted(value) {
+            Some(number) => holds("number", &format!("write {number} without quotes")),
+            None if text.starts_with(|first: char| first.is_ascii_digit()) => {
+                holds("number", "compare it with one")
+            }
+            None => Vec::new(),
+        },
+        Test::Time(_) => holds("number", "TIMESTAMP reads only strings, so compare it with a number"),
+        Test::Compare(..) | Test::Has(_) | Test::Like(_) | Test::Is(_) => Vec::new(),
+    }
+}
+
+/// For a pattern with `*` in place of `%`. With an index, `ILIKE` is how programs look up what a user has typed.
+fn of_pattern(path: &str, test: &Test, scans: bool) -> Option<Doubt> {
+    let Test::Like(pattern) = test else { return None };
+    let source = &pattern.source;
+    let is_glob = source.contains('*') && !source.contains(['%', '\\']) && source.len() <= VALUE_BYTES_MAX;
+    (is_glob && (scans || !pattern.is_folded)).then(|| {
+        let (name, meant) = (json!(path), json!(spelling::with_wildcards(source)));
+        Doubt {
+            expected: None,
+            written: Some(format!(r#"{name} LIKE "%*%""#)),
+            meant: format!("{name} {} {meant}", if pattern.is_folded { "ILIKE" } else { "LIKE" }),
+            detail: format!(r"* is no wildcard; write the pattern as {meant}, or \\* for an asterisk"),
+        }
+    })
+}
