@@ -217,7 +217,10 @@ impl Search {
         if let Some(filter) = self.request.filter.as_ref().filter(|_| self.request.explain == Some(true)) {
             selection.is_stricter_than_if = stricter::than_if(&scope, filter);
         }
-        if let Some(filter) = scope.search.filter.as_ref().filter(|_| selection.ids.is_none()) {
+        // A later page is never doubted, since the caller may have deleted the documents that suited the filter.
+        if let Some(filter) =
+            scope.search.filter.as_ref().filter(|_| selection.ids.is_none() && token.is_none())
+        {
             selection.doubts = doubts::of(&scope, filter);
         }
         Ok(selection)

@@ -181,7 +181,10 @@ def _literal(value: Scalar) -> str:
     if isinstance(value, date):
         return f"TIMESTAMP {_literal(value.isoformat())}"
     if value is not None and not isinstance(value, (str, int, float, Decimal)):
-        raise InvalidRequest(f"a condition takes a string, number, boolean, time or None, not {type(value).__name__}")
+        raise InvalidRequest(
+            f"a condition takes a string, number, boolean, time or None, not {type(value).__name__}; "
+            'write other tests as in Field("age") > 18'
+        )
     return dumps(value).decode()
 
 
