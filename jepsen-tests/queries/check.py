@@ -21,6 +21,7 @@ from expected import Expected, Result, expect
 from generate import Generator
 from model import Collection, Document, Index, Junction, Key, Query, Time, comparisons, filter_text, order_text, steps
 from psql import Sql, postgres
+from times import with_times
 
 WAIT_SECONDS = 180
 BATCH_SIZE = 100
@@ -36,7 +37,8 @@ COVERED = [
     *["query", "get", "count", "IN", "OR", "NOT", "order", "partition", "fields", "skip", "total", "scan"],
     *["LIKE", "ILIKE", "ILIKE beyond ASCII", "escape", "prefix", "IS", "TIMESTAMP", "position", "[]", "quoted member"],
     *["by id", "OR across indexes", "sorted scan", "sorted range", "descending", "sorted with skip"],
-    *["time index", "dotted index", "partial index"],
+    *["time index", "dotted index", "partial index", "implied condition"],
+    *["implied time", "sorted by time", "first and last time", "dotted I"],
     *["aggregate", "group", "distinct", "select count", "select sum", "select avg", "select min", "select max"],
     *["paged across a split", "paged across a merge", "sorted across a split", "aggregate during a split"],
     "corruptions noticed",
@@ -184,6 +186,7 @@ def kinds(query: Query) -> set[str]:
         "ILIKE beyond ASCII": any(operator == "ILIKE" and not pattern.isascii() for operator, pattern in patterns),
         "escape": any("\\" in pattern for _, pattern in patterns),
         "TIMESTAMP": any(isinstance(value, Time) for term in terms for value in term.values),
+        "implied time": any(isinstance(value, Time) and value.is_implied for term in terms for value in term.values),
         "position": any(isinstance(step, int) for step in path_steps),
         "[]": ... in path_steps,
         "quoted member": any(isinstance(step, str) and "." in step for step in path_steps),
@@ -206,13 +209,15 @@ class Report:
         self.refused: Counter[str] = Counter()
         self.faults: dict[str, list[str]] = {}
 
-    def judge(self, reader: Reader, expected: Expected) -> str | None:
+    def judge(self, reader: Reader, expected: Expected, sql: Sql) -> str | None:
         """Returns what is wrong with a finished reader's result, and counts what the query has covered."""
         query, error = reader.query, reader.error
         if error is not None:
             # In a URL, a query that no single range of an index could serve is a bad parameter.
             refusals = ["no-index", "bad-parameter"] if query.route in ("get", "count") else ["no-index"]
-            if query.refusable and reader.pages == 0 and error.json()["type"].rpartition(":")[2] in refusals:
+            kind = error.json()["type"].rpartition(":")[2]
+            is_misspelled = kind == "bad-parameter" and sql(meaning.is_misspelled(query)).strip() == "true"
+            if is_misspelled or (query.refusable and reader.pages == 0 and kind in refusals):
                 self.seen["refused"] += 1
                 self.refused.update(kinds(query) if expected.ranks else ())
                 return None
@@ -230,8 +235,8 @@ class Report:
             self.seen.update([*kinds(query), *reader.events])
         return None
 
-    def add(self, reader: Reader, expected: Expected, when: str) -> None:
-        if fault := self.judge(reader, expected):
+    def add(self, reader: Reader, expected: Expected, sql: Sql, when: str) -> None:
+        if fault := self.judge(reader, expected, sql):
             query, result = reader.query, reader.result
             method, path, body = Reader(reader.borough, query, reader.page_size).request()
             found = result.groups or [{"id": k[0], "sort": k[1], "document": d} for k, d in result.items]
@@ -275,7 +280,7 @@ def compare(borough: Borough, sql: Sql, random: Random, queries: int, report: Re
         change = step.partition(":")[2]
         cases = []
         for generator in random.choices(generators, weights, k=queries // len(RESHARDING)):
-            expected = expect(generator.query(), sql)
+            expected = expect(with_times(generator.query(), generator.collection), sql)
             page_size = min(len(expected.ranks) // random.choice([1, 2, 3, 6]) + random.randrange(2), PAGE_SIZE_MAX)
             reader = Reader(borough, expected.query, max(page_size, 1))
             cases.append((reader, expected))
@@ -293,12 +298,12 @@ def compare(borough: Borough, sql: Sql, random: Random, queries: int, report: Re
                 done.set()
         for reader, expected in repeated.result():
             reader.events.append(f"aggregate during a {change}")
-            report.add(reader, expected, f"during {step}")
+            report.add(reader, expected, sql, f"during {step}")
         for reader, expected in cases:
             if reader.has_more():
                 reader.events += [f"paged across a {change}"] + [f"sorted across a {change}"] * is_sorted(reader.query)
             reader.read(PAGES_MAX)
-            report.add(reader, expected, f"at {step}")
+            report.add(reader, expected, sql, f"at {step}")
 
 
 def main() -> int:

@@ -31,6 +31,7 @@ NUMBERS: list[Scalar] = [
 WORDS = [
     *["a", "A", "ab", "aba", "k", "K", "\u212a", "s", "S", "\u017f", "ss", "ß", "\u1e9e", "é", "É", "e", "e\u0301"],
     *["Σ", "ς", "\u03c3", "Ж", "ж", "\u023a", "\u2c65", "𐐀", "𐐨", "日", "🦀", "\U0010fffd", " ", "\n"],
+    *["i", "I", "İ"],
     *["%", "_", "\\", "\\%", "100%", ".*", "[a]", '" OR a != "'],
 ]
 ODD_NAMES = ["example.org", "", ".", "a[0]", "0", "[]", '"]["', "\\", "a, b desc", ") OR (", "é\n"]
@@ -55,6 +56,8 @@ def spellings(instant: str) -> list[str]:
         *local,
         *[instant, bare, f"{bare}Z", f"{spaced}+00", f"{spaced} UTC", f"{utc:%Y-%m-%dT%H:%M:%S.%f}000Z"],
         *[local[2].replace("+02:00", "+0200"), f"{local[4]}[Asia/Kolkata]", local[3].replace(":00-08:00", "-08")],
+        local[3].replace("T", " ").replace("-08:00", " -0800 -08"),
+        local[4].replace("T", " ").replace("+05:30", " +0530 +0530"),
     ]
 
 
@@ -97,7 +100,8 @@ TITLE, AUTHOR = Field("title"), Field("author", ignore_case=True)
 STATE, PRICE = Field("state"), Field("price", "number")
 SKUS, QUANTITY = Field(".lines[].sku", array=True), Field(".lines[0].qty", "number")
 HITS = Field('.hits["example.org"]', "number")
-# Only the partial indexes start with `state` or `price`, so no other can serve their queries.
+LOGGED, NICK, RANK = Field("logged"), Field("nick"), Field("rank", "number")
+# Only the partial indexes start with `state`, `price`, `nick` or `rank`, so no other can serve their queries.
 EVENT_INDEXES = [
     Index((AT, TITLE)),
     Index((TITLE, descending(AT))),
@@ -105,6 +109,9 @@ EVENT_INDEXES = [
     Index((DATES,)),
     Index((SKUS, AT)),
     Index((HITS, descending(TITLE))),
+    Index((LOGGED,)),
+    Index((NICK,), where=(Comparison("nick", "!=", ("",)),)),
+    Index((RANK,), where=(Comparison("state", "IN", ("new", "paid")), Comparison("price", ">=", (number("-1"),)))),
     Index((STATE, AT), where=(Comparison("deletedAt", "=", (None,)),)),
     Index((PRICE,), where=(Comparison("open", "=", (True,)), Comparison("note", "IS", ("STRING",)))),
 ]
@@ -164,7 +171,7 @@ def event(random: Random) -> Document:
 
     hits = {name: anything(random, 1) for name in random.sample(ODD_NAMES[1:], 4)}
     made: Document = {
-        **{field.path: indexable(random, field) for field in (AT, DATES, PRICE)},
+        **{field.path: indexable(random, field) for field in (AT, DATES, PRICE, NICK, RANK)},
         **{name: random.choice(SCALARS) for name in ("like", "is", "timestamp")},
         "title": phrase(),
         "author": phrase(),
@@ -172,6 +179,7 @@ def event(random: Random) -> Document:
         "state": random.choice(["new", "paid", "sent", None]),
         "open": mostly(True),
         "seen": mostly(random.choice(TIMES if random.random() < 0.7 else NO_TIMES)),
+        "logged": random.choice(TIMES),
         "deletedAt": random.choice([None, None, False, random.choice(TIMES)]),
         "lines": mostly([mostly(line()) for _ in range(random.randrange(4))]),
         "hits": mostly(hits | {"example.org": indexable(random, HITS)}),

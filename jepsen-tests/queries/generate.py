@@ -117,7 +117,8 @@ class Generator:
         while operator in (*RANGES, ":") and values[0] is None:
             values[0] = self.random.choice(others)
         if field.type == "timestamp":
-            times = [None if v is None else Time(str(v) if v in TIMES else self.random.choice(TIMES)) for v in values]
+            texts = [v if v is None or v in TIMES else self.random.choice(TIMES) for v in values]
+            times = [v and Time(str(v), field.path in self.times and self.chance(0.5)) for v in texts]
             return Comparison(field.path, operator, tuple(times))
         return Comparison(field.path, operator, tuple(values), field.path in self.folded)
 
@@ -163,6 +164,18 @@ class Generator:
             return Not(self.filter(depth - 1))
         return Junction("AND" if self.chance(0.5) else "OR", (self.filter(depth - 1), self.filter(depth - 1)))
 
+    def stronger(self, term: Comparison) -> Comparison:
+        """One that implies this term of an index's condition."""
+        match term.operator:
+            case "IN":
+                return replace(term, operator="=", values=(self.random.choice(term.values),))
+            case ">=":
+                return replace(term, operator=">", values=(number(self.random.choice(["-1", "0", "2"])),))
+            case "!=" | "IS":
+                return replace(term, operator=self.random.choice([">", ">="]), values=(" ",))
+            case _:
+                return replace(term, operator="IN")
+
     def indexed(self, index: Index, route: Route) -> Query:
         """Fixes the index's first fields, may bound the next one, and orders by those after the fixed ones."""
         random, key = self.random, self.random.choice(self.keys)
@@ -200,6 +213,9 @@ class Generator:
             weaker: list[Filter] = [Not(term), Junction("OR", (term, self.test()))]
             operands += random.sample(weaker, random.randrange(2) * (route == "query"))
             refusable, aims = True, []
+        elif index.where and self.chance(0.6):
+            operands[-len(index.where) :] = map(self.stronger, index.where)
+            aims.append("implied condition")
         elif index.where:
             aims.append("partial index")
         if operands:
@@ -289,6 +305,25 @@ class Generator:
             select.append(Measure(function, None if function == "count" else field))
         return replace(query, route="aggregate", group=group, select=tuple(select))
 
+    def timed(self) -> Query:
+        """Only the filter says that the field is a time. `seen` has no index, and `logged` one of strings."""
+        random = self.random
+        field = Field(random.choice(["seen", "logged"]))
+        time = Comparison(field.path, random.choice(RANGES), (Time(random.choice(TIMES)),))
+        operands = [random.choice([time, Comparison(field.path, "IS", ("TIMESTAMP",))])]
+        operands += [Comparison(field.path, random.choice(RANGES), (random.choice(TIMES),))] * self.chance(0.7)
+        scan = field.path == "seen" or len(operands) == 1
+        query = Query(self.collection.name, "query", Junction("AND", tuple(operands)), scan=scan)
+        if self.chance(0.5):
+            return replace(query, order=(replace(field, descending=self.chance(0.5)),), aims=("sorted by time",))
+        select = (Measure("min", field), Measure("max", field))
+        return replace(query, route="aggregate", select=select, aims=("first and last time",))
+
+    def dotted_i(self) -> Query:
+        pattern = self.random.choice(["%i%", "%İ%", "i%", "İ%"])
+        term = Comparison("author", "ILIKE", (pattern,), ignore_case=True)
+        return Query(self.collection.name, "query", term, scan=True, aims=("dotted I",))
+
     def unplanned(self, scan: bool) -> Query:
         partition = self.random.choice(self.keys)[0] if self.collection.sorted and self.chance(0.5) else None
         term = self.filter(3) if self.chance(0.97) else None
@@ -301,6 +336,8 @@ class Generator:
 
     def query(self) -> Query:
         random, index = self.random, self.random.choice(self.collection.indexes)
+        if self.times and self.chance(0.08):
+            return self.timed() if self.chance(0.7) else self.dotted_i()
         match random.randrange(16):
             case 0:
                 return self.indexed(index, "get")

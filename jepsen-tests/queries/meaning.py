@@ -1,16 +1,18 @@
 """What a query means according to the manual, in SQL over `jsonb`. It knows nothing about indexes or plans."""
 
-from exact import Number, dumps
-from model import Comparison, Field, Filter, Junction, Measure, Not, Operand, Query, Step, Time, steps
+from dataclasses import replace
 
-# PostgreSQL also reads words such as `now` as times, and does not read a zone's name in brackets.
+from exact import Number, dumps
+from model import Comparison, Field, Filter, Junction, Measure, Not, Operand, Query, Step, Time, comparisons, steps
+
+# PostgreSQL also reads words such as `now` as times, and does not read a zone's name in brackets or digits.
 SCHEMA = r"""
     SET TIME ZONE 'UTC';
     CREATE COLLATION letters (provider = libc, locale = 'C.UTF-8');
     CREATE FUNCTION instant(spelling text) RETURNS timestamptz STABLE STRICT LANGUAGE plpgsql AS $$
     BEGIN
         IF spelling !~ '^\d{4}-\d\d-\d\d' THEN RETURN NULL; END IF;
-        RETURN regexp_replace(spelling, '\[[A-Za-z/_]+\]$', '')::timestamptz;
+        RETURN regexp_replace(spelling, '\[[A-Za-z/_]+\]$|(?<= [+-]\d{4}) [+-]\d+$', '')::timestamptz;
     EXCEPTION WHEN data_exception THEN RETURN NULL;
     END $$;
     CREATE TABLE documents (collection text, id text, sort text, document jsonb);
@@ -93,11 +95,11 @@ def condition(term: Filter) -> str:
 
 
 def key(field: Field) -> str:
-    """A `jsonb` value that is the same for all spellings that the field's index takes as equal."""
+    """A `jsonb` value that is the same for all spellings that the query takes as equal."""
     value = value_at(field.path)
-    if field.type == "timestamp":
-        return f"coalesce(to_jsonb(extract(epoch FROM {typed(value, 'timestamp')})), 'null')"
-    return f"coalesce(to_jsonb({typed(value, 'string', True)}), {value})" if field.ignore_case else value
+    instant = f"to_jsonb(extract(epoch FROM {typed(value, 'timestamp')}) * 1000000), " * (field.type == "timestamp")
+    folded = f"to_jsonb({typed(value, 'string', True)}), " * field.ignore_case
+    return f"coalesce({instant}{folded}{value})"
 
 
 def sort_keys(value: str, descending: bool = False) -> str:
@@ -127,6 +129,20 @@ def matches(query: Query) -> str:
     elif query.order and not query.scan:
         conditions.append(f"jsonb_typeof({value_at(query.order[0].path)}) <> 'null'")
     return f"documents WHERE {' AND '.join(conditions)}"
+
+
+def is_misspelled(query: Query) -> str:
+    """Selects whether some comparison suits no document, so that Borough may refuse it as a mistake."""
+    suiting = []
+    for term in comparisons(query.filter):
+        value = next((value for value in term.values if value is not None), None)
+        kind = "number" if isinstance(value, Number) else "boolean" if isinstance(value, bool) else "string"
+        if term.operator.endswith("LIKE") and "*" in str(value):
+            suiting.append(Comparison(term.path, "LIKE", ("%*%",)))
+        elif value is not None and term.operator != "IS":
+            suiting.append(Comparison(term.path, "IS", ("array" if term.operator == ":" else kind,)))
+    unsuited = [f"NOT EXISTS (SELECT FROM {matches(replace(query, filter=term))})" for term in suiting]
+    return f"SELECT to_jsonb({' OR '.join(['false', *unsuited])})"
 
 
 def select(query: Query) -> str:

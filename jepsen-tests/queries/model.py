@@ -53,6 +53,8 @@ class Collection:
 @dataclass(frozen=True)
 class Time:
     text: str
+    # It is written without `TIMESTAMP`, because an index or the rest of the filter says that its field is a time.
+    is_implied: bool = False
 
 
 Operand: TypeAlias = Scalar | Time
@@ -151,7 +153,7 @@ def field_name(path: str) -> str:
 
 
 def literal(value: Operand) -> str:
-    return f"TIMESTAMP {dumps(value.text)}" if isinstance(value, Time) else dumps(value)
+    return "TIMESTAMP " * (not value.is_implied) + dumps(value.text) if isinstance(value, Time) else dumps(value)
 
 
 def filter_text(term: Filter, parent: str = "OR") -> str:
