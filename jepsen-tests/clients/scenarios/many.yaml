@@ -26,14 +26,16 @@
 - name: a changed document is tested as the query tests it
   schema: {collections: {$people: &people {indexes: {byTeam: {fields: [{field: team}, {field: name, ignoreCase: true}]}}}}}
   each:
-    write: [{name: update, op: update_many, after: {n: 1004}}, {name: delete, op: delete_many, after: null}]
+    write:
+      - {name: update, call: *raise, after: {n: 1004}}
+      - {name: delete, call: {op: delete_many}, after: null}
   steps:
     - store: {$people: [{id: a, team: x, name: Ann, n: 1}, {id: b, team: x, name: Ben, n: 1}]}
-    - call: {op: <write.op>, collection: $people, where: [[team, "=", x], [name, "=", ann]], field: n, amount: 1000}
+    - call: {with: <write.call>, collection: $people, where: [[team, "=", x], [name, "=", ann]]}
       faults_to: ":batchWrite"
       faults: [{for: [2, 5], repeat: {first: [{store: {$people: [{id: a, team: x, name: Ann, n: "#"}]}}]}}]
       expect: {ok: 1}
-    - call: {op: <write.op>, collection: $people, where: [[team, "=", x], [name, "!=", ann]], field: n, amount: 1000}
+    - call: {with: <write.call>, collection: $people, where: [[team, "=", x], [name, "!=", ann]]}
       faults_to: ":batchWrite"
       faults:
         - first: [{store: {$people: [{id: b, team: x, name: Ben, n: 2}]}}]
@@ -45,7 +47,7 @@
   schema: {collections: {$people: {with: *people, requirePreconditions: true}}}
   steps:
     - call: {with: &put {op: put, collection: $people, id: a, document: {team: x, name: Ann}}, if_absent: true}
-    - call: {op: delete_many, collection: $people, where: [[team, "=", x], [name, "=", ann]], deadline_ms: 400}
+    - call: {op: delete_many, collection: $people, where: [[team, "=", x], [name, "=", ann]], deadline_ms: 1000}
       faults: &overtaken [{to: ":batchWrite", always: true, first: [{meanwhile: {with: *put, if_match: "*"}}]}]
       expect: {error: {type: precondition-failed, outcome: not-applied, id: a}}
     - call: {op: delete_many, collection: $people, where: [[team, "=", x], [name, "=", Ann]]}
