@@ -1,6 +1,6 @@
-//! Index fields of type `timestamp`, and the conditions of data format 4 in writes.
+//! Index fields of type `timestamp`, the conditions of data format 4 in writes, and misspelled comparisons.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use borough_proto::problem::ProblemKind;
 use jepsen_tests::http::Http;
 use jepsen_tests::{check_eq, indexes};
@@ -9,7 +9,9 @@ use serde_json::json;
 pub async fn run(http: &Http) -> Result<()> {
     http.create_collection("talks", &json!({})).await?;
     // Their instants are in the order of the ids, and their texts are not.
-    for (id, at) in [("a", "1969-12-31"), ("b", "2026-03-01T09:30+01:00"), ("c", "2026-03-01 08:45Z")] {
+    for (id, at) in
+        [("a", "1969-12-31"), ("b", "2026-03-01T09:30+01:00"), ("c", "2026-03-01 05:45:00 -0300 -03")]
+    {
         http.put(&format!("/v1/talks/{id}"), &json!({"room": "r", "at": at, "days": [at]}))
             .expect(201)
             .await?;
@@ -27,6 +29,7 @@ pub async fn run(http: &Http) -> Result<()> {
         (r#"room = "r" AND at > TIMESTAMP "1970-01-01""#, "at desc", "cb"),
         (r#"at = TIMESTAMP "2026-03-01T08:30:00Z""#, "", "b"),
         (r#"days:TIMESTAMP "2026-03-01T09:45+01""#, "", "c"),
+        (r#"at > "2026-03-01T08:40Z" OR days:"1969-12-31T00:00Z""#, "at", "ac"),
     ] {
         let query = json!({"filter": filter, "orderBy": order_by});
         let page = http.post("/v1/talks:query", &query).expect(200).await?.json()?;
@@ -34,6 +37,10 @@ pub async fn run(http: &Http) -> Result<()> {
         let ids: String = items.iter().filter_map(|item| item["id"].as_str()).collect();
         check_eq!(ids, expected, "{query}");
     }
+    check_eq!(
+        http.get("/v1/talks:count?room=r&filter=at%3E%222026-03-01T08:40Z%22").expect(200).await?.json()?["count"],
+        1
+    );
     for (at, refusal) in
         [("2026-03-01T08:30:00Z", ProblemKind::UNIQUE_VIOLATION), ("soon", ProblemKind::INDEX_VALUE)]
     {
@@ -43,5 +50,39 @@ pub async fn run(http: &Http) -> Result<()> {
     http.post("/v1/talks/b:update", &update).expect(200).await?;
     http.post("/v1/talks/b:update", &update).expect(412).await?;
     check_eq!(http.get("/v1/talks/b").expect(200).await?.json()?["at"], "2026-03-01T09:30+01:00");
+    misspelled(http).await
+}
+
+async fn misspelled(http: &Http) -> Result<()> {
+    for (id, code) in [("e", json!(7)), ("f", json!("8"))] {
+        let talk = json!({"room": "12", "seats": 20, "title": "Rust", "full": true, "code": code});
+        http.put(&format!("/v1/talks/{id}"), &talk).expect(201).await?;
+    }
+    for (filter, scan, advice) in [
+        (r#"seats > "18""#, true, Some("write 18 without quotes")),
+        (r#"room = "12" AND seats NOT IN ("20")"#, false, Some("write the value as 20")),
+        ("full = 1", true, Some("write the value as true")),
+        (r#"title LIKE "R*""#, true, Some(r#""R%""#)),
+        ("room = 12", false, Some(r#"write the value as "12""#)),
+        (r#"seats > TIMESTAMP "2026-03-01""#, true, Some("compare it with a number")),
+        // Their results are right.
+        ("room = 13", false, None),
+        (r#"seats = "21""#, true, None),
+        (r#"code = "7""#, true, None),
+        (r#"seats > "18" AND seats IS STRING"#, true, None),
+        (r#"title LIKE "R\\*""#, true, None),
+    ] {
+        let query = json!({"filter": filter, "scan": scan});
+        let count = json!({"filter": filter, "scan": scan, "select": {"n": {"count": true}}});
+        for (path, body) in [("/v1/talks:query", query), ("/v1/talks:aggregate", count)] {
+            let reply =
+                http.post(path, &body).expect(if advice.is_some() { 400 } else { 200 }).await?.json()?;
+            let detail = reply["detail"].as_str().unwrap_or_default();
+            ensure!(detail.contains(advice.unwrap_or_default()), "{body}: {reply}");
+        }
+    }
+    let in_json = json!({"filter": {"seats": {"$gt": 5}}});
+    let reply = http.post("/v1/talks:query", &in_json).expect(400).await?.json()?;
+    ensure!(reply.to_string().contains("age > 18"), "{reply}");
     Ok(())
 }
