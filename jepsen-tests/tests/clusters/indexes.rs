@@ -11,6 +11,7 @@ mod commands;
 mod cost;
 mod global;
 mod long;
+mod paths;
 mod queries;
 mod search;
 mod sorting;
@@ -40,6 +41,7 @@ async fn contract() -> Result<()> {
         Box::pin(transactions::run(http)),
         Box::pin(updates::run(&cluster)),
         Box::pin(bad_input::run(http)),
+        Box::pin(paths::run(http)),
         Box::pin(client::run(&cluster)),
     ];
     let mut results = join_all(groups).await;

@@ -1,0 +1,140 @@
+//! Ids find their documents, and a path is read as it was meant or refused with the right spelling.
+
+use anyhow::{Result, ensure};
+use borough_proto::error::ProblemType;
+use borough_proto::problem::ProblemKind;
+use jepsen_tests::cases::Cases;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::HEAL_LIMIT;
+use jepsen_tests::http::{Call, Http};
+use jepsen_tests::wait::until;
+use serde_json::{Value, json};
+
+use super::{index_path, indexed, load, members, read};
+
+pub async fn run(http: &Http) -> Result<()> {
+    let mut cases = Cases::new();
+    cases.run("a reported id finds its document", ids(http)).await;
+    cases.run("misread paths in queries", queries(http)).await;
+    cases.run("misread paths in writes", writes(http)).await;
+    cases.run("misread paths in definitions", definitions(http)).await;
+    cases.finish()
+}
+
+/// The sorted ids of the matches, joined.
+async fn found(http: &Http, collection: &str, query: &Value) -> Result<String> {
+    let page = http.post(&format!("/v1/{collection}:query"), query).expect(200).await?.json()?;
+    let mut ids: Vec<_> = members(&page, "id").iter().filter_map(Value::as_str).map(str::to_owned).collect();
+    ids.sort();
+    Ok(ids.concat())
+}
+
+async fn shows(call: Call<'_>, kind: impl Into<ProblemKind> + Copy, spelling: &str) -> Result<()> {
+    let detail = call.refused(kind).await?.detail;
+    ensure!(detail.contains(spelling), "{spelling} is not in: {detail}");
+    Ok(())
+}
+
+async fn ids(http: &Http) -> Result<()> {
+    indexed(http, "numbered", &json!({"fields": [{"field": "id", "type": "number"}]})).await?;
+    load(http, "numbered", (0..3).map(|id| json!({"id": id}))).await?;
+    for (filter, scan, expected) in [
+        (r#"id NOT IN ("0", "1")"#, true, "2"),
+        (r#"id IN ("0", 1)"#, false, "01"),
+        (r#"id > 0 AND id != "1""#, false, "2"),
+        (r#"id > 0 AND id < "10""#, false, "12"),
+    ] {
+        check_eq!(
+            found(http, "numbered", &json!({"filter": filter, "scan": scan})).await?,
+            expected,
+            "{filter}"
+        );
+    }
+    check_eq!(read(http, "/v1/numbered:count?filter=id%3D%221%22", "count").await?, 1);
+    for (condition, status) in [(r#"id != "1""#, 412), (r#"id = "1" AND id = 1"#, 200)] {
+        http.post("/v1/numbered/1:update", &json!({"add": {"n": 1}, "if": condition})).expect(status).await?;
+    }
+    Ok(())
+}
+
+async fn queries(http: &Http) -> Result<()> {
+    indexed(http, "baskets", &json!({"fields": [{"field": "code"}], "unique": true})).await?;
+    let basket = json!({"code": "a", "items": [{"sku": "pen", "qty": 1}], "tags": ["x"], "price": 2, "by": [{"name": "a"}]});
+    load(http, "baskets", [basket, json!({"code": "b", "tags[0]": 1, "price * 2": 4, "by": {"name": "b"}})])
+        .await?;
+    for (query, spelling) in [
+        (json!({"filter": r#"NOT items[].sku:"pen""#, "scan": true}), ".items[].sku:VALUE"),
+        (json!({"filter": r#"items.sku != "pen""#, "scan": true, "orderBy": "price"}), ".items[].sku:VALUE"),
+        (json!({"filter": r#"code = "a" AND items.0.qty = 1"#}), "as in .items[0].qty"),
+        (json!({"filter": r#"tags != "x""#, "scan": true}), "tags:VALUE"),
+        (json!({"filter": r#"_id = "0""#, "scan": true}), "as in id"),
+        (json!({"orderBy": "items[0].qty desc", "scan": true}), "as in .items[0].qty"),
+        (json!({"fields": ["$.price"]}), "as in price"),
+    ] {
+        shows(http.post("/v1/baskets:query", &query), ProblemType::BadParameter, spelling).await?;
+    }
+    let unindexed = json!({"filter": "items[0].qty = 1"});
+    shows(http.post("/v1/baskets:query", &unindexed), ProblemKind::NO_INDEX, "as in .items[0].qty").await?;
+    for aggregate in [json!({"select": {"t": {"sum": "qty * price"}}}), json!({"groupBy": ["round(price)"]})]
+    {
+        shows(http.post("/v1/baskets:aggregate", &aggregate), ProblemType::BadParameter, "no expressions")
+            .await?;
+    }
+    // Another document has these names, or the dot says that they are meant.
+    for (filter, expected) in [
+        (r#"code = "a" AND by.name = null AND "price * 2" = null"#, "0"),
+        (r#"code = "b" AND tags[0] = 1"#, "1"),
+        (r#"code = "a" AND .["tags[0]"] = null AND .items.sku = null"#, "0"),
+    ] {
+        check_eq!(found(http, "baskets", &json!({"filter": filter})).await?, expected, "{filter}");
+    }
+    let projected = json!({"filter": r#"code = "a""#, "fields": ["items[0].qty"]});
+    let page = http.post("/v1/baskets:query", &projected).expect(200).await?.json()?;
+    check_eq!(members(&page, "document"), [json!({"items": [{"qty": 1}]})]);
+    Ok(())
+}
+
+async fn writes(http: &Http) -> Result<()> {
+    http.create_collection("trolleys", &json!({})).await?;
+    load(http, "trolleys", [json!({"items": [{"qty": 1}], "own": [], "own[0]": 1})]).await?;
+    for (action, body) in [
+        ("add", json!({"add": {"items[0].qty": 1}})),
+        ("update", json!({"add": {"a": 1}, "set": {"items[0].qty": 1}})),
+        ("update", json!({"append": {"items[0].qty": [1]}})),
+        ("update", json!({"set": {"items.0.qty": 1}})),
+    ] {
+        let call = http.post(&format!("/v1/trolleys/0:{action}"), &body);
+        shows(call, ProblemType::InvalidMerge, "as in .items[0].qty").await?;
+    }
+    let guarded = json!({"add": {"a": 1}, "if": "items[0].qty != 1"});
+    shows(http.post("/v1/trolleys/0:update", &guarded), ProblemType::BadRequest, "as in .items[0].qty")
+        .await?;
+    let literal = json!({"add": {"own[0]": 1, "new[0]": 1}, "if": "own[0] = 1"});
+    let stored = http.post("/v1/trolleys/0:update", &literal).expect(200).await?.json()?;
+    check_eq!(stored, json!({"id": "0", "items": [{"qty": 1}], "own": [], "own[0]": 2, "new[0]": 1}));
+    Ok(())
+}
+
+async fn definitions(http: &Http) -> Result<()> {
+    let mistaken = json!({"fields": [{"field": "emails[].address", "array": true}], "unique": true});
+    let (user, spelling) = (json!({"emails": [{"address": "a"}]}), "write .emails[].address");
+    indexed(http, "accounts", &mistaken).await?;
+    shows(http.put("/v1/accounts/a", &user), ProblemKind::INDEX_VALUE, spelling).await?;
+    until(HEAL_LIMIT, "the condition", || async {
+        let conditions = read(http, "/admin/v1/cluster", "conditions").await?.to_string();
+        ensure!(conditions.contains("index accounts/main may have no effect"), "{conditions}");
+        Ok(())
+    })
+    .await?;
+    http.delete(&index_path("accounts")).expect(204).await?;
+    http.put("/v1/accounts/a", &user).expect(201).await?;
+    let again = "/admin/v1/collections/accounts/indexes/again";
+    shows(http.put(again, &mistaken), ProblemType::BadRequest, spelling).await?;
+    let created =
+        http.put(again, &json!({"fields": [{"field": "emails.address"}]})).expect(202).await?.json()?;
+    ensure!(created["warnings"].to_string().contains(spelling), "{created}");
+    let rules = json!({"rules": {"real": r#"NOT emails[].address:"x""#}});
+    http.patch("/admin/v1/collections/accounts", &rules).expect(200).await?;
+    shows(http.put("/v1/accounts/b", &user), ProblemKind::RULE_VIOLATION, spelling).await?;
+    http.patch("/admin/v1/collections/accounts", &json!({"rules": null})).expect(200).await.map(drop)
+}
