@@ -1,6 +1,7 @@
 """Compares the results of generated queries with those of PostgreSQL, while shards split and merge between pages."""
 
 import argparse
+import json
 import sys
 import tempfile
 import threading
@@ -41,7 +42,7 @@ COVERED = [
     *["implied time", "sorted by time", "first and last time", "dotted I"],
     *["aggregate", "group", "distinct", "select count", "select sum", "select avg", "select min", "select max"],
     *["paged across a split", "paged across a merge", "sorted across a split", "aggregate during a split"],
-    "corruptions noticed",
+    *["reported id", "right spelling shown", "corruptions noticed"],
 ]
 
 
@@ -147,6 +148,8 @@ class Reader:
             "select": {f"v{n}": {m.function: m.field.path if m.field else True} for n, m in enumerate(query.select)},
         }
         members = {name: value for name, value in members.items() if value}
+        if query.misspelling:
+            members = json.loads(json.dumps(members).replace(*query.misspelling))
         if query.route in ("query", "aggregate"):
             return "POST", f"{path}:{query.route}", members
         if query.route == "count":
@@ -216,6 +219,9 @@ class Report:
             # In a URL, a query that no single range of an index could serve is a bad parameter.
             refusals = ["no-index", "bad-parameter"] if query.route in ("get", "count") else ["no-index"]
             kind = error.json()["type"].rpartition(":")[2]
+            if query.misspelling and kind == "bad-parameter" and f" {query.misspelling[0]}" in error.json()["detail"]:
+                self.seen["right spelling shown"] += 1
+                return None
             is_misspelled = kind == "bad-parameter" and sql(meaning.is_misspelled(query)).strip() == "true"
             if is_misspelled or (query.refusable and reader.pages == 0 and kind in refusals):
                 self.seen["refused"] += 1

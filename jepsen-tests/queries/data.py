@@ -203,7 +203,8 @@ def generated(random: Random, name: str) -> Collection:
     for serial in range(size):
         # A filter sees a document's own `id`. That can be a number, which only in an unsorted collection is the key.
         own: Document = {"id": number(str(serial))} if make is event and serial % 5 == 0 else {}
-        key = (f"p{serial % PARTITIONS}", f"é{serial}") if is_sorted else (str(serial) if own else f"d{serial}", "")
+        id_ = str(serial) if own or serial % 7 == 0 else f"d{serial}"
+        key = (f"p{serial % PARTITIONS}", f"é{serial}") if is_sorted else (id_, "")
         documents[key] = make(random) | own
 
     indexes = [replace(index, partition=is_sorted and random.random() < 0.7) for index in indexes]

@@ -6,7 +6,7 @@ from dataclasses import replace
 from decimal import Decimal
 from random import Random
 
-from data import SCALARS, TIMES, VALUES, WORDS
+from data import QUANTITY, SCALARS, SKUS, TIMES, VALUES, WORDS
 from exact import Json, Number, Scalar, number
 from model import (
     Collection,
@@ -264,7 +264,7 @@ class Generator:
         return Query(self.collection.name, "query", Junction("OR", branches), aims=("OR across indexes",))
 
     def by_id(self) -> Query:
-        """A condition on `id` needs no index. A key that is a number also comes as text, which must not match."""
+        """A condition on `id` needs no index. A key that is a number comes both as text and as a number."""
         if self.collection.sorted:
             return self.narrowed(self.collection.indexes)
         ids: list[Scalar] = ["absent", ""]
@@ -274,6 +274,32 @@ class Generator:
         operands: list[Filter] = [Comparison("id", "=" if len(values) == 1 else "IN", values)]
         operands += [self.filter(1)] * self.chance(0.4)
         return Query(self.collection.name, "query", Junction("AND", tuple(operands)), aims=("by id",))
+
+    def reported_ids(self) -> Query:
+        """Uses keys as reads report them, whether their documents store them as text, as numbers or not at all."""
+        random, place = self.random, int(self.collection.sorted and self.chance(0.5))
+        keys = tuple(key[place] for key in random.choices(self.keys, k=random.choice([1, 1, 5, 30])))
+        operator = "IN" if len(keys) > 1 else random.choice(["=", "!=", *RANGES])
+        term: Filter = Comparison(("id", "sort")[place], operator, keys)
+        term = Not(term) if self.chance(0.5) else term
+        return Query(self.collection.name, "query", term, scan=True, aims=("reported id",))
+
+    def misspelled(self) -> Query:
+        """Reaches into an array as JavaScript, JSONPath or MongoDB would."""
+        random, query = self.random, Query(self.collection.name, "query", None, scan=True, aims=("misspelled path",))
+        if self.chance(0.4):
+            term = Comparison(SKUS.path, ":", ("a",))
+            written = random.choice(["lines[].sku", "lines[*].sku", "lines.sku"])
+            return replace(query, filter=Not(term) if self.chance(0.5) else term, misspelling=(SKUS.path, written))
+        written = random.choice(["lines[0].qty", "lines.0.qty", "$.lines[0].qty"])
+        query = replace(query, misspelling=(QUANTITY.path, written))
+        return random.choice(
+            [
+                replace(query, filter=Not(Comparison(QUANTITY.path, ">", (number("1"),)))),
+                replace(query, order=(QUANTITY,)),
+                replace(query, route="aggregate", select=(Measure("sum", QUANTITY),)),
+            ]
+        )
 
     def unordered(self) -> Query:
         """One of each way to find documents."""
@@ -338,6 +364,10 @@ class Generator:
         random, index = self.random, self.random.choice(self.collection.indexes)
         if self.times and self.chance(0.08):
             return self.timed() if self.chance(0.7) else self.dotted_i()
+        if self.chance(0.04):
+            return self.reported_ids()
+        if SKUS.path in self.arrays and self.chance(0.05):
+            return self.misspelled()
         match random.randrange(16):
             case 0:
                 return self.indexed(index, "get")

@@ -1,5 +1,6 @@
 """What a query means according to the manual, in SQL over `jsonb`. It knows nothing about indexes or plans."""
 
+import re
 from dataclasses import replace
 
 from exact import Number, dumps
@@ -17,6 +18,7 @@ SCHEMA = r"""
     END $$;
     CREATE TABLE documents (collection text, id text, sort text, document jsonb);
     CREATE INDEX ON documents (collection)"""
+INTEGER = "(0|-?[1-9][0-9]*)"
 # Borough's order of types, which is not that of `jsonb`.
 TYPES = "ARRAY['null', 'boolean', 'number', 'string', 'array', 'object']"
 
@@ -72,6 +74,20 @@ def compare(value: str, operator: str, literal: Operand, ignore_case: bool) -> s
     return f"({sides[0]} {operator} {sides[1]}) IS TRUE"
 
 
+def compare_key(path: str, operator: str, literal: Operand) -> str:
+    """Text finds the key where the document stores a number, and a number finds an unsorted document's id."""
+    name, stored = steps(path), f"jsonb_typeof({value_at(path)})"
+    if name not in (["id"], ["sort"]) or not isinstance(literal, str | Number):
+        return "false"
+    as_number = f"CASE WHEN id ~ '^{INTEGER}$' THEN to_jsonb(id::numeric) END"
+    if isinstance(literal, Number):
+        return f"(sort = '' AND {compare(as_number, operator, literal, False)})" if name == ["id"] else "false"
+    as_text = compare("to_jsonb(id)" if name == ["id"] else "to_jsonb(nullif(sort, ''))", operator, literal, False)
+    if name == ["id"] and operator[0] in "<>" and re.fullmatch(INTEGER, literal):
+        as_text = f"coalesce(({as_number})::numeric {operator} {literal}, {as_text})"
+    return f"({stored} = 'number' AND {as_text})"
+
+
 def condition(term: Filter) -> str:
     match term:
         case Comparison(path, "!=", values, ignore_case):
@@ -87,7 +103,8 @@ def condition(term: Filter) -> str:
         case Comparison(path, "IS", values):
             return f"jsonb_typeof({value_at(path)}) = lower('{values[0]}')"
         case Comparison(path, operator, values, ignore_case):
-            return compare(value_at(path), operator, values[0], ignore_case)
+            stored = compare(value_at(path), operator, values[0], ignore_case)
+            return f"({stored} OR {compare_key(path, operator, values[0])})"
         case Not(operand):
             return f"NOT ({condition(operand)})"
         case Junction(operator, operands):
@@ -132,7 +149,7 @@ def matches(query: Query) -> str:
 
 
 def is_misspelled(query: Query) -> str:
-    """Selects whether some comparison suits no document, so that Borough may refuse it as a mistake."""
+    """Selects whether some comparison or path suits no document, so that Borough may refuse it as a mistake."""
     suiting = []
     for term in comparisons(query.filter):
         value = next((value for value in term.values if value is not None), None)
@@ -141,6 +158,9 @@ def is_misspelled(query: Query) -> str:
             suiting.append(Comparison(term.path, "LIKE", ("%*%",)))
         elif value is not None and term.operator != "IS":
             suiting.append(Comparison(term.path, "IS", ("array" if term.operator == ":" else kind,)))
+    fields = [*query.order, *query.group, *(measure.field for measure in query.select if measure.field)]
+    paths = [*(term.path for term in comparisons(query.filter)), *(field.path for field in fields), *query.fields]
+    suiting += [Comparison(path, "!=", (None,)) for path in paths if re.search(r"^\w+\W", path)]
     unsuited = [f"NOT EXISTS (SELECT FROM {matches(replace(query, filter=term))})" for term in suiting]
     return f"SELECT to_jsonb({' OR '.join(['false', *unsuited])})"
 

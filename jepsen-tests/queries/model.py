@@ -111,6 +111,8 @@ class Query:
     select: tuple[Measure, ...] = ()
     # What the generator aimed at, where the other fields do not show it.
     aims: tuple[str, ...] = ()
+    # A path, and the spelling of another database that is sent in its place. Borough may refuse that, showing the path.
+    misspelling: tuple[str, str] | None = None
 
 
 def steps(path: str) -> list[Step]:
