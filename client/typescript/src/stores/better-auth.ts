@@ -3,14 +3,17 @@
 import { createAdapterFactory, type CleanedWhere, type CustomAdapter, type DBAdapter } from "better-auth/adapters";
 import { getAuthTables } from "better-auth/db";
 import type { BetterAuthOptions } from "better-auth/types";
-import { isBoroughError, type Borough, type CallOptions, type Data } from "../index.js";
+import type { Borough, CallOptions, Data } from "../index.js";
 import { CALL, checkOptions } from "../options.js";
 import { readCall } from "../transport.js";
-import { PendingRows, Rows } from "./better-auth/rows.js";
+import { ifMissing, orphansAmong, referencesOf } from "./better-auth/references.js";
+import { PendingRows, type Rows } from "./better-auth/rows.js";
 import { collectionOf, ensure, indexesOf, member, OWN_COLLECTION } from "./better-auth/schema.js";
+import { CheckedRows, transaction, type Database } from "./better-auth/transaction.js";
 import { select } from "./better-auth/where.js";
 
 const MIGRATION_MS = 120_000;
+const PAGE_SIZE = 1000;
 
 export interface AdapterOptions {
   client: Borough;
@@ -19,6 +22,11 @@ export interface AdapterOptions {
 }
 
 const isSerial = (auth: BetterAuthOptions) => auth.advanced?.database?.generateId === "serial";
+
+function databaseOf(auth: BetterAuthOptions, { client, prefix = "auth-" }: AdapterOptions): Database {
+  const tableOf = (model: string) => client.collection(collectionOf(prefix, model));
+  return { client, own: tableOf(OWN_COLLECTION), references: referencesOf(getAuthTables(auth), tableOf), serial: isSerial(auth) };
+}
 
 /**
  * Creates the collections and indexes that `auth` needs, and deletes the indexes that earlier migrations created and it
@@ -35,33 +43,33 @@ export async function migrate(auth: BetterAuthOptions, options: AdapterOptions &
   ]);
 }
 
+/**
+ * Finds the rows that refer to a missing row, and does to them what its delete would have done. Rows whose reference
+ * restricts deletes stay. It reads every row that has a reference, and returns how many it found and changed.
+ */
+export async function removeOrphans(auth: BetterAuthOptions, options: AdapterOptions): Promise<number> {
+  checkOptions("removeOrphans", options, [["client", "prefix"]]);
+  const database = databaseOf(auth, options);
+  let count = 0;
+  for (const reference of database.references.filter(({ onDelete }) => onDelete !== "restrict")) {
+    const { child, field } = reference;
+    if (!(await child.count().catch(ifMissing(0)))) continue;
+    const rows = child.query({ scan: true, fields: [member(field)], pageSize: PAGE_SIZE });
+    for await (const { items } of rows.pages()) {
+      const keys = (await orphansAmong(reference, items)).map(({ data }) => data[field]);
+      count += await transaction(database, (pending) => pending.release([reference, keys]));
+    }
+  }
+  return count;
+}
+
 /** The `database` of Better Auth's options. */
 export function boroughAdapter(options: AdapterOptions): (auth: BetterAuthOptions) => DBAdapter {
   checkOptions("boroughAdapter", options, [["client", "prefix"]]);
   const { client, prefix = "auth-" } = options;
   const tableOf = (model: string) => client.collection(collectionOf(prefix, model));
-  const own = tableOf(OWN_COLLECTION);
 
-  async function transaction<R>(auth: BetterAuthOptions, work: (adapter: DBAdapter) => Promise<R>): Promise<R> {
-    const call = readCall(client.core, "transaction");
-    for (let clashed = false; ; ) {
-      const rows = new PendingRows(client, own);
-      const result = await work(build(auth, rows));
-      const ops = rows.ops();
-      try {
-        await client.transact(ops);
-        return result;
-      } catch (error) {
-        if (!isBoroughError(error, "precondition-failed", "unique-violation")) throw error;
-        // One more run lets Better Auth find the row that took the value, and answer as it does for any duplicate.
-        const clash = error.code === "unique-violation" || ops[error.op ?? -1]?.options.ifAbsent === true;
-        if ((clash && clashed) || !(await call.pause())) throw error;
-        clashed ||= clash;
-      }
-    }
-  }
-
-  function build(auth: BetterAuthOptions, rows: Rows): DBAdapter {
+  function build(auth: BetterAuthOptions, database: Database, rows: Rows): DBAdapter {
     const adapter: DBAdapter = createAdapterFactory({
       config: {
         adapterId: "borough",
@@ -70,7 +78,8 @@ export function boroughAdapter(options: AdapterOptions): (auth: BetterAuthOption
         supportsArrays: true,
         customTransformOutput: ({ data, fieldAttributes }): unknown =>
           fieldAttributes.type === "date" && typeof data === "string" ? new Date(data) : data,
-        transaction: (work) => (rows instanceof PendingRows ? work(adapter) : transaction(auth, work)),
+        transaction: (work) =>
+          rows instanceof PendingRows ? work(adapter) : transaction(database, (pending) => work(build(auth, database, pending))),
       },
       adapter({ schema, getFieldName }): CustomAdapter {
         function target({ model, where = [] }: { model: string; where?: CleanedWhere[] | undefined }) {
@@ -79,7 +88,7 @@ export function boroughAdapter(options: AdapterOptions): (auth: BetterAuthOption
         }
         async function newId(model: string): Promise<unknown> {
           if (!isSerial(auth)) return crypto.randomUUID();
-          return (await own.update(`serial-${model}`, { add: { last: 1 }, orCreate: {} })).data.last;
+          return (await database.own.update(`serial-${model}`, { add: { last: 1 }, orCreate: {} })).data.last;
         }
         return {
           async create({ model, data }) {
@@ -112,5 +121,8 @@ export function boroughAdapter(options: AdapterOptions): (auth: BetterAuthOption
     return adapter;
   }
 
-  return (auth) => build(auth, new Rows(client));
+  return (auth) => {
+    const database = databaseOf(auth, options);
+    return build(auth, database, new CheckedRows(database));
+  };
 }

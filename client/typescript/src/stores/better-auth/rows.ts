@@ -3,20 +3,27 @@
 import type { Borough } from "../../client.js";
 import type { Collection } from "../../collection.js";
 import { BoroughError, invalid, isBoroughError } from "../../error.js";
-import { and, noneOf, type Filter } from "../../filter.js";
-import type { Op } from "../../op.js";
+import type { Filter } from "../../filter.js";
+import type { Op, OpOptions } from "../../op.js";
 import type { QueryOptions } from "../../query.js";
 import type { Changes, Data, Doc } from "../../types.js";
 import { copyOf } from "../../values.js";
 import { member } from "./schema.js";
-import type { Selection } from "./where.js";
+import { among, type Selection } from "./where.js";
 
-type Table = Collection<Data>;
+/** So many values of 1 KiB fit into a filter, and so many conditional writes of 1 MiB into a request. */
+const CHUNK = 40;
+
+export type Table = Collection<Data>;
 export type Page = Pick<QueryOptions<Data, readonly string[]>, "orderBy" | "skip" | "limit" | "fields">;
 
 export interface Edit {
   set?: Data;
   add?: Record<string, number>;
+}
+
+export function chunks<T>(all: T[]): T[][] {
+  return Array.from({ length: Math.ceil(all.length / CHUNK) }, (_, n) => all.slice(n * CHUNK, (n + 1) * CHUNK));
 }
 
 function toChanges({ set = {}, add = {} }: Edit): Changes<Data> {
@@ -35,7 +42,7 @@ async function orScan<R>({ where, scan }: Selection, read: (options: { where: Fi
   }
 }
 
-function stored(table: Table, selection: Selection, page: Page): Promise<Doc<Data>[]> {
+export function stored(table: Table, selection: Selection, page: Page): Promise<Doc<Data>[]> {
   return orScan(selection, (options) => table.query({ ...options, ...page }).toArray());
 }
 
@@ -82,7 +89,7 @@ export class Rows {
 }
 
 /** A row as a transaction sees it. */
-interface Version {
+export interface Version {
   id: string;
   /** That of the stored row, if there is one. */
   etag?: string;
@@ -92,8 +99,15 @@ interface Version {
   set?: Data;
 }
 
-/** Writes wait for the commit, which fails if somebody else has changed one of their rows. Reads see them. */
-export class PendingRows extends Rows {
+/** The write of a row, unless it was created and deleted again. By default it fails if somebody else has changed the row. */
+export function toOps({ op }: Table, { id, etag, data, set }: Version, guard?: OpOptions<Data>): Op[] {
+  guard ??= etag === undefined ? { ifAbsent: true } : { ifMatch: etag };
+  if (data) return [set ? op.update(id, toChanges({ set }), guard) : op.put(id, data, guard)];
+  return etag === undefined ? [] : [op.delete(id, guard)];
+}
+
+/** Writes wait for the commit, and reads see them. */
+export abstract class PendingRows extends Rows {
   readonly #tables = new Map<string, Map<string, Version>>();
   readonly #scratch: Table;
 
@@ -103,72 +117,57 @@ export class PendingRows extends Rows {
   }
 
   override async create(table: Table, row: Data): Promise<void> {
-    const [id, written] = [String(row.id), this.#written(table)];
+    const [id, written] = [String(row.id), this.written(table)];
     if (written.get(id)?.data) throw new BoroughError("already-exists", `${table.name}/${id} already exists`);
     written.set(id, { id, etag: written.get(id)?.etag, data: copyOf(row) });
   }
 
   override async find(table: Table, selection: Selection, page: Page): Promise<Data[]> {
-    return (await this.#find(table, selection, page)).map(({ data }) => ({ ...copyOf(data) }));
+    return (await this.versions(table, selection, page)).map(({ data }) => ({ ...copyOf(data) }));
   }
 
   override async count(table: Table, selection: Selection): Promise<number> {
-    return (await this.#own(table, selection)).length + (await super.count(table, this.#others(table, selection)));
+    let count = (await this.#own(table, selection)).length + (await super.count(table, selection));
+    for (const ids of chunks(this.#replaced(table))) count -= await super.count(table, among(selection, ids));
+    return count;
   }
 
-  override async changeOne(table: Table, selection: Selection, edit: Edit | null): Promise<Data | null> {
-    const [row] = await this.#find(table, selection, { limit: 1 });
-    return row ? this.#change(table, row, edit) : null;
-  }
+  abstract override changeOne(table: Table, selection: Selection, edit: Edit | null): Promise<Data | null>;
 
-  override async changeMany(table: Table, selection: Selection, edit: Edit | null): Promise<number> {
-    const rows = await this.#find(table, selection, { fields: edit ? undefined : [] });
-    for (const row of rows) this.#change(table, row, edit);
-    return rows.length;
-  }
+  abstract override changeMany(table: Table, selection: Selection, edit: Edit | null): Promise<number>;
 
-  ops(): Op[] {
+  protected writes(): [Table, Version][] {
     return [...this.#tables].flatMap(([name, written]) => {
-      const { op } = this.client.collection(name);
-      return [...written.values()].flatMap(({ id, etag, data, set }): Op[] => {
-        const guard = etag === undefined ? { ifAbsent: true } : { ifMatch: etag };
-        if (data) return [set ? op.update(id, toChanges({ set }), guard) : op.put(id, data, guard)];
-        return etag === undefined ? [] : [op.delete(id, guard)];
-      });
+      const table = this.client.collection(name);
+      return Array.from(written.values(), (row): [Table, Version] => [table, row]);
     });
   }
 
-  #written({ name }: Table): Map<string, Version> {
+  protected written({ name }: Table): Map<string, Version> {
     const written = this.#tables.get(name) ?? new Map<string, Version>();
     this.#tables.set(name, written);
     return written;
   }
 
-  #change(table: Table, found: Version, edit: Edit | null): Data | null {
-    // A parallel call of the same transaction may have written it since it was found.
-    const row = this.#written(table).get(found.id) ?? found;
-    if (!row.data) return null;
+  /** Returns the changed or deleted row. */
+  protected change(table: Table, row: Version, edit: Edit | null): Data {
     const sums = Object.entries(edit?.add ?? {}).map(([name, n]): [string, number] => [name, Number(row.data?.[name] ?? 0) + n]);
     const set = { ...Object.fromEntries(sums), ...copyOf(edit?.set) };
     const data = { ...row.data, ...set };
-    this.#written(table).set(row.id, { ...row, data: edit && data, set: row.set && { ...row.set, ...set } });
+    this.written(table).set(row.id, { ...row, data: edit && data, set: row.set && { ...row.set, ...set } });
     return data;
   }
 
-  /** The stored rows that the transaction has not replaced. */
-  #others(table: Table, selection: Selection): Selection {
-    const replaced = [...this.#written(table).values()].filter(({ etag }) => etag !== undefined);
-    // A serial id is a number in the document.
-    const ids = replaced.flatMap(({ id }) => (/^\d{1,15}$/.test(id) ? [Number(id)] : []));
-    const where = and(selection.where, { id: noneOf(replaced.map(({ id }) => id)) }, { id: noneOf(ids) });
-    return replaced.length > 0 ? { ...selection, where } : selection;
+  /** The ids of the stored rows that the transaction has changed or deleted. */
+  #replaced(table: Table): string[] {
+    return [...this.written(table).values()].filter(({ etag }) => etag !== undefined).map(({ id }) => id);
   }
 
   /** The transaction's own rows that match. The cluster tests each in a transaction whose last operation always fails. */
   async #own(table: Table, { where, ids }: Selection): Promise<Version[]> {
     const { op } = this.#scratch;
     const matches: Version[] = [];
-    for (const row of [...this.#written(table).values()]) {
+    for (const row of [...this.written(table).values()]) {
       const { id, data } = row;
       if (!data || ids?.includes(id) === false) continue;
       await this.client.transact([op.put(id, data), op.check(id, { if: where }), op.check(id, { ifAbsent: true })]).catch((error: unknown) => {
@@ -179,16 +178,17 @@ export class PendingRows extends Rows {
     return matches;
   }
 
-  async #find(table: Table, selection: Selection, page: Page): Promise<Version[]> {
+  protected async versions(table: Table, selection: Selection, page: Page): Promise<Version[]> {
     const own = await this.#own(table, selection);
+    const replaced = new Set(this.#replaced(table));
     const { skip = 0, limit = Infinity } = page;
-    const wide = own.length === 0 ? page : { ...page, skip: 0, limit: page.limit && skip + limit };
-    const others = await stored(table, this.#others(table, selection), wide);
+    const isExact = own.length + replaced.size === 0;
+    const wide = isExact ? page : { ...page, skip: 0, limit: page.limit && skip + limit + replaced.size };
+    const others = (await stored(table, selection, wide)).filter(({ id }) => !replaced.has(id));
     const rows = [...others.map(({ id, etag, data }) => ({ id, etag, data, set: {} })), ...own];
-    if (own.length === 0) return rows;
-    if (page.orderBy && rows.length > 1) {
+    if (page.orderBy && own.length > 0 && rows.length > 1) {
       throw invalid(`a transaction cannot sort rows of ${table.name} that it has created or updated`);
     }
-    return rows.slice(skip, skip + limit);
+    return isExact ? rows : rows.slice(skip, skip + limit);
   }
 }

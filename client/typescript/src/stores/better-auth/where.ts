@@ -50,6 +50,16 @@ function toFilter(clause: CleanedWhere): Filter<Data> {
 const isEquality = ({ operator, mode }: CleanedWhere) => (operator === "eq" || operator === "in") && mode !== "insensitive";
 const isKey = (clause: CleanedWhere) => clause.field === "id" && isEquality(clause);
 
+/** A serial id is a number in its document. */
+export function idForms(ids: string[]): Scalar[] {
+  return ids.flatMap((id) => (/^\d{1,15}$/.test(id) ? [id, Number(id)] : [id]));
+}
+
+/** The part of a selection that has one of these ids. */
+export function among({ where }: Selection, ids: string[]): Selection {
+  return { where: and(where, { id: oneOf(idForms(ids)) }), scan: false, ids };
+}
+
 export function select(clauses: CleanedWhere[], indexes: Index[]): Selection {
   const all = clauses.filter(({ connector }) => connector !== "OR");
   const any = clauses.filter(({ connector }) => connector === "OR");
