@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import threading
 import warnings
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -19,6 +20,7 @@ from django.views.decorators.cache import cache_page
 
 import borough
 from blocking import until
+from borough.django import BoroughCache
 from borough.testing import Cluster
 
 
@@ -128,6 +130,18 @@ def test_a_value_that_is_too_large_leaves_no_stale_one(id: str) -> None:
     assert cache.add(id, "old")
     assert cache.set_many({id: large, f"{id}-small": 1}) == [id]
     assert cache.get_many([id, f"{id}-small"]) == {f"{id}-small": 1}
+
+
+def test_no_refused_write_leaves_a_stale_value(cluster: Cluster) -> None:
+    cluster.run("collection", "create", "small-cache", "--max-partition-bytes", "200")
+    small = BoroughCache(cluster.url, {"OPTIONS": {"collection": "small-cache", "timeout": 30}})
+    for value, error in [("x" * 500, borough.BoroughError), (threading.Lock(), TypeError)]:
+        small.set_many({"a": "old", "b": "old", "c": "old"})
+        with pytest.raises(error):
+            small.set("a", value)
+        with pytest.raises(error):
+            small.set_many({"b": value, "c": "new"})
+        assert small.get_many("abc") == ({} if error is TypeError else {"c": "new"})
 
 
 def test_async_methods(id: str) -> None:

@@ -1,4 +1,4 @@
-/** The stores for `express-session` and `express-rate-limit`, inside Express. */
+/** The stores for `express-session` and `express-rate-limit`, inside Express, and the one for Keyv. */
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -7,11 +7,12 @@ import { after, test, type TestContext } from "node:test";
 import { promisify } from "node:util";
 import { BoroughRateLimitStore } from "borough-client/express-rate-limit";
 import { BoroughSessionStore } from "borough-client/express-session";
+import { BoroughKeyvStore } from "borough-client/keyv";
 import { startCluster } from "borough-client/testing";
 import express, { type Express } from "express";
 import { rateLimit } from "express-rate-limit";
 import session, { type SessionData } from "express-session";
-import { fails, faulty, refusal, schema, until } from "./faults.js";
+import { fails, failure, faulty, refusal, schema, until } from "./faults.js";
 
 declare module "express-session" {
   interface SessionData {
@@ -179,6 +180,32 @@ test("session ids are stored only on request, and a session that JSON would dama
   const unawaited = { ...data, user: Promise.resolve("ada") as unknown as string };
   assert.equal((await fails(promisify(store.set.bind(store))("a", unawaited), "invalid-argument")).field, "user");
   await promisify(store.clear.bind(store))();
+});
+
+test("a refused write leaves no old session or cache entry", async () => {
+  const sessions = new BoroughSessionStore({ client });
+  const [set, get] = [promisify(sessions.set.bind(sessions)), promisify(sessions.get.bind(sessions))];
+  const cache = new BoroughKeyvStore({ client, collection: "cache" });
+  for (const note of ["x".repeat(2 ** 20), new Map()]) {
+    await set("s", { cookie: {}, user: "ada" } as SessionData);
+    await failure(set("s", { cookie: {}, note } as SessionData));
+    await cache.set("k", "old");
+    await failure(cache.set("k", note));
+    assert.deepEqual([await get("s"), await cache.get("k")], [null, undefined]);
+  }
+  await cache.set("k", "old");
+  const diskFull = faulty(cluster.url, ({ method }) => (method === "PUT" ? refusal("unavailable", 503, true) : undefined));
+  await fails(new BoroughKeyvStore({ client: diskFull, collection: "cache" }).set("k", "new"), "unavailable");
+  assert.equal(await cache.get("k"), undefined);
+});
+
+test("Keyv and the rate limiter take any time, and Keyv any key", async () => {
+  const cache = new BoroughKeyvStore({ client, collection: "cache" });
+  await cache.set("\ud83d", "half", Number.MAX_SAFE_INTEGER);
+  assert.deepEqual([await cache.get("\ud83d"), (await cache.iterator().next()).value], ["half", ["\ud83d", "half"]]);
+  const hits = new BoroughRateLimitStore({ client, collection: "cache" });
+  hits.init({ windowMs: Number.MAX_SAFE_INTEGER });
+  assert.equal((await hits.increment("k")).totalHits, 1);
 });
 
 test("servers that share a limit admit exactly that many hits for any key", async (t) => {

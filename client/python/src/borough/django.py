@@ -7,6 +7,7 @@ are pickles in base64.
 from __future__ import annotations
 
 import base64
+import contextlib
 import hashlib
 import pickle
 import zlib
@@ -16,7 +17,7 @@ from typing import Any
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
-from . import AlreadyExists, Client, DocumentNotFound, InvalidRequest, Json, TooLarge
+from . import AlreadyExists, BatchError, BoroughError, Client, DocumentNotFound, InvalidRequest, Json, TooLarge
 from ._wire import DOCUMENT_BYTES_MAX
 
 __all__ = ["BoroughCache"]
@@ -83,6 +84,11 @@ class BoroughCache(BaseCache):
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
         return _FOREVER_SECONDS if seconds is None else min(max(seconds, 0), _FOREVER_SECONDS)
 
+    def _discard(self, ids: Iterable[str]) -> None:
+        """Deletes entries that a write failed to replace. Even a full disk or quota leaves room for that."""
+        with contextlib.suppress(BoroughError):
+            self._client.batch_write(self._entries.ops.delete(id) for id in ids)
+
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         entry = self._entries.get(self._id(key, version))
         return default if entry is None else _decode(entry.data)
@@ -91,15 +97,15 @@ class BoroughCache(BaseCache):
         return self._client.batch_get([self._entries.ref(self._id(key, version), fields=[])]) != [None]
 
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
-        """A value that is too large raises `TooLarge`, after the old one is deleted."""
+        """If it fails, as with `TooLarge`, it deletes the old value before it raises."""
         id = self._id(key, version)
         if not (ttl := self._ttl(timeout)):
             self._entries.delete(id)
             return
         try:
             self._entries.put(id, _encode(value), ttl=ttl)
-        except TooLarge:
-            self._entries.delete(id)
+        except Exception:
+            self._discard([id])
             raise
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
@@ -145,16 +151,23 @@ class BoroughCache(BaseCache):
     def set_many(
         self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
-        """Returns the keys whose values are too large, after their old values are deleted."""
+        """Returns the keys whose values are too large. A key whose write fails in any way loses its old value."""
         ttl, ops, writes, failed = self._ttl(timeout), self._entries.ops, [], []
-        for key, value in data.items():
-            id = self._id(key, version)
-            try:
-                writes.append(ops.put(id, _encode(value), ttl=ttl) if ttl else ops.delete(id))
-            except TooLarge:
-                writes.append(ops.delete(id))
-                failed.append(key)
-        self._client.batch_write(writes)
+        ids = [self._id(key, version) for key in data]
+        try:
+            for id, (key, value) in zip(ids, data.items(), strict=True):
+                try:
+                    writes.append(ops.put(id, _encode(value), ttl=ttl) if ttl else ops.delete(id))
+                except TooLarge:
+                    writes.append(ops.delete(id))
+                    failed.append(key)
+            self._client.batch_write(writes)
+        except BatchError as error:
+            self._discard(id for id, result in zip(ids, error.results, strict=True) if isinstance(result, BoroughError))
+            raise
+        except Exception:
+            self._discard(ids)
+            raise
         return failed
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:

@@ -3,6 +3,7 @@
 import type { ClientRateLimitInfo, Options, Store } from "express-rate-limit";
 import { isBoroughError, type Borough, type Collection, type Doc } from "../index.js";
 import { checkOptions } from "../options.js";
+import { clampTtl } from "./entry.js";
 import { hashKey } from "./key.js";
 
 export interface RateLimitStoreOptions {
@@ -37,7 +38,7 @@ export class BoroughRateLimitStore implements Store {
   }
 
   init({ windowMs }: Pick<Options, "windowMs">): void {
-    this.#windowMs = windowMs;
+    this.#windowMs = clampTtl(windowMs);
   }
 
   async get(key: string): Promise<ClientRateLimitInfo | undefined> {

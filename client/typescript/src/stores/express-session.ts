@@ -4,10 +4,10 @@ import session, { type SessionData, type Store } from "express-session";
 import { invalid } from "../error.js";
 import { isBoroughError, stringifyJson, type Borough, type Collection, type Item } from "../index.js";
 import { checkOptions } from "../options.js";
+import { orDelete, TTL_MAX_MS } from "./entry.js";
 import { hashKey } from "./key.js";
 
 const DAY_MS = 24 * 60 * 60 * 1000;
-const TTL_MAX_MS = 100 * 365 * DAY_MS;
 const OPTIONS = ["client", "collection", "ttlMs", "disableTouch", "userOf", "indexed", "storeIds"];
 
 type UserId = string | number;
@@ -207,13 +207,15 @@ export class BoroughSessionStore extends Base {
   async #set(sid: string, data: SessionData): Promise<void> {
     const [id, ttlMs] = [hashKey(sid), this.#lifetimeMs(data)];
     if (!(ttlMs > 0)) return void (await this.#sessions.delete(id));
-    // This only refuses what JSON would lose: express-session cannot work with a `bigint`.
-    stringifyJson(data);
-    const session = JSON.stringify(data);
-    const stored = { session, user: this.#userKeyOf(session), sid: this.#sidText(sid) };
-    // A request that began before `destroyByUser` must not bring its session back.
-    const mustExist = this.#userOf && this.#known.has(data) && (data as { id?: string }).id === sid;
-    await this.#sessions.put(id, stored, { ttlMs, ...(mustExist && { ifMatch: "*" }) }).catch(unlessEnded);
+    await orDelete(this.#sessions, id, async () => {
+      // This only refuses what JSON would lose: express-session cannot work with a `bigint`.
+      stringifyJson(data);
+      const session = JSON.stringify(data);
+      const stored = { session, user: this.#userKeyOf(session), sid: this.#sidText(sid) };
+      // A request that began before `destroyByUser` must not bring its session back.
+      const mustExist = this.#userOf && this.#known.has(data) && (data as { id?: string }).id === sid;
+      await this.#sessions.put(id, stored, { ttlMs, ...(mustExist && { ifMatch: "*" }) }).catch(unlessEnded);
+    });
     this.#known.add(data);
   }
 

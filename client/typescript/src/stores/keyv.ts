@@ -3,6 +3,7 @@
 import { EventEmitter } from "node:events";
 import type { Borough, Collection } from "../index.js";
 import { checkOptions } from "../options.js";
+import { clampTtl, orDelete } from "./entry.js";
 import { hashKey } from "./key.js";
 
 export interface KeyvStoreOptions {
@@ -16,6 +17,8 @@ export interface KeyvStoreOptions {
 interface Entry {
   namespace: string;
   key: string;
+  /** The key as JSON text, if it has half a character, which a document cannot hold. */
+  exactKey?: string;
   value: unknown;
 }
 
@@ -47,9 +50,11 @@ export class BoroughKeyvStore extends EventEmitter {
   }
 
   async set(key: string, value: unknown, ttlMs?: number): Promise<void> {
-    const entry = { namespace: this.namespace ?? "", key, value };
-    // Keyv passes on a time that has already run out.
-    await this.#entries.put(this.#id(key), entry, { ttlMs: ttlMs ? Math.max(ttlMs, 1) : undefined });
+    const id = this.#id(key);
+    // Without a prefix, Keyv passes on whatever key it gets.
+    const whole = typeof key === "string" ? key.replace(/\p{Surrogate}/gu, "\ufffd") : key;
+    const entry = { namespace: this.namespace ?? "", key: whole, ...(whole !== key && { exactKey: JSON.stringify(key) }), value };
+    await orDelete(this.#entries, id, () => this.#entries.put(id, entry, { ttlMs: ttlMs ? clampTtl(ttlMs) : undefined }));
   }
 
   async delete(key: string): Promise<boolean> {
@@ -66,7 +71,7 @@ export class BoroughKeyvStore extends EventEmitter {
 
   async *iterator<Value>(namespace = ""): AsyncGenerator<[string, Value], void> {
     for await (const { data } of this.#entries.query({ where: { namespace }, scan: this.#scan })) {
-      yield [data.key, data.value as Value];
+      yield [data.exactKey ? (JSON.parse(data.exactKey) as string) : data.key, data.value as Value];
     }
   }
 
