@@ -163,6 +163,22 @@ def check_project(app: Path, packages: Path, env: dict[str, str]) -> None:
     print("npm ci on another platform: ok", flush=True)
 
 
+def check_adapters_are_optional(app: Path, packages: Path, env: dict[str, str]) -> None:
+    """The client installs beside any version of its adapters' libraries, and is the same as a build that has them all."""
+    old = {"better-auth": "1.4.6", "express-rate-limit": "6.0.0", "express-session": "1.16.0"}
+    for name, version in old.items():
+        (app / name).mkdir(parents=True)
+        (app / name / "package.json").write_text(json.dumps({"name": name, "version": version}))
+    (app / "package.json").write_text(json.dumps({"dependencies": {name: f"file:{name}" for name in old}}))
+    options = ["--offline", "--cache", str(app / "empty-cache"), "--no-audit", "--no-fund"]
+    run("npm", "install", *options, *packages.glob("borough-client-*.tgz"), cwd=app, env=env)
+    print("npm install beside old libraries, without a registry: ok", flush=True)
+    package, checked = app / "node_modules/borough-client", REPOSITORY / "client/typescript"
+    files = [file.relative_to(package) for file in package.glob("dist/**/*.*")]
+    different = [file for file in files if (package / file).read_bytes() != (checked / file).read_bytes()]
+    require("the files that differ from the type-checked build", different, [])
+
+
 def check_one_client(work: Path) -> None:
     """A broken tool of one language does not hold back the other's package."""
     for broken, expected in (("npm", ".whl"), ("python3", ".tgz")):
@@ -244,6 +260,7 @@ def main() -> None:
         run(REPOSITORY / "deploy/package/build", options.borough.resolve(), packages, "wheel", "npm", "clients")
         check_node(work / "node", packages, env)
         check_project(work / "project", packages, env)
+        check_adapters_are_optional(work / "optional", packages, env)
         check_one_client(work / "one")
         check_python("the wheels", work / "wheels", [*packages.glob("*.whl")], env)
         from_git = f"git+{REPOSITORY.as_uri()}#subdirectory=client/python"
