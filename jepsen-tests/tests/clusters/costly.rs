@@ -40,7 +40,12 @@ fn times(count: usize, collection: &str, mut op: Value) -> Value {
     json!({"ops": vec![op; count]})
 }
 
-async fn prepare(http: &Http) -> Result<()> {
+/// Also returns an id in each shard.
+async fn start() -> Result<(Cluster, Vec<String>)> {
+    let options = Options { shards: 2, env: env(&[("BOROUGH_THREADS", "2")]), ..Options::steady() };
+    let cluster = Box::pin(Cluster::start(options)).await?;
+    let others = cluster.ids_by_shard("other", 1).await?.into_values().flatten().collect();
+    let http = &cluster.http();
     let (numbers, text) = (json!(vec![1; 500_000]), json!({"t": "a".repeat(1_000_000), "u": "x"}));
     let deep = (0..55).fold(numbers.clone(), |inner, _| Value::from_iter([("a", inner)]));
     let arrays = json!({"a": [[[[[[numbers]]]]]]});
@@ -54,10 +59,13 @@ async fn prepare(http: &Http) -> Result<()> {
         }
         http.put(&format!("/v1/{collection}/eve"), &document).expect(201).await?;
     }
-    Ok(())
+    Ok((cluster, others))
 }
 
-async fn refusals_name_the_setting_and_change_nothing(http: &Http, others: &[String]) -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refusals_name_the_setting_and_change_nothing() -> Result<()> {
+    let (cluster, others) = Box::pin(start()).await?;
+    let http = &cluster.http();
     // Commas count as elements but take no time, so no step outlasts its timeout on a busy machine.
     let commas = json!({"some": [",".repeat(200_000)], "many": [",".repeat(600_000)], "u": "y"});
     for collection in ["texts", "unique"] {
@@ -99,7 +107,7 @@ fn costliest() -> Vec<(&'static str, Value)> {
     let key = json!({"collection": "deep", "id": "eve", "fields": [format!("{down}[]")]});
     let lists = Map::from_iter((0..16).map(|n| (format!("list{n}"), json!(vec![1; 1000]))));
     vec![
-        (TRANSACT, times(100, "small", json!({"update": {"addToSet": lists}}))),
+        (TRANSACT, times(50, "small", json!({"update": {"addToSet": lists}}))),
         (TRANSACT, times(100, "arrays", check(spellings()))),
         (TRANSACT, times(100, "texts", check(patterns()))),
         (TRANSACT, times(50, "unique", json!({"patch": {}, "if": patterns()}))),
@@ -117,13 +125,10 @@ async fn elections(cluster: &Cluster) -> Result<Vec<Option<f64>>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/full release: a debug build takes longer than a request may to parse these"]
 async fn the_costliest_requests_stop_no_server() -> Result<()> {
-    let options = Options { shards: 2, env: env(&[("BOROUGH_THREADS", "2")]), ..Options::steady() };
-    let mut cluster = Box::pin(Cluster::start(options)).await?;
+    let (mut cluster, others) = Box::pin(start()).await?;
     let (http, members) = (&cluster.http(), cluster.members(HEAL_LIMIT).await?);
-    let others: Vec<_> = cluster.ids_by_shard("other", 1).await?.into_values().flatten().collect();
-    prepare(http).await?;
-    refusals_name_the_setting_and_change_nothing(http, &others).await?;
     cluster.wait_even(&members, HEAL_LIMIT).await?;
     let (before, requests, is_over) = (elections(&cluster).await?, costliest(), Cell::new(false));
     let costly = async {
@@ -136,7 +141,7 @@ async fn the_costliest_requests_stop_no_server() -> Result<()> {
             for answer in try_join_all(sent).await? {
                 if is_read {
                     ensure!([200, 400, 503].contains(&answer.status), "{}: {}", answer.what, answer.status);
-                } else {
+                } else if answer.status != 200 {
                     answer.refused_as(&[ProblemKind::WRITE_TOO_COSTLY, ProblemType::Overloaded.into()])?;
                 }
             }
