@@ -95,7 +95,7 @@ pub(crate) struct Standing {
     /// A majority of clocks has confirmed it, directly or through a peer.
     pub confirmed: AtomicBool,
     /// It may step far forward once a majority answers, which would end every TTL that was counted from it.
-    pub far_behind: AtomicBool,
+    pub in_doubt: AtomicBool,
 }
 
 impl Standing {
@@ -112,8 +112,8 @@ pub(crate) fn follow(poll: &Poll, standing: &Standing) {
     let before = clock.advance(now);
     let confirmed = clock.follow(now, poll, standing.confirmed.load(Ordering::Acquire));
     let step_seconds = clock.time.as_secs_f64() - before.as_secs_f64();
-    let far_behind = !confirmed && poll.is_far_behind_all_clocks(now, clock.time);
-    standing.far_behind.store(far_behind, Ordering::Release);
+    let in_doubt = !confirmed && poll.has_clock_ahead_of(now, clock.time);
+    standing.in_doubt.store(in_doubt, Ordering::Release);
     drop(clock);
     standing.confirmed.fetch_or(confirmed, Ordering::AcqRel);
     if step_seconds.abs() > 0.0 {
@@ -144,6 +144,8 @@ struct Clock {
     /// Node time and boot time at the last reading.
     time: Duration,
     boot: Duration,
+    /// The boot time at the first reading.
+    started: Duration,
     /// The result of the last vote, if the wall clock disagreed with it.
     voted: Option<Reading>,
     /// The first reading of a step that is not adopted yet.
@@ -156,7 +158,7 @@ struct Clock {
 
 impl Clock {
     fn new(now: Reading) -> Self {
-        Self { time: now.wall, boot: now.boot, ..Self::default() }
+        Self { time: now.wall, boot: now.boot, started: now.boot, ..Self::default() }
     }
 
     fn advance(&mut self, now: Reading) -> Duration {
@@ -177,7 +179,7 @@ impl Clock {
 
     /// Call it after [`Self::advance`]. Returns whether node time is confirmed.
     fn follow(&mut self, now: Reading, poll: &Poll, was_confirmed: bool) -> bool {
-        let result = poll.count(now, self.time, was_confirmed);
+        let result = poll.count(now, self, was_confirmed);
         let voted = Reading { boot: now.boot, wall: result.time };
         self.voted = (now.wall.abs_diff(result.time) > TOLERANCE).then_some(voted);
         let goal = self.voted.unwrap_or(now);

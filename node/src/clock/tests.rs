@@ -225,7 +225,10 @@ fn a_wrong_node_that_starts_first_misleads_nobody() {
         let mut cluster = Cluster::stopped(&[error, 0, 0]);
         cluster.boot(0);
         cluster.run(100);
-        assert!(cluster.errors()[0] <= 7200, "it adopted a large step");
+        assert!(cluster.errors()[0] <= 0, "it adopted a step");
+        let error = cluster.errors()[0];
+        cluster.run(900);
+        assert_eq!(cluster.errors(), [error], "its time runs on");
         cluster.boot(1);
         cluster.run(1);
         assert_eq!(cluster.errors(), [0, 0]);
@@ -248,15 +251,26 @@ fn a_majority_confirms_a_long_downtime() {
 }
 
 #[test]
-fn a_time_is_far_behind_only_if_no_clock_supports_it() {
-    let later = shifted(START, 8 * DAY);
-    let now = Reading { boot: HOUR, wall: later };
-    for (peers, expected) in [(&[][..], true), (&[later], true), (&[later, START], false)] {
+fn an_unconfirmed_time_is_in_doubt_while_any_clock_is_well_ahead_of_it() {
+    let (soon, later) = (shifted(START, 300), shifted(START, 3 * DAY));
+    // The members, this node's clock, its peers' clocks, the time that it takes, and whether that is in doubt.
+    for (members, own, peers, time, in_doubt) in [
+        (3, soon, &[][..], soon, false),
+        (3, later, &[], START, true),
+        (7, later, &[later], START, true),
+        // One clock has stood still during a power cut, or the other has jumped.
+        (3, later, &[START], START, true),
+        (3, START, &[later], START, true),
+        (3, later, &[Duration::ZERO], later, false),
+    ] {
+        let now = Reading { boot: HOUR, wall: own };
         let answer = |&wall| Answer { asked: HOUR, answered: HOUR, wall, confirmed: None };
-        let poll = Poll { answers: peers.iter().map(answer).collect(), members: 7, stored: START };
-        let time = poll.count(now, later, false).time;
-        assert_eq!((time, poll.is_far_behind_all_clocks(now, time)), (START, expected));
-        assert!(!poll.is_far_behind_all_clocks(now, later));
+        let (mut clock, answers) = (Clock::new(now), peers.iter().map(answer).collect());
+        // It was alone at first.
+        clock.follow(now, &Poll { answers: Vec::new(), members, stored: START }, false);
+        let poll = Poll { answers, members, stored: START };
+        assert!(!clock.follow(now, &poll, false));
+        assert_eq!((clock.time, poll.has_clock_ahead_of(now, clock.time)), (time, in_doubt), "{peers:?}");
     }
 }
 
@@ -294,10 +308,10 @@ fn clocks_that_all_differ_settle_on_the_median() {
 
 #[test]
 fn round_trips_and_the_age_of_answers_are_allowed_for() {
-    let (_, now) = start();
+    let (clock, now) = start();
     // Both peers read their right clocks when they were asked, 3 s ago, and their replies took 2 s.
     let (asked, wall) = (now.boot - 3 * SECOND, now.wall - 3 * SECOND);
     let answer = || Answer { asked, answered: asked + 2 * SECOND, wall, confirmed: None };
     let poll = Poll { answers: vec![answer(), answer()], members: 3, stored: Duration::ZERO };
-    assert_eq!(poll.count(now, now.wall, true).time, now.wall);
+    assert_eq!(poll.count(now, &clock, true).time, now.wall);
 }

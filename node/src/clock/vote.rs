@@ -7,7 +7,12 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use super::{LARGE_STEP, Reading, SLEW_MAX, TOLERANCE};
+use super::{Clock, Reading, SLEW_MAX, TOLERANCE};
+
+/// The longest downtime that a minority believes. A clock in the wrong time zone is further off than this.
+const DOWNTIME_MAX: Duration = Duration::from_secs(10 * 60);
+/// A clock that is further ahead of an unconfirmed time puts that time in doubt.
+const DOUBT: Duration = Duration::from_secs(60);
 
 /// One peer's reply.
 pub(crate) struct Answer {
@@ -52,22 +57,22 @@ impl Poll {
         self.answers.len() >= self.members / 2
     }
 
-    /// Whether `time` is only where the stored time left off, and every clock says that a long time has passed since.
-    pub(super) fn is_far_behind_all_clocks(&self, now: Reading, time: Duration) -> bool {
+    /// Whether a clock is well ahead of `time`. Until a majority has decided, that clock may be the right one.
+    pub(super) fn has_clock_ahead_of(&self, now: Reading, time: Duration) -> bool {
         let mut clocks = self.answers.iter().map(|answer| answer.wall).chain([now.wall]);
-        clocks.all(|wall| wall > time + LARGE_STEP)
+        clocks.any(|wall| wall > time + DOUBT)
     }
 
-    pub(super) fn count(&self, now: Reading, node_time: Duration, was_confirmed: bool) -> Outcome {
+    pub(super) fn count(&self, now: Reading, clock: &Clock, was_confirmed: bool) -> Outcome {
         let peer_times =
             || self.answers.iter().filter_map(|it| Some((it.error(), it.aged(it.confirmed?, now))));
-        let known = if was_confirmed { Some(node_time) } else { peer_times().min().map(|(_, time)| time) };
+        let known = if was_confirmed { Some(clock.time) } else { peer_times().min().map(|(_, time)| time) };
         let (time, is_narrow) = match self.bounds(now) {
             Some((earliest, latest)) => {
-                let time = known.unwrap_or_else(|| self.guess(now, node_time));
+                let time = known.unwrap_or_else(|| self.guess(now, now.wall));
                 (time.max(earliest).min(latest), latest.abs_diff(earliest) <= SLEW_MAX)
             }
-            None => (known.unwrap_or_else(|| self.cautious_guess(now, node_time)), false),
+            None => (known.unwrap_or_else(|| self.cautious_guess(now, clock)), false),
         };
         Outcome {
             time,
@@ -91,14 +96,15 @@ impl Poll {
 
     /// For nodes that have all just started: the earliest time that the stored one does not rule out. A time that is too late
     /// would delete documents.
-    fn guess(&self, now: Reading, node_time: Duration) -> Duration {
-        let times = self.answers.iter().map(|answer| answer.aged(answer.wall, now)).chain([node_time]);
-        times.min_by_key(|&time| (time + SLEW_MAX < self.stored, time)).unwrap_or(node_time)
+    fn guess(&self, now: Reading, own: Duration) -> Duration {
+        let times = self.answers.iter().map(|answer| answer.aged(answer.wall, now)).chain([own]);
+        times.min_by_key(|&time| (time + SLEW_MAX < self.stored, time)).unwrap_or(own)
     }
 
     /// [`Self::guess`], but a minority cannot tell a long downtime from a wrong clock, so it continues from the stored time.
-    fn cautious_guess(&self, now: Reading, node_time: Duration) -> Duration {
-        let guess = self.guess(now, node_time);
-        if self.stored.is_zero() || guess <= self.stored + LARGE_STEP { guess } else { self.stored }
+    fn cautious_guess(&self, now: Reading, clock: &Clock) -> Duration {
+        let (guess, uptime) = (self.guess(now, clock.time), now.boot.saturating_sub(clock.started));
+        let is_plausible = self.stored.is_zero() || guess <= self.stored + DOWNTIME_MAX + uptime;
+        if is_plausible { guess } else { self.stored }
     }
 }

@@ -113,8 +113,8 @@ impl Leader {
         if state::txn::spans_shards(command) && self.shard.machine.is_quiet() {
             return Err(participant::quiescing());
         }
-        if self.node.peers.clock.far_behind.load(Ordering::Acquire) && sets_ttl(command) {
-            let why = "a TTL needs the time, and too few nodes are up to confirm this node's clock; start the others";
+        if self.node.peers.clock.in_doubt.load(Ordering::Acquire) && sets_ttl(command) {
+            let why = "a TTL needs the time, and no majority of the nodes' clocks confirms it; start the other nodes, or correct the clocks";
             return Err(Fault { retry_after_ms: 1000, ..Fault::new(FaultCode::Busy, why) });
         }
         self.admit_events(command.units.iter().flat_map(|unit| &unit.ops))?;
