@@ -192,6 +192,12 @@ def test_no_value_is_logged_and_only_a_documents_fault_costs_an_attempt(borough:
     drain(borough, "users")
     assert database.sql("SELECT id FROM users") == [("healthy",)]
     assert sorted(letter["id"] for letter in borough.documents("waste")) == list(faulty)
+
+    # A trigger can also raise a code that is about the server.
+    database.sql("""CREATE OR REPLACE FUNCTION complain() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+        RAISE insufficient_privilege USING MESSAGE = NEW.note; END $$""")
+    write(borough, "users", [("denied", {"note": "MARKER"})])
+    worker.wait_for("SQLSTATE 42501")
     assert "MARKER" not in worker.output()
     assert "9876543210" not in worker.output()
 

@@ -54,10 +54,15 @@ pub fn is_about_server(error: &DbError) -> bool {
 /// Replaces a message that can quote a row with a [`DataError`], and keeps our own context.
 pub fn without_values(error: Error) -> Error {
     let cause = error.chain().find_map(|cause| cause.downcast_ref::<DbError>());
-    let Some(cause) = cause.filter(|cause| is_in(cause, DATA_STATES)) else { return error };
+    let Some(cause) = cause.filter(|cause| can_quote_values(cause)) else { return error };
     let contexts = error.chain().take_while(|context| !context.is::<tokio_postgres::Error>());
     let contexts: Vec<_> = contexts.map(ToString::to_string).collect();
     contexts.into_iter().rfold(DataError::from(cause).into(), Error::context)
+}
+
+fn can_quote_values(error: &DbError) -> bool {
+    // A trigger or a function can raise any code. The context then names its language, such as PL/pgSQL.
+    is_in(error, DATA_STATES) || error.where_().is_some_and(|context| context.contains("PL/"))
 }
 
 fn is_in(error: &DbError, states: &[&str]) -> bool {
