@@ -23,9 +23,10 @@ def with_times(query: Query, collection: Collection) -> Query:
     """Marks the strings and fields that are times because the filter or an index says so. The request stays the same."""
     said = [t for t in comparisons(query.filter) if any(isinstance(v, Time) and not v.is_implied for v in t.values)]
     said += [term for term in required(query.filter) if (term.operator, term.values) == ("IS", ("TIMESTAMP",))]
-    indexed = {(field.path, field.type) for index in collection.indexes for field in index.fields}
-    times = {canonical(term.path) for term in said} | {path for path, kind in indexed if kind == "timestamp"}
-    bounded = {path for path in times if (path, "string") not in indexed}
+    times = {canonical(term.path) for term in said}
+    times |= {field.path for index in collection.indexes for field in index.fields if field.type == "timestamp"}
+    serving = [index.fields[0] for index in collection.indexes if index.partition == (query.partition is not None)]
+    bounded = times - {field.path for field in serving if field.type == "string"}
 
     def marked(term: Filter) -> Filter:
         match term:

@@ -15,18 +15,21 @@ type Advice = (&'static str, &'static str);
 
 const EXAMPLE: &str = r#"write only the condition, as in age > 18 AND status IN ("new", "paid")"#;
 pub(super) const ORDER: &str = r#"write only fields and directions, as in "price desc, name""#;
+const LIST: &str =
+    r#"write status IN ("new", "paid") or NOT IN for a list, and tags:"a" for an element of an array"#;
 const PATTERN: &str = r#"write a pattern as in name LIKE "Ada%", or with ILIKE to ignore case"#;
 const PRESENT: &str =
     "write email != null for a field that has a value, and email = null for one that has none";
 
-const IN_PLACE_OF_FIELD: [Advice; 2] = [
+const IN_PLACE_OF_FIELD: [Advice; 3] = [
+    ("< > =", "repeat the field, as in age >= 18 AND age <= 30"),
     ("!", "write NOT before a condition, or for a boolean, active = false"),
     ("'", "write a field's name without quotes, or in double quotes"),
 ];
 
 const IN_PLACE_OF_OPERATOR: [Advice; 9] = [
     ("between", "write both bounds, as in age >= 18 AND age <= 30"),
-    ("in not-in not_in nin", r#"write a list as in status IN ("new", "paid"), or with NOT IN"#),
+    ("in not-in not_in nin", LIST),
     (
         "array-contains array-contains-any array_contains array_contains_any has @>",
         r#"for an element of an array, write tags:"a", or for several, tags:"a" OR tags:"b""#,
@@ -45,7 +48,7 @@ const IN_PLACE_OF_OPERATOR: [Advice; 9] = [
     (",", EXAMPLE),
 ];
 
-const IN_PLACE_OF_VALUE: [Advice; 9] = [
+const IN_PLACE_OF_VALUE: [Advice; 11] = [
     ("null none nil undefined", "write null"),
     ("true", "write true"),
     ("false", "write false"),
@@ -53,17 +56,17 @@ const IN_PLACE_OF_VALUE: [Advice; 9] = [
         "now current_date current_timestamp today getdate date isodate interval to_date to_timestamp",
         r#"compute the time yourself, and write it as in TIMESTAMP "2026-03-01T09:00:00Z""#,
     ),
-    (
-        "[ array[ any( all(",
-        r#"write status IN ("new", "paid") for one of several values, or tags:"a" for an element"#,
-    ),
+    ("[ array[ any( all(", LIST),
+    ("(", r#"write one value without parentheses, or a list as in status IN ("new", "paid")"#),
+    (". +", "write a number as in JSON, such as 0.5"),
     ("/", PATTERN),
     ("*", PRESENT),
     ("? $ : @ %s", "a condition has no placeholders; write the value as JSON"),
-    ("( select", "a condition has no subqueries; run that query first, and list its values after IN"),
+    ("select", "a condition has no subqueries; run that query first, and list its values after IN"),
 ];
 
-const AFTER_COMPARISON: [Advice; 6] = [
+const AFTER_COMPARISON: [Advice; 7] = [
+    ("::", r#"a condition has no casts; for a time, write TIMESTAMP "2026-03-01""#),
     ("& ,", "write AND between conditions"),
     ("|", "write OR between alternatives"),
     ("order", "put the order into orderBy, as in \"price desc\""),
@@ -91,11 +94,15 @@ pub(super) fn of_text(text: &str) -> Option<String> {
     let is_statement = ["select", "where", ".where"]
         .into_iter()
         .any(|word| after(text, word).is_some_and(|rest| !rest.starts_with(['=', '<', '>', '!', ':'])));
-    (is_statement || text.starts_with('{') || text.starts_with("[{")).then(|| EXAMPLE.to_owned())
+    (is_statement || ["{", "[{", "$or:", "$and:"].iter().any(|start| text.starts_with(start)))
+        .then(|| EXAMPLE.to_owned())
 }
 
 pub(super) fn of_field(_: &str, rest: &str) -> Option<String> {
-    look_up(&IN_PLACE_OF_FIELD, rest)
+    // SQL has the element first, as in `'a' = ANY(tags)`.
+    let after_value = quoted(rest).and_then(|value| rest.get(value.len() + 2..)).unwrap_or_default();
+    let operator = after_value.trim_start_matches([' ', '=']);
+    look_up(&[("any in", LIST)], operator).or_else(|| look_up(&IN_PLACE_OF_FIELD, rest))
 }
 
 pub(super) fn of_operator(_: &str, rest: &str) -> Option<String> {
@@ -116,7 +123,10 @@ pub(super) fn of_value(before: &str, rest: &str) -> Option<String> {
         ('<', '>') => "write != for <>",
         ('=', '>' | '<') => "write >= or <=",
         ('=', '~') => PATTERN,
+        ('=', '{') => r#"compare one member at a time, as in address.city = "Paris""#,
         (_, '{') => EXAMPLE,
+        // As in `"a" IN (tags)`.
+        ('(', first) if first.is_alphabetic() && look_up(&IN_PLACE_OF_VALUE, rest).is_none() => LIST,
         _ => return quoted(rest).map(of_quoted).or_else(|| of_bare(rest)),
     };
     Some(advice.to_owned())
@@ -124,19 +134,26 @@ pub(super) fn of_value(before: &str, rest: &str) -> Option<String> {
 
 pub(super) fn of_pattern(_: &str, rest: &str) -> Option<String> {
     let pattern = quoted(rest)?;
-    let wildcards = if pattern.contains('*') { ", with % for any text" } else { "" };
-    Some(format!("write {}{wildcards}", json!(with_wildcards(pattern))))
+    let meant = with_wildcards(pattern);
+    let wildcards = if meant == pattern { "" } else { ", with % for any text and _ for one character" };
+    Some(format!("write {}{wildcards}", json!(meant)))
 }
 
-/// A glob, as a pattern of `LIKE`.
+/// A glob or a simple regular expression, as a pattern of `LIKE`.
 pub(super) fn with_wildcards(pattern: &str) -> String {
-    pattern.replace(".*", "%").replace('*', "%")
+    let anchored = match (pattern.strip_prefix('^'), pattern.strip_suffix('$')) {
+        (None, None) => pattern.to_owned(),
+        (Some(rest), None) => format!("{rest}*"),
+        (None, Some(rest)) => format!("*{rest}"),
+        (Some(rest), Some(_)) => rest.trim_end_matches('$').to_owned(),
+    };
+    anchored.replace(".*", "*").replace("**", "*").replace('*', "%").replace('?', "_")
 }
 
 /// What `rest` starts with in other quotes than those of JSON.
 fn quoted(rest: &str) -> Option<&str> {
-    let (inner, _) = rest.strip_prefix(['\'', '`', '‘', '“'])?.split_once(['\'', '`', '’', '”'])?;
-    Some(inner).filter(|inner| inner.len() <= VALUE_BYTES_MAX)
+    let (inner, later) = rest.strip_prefix(['\'', '`', '‘', '“'])?.split_once(['\'', '`', '’', '”'])?;
+    Some(inner).filter(|inner| inner.len() <= VALUE_BYTES_MAX && !later.starts_with('\''))
 }
 
 fn of_quoted(text: &str) -> String {
@@ -148,6 +165,7 @@ fn of_quoted(text: &str) -> String {
 }
 
 fn of_bare(rest: &str) -> Option<String> {
+    let rest = after(rest, "new").filter(|later| after(later, "date").is_some()).unwrap_or(rest);
     let word = rest.split(|next: char| next.is_whitespace() || "),".contains(next)).next()?;
     let later = word.find(['&', '|', ';']).and_then(|at| of_connective("", word.get(at..)?));
     look_up(&IN_PLACE_OF_VALUE, rest).or(later).or_else(|| match word {
@@ -222,6 +240,15 @@ mod tests {
             a in ["x"] -> IN ("new", "paid")
             a not-in ["x"] -> NOT IN
             a IN (SELECT id FROM b) -> no subqueries
+            "a" IN (tags) -> tags:"a"
+            'a' = ANY(tags) -> tags:"a"
+            a = ("x", "y") -> IN ("new", "paid")
+            a = {"b": 1} -> address.city
+            a > 1 AND < 5 -> repeat the field
+            a > .5 -> 0.5
+            at > new Date() -> compute the time
+            at > "2026-01-01"::date -> no casts
+            name LIKE '^a.*' -> write "a%"
             a = $1 -> no placeholders
             name LIKE 'a*' -> write "a%", with %
             name LIKE a% -> LIKE "Ada%"

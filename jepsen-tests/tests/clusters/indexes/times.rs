@@ -63,12 +63,15 @@ async fn misspelled(http: &Http) -> Result<()> {
         (r#"room = "12" AND seats NOT IN ("20")"#, false, Some("write the value as 20")),
         ("full = 1", true, Some("write the value as true")),
         (r#"title LIKE "R*""#, true, Some(r#""R%""#)),
+        (r#"title LIKE "^R""#, true, Some(r#""R%""#)),
+        ("1 = 1", true, Some("id != null")),
         ("room = 12", false, Some(r#"write the value as "12""#)),
         (r#"seats > TIMESTAMP "2026-03-01""#, true, Some("compare it with a number")),
         // Their results are right.
         ("room = 13", false, None),
         (r#"seats = "21""#, true, None),
         (r#"code = "7""#, true, None),
+        (r#""title" ILIKE "*""#, true, None),
         (r#"seats > "18" AND seats IS STRING"#, true, None),
         (r#"title LIKE "R\\*""#, true, None),
     ] {

@@ -4,7 +4,7 @@
 use serde_json::json;
 
 use super::scope::Scope;
-use crate::http_api::FieldType;
+use crate::http_api::{FieldType, QueryRequest};
 use crate::index::expression::Test;
 use crate::index::filter::Operator;
 use crate::index::value::Value;
@@ -34,7 +34,7 @@ pub(super) fn of(scope: &Scope<'_>, filter: &Expression) -> Vec<Doubt> {
     let (tests, mut doubts) = (filter.tests(), Vec::new());
     for &(path, test) in &tests {
         let Some(wanted) = kind_of(test) else { continue };
-        doubts.extend(of_pattern(path, test, scope.search.request.scan == Some(true)));
+        doubts.extend(of_pattern(&scope.search.request, path, test).or_else(|| of_constant(path, test)));
         let declared = scope.field(&[], path).map(|field| match field.kind() {
             FieldKind::Timestamp => FieldKind::String,
             kind => kind,
@@ -90,7 +90,7 @@ fn literal(value: &Value<'_>) -> Option<String> {
 /// With quotes if it has none, and without them if it has.
 fn requoted(value: &Value<'_>) -> Option<String> {
     let Value::Text(text) = value else { return literal(value).map(|json| format!("\"{json}\"")) };
-    literal(&Value::from_json(text)?)
+    literal(&Value::from_json(&text.to_ascii_lowercase())?)
 }
 
 /// `true` for 1 and `false` for 0, and the other way round.
@@ -126,22 +126,42 @@ fn alternatives(path: &str, test: &Test) -> Vec<(String, String)> {
             None => Vec::new(),
         },
         Test::Time(_) => holds("number", "TIMESTAMP reads only strings, so compare it with a number"),
+        Test::Like(pattern) if pattern.source.trim_matches('%').parse::<u64>().is_ok() => {
+            holds("number", "LIKE reads only strings, so compare it with =, < or >")
+        }
         Test::Compare(..) | Test::Has(_) | Test::Like(_) | Test::Is(_) => Vec::new(),
     }
 }
 
-/// For a pattern with `*` in place of `%`. With an index, `ILIKE` is how programs look up what a user has typed.
-fn of_pattern(path: &str, test: &Test, scans: bool) -> Option<Doubt> {
+/// For a pattern without `%` that looks like a glob or a regular expression.
+fn of_pattern(request: &QueryRequest, path: &str, test: &Test) -> Option<Doubt> {
     let Test::Like(pattern) = test else { return None };
-    let source = &pattern.source;
-    let is_glob = source.contains('*') && !source.contains(['%', '\\']) && source.len() <= VALUE_BYTES_MAX;
-    (is_glob && (scans || !pattern.is_folded)).then(|| {
-        let (name, meant) = (json!(path), json!(spelling::with_wildcards(source)));
-        Doubt {
-            expected: None,
-            written: Some(format!(r#"{name} LIKE "%*%""#)),
-            meant: format!("{name} {} {meant}", if pattern.is_folded { "ILIKE" } else { "LIKE" }),
-            detail: format!(r"* is no wildcard; write the pattern as {meant}, or \\* for an asterisk"),
-        }
+    let (source, name) = (&pattern.source, json!(path).to_string());
+    let (meant, mark) =
+        (spelling::with_wildcards(source), source.chars().find(|next| "*?^$".contains(*next))?);
+    // Programs use `ILIKE` to look up what a user has typed. They have an index, or a client that quotes the field.
+    let is_lookup =
+        request.scan != Some(true) || request.filter.as_ref().is_some_and(|text| text.contains(&name));
+    let is_foreign = meant != *source && !source.contains(['%', '\\']) && source.len() <= VALUE_BYTES_MAX;
+    (is_foreign && !(pattern.is_folded && is_lookup)).then(|| Doubt {
+        expected: None,
+        written: Some(format!(r#"{name} LIKE "%{mark}%""#)),
+        meant: format!("{name} {} {}", if pattern.is_folded { "ILIKE" } else { "LIKE" }, json!(meant)),
+        detail: format!(
+            r"{mark} is no wildcard; write the pattern as {}, or \\{mark} to match it",
+            json!(meant)
+        ),
     })
+}
+
+/// For SQL's `1 = 1`, which tests a field named `1`.
+fn of_constant(path: &str, test: &Test) -> Option<Doubt> {
+    (path == "1" && matches!(test, Test::Compare(Operator::Equal, value) if literal(value)? == path)).then(
+        || Doubt {
+            expected: None,
+            written: Some("1 != null".to_owned()),
+            meant: "id != null".to_owned(),
+            detail: "a comparison starts with a field; in place of 1 = 1, write id != null".to_owned(),
+        },
+    )
 }

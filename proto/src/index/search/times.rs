@@ -21,10 +21,7 @@ impl IndexInfo {
     /// Whether it may serve `filter` only while that compares the field as text. No plan is asked, so that results do
     /// not depend on one.
     fn needs_text(&self, filter: &Expression, path: &str) -> bool {
-        let is_tested = |field: &&wire::IndexField| {
-            matches!(field.path.as_str(), "id" | "sort")
-                || filter.fields.iter().any(|own| own.path == field.path)
-        };
+        let is_tested = |field: &&wire::IndexField| filter.fields.iter().any(|own| own.path == field.path);
         let mut reached = self.fields.iter().take_while(is_tested);
         let is_in_condition = || {
             let condition = Expression::parse(&self.condition);
@@ -55,7 +52,8 @@ impl Search {
             return Ok(None);
         }
         let scope = Scope::new(self, map, collection, partition);
-        paths.retain(|path| !scope.usable.iter().any(|index| index.needs_text(filter, path)));
+        let serving = scope.usable.iter().filter(|index| index.partition_scope == partition.is_some());
+        paths.retain(|path| !serving.clone().any(|index| index.needs_text(filter, path)));
         // A partial index speaks only for the documents that it has, and its own condition may compare times.
         let tried = self.with_filter(Expression::with_timestamps(text, &paths))?;
         let usable = Scope::new(&tried, map, collection, partition).usable;
