@@ -78,6 +78,7 @@ def test_text_paths_and_times_stay_values(db: borough.Client, id: str) -> None:
             Field(borough.path("hits", name, ..., "k")).contains(n),
         ]
         cases += [(where, [n]) for where in tests]
+    cases.append((Field(borough.path("hits", "n * 2")) == 1, []))
     for where, expected in cases:
         assert numbers(items.query(where, partition=id)) == expected, where
     page = items.query(partition=id, order_by=Field("n").desc(), limit=2).page(explain=True)

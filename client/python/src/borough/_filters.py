@@ -150,7 +150,8 @@ OrderBy = str | Field | Order | Sequence[str | Field | Order]
 def path(first: str, /, *steps: str | int | EllipsisType) -> str:
     """A field path of any names. A string is a member, an integer a position in an array, and `...` every element."""
     names = [step for step in (_string(first), *steps) if isinstance(step, str)]
-    if len(names) > len(steps) and all(name and "." not in name and not _CONTROL.search(name) for name in names):
+    # With the dot, the cluster never takes a name such as `a[0]` or `a * b` for a mistake.
+    if len(names) > len(steps) and all(name.isalnum() for name in names):
         return ".".join(names)
     return "." + "".join(f"[{_step(step)}]" for step in (first, *steps))
 
