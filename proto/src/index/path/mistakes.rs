@@ -15,6 +15,8 @@ const NO_EXPRESSIONS: &str = "Borough computes no expressions, so name one field
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Meant {
     Path(String),
+    /// This field, and a direction.
+    Order(String),
     Expression,
 }
 
@@ -31,6 +33,10 @@ impl Meant {
                 path.replace("[]", "[0]")
             ),
             Self::Path(path) => format!("write it as in {path}"),
+            Self::Order(field) => format!(
+                "name only {field}, and give the direction apart from it: without quotes in orderBy, or with a \
+                 client's own option, such as desc()"
+            ),
             Self::Expression => NO_EXPRESSIONS.to_owned(),
         }
     }
@@ -44,9 +50,10 @@ impl Meant {
     }
 }
 
-/// Whether `path` has more than names of letters and digits, joined by dots, or is another database's name for `id`.
+/// Whether `path` has more than names of letters and digits, joined by dots, or is another database's name for `id`
+/// or a column.
 pub(crate) fn is_unusual(path: &str) -> bool {
-    !is_extended(path) && (is_foreign_id(path) || !path.chars().all(is_in_word))
+    !is_extended(path) && (is_foreign_id(path) || is_column_number(path) || !path.chars().all(is_in_word))
 }
 
 fn is_in_word(next: char) -> bool {
@@ -55,6 +62,17 @@ fn is_in_word(next: char) -> bool {
 
 fn is_foreign_id(path: &str) -> bool {
     matches!(path, "_id" | "__name__")
+}
+
+/// As in `ORDER BY 1`.
+fn is_column_number(path: &str) -> bool {
+    matches!(path.as_bytes(), [b'1'..=b'9'])
+}
+
+/// The field of `total desc`.
+fn ordered_field(path: &str) -> Option<&str> {
+    let (field, direction) = path.rsplit_once(' ')?;
+    ["asc", "desc"].iter().any(|known| direction.eq_ignore_ascii_case(known)).then_some(field)
 }
 
 /// The part of `name` before a subscript, and the first character of the JSON that it would reach into.
@@ -109,8 +127,14 @@ pub(crate) fn suspect(document: &Lookup<'_, '_>, path: &str, found: Found<'_>) -
             return Some(Meant::of(&whole));
         }
     }
-    let is_length = found == Found::NoObject && path.ends_with(".length");
-    (is_length || (is_unusual(path) && is_expression(document, path))).then_some(Meant::Expression)
+    if let Some(field) = ordered_field(path).filter(|field| first(document, &steps(field)).is_some()) {
+        return Some(Meant::Order(field.to_owned()));
+    }
+    // Such as `tags.length`, `at.year` or `total.$gt`.
+    let last = path.rsplit('.').next().unwrap_or_default();
+    let is_property = found == Found::NoObject
+        && (last.starts_with('$') || ["length", "year", "month", "day"].contains(&last));
+    (is_property || (is_unusual(path) && is_expression(document, path))).then_some(Meant::Expression)
 }
 
 /// The same without a document, for a request that is refused anyway or a definition that needs a second look.
@@ -123,7 +147,8 @@ pub fn guess(path: &str) -> Option<String> {
     if meant != steps(path) && matches!(meant.first(), Some(Step::Member(_))) {
         return Some(Meant::of(&meant).explain(path));
     }
-    has_clear_operator(path).then(|| Meant::Expression.explain(path))
+    let meant = ordered_field(path).map(|field| Meant::Order(field.to_owned()));
+    meant.or_else(|| has_clear_operator(path).then_some(Meant::Expression)).map(|meant| meant.explain(path))
 }
 
 /// Advice for a filter or an order whose parser has stopped before `rest`.
@@ -206,20 +231,22 @@ fn has_clear_operator(path: &str) -> bool {
 
 /// Names such as `unit-price`, `km/h` and `weight(kg)` are common, so their parts must be fields of the document.
 fn is_expression(document: &Lookup<'_, '_>, path: &str) -> bool {
-    if has_clear_operator(path) {
-        return true;
-    }
     let words = |text: &str| -> Vec<String> {
         let all = text.split(|next| !is_in_word(next)).filter(|word| !word.is_empty());
         all.take(PARTS_MAX).map(str::to_owned).collect()
     };
     let is_field = |word: &String| first(document, &steps(word)).is_some();
+    if has_clear_operator(path) || is_column_number(path) {
+        // The names inside an object, as in `searches.a * b`, are often users' text.
+        let parent = path.split_once('.').and_then(|(name, _)| first(document, &[Step::Member(name.into())]));
+        return parent.is_none_or(|json| !json.starts_with('{')) || words(path).iter().any(is_field);
+    }
     if let Some((_, arguments)) = path.split_once('(').filter(|(name, _)| name.ends_with(is_in_word)) {
         return words(arguments).iter().any(|word| word == "id" || is_field(word));
     }
     let lower = path.to_ascii_lowercase();
-    if lower.contains("::") || lower.contains(" as ") || lower.ends_with(" desc") || lower.ends_with(" asc") {
-        return words(path).first().is_some_and(is_field);
+    if lower.contains("::") || lower.contains(" as ") || lower.starts_with("distinct ") {
+        return words(path).iter().any(is_field);
     }
     let mut operands = words(path);
     // `line-2` is more likely a name.
@@ -277,11 +304,12 @@ mod tests {
             }
         }
         let expressions = "qty * unit; price-cost; price/100; price+1; day(at); count(*); count(id); *; -price; \
-            price desc; at::date; price AS p; price,cost; items.length; data->>'c'";
+            DISTINCT price; 1; at.year; price.$gt; a.b * 2; at::date; price AS p; price,cost; items.length; data->>'c'";
         for path in expressions.split("; ") {
             assert_eq!(of(path), Some(Meant::Expression), "{path}");
         }
-        let names = "unit-price; price-2; km/h; price (USD); price(net); first name; c++; $ref; og:title; a.c; \
+        assert_eq!(of("price DESC"), Some(Meant::Order("price".to_owned())));
+        let names = "item desc; 2024; hits.x * y; unit-price; price-2; km/h; price (USD); price(net); first name; c++; $ref; og:title; a.c; \
             items.other; empty.x; price.x; sales.2024; tags[]";
         for path in names.split("; ") {
             assert_eq!(of(path), None, "{path}");
