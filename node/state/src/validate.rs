@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use borough_proto::document::{flags, inspect};
 use borough_proto::index::global;
 use borough_proto::wire::{self, op::Action};
+use borough_proto::work::{BUDGET_DEFAULT, Work};
 use borough_proto::{limits, update};
 
 /// Most units in one command.
@@ -67,9 +68,9 @@ pub fn validate(command: &wire::Command) -> Result<(), String> {
             "a write that claims its key must be the only operation of its command, at position 0".to_owned()
         );
     }
-    let mut payload_bytes = 0_usize;
+    let (mut payload_bytes, parsing) = (0_usize, Work::up_to(BUDGET_DEFAULT));
     for (number, unit) in command.units.iter().enumerate() {
-        validate_unit(unit).map_err(|reason| format!("unit {number}: {reason}"))?;
+        validate_unit(unit, &parsing).map_err(|reason| format!("unit {number}: {reason}"))?;
         payload_bytes += unit.ops.iter().map(payload).sum::<usize>();
     }
     at_most("total size of the command's documents", payload_bytes, limits::BATCH_BYTES_MAX)
@@ -101,7 +102,7 @@ fn payload(op: &wire::Op) -> usize {
     }
 }
 
-fn validate_unit(unit: &wire::Unit) -> Result<(), String> {
+fn validate_unit(unit: &wire::Unit, parsing: &Work) -> Result<(), String> {
     if unit.ops.is_empty() || unit.ops.len() > OPS_MAX {
         return Err(format!("a unit must have 1 to {OPS_MAX} operations, not {}", unit.ops.len()));
     }
@@ -112,11 +113,11 @@ fn validate_unit(unit: &wire::Unit) -> Result<(), String> {
         at_most("note of the idempotency key", note_bytes, limits::IDEMPOTENCY_NOTE_BYTES_MAX)?;
     }
     unit.ops.iter().enumerate().try_for_each(|(number, op)| {
-        validate_op(op).map_err(|reason| format!("operation {number}: {reason}"))
+        validate_op(op, parsing).map_err(|reason| format!("operation {number}: {reason}"))
     })
 }
 
-fn validate_op(op: &wire::Op) -> Result<(), String> {
+fn validate_op(op: &wire::Op, parsing: &Work) -> Result<(), String> {
     not_empty("id", &op.id)?;
     at_most("id", op.id.len(), limits::ID_BYTES_MAX)?;
     if let Some(sort) = &op.sort {
@@ -139,7 +140,10 @@ fn validate_op(op: &wire::Op) -> Result<(), String> {
         }
     }
     validate_ttl(op.ttl_ms.filter(|_| op.expires_ms.is_none()))?;
-    if let Some(condition) = op.options.as_ref().and_then(|options| options.condition.as_ref()) {
+    // Parsing megabytes of conditions could outlast each of the sender's attempts. The sender has checked them too, and
+    // apply takes a malformed one for false.
+    let condition = op.options.as_ref().and_then(|options| options.condition.as_ref());
+    if let Some(condition) = condition.filter(|condition| parsing.parse(condition)) {
         update::condition(condition).map_err(|problem| problem.base.detail)?;
     }
     match &op.action {
