@@ -16,7 +16,8 @@ use super::status;
 const FREE_PER_OPERATION: u64 = 16 << 10;
 /// The same for its rules, and again for its indexes, which belong to writing the document.
 const FREE_PER_WRITE: u64 = 512 << 10;
-const FREE_PER_WRITTEN_BYTE: u64 = 32;
+/// Little more than reading the densest JSON, because each item of a batch gets it, even once the budget is spent.
+const FREE_PER_WRITTEN_BYTE: u64 = 8;
 
 /// What the current entry has left. `None` is unlimited.
 #[derive(Debug, Clone, Copy, Default)]

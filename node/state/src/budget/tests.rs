@@ -71,7 +71,7 @@ fn counted_work_is_fixed() {
         checks,
         [424_370, 455_501, 1_103_774, 1_104_638, 1_454_742, 3_664_486, 504_782, 585_198, 905_086]
     );
-    assert_eq!(writes, [0, 0, 0, 1_364_600, 44_149, 0, 1_944_048, 3_556_346, 6_916_906]);
+    assert_eq!(writes, [0, 0, 0, 1_364_600, 44_149, 0, 1_944_048, 6_436_970, 9_797_530]);
 }
 
 #[test]
@@ -133,5 +133,18 @@ fn writing_under_all_indexes_and_rules_counts_nothing() {
             assert_eq!(counted(&shard, &rules, op.clone()), 0);
             shard.op(0, op);
         }
+    }
+}
+
+#[test]
+fn a_leader_parses_no_more_conditions_than_the_default_budget_pays_for() {
+    let (mut shard, budget) = (large(), Some(borough_proto::work::BUDGET_DEFAULT));
+    let padded = planned("a", json!({"check": true, "if": format!("n ={}1", " ".repeat(60_000))}));
+    let mut malformed = padded.clone();
+    malformed.options.as_mut().unwrap().condition = Some("n =".to_owned());
+    for (count, is_parsed) in [(1, true), (8, false)] {
+        let units = vec![unit([vec![padded.clone(); count], vec![malformed.clone()]].concat())];
+        assert_eq!(crate::validate(&crate::tests::command(0, units.clone())).is_err(), is_parsed);
+        assert_eq!(are_over(&shard.apply(budgeted(budget, &[], units))), [!is_parsed]);
     }
 }
