@@ -309,7 +309,8 @@ mod tests {
             assert_eq!(of(path), Some(Meant::Expression), "{path}");
         }
         assert_eq!(of("price DESC"), Some(Meant::Order("price".to_owned())));
-        let names = "item desc; 2024; hits.x * y; unit-price; price-2; km/h; price (USD); price(net); first name; c++; $ref; og:title; a.c; \
+        let names = "item desc; 2024; hits.x * y; unit-price; price-2; km/h; price (USD); \
+            price(net); first name; c++; $ref; og:title; a.c; \
             items.other; empty.x; price.x; sales.2024; tags[]";
         for path in names.split("; ") {
             assert_eq!(of(path), None, "{path}");
