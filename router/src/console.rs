@@ -52,7 +52,19 @@ fn asset(name: &str) -> Response {
     }
 }
 
-fn file(kind: &'static str, content: &'static str) -> Response {
+/// Empties the lines that hold only a comment, such as type annotations. Line numbers stay those of the source.
+fn without_comments(source: &str) -> String {
+    let is_comment = |line: &str| {
+        line.starts_with("//")
+            || (line.starts_with("/**") && line.split_once("*/").is_some_and(|(_, code)| code.is_empty()))
+    };
+    let lines: Vec<_> =
+        source.split('\n').map(|line| if is_comment(line.trim()) { "" } else { line }).collect();
+    lines.join("\n")
+}
+
+fn file(kind: &'static str, source: &str) -> Response {
+    let content = without_comments(source);
     ([(CONTENT_TYPE, kind), (CONTENT_SECURITY_POLICY, POLICY), (REFERRER_POLICY, "no-referrer")], content)
         .into_response()
 }

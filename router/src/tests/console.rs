@@ -15,7 +15,14 @@ async fn every_file_is_served_and_together_they_stay_under_100_kb() {
             name => format!("/console/{name}"),
         };
         let reply = world.get(&path).await;
-        assert!(reply.body == std::fs::read(entry.path()).unwrap(), "{path}: {}", reply.status);
+        let (served, source) =
+            (String::from_utf8_lossy(&reply.body), std::fs::read_to_string(entry.path()).unwrap());
+        assert_eq!(served.split('\n').count(), source.split('\n').count(), "{path}: {}", reply.status);
+        for (served, line) in served.split('\n').zip(source.split('\n')) {
+            let text = line.trim();
+            let is_block = text.starts_with("/**") && text.ends_with("*/") && text.matches("*/").count() == 1;
+            assert_eq!(served, if is_block || text.starts_with("//") { "" } else { line }, "{path}");
+        }
         assert!(reply.header("content-security-policy").starts_with("default-src 'none'"), "{path}");
         bytes += reply.body.len();
     }
