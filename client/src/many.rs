@@ -225,7 +225,11 @@ impl Progress {
             result = self.write_one(found, found.etag.as_str(), None).await;
         }
         if uses_if && matches!(result, Err(Error::PreconditionFailed { .. })) {
-            result = self.write_one(found, "*", self.condition.clone()).await;
+            let tested = self.write_one(found, "*", self.condition.clone()).await;
+            // The search may match where the `if` is false.
+            if !matches!(tested, Err(Error::PreconditionFailed { .. })) {
+                result = tested;
+            }
         }
         result
     }

@@ -77,7 +77,9 @@ async function writeMany<T>(core: Core, name: string, where: Filter<T>, options:
       let result = results[position];
       // Only an `if` can catch a document that keeps changing.
       if (isBoroughError(result, "precondition-failed") && outdated.has(documentOf(op)) && !page.plan?.stricterThanIf) {
-        result = await transact(core, [write(op.key, { ifMatch: "*", if: condition })], limits).catch((error: unknown) => error);
+        // The query may match where the `if` is false.
+        const keepConflict = (error: unknown) => (isBoroughError(error, "precondition-failed") ? result : error);
+        result = await transact(core, [write(op.key, { ifMatch: "*", if: condition })], limits).catch(keepConflict);
       }
       if (result === null || isBoroughError(result, "document-not-found")) continue;
       if (isBoroughError(result)) {

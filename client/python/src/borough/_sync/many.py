@@ -97,11 +97,12 @@ class Many:
             left = self._write_if_matching(found[key]) if uses_if else failure
             if left is None or isinstance(left, errors.DocumentNotFound):
                 continue
-            left.stopped_at = key
+            left.stopped_at = failure.stopped_at = key
             if not isinstance(left, errors.PreconditionFailed):
                 raise left
             self.outdated.add(key)
-            conflict = conflict or left
+            # Not the error of the `if`, which can be false where the query matches.
+            conflict = conflict or failure
         return conflict
 
     def _write_if_matching(self, document: Document[Json]) -> BoroughError | None:
