@@ -3,7 +3,7 @@
 import { invalid } from "./error.js";
 import { isObject, Spelling } from "./json.js";
 import type { Data } from "./types.js";
-import { getterOf } from "./values.js";
+import { defineGetter, getterOf } from "./values.js";
 
 type StoredNumber = Spelling | number;
 
@@ -72,11 +72,8 @@ export function remember(value: unknown, stored: unknown): void {
     const get = () => element;
     sources.set(get, stored[at]);
     if (isObject(element)) Object.assign(element, { [ORIGIN]: get });
-    if (alike && differ(alike)) {
-      // Only a setter shows that `reverse` or `sort` has swapped two equal doubles.
-      const set = (next: unknown) => Object.defineProperty(value, at, { value: next, writable: true });
-      Object.defineProperty(value, at, { get, set });
-    }
+    // Only a setter shows that `reverse` or `sort` has swapped two equal doubles.
+    if (alike && differ(alike)) defineGetter(value, at, get);
   }
 }
 

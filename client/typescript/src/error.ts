@@ -131,10 +131,8 @@ export function fromProblem(operation: string, body: unknown): BoroughError | un
  * nothing about an attempt that is still on its way.
  */
 export function isFinal(error: BoroughError): boolean {
-  return FINAL.includes(error.code);
+  return [
+    ...["document-not-found", "already-exists", "precondition-failed", "unique-violation"],
+    ...["out-of-bounds", "invalid-merge", "not-a-number", "not-an-array", "bad-id", "rule-violation"],
+  ].includes(error.code);
 }
-
-const FINAL: ErrorCode[] = [
-  ...["document-not-found", "already-exists", "precondition-failed", "unique-violation"],
-  ...["out-of-bounds", "invalid-merge", "not-a-number", "not-an-array", "bad-id", "rule-violation"],
-];

@@ -43,10 +43,8 @@ export const shortcuts = new WeakMap<Fetch, Exchange>();
 export class BodyFailed extends Error {}
 
 export function exchangeOf(fetch: Fetch): Exchange {
-  return shortcuts.get(fetch) ?? through(fetch);
-}
-
-function through(fetch: Fetch): Exchange {
+  const shortcut = shortcuts.get(fetch);
+  if (shortcut) return shortcut;
   return async (router, path, request, timeoutMs) => {
     const controller = new AbortController();
     const abort = () => controller.abort();

@@ -3,7 +3,7 @@
 import { remember, withDigits } from "./digits.js";
 import { isObject, parseExact, parseJson, stringifyJson } from "./json.js";
 import type { Data } from "./types.js";
-import { getterOf, kindOf, lossOf } from "./values.js";
+import { defineGetter, getterOf, kindOf, lossOf } from "./values.js";
 
 /** A collection's `revive`, without its types. */
 export type Revive = Record<string, ((stored: unknown) => unknown) | undefined> | undefined;
@@ -20,11 +20,8 @@ export function revived<D>(document: D, revive: Revive): D {
       (document as Data)[name] = convert(document[name]);
     } catch (cause) {
       // Failing the call would hide a write's success, and one odd document would block a page or a queue.
-      Object.defineProperty(document, name, {
-        get() {
-          throw new ReviveError(`cannot revive the field ${name}`, { cause });
-        },
-        set: (value: unknown) => Object.defineProperty(document, name, { value, writable: true }),
+      defineGetter(document, name, () => {
+        throw new ReviveError(`cannot revive the field ${name}`, { cause });
       });
     }
   }

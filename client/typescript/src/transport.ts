@@ -65,7 +65,6 @@ interface Router {
   shunnedUntil: number;
 }
 
-const HEADER_VALUE = /^[!-~]+(?: +[!-~]+)*$/;
 /** Node's codes for failures before a request is sent. Browsers give none. */
 const NO_CONNECTION = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/;
 const NO_TLS = /CERT_|_CERT|^UNABLE_TO_VERIFY_LEAF_SIGNATURE$|^ERR_SSL_WRONG_VERSION_NUMBER$/;
@@ -73,7 +72,7 @@ const NO_TLS = /CERT_|_CERT|^UNABLE_TO_VERIFY_LEAF_SIGNATURE$|^ERR_SSL_WRONG_VER
 const utf8 = new TextDecoder("utf-8", { fatal: true });
 
 export function checkHeader(name: string, value: string): string {
-  if (typeof value === "string" && HEADER_VALUE.test(value)) return value;
+  if (typeof value === "string" && /^[!-~]+(?: +[!-~]+)*$/.test(value)) return value;
   throw invalid(`${name} must be printable ASCII, and not empty`);
 }
 

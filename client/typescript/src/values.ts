@@ -9,6 +9,12 @@ export function isTypedArray(value: unknown): value is Uint8Array {
   return ArrayBuffer.isView(value) && kindOf(value) !== "DataView";
 }
 
+/** Makes a member's first assignment replace its getter. */
+export function defineGetter(owner: unknown, name: string | number, get: () => unknown): void {
+  const set = (value: unknown) => Object.defineProperty(owner, name, { value, writable: true });
+  Object.defineProperty(owner, name, { get, set });
+}
+
 export function getterOf(owner: unknown, name: string | number): unknown {
   return (Object.getOwnPropertyDescriptor(owner ?? {}, name) as { get?: unknown } | undefined)?.get;
 }
