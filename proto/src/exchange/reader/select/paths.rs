@@ -92,7 +92,8 @@ impl<C: ReadContext> Reader<'_, C> {
         collection: u32,
         path: &str,
     ) -> Result<Option<PathCheck>, ForwardError> {
-        let Some(check) = PathCheck::of(path, "fields", PathUse::AnyValue) else { return Ok(None) };
+        // Only the checks of a filter see the documents that do not match.
+        let Some(check) = PathCheck::of(path, "filter", PathUse::AnyValue) else { return Ok(None) };
         Ok(Some(self.probe(collection, None, &check).await?).filter(PathCheck::is_suspect))
     }
 
