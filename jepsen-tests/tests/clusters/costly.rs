@@ -10,7 +10,6 @@ use borough_proto::error::ProblemType;
 use borough_proto::problem::ProblemKind;
 use futures::future::try_join_all;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
-use jepsen_tests::http::Http;
 use jepsen_tests::{check_eq, indexes};
 use serde_json::{Map, Value, json};
 
