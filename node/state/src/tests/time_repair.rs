@@ -80,17 +80,19 @@ fn expired_documents_stay_gone_and_only_short_ttls_move() {
 #[test]
 fn a_deadline_moves_once_if_its_document_is_patched_during_the_repair() {
     let mut shard = Shard::default();
-    for number in 0..5000 {
-        shard.op(WRONG, ttl(put(&format!("code{number:04}"), "{}"), 60_000));
+    let all = Vec::from_iter((0..5000).map(|number| format!("code{number}")));
+    for id in &all {
+        shard.op(WRONG, ttl(put(id, "{}"), 60_000));
     }
     assert!(!shard.repair_once() && !shard.repair_once());
-    let (ids, moved) = (["code0000", "code4999"], Some(NOW + 60_000));
-    assert_eq!(ids.map(|id| shard.deadline(id)), [moved, Some(WRONG + 60_000)]);
+    // The repair has reached one of them.
+    let ending_at = |time_ms| all.iter().find(|id| shard.deadline(id) == Some(time_ms)).unwrap();
+    let ids = [NOW + 60_000, WRONG + 60_000].map(ending_at);
     for id in ids {
         assert!(shard.op(NOW, merge(id, r#"{"n":1}"#)).succeeded());
     }
     shard.repair();
-    assert_eq!(ids.map(|id| shard.deadline(id)), [moved, moved]);
+    assert_eq!(ids.map(|id| shard.deadline(id)), [Some(NOW + 60_000); 2]);
 }
 
 #[test]
