@@ -64,7 +64,6 @@ async fn misspelled(http: &Http) -> Result<()> {
         ("full = 1", true, Some("write the value as true")),
         (r#"title LIKE "R*""#, true, Some(r#""R%""#)),
         (r#"title LIKE "^R""#, true, Some(r#""R%""#)),
-        ("1 = 1", true, Some("id != null")),
         ("room = 12", false, Some(r#"write the value as "12""#)),
         (r#"seats > TIMESTAMP "2026-03-01""#, true, Some("compare it with a number")),
         // Their results are right.

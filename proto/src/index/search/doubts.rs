@@ -34,7 +34,7 @@ pub(super) fn of(scope: &Scope<'_>, filter: &Expression) -> Vec<Doubt> {
     let (tests, mut doubts) = (filter.tests(), Vec::new());
     for &(path, test) in &tests {
         let Some(wanted) = kind_of(test) else { continue };
-        doubts.extend(of_pattern(&scope.search.request, path, test).or_else(|| of_constant(path, test)));
+        doubts.extend(of_pattern(&scope.search.request, path, test));
         let declared = scope.field(&[], path).map(|field| match field.kind() {
             FieldKind::Timestamp => FieldKind::String,
             kind => kind,
@@ -152,16 +152,4 @@ fn of_pattern(request: &QueryRequest, path: &str, test: &Test) -> Option<Doubt> 
             json!(meant)
         ),
     })
-}
-
-/// For SQL's `1 = 1`, which tests a field named `1`.
-fn of_constant(path: &str, test: &Test) -> Option<Doubt> {
-    (path == "1" && matches!(test, Test::Compare(Operator::Equal, value) if literal(value)? == path)).then(
-        || Doubt {
-            expected: None,
-            written: Some("1 != null".to_owned()),
-            meant: "id != null".to_owned(),
-            detail: "a comparison starts with a field; in place of 1 = 1, write id != null".to_owned(),
-        },
-    )
 }
