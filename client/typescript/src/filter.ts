@@ -59,7 +59,7 @@ function literal(value: unknown): string {
     return stringifyJson(value);
   }
   if (kindOf(value) === "Date") return `TIMESTAMP ${stringifyJson(new Date(value as Date))}`;
-  throw invalid(`a filter takes strings, numbers, booleans, dates, null and tests such as gt(5), not ${typeof value}`);
+  throw invalid(`a filter takes a scalar, a date or a test such as gt(5), not ${typeof value}`);
 }
 
 function list(values: Iterable<unknown>): string {
