@@ -129,12 +129,21 @@ async fn starts_first(cluster: &mut Cluster) -> Result<()> {
     let wrong = cluster.node_mut(1)?;
     set_clock(wrong.shim()?, 2 * DAY)?;
     wrong.launch().await?;
-    // Its first sweep follows at once.
-    ignores_days(wrong, 0.0).await?;
+    ignores_days(wrong, 2.0).await?;
     cluster.node_mut(2)?.launch().await?;
-    ignores_days(cluster.node_mut(1)?, 2.0).await?;
-    expiry_works(&cluster.http()).await?;
+    let http = cluster.http();
+    all_have_status(&http, "day", 200).await?;
+    // Either clock could be the right one. Only a TTL depends on which.
+    let document = json!({});
+    until(HEAL_LIMIT, "a write", || http.put("/v1/users/lasting", &document).expect(200)).await?;
+    until(HEAL_LIMIT, "the refusal of a TTL", || async {
+        let refusal = http.put("/v1/users/doubted?ttl=1s", &document).expect(503).await?.json()?;
+        ensure!(refusal.to_string().contains("a TTL needs the time"), "{refusal}");
+        Ok(())
+    })
+    .await?;
     set_clock(cluster.node_mut(1)?.shim()?, 0)?;
+    expiry_works(&http).await?;
     cluster.node_mut(3)?.launch().await?;
     cluster.wait_whole(HEAL_LIMIT).await.map(drop)
 }
