@@ -25,7 +25,7 @@ pub(super) fn holds<'a>(
 ) -> Result<bool, String> {
     let document = Source { id: &op.id, sort: op.sort.as_deref(), flags, body: live.body() };
     let parsed = live.work().parse(condition).then(|| Expression::parse(condition).ok()).flatten();
-    parsed.map_or(Ok(false), |expression| expression.test_in(document, live, format))
+    parsed.map_or(Ok(false), |expression| expression.test_write(document, live, format))
 }
 
 /// The refusal if one of the `paths` to change would create a member such as `items[0]` beside the array `items`.

@@ -14,7 +14,8 @@ impl wire::IndexInfo {
     /// so that older releases can restore the backups of the others.
     #[doc(hidden)]
     pub fn defined(definition: IndexDefinition, format: u32) -> Self {
-        let is_doubtful = |path: &str| path::has_subscript(path) || (definition.unique && path.contains('.'));
+        let is_doubtful =
+            |path: &str| path::doubt_field(path).is_some() || (definition.unique && path.contains('.'));
         let written = || definition.fields.iter().map(|field| field.field.as_str());
         let has_doubtful = written().any(|path| !path::is_extended(path) && is_doubtful(path));
         let literal_paths = !has_doubtful && written().any(|path| is_doubtful(&path::canonical(path)));
@@ -31,11 +32,11 @@ impl wire::IndexInfo {
         self.defined_in >= format::V5 && !self.literal_paths
     }
 
-    /// Explains the first of its paths that looks as if it lacks its leading dot.
+    /// Explains the first of its paths that looks mistaken.
     #[doc(hidden)]
     pub fn doubt(&self) -> Option<String> {
-        let field = self.fields.iter().find(|field| !self.literal_paths && path::has_subscript(&field.path));
-        field.and_then(|field| path::guess(&field.path)).or_else(|| rules::doubt(&self.condition))
+        let mut fields = self.fields.iter().filter(|_| !self.literal_paths);
+        fields.find_map(|field| path::doubt_field(&field.path)).or_else(|| rules::doubt(&self.condition))
     }
 
     /// The oldest data format whose nodes, routers and backup jobs understand it.

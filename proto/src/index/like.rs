@@ -107,6 +107,14 @@ impl Pattern {
             && (self.middle.is_empty() || work.charge(SEARCHED_BYTE, text_bytes))
     }
 
+    /// Whether it matches all that `other` does, as `x%` does for `xy%`. It knows only that kind, and only for `LIKE`.
+    pub fn includes(&self, other: &Self) -> bool {
+        !self.is_folded
+            && !other.is_folded
+            && self.end.as_ref().is_some_and(Vec::is_empty)
+            && self.matches(&other.prefix)
+    }
+
     pub fn matches(&self, text: &str) -> bool {
         let fits =
             |wanted: Option<char>, own: Option<char>| own.is_some() && (wanted.is_none() || wanted == own);

@@ -15,7 +15,7 @@ use smallvec::{SmallVec, smallvec};
 #[doc(hidden)]
 pub use self::lookup::{Lookup, Reached};
 #[doc(hidden)]
-pub use self::mistakes::{guess, has_subscript, misread};
+pub use self::mistakes::{doubt_field, guess, has_subscript, misread};
 pub(super) use self::outline::Outline;
 pub use self::steps::{Step, canonical, extended_len, has_each, is_extended, steps};
 use super::Invalid;

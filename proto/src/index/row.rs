@@ -185,6 +185,7 @@ pub fn rows_in<'a>(
         // A unique index would otherwise accept the duplicates that it was meant to refuse.
         if index.checks_paths()
             && (mistakes::misread(lookup, &field.path).is_some()
+                || (index.unique && mistakes::has_columns(lookup, &field.path))
                 || (index.unique
                     && found(position) == Found::NoObject
                     && mistakes::respelled(lookup, &field.path).is_some()))

@@ -306,6 +306,32 @@ mod tests {
     }
 
     #[test]
+    fn a_unique_index_of_format_5_refuses_a_document_with_only_the_names_inside_its_field() {
+        let user = r#"{"org":"o","email":"x"}"#;
+        for (path, body, is_refused) in [
+            ("lower(email)", user, true),
+            ("$.email", user, true),
+            ("org,email", user, true),
+            (r#".["org,email"]"#, user, false),
+            ("$email", user, false),
+            ("contact(email)", user, false),
+            ("org,email", r#"{"org":"o"}"#, false),
+            ("org,email", r#"{"org":"o","email":"x","org,email":null}"#, false),
+            ("lower(email)", r#"{"email":"X","lower(email)":"x"}"#, false),
+            ("$.email", r#"{"email":"x","$":{}}"#, false),
+        ] {
+            let plain = IndexDefinition::new([IndexField::string(path)]);
+            let refuses = |definition, format| {
+                rows(&wire::IndexInfo::defined(definition, format), document(body)).is_err()
+            };
+            let unique = [format::V4, format::V5].map(|format| refuses(plain.clone().unique(), format));
+            assert_eq!(unique, [false, is_refused], "{path} in {body}");
+            assert!(!is_refused || wire::IndexInfo::from(plain.clone()).doubt().is_some(), "{path}");
+            assert!(!refuses(plain, format::V5), "{path}");
+        }
+    }
+
+    #[test]
     fn an_index_keeps_the_times_and_letters_of_its_format() {
         let visit = document(r#"{"at":"2026-03-01 05:00:00 -0300 -03","city":"İzmir"}"#);
         let count = |definition: IndexDefinition| {

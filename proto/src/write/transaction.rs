@@ -203,7 +203,7 @@ pub(crate) fn test_read(
     let condition =
         update::condition_in(map, collection, text).map_err(|problem| problem.within_op(position))?;
     let test = |found: &wire::Document| {
-        condition.test_in(found.into(), &Lookup::new(&found.body, work), format::CURRENT)
+        condition.test_write(found.into(), &Lookup::new(&found.body, work), format::CURRENT)
     };
     let misread = match document.map_or(Ok(op.if_exists), test) {
         Ok(true) => return Ok(()),

@@ -5,7 +5,7 @@ use std::fmt;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use borough_proto::http_api::{CollectionPatch, IndexDefinition, SubscriptionOptions, format_ttl};
-use borough_proto::index::path::{canonical, has_subscript};
+use borough_proto::index::path::{canonical, doubt_field};
 use borough_proto::limits::RETRY_DELAY_MAX;
 use borough_proto::place::{join, place};
 use borough_proto::subscription::TYPES;
@@ -84,7 +84,7 @@ fn collection(place: &str, mut members: Members) -> Result<Collection> {
             // The cluster stores one spelling of each path, but must see that a doubtful one was quoted.
             for field in &mut definition.fields {
                 let stored = canonical(&field.field).into_owned();
-                if !has_subscript(&stored) {
+                if doubt_field(&stored).is_none() {
                     field.field = stored;
                 }
                 field.partial &= definition.condition.is_none();

@@ -42,8 +42,7 @@ pub(super) fn suspect_paths(facts: &Facts<'_>) -> Vec<Condition> {
         }
     }
     let warning = |(subject, doubt): (String, String)| {
-        let message =
-            format!("{subject} may have no effect, because a path seems to lack its leading dot: {doubt}");
+        let message = format!("{subject} may have no effect, because a path looks mistaken: {doubt}");
         Kind::PATH_SUSPECT.warning(subject, message, "replace it with one that has the path that you mean")
     };
     doubts.into_iter().map(warning).collect()

@@ -167,6 +167,7 @@ impl Atom<'_> {
             (own, theirs) if own == theirs && self.is_comparable(other) => true,
             _ if self.is_key() => false,
             (own, Kind::Is(Type::Timestamp)) => self.is_time && matches!(own, Kind::Compare(..)),
+            (Kind::Like(own), Kind::Like(theirs)) => self.is_comparable(other) && theirs.includes(own),
             (_, Kind::Is(wanted)) => self.json_type() == Some(wanted),
             (Kind::Compare(own, bound), Kind::Compare(theirs, limit))
                 if ![own, theirs].contains(&Operator::Equal) =>
@@ -212,6 +213,7 @@ mod tests {
             a > 5 AND a < 7 => a >= 5 AND a <= 9; a >= 5 => a != 0 AND NOT a < 5; a = true => a != false
             a LIKE "x%" => a != ""; a ILIKE "x" => a != ""; a = "x@y" => a LIKE "%@%"; a:1 => a != null
             a NOT IN (1, 2) => a != 1; NOT (a = 1 OR b = 1) => b != 1; a = 1 => a = 1 OR b = 1
+            a LIKE "xy%" => a LIKE "x%"; a LIKE "xy_z" => a LIKE "%y%"
             a > TIMESTAMP "2026-03-02" => a IS TIMESTAMP AND a > TIMESTAMP "2026-03-01" AND a != """#;
         for (filter, condition) in cases.split([';', '\n']).map(|case| case.split_once("=>").unwrap()) {
             assert!(parse(filter).entails(&parse(condition)), "{filter} => {condition}");
@@ -227,7 +229,7 @@ mod tests {
         let operators = ["=", "<", "<=", ">", ">=", ":"];
         let compared =
             literals.clone().chain(times).flat_map(|value| operators.map(|one| format!("{one} {value}")));
-        let others = r#"LIKE "a%";LIKE "A";LIKE "%";ILIKE "a";IS STRING;IS TIMESTAMP;IS ARRAY;IS NUMBER;IN ();IN (1, "a")
+        let others = r#"LIKE "a%";LIKE "ab%";LIKE "%b";LIKE "a_";LIKE "A";LIKE "%";ILIKE "a";IS STRING;IS TIMESTAMP;IS ARRAY;IS NUMBER;IN ();IN (1, "a")
             IN (null, TIMESTAMP "2026-03-01")"#;
         let tests = compared.chain(others.split([';', '\n']).map(str::to_owned));
         let texts = tests.flat_map(|test| [format!("f {test}"), format!("NOT f {test}")]);

@@ -1,9 +1,10 @@
 //! The paths of a condition that may not mean what they appear to.
 
-use super::{Expression, Source, Test};
+use super::{Expression, Node, Source, Test};
 use crate::format;
 use crate::index::arrays::is_has;
-use crate::index::path::{self, Lookup};
+use crate::index::path::mistakes::{self, Meant};
+use crate::index::path::{self, Found, Lookup, PerPath};
 use crate::wire::{PathCheck, PathUse};
 
 impl Expression {
@@ -12,7 +13,7 @@ impl Expression {
         self.fields.iter().filter(|field| !field.is_extended).map(|field| field.path.as_str())
     }
 
-    /// Like [`Self::matches_in`], for a write.
+    /// Like [`Self::matches_in`], for a rule or an index.
     ///
     /// # Errors
     /// From format 5 on, explains the first path that lacks the dot which this document needs.
@@ -23,9 +24,49 @@ impl Expression {
         lookup: &Lookup<'a, '_>,
         format: u32,
     ) -> Result<bool, String> {
+        self.check_subscripts(lookup, format)?;
+        Ok(self.matches_in(document, lookup, format))
+    }
+
+    fn check_subscripts(&self, lookup: &Lookup<'_, '_>, format: u32) -> Result<(), String> {
         let mut checked = self.plain_paths().filter(|_| format >= format::V5);
-        let misread = checked.find_map(|path| path::misread(lookup, path));
-        misread.map_or_else(|| Ok(self.matches_in(document, lookup, format)), Err)
+        checked.find_map(|path| path::misread(lookup, path)).map_or(Ok(()), Err)
+    }
+
+    /// Like [`Self::test_in`], for the `if` of a write.
+    ///
+    /// # Errors
+    /// Also for `items.0.qty` over an array, and for `items.qty` if the condition holds only because that is null.
+    #[doc(hidden)]
+    pub fn test_write<'a>(
+        &self,
+        document: Source<'a>,
+        lookup: &Lookup<'a, '_>,
+        format: u32,
+    ) -> Result<bool, String> {
+        self.check_subscripts(lookup, format)?;
+        let paths: PerPath<&str> = self.fields.iter().map(|field| field.path.as_str()).collect();
+        let found = lookup.find_all(&paths);
+        let holds = self.matches_found(document, lookup, &found, format);
+        let (mut doubted, mut advice) = (Vec::new(), None);
+        for (position, (field, found)) in self.fields.iter().zip(&found).enumerate() {
+            if format < format::V5 || field.is_extended || *found != Found::NoObject {
+                continue;
+            }
+            match mistakes::through_array(lookup, &field.path) {
+                // `author.name != "a" AND NOT .author[].name:"a"` allows for both shapes.
+                Some((Meant::Path(meant), _)) if paths.contains(&meant.as_str()) => {}
+                Some((meant, true)) => return Err(meant.explain(&field.path)),
+                Some((meant, false)) => {
+                    doubted.push(position);
+                    advice.get_or_insert_with(|| meant.explain(&field.path));
+                }
+                None => {}
+            }
+        }
+        let Some(advice) = advice.filter(|_| holds) else { return Ok(holds) };
+        let rest = Self { root: self.root.without(&doubted, true), fields: self.fields.clone() };
+        if rest.matches_found(document, lookup, &found, format) { Ok(true) } else { Err(advice) }
     }
 
     /// What nodes must check if it is the filter of a query.
@@ -47,5 +88,57 @@ impl Expression {
         };
         let plain = self.fields.iter().enumerate().filter(|(_, field)| !field.is_extended);
         plain.filter_map(|(position, field)| PathCheck::of(&field.path, "filter", used(position))).collect()
+    }
+}
+
+impl Node {
+    /// The same, but no test of these fields helps it to have the `wanted` result.
+    fn without(&self, fields: &[usize], wanted: bool) -> Self {
+        let each = |nodes: &[Self]| nodes.iter().map(|node| node.without(fields, wanted)).collect();
+        match self {
+            Self::All(nodes) => Self::All(each(nodes)),
+            Self::Any(nodes) => Self::Any(each(nodes)),
+            Self::Not(node) => Self::Not(Box::new(node.without(fields, !wanted))),
+            Self::Test(field, _) if fields.contains(field) => Self::All(Vec::new()).negated_if(wanted),
+            Self::Test(..) => self.clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::work::Work;
+
+    #[test]
+    fn a_path_that_ends_at_an_array_lets_no_write_through() {
+        let body = br#"{"items":[{"qty":1}],"n":1}"#;
+        for (text, old, new) in [
+            ("items.0.qty != 1", true, Err(".items[0].qty")),
+            ("items.0.qty = 1", false, Err(".items[0].qty")),
+            ("items.qty != 1", true, Err(".items[].qty")),
+            ("n = 1 AND items.qty = null", true, Err(".items[].qty")),
+            ("NOT (items.qty > 0 OR n = 2)", true, Err(".items[].qty")),
+            ("items.qty = 1", false, Ok(false)),
+            ("items.qty != 1 AND n = 2", false, Ok(false)),
+            ("items.qty != 1 OR n = 1", true, Ok(true)),
+            ("items.qty != 2 AND NOT .items[].qty:2", true, Ok(true)),
+            (".items.qty != 1", true, Ok(true)),
+            ("items.other = null AND n.x = null", true, Ok(true)),
+        ] {
+            let test = |format| {
+                let document = Source { id: "a", sort: None, flags: 0, body };
+                Expression::parse(text).unwrap().test_write(
+                    document,
+                    &Lookup::new(body, &Work::unlimited()),
+                    format,
+                )
+            };
+            assert_eq!(test(format::V4), Ok(old), "{text}");
+            match new {
+                Ok(holds) => assert_eq!(test(format::V5), Ok(holds), "{text}"),
+                Err(spelling) => assert!(test(format::V5).unwrap_err().contains(spelling), "{text}"),
+            }
+        }
     }
 }

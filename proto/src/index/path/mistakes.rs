@@ -1,7 +1,7 @@
 //! Recognises plain paths that were meant as something else, such as `items[0].qty`, `a->>'b'` or `price * qty`.
 //!
-//! Any of them can also be a member's name, so a document decides. Apply calls [`misread`] and [`respelled`], which
-//! are therefore part of data format 5.
+//! Any of them can also be a member's name, so a document decides. Apply calls [`misread`], [`respelled`],
+//! [`through_array`] and [`has_columns`], which are therefore part of data format 5.
 
 use super::steps::dotted;
 use super::{Found, Lookup, Step, canonical, has_each, is_extended, steps};
@@ -17,6 +17,8 @@ pub(crate) enum Meant {
     Path(String),
     /// This field, and a direction.
     Order(String),
+    /// These fields of an index, and whether it should ignore case.
+    Fields(Vec<String>, bool),
     Expression,
 }
 
@@ -36,6 +38,11 @@ impl Meant {
             Self::Order(field) => format!(
                 "name only {field}, and give the direction apart from it: without quotes in orderBy, or with a \
                  client's own option, such as desc()"
+            ),
+            Self::Fields(fields, ignores_case) => format!(
+                "index {}{}",
+                fields.iter().map(|field| format!("the field {field}")).collect::<Vec<_>>().join(" and "),
+                if *ignores_case { ", with \"ignoreCase\": true in place of the function" } else { "" }
             ),
             Self::Expression => NO_EXPRESSIONS.to_owned(),
         }
@@ -112,6 +119,57 @@ pub(crate) fn respelled(document: &Lookup<'_, '_>, path: &str) -> Option<Meant> 
     let meant = fitted(document, path);
     let has_value = || meant == [Step::Member("id".into())] || first(document, &meant).is_some();
     (meant != steps(path) && has_value()).then(|| Meant::of(&meant))
+}
+
+/// What a plain path such as `items.qty` was meant as, if it ends at an array that has such a value, and whether its
+/// next name is a position.
+pub(crate) fn through_array(document: &Lookup<'_, '_>, path: &str) -> Option<(Meant, bool)> {
+    let own = steps(path);
+    let reached = document.reach(path, &own).filter(|reached| reached.json.starts_with('['))?;
+    let Step::Member(name) = own.get(reached.taken)? else { return None };
+    Some((respelled(document, path)?, name.parse::<u32>().is_ok()))
+}
+
+/// The fields inside an index field that is written as in SQL, such as `lower(email)`, `$.email` or `org,email`, and
+/// what it was meant as.
+fn columns(path: &str) -> Option<(Vec<&str>, Meant)> {
+    const MARKS: [char; 3] = ['(', ')', ','];
+    if is_extended(path) || !(path.contains(MARKS) || path.starts_with("$.") || path.contains("->")) {
+        return None;
+    }
+    let (mut names, mut ignores_case, mut computes) = (Vec::new(), false, false);
+    for part in path.split_inclusive(MARKS) {
+        let name = part.trim_end_matches(MARKS).trim();
+        match (part.ends_with('('), name.to_ascii_lowercase().as_str()) {
+            (_, "") => {}
+            (true, "lower" | "upper") => ignores_case = true,
+            (true, "trim" | "unaccent" | "md5" | "date") => computes = true,
+            // Such as `weight(kg)`.
+            (true, _) => return None,
+            (false, _) => names.push(name),
+        }
+    }
+    let field = |name: &&str| {
+        let steps = foreign_steps(name);
+        matches!(steps.first(), Some(Step::Member(_))).then(|| canonical(&dotted(&steps)).into_owned())
+    };
+    let fields: Vec<_> = names.iter().map(field).collect::<Option<_>>()?;
+    let meant = if computes { Meant::Expression } else { Meant::Fields(fields, ignores_case) };
+    (!names.is_empty()).then_some((names, meant))
+}
+
+/// Whether the document has nothing of an index field such as `lower(email)`, but has the fields inside it.
+pub(crate) fn has_columns(document: &Lookup<'_, '_>, path: &str) -> bool {
+    columns(path).is_some_and(|(names, _)| {
+        document.reach(path, &steps(path)).is_some_and(|reached| reached.taken == 0)
+            && names.iter().take(PARTS_MAX).all(|name| first(document, &fitted(document, name)).is_some())
+    })
+}
+
+/// Explains an index field that looks mistaken without any document.
+#[doc(hidden)]
+pub fn doubt_field(path: &str) -> Option<String> {
+    if has_subscript(path) { guess(path) } else { columns(path).map(|(_, meant)| meant.explain(path)) }
 }
 
 /// What the document suggests for a path at which it has `found` no value. Other documents may still have one.
@@ -314,6 +372,22 @@ mod tests {
             items.other; empty.x; price.x; sales.2024; tags[]";
         for path in names.split("; ") {
             assert_eq!(of(path), None, "{path}");
+        }
+    }
+
+    #[test]
+    fn an_index_field_in_sql_shows_its_spelling() {
+        for (path, advice) in [
+            ("LOWER(email)", r#"the field email, with "ignoreCase": true"#),
+            ("$.email", "index the field email."),
+            ("data->>'email'", "index the field data.email."),
+            ("(org, email)", "the field org and the field email."),
+            ("lower(trim(email))", "no expressions"),
+        ] {
+            assert!(doubt_field(path).unwrap().contains(advice), "{path}");
+        }
+        for path in ["weight(kg)", "price (USD)", "$type", "_id", ",", "a.b", r#".["org,email"]"#] {
+            assert_eq!(doubt_field(path), None, "{path}");
         }
     }
 
