@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 /// The body of `POST /v1/{collection}:aggregate`. It needs `select`, `groupBy` or both.
@@ -35,25 +35,50 @@ pub struct AggregateRequest {
 #[non_exhaustive]
 pub struct Aggregation {
     /// `true` counts the documents.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "flag", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub count: Option<bool>,
     /// The exact sum of the numbers in this field, or null if there are none.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "field", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub sum: Option<String>,
     /// The mean of the numbers in this field, to 40 significant digits, or null if there are none.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "field", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub avg: Option<String>,
     /// The first value of this field in ascending order, apart from null.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "field", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub min: Option<String>,
     /// The last value of this field in ascending order.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "field", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub max: Option<String>,
+}
+
+/// Other databases take `*` or a field here, so the error has an example.
+fn flag<'de, D: Deserializer<'de>>(member: D) -> Result<Option<bool>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(
+        untagged,
+        expecting = "must be true; to count the values of a field, add the filter \"note != null\""
+    )]
+    enum Count {
+        Flag(bool),
+    }
+    Ok(Option::<Count>::deserialize(member)?.map(|Count::Flag(flag)| flag))
+}
+
+fn field<'de, D: Deserializer<'de>>(member: D) -> Result<Option<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(
+        untagged,
+        expecting = "must be a field, such as \"price\"; to count documents, write \"count\": true"
+    )]
+    enum Field {
+        Path(String),
+    }
+    Ok(Option::<Field>::deserialize(member)?.map(|Field::Path(path)| path))
 }
 
 impl Aggregation {

@@ -72,7 +72,7 @@ impl Aggregate {
         within("select", select.len(), AGGREGATE_SELECT_MAX, "members")?;
         for field in &self.group_by {
             path::validate_single(field, "groupBy")?;
-            self.search.check(field, "groupBy");
+            self.search.check(field, "groupBy", wire::PathUse::AnyValue);
         }
         for (name, Aggregation { count, sum, avg, min, max }) in select {
             within("select", name.len(), AGGREGATE_NAME_BYTES_MAX, "bytes in a name")?;
@@ -105,7 +105,8 @@ impl Aggregate {
     /// Returns its position.
     fn measure(&mut self, kind: MeasureKind, field: &str, member: &str) -> Result<usize, Invalid> {
         path::validate_single(field, member)?;
-        self.search.check(field, member);
+        let used = if kind == MeasureKind::Sum { wire::PathUse::Sum } else { wire::PathUse::AnyValue };
+        self.search.check(field, member, used);
         let measure = (kind, field.to_owned());
         Ok(self.measures.iter().position(|known| *known == measure).unwrap_or_else(|| {
             self.measures.push(measure);

@@ -11,7 +11,9 @@ use crate::wire::{FieldKind, PathCheck, PathUse};
 impl PathCheck {
     /// For a path as the request has it in `member`. `None` if it cannot be a mistake.
     pub(crate) fn of(path: &str, member: &str, used: PathUse) -> Option<Self> {
-        let is_doubtful = used != PathUse::AnyValue || path.contains('.') || mistakes::is_unusual(path);
+        let is_doubtful = matches!(used, PathUse::OneValue | PathUse::Elements)
+            || path.contains('.')
+            || mistakes::is_unusual(path);
         (is_doubtful && !path::is_extended(path)).then(|| Self {
             path: path.to_owned(),
             member: member.to_owned(),
@@ -46,7 +48,11 @@ impl PathCheck {
         } else if let Some(advice) = path::misread(document, path) {
             (self.advice, self.is_certain) = (advice, true);
         } else if !self.is_present && self.advice.is_empty() {
-            match mistakes::suspect(document, path, found) {
+            let in_sum = || (self.used() == PathUse::Sum).then(|| mistakes::in_sum(document, path)).flatten();
+            match mistakes::suspect(document, path, found).or_else(in_sum) {
+                Some(Meant::Expression)
+                    if matches!(self.member.as_str(), "filter" | "orderBy")
+                        && mistakes::is_hyphenated(path) => {}
                 // `author.name = "a" OR .author[].name:"a"` allows for both shapes.
                 Some(Meant::Path(meant)) if self.member == "filter" && tested.contains(&meant.as_str()) => {
                     self.is_present = true;
@@ -66,7 +72,7 @@ impl PathCheck {
     pub(crate) fn presence(&self) -> String {
         let path = serde_json::Value::from(self.path.as_str());
         match self.used() {
-            PathUse::AnyValue => format!("{path} != null"),
+            PathUse::AnyValue | PathUse::Sum => format!("{path} != null"),
             PathUse::OneValue => format!("{path} != null AND {path} IS NOT ARRAY"),
             PathUse::Elements => format!("{path} IS ARRAY"),
         }

@@ -14,7 +14,7 @@ use crate::wire;
 pub struct Projection(BTreeMap<Step<'static>, Option<Projection>>);
 
 /// For a path such as `items[0].qty`, the one that it looks like.
-pub(super) fn with_dot(path: &str) -> Option<String> {
+fn with_dot(path: &str) -> Option<String> {
     path::has_subscript(path).then(|| format!(".{path}")).filter(|dotted| !path::steps(dotted).is_empty())
 }
 

@@ -39,7 +39,6 @@ use self::turns::Turn;
 use super::expression::Test;
 use super::filter::{Criteria, within, written_order};
 use super::path::{self, Found, Lookup, PerPath};
-use super::projection::with_dot;
 use super::{Expression, Invalid, Projection, arrays, plan, row};
 use crate::error::ProblemType;
 use crate::http_api::{QueryPlan, QueryRequest};
@@ -107,6 +106,12 @@ fn bad(invalid: Invalid) -> FullProblem {
     FullProblem::invalid(ProblemType::BadParameter, invalid)
 }
 
+/// Writes by filter ask only for keys. A migration that runs again must find nothing, although its filter no longer suits
+/// the documents, so such a query is refused only for a guess that would make it match more.
+fn is_lenient(request: &QueryRequest) -> bool {
+    request.fields.as_ref().is_some_and(Vec::is_empty) && request.total_size != Some(true)
+}
+
 impl Search {
     /// # Errors
     /// `bad-parameter`, naming the member.
@@ -125,17 +130,16 @@ impl Search {
             let invalid = Invalid::new("pageSize", format!("must be a number from 1 to {PAGE_SIZE_MAX}"));
             return Err(bad(invalid.limit(PAGE_SIZE_MAX as usize)));
         }
-        let mut checks = filter.as_ref().map(Expression::checks).unwrap_or_default();
+        let mut checks =
+            filter.as_ref().map(|filter| filter.checks(is_lenient(&request))).unwrap_or_default();
         let ordered = written_order(request.order_by.as_deref().unwrap_or_default());
         checks.extend(ordered.iter().filter_map(|path| PathCheck::of(path, "orderBy", PathUse::AnyValue)));
-        let projected = request.fields.iter().flatten().filter(|path| with_dot(path).is_none());
-        checks.extend(projected.filter_map(|path| PathCheck::of(path, "fields", PathUse::AnyValue)));
         Ok(Self { request, filter, order, exact: false, parameters: Vec::new(), checks })
     }
 
     /// Also checks this path of the request against the matches.
-    pub(super) fn check(&mut self, path: &str, member: &str) {
-        self.checks.extend(PathCheck::of(path, member, PathUse::AnyValue));
+    pub(super) fn check(&mut self, path: &str, member: &str, used: PathUse) {
+        self.checks.extend(PathCheck::of(path, member, used));
     }
 
     /// Of equally good indexes it takes the oldest. Later pages stay with the index of the first.

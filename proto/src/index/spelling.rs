@@ -105,7 +105,15 @@ pub(super) fn of_field(_: &str, rest: &str) -> Option<String> {
     look_up(&[("any in", LIST)], operator).or_else(|| look_up(&IN_PLACE_OF_FIELD, rest))
 }
 
-pub(super) fn of_operator(_: &str, rest: &str) -> Option<String> {
+pub(super) fn of_operator(before: &str, rest: &str) -> Option<String> {
+    if after(rest, "not").and_then(|rest| after(rest, "between")).is_some() {
+        return Some("write both bounds, as in age < 18 OR age > 30".to_owned());
+    }
+    // As in `name.startsWith("A")`.
+    let method = before.rsplit_once('.').filter(|_| rest.starts_with('('));
+    if let Some(advice) = method.and_then(|(_, name)| look_up(&IN_PLACE_OF_OPERATOR, name)) {
+        return Some(advice);
+    }
     // The end of the text is like that of a parenthesis.
     let rest = if rest.is_empty() { ")" } else { after(rest, "not").unwrap_or(rest) };
     look_up(&IN_PLACE_OF_OPERATOR, rest)
@@ -123,11 +131,12 @@ pub(super) fn of_value(before: &str, rest: &str) -> Option<String> {
         ('<', '>') => "write != for <>",
         ('=', '>' | '<') => "write >= or <=",
         ('=', '~') => PATTERN,
+        ('=', '[') if rest.starts_with("[]") => "for an empty array, write tags IS ARRAY AND .tags[0] = null",
         ('=', '{') => r#"compare one member at a time, as in address.city = "Paris""#,
         (_, '{') => EXAMPLE,
         // As in `"a" IN (tags)`.
         ('(', first) if first.is_alphabetic() && look_up(&IN_PLACE_OF_VALUE, rest).is_none() => LIST,
-        _ => return quoted(rest).map(of_quoted).or_else(|| of_bare(rest)),
+        _ => return quoted(rest).map(of_quoted).or_else(|| of_doubled(rest)).or_else(|| of_bare(rest)),
     };
     Some(advice.to_owned())
 }
@@ -162,6 +171,12 @@ fn of_quoted(text: &str) -> String {
         _ if Time::parse(text).is_some() => format!("write TIMESTAMP {}", json!(text)),
         _ => format!("write {}", json!(text)),
     }
+}
+
+/// For a string of SQL with a quote in it, such as `'O''Neil'`.
+fn of_doubled(rest: &str) -> Option<String> {
+    let marked = rest.strip_prefix('\'')?.replace("''", "\0");
+    Some(of_quoted(&quoted(&format!("'{marked}"))?.replace('\0', "'")))
 }
 
 fn of_bare(rest: &str) -> Option<String> {
@@ -207,7 +222,10 @@ mod tests {
             a EXISTS -> != null
             a:* -> != null
             a BETWEEN 1 AND 2 -> both bounds
-            a NOT BETWEEN 1 AND 2 -> both bounds
+            a NOT BETWEEN 1 AND 2 -> age < 18 OR age > 30
+            tags = [] -> .tags[0] = null
+            name.startsWith("A") -> LIKE "Ada%"
+            name = 'O''Neil' -> write "O'Neil"
             a = 1 && b = 2 -> write AND
             a=1&&b=2 -> write AND
             (a = 1 || b = 2) -> write OR

@@ -69,7 +69,7 @@ async fn queries(http: &Http) -> Result<()> {
         (json!({"filter": r#"tags != "x""#, "scan": true}), "tags:VALUE"),
         (json!({"filter": r#"_id = "0""#, "scan": true}), "as in id"),
         (json!({"orderBy": "items[0].qty desc", "scan": true}), "as in .items[0].qty"),
-        (json!({"fields": ["$.price"]}), "as in price"),
+        (json!({"filter": r#""$.price" = 2"#, "scan": true}), "as in price"),
     ] {
         shows(http.post("/v1/baskets:query", &query), ProblemType::BadParameter, spelling).await?;
     }

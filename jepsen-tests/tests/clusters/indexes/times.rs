@@ -83,6 +83,14 @@ async fn misspelled(http: &Http) -> Result<()> {
             ensure!(detail.contains(advice.unwrap_or_default()), "{body}: {reply}");
         }
     }
+    let migrated = json!({"filter": r#"full = "true""#, "scan": true, "fields": []});
+    http.post("/v1/talks:query", &migrated).expect(200).await?;
+    for (measure, advice) in [(json!({"count": "*"}), "must be true"), (json!({"sum": 1}), "must be a field")]
+    {
+        let body = json!({"select": {"n": measure}});
+        let reply = http.post("/v1/talks:aggregate", &body).expect(400).await?.json()?;
+        ensure!(reply.to_string().contains(advice), "{reply}");
+    }
     let in_json = json!({"filter": {"seats": {"$gt": 5}}});
     let reply = http.post("/v1/talks:query", &in_json).expect(400).await?.json()?;
     ensure!(reply.to_string().contains("age > 18"), "{reply}");

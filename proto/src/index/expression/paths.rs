@@ -5,6 +5,7 @@ use crate::format;
 use crate::index::arrays::is_has;
 use crate::index::path::mistakes::{self, Meant};
 use crate::index::path::{self, Found, Lookup, PerPath};
+use crate::index::value::Value;
 use crate::wire::{PathCheck, PathUse};
 
 impl Expression {
@@ -69,25 +70,57 @@ impl Expression {
         if rest.matches_found(document, lookup, &found, format) { Ok(true) } else { Err(advice) }
     }
 
-    /// What nodes must check if it is the filter of a query.
-    pub(crate) fn checks(&self) -> Vec<PathCheck> {
-        let used = |position: usize| {
-            let (mut compares, mut searches, mut tests_type) = (false, false, false);
-            self.root.for_each_test(&mut |field, test| {
-                if field == position {
-                    compares |= test.needs_single_value();
-                    searches |= is_has(test);
-                    tests_type |= matches!(test, Test::Is(_));
-                }
-            });
-            match (compares, searches, tests_type) {
+    /// Each test with the position of its field, and whether it is negated.
+    pub(in crate::index) fn signed_tests(&self) -> Vec<(usize, &Test, bool)> {
+        let mut tests = Vec::new();
+        collect(&self.root, false, &mut tests);
+        tests
+    }
+
+    /// What nodes must check if it is the filter of a query. `is_lenient` leaves out the guesses about a path whose
+    /// mistake could only lose matches.
+    pub(crate) fn checks(&self, is_lenient: bool) -> Vec<PathCheck> {
+        let tests = self.signed_tests();
+        let check = |position: usize, path: &str| {
+            let (mut compares, mut searches, mut tests_type, mut widens) = (false, false, false, false);
+            for &(_, test, is_negated) in tests.iter().filter(|(field, ..)| *field == position) {
+                compares |= test.needs_single_value();
+                searches |= is_has(test);
+                tests_type |= matches!(test, Test::Is(_));
+                widens |= if is_negated {
+                    test.needs_single_value() || !accepts_null(test)
+                } else {
+                    accepts_null(test)
+                };
+            }
+            let used = match (compares, searches, tests_type) {
                 (true, false, false) => PathUse::OneValue,
                 (false, true, false) => PathUse::Elements,
+                // Every document has an id, so this asks about a member that was imported.
+                (false, false, false) if path == "_id" => return None,
                 _ => PathUse::AnyValue,
-            }
+            };
+            PathCheck::of(path, "filter", used).filter(|_| !is_lenient || widens || path::has_subscript(path))
         };
         let plain = self.fields.iter().enumerate().filter(|(_, field)| !field.is_extended);
-        plain.filter_map(|(position, field)| PathCheck::of(&field.path, "filter", used(position))).collect()
+        plain.filter_map(|(position, field)| check(position, &field.path)).collect()
+    }
+}
+
+fn collect<'a>(node: &'a Node, is_negated: bool, tests: &mut Vec<(usize, &'a Test, bool)>) {
+    match node {
+        Node::All(nodes) | Node::Any(nodes) => nodes.iter().for_each(|node| collect(node, is_negated, tests)),
+        Node::Not(inner) => collect(inner, !is_negated, tests),
+        Node::Test(field, test) => tests.push((*field, test, is_negated)),
+    }
+}
+
+fn accepts_null(test: &Test) -> bool {
+    match test {
+        Test::Compare(_, value) => *value == Value::Null,
+        Test::In(values) => values.contains(&Value::Null),
+        Test::Time(test) => accepts_null(test),
+        Test::Has(_) | Test::Like(_) | Test::Is(_) => false,
     }
 }
 

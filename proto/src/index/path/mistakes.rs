@@ -10,6 +10,9 @@ use super::{Found, Lookup, Step, canonical, has_each, is_extended, steps};
 const PARTS_MAX: usize = 6;
 const NO_EXPRESSIONS: &str = "Borough computes no expressions, so name one field, such as address.city, and store \
      a computed value in a field of its own";
+const FROM_END: &str = "no position counts from the end, so store the last element in a field of its own";
+const FUNCTIONS: [&str; 9] =
+    ["abs", "cast", "coalesce", "greatest", "ifnull", "least", "nullif", "nvl", "round"];
 
 /// What a path was probably meant as.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +53,9 @@ impl Meant {
 
     /// Shows both spellings of `path`.
     pub(crate) fn explain(&self, path: &str) -> String {
-        let (advice, literal) = (self.advice(), dotted(&steps(path)));
+        let is_from_end = matches!(self, Self::Path(_)) && (path.contains("[-") || path.ends_with(".-1"));
+        let advice = if is_from_end { FROM_END.to_owned() } else { self.advice() };
+        let literal = dotted(&steps(path));
         format!(
             "{path:?} is taken as plain member names; {advice}. If you do mean those names, write {literal}"
         )
@@ -65,6 +70,11 @@ pub(crate) fn is_unusual(path: &str) -> bool {
 
 fn is_in_word(next: char) -> bool {
     next.is_alphanumeric() || matches!(next, '_' | '.')
+}
+
+/// Such as `status-code`, but not `-price`.
+pub(crate) fn is_hyphenated(path: &str) -> bool {
+    path.contains('-') && !path.starts_with('-') && path.chars().all(|next| next == '-' || is_in_word(next))
 }
 
 fn is_foreign_id(path: &str) -> bool {
@@ -195,7 +205,19 @@ pub(crate) fn suspect(document: &Lookup<'_, '_>, path: &str, found: Found<'_>) -
     (is_property || (is_unusual(path) && is_expression(document, path))).then_some(Meant::Expression)
 }
 
-/// The same without a document, for a request that is refused anyway or a definition that needs a second look.
+/// What else it suggests for the path of a sum, which is often an expression over fields that may be missing.
+pub(crate) fn in_sum(document: &Lookup<'_, '_>, path: &str) -> Option<Meant> {
+    let is_field = |word: &str| !word.is_empty() && first(document, &steps(word)).is_some();
+    if let Some(field) = path.strip_prefix('$').filter(|field| is_field(field)) {
+        return Some(Meant::of(&steps(field)));
+    }
+    let function = path.split_once('(').map_or("", |(name, _)| name.trim_end());
+    let is_call = FUNCTIONS.iter().any(|known| function.eq_ignore_ascii_case(known));
+    let mut operands = path.split(|next| !is_in_word(next)).take(PARTS_MAX);
+    (is_call || (path.contains(['+', '-', '/']) && operands.any(is_field))).then_some(Meant::Expression)
+}
+
+/// The same as [`suspect`] without a document, for a request that is refused anyway or a definition that needs a second look.
 #[doc(hidden)]
 pub fn guess(path: &str) -> Option<String> {
     if is_extended(path) {
@@ -228,7 +250,8 @@ pub(crate) fn syntax_advice(text: &str, rest: &str) -> Option<String> {
 
 /// Reads `path` as JavaScript, JSONPath, PostgreSQL or MongoDB would.
 fn foreign_steps(path: &str) -> Vec<Step<'_>> {
-    let mut rest = if is_foreign_id(path) { "id" } else { path.strip_prefix('$').unwrap_or(path) };
+    let after_root = path.strip_prefix('$').filter(|rest| rest.starts_with(['.', '[']));
+    let mut rest = if is_foreign_id(path) { "id" } else { after_root.unwrap_or(path) };
     let mut steps = Vec::new();
     while !rest.is_empty() {
         if let Some(later) = ["->>", "->", ".", "]", " "].iter().find_map(|mark| rest.strip_prefix(mark)) {
@@ -247,7 +270,7 @@ fn foreign_steps(path: &str) -> Vec<Step<'_>> {
         let (name, later) = rest.split_at(end.unwrap_or(rest.len()));
         steps.push(match name.trim() {
             "" | "*" | "$" => Step::Each,
-            // No position counts from the end, so this can only be an example.
+            // No position counts from the end, but an array that has a last element has a first.
             "-1" => Step::Position(0),
             name => name.parse().map_or(Step::Member(name.into()), Step::Position),
         });
@@ -334,6 +357,7 @@ mod tests {
             ("empty[3]", Some(".empty[3]")),
             ("o.list[0][0]", Some(".o.list[0][0]")),
             (r#"hits["example.org"]"#, Some(r#".hits["example.org"]"#)),
+            ("items[-1]", Some("counts from the end")),
             ("own[0]", None),
             ("missing[0]", None),
             ("price[0]", None),
@@ -352,7 +376,7 @@ mod tests {
         for (paths, meant) in [
             ("items.0.qty; $.items[0].qty; items->0->>'qty'", ".items[0].qty"),
             ("items.sku; items.$.sku; items.$[].sku; items.*.sku", ".items[].sku"),
-            ("$.a.b; a->>'b'; a -> 'b'; a['b']; a[b]; `a`.`b`; $a.b", "a.b"),
+            ("$.a.b; a->>'b'; a -> 'b'; a['b']; a[b]; `a`.`b`", "a.b"),
             ("_id; __name__; $.id", "id"),
             ("hits[7]", "hits.7"),
             ("x.y", r#".["x.y"]"#),
@@ -368,7 +392,7 @@ mod tests {
         }
         assert_eq!(of("price DESC"), Some(Meant::Order("price".to_owned())));
         let names = "item desc; 2024; hits.x * y; unit-price; price-2; km/h; price (USD); \
-            price(net); first name; c++; $ref; og:title; a.c; \
+            price(net); first name; c++; $ref; $price; og:title; a.c; \
             items.other; empty.x; price.x; sales.2024; tags[]";
         for path in names.split("; ") {
             assert_eq!(of(path), None, "{path}");

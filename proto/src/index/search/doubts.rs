@@ -4,7 +4,7 @@
 use serde_json::json;
 
 use super::scope::Scope;
-use crate::http_api::{FieldType, QueryRequest};
+use crate::http_api::FieldType;
 use crate::index::expression::Test;
 use crate::index::filter::Operator;
 use crate::index::value::Value;
@@ -32,9 +32,15 @@ pub(crate) struct Doubt {
 
 pub(super) fn of(scope: &Scope<'_>, filter: &Expression) -> Vec<Doubt> {
     let (tests, mut doubts) = (filter.tests(), Vec::new());
-    for &(path, test) in &tests {
+    let is_lenient = super::is_lenient(&scope.search.request);
+    for (field, test, is_negated) in filter.signed_tests() {
+        // Programs use `ILIKE` to look up what a user has typed.
+        if (is_lenient && !is_negated) || matches!(test, Test::Like(pattern) if pattern.is_folded) {
+            continue;
+        }
+        let Some(path) = filter.fields.get(field).map(|field| field.path.as_str()) else { continue };
         let Some(wanted) = kind_of(test) else { continue };
-        doubts.extend(of_pattern(&scope.search.request, path, test));
+        doubts.extend(of_pattern(path, test));
         let declared = scope.field(&[], path).map(|field| match field.kind() {
             FieldKind::Timestamp => FieldKind::String,
             kind => kind,
@@ -134,19 +140,16 @@ fn alternatives(path: &str, test: &Test) -> Vec<(String, String)> {
 }
 
 /// For a pattern without `%` that looks like a glob or a regular expression.
-fn of_pattern(request: &QueryRequest, path: &str, test: &Test) -> Option<Doubt> {
+fn of_pattern(path: &str, test: &Test) -> Option<Doubt> {
     let Test::Like(pattern) = test else { return None };
     let (source, name) = (&pattern.source, json!(path).to_string());
     let (meant, mark) =
         (spelling::with_wildcards(source), source.chars().find(|next| "*?^$".contains(*next))?);
-    // Programs use `ILIKE` to look up what a user has typed. They have an index, or a client that quotes the field.
-    let is_lookup =
-        request.scan != Some(true) || request.filter.as_ref().is_some_and(|text| text.contains(&name));
     let is_foreign = meant != *source && !source.contains(['%', '\\']) && source.len() <= VALUE_BYTES_MAX;
-    (is_foreign && !(pattern.is_folded && is_lookup)).then(|| Doubt {
+    is_foreign.then(|| Doubt {
         expected: None,
         written: Some(format!(r#"{name} LIKE "%{mark}%""#)),
-        meant: format!("{name} {} {}", if pattern.is_folded { "ILIKE" } else { "LIKE" }, json!(meant)),
+        meant: format!("{name} LIKE {}", json!(meant)),
         detail: format!(
             r"{mark} is no wildcard; write the pattern as {}, or \\{mark} to match it",
             json!(meant)

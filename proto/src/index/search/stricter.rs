@@ -2,15 +2,14 @@
 
 use super::scope::Scope;
 use crate::index::Expression;
-use crate::index::expression::{Node, Test};
+use crate::index::expression::Test;
 use crate::index::filter::Operator;
 use crate::wire::FieldKind;
 
 /// Whether the filter may leave out a document for which the same text holds as an `if`.
 pub(super) fn than_if(scope: &Scope<'_>, text: &str) -> bool {
     let Ok(filter) = Expression::parse(text) else { return true };
-    let mut tests = Vec::new();
-    collect(&filter.root, false, &mut tests);
+    let tests = filter.signed_tests();
     let is_reinterpreted = |field: usize| {
         let path = filter.fields.get(field).map(|field| &field.path);
         let mut declared =
@@ -25,13 +24,4 @@ pub(super) fn than_if(scope: &Scope<'_>, text: &str) -> bool {
         let is_range = matches!(test, Test::Compare(operator, _) if *operator != Operator::Equal);
         reads_text && (is_negated || is_range) && is_reinterpreted(field)
     })
-}
-
-/// Adds each test with its field, and whether it is negated.
-fn collect<'a>(node: &'a Node, is_negated: bool, tests: &mut Vec<(usize, &'a Test, bool)>) {
-    match node {
-        Node::All(nodes) | Node::Any(nodes) => nodes.iter().for_each(|node| collect(node, is_negated, tests)),
-        Node::Not(inner) => collect(inner, !is_negated, tests),
-        Node::Test(field, test) => tests.push((*field, test, is_negated)),
-    }
 }

@@ -221,6 +221,52 @@ fn each_query_gets_the_cheapest_plan_that_finds_all_matches() {
 }
 
 #[test]
+fn a_write_by_filter_is_doubted_only_where_a_mistake_would_match_more() {
+    // Whether it has checks or doubts as a query, and as a query for keys.
+    for (filter, expected) in [
+        (r#"active = "true""#, [true, false]),
+        (r#"labels:"x" OR NOT a != 1"#, [true, false]),
+        ("a.b != null", [true, false]),
+        ("a.b = null", [true, true]),
+        (r#"active != "true""#, [true, true]),
+        (r#"labels NOT IN ("x", null)"#, [true, true]),
+        ("items[0].qty = 1", [true, true]),
+        ("_id = null OR _id != null", [false, false]),
+        (r#".title ILIKE "Ad?" OR .phone ILIKE "%55%""#, [false, false]),
+    ] {
+        let found = [vec!["$.a".to_owned()], Vec::new()].map(|fields| {
+            let (filter, fields) = (Some(filter.to_owned()), Some(fields));
+            let search =
+                Search::new(QueryRequest { filter, fields, scan: Some(true), ..Default::default() }).unwrap();
+            let selection = search.plan(&varied(), &wire::CollectionInfo::default(), None).unwrap();
+            !selection.select.checks.is_empty() || !selection.doubts.is_empty()
+        });
+        assert_eq!(found, expected, "{filter}");
+    }
+}
+
+#[test]
+fn a_name_is_taken_for_an_expression_sooner_in_a_sum() {
+    let (body, work) = (br#"{"price":2,"cost":1}"#, Work::unlimited());
+    for (path, expected) in [
+        ("price-cost", [false, true]),
+        ("price-discount", [false, true]),
+        ("COALESCE(tip, 0)", [false, true]),
+        ("$price", [false, true]),
+        ("price - discount", [true, true]),
+        ("weight(kg)", [false, false]),
+        ("page-views", [false, false]),
+    ] {
+        let found = [("orderBy", PathUse::AnyValue), ("select.s", PathUse::Sum)].map(|(member, used)| {
+            let mut check = PathCheck::of(path, member, used).unwrap();
+            check.observe(&Lookup::new(body, &work), Found::Nothing, &[]);
+            check.is_suspect()
+        });
+        assert_eq!(found, expected, "{path}");
+    }
+}
+
+#[test]
 fn a_plan_says_whether_an_if_could_accept_more() {
     for (filter, is_stricter) in [
         (r#"name = "a" AND name LIKE "a%" AND name != null AND code != "a" AND code > "a""#, false),
