@@ -194,3 +194,7 @@ def test_session_tokens_add_up_in_any_order() -> None:
     for seen in [dict.fromkeys(range(2, 258), 1), {1: 4}]:
         session.absorb(_encode(seen))
         assert session.token == "Ag"
+
+
+def test_ordinary_names_make_a_plain_path() -> None:
+    assert borough.path("user_id", "first name", "/sign-in") == "user_id.first name./sign-in"

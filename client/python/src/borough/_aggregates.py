@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Literal, TypedDict
+from typing import Any, Literal, TypedDict
 
 from ._json import Json
 
@@ -31,3 +31,7 @@ class Group:
 
     The count is `None` if a node of release 0.4 may have left out some.
     """
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        # A group that release 0.4 has pickled lacks `skipped`.
+        vars(self).update({"skipped": {}, **state})

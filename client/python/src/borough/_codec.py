@@ -24,6 +24,9 @@ _REMEDY = "give the client `decimals_as_numbers=True`, and `update` the document
 class Codec(Generic[T]):
     """Converts between documents and `T`. Dictionaries pass unchanged, and pydantic handles all other types."""
 
+    # For results that release 0.4 has pickled.
+    _decimals: Decimals = "float"
+
     def __init__(self, model: type[T] | None, decimals: Decimals = "float") -> None:
         origin = get_origin(model) or model
         # It keeps only the type, so that results can be pickled.

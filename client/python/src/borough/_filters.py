@@ -18,6 +18,8 @@ Scalar = str | int | float | Decimal | bool | date | None
 Type = Literal["string", "number", "boolean", "array", "object", "timestamp"]
 
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+# Only after a leading dot does the cluster never take a name such as `a[0]` or `a * b` for a mistake.
+_NEEDS_QUOTES = re.compile(r"[.\[(*]|->| [-+/] |^$|" + _CONTROL.pattern)
 
 
 @dataclass(frozen=True)
@@ -150,8 +152,7 @@ OrderBy = str | Field | Order | Sequence[str | Field | Order]
 def path(first: str, /, *steps: str | int | EllipsisType) -> str:
     """A field path of any names. A string is a member, an integer a position in an array, and `...` every element."""
     names = [step for step in (_string(first), *steps) if isinstance(step, str)]
-    # With the dot, the cluster never takes a name such as `a[0]` or `a * b` for a mistake.
-    if len(names) > len(steps) and all(name.isalnum() for name in names):
+    if len(names) > len(steps) and not any(map(_NEEDS_QUOTES.search, names)):
         return ".".join(names)
     return "." + "".join(f"[{_step(step)}]" for step in (first, *steps))
 
