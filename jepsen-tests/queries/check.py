@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import re
 import sys
 import tempfile
 import threading
@@ -219,7 +220,9 @@ class Report:
             # In a URL, a query that no single range of an index could serve is a bad parameter.
             refusals = ["no-index", "bad-parameter"] if query.route in ("get", "count") else ["no-index"]
             kind = error.json()["type"].rpartition(":")[2]
-            if query.misspelling and kind == "bad-parameter" and f" {query.misspelling[0]}" in error.json()["detail"]:
+            # The advice fits the first document that has the array, whose elements may be arrays too.
+            advice = re.sub(r"\](\[\])+", "]", error.json().get("detail", ""))
+            if query.misspelling and kind == "bad-parameter" and f" {query.misspelling[0]}" in advice:
                 self.seen["right spelling shown"] += 1
                 return None
             is_misspelled = kind == "bad-parameter" and sql(meaning.is_misspelled(query)).strip() == "true"
