@@ -90,6 +90,13 @@ pub enum Command {
     Node(NodeArgs),
     /// Run a router, which serves the HTTP API
     Router(RouterArgs),
+    /// Make a server reload, and fail if it rejects anything; for ExecReload= in its systemd unit
+    #[command(hide = true, after_help = "Example:\n  borough reload 1234")]
+    Reload {
+        /// The server's process id
+        #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+        pid: u32,
+    },
     /// Create, inspect and rebalance the cluster
     #[command(subcommand, after_help = "Example:\n  borough cluster status --watch")]
     Cluster(ClusterCommand),
@@ -485,7 +492,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 100, "a command was added or lost");
+        assert_eq!(count, 101, "a command was added or lost");
     }
 
     #[test]

@@ -144,6 +144,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         }
         Command::Dev(args) => Ok(Plan::new(dev::run(args).boxed_local())),
         Command::Sink(command) => Ok(Plan::new(sink::run(command).boxed_local())),
+        Command::Reload { pid } => failing(reload::run(pid)),
         Command::Cert(command) => failing(cert::run(command)),
         Command::Token(command) => failing(tokens::token(command)),
         Command::Auth(command) => failing(tokens::auth(command)),

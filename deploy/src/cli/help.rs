@@ -67,7 +67,7 @@ fn grouped() -> Command {
     let root = Cli::command();
     let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
     let columns = terminal::size().map_or(COLUMNS, |size| size.columns).max(40) - INDENT as u16;
-    let names = root.get_subcommands().map(Command::get_name);
+    let names = root.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name);
     let others: Vec<_> = names.filter(|name| !GROUPS.iter().any(|(_, names)| names.contains(name))).collect();
     let mut groups = Vec::new();
     for (task, names) in GROUPS.into_iter().chain([("Other", others.as_slice())]) {
@@ -104,6 +104,7 @@ mod tests {
     #[test]
     fn the_help_lists_every_command_once_under_its_task() {
         let mut all: Vec<_> = Cli::command().get_subcommands().map(|it| it.get_name().to_owned()).collect();
+        all.retain(|name| name != "reload");
         all.sort();
         for line in ["borough", "borough -h", "borough --help"] {
             let help = said(line);

@@ -1,10 +1,10 @@
 //! Reports readiness to systemd (`Type=notify`), so that `systemctl restart` returns once `/readyz` succeeds.
 
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
 
 use crate::local_cluster::read_runtime;
@@ -25,7 +25,7 @@ pub async fn notifying<T>(
     let report = async {
         shutdown.run_until_cancelled(report_ready(ready)).await;
         shutdown.cancelled().await;
-        send(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
+        send("STOPPING=1\nSTATUS=stopping\n");
         std::future::pending().await
     };
     tokio::select! {
@@ -40,16 +40,25 @@ async fn report_ready(ready: impl AsyncFn() -> Result<()>) {
     while let Err(error) = ready().await {
         let status = error.root_cause().to_string().replace('\n', " ");
         if status != reported {
-            send(&[NotifyState::Status(&status)]);
+            send(&format!("STATUS={status}\n"));
             reported = status;
         }
         tokio::time::sleep(POLL).await;
     }
-    send(&[NotifyState::Ready, NotifyState::Status("ready")]);
+    send("READY=1\nSTATUS=ready\n");
 }
 
-fn send(states: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(states) {
+/// See sd_notify(3).
+fn send(message: &str) {
+    let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return };
+    let address = match name.as_encoded_bytes() {
+        #[cfg(target_os = "linux")]
+        [b'@', name @ ..] => <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(name),
+        _ => SocketAddr::from_pathname(&name),
+    };
+    let sent =
+        address.and_then(|address| UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address));
+    if let Err(error) = sent {
         tracing::warn!(target: "borough::systemd", %error, "cannot notify systemd");
     }
 }
@@ -58,7 +67,7 @@ fn send(states: &[NotifyState<'_>]) {
 pub async fn node_ready(data_dir: &Path, progress: &borough_node::Progress) -> Result<()> {
     if let Some(progress) = progress.get() {
         if progress.stalled_ms < PROGRESS_RECENT_MS {
-            send(&[NotifyState::ExtendTimeoutUsec(EXTEND_USEC)]);
+            send(&format!("EXTEND_TIMEOUT_USEC={EXTEND_USEC}\n"));
         }
         bail!("starting: {progress}");
     }
