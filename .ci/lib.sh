@@ -118,7 +118,7 @@ deferred=(
   placement::balance::tests:: placement::plan::tests:: checker::linearizable::
   scan_meets_every_untouched_key_while_others_change the_worst_cases_have_bounded_work_and_memory slow::costly::
   slow::{bounded_disk,damage,full_disks,full_follower,future_cuts,growth,identity,locality,lost_quorum}::
-  slow::{operator_faults,preload,relay,replica_count,slow_links,slow_start,time_repair}::
+  slow::{operator_faults,preload,relay,replica_count,serve_faults,slow_links,slow_start,time_repair}::
   slow::clocks::
   slow::erasure::logs::
   slow::chaos::{a_run_goes_on,backups_are_consistent_while_meta,documents_go_when,increments_cut,listings_are_complete}

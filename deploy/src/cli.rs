@@ -13,6 +13,7 @@ pub(crate) mod help;
 mod indexes;
 mod migrate;
 mod security;
+mod serve;
 mod service;
 mod subscriptions;
 pub(crate) mod time;
@@ -37,6 +38,8 @@ pub use generate::{GenerateCommand, Service};
 pub use indexes::{CountArgs, CreateIndexArgs, IndexCommand, QueryArgs};
 pub use migrate::{MigrateCommand, MigrationArgs};
 pub use security::{AuthCommand, CertCommand, CertDir, CertFiles, CreateTokenArgs, IssueArgs, TokenCommand};
+pub(crate) use serve::{CERTIFICATE_DAYS, DATA_DIR};
+pub use serve::{InviteArgs, ServeArgs};
 pub(crate) use service::ServiceArgs;
 pub use service::{DevArgs, NodeArgs, RouterArgs};
 pub use subscriptions::{CreateSubscriptionArgs, SubscriptionCommand};
@@ -86,6 +89,8 @@ pub enum LogFormat {
 pub enum Command {
     /// Run a local development cluster
     Dev(DevArgs),
+    Serve(ServeArgs),
+    Invite(InviteArgs),
     /// Run a storage node
     Node(NodeArgs),
     /// Run a router, which serves the HTTP API
@@ -492,7 +497,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 101, "a command was added or lost");
+        assert_eq!(count, 103, "a command was added or lost");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Every command but `node` and `router`, and what runs around them: [`pid1`] and [`rollback`].
+//! Every command but `node`, `router` and `serve`, and what runs around them: [`pid1`] and [`rollback`].
 
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ pub mod generate;
 pub mod hot_keys;
 pub mod import;
 pub mod indexes;
+pub mod invite;
 #[cfg(feature = "postgres")]
 pub mod migrate;
 pub mod operations;

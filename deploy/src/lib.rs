@@ -32,7 +32,7 @@ use commands::{
     tokens, watch,
 };
 use exit::Failure;
-use service::{open_files, reload, telemetry};
+use service::{open_files, reload, serve, telemetry};
 
 /// Parses the command line, runs the command and answers the exit code.
 pub fn run() -> ExitCode {
@@ -55,9 +55,10 @@ fn without_passwords(error: clap::Error) -> clap::Error {
 }
 
 fn start(cli: Cli) -> Result<(), Failure> {
-    let is_service = matches!(cli.command, Command::Node(_) | Command::Router(_));
+    let is_service = matches!(cli.command, Command::Node(_) | Command::Router(_) | Command::Serve(_));
     let filter = match cli.command {
         Command::Sink(_) => logging::SINK,
+        Command::Serve(ref args) if args.prepare || args.install.is_some() => logging::COMMAND,
         _ if is_service => logging::SERVICE,
         _ => logging::COMMAND,
     };
@@ -118,19 +119,25 @@ impl Plan {
     fn new(work: Work) -> Self {
         Self { threads: 0, batch: false, processors: Vec::new(), work }
     }
+
+    fn of_node(config: &borough_node::Config, node: Work) -> Result<Self, Failure> {
+        let processors = scheduling::affinity(&config.cpu_affinity).map_err(anyhow::Error::msg)?;
+        let work = telemetry::run("borough-node", node).boxed_local();
+        Ok(Self { threads: config.threads, batch: config.batch_scheduling, processors, work })
+    }
 }
 
 fn plan(command: Command) -> Result<Plan, Failure> {
     match command {
         Command::Node(args) => {
             let (settings, source) = reload::node_settings(args)?;
-            let config = &settings.node;
-            let (threads, batch) = (config.threads, config.batch_scheduling);
-            let processors = scheduling::affinity(&config.cpu_affinity).map_err(anyhow::Error::msg)?;
-            let work =
-                telemetry::run("borough-node", Box::pin(service::node(settings, source))).boxed_local();
-            Ok(Plan { threads, batch, processors, work })
+            Plan::of_node(&settings.node.clone(), service::node(settings, source).boxed_local())
         }
+        Command::Serve(args) => match serve::prepare(args)? {
+            Some(server) => Plan::of_node(&server.settings.node.clone(), serve::run(server).boxed_local()),
+            None => failing(async { Ok(()) }),
+        },
+        Command::Invite(args) => failing(async move { commands::invite::run(&args) }),
         Command::Router(args) => {
             let (config, source) = reload::router_settings(args)?;
             let (threads, batch) = (config.threads, config.batch_scheduling);

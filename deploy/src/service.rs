@@ -19,6 +19,7 @@ use crate::shutdown;
 mod embedded;
 pub mod open_files;
 pub mod reload;
+pub mod serve;
 mod systemd;
 pub mod telemetry;
 
@@ -49,7 +50,7 @@ pub async fn node(
 ) -> Result<(), Failure> {
     let NodeSettings { node: config, router, advertise } = settings;
     if let Some(router) = router {
-        return Box::pin(embedded::run(config, router, advertise, source)).await;
+        return Box::pin(embedded::run(config, router, advertise, source, None)).await;
     }
     let shutdown = shutdown::on_signal(&TaskTracker::new())?;
     borough_node::exit_on_panic();

@@ -25,7 +25,7 @@ mod requirements;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use embedded::{Advertise, node_defaults};
+pub(crate) use embedded::{Advertise, Origins, load_node_over, node_defaults};
 #[doc(hidden)]
 pub use embedded::{NodeSettings, load_node};
 pub use environment::unread_variables;

@@ -96,6 +96,14 @@ pub struct Config {
     #[serde(skip)]
     #[garde(skip)]
     pub take_identity: bool,
+    /// Whether a free port replaces that of `listen` if it is taken. For `borough serve`, like the next.
+    #[serde(skip)]
+    #[garde(skip)]
+    pub listen_may_move: bool,
+    /// The same for `admin-listen`.
+    #[serde(skip)]
+    #[garde(skip)]
+    pub admin_listen_may_move: bool,
 }
 
 /// Where replicas go. The settings of the node that leads the meta group count, so give all nodes the same.
@@ -233,6 +241,8 @@ impl Default for Config {
             placement: PlacementConfig::default(),
             limits: LimitsConfig::default(),
             take_identity: false,
+            listen_may_move: false,
+            admin_listen_may_move: false,
         }
     }
 }

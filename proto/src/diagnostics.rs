@@ -211,6 +211,10 @@ pub struct Exposure {
     /// Whether other machines can reach it without TLS.
     pub exposed: bool,
     pub certificates: Vec<Certificate>,
+    /// The `--address` of a process that `borough serve` runs, for which `borough invite --renew` renews its certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
+    pub serve_address: Option<String>,
 }
 
 /// A certificate in use.

@@ -174,7 +174,11 @@ impl Report {
             (Err(_), _) if evidence.blames_expired_certificate() => self.add(
                 Level::Error,
                 "the router reaches no node, because node certificates have expired",
-                processes::renew("node"),
+                format!(
+                    "{}. With `borough serve`, {}",
+                    processes::renew("node"),
+                    processes::renew_invited("ADDRESS")
+                ),
             ),
             (Err(error), Err(_)) if needs_admin(error) => self.add(
                 Level::Error,

@@ -84,6 +84,10 @@ pub struct Config {
     pub rate_limit: RateLimitConfig,
     #[garde(dive)]
     pub limits: LimitsConfig,
+    /// Requires tokens even if the cluster map does not yet. For `borough serve`.
+    #[serde(skip)]
+    #[garde(skip)]
+    pub tokens_required: bool,
 }
 
 /// Who may do what. Any entry makes this router require tokens.
@@ -201,6 +205,7 @@ impl Default for Config {
             cors: CorsConfig::default(),
             rate_limit: RateLimitConfig::default(),
             limits: LimitsConfig::default(),
+            tokens_required: false,
         }
     }
 }

@@ -78,6 +78,12 @@ impl Handle {
     pub fn ready(&self) -> Result<(), String> {
         self.0.ready().map_err(|refusal| refusal.into_problem().detail.clone())
     }
+
+    /// The epoch of the router's cluster map.
+    #[doc(hidden)]
+    pub fn epoch(&self) -> u64 {
+        self.0.forwarder.watch().map().epoch()
+    }
 }
 
 /// [`run_with`], also passing a [`Handle`]. Changes of `[auth]`, `[cors]` and `[rate-limit]` are taken from `source`.

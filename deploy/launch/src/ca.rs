@@ -20,8 +20,8 @@ use rcgen::{
 const DAY: Duration = Duration::from_secs(86_400);
 /// New certificates must be valid on machines whose clocks are behind.
 const BACKDATE: Duration = Duration::from_secs(3600);
-pub(crate) const PRIVATE: u32 = 0o600;
-const PUBLIC: u32 = 0o644;
+pub const PRIVATE: u32 = 0o600;
+pub const PUBLIC: u32 = 0o644;
 
 fn params(name: &str, hosts: Vec<String>, days: u32) -> Result<CertificateParams> {
     let mut params = CertificateParams::new(hosts)?;
@@ -112,13 +112,42 @@ fn issue_as(
     days: u32,
     force: bool,
 ) -> Result<Vec<PathBuf>> {
+    // A renewal keeps the names that clients connect to.
+    let previous = read_certificates(&dir.join(format!("{name}.crt"))).unwrap_or_default();
+    let hosts = previous.first().filter(|_| hosts.is_empty()).map_or(hosts, |previous| &previous.names);
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    write_pair(dir, name, &sign(dir, role, name, hosts, days, &key)?, &key, force)
+}
+
+/// The PEM of a certificate for the node at `host`, and that of its new key. It writes nothing.
+pub fn node_pair(dir: &Path, host: &str, days: u32) -> Result<(String, String)> {
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let certificate = sign(dir, Role::Node.name(), host, &[host.to_owned()], days, &key)?;
+    Ok((certificate.pem(), key.serialize_pem()))
+}
+
+/// Replaces `ROLE.crt` with a certificate for the same key, and returns its PEM.
+pub fn extend(dir: &Path, role: &str, days: u32) -> Result<String> {
+    let path = dir.join(format!("{role}.key"));
+    let key = KeyPair::from_pem(&String::from_utf8_lossy(&reload::read(&path).map_err(anyhow::Error::msg)?));
+    let key = key.ok().with_context(|| format!("{} is not a key from `borough cert`", path.display()))?;
+    let pem = sign(dir, role, role, &[], days, &key)?.pem();
+    write(&path.with_extension("crt"), &pem, PUBLIC)?;
+    Ok(pem)
+}
+
+fn sign(
+    dir: &Path,
+    role: &str,
+    name: &str,
+    hosts: &[String],
+    days: u32,
+    key: &KeyPair,
+) -> Result<rcgen::Certificate> {
     let (ca_key, ca) = read_ca(dir)?;
     ca.check_dates().map_err(|why| anyhow!("ca.crt: {why}; run `borough cert ca --renew`"))?;
     let serves = [Role::Node.name(), Role::Router.name()].contains(&role);
     let mut names = vec![format!("{role}{}", Role::DOMAIN)];
-    // A renewal keeps the names that clients connect to.
-    let previous = read_certificates(&dir.join(format!("{name}.crt"))).unwrap_or_default();
-    let hosts = previous.first().filter(|_| hosts.is_empty()).map_or(hosts, |previous| &previous.names);
     let local = ["localhost", "127.0.0.1", "::1"].into_iter().filter(|_| serves);
     for host in hosts.iter().map(String::as_str).chain(local).map(str::to_ascii_lowercase) {
         let valid = host.parse::<IpAddr>().is_ok()
@@ -139,9 +168,7 @@ fn issue_as(
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     params.extended_key_usages.extend(serves.then_some(ExtendedKeyUsagePurpose::ServerAuth));
-    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
-    let certificate = params.signed_by(&key, &Issuer::new(ca_params(&ca_key, days)?, ca_key))?;
-    write_pair(dir, name, &certificate, &key, force)
+    Ok(params.signed_by(key, &Issuer::new(ca_params(&ca_key, days)?, ca_key))?)
 }
 
 /// Whether `text` can be one part of a DNS name.
@@ -166,18 +193,30 @@ fn write_pair(
     Ok(vec![cert_path, key_path])
 }
 
-/// Replaces a file atomically. It never has wider permissions than `mode`.
-pub(crate) fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
+/// Replaces a file atomically and durably. It never has wider permissions than `mode`.
+pub fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
     let temporary = path.with_extension(format!("{:x}.tmp", rand::random::<u64>()));
     let written =
         OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary).and_then(|mut file| {
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
-            fs::rename(&temporary, path)
+            fs::rename(&temporary, path)?;
+            sync_parent(path)
         });
     written
         .inspect_err(|_| drop(fs::remove_file(&temporary)))
         .with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Makes the creation or removal of `path` survive a power loss.
+pub fn sync_parent(path: &Path) -> std::io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    match fs::File::open(parent) {
+        Ok(parent) => parent.sync_all(),
+        // One may be allowed to write to a directory, but not to list it.
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 /// Whether the certificate at `path` is missing, unusable or expired.

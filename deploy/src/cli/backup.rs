@@ -240,13 +240,31 @@ pub struct BucketArgs {
 /// How to reach the nodes.
 #[derive(Debug, Args)]
 pub struct NodeAccess {
-    /// gRPC addresses of some nodes [default: ask the router]
+    /// gRPC addresses of some nodes [default without --router: BOROUGH_NODES; or else ask the router]
     #[arg(long, value_name = "ADDR,...", value_delimiter = ',')]
     pub nodes: Vec<String>,
     #[command(flatten)]
     pub target: Target,
     #[command(flatten)]
     pub certs: CertDir,
+}
+
+impl NodeAccess {
+    /// Empty if the router is to be asked.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        // A flag overrides a variable. Otherwise `restore --router NEW` could write to the variable's cluster.
+        let is_router = |argument: &str| argument == "--router" || argument.starts_with("--router=");
+        if !self.nodes.is_empty()
+            || std::env::args_os().any(|argument| argument.to_str().is_some_and(is_router))
+        {
+            return self.nodes.clone();
+        }
+        // A router reads the same variable, which may also be a list in brackets.
+        let list = std::env::var("BOROUGH_NODES").unwrap_or_default();
+        serde_json::from_str(&list).unwrap_or_else(|_| {
+            list.split(',').map(str::trim).filter(|addr| !addr.is_empty()).map(str::to_owned).collect()
+        })
+    }
 }
 
 fn pin(text: &str) -> Result<String, &'static str> {

@@ -10,7 +10,7 @@ use super::Cli;
 use crate::terminal;
 
 const GROUPS: [(&str, &[&str]); 8] = [
-    ("Run Borough", &["dev", "node", "router"]),
+    ("Run Borough", &["dev", "serve", "invite", "node", "router"]),
     (
         "Read and write documents",
         &["get", "put", "patch", "update", "delete", "delete-all", "list", "query", "count", "aggregate"],

@@ -150,7 +150,7 @@ impl RouterArgs {
 }
 
 impl ServiceArgs {
-    fn flags(&self) -> Vec<Flag> {
+    pub(crate) fn flags(&self) -> Vec<Flag> {
         let flag = |pair: &String| {
             let (key, text) = pair.split_once('=').unwrap_or((pair, ""));
             Flag {

@@ -86,10 +86,11 @@ impl Cluster {
     }
 
     fn reached_by(access: &NodeAccess) -> Self {
-        if access.nodes.is_empty() {
+        let nodes = access.addresses();
+        if nodes.is_empty() {
             Self::Router(access.target.clone())
         } else {
-            Self::nodes(&access.nodes, &access.certs)
+            Self::nodes(&nodes, &access.certs)
         }
     }
 

@@ -17,6 +17,7 @@ use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::serve::start::Start;
 use super::{open_files, systemd, until_stopped};
 use crate::exit::{Failure, print};
 use crate::settings::Advertise;
@@ -34,6 +35,7 @@ impl Drop for Threads {
 }
 
 /// Runs both until a signal, or until either ends. The router starts first, and drains first.
+/// `borough serve` passes its `start`, which runs beside them.
 ///
 /// # Errors
 /// Whatever ended the node or the router.
@@ -42,6 +44,7 @@ pub(super) async fn run(
     router: borough_router::Config,
     advertise: Advertise,
     source: Option<SettingsSource>,
+    start: Option<&Start>,
 ) -> Result<(), Failure> {
     let shutdown = shutdown::on_signal(&TaskTracker::new())?;
     let threads = runtime(router.threads)?;
@@ -62,8 +65,10 @@ pub(super) async fn run(
     announced.url = url(advertise, &tls, addr, &node.own_address());
     tracing::info!(target: "borough::router", url = announced.url.as_deref(), "the router runs inside the node");
     local.announce(announced);
-    // Whoever started it with nobody at its stdout does not want to know.
-    let _unread = print(&format!("listening: {}://{addr}\n", scheme(&tls)));
+    if start.is_none() {
+        // Whoever started it with nobody at its stdout does not want to know.
+        let _unread = print(&format!("listening: {}://{addr}\n", scheme(&tls)));
+    }
 
     let (data_dir, node_stop) = (node.data_dir.clone(), CancellationToken::new());
     let running = Box::pin(borough_node::run_beside(node, local, node_stop.clone()));
@@ -90,11 +95,37 @@ pub(super) async fn run(
             }
         }
     };
+    let starting = async {
+        let Some(start) = start else { return Ok(()) };
+        let started =
+            shutdown.run_until_cancelled(Box::pin(start.run(local, &handle, scheme(&tls), addr))).await;
+        if start.stops {
+            shutdown.cancel();
+            return started.unwrap_or_else(|| Err(anyhow!("interrupted; run the command again").into()));
+        }
+        started.unwrap_or(Ok(()))
+    };
+    let all = async {
+        let mut both = pin!(both);
+        tokio::select! {
+            biased;
+            started = starting => {
+                started?;
+                both.await
+            }
+            ended = &mut both => ended,
+        }
+    };
     let ready = async || {
-        systemd::node_ready(&data_dir, &progress).await?;
+        let node_ready = systemd::node_ready(&data_dir, &progress).await;
+        // Once the node is open, `serve` knows better what it waits for.
+        if let Some(start) = start.filter(|_| local.is_open()) {
+            start.check_done()?;
+        }
+        node_ready?;
         handle.ready().map_err(anyhow::Error::msg)
     };
-    systemd::notifying(both, ready, &shutdown).await
+    systemd::notifying(Box::pin(all), ready, &shutdown).await
 }
 
 fn runtime(threads: usize) -> anyhow::Result<Runtime> {

@@ -1,12 +1,16 @@
 //! A node's settings with the section `router`, which holds those of the router in the same process.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 
 use borough_node::config::memory;
 use borough_proto::exchange::local::OWN_ADDRESS;
 use figment::value::{Dict, Tag, Value};
 
-use super::{ConfigError, Fault, Leaf, Sources, combine, defaults, env_name, find, flatten, read, readings};
+use super::{
+    ConfigError, Fault, Flag, Leaf, Sources, combine, defaults, env_name, find, flatten, from_flag, read,
+    readings,
+};
 
 const SECTION: &str = "router";
 pub(super) const PREFIX: &str = "router.";
@@ -52,14 +56,40 @@ pub fn load_node(sources: &Sources) -> Result<NodeSettings, ConfigError> {
     load_with_memory(sources, memory::available())
 }
 
+/// Each key that a source has set, and which source that was.
+pub(crate) type Origins = BTreeMap<String, String>;
+
+/// [`load_node`], with `base` for the keys that no source sets.
+pub(crate) fn load_node_over(
+    base: &[Flag],
+    sources: &Sources,
+) -> Result<(NodeSettings, Origins), ConfigError> {
+    load(base, sources, memory::available())
+}
+
 pub(super) fn load_with_memory(sources: &Sources, memory: Option<u64>) -> Result<NodeSettings, ConfigError> {
+    load(&[], sources, memory).map(|(settings, _)| settings)
+}
+
+fn load(
+    base: &[Flag],
+    sources: &Sources,
+    memory: Option<u64>,
+) -> Result<(NodeSettings, Origins), ConfigError> {
     let defaults = node_defaults();
     let (mut leaves, mut faults) = read(sources, &defaults);
-    let is_on = leaves.iter().any(|leaf| leaf.key == "router.listen");
+    let is_on = leaves
+        .iter()
+        .map(|leaf| &leaf.key)
+        .chain(base.iter().map(|flag| &flag.key))
+        .any(|key| key == "router.listen");
     if is_on {
         let first_flag = leaves.len() - sources.flags.len();
         leaves.splice(first_flag..first_flag, router_variables(&sources.environment, &defaults));
     }
+    let origins: Origins = leaves.iter().map(|leaf| (leaf.key.clone(), leaf.origin.clone())).collect();
+    let unset = base.iter().filter(|flag| !origins.contains_key(&flag.key));
+    leaves.splice(..0, unset.map(|flag| from_flag(flag, &defaults)));
     let (mut of_node, mut advertise) = (Vec::new(), Advertise::Auto);
     let seeds = vec![Value::from(vec![OWN_ADDRESS.to_owned()])];
     let mut of_router = vec![Leaf { key: "nodes".to_owned(), readings: seeds, origin: String::new() }];
@@ -87,7 +117,7 @@ pub(super) fn load_with_memory(sources: &Sources, memory: Option<u64>) -> Result
         return Err(ConfigError { service: "node", faults });
     };
     follow(&mut router, &node, memory, |key| given.iter().any(|given| given == key));
-    Ok(NodeSettings { node, router: is_on.then_some(router), advertise })
+    Ok((NodeSettings { node, router: is_on.then_some(router), advertise }, origins))
 }
 
 /// The variables that only a router knows, such as `BOROUGH_AUTH__JWT`. Ignoring them would leave it open.

@@ -20,6 +20,7 @@ mod released_paths;
 mod rest_contract;
 mod retries;
 mod security;
+mod serve;
 mod sink;
 mod size;
 mod subscriptions;
@@ -63,6 +64,7 @@ mod slow {
     pub mod replicas;
     pub mod resharding;
     pub mod rollback_warnings;
+    pub mod serve_faults;
     pub mod slow_links;
     pub mod slow_start;
     pub mod tenants;

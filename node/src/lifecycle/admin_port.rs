@@ -27,7 +27,7 @@ pub(super) struct AdminPort {
 
 impl AdminPort {
     pub(super) fn open(config: &Config, progress: &Progress) -> Result<Self, RunError> {
-        let listener = super::server::bind(config.admin_listen)?;
+        let listener = super::server::bind(config.admin_listen, config.admin_listen_may_move)?;
         let (addr, node_pages) = (listener.local_addr(), Arc::new(OnceLock::<Router>::new()));
         let start_pages = admin::start_routes(progress.clone(), config.raft.down_after);
         let later = Arc::clone(&node_pages);

@@ -28,6 +28,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::server::grpc;
+use crate::control::{bootstrap, meta_leader};
 use crate::node::Node;
 use crate::opening::Progress;
 use crate::rpc::admin;
@@ -71,6 +72,29 @@ impl InProcess {
         if let Some(open) = self.open.get() {
             open.node.map.reports.router_drains.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// The node's map, once it is open.
+    pub fn map(&self) -> Option<Arc<ClusterMap>> {
+        self.open.get().map(|open| open.node.map.get())
+    }
+
+    /// `Cluster.Init`, for the process that runs the node. A socket could lead to another node.
+    pub fn create_cluster(&self, request: wire::InitRequest) -> BoxFuture<'_, Result<String, Status>> {
+        Box::pin(async move {
+            let open = self.running().ok_or_else(|| Status::unavailable(NOT_RUNNING))?;
+            bootstrap::init(&open.node, &request).await
+        })
+    }
+
+    /// Proposes a change, for the process that runs the node. `None` if the outcome is unknown.
+    pub fn change_security(
+        &self,
+        change: wire::SecurityChange,
+        deadline: tokio::time::Instant,
+    ) -> BoxFuture<'_, Option<wire::CatalogReply>> {
+        let command = wire::CatalogCommand { change: Some(wire::catalog_command::Change::Security(change)) };
+        Box::pin(async move { meta_leader::propose(&self.running()?.node, command, deadline).await.ok() })
     }
 
     /// Starts to serve. Called within the node's runtime, once its replicas are open.

@@ -73,8 +73,16 @@ pub(super) fn install_metrics() {
     }
 }
 
-pub(super) fn bind(addr: SocketAddr) -> Result<Listener, RunError> {
-    Listener::bind(addr).map_err(|source| RunError::Listen { addr: addr.to_string(), source })
+/// If `addr` is taken and `may_move`, the system picks another port.
+pub(super) fn bind(addr: SocketAddr, may_move: bool) -> Result<Listener, RunError> {
+    let bound = match Listener::bind(addr) {
+        Err(error) if may_move && error.kind() == std::io::ErrorKind::AddrInUse => {
+            Listener::bind(SocketAddr::new(addr.ip(), 0))
+                .inspect(|free| tracing::info!("{addr} is in use; using {}", free.local_addr()))
+        }
+        bound => bound,
+    };
+    bound.map_err(|source| RunError::Listen { addr: addr.to_string(), source })
 }
 
 /// Binds the addresses, opens the stored replicas, and serves. `admin` is the admin port, if it is open already.
@@ -85,9 +93,9 @@ pub(super) async fn listen(
 ) -> Result<Serving, RunError> {
     // Bound before the groups open, so that peers find a port; served only after, so that nobody is told
     // that a replica is not here while it is being opened.
-    let mut listener = bind(node.config.listen)?;
+    let mut listener = bind(node.config.listen, node.config.listen_may_move)?;
     // A port that the system chose may not be free later.
-    let may_close = admin.is_some() && node.config.listen.port() != 0;
+    let may_close = admin.is_some() && node.config.listen.port() != 0 && !node.config.listen_may_move;
     let admin = admin.map_or_else(|| AdminPort::open(&node.config, progress), Ok)?;
     let (addr, admin_addr) = (listener.local_addr(), admin.addr);
     let advertise = &node.config.advertise;
@@ -102,7 +110,7 @@ pub(super) async fn listen(
         Err(_) if may_close => {
             drop(listener);
             opening.await?;
-            listener = bind(addr)?;
+            listener = bind(addr, false)?;
         }
         Err(_) => opening.await?,
     }

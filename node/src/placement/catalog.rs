@@ -7,6 +7,8 @@ use borough_proto::index::rules::{check_format, check_room};
 use borough_proto::{GroupId, ShardId, key, limits, wire};
 use wire::catalog_command::Change;
 
+use crate::identity::invitation_of;
+
 mod backups;
 pub mod changes;
 pub(crate) mod engines;
@@ -160,6 +162,18 @@ fn node_info(id: u64, join: &wire::JoinRequest) -> wire::NodeInfo {
     }
 }
 
+/// The node that has joined with the invitation of `incarnation`. Incarnations and removed nodes are never forgotten.
+fn invitation_user<'a>(
+    incarnations: &std::collections::BTreeMap<String, u64>,
+    map: &'a wire::ClusterMap,
+    incarnation: &str,
+) -> Option<&'a wire::NodeInfo> {
+    // Older replicas would admit it (I5).
+    let invitation = invitation_of(incarnation).filter(|_| map.format >= borough_proto::format::V5)?;
+    let (_, id) = incarnations.iter().find(|(known, _)| invitation_of(known) == Some(invitation))?;
+    map.nodes.iter().find(|node| node.id == *id)
+}
+
 fn join_node(catalog: &mut wire::Catalog, join: &wire::JoinRequest) -> wire::CatalogReply {
     let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
     if !join.cluster_id.is_empty() && join.cluster_id != map.cluster_id {
@@ -181,6 +195,13 @@ fn join_node(catalog: &mut wire::Catalog, join: &wire::JoinRequest) -> wire::Cat
         }
         (Some(known), _) => known,
         (None, 0) => {
+            if let Some(user) = invitation_user(&catalog.incarnations, map, &join.incarnation) {
+                return refuse(format!(
+                    "this invitation was already used by node {} at {}, from another data directory; make a new \
+                     invitation with `borough invite`",
+                    user.id, user.addr
+                ));
+            }
             let id = catalog.next_node;
             catalog.next_node += 1;
             catalog.incarnations.insert(join.incarnation.clone(), id);

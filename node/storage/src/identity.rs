@@ -48,6 +48,18 @@ pub fn peek(path: &Path) -> Option<Identity> {
     serde_json::from_slice(&fs::read(path.join(IDENTITY)).ok()?).ok()
 }
 
+/// Whether the directory at `path` has been given an identity, even if that is damaged now.
+#[doc(hidden)]
+pub fn exists(path: &Path) -> bool {
+    path.join(IDENTITY).exists()
+}
+
+/// The invitation that an incarnation was made for: see [`DataDir::use_invitation`].
+#[doc(hidden)]
+pub fn invitation_of(incarnation: &str) -> Option<&str> {
+    incarnation.split_once('/').map(|(invitation, _)| invitation)
+}
+
 /// Whether it is certain that no process has locked the directory at `path`.
 pub fn is_unused(path: &Path) -> bool {
     File::open(path.join(LOCK)).is_ok_and(|lock| lock.try_lock_shared().is_ok())
@@ -110,6 +122,21 @@ impl DataDir {
             Err(error) => return Err(fail(format!("read {INCARNATION}: {error}"))),
         };
         Ok(dir)
+    }
+
+    /// Makes the incarnation `INVITATION/RANDOM`, unless the directory has joined. A cluster admits only one incarnation
+    /// of each invitation.
+    ///
+    /// # Errors
+    /// [`DataDirError`] when it cannot be written.
+    #[doc(hidden)]
+    pub fn use_invitation(&mut self, invitation: &str) -> Result<(), DataDirError> {
+        if self.identity()?.is_none() && invitation_of(&self.incarnation) != Some(invitation) {
+            let made = format!("{invitation}/{}", uuid::Uuid::new_v4());
+            self.write(INCARNATION, made.as_bytes())?;
+            self.incarnation = made;
+        }
+        Ok(())
     }
 
     pub fn path(&self) -> &Path {

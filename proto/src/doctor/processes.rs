@@ -183,7 +183,9 @@ pub(super) fn tls(report: &mut Report, found: &Diagnostics, now_ms: u64) {
              with tls, then run `borough cluster secure` with an admin token");
     }
     report.check("certificates");
+    let mut advised = BTreeSet::new();
     for (name, tls) in &processes {
+        let of_cluster = tls.certificates.iter().find(|certificate| certificate.purpose != "rest");
         for certificate in &tls.certificates {
             let (level, when) = match certificate.expires_ms.saturating_sub(now_ms) {
                 0 => (Error, "has expired".to_owned()),
@@ -191,6 +193,16 @@ pub(super) fn tls(report: &mut Report, found: &Diagnostics, now_ms: u64) {
                 left if left < 14 * DAY_MS => (Warning, format!("expires in {} days", left / DAY_MS)),
                 _ => continue,
             };
+            // `serve` has one certificate for the node and the router, unless the operator gave the router another.
+            let is_shared = of_cluster.is_some_and(|own| own.expires_ms == certificate.expires_ms);
+            if let Some(address) = tls.serve_address.as_ref().filter(|_| is_shared) {
+                if advised.insert(address) {
+                    let problem =
+                        format!("the certificate of {name} ({address}) {when}; connections need a valid one");
+                    report.add(level, problem, renew_invited(address));
+                }
+                continue;
+            }
             let problem = format!(
                 "the {} certificate of {name} {when}; connections need a valid one",
                 certificate.purpose
@@ -204,6 +216,13 @@ pub(super) fn tls(report: &mut Report, found: &Diagnostics, now_ms: u64) {
 pub(super) fn renew(role: &str) -> String {
     format!(
         "issue a new one with `borough cert {role} --force` and install it; it is reloaded without a restart"
+    )
+}
+
+pub(super) fn renew_invited(address: &str) -> String {
+    format!(
+        "run `borough invite {address} --renew --out FILE` where the CA's key is, then `borough serve --install FILE` \
+         on that machine; it needs no restart"
     )
 }
 

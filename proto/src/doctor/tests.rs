@@ -183,6 +183,18 @@ fn each_fault_gives_exactly_its_finding() {
 }
 
 #[test]
+fn a_machine_of_serve_gets_one_warning_with_its_own_commands() {
+    let mut cluster = healthy();
+    let certificates = ["cluster", "rest"].map(|usage| json!({"use": usage, "expiresMs": 10 * DAY_MS}));
+    let tls = json!({"exposed": false, "serveAddress": "db1", "certificates": certificates});
+    cluster["found"]["routerTls"] = tls.clone();
+    cluster["found"]["nodes"][0]["tls"] = tls;
+    let findings = Report::of_cluster(&evidence(&cluster), DAY_MS).findings;
+    let found: Vec<_> = findings.iter().filter(|found| found.check == "certificates").collect();
+    assert!(matches!(found[..], [one] if one.fix.contains("`borough invite db1 --renew")), "{found:?}");
+}
+
+#[test]
 fn the_words_of_an_error_count_only_if_it_is_from_an_older_router() {
     for (error, certificate_expired, expected) in [
         ("reworded", Some(true), true),

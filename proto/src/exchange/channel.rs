@@ -64,16 +64,32 @@ pub(crate) async fn tcp(addr: &str, local_address: Option<IpAddr>) -> io::Result
 #[error("TLS handshake failed: {reason}")]
 pub(crate) struct HandshakeFailed {
     pub reason: String,
-    /// Whether the node's certificate has expired.
-    pub expired: bool,
+    pub fault: Option<CertificateFault>,
+}
+
+/// What is wrong with a node's certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CertificateFault {
+    Expired,
+    OtherCa,
 }
 
 /// Whether a call got no connection because the node's certificate has expired.
 #[doc(hidden)]
 pub fn met_expired_certificate(status: &tonic::Status) -> bool {
+    met(status, CertificateFault::Expired)
+}
+
+/// Whether a call got no connection because the node's certificate is from another CA.
+#[doc(hidden)]
+pub fn met_other_ca(status: &tonic::Status) -> bool {
+    met(status, CertificateFault::OtherCa)
+}
+
+fn met(status: &tonic::Status, fault: CertificateFault) -> bool {
     std::iter::successors(status.source(), |&cause| cause.source())
         .filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref::<HandshakeFailed>())
-        .any(|failed| failed.expired)
+        .any(|failed| failed.fault == Some(fault))
 }
 
 /// Settings of a connection. tonic has no keepalive unless told, so a silent peer would hang its callers.
@@ -208,7 +224,8 @@ mod tests {
         struct Failing(bool);
         impl Connect for Failing {
             fn connect(&self, _: String) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
-                let failed = HandshakeFailed { reason: "reworded".to_owned(), expired: self.0 };
+                let fault = self.0.then_some(CertificateFault::Expired);
+                let failed = HandshakeFailed { reason: "reworded".to_owned(), fault };
                 Box::pin(std::future::ready(Err(io::Error::other(failed))))
             }
         }

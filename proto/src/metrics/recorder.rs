@@ -19,6 +19,7 @@ const BUCKETS: &[f64] =
 const CPU: &str = "process_cpu_seconds_total";
 
 static HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
+static SERVE_ADDRESS: OnceLock<String> = OnceLock::new();
 
 /// Installs the recorder unless there is one. Metric handles created before this call record nothing.
 pub fn install() {
@@ -128,9 +129,15 @@ fn measure_process() {
     }
 }
 
+/// Sets [`Exposure::serve_address`].
+#[doc(hidden)]
+pub fn note_serve_address(address: &str) {
+    SERVE_ADDRESS.get_or_init(|| address.to_owned());
+}
+
 /// The process's TLS state, read from its gauges so that `borough doctor` and the alerts agree.
 pub fn exposure() -> Exposure {
-    let mut exposure = Exposure::default();
+    let mut exposure = Exposure { serve_address: SERVE_ADDRESS.get().cloned(), ..Exposure::default() };
     for (series, value) in recorded().lines().filter_map(|line| line.rsplit_once(' ')) {
         let Ok(value) = value.parse::<f64>() else { continue };
         if series == "borough_exposed" {

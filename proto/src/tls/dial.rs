@@ -13,7 +13,9 @@ use tokio_rustls::TlsConnector;
 
 use super::{BACKUP_ROLE, ClusterTlsConfig, Credentials, Mode, Role, Stream, TlsError, key_digest};
 use crate::ClusterMap;
-use crate::exchange::channel::{ByteStream, ChannelSettings, Connect, HandshakeFailed, tcp};
+use crate::exchange::channel::{
+    ByteStream, CertificateFault, ChannelSettings, Connect, HandshakeFailed, tcp,
+};
 use crate::listen::LogThrottle;
 use crate::token::Digest;
 
@@ -106,34 +108,37 @@ impl ClusterTls {
                 let chain = tls.get_ref().1.peer_certificates().unwrap_or_default();
                 let key = chain.first().map(key_digest).unwrap_or_default();
                 if self.credentials.is_revoked(&key) {
-                    return Err(self.failed(&addr, "the node's certificate was revoked".to_owned(), false));
+                    return Err(self.failed(&addr, "the node's certificate was revoked".to_owned(), None));
                 }
                 return Ok(Box::new(Stream::new(tls, (), self.credentials.distrusts(&loaded, key))));
             }
             Err(error) => error,
         };
-        let (reason, expired) = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        let (reason, fault) = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
             // A plain HTTP/2 server has sent its settings. No other failure leads to a plain connection.
             Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
                 if self.config.effective_mode() == Mode::Prefer {
                     return Ok(Box::new(tcp(&addr, self.local_address).await?));
                 }
-                ("the node does not speak TLS".to_owned(), false)
+                ("the node does not speak TLS".to_owned(), None)
             }
             Some(rustls::Error::InvalidCertificate(
                 CertificateError::Expired | CertificateError::ExpiredContext { .. },
-            )) => (crate::doctor::NODE_CERTIFICATE_EXPIRED.to_owned(), true),
-            Some(other) => (other.to_string(), false),
+            )) => (crate::doctor::NODE_CERTIFICATE_EXPIRED.to_owned(), Some(CertificateFault::Expired)),
+            Some(other @ rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+                (other.to_string(), Some(CertificateFault::OtherCa))
+            }
+            Some(other) => (other.to_string(), None),
             None => return Err(error),
         };
-        Err(self.failed(&addr, reason, expired))
+        Err(self.failed(&addr, reason, fault))
     }
 
-    fn failed(&self, addr: &str, reason: String, expired: bool) -> io::Error {
+    fn failed(&self, addr: &str, reason: String, fault: Option<CertificateFault>) -> io::Error {
         if let Some(failures) = self.failures.lock().record() {
             tracing::warn!(addr, reason, failures, "TLS handshake with a node failed");
         }
-        io::Error::other(HandshakeFailed { reason, expired })
+        io::Error::other(HandshakeFailed { reason, fault })
     }
 }
 

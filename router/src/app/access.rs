@@ -59,7 +59,8 @@ impl App {
     }
 
     pub fn requires_tokens(&self) -> bool {
-        self.security.auth.load().config.is_on()
+        self.config.tokens_required
+            || self.security.auth.load().config.is_on()
             || self.forwarder.watch().topology().map().security().tokens_required
     }
 

@@ -21,8 +21,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 pub async fn connect(args: &NodeAccess) -> Result<Connection> {
     let bare =
         |addr: &String| addr.rsplit("://").next().unwrap_or(addr).trim().trim_end_matches('/').to_owned();
-    let mut nodes: Vec<_> = args.nodes.iter().map(bare).filter(|addr| !addr.is_empty()).collect();
-    if args.nodes.is_empty() {
+    let given = args.addresses();
+    let mut nodes: Vec<_> = given.iter().map(bare).filter(|addr| !addr.is_empty()).collect();
+    if given.is_empty() {
         let status = client(&args.target)?.admin().status().await?;
         nodes.extend(status.nodes.into_iter().filter(|node| node.state != "removed").map(|node| node.addr));
     }

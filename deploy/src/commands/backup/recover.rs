@@ -17,6 +17,7 @@ use tokio_util::task::TaskTracker;
 use super::open;
 use super::output::Output;
 use crate::cli::RecoverArgs;
+use crate::service::serve::directory::node_dir;
 use crate::shutdown;
 
 /// Pages that are read while earlier ones are compressed.
@@ -31,7 +32,8 @@ struct Recovered<'a> {
 }
 
 pub async fn recover(args: RecoverArgs) -> Result<()> {
-    let survivors = Survivors::open(&args.data_dir)?;
+    let dirs: Vec<_> = args.data_dir.iter().map(|dir| node_dir(dir)).collect();
+    let survivors = Survivors::open(&dirs)?;
     // `/tmp` is often in memory.
     let temporary = std::env::var_os("TMPDIR").filter(|path| !path.is_empty()).map(PathBuf::from);
     let parent = args.work_dir.or(temporary).unwrap_or_else(|| "/var/tmp".into());

@@ -17,6 +17,7 @@ use super::Level::{Error, Warning};
 use super::Report;
 use crate::cli::DoctorArgs;
 use crate::service::open_files::NODE_FILES_MIN;
+use crate::service::serve::directory::node_dir;
 use crate::settings::{self, Flag, FlagValue, NodeSettings, Sources};
 
 const FSYNCS: u32 = 100;
@@ -33,7 +34,7 @@ pub(super) fn check(report: &mut Report, args: &DoctorArgs, status: Option<&Clus
     }
     let Some(config) = load(report, args) else { return };
     disk(report, &config);
-    directory(report, &config.data_dir, status);
+    directory(report, &node_dir(&config.data_dir), status);
 }
 
 fn load(report: &mut Report, args: &DoctorArgs) -> Option<Config> {

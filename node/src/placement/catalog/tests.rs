@@ -60,6 +60,23 @@ fn a_resent_join_gets_the_same_id_and_a_foreign_id_is_refused() {
 }
 
 #[test]
+fn an_invitation_admits_one_directory_even_after_its_node_was_removed() {
+    let mut catalog = initialized();
+    catalog.map.as_mut().unwrap().format = borough_proto::format::V5;
+    let ask = |catalog: &mut wire::Catalog, incarnation: &str| {
+        let join = wire::JoinRequest { version: "0.5.0+f5.run".to_owned(), ..join(incarnation, 0) };
+        apply(catalog, command(Change::Join(join)))
+    };
+    assert_eq!(["a/1", "a/1", "ab/1"].map(|incarnation| ask(&mut catalog, incarnation).node), [2, 2, 3]);
+    for state in [NodeState::Member, NodeState::Removed] {
+        catalog.map.as_mut().unwrap().nodes[1].state = state.into();
+        let before = catalog.clone();
+        assert!(ask(&mut catalog, "a/2").refused.contains("already used by node 2"));
+        assert_eq!(catalog, before);
+    }
+}
+
+#[test]
 fn patches_made_from_the_same_map_are_merged_from_format_3_on() {
     for (format, merged_ttl) in [(2, None), (3, Some(1000))] {
         let mut catalog = initialized();

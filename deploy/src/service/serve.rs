@@ -1,0 +1,177 @@
+//! `borough serve`: a node with an embedded router, which sets up its own directory and cluster.
+//!
+//! A start checks all that it can, then records what it is about to do, and then does it. Every step can be repeated,
+//! so a start that was killed is finished by the next one.
+
+use std::fs::File;
+use std::net::TcpListener;
+use std::sync::Arc;
+
+use anyhow::anyhow;
+use borough_node::identity::{self, DataDir};
+use borough_proto::metrics::recorder;
+use borough_router::SettingsSource;
+
+use super::{embedded, follow};
+use crate::cli::ServeArgs;
+use crate::exit::{Failure, print};
+use crate::settings::NodeSettings;
+
+pub mod certs;
+pub mod directory;
+mod install;
+mod intent;
+pub mod invitation;
+pub mod owner;
+mod settings;
+pub(super) mod start;
+pub mod variables;
+
+use directory::{Directory, Stage, State};
+use invitation::{Invitation, Kind};
+use start::Start;
+
+/// The port of every machine's gRPC address, unless its settings name another.
+pub const NODE_PORT: u16 = 7070;
+
+/// A directory that is locked and ready to run from.
+pub struct Server {
+    pub settings: NodeSettings,
+    source: Option<SettingsSource>,
+    start: Start,
+    lock: File,
+}
+
+/// `HOST:PORT`, with brackets around an IPv6 address.
+pub fn with_port(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+/// Does all that comes before the node starts. `None` if that was all there is to do.
+///
+/// # Errors
+/// A directory, file, address or setting that cannot be used.
+pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
+    let invitation = args.join.as_deref().map(|path| Invitation::read(path, Kind::Invitation)).transpose()?;
+    let renewal = args.install.as_deref().map(|path| Invitation::read(path, Kind::Renewal)).transpose()?;
+    let dir = Directory::new(&args.data_dir)?;
+    owner::adopt(dir.path())?;
+    // After the change of user, which would undo it.
+    follow(args.common.die_with_parent)?;
+    if let Some(renewal) = renewal {
+        return renew(&args, &dir, &renewal).map(|()| None);
+    }
+    let lock = dir.lock()?;
+    let recorded = match lock {
+        Some(_) => install::resume(&dir).and_then(|()| dir.state())?,
+        None => None,
+    };
+    let (state, invitation) = intent::decide(&args, &dir, recorded.clone(), invitation)?;
+    let loaded = settings::load(&args, &dir, &state)?;
+    check_ports(&loaded)?;
+
+    let lock = lock.map_or_else(|| dir.create(), Ok)?;
+    if recorded.is_none() {
+        dir.make_private()?;
+    }
+    if let Some(invitation) = &invitation {
+        install::run(&dir, invitation)?;
+    } else if recorded.as_ref() != Some(&state) {
+        dir.record(&state)?;
+    }
+    let url = settings::url(&state, &loaded);
+    let mut token = None;
+    if let Some((address, url)) = state.address.as_deref().zip(url.as_deref()) {
+        install::own_certificate(&dir, &state, address)?;
+        dir.certs().remember(&loaded.node.advertise, &state)?;
+        token = variables::update(&dir, url, state.stage.is_founding())?;
+        recorder::note_serve_address(address);
+    }
+    if args.prepare && !state.stage.is_founding() {
+        let has = if state.stage == Stage::Joining { "joins at its next start" } else { "has its cluster" };
+        return print(&format!("prepared: {} {has}\n", dir.path().display()))
+            .map(|()| None)
+            .map_err(Into::into);
+    }
+    if let Some(invitation) = state.invitation.as_ref().filter(|_| !identity::exists(&dir.node())) {
+        let used = DataDir::open(&dir.node()).and_then(|mut node| node.use_invitation(invitation));
+        used.map_err(|error| Failure::DataDir(error.to_string()))?;
+    }
+    let start = Start::new(dir.clone(), state.clone(), &loaded.node, url, token, args.prepare);
+    let is_file = args.common.config.as_ref().is_some_and(|path| path.is_file());
+    let source: SettingsSource = Arc::new(move || {
+        let loaded =
+            settings::load(&args, &dir, &state).map_err(|error| error.to_string().replace("\n ", ""))?;
+        loaded.router.ok_or_else(|| NO_ROUTER.to_owned())
+    });
+    Ok(Some(Server { settings: loaded, source: is_file.then_some(source), start, lock }))
+}
+
+const NO_ROUTER: &str = "router.listen: must be set";
+
+/// Runs until it is told to end or, with `--prepare`, until the cluster exists.
+///
+/// # Errors
+/// Whatever ended the node or the router.
+pub async fn run(server: Server) -> Result<(), Failure> {
+    let Server { settings: NodeSettings { node, router, advertise }, source, start, lock: _lock } = server;
+    let router = router.ok_or_else(|| anyhow!(NO_ROUTER))?;
+    let ended = Box::pin(embedded::run(node, router, advertise, source, Some(&start))).await;
+    ended.map_err(|failure| start.explain(failure))
+}
+
+/// `--install`. With another `--address`, it also moves the machine there.
+fn renew(args: &ServeArgs, dir: &Directory, renewal: &Invitation) -> Result<(), Failure> {
+    let state = dir.state()?;
+    let Some(own) = state.as_ref().and_then(|state| state.address.as_ref()) else {
+        return Err(dir.error("it has no certificate to renew; check --data-dir"));
+    };
+    if *args.address.as_ref().unwrap_or(own) != renewal.address {
+        return Err(Failure::Security(format!(
+            "this renewal is for {0}, but this machine is {1}. Make one with `borough invite {1} --renew`, or, if the \
+             machine's address has changed, add --address {0}",
+            renewal.address,
+            args.address.as_ref().unwrap_or(own),
+        )));
+    }
+    if !dir.certs().trusts(renewal)? {
+        return Err(Failure::Security("this renewal is from the CA of another cluster".to_owned()));
+    }
+    let expires = renewal.check_dates()?;
+    let moves = *own != renewal.address;
+    let _lock = if moves { dir.lock()? } else { None };
+    if let Some(state) = state.clone().filter(|_| moves) {
+        let moved = State { address: Some(renewal.address.clone()), ..state };
+        check_ports(&settings::load(args, dir, &moved)?)?;
+    }
+    install::run(dir, renewal)?;
+    let when =
+        if moves { "the next start uses that address" } else { "a running server uses it within 10 seconds" };
+    print(&format!("installed the certificate of {}, valid until {expires}; {when}\n", renewal.address))?;
+    if dir.backup().exists() && renewal.backup_cert.is_some() {
+        print(&format!("copy {} to your backup workers again\n", dir.backup().join("backup.crt").display()))?;
+    }
+    Ok(())
+}
+
+/// Finds a wrong address or port before it is recorded.
+fn check_ports(settings: &NodeSettings) -> Result<(), Failure> {
+    let node = &settings.node;
+    let ports = [
+        settings.router.as_ref().map(|router| (router.listen, "--port")),
+        (!node.listen_may_move).then_some((node.listen, "--set listen=HOST:PORT")),
+        (!node.admin_listen_may_move).then_some((node.admin_listen, "--set admin-listen=HOST:PORT")),
+    ];
+    // They stay bound, so that two of them cannot have the same port.
+    let mut bound = Vec::new();
+    for (addr, flag) in ports.into_iter().flatten() {
+        bound.push(TcpListener::bind(addr).map_err(|error| match error.kind() {
+            std::io::ErrorKind::AddrNotAvailable => anyhow!(
+                "{} is not an address of this machine. Behind NAT, set `listen` and `router.listen` to a local one",
+                addr.ip()
+            ),
+            _ => anyhow!("cannot listen on {addr}: {error}; choose another port with {flag}"),
+        })?);
+    }
+    Ok(())
+}

@@ -1,0 +1,190 @@
+//! The folder `certs`: a machine's certificate and, on the first one, the CA with all that it has issued.
+//!
+//! Invitations are made from it alone, so it can be moved off the servers.
+
+use std::cmp::Reverse;
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, anyhow};
+use borough_launch::ca;
+use borough_proto::tls::{BACKUP_ROLE, Certificate, Role, key_digest, parse_pem};
+use serde::{Deserialize, Serialize};
+
+use super::directory::{State, create_private, update};
+use super::invitation::{Invitation, Kind, hex};
+use super::{NODE_PORT, with_port};
+use crate::cli::CERTIFICATE_DAYS;
+use crate::exit::Failure;
+use crate::text;
+
+const CA_DAYS: u32 = 3650;
+const CLUSTER: &str = "cluster.toml";
+const INVITED: &str = "invited";
+/// The limit of the setting `join`.
+const SEEDS_MAX: usize = 64;
+
+/// What invitations need to know of the cluster.
+#[derive(Serialize, Deserialize)]
+pub struct Cluster {
+    /// gRPC addresses.
+    pub nodes: Vec<String>,
+    /// Of the API.
+    pub port: u16,
+}
+
+#[derive(Debug, Clone)]
+pub struct Certs(pub PathBuf);
+
+fn leaf(pem: &str) -> Result<Certificate> {
+    parse_pem(pem.as_bytes()).map_err(|why| anyhow!(why))?.into_iter().next().context("no certificate")
+}
+
+impl Certs {
+    pub fn file(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+
+    pub fn has_ca_key(&self) -> bool {
+        self.file("ca.key").exists()
+    }
+
+    /// Whether `borough serve` has made this folder.
+    pub fn knows_cluster(&self) -> bool {
+        self.file(CLUSTER).exists()
+    }
+
+    /// This machine's certificate, if it is for `address`.
+    pub(super) fn own(&self, address: &str) -> Option<Certificate> {
+        let own = ca::read_certificates(&self.file("node.crt")).ok()?.into_iter().next()?;
+        own.names.iter().any(|name| name == address).then_some(own)
+    }
+
+    /// Whether a CA of this folder has issued `file`. A CA's name is derived from its key.
+    pub(super) fn trusts(&self, file: &Invitation) -> Result<bool, Failure> {
+        let cas = ca::read_certificates(&self.file("ca.crt"))
+            .map_err(|error| Failure::Security(error.to_string()))?;
+        let issuer = leaf(&file.node_cert)?.issuer;
+        Ok(cas.iter().any(|ca| ca.subject == issuer))
+    }
+
+    /// Makes whichever is missing of the CA and the admin and backup certificates. Each is written after its key.
+    pub(super) fn found(&self) -> Result<()> {
+        create_private(&self.0)?;
+        if !self.file("ca.crt").exists() {
+            ca::create(&self.0, CA_DAYS, true)?;
+        }
+        if !self.file("admin.crt").exists() {
+            ca::issue(&self.0, Role::Admin, Role::Admin.name(), &[], CERTIFICATE_DAYS, true)?;
+        }
+        if !self.file("backup.crt").exists() {
+            ca::issue_backup(&self.0, CERTIFICATE_DAYS, true)?;
+        }
+        Ok(())
+    }
+
+    /// Records the gRPC address `own` and the seeds for later invitations.
+    pub(super) fn remember(&self, own: &str, state: &State) -> Result<()> {
+        let nodes = [own.to_owned()].into_iter().chain(state.seeds.iter().cloned()).collect();
+        update(&self.file(CLUSTER), &toml::to_string(&Cluster { nodes, port: state.port })?, ca::PUBLIC)
+    }
+
+    /// The cluster with every machine that was invited, the newest first, so that any of them can admit the next.
+    ///
+    /// # Errors
+    /// When its file cannot be read.
+    pub fn cluster(&self) -> Result<Cluster> {
+        let path = self.file(CLUSTER);
+        let mut cluster: Cluster = toml::from_str(&text::read_file(&path)?)
+            .map_err(|error| anyhow!("{} is damaged: {}", path.display(), error.message()))?;
+        let files = fs::read_dir(self.file(INVITED)).into_iter().flatten().flatten();
+        let mut invited: Vec<_> =
+            files.filter_map(|file| ca::read_certificates(&file.path()).ok()).flatten().collect();
+        invited.sort_by_key(|certificate| (Reverse(certificate.not_before_ms), certificate.subject.clone()));
+        for Certificate { subject: host, .. } in invited {
+            if !cluster.nodes.iter().any(|node| is_at(node, &host)) {
+                cluster.nodes.push(with_port(&host, NODE_PORT));
+            }
+        }
+        cluster.nodes.truncate(SEEDS_MAX);
+        Ok(cluster)
+    }
+
+    /// A renewal with a new key for the machine at `address`, and where its certificate is kept for revocation.
+    ///
+    /// # Errors
+    /// When the CA is unusable, or the folder cannot be written.
+    pub fn issue(&self, address: &str, days: u32) -> Result<(Invitation, PathBuf)> {
+        let (node_cert, node_key) = ca::node_pair(&self.0, address, days)?;
+        let id = hex(&key_digest(&leaf(&node_cert)?.der));
+        create_private(&self.file(INVITED))?;
+        let kept = self.file(INVITED).join(format!("{address:.200}-{id:.8}.crt"));
+        ca::write(&kept, &node_cert, ca::PUBLIC)?;
+        // Only certificates are copied, whatever else somebody has put into the file.
+        let ca_cert = only_certificates(&text::read_file(&self.file("ca.crt"))?);
+        let renewal = Invitation {
+            kind: Kind::Renewal,
+            id,
+            address: address.to_owned(),
+            port: 0,
+            seeds: Vec::new(),
+            ca_cert,
+            node_cert,
+            node_key,
+            admin_cert: None,
+            backup_cert: None,
+        };
+        Ok((renewal, kept))
+    }
+
+    /// Renews the admin and backup certificates and adds them to `renewal`. They keep their keys, so no secret travels.
+    ///
+    /// # Errors
+    /// As [`Self::issue`].
+    pub fn renew_roles(&self, renewal: &mut Invitation, days: u32) -> Result<()> {
+        let days = days.max(CERTIFICATE_DAYS);
+        let extend = |role: &str| {
+            self.file(&format!("{role}.key")).exists().then(|| ca::extend(&self.0, role, days)).transpose()
+        };
+        renewal.admin_cert = extend(Role::Admin.name())?;
+        renewal.backup_cert = extend(BACKUP_ROLE)?;
+        Ok(())
+    }
+
+    /// Writes the certificates and the key of `file`.
+    pub(super) fn take(&self, file: &Invitation) -> Result<()> {
+        create_private(&self.0)?;
+        // A renewal must not drop a CA that the operator has added on this machine.
+        let trusted = ca::read_certificates(&self.file("ca.crt")).unwrap_or_default();
+        let offered = parse_pem(file.ca_cert.as_bytes()).map_err(|why| anyhow!(why))?;
+        let keeps_all = trusted.iter().all(|old| offered.iter().any(|new| new.subject == old.subject));
+        if file.kind == Kind::Invitation || keeps_all {
+            update(&self.file("ca.crt"), &file.ca_cert, ca::PUBLIC)?;
+        }
+        update(&self.file("node.key"), &file.node_key, ca::PRIVATE)?;
+        update(&self.file("node.crt"), &file.node_cert, ca::PUBLIC)?;
+        for (name, pem) in [("admin.crt", &file.admin_cert), ("backup.crt", &file.backup_cert)] {
+            let Some(pem) = pem else { continue };
+            let (new, old) = (leaf(pem)?, ca::read_certificates(&self.file(name)).unwrap_or_default());
+            let is_renewed = |old: &Certificate| {
+                key_digest(&old.der) == key_digest(&new.der) && old.not_after_ms < new.not_after_ms
+            };
+            if old.first().is_some_and(is_renewed) {
+                ca::write(&self.file(name), pem, ca::PUBLIC)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether the gRPC address `node` is on `host`.
+pub fn is_at(node: &str, host: &str) -> bool {
+    node.rsplit_once(':').is_some_and(|(own, _)| own.trim_matches(['[', ']']) == host)
+}
+
+fn only_certificates(pem: &str) -> String {
+    const END: &str = "-----END CERTIFICATE-----";
+    let blocks = pem.split_inclusive(END).filter(|block| block.ends_with(END));
+    let blocks = blocks.filter_map(|block| block.get(block.rfind("-----BEGIN CERTIFICATE-----")?..));
+    blocks.fold(String::new(), |all, block| format!("{all}{}\n", block.replace('\r', "")))
+}

@@ -1,0 +1,164 @@
+//! The settings of `borough serve`: its own choices, the operator's on top of them, and a check of the result.
+//!
+//! The check reads the final values, so it holds whichever file, variable or flag a value came from.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use borough_node::identity::ENGINE_DIR;
+use borough_proto::tls::{ClusterTlsConfig, Role, is_reachable};
+
+use super::directory::{Directory, Stage, State};
+use super::{NODE_PORT, with_port};
+use crate::cli::ServeArgs;
+use crate::exit::Failure;
+use crate::service::sources;
+use crate::settings::{self, Advertise, ConfigError, Fault, Flag, FlagValue, NodeSettings, Origins};
+
+const LOOPBACK: &str = "127.0.0.1";
+
+pub(super) fn load(args: &ServeArgs, dir: &Directory, state: &State) -> Result<NodeSettings, Failure> {
+    let other = settings::defaults::<borough_router::Config>();
+    let mut sources = sources(args.common.config.clone(), args.common.flags(), other);
+    // It has become `--data-dir`.
+    sources.environment.retain(|(name, _)| name != "BOROUGH_DATA_DIR");
+    let refuse = |faults| Failure::Config(ConfigError { service: "serve", faults });
+    let (mut loaded, given) =
+        settings::load_node_over(&choices(dir, state), &sources).map_err(|error| refuse(error.faults))?;
+    let faults = faults(args, dir, state, &loaded, &given);
+    if !faults.is_empty() {
+        return Err(refuse(faults));
+    }
+    let node = &mut loaded.node;
+    node.take_identity = args.take_identity;
+    node.admin_listen_may_move = !given.contains_key("admin-listen");
+    node.listen_may_move = state.address.is_none() && !given.contains_key("listen");
+    if let Some(address) = state.address.as_ref().filter(|_| !given.contains_key("advertise")) {
+        node.advertise = with_port(address, node.listen.port());
+    }
+    if let Some(router) = &mut loaded.router {
+        // The map says so only once the cluster is guarded, and a stored map may be older than that.
+        router.tokens_required = state.address.is_some();
+        if args.prepare {
+            router.drain_delay = Some(Duration::ZERO);
+        }
+    }
+    // The bound IP address would not match a certificate for a DNS name.
+    if let Some(url) = url(state, &loaded).filter(|_| loaded.advertise == Advertise::Auto) {
+        loaded.advertise = Advertise::Url(url);
+    }
+    Ok(loaded)
+}
+
+/// The URL of the API, if the machine has an address.
+pub(super) fn url(state: &State, loaded: &NodeSettings) -> Option<String> {
+    let own = with_port(state.address.as_ref()?, loaded.router.as_ref()?.listen.port());
+    Some(match &loaded.advertise {
+        Advertise::Url(url) => url.clone(),
+        Advertise::Auto | Advertise::Never => format!("https://{own}"),
+    })
+}
+
+fn cluster_tls(dir: &Directory, state: &State) -> Option<ClusterTlsConfig> {
+    state.address.as_ref().map(|_| ClusterTlsConfig::in_dir(&dir.certs().0, Role::Node))
+}
+
+fn choices(dir: &Directory, state: &State) -> Vec<Flag> {
+    let host = state.address.as_deref().unwrap_or(LOOPBACK);
+    let mut choices = vec![
+        ("data-dir", dir.node().display().to_string()),
+        ("listen", with_port(host, NODE_PORT)),
+        ("router.listen", with_port(host, state.port)),
+    ];
+    // Later the directory decides, and for a new member the cluster.
+    if state.stage == Stage::Creating && borough_node::store::kind_in(&dir.node().join(ENGINE_DIR)).is_none()
+    {
+        choices.push(("engine", "fjall".to_owned()));
+    }
+    if let Some(ClusterTlsConfig { ca, cert, key, .. }) = cluster_tls(dir, state) {
+        let [ca, cert, key] = [ca, cert, key].map(|path| path.display().to_string());
+        choices.extend([
+            ("cluster-tls.mode", "require".to_owned()),
+            ("cluster-tls.ca", ca),
+            ("cluster-tls.cert", cert.clone()),
+            ("cluster-tls.key", key.clone()),
+            ("router.tls.cert", cert),
+            ("router.tls.key", key),
+        ]);
+    }
+    let texts = choices.into_iter().map(|(key, text)| (key, FlagValue::Text(text)));
+    let all = texts.chain([("join", FlagValue::List(state.seeds.clone()))]);
+    all.map(|(key, value)| Flag { name: "--address".to_owned(), key: key.to_owned(), value }).collect()
+}
+
+fn faults(
+    args: &ServeArgs,
+    dir: &Directory,
+    state: &State,
+    loaded: &NodeSettings,
+    given: &Origins,
+) -> Vec<Fault> {
+    let mut faults = Vec::new();
+    let mut refuse = |is_wrong: bool, key: &str, what: &str| {
+        if is_wrong {
+            // A source may have set the whole section, or one key of it.
+            let source = given.iter().find(|(set, _)| set.starts_with(key) || key.starts_with(set.as_str()));
+            let (key, origin) = match source {
+                Some((set, origin)) if set.starts_with(key) => (set.as_str(), origin.as_str()),
+                Some((_, origin)) => (key, origin.as_str()),
+                None => (key, "--address and --port"),
+            };
+            faults.push(Fault { key: key.to_owned(), what: what.to_owned(), origin: origin.to_owned() });
+        }
+    };
+    let (node, Some(router)) = (&loaded.node, &loaded.router) else { return Vec::new() };
+    refuse(given.contains_key("data-dir"), "data-dir", "pass --data-dir instead");
+    refuse(
+        node.cluster_tls != cluster_tls(dir, state).unwrap_or_default(),
+        "cluster-tls",
+        "`serve` manages TLS between nodes, and requires it with --address; remove the setting",
+    );
+    refuse(
+        router.tls.behind_proxy,
+        "router.tls.behind-proxy",
+        "other machines reach `serve` only with TLS and tokens; use --address, and let the proxy connect with HTTPS",
+    );
+    refuse(
+        given.contains_key("join") && (state.address.is_none() || state.stage.is_founding()),
+        "join",
+        "to join a cluster, pass a file from `borough invite` to --join",
+    );
+    refuse(
+        args.port.is_some_and(|port| port != router.listen.port()),
+        "router.listen",
+        "has another port than --port; leave one of them out",
+    );
+    let listens = [("listen", node.listen), ("router.listen", router.listen)];
+    let Some(address) = &state.address else {
+        for (key, listen) in listens {
+            let what =
+                "other machines could connect without TLS and tokens; pass --address, which turns both on";
+            refuse(is_reachable(listen), key, what);
+        }
+        return faults;
+    };
+    refuse(!router.tls.is_on(), "router.tls.cert", "TLS cannot be turned off on a machine with an address");
+    refuse(
+        !router.auth.anonymous.is_empty(),
+        "router.auth.anonymous",
+        "`serve` requires a token for every request; serve public collections from a separate `borough router`",
+    );
+    let is_name = address.parse::<IpAddr>().is_err() && address.rsplit('.').next() != Some("localhost");
+    for (key, listen) in listens {
+        refuse(listen.port() == 0, key, "a machine with an address needs a fixed port");
+        // Many systems resolve their own host name to 127.0.1.1.
+        let what = format!(
+            "{address} resolves to {} here, where no other machine can connect; correct /etc/hosts, use the IP \
+             address, or set this to 0.0.0.0:{}",
+            listen.ip(),
+            listen.port()
+        );
+        refuse(is_name && !is_reachable(listen) && !given.contains_key(key), key, &what);
+    }
+    faults
+}
