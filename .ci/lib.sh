@@ -120,6 +120,7 @@ deferred=(
   slow::{bounded_disk,damage,full_disks,full_follower,future_cuts,growth,identity,locality,lost_quorum}::
   slow::{operator_faults,preload,relay,replica_count,serve_faults,slow_links,slow_start,time_repair}::
   slow::clocks::
+  slow::resharding::shrinking::{a_cluster_replaces,an_interrupted}
   slow::erasure::logs::
   slow::chaos::{a_run_goes_on,backups_are_consistent_while_meta,documents_go_when,increments_cut,listings_are_complete}
   slow::chaos::{resent_writes_apply_once_over,sessions_of_the_client,reads_are_as_fresh,unique_values_have_one_owner}
