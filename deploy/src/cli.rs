@@ -12,6 +12,7 @@ mod generate;
 pub(crate) mod help;
 mod indexes;
 mod migrate;
+mod operations;
 mod security;
 mod serve;
 mod service;
@@ -278,17 +279,23 @@ pub enum ClusterCommand {
     #[command(after_help = "Example:\n  borough cluster undrain 4")]
     Undrain(NodeArg),
     /// Drain a node and remove it from the cluster permanently
-    #[command(after_help = "Example:\n  borough cluster remove 4 --wait")]
+    ///
+    /// To replace a machine, run this with --when-replaced, and then let the new machine join.
+    #[command(after_help = "Example:\n  borough cluster remove 10.0.0.4 --wait")]
+    #[command(arg = operations::when_replaced())]
     Remove(DrainArgs),
     /// Replace a shard with two new ones, each with half of its hash range
     ///
     /// Requests continue meanwhile. The shard's nodes need disk space for a second copy of it.
     #[command(after_help = "Example:\n  borough cluster split 3 --wait")]
     Split(SplitArgs),
-    /// Replace a shard and its narrower neighbour with one new shard
+    /// Replace a shard and its narrower neighbour with one new shard, or merge down to a number of shards
     ///
     /// Requests continue meanwhile. The shard's nodes need disk space for a copy of both.
-    #[command(after_help = "Example:\n  borough cluster merge 32 --wait")]
+    ///
+    /// --to refuses a number that the cluster would split again. If it is interrupted, run it again.
+    #[command(after_help = "Example:\n  borough cluster merge --to 1")]
+    #[command(arg = operations::to(), mut_arg("shard", operations::unless_to))]
     Merge(ShardArgs),
 }
 
@@ -328,7 +335,10 @@ pub struct OperationArgs {
 
 #[derive(Debug, Args)]
 pub struct NodeArg {
-    /// Node id, as shown by `cluster status`
+    #[command(flatten)]
+    pub(crate) extra: operations::Extra,
+    /// Node id, HOST or HOST:PORT, as shown by `cluster status`
+    #[arg(value_parser = operations::node_id)]
     pub node: u64,
     #[command(flatten)]
     pub target: Target,
@@ -336,7 +346,10 @@ pub struct NodeArg {
 
 #[derive(Debug, Args)]
 pub struct DrainArgs {
-    /// Node id, as shown by `cluster status`
+    #[command(flatten)]
+    pub(crate) extra: operations::Extra,
+    /// Node id, HOST or HOST:PORT, as shown by `cluster status`
+    #[arg(value_parser = operations::node_id)]
     pub node: u64,
     #[command(flatten)]
     pub target: Target,
@@ -403,6 +416,8 @@ fn duration_or_zero(text: &str) -> Result<std::time::Duration, &'static str> {
 
 #[derive(Debug, Args)]
 pub struct ShardArgs {
+    #[command(flatten)]
+    pub(crate) extra: operations::Extra,
     /// Shard id, as shown by `cluster status --shards`
     pub shard: u32,
     #[command(flatten)]

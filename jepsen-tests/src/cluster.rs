@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use borough_launch::local_cluster::{Port, start_servers_with};
 use borough_proto::http_api::{ClusterStatus, headers};
+use borough_proto::shard_count::SplitRules;
 use futures::FutureExt as _;
 use tempfile::TempDir;
 
@@ -130,9 +131,11 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Waits until a cluster that started small has at least two shards for each node, equally wide and evenly placed.
+    /// Waits until a cluster that started small has the shards that its nodes need, equally wide and evenly placed.
     async fn wait_split(&self) -> anyhow::Result<()> {
-        for shards in 2..=(2 * self.options.nodes).next_power_of_two() {
+        let (nodes, replicas) = (self.options.nodes, usize::try_from(self.options.replicas)?);
+        let rules = SplitRules { started_small: true, nodes, replicas, split_bytes: u64::MAX };
+        for shards in 2..=rules.shards_needed() {
             until(HEAL_LIMIT, "an automatic split", || async {
                 let found = self.status().await?.shards.len();
                 ensure!(found >= shards, "{found} shards");

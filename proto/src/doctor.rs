@@ -162,6 +162,12 @@ impl Report {
         {
             backups.detail = standby.to_string();
         }
+        if let Some(survives) = status.and_then(|status| status.survives.as_ref())
+            && let Some(redundancy) =
+                report.findings.iter_mut().find(|found| found.check == Kind::LOW_REDUNDANCY.check)
+        {
+            redundancy.detail.clone_from(survives);
+        }
         if !has_quorum {
             // They saw only a minority of the cluster.
             report.findings.retain(|found| found.level != Level::Ok);

@@ -44,6 +44,8 @@ pub mod reload;
 pub mod replicas;
 pub mod secret;
 pub mod session;
+#[doc(hidden)]
+pub mod shard_count;
 pub mod standby;
 pub mod subscription;
 pub mod time;

@@ -20,6 +20,9 @@ use crate::commands::client;
 use crate::exit::{print, say, warn};
 use crate::terminal::{self, confirm, new_table};
 
+mod merge_down;
+mod nodes;
+
 /// Between two looks at an operation.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// For a call that changes an operation: it may have to wait for another leader of the catalog.
@@ -179,7 +182,8 @@ pub async fn cancel(args: OperationArgs) -> Result<()> {
 /// When that could not end, or, with `--wait`, has not.
 pub async fn drain(args: DrainArgs) -> Result<()> {
     let admin = admin(&args.target)?;
-    let started = admin.drain(args.node).await?;
+    let node = nodes::named(&admin, args.node, args.extra.address.as_deref()).await?;
+    let started = admin.drain(node).await?;
     if args.wait { watch(&admin, started).await } else { told(&started) }
 }
 
@@ -188,8 +192,9 @@ pub async fn drain(args: DrainArgs) -> Result<()> {
 /// # Errors
 /// When there is no such node.
 pub async fn undrain(args: NodeArg) -> Result<()> {
-    let node = args.node;
-    match admin(&args.target)?.undrain(node).await? {
+    let admin = admin(&args.target)?;
+    let node = nodes::named(&admin, args.node, args.extra.address.as_deref()).await?;
+    match admin.undrain(node).await? {
         Some(cancelled) => told(&cancelled),
         None => print(&format!("node {node} is a member\n")),
     }
@@ -201,7 +206,10 @@ pub async fn undrain(args: NodeArg) -> Result<()> {
 /// When its replicas could not be moved off it, or, with `--wait`, have not been.
 pub async fn remove(args: DrainArgs) -> Result<()> {
     let admin = admin(&args.target)?;
-    let node = args.node;
+    let node = nodes::named(&admin, args.node, args.extra.address.as_deref()).await?;
+    if args.extra.when_replaced {
+        nodes::wait_for_replacement(&admin, node).await?;
+    }
     let drain = admin.remove(node).await?;
     warn(&format!(
         "node {node} leaves the cluster permanently; its machine can return only as a new node, with an empty data directory"
@@ -231,12 +239,15 @@ pub async fn split(SplitArgs { common, force }: SplitArgs) -> Result<()> {
     print(&format!("shard {shard} was replaced by {new}\n"))
 }
 
-/// Replaces a shard and its neighbour with one.
+/// Replaces a shard and its neighbour with one, or merges down to a number of shards.
 ///
 /// # Errors
 /// When the cluster refuses or, with `--wait`, the merge does not complete.
 pub async fn merge(args: ShardArgs) -> Result<()> {
     let admin = admin(&args.target)?;
+    if let Some(to) = args.extra.to {
+        return merge_down::run(&admin, to as usize).await;
+    }
     if !args.wait {
         return told(&admin.merge(args.shard).await?);
     }

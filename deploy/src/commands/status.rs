@@ -94,6 +94,7 @@ fn render(json: &[u8], args: &StatusArgs, window: Option<Size>) -> Result<String
     let role = status.standby.as_ref().map(|standby| terminal::wrap(&standby.to_string(), size.columns));
     let tables = role.unwrap_or_default()
         + &compact::render(&status.base, &status.index_builds, args.shards, size.columns)
+        + &survives(&status, size.columns)
         + &status.engine.as_ref().map(|engine| format!("engine: {engine}\n")).unwrap_or_default()
         + if status.started_small { "started small: shards split when they must\n" } else { "" }
         + &routers(&status, size.columns)
@@ -118,6 +119,11 @@ fn conditions(status: &ClusterDetails) -> String {
         .into_iter()
         .map(|found| format!("{}: {}\n  fix: {}\n", found.severity.name(), found.message, found.remedy));
     lines.collect()
+}
+
+fn survives(status: &ClusterDetails, columns: u16) -> String {
+    let line = |survives| terminal::wrap(&format!("redundancy: {survives}"), columns);
+    status.survives.as_ref().map(line).unwrap_or_default()
 }
 
 fn routers(status: &ClusterDetails, columns: u16) -> String {

@@ -5,6 +5,7 @@
 mod forwarding;
 mod growing;
 mod long;
+mod shrinking;
 mod small;
 mod tokens;
 mod transactions;

@@ -4,6 +4,7 @@ use borough_proto::NodeId;
 use borough_proto::conditions::text;
 use borough_proto::diagnostics::NodeDiagnostics;
 use borough_proto::http_api::{MoveStatus, OperationStatus};
+use borough_proto::shard_count::stored_bytes;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::{self, NodeState, OperationState, StorageEngine};
 
@@ -11,15 +12,8 @@ use super::catalog::engines::{current, left};
 use super::catalog::operations::is_open;
 use super::observe::Observed;
 
-/// What an engine stores for a document besides its body.
-const RECORD_EXTRA_BYTES: u64 = 100;
 /// A conversion stops this far above the disk's reserve, so that it never makes a node refuse writes.
 const MARGIN_BYTES: u64 = 64 << 20;
-
-/// About what a replica's documents take in an engine's records.
-pub(crate) fn stored_bytes(document_bytes: u64, documents: u64) -> u64 {
-    document_bytes.saturating_add(documents.saturating_mul(RECORD_EXTRA_BYTES))
-}
 
 /// A node's replicas, each with about the bytes of its idempotency keys. Only their sum is reported.
 fn with_key_bytes(report: &wire::NodeReport) -> impl Iterator<Item = (&wire::ReplicaReport, u64)> {

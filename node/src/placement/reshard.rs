@@ -1,34 +1,29 @@
 //! Pure functions that choose which shards to split or merge and on which nodes, and that report the
 //! progress.
 
+mod excess;
 pub(crate) mod journal;
 mod saturation;
 
 use std::time::Duration;
 
 use borough_proto::http_api::{MoveStatus, OperationStatus};
+use borough_proto::shard_count::{self, SplitRules};
 use borough_proto::wire::reshard_change::Start;
 use borough_proto::wire::{self, NodeState, OperationState, ReplicaRole, StorageEngine};
 use borough_proto::{NodeId, ShardId, format};
 
 use super::catalog::operations::is_open;
 use super::catalog::reshard::{is_reshard, obstacle};
-use super::conversion::stored_bytes;
 use super::observe::{Health, Observed};
 use super::plan::bytes_of;
 use crate::shard::limits::width_factor;
 
-/// The disk space that each engine needs per byte.
-const SLED_PER_BYTE: u64 = 4;
-const FJALL_PER_BYTE: u64 = 2;
+pub use excess::enough_shards;
+
 /// A shard is hot from this many requests a second, if that is also this multiple of the average node's load.
 const HOT_RATE_MIN: f64 = 1000.0;
 const HOT_FACTOR: f64 = 1.5;
-/// With one shard per node, a node that leads two would have twice the load of the others.
-const SHARDS_PER_NODE_MIN: usize = 2;
-/// The only shard of a cluster that started small splits at the size limit divided by this, because its split and each
-/// repair copy all of the cluster's data.
-const FIRST_SPLIT_DIVISOR: u64 = 4;
 /// No shard splits automatically for this long after its split has failed or was cancelled.
 const RETRY_AFTER: Duration = Duration::from_secs(3600);
 
@@ -89,7 +84,7 @@ fn is_on_fjall(map: &wire::ClusterMap, report: &wire::NodeReport) -> bool {
 }
 
 fn disk_per_byte(map: &wire::ClusterMap, report: &wire::NodeReport) -> u64 {
-    if is_on_fjall(map, report) { FJALL_PER_BYTE } else { SLED_PER_BYTE }
+    shard_count::disk_per_byte(is_on_fjall(map, report))
 }
 
 /// The disk space that the node of `report` needs for a copy of `sources`.
@@ -103,9 +98,7 @@ fn copy_bytes<'a>(
         let shard = ShardId(info.id);
         let (bytes, documents) =
             (bytes_of(shard, observed), observed.replicas(shard).map(|(_, it)| it.keys).max());
-        let records = stored_bytes(bytes, documents.unwrap_or(0)).saturating_mul(disk_per_byte(map, report));
-        // sled's factor already covers what a record has besides its document.
-        records.min(bytes.saturating_mul(SLED_PER_BYTE))
+        shard_count::copy_bytes(bytes, documents.unwrap_or(0), is_on_fjall(map, report))
     };
     sources.into_iter().map(of_shard).fold(0, u64::saturating_add)
 }
@@ -145,6 +138,34 @@ pub enum Cause {
     Load,
 }
 
+/// Whether shards split automatically. `setting` is `placement.auto-split`.
+pub fn is_automatic(map: &wire::ClusterMap, setting: Option<bool>) -> bool {
+    setting.unwrap_or_else(|| map.resharding.as_ref().is_some_and(|all| all.automatic))
+}
+
+fn rules(map: &wire::ClusterMap, split_bytes: u64) -> SplitRules {
+    SplitRules {
+        started_small: map.started_small(),
+        nodes: map.nodes.iter().filter(|node| node.state() == NodeState::Member).count(),
+        replicas: map.replication_factor as usize,
+        split_bytes,
+    }
+}
+
+/// Whether the cluster is healthy and has nothing else to do.
+fn is_steady(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Observed) -> bool {
+    let mut members = map.nodes.iter().filter(|node| node.state() == NodeState::Member);
+    // Conversions and purges move no replicas, and can take days.
+    let mut open = catalog.operations.iter().filter(|operation| is_open(operation));
+    open.all(|operation| operation.conversion.is_some() || operation.purge.is_some())
+        && members.all(|node| observed.is_up(NodeId(node.id)))
+}
+
+/// The requests a second above which a shard is hot, if the cluster gets `total`.
+fn hot_rate(total: f64, nodes: usize) -> f64 {
+    HOT_RATE_MIN.max(HOT_FACTOR * total / nodes as f64)
+}
+
 /// The shard to split automatically, if the cluster is healthy and has nothing else to do.
 pub fn due<'a>(
     catalog: &'a wire::Catalog,
@@ -153,57 +174,39 @@ pub fn due<'a>(
     now_ms: u64,
     skipped: impl Fn(u32) -> bool,
 ) -> Option<(&'a wire::ShardInfo, Cause)> {
-    let map = catalog.map.as_ref()?;
-    let members: Vec<_> = map.nodes.iter().filter(|node| node.state() == NodeState::Member).collect();
-    // Conversions and purges move no replicas, and can take days.
-    let mut open = catalog.operations.iter().filter(|operation| is_open(operation));
-    let is_busy = open.any(|operation| operation.conversion.is_none() && operation.purge.is_none());
-    if is_busy || !members.iter().all(|node| observed.is_up(NodeId(node.id))) {
-        return None;
-    }
+    let map = catalog.map.as_ref().filter(|map| is_steady(catalog, map, observed))?;
+    let rules = rules(map, split_bytes);
     let is_recent = |operation: &&wire::Operation| {
         Duration::from_millis(now_ms.abs_diff(operation.ended_ms)) < RETRY_AFTER
     };
     let recent = || catalog.operations.iter().filter(|operation| is_reshard(operation)).filter(is_recent);
+    let has_failed = |info: &wire::ShardInfo| recent().any(|operation| operation.sources.contains(&info.id));
     // A recently merged shard is not split again either.
-    let is_cooling_down = |info: &wire::ShardInfo| {
-        recent().any(|operation| {
-            operation.sources.contains(&info.id)
-                || (operation.sources.len() > 1 && operation.targets.contains(&info.id))
-        })
+    let was_merged = |info: &wire::ShardInfo| {
+        recent().any(|operation| operation.sources.len() > 1 && operation.targets.contains(&info.id))
     };
-    let candidates = || map.shards.iter().filter(|info| !is_cooling_down(info) && !skipped(info.id));
+    let splittable = || map.shards.iter().filter(|info| !has_failed(info) && !skipped(info.id));
+    let candidates = || splittable().filter(|info| !was_merged(info));
     let bytes = |info: &wire::ShardInfo| bytes_of(ShardId(info.id), observed);
-    let is_small = map.started_small();
-    let split_bytes =
-        if is_small && map.shards.len() == 1 { split_bytes / FIRST_SPLIT_DIVISOR } else { split_bytes };
+    let split_bytes = rules.bytes_max(map.shards.len());
     if let Some(largest) =
         candidates().max_by_key(|info| bytes(info)).filter(|info| bytes(info) > split_bytes)
     {
         return Some((largest, Cause::Size));
     }
-    // While every node has a replica of every shard, more shards spread only the leaders' work.
-    let nodes_for_one_shard = if is_small { map.replication_factor as usize } else { 1 };
-    let shards_min = SHARDS_PER_NODE_MIN * members.len();
-    let widest = candidates().max_by_key(|info| info.last - info.first);
-    if members.len() > nodes_for_one_shard && map.shards.len() < shards_min {
+    // A cluster that has merged back to one shard gives a new node its share at once, like a new cluster.
+    let is_as_new = rules.started_small && map.shards.len() == 1;
+    let widest =
+        splittable().filter(|info| is_as_new || !was_merged(info)).max_by_key(|info| info.last - info.first);
+    let is_too_few = map.shards.len() < rules.shards_needed();
+    if is_too_few || widest.is_some_and(|info| rules.is_too_wide(info.first, info.last)) {
         return widest.map(|widest| (widest, Cause::IdleNodes));
-    }
-    // Placement counts shards, not hashes, so a node that gets the wider ones would limit the cluster's throughput.
-    // Other clusters may have settled under an older release, and an upgrade must not start splits.
-    let is_too_wide = |info: &&wire::ShardInfo| {
-        is_small
-            && members.len() > map.replication_factor as usize
-            && info.last - info.first > u64::MAX / shards_min as u64
-    };
-    if let Some(widest) = widest.filter(is_too_wide) {
-        return Some((widest, Cause::IdleNodes));
     }
     let load = |info: &wire::ShardInfo| {
         let leading = observed.leading(ShardId(info.id).into());
         leading.map_or(0.0, |(_, report)| report.reads_per_second + report.writes_per_second)
     };
-    let hot = HOT_RATE_MIN.max(HOT_FACTOR * map.shards.iter().map(load).sum::<f64>() / members.len() as f64);
+    let hot = hot_rate(map.shards.iter().map(load).sum(), rules.nodes);
     // A wide shard has more than the average node's load just because it is wide.
     let is_wide = |info: &wire::ShardInfo| width_factor(map, info) > 1;
     let saturated =

@@ -89,8 +89,8 @@ async fn split_automatically(node: &Arc<Node>) {
     loop {
         sleep(CHECK_EVERY).await;
         refused.retain(|_, since| since.elapsed() < REFUSED_FOR);
-        let default = node.map.get().wire().resharding.as_ref().is_some_and(|all| all.automatic);
-        let due = (leads(node) && settings.auto_split.unwrap_or(default)).then(|| {
+        let is_automatic = reshard::is_automatic(node.map.get().wire(), settings.auto_split);
+        let due = (leads(node) && is_automatic).then(|| {
             let (catalog, skipped) = (node.catalog.catalog(), |shard| refused.contains_key(&shard));
             let due = reshard::due(&catalog, &node.observed.lock(), settings.split_bytes, now_ms(), skipped);
             due.map(|(info, cause)| (info.id, cause))

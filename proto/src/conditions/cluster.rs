@@ -83,10 +83,13 @@ fn shards(
 }
 
 fn redundancy(replicas: u32, nodes: usize) -> Option<Condition> {
-    let add_nodes = "grow to three nodes with `borough node --join ADDR`";
+    let add_nodes = "to survive that, grow to three nodes: with `borough invite ADDRESS` if you run `borough serve`, \
+         or else with `borough node --join ADDR`";
     let (message, remedy) = match (nodes, replicas) {
         (1, _) => ("the cluster has one node, so losing its disk loses the data".to_owned(), add_nodes),
-        (2, _) => ("the cluster has two nodes, so losing either one stops writes".to_owned(), add_nodes),
+        (2, _) => {
+            ("the cluster has two nodes, so losing either one stops reads and writes".to_owned(), add_nodes)
+        }
         (_, ..3) => (
             format!("the replication factor is {replicas}, so losing any node makes shards unavailable"),
             "run `borough cluster set-replicas 3`",

@@ -48,6 +48,12 @@ pub struct ClusterDetails {
     /// An RFC 3339 time: no member's files hold what was deleted before it. `None` until a purge is done.
     #[serde(default, rename = "erasedThrough", skip_serializing_if = "Option::is_none")]
     pub erased_through: Option<String>,
+    /// A sentence for people that says which failures the cluster survives now. `None` before release 0.5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub survives: Option<String>,
+    /// The meta leader's `placement.split-bytes`, or 0 if automatic splits are off. `None` before release 0.5.
+    #[serde(default, rename = "splitBytes", skip_serializing_if = "Option::is_none")]
+    pub split_bytes: Option<u64>,
 }
 
 impl ClusterDetails {

@@ -24,8 +24,8 @@ async fn one_shard_has_the_room_of_eight_and_its_splits_drop_nothing() -> Result
     let http = &cluster.http();
     let queue = Queue::new(http, "jobs", json!({})).await?;
     let token = &record(http, "jobs").await?;
-    // One id gets almost 300 kB of records and of backlog. The only shard has room for 512 KiB of each, but a quarter
-    // of the hashes for only 128 KiB.
+    // One id gets almost 300 kB of records and of backlog. The only shard has room for 512 KiB of each, but half
+    // of the hashes for only 256 KiB.
     for n in 0..EVENTS {
         queue.add("a", n.to_string().repeat(15_000)).await?;
     }
@@ -47,9 +47,9 @@ async fn one_shard_has_the_room_of_eight_and_its_splits_drop_nothing() -> Result
     .await?;
 
     cluster.add_node().await?;
-    until(HEAL_LIMIT, "two shards for each node", || async {
+    until(HEAL_LIMIT, "a shard for each node", || async {
         let shards = shards(http).await?;
-        ensure!(shards.len() == 4, "{shards:?}");
+        ensure!(shards.len() == 2, "{shards:?}");
         Ok(())
     })
     .await?;

@@ -15,7 +15,7 @@ use crate::clock::now_ms;
 use crate::config::Config;
 use crate::node::Node;
 use crate::placement::observe::Observed;
-use crate::placement::{builds, conversion, purge, status};
+use crate::placement::{builds, conversion, purge, reshard, status};
 
 mod backups;
 
@@ -33,7 +33,11 @@ mod nodes;
 
 mod quotas;
 
+mod shards;
+
 mod standby;
+
+mod survival;
 
 mod time;
 
@@ -64,6 +68,8 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     nodes::starting,
 
     quotas::conditions,
+
+    shards::conditions,
 
     time::conditions,
 
@@ -120,6 +126,9 @@ fn document(catalog: &wire::Catalog, observed: &Observed, config: &Config, now_m
     if let Some(map) = &catalog.map {
         details.standby = StandbyInfo::of(map, now_ms);
         details.started_small = map.started_small();
+        details.survives = Some(survival::describe(map, observed));
+        let splits = reshard::is_automatic(map, config.placement.auto_split);
+        details.split_bytes = Some(if splits { config.placement.split_bytes } else { 0 });
         details.format4_definitions = map.format4_definitions();
         let facts = Facts { catalog, map, observed, status: &details.base, config, now_ms };
         details.engine = facts.engine().map(|engine| engine.name().to_owned());

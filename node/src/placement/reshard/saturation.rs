@@ -6,10 +6,10 @@ use borough_proto::{NodeId, ShardId};
 use super::Observed;
 
 /// A node is saturated from this [`wire::NodeReport::busy`] on, and has room for more work up to the next.
-const BUSY_MIN: f64 = 0.85;
+pub(super) const BUSY_MIN: f64 = 0.85;
 const SPARE_MAX: f64 = 0.6;
 /// One task applies a shard's log, so it can use only one CPU. This much of that is saturation.
-const APPLYING_MIN: f64 = 0.75;
+pub(super) const APPLYING_MIN: f64 = 0.75;
 /// A shard with fewer requests a second is not why its node is busy.
 const REQUESTS_MIN: f64 = 100.0;
 /// Nor is one with less than this share of the requests to the shards that its node leads.

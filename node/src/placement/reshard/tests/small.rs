@@ -69,7 +69,7 @@ fn the_choice_is_recorded_from_format_4() {
 
 #[test]
 fn one_shard_is_enough_until_there_are_more_nodes_than_replicas() {
-    assert_eq!([1, 2, 3, 4, 5].map(|nodes| settled(small(nodes), Strain::default())), [1, 1, 1, 8, 16]);
+    assert_eq!([1, 2, 3, 4, 5].map(|nodes| settled(small(nodes), Strain::default())), [1, 1, 1, 4, 4]);
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn only_a_cluster_that_started_small_evens_out_its_shards() {
         }
         cluster.ids().len()
     };
-    assert_eq!([6, 12].map(|nodes| settled_from(nodes, init(format::V4))), [16, 32]);
+    assert_eq!([6, 12].map(|nodes| settled_from(nodes, init(format::V4))), [4, 16]);
     for format in [format::V3, format::V4] {
         let usual = wire::InitCatalog { shards: 8, start_small: false, ..init(format) };
         assert_eq!([3, 4, 6, 12].map(|nodes| settled_from(nodes, usual.clone())), [8, 8, 12, 24]);
@@ -97,6 +97,47 @@ fn the_only_shard_splits_at_a_quarter_of_the_size() {
     split(&mut cluster, 0);
     assert_eq!(cluster.due(2, |_| (SPLIT_BYTES, 0.0)), None);
     assert_eq!(Cluster::new(1, 1).due(2, |_| (SPLIT_BYTES, 0.0)), None, "it did not start small");
+}
+
+#[test]
+fn a_cluster_that_merged_back_to_one_shard_splits_for_a_new_node() {
+    let mut cluster = small(3);
+    split(&mut cluster, 0);
+    let merge = cluster.start(1, true).unwrap();
+    cluster.change(merge.id, Action::Commit(true));
+    assert_eq!(cluster.due(2, |_| (0, 0.0)), None);
+    let version = format!("1+f{}.a", format::V4);
+    cluster.apply(Change::Join(wire::JoinRequest {
+        incarnation: "i4".to_owned(),
+        version,
+        ..Default::default()
+    }));
+    assert_eq!(cluster.due(2, |_| (0, 0.0)), Some((3, Cause::IdleNodes)));
+}
+
+#[test]
+fn shards_are_in_excess_unless_nodes_size_or_load_need_them() {
+    let quartered = |nodes| {
+        let mut cluster = small(nodes);
+        [0, 1, 2].into_iter().for_each(|shard| split(&mut cluster, shard));
+        cluster
+    };
+    let enough = |cluster: &Cluster, observed: Observed| {
+        let shards = crate::placement::status::document(&cluster.0, &observed).shards;
+        enough_shards(&cluster.0, &observed, &shards, SPLIT_BYTES)
+    };
+    let mut cluster = quartered(3);
+    let by_size = |bytes| enough(&cluster, cluster.observed(|_| (bytes, 0.0)));
+    assert_eq!([31, 32, 250, 251].map(by_size), [Some(1), Some(2), Some(2), None]);
+    let by_load = |strain| enough(&cluster, observe(&cluster, strain));
+    let even = |busy| Strain { leader: busy, others: busy, ..Strain::default() };
+    assert_eq!([0.2, 0.4, 0.7].map(|busy| by_load(even(busy))), [Some(1), Some(2), None]);
+    assert_eq!(by_load(Strain { applying: 0.4, ..Strain::default() }), None);
+
+    let idle = |cluster: &Cluster| enough(cluster, observe(cluster, Strain::default()));
+    assert_eq!([idle(&quartered(6)), idle(&small(3)), idle(&Cluster::new(3, 8))], [None; 3]);
+    cluster.start(3, false).unwrap();
+    assert_eq!(idle(&cluster), None, "it is growing");
 }
 
 #[test]

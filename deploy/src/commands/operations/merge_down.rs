@@ -1,0 +1,185 @@
+//! `borough cluster merge --to`: one merge after the other, each planned from the status, so a new run continues an old one.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use borough_client::{Admin, Error};
+use borough_proto::http_api::{ClusterDetails, ShardStatus};
+use borough_proto::shard_count::{self, SplitRules};
+use indicatif::HumanBytes;
+use tokio::time::{Instant, sleep};
+use tokio_util::task::TaskTracker;
+
+use super::{LOOK_EVERY, follow, is_reshard, unit, watch};
+use crate::exit::{print, say};
+use crate::shutdown;
+
+/// How long a refusal is waited out while no replica moves. By default, replaced shards free their disk space after 2 minutes.
+const REFUSED_MAX: Duration = Duration::from_secs(180);
+
+pub(super) async fn run(admin: &Admin, to: usize) -> Result<()> {
+    let status = admin.describe_cluster().await?;
+    let mut left = status.base.shards.len();
+    if left <= to {
+        return print(&format!("the cluster has {}; there is nothing to merge\n", shards(left)));
+    }
+    check(&status, to)?;
+    // A running copy has taken its space already.
+    if !status.base.operations.iter().any(|operation| is_reshard(operation) && operation.ended_ms.is_none()) {
+        check_disks(&status, to)?;
+    }
+    let interrupted = shutdown::on_signal(&TaskTracker::new())?;
+    let merged = tokio::select! {
+        merged = Box::pin(merge(admin, to, &mut left)) => merged,
+        () = interrupted.cancelled() => Err(anyhow!("interrupted; a merge that has begun goes on")),
+    };
+    merged.with_context(|| {
+        format!("stopped at {}; `borough cluster merge --to {to}` continues", shards(left))
+    })?;
+    print(&format!("the cluster has {}\n", shards(left)))
+}
+
+fn shards(count: usize) -> String {
+    format!("{count} shard{}", if count == 1 { "" } else { "s" })
+}
+
+/// Keeps the number of shards in `left`.
+async fn merge(admin: &Admin, to: usize, left: &mut usize) -> Result<()> {
+    let (mut progressed, mut said) = (Instant::now(), String::new());
+    loop {
+        let error = match admin.describe_cluster().await {
+            Ok(status) => {
+                *left = status.base.shards.len();
+                let open = || status.base.operations.iter().filter(|operation| operation.ended_ms.is_none());
+                if let Some(running) = open().find(|operation| is_reshard(operation)) {
+                    follow(admin, running.clone()).await?;
+                    sleep(LOOK_EVERY).await;
+                    progressed = Instant::now();
+                    continue;
+                }
+                if *left <= to {
+                    return Ok(());
+                }
+                // Nodes may have joined since the start.
+                check(&status, to)?;
+                if open().any(|operation| unit(operation) == "moves" && operation.waits.is_none()) {
+                    progressed = Instant::now();
+                }
+                let groups = shard_count::groups(&status.base.shards, to);
+                let shard = shard_count::next_merge(&groups).context("no shard has a neighbour")?;
+                match admin.merge(shard).await {
+                    Ok(started) => {
+                        say(&format!(
+                            "merging {} down to {to}: shard {shard} and its neighbour",
+                            shards(*left)
+                        ));
+                        watch(admin, started).await?;
+                        progressed = Instant::now();
+                        continue;
+                    }
+                    Err(error) => error,
+                }
+            }
+            Err(error) => error,
+        };
+        let is_final = matches!(error, Error::Unauthorized(_) | Error::Forbidden(_) | Error::Invalid(_));
+        if is_final || progressed.elapsed() > REFUSED_MAX {
+            return Err(error.into());
+        }
+        let reason = error.problem().map_or_else(|| error.to_string(), |problem| problem.detail.clone());
+        if reason != said {
+            say(&format!("waiting: {reason}"));
+            said = reason;
+        }
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Fails if the cluster cannot have, or would not keep, `to` shards.
+fn check(status: &ClusterDetails, to: usize) -> Result<()> {
+    ensure!(
+        status.standby.is_none(),
+        "this cluster is a standby; its shards can change after `borough standby promote`"
+    );
+    let split_bytes = match status.split_bytes {
+        None => bail!("the cluster is too old for --to; upgrade its nodes, or name one shard at a time"),
+        Some(0) => return Ok(()),
+        Some(bytes) => bytes,
+    };
+    let members =
+        status.base.nodes.iter().filter(|node| !matches!(node.state.as_str(), "draining" | "removed"));
+    let rules = SplitRules {
+        started_small: status.started_small,
+        nodes: members.count(),
+        replicas: status.base.replication_factor as usize,
+        split_bytes,
+    };
+    let objection = |count| rules.objection(&shard_count::groups(&status.base.shards, count));
+    let Some(objection_now) = objection(to) else { return Ok(()) };
+    let fewest = (to..status.base.shards.len()).find(|&count| objection(count).is_none());
+    let instead = fewest.map(|fewest| format!("merge to {fewest} instead, or ")).unwrap_or_default();
+    bail!(
+        "the cluster would split {} again: {objection_now}; {instead}set placement.auto-split = false to choose the \
+         number yourself",
+        shards(to)
+    )
+}
+
+/// Fails unless each node that may get a new shard has room for its last and largest copy.
+fn check_disks(status: &ClusterDetails, to: usize) -> Result<()> {
+    let on_fjall = status.engine.as_deref() == Some("fjall");
+    let copy_bytes = |shard: &ShardStatus| shard_count::copy_bytes(shard.bytes, shard.keys, on_fjall);
+    for group in shard_count::groups(&status.base.shards, to).into_iter().filter(|group| group.len() > 1) {
+        let needed = group.iter().map(copy_bytes).fold(0, u64::saturating_add);
+        for node in status.base.nodes.iter().filter(|node| node.state == "up") {
+            ensure!(
+                node.disk_free_bytes >= needed
+                    || !group.iter().any(|shard| shard.replicas.contains(&node.id)),
+                "node {} has {} of free disk space, but a merged shard needs {}; free some, or merge to more shards. \
+                 Shards that were just replaced free theirs after placement.keep-replaced",
+                node.id,
+                HumanBytes(node.disk_free_bytes),
+                HumanBytes(needed)
+            );
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use borough_proto::http_api::NodeStatus;
+    use borough_proto::key;
+
+    use super::*;
+
+    /// Four shards of 1,000 bytes on one node.
+    fn status(split_bytes: Option<u64>, disk_free_bytes: u64) -> ClusterDetails {
+        let shard = |(first, last): (u64, u64)| {
+            let range = [first, last].map(|hash| format!("{hash:#018x}"));
+            ShardStatus { range, bytes: 1000, replicas: vec![1], ..Default::default() }
+        };
+        let mut status = ClusterDetails::default();
+        status.base.shards = key::ranges(4).into_iter().map(shard).collect();
+        status.base.nodes =
+            vec![NodeStatus { id: 1, state: "up".to_owned(), disk_free_bytes, ..Default::default() }];
+        status.split_bytes = split_bytes;
+        status
+    }
+
+    #[test]
+    fn only_automatic_splits_limit_the_size() {
+        let refusal = |split_bytes| check(&status(split_bytes, 0), 1).err().map(|error| error.to_string());
+        assert!(refusal(Some(3000)).unwrap().contains("splits above 2.93 KiB; merge to 2 instead"));
+        assert_eq!([refusal(Some(4000)), refusal(Some(0))], [None, None]);
+        assert!(refusal(None).unwrap().contains("too old"));
+    }
+
+    #[test]
+    fn the_largest_copy_must_fit() {
+        let mut status = status(None, 8000);
+        assert_eq!([1, 2].map(|to| check_disks(&status, to).is_ok()), [false, true]);
+        status.engine = Some("fjall".to_owned());
+        assert!(check_disks(&status, 1).is_ok());
+    }
+}

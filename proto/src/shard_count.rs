@@ -1,0 +1,145 @@
+//! How many shards a cluster needs, and how it merges down to a number of them.
+//!
+//! The automatic splits, the advice to merge and `borough cluster merge --to` share these rules, so that none undoes another.
+
+use crate::conditions::text;
+use crate::http_api::ShardStatus;
+
+/// With one shard per node, a node that leads two would have twice the load of the others.
+const SHARDS_PER_NODE_MIN: usize = 2;
+/// Replicas are spread evenly if no node has more than this percentage of the average.
+const EVEN_PERCENT_MAX: usize = 125;
+/// The only shard of a cluster that started small splits at the size limit divided by this, because its split and each
+/// repair copy all of the cluster's data.
+const FIRST_SPLIT_DIVISOR: u64 = 4;
+/// The disk space that each engine needs per byte.
+const SLED_PER_BYTE: u64 = 4;
+const FJALL_PER_BYTE: u64 = 2;
+/// What an engine stores for a document besides its body.
+const RECORD_EXTRA_BYTES: u64 = 100;
+
+/// When a cluster splits shards for their size or for its number of nodes.
+#[derive(Debug, Clone, Copy)]
+pub struct SplitRules {
+    pub started_small: bool,
+    /// Those that are neither draining nor removed.
+    pub nodes: usize,
+    pub replicas: usize,
+    /// `placement.split-bytes`.
+    pub split_bytes: u64,
+}
+
+impl SplitRules {
+    /// The most bytes of one of this many shards.
+    pub fn bytes_max(&self, shards: usize) -> u64 {
+        self.split_bytes / if self.started_small && shards == 1 { FIRST_SPLIT_DIVISOR } else { 1 }
+    }
+
+    /// The shards that its nodes need. Fewer nodes never need more, so removing a node splits nothing, and the number
+    /// does not depend on whether nodes join together or one by one.
+    pub fn shards_needed(&self) -> usize {
+        if !self.started_small {
+            return if self.nodes > 1 { SHARDS_PER_NODE_MIN * self.nodes } else { 1 };
+        }
+        // While every node has a replica of every shard, more shards spread only the leaders' work.
+        (self.replicas + 1..=self.nodes).map(|nodes| even_spread(nodes, self.replicas)).max().unwrap_or(1)
+    }
+
+    /// Placement counts shards, not hashes, so a node that gets the wider ones would limit the cluster's throughput.
+    /// Other clusters may have settled under an older release, and an upgrade must not start splits.
+    pub fn is_too_wide(&self, first: u64, last: u64) -> bool {
+        self.started_small && last.saturating_sub(first) > u64::MAX / self.shards_needed() as u64
+    }
+
+    /// Why the cluster would split again once each of `groups` is one shard.
+    pub fn objection(&self, groups: &[&[ShardStatus]]) -> Option<String> {
+        let (nodes, needed) = (self.nodes, self.shards_needed());
+        if groups.len() < needed {
+            return Some(format!("its {nodes} nodes need {needed} shards"));
+        }
+        let merged = || groups.iter().filter(|group| group.len() > 1);
+        let mut ends = merged().filter_map(|group| group.first().zip(group.last()));
+        if ends.any(|(low, high)| self.is_too_wide(range(low).0, range(high).1)) {
+            return Some(format!(
+                "a shard would have more than 1/{needed} of the hashes, which is too much for its {nodes} nodes"
+            ));
+        }
+        let bytes = merged().map(|group| group.iter().map(|shard| shard.bytes).sum::<u64>()).max()?;
+        let bytes_max = self.bytes_max(groups.len());
+        (bytes > bytes_max).then(|| {
+            format!("a shard would have {}, and splits above {}", text::bytes(bytes), text::bytes(bytes_max))
+        })
+    }
+}
+
+/// The fewest equal shards that give every node an even share of the replicas. Leaders need no more: a saturated one
+/// has its shard split.
+fn even_spread(nodes: usize, replicas: usize) -> usize {
+    let is_even = |shards: &usize| {
+        let all = shards * replicas;
+        all >= nodes && all.div_ceil(nodes) * nodes * 100 <= all * EVEN_PERCENT_MAX
+    };
+    // Release 0.4 made this many, and an upgrade must not start splits.
+    let most = (SHARDS_PER_NODE_MIN * nodes).next_power_of_two();
+    (1..most.ilog2()).map(|power| 1_usize << power).find(is_even).unwrap_or(most)
+}
+
+/// The first and the last hash.
+fn range(shard: &ShardStatus) -> (u64, u64) {
+    let hash = |text: &str| u64::from_str_radix(text.trim_start_matches("0x"), 16).unwrap_or(0);
+    let [first, last] = &shard.range;
+    (hash(first), hash(last))
+}
+
+/// Divides `shards`, which are in the order of their hashes, into at most `count` runs of about equal width. Merges
+/// within a run do not change the division, so work that was interrupted continues towards the same result.
+pub fn groups(shards: &[ShardStatus], count: usize) -> Vec<&[ShardStatus]> {
+    let count = count.min(shards.len());
+    let (mut groups, mut rest) = (Vec::new(), shards);
+    for number in 1..=count {
+        let ideal_end = ((number as u128) << u64::BITS) / count as u128;
+        // Each of the later runs needs a shard.
+        let ends = (1_usize..).zip(rest).take(rest.len() - (count - number));
+        let nearest = ends.min_by_key(|(_, shard)| (u128::from(range(shard).1) + 1).abs_diff(ideal_end));
+        let group;
+        (group, rest) = rest.split_at(nearest.map_or(0, |(length, _)| length));
+        groups.push(group);
+    }
+    groups
+}
+
+/// The shard to merge next. The cluster merges it with its narrower neighbour, so that should be in the same group.
+/// The narrowest pair goes first, which copies the least.
+pub fn next_merge(groups: &[&[ShardStatus]]) -> Option<u32> {
+    let numbered = groups.iter().enumerate();
+    let shards: Vec<_> =
+        numbered.flat_map(|(number, group)| group.iter().map(move |shard| (number, shard))).collect();
+    let width = |shard: &ShardStatus| u128::from(range(shard).1.saturating_sub(range(shard).0));
+    let merges = shards.iter().enumerate().filter_map(|(position, &(group, shard))| {
+        let neighbours = [position.wrapping_sub(1), position + 1].into_iter().filter_map(|at| shards.get(at));
+        // The cluster may pick either of two equal neighbours.
+        let (other_width, is_inside) = neighbours.map(|&(its, other)| (width(other), its == group)).min()?;
+        Some((!is_inside, width(shard) + other_width, shard.id))
+    });
+    merges.min_by_key(|&(crosses, width, _)| (crosses, width)).map(|(.., id)| id)
+}
+
+/// About what a replica's documents take in an engine's records.
+pub fn stored_bytes(document_bytes: u64, documents: u64) -> u64 {
+    document_bytes.saturating_add(documents.saturating_mul(RECORD_EXTRA_BYTES))
+}
+
+/// The disk space that a byte of records needs.
+pub fn disk_per_byte(on_fjall: bool) -> u64 {
+    if on_fjall { FJALL_PER_BYTE } else { SLED_PER_BYTE }
+}
+
+/// The disk space that a copy of a shard needs.
+pub fn copy_bytes(document_bytes: u64, documents: u64, on_fjall: bool) -> u64 {
+    let records = stored_bytes(document_bytes, documents).saturating_mul(disk_per_byte(on_fjall));
+    // sled's factor already covers what a record has besides its document.
+    records.min(document_bytes.saturating_mul(SLED_PER_BYTE))
+}
+
+#[cfg(test)]
+mod tests;
