@@ -19,13 +19,13 @@ on_test_machines() {
   need_python_tools
   DEBIAN_ROOT=$(realpath -m "$CARGO_TARGET_DIR/debian")
   export DEBIAN_ROOT
-  if [ ! -e "$DEBIAN_ROOT/complete" ]; then
+  local included=systemd,dbus,sudo,procps,curl,nginx,man-db,zsh
+  if ! grep -qsxF $included "$DEBIAN_ROOT/complete"; then
     rm -rf --one-file-system "$DEBIAN_ROOT"
-    unshare --mount debootstrap --variant=minbase --include=systemd,procps,curl,nginx,man-db,zsh \
-      bookworm "$DEBIAN_ROOT" | tail -n 3
-    touch "$DEBIAN_ROOT/complete"
+    unshare --mount debootstrap --variant=minbase --include=$included bookworm "$DEBIAN_ROOT" | tail -n 3
+    echo $included >"$DEBIAN_ROOT/complete"
   fi
-  unshare --net --pid --kill-child --mount-proc "${unittest[@]}" --buffer --pattern test_install.py "$@"
+  unshare --net --pid --kill-child --mount-proc "${unittest[@]}" --buffer --pattern 'test_install*.py' "$@"
 }
 
 part_console() {
@@ -37,7 +37,7 @@ part_console() {
 
 part_packages() {
   prepare_binary
-  on_test_machines -k test_archive -k test_deb
+  on_test_machines -k test_archive -k test_deb -k test_notify
 }
 
 part_cargo-install() {

@@ -54,10 +54,19 @@ class Machine:
     def start(self, command: Sequence[str], user: str = "0") -> subprocess.Popen[bytes]:
         """Starts a command as PID 1 of a new namespace, as a container runtime does."""
         become = ["setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups", "--pdeathsig=KILL"]
-        whole = [*self._enter(), *become, *command]
+        return self._spawn([*self._enter(), *become, *command])
+
+    def start_beside(self, command: Sequence[str]) -> subprocess.Popen[bytes]:
+        """Starts a command in the machine's network, but outside its file system."""
+        return self._spawn(["nsenter", f"--net=/run/netns/{self.name}", *command])
+
+    def _spawn(self, command: Sequence[str]) -> subprocess.Popen[bytes]:
         with self.log.open("a") as log:
-            self.processes.append(subprocess.Popen(whole, env=self.env, stdout=log, stderr=log))
-        return self.processes[-1]
+            process = subprocess.Popen(
+                command, env=self.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            )
+        self.processes.append(process)
+        return process
 
     def pid(self, index: int = -1) -> int:
         return int(run("pgrep", "-P", str(self.processes[index].pid)))
