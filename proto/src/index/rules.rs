@@ -35,9 +35,9 @@ fn holds<'a>(
     lookup: &Lookup<'a, '_>,
 ) -> Result<bool, String> {
     let test = |parsed: &Option<Expression>| {
-        parsed
-            .as_ref()
-            .map_or(Ok(false), |parsed| parsed.test_in(document, lookup, defined_in.max(format::V4)))
+        // Release 0.4 drops `defined_in` when it sends a definition again, so the text may prove a later format.
+        let format = |parsed: &Expression| defined_in.max(parsed.format()).max(format::V4);
+        parsed.as_ref().map_or(Ok(false), |parsed| parsed.test_in(document, lookup, format(parsed)))
     };
     PARSED.with_borrow_mut(|parsed| {
         if let Some(known) = parsed.by_text.get(condition) {
@@ -342,6 +342,19 @@ mod tests {
         assert_eq!(count(IndexDefinition::new([IndexField::timestamp("at")])), [None, Some(1)]);
         let partial = IndexDefinition::new([IndexField::string("at")]).only_where(r#"city ILIKE "izmir""#);
         assert_eq!(count(partial), [Some(0), Some(1)]);
+    }
+
+    #[test]
+    fn a_condition_with_a_numeric_zone_name_holds_without_its_format() {
+        let condition = r#"at > TIMESTAMP "2026-03-01 05:00:00 -0300 -03""#;
+        let rules = rules([("late".to_owned(), condition.to_owned())]);
+        let index = wire::IndexInfo { condition: condition.to_owned(), ..Default::default() };
+        for (body, holds) in
+            [(r#"{"at":"2026-03-01T09:00:00Z"}"#, true), (r#"{"at":"2026-03-01T07:00:00Z"}"#, false)]
+        {
+            assert_eq!(rules.failed_by(document(body)).is_none(), holds, "{body}");
+            assert_eq!(index.covers(document(body)), holds, "{body}");
+        }
     }
 
     #[test]
