@@ -6,6 +6,8 @@
  * which would move a watch's token past changes that nobody has got, and it can be read again.
  */
 
+import { Source as Interruptible } from "./interruptible.js";
+
 type Listener = (error?: unknown) => void;
 
 interface Destination {
@@ -16,7 +18,7 @@ interface Destination {
   removeListener(event: string, listener: Listener): unknown;
 }
 
-export abstract class Source {
+export abstract class Source extends Interruptible {
   /** @internal */
   readonly readable = true;
   /** @internal */
@@ -24,21 +26,7 @@ export abstract class Source {
   /** @internal */
   destroyed = false;
   #listeners: [event: string, listener: Listener][] = [];
-  /** That of the latest iteration. */
-  #left: AbortController | undefined;
   #reader: { items: AsyncGenerator<unknown, void>; ready?: unknown; busy?: boolean } | undefined;
-
-  abstract [Symbol.asyncIterator](): AsyncGenerator<unknown, void>;
-
-  /** @internal A generator queues `return` and `throw` behind a pending `next`, so they must first end its wait. */
-  protected interruptible<T>(start: (left: AbortController) => AsyncGenerator<T, void>): AsyncGenerator<T, void> {
-    const left = (this.#left = new AbortController());
-    const generator = start(left);
-    const [finish, fail] = [generator.return.bind(generator), generator.throw.bind(generator)];
-    generator.return = (value) => (left.abort(), finish(value));
-    generator.throw = (error: unknown) => (left.abort(), fail(error));
-    return generator;
-  }
 
   /** @internal */
   on(event: string, listener: Listener): this {
@@ -109,7 +97,7 @@ export abstract class Source {
     [this.#listeners, this.#reader, this.destroyed] = [[], undefined, true];
     // Unless Node sees this right after `destroy`, it marks the object as destroyed for good.
     queueMicrotask(() => (this.destroyed = false));
-    this.#left?.abort();
+    this.left?.abort();
     for (const name of new Set([last, "close"])) {
       for (const [event, listener] of listeners) if (event === name) listener(error);
     }
