@@ -42,6 +42,7 @@ impl WriteMany {
     pub(crate) fn new<T>(search: Search<T>, edit: Option<Edit>) -> Self {
         let mut search = search.fields::<Value>(Vec::<String>::new()).page_size(PAGE_SIZE).explain();
         search.request.any_order = true;
+        search.request.strict.get_or_insert(edit.is_none());
         // A follower could leave out recent documents.
         (search.call.session, search.call.max_stale) = (None, None);
         Self { search, edit, ttl: None }
@@ -142,6 +143,7 @@ impl Progress {
         mut only_outdated: bool,
     ) -> Result<Option<String>> {
         let mut page = Box::pin(search.clone().page()).await?;
+        crate::search::log(&page.warnings);
         let (next, until) = (page.next.take(), Instant::now() + search.call.deadline);
         while let Some((key, conflict)) = self.write(page, only_outdated).await? {
             if Instant::now() >= until {

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{
-    AggregateItem, AggregateRequest, Aggregation, QueryItem, QueryPlan, QueryRequest,
+    AggregateItem, AggregateReply, AggregateRequest, Aggregation, QueryItem, QueryPlan, QueryRequest,
 };
 use borough_proto::index::Expression;
 use bytes::Bytes;
@@ -57,6 +57,14 @@ pub struct SearchPage<T> {
     pub total_size: Option<u64>,
     /// Set after [`Search::explain`].
     pub plan: Option<QueryPlan>,
+    /// Likely mistakes in the search, each with the right spelling. Calls that return no page log them.
+    pub warnings: Vec<String>,
+}
+
+pub(crate) fn log(warnings: &[String]) {
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
 }
 
 impl<T> Search<T> {
@@ -209,6 +217,13 @@ impl<T> Search<T> {
         self
     }
 
+    /// Whether a likely mistake fails with [`Error::Invalid`], in place of a warning. By default, only
+    /// [`Self::delete_many`] does.
+    pub fn strict(mut self, strict: bool) -> Self {
+        self.request.strict = Some(strict);
+        self
+    }
+
     /// Computes the named values for each group of matches, in the order of the groups. Without `group_by`, there is one.
     /// An item's `skipped` counts the values that its sums and means left out because they are not numbers.
     ///
@@ -230,11 +245,23 @@ impl<T> Search<T> {
         group_by: &[&str],
         select: &[(&str, Aggregation)],
     ) -> Result<Vec<AggregateItem>> {
+        let reply = self.aggregate_with_warnings(group_by, select).await?;
+        log(&reply.warnings);
+        Ok(reply.items)
+    }
+
+    /// Like [`Self::aggregate`], but returns the likely mistakes in the request, which that logs.
+    ///
+    /// # Errors
+    /// Those of [`Self::aggregate`].
+    pub async fn aggregate_with_warnings(
+        self,
+        group_by: &[&str],
+        select: &[(&str, Aggregation)],
+    ) -> Result<AggregateReply> {
         let request = self.aggregate_request(group_by, select)?;
         let partition = self.partition.as_deref();
-        let reply = Box::pin(self.core.data().aggregate(&self.call, &self.collection, partition, request));
-        let reply = reply.await?;
-        Ok(reply.items)
+        Box::pin(self.core.data().aggregate(&self.call, &self.collection, partition, request)).await
     }
 
     fn aggregate_request(
@@ -248,7 +275,8 @@ impl<T> Search<T> {
             return Err(refused("an aggregate takes no order, skip or page token"));
         }
         let mut request = AggregateRequest::default();
-        (request.filter, request.scan) = (self.condition()?, self.request.scan);
+        (request.filter, request.scan, request.strict) =
+            (self.condition()?, self.request.scan, self.request.strict);
         request.group_by = group_by.iter().map(|&field| field.to_owned()).collect();
         request.select = select.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
         if request.select.len() < select.len() {
@@ -262,7 +290,8 @@ impl<T> Search<T> {
         WriteMany::new(self, Some(edit))
     }
 
-    /// Deletes every match. Without conditions, it needs a partition or [`Self::scan`].
+    /// Deletes every match. Without conditions, it needs a partition or [`Self::scan`]. It refuses a likely mistake that
+    /// would delete more, unless [`Self::strict`] is false.
     pub fn delete_many(self) -> WriteMany {
         WriteMany::new(self, None)
     }
@@ -305,7 +334,13 @@ impl<T: DeserializeOwned + Send + 'static> Search<T> {
             raw.typed(&self.call.operation, id, sort, Outcome::NotApplied)
         };
         let items = page.items.into_iter().map(typed).collect::<Result<_>>()?;
-        Ok(SearchPage { items, next: page.next_page_token, total_size: page.total_size, plan: page.plan })
+        Ok(SearchPage {
+            items,
+            next: page.next_page_token,
+            total_size: page.total_size,
+            plan: page.plan,
+            warnings: page.warnings,
+        })
     }
 
     /// The first match, if any.
@@ -329,7 +364,10 @@ impl<T: DeserializeOwned + Send + 'static> Search<T> {
 
     /// All matches. Pages are fetched as the stream is read.
     pub fn stream(self) -> BoxStream<'static, Result<Doc<T>>> {
-        let items = |page: SearchPage<T>| stream::iter(page.items.into_iter().map(Ok::<_, Error>));
+        let items = |page: SearchPage<T>| {
+            log(&page.warnings);
+            stream::iter(page.items.into_iter().map(Ok::<_, Error>))
+        };
         Box::pin(self.pages().map_ok(items).try_flatten())
     }
 }

@@ -145,6 +145,7 @@ class Reader:
             "skip": self.token is None and query.skip,
             "totalSize": query.total,
             "scan": query.scan,
+            "strict": bool(query.misspelling),
             "groupBy": [field.path for field in query.group],
             "select": {f"v{n}": {m.function: m.field.path if m.field else True} for n, m in enumerate(query.select)},
         }
@@ -213,7 +214,7 @@ class Report:
         self.refused: Counter[str] = Counter()
         self.faults: dict[str, list[str]] = {}
 
-    def judge(self, reader: Reader, expected: Expected, sql: Sql) -> str | None:
+    def judge(self, reader: Reader, expected: Expected) -> str | None:
         """Returns what is wrong with a finished reader's result, and counts what the query has covered."""
         query, error = reader.query, reader.error
         if error is not None:
@@ -225,8 +226,7 @@ class Report:
             if query.misspelling and kind == "bad-parameter" and f" {query.misspelling[0]}" in advice:
                 self.seen["right spelling shown"] += 1
                 return None
-            is_misspelled = kind == "bad-parameter" and sql(meaning.is_misspelled(query)).strip() == "true"
-            if is_misspelled or (query.refusable and reader.pages == 0 and kind in refusals):
+            if query.refusable and reader.pages == 0 and kind in refusals:
                 self.seen["refused"] += 1
                 self.refused.update(kinds(query) if expected.ranks else ())
                 return None
@@ -244,8 +244,8 @@ class Report:
             self.seen.update([*kinds(query), *reader.events])
         return None
 
-    def add(self, reader: Reader, expected: Expected, sql: Sql, when: str) -> None:
-        if fault := self.judge(reader, expected, sql):
+    def add(self, reader: Reader, expected: Expected, when: str) -> None:
+        if fault := self.judge(reader, expected):
             query, result = reader.query, reader.result
             method, path, body = Reader(reader.borough, query, reader.page_size).request()
             found = result.groups or [{"id": k[0], "sort": k[1], "document": d} for k, d in result.items]
@@ -307,12 +307,12 @@ def compare(borough: Borough, sql: Sql, random: Random, queries: int, report: Re
                 done.set()
         for reader, expected in repeated.result():
             reader.events.append(f"aggregate during a {change}")
-            report.add(reader, expected, sql, f"during {step}")
+            report.add(reader, expected, f"during {step}")
         for reader, expected in cases:
             if reader.has_more():
                 reader.events += [f"paged across a {change}"] + [f"sorted across a {change}"] * is_sorted(reader.query)
             reader.read(PAGES_MAX)
-            report.add(reader, expected, sql, f"at {step}")
+            report.add(reader, expected, f"at {step}")
 
 
 def main() -> int:

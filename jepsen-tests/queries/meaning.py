@@ -1,10 +1,9 @@
 """What a query means according to the manual, in SQL over `jsonb`. It knows nothing about indexes or plans."""
 
 import re
-from dataclasses import replace
 
 from exact import Number, dumps
-from model import Comparison, Field, Filter, Junction, Measure, Not, Operand, Query, Step, Time, comparisons, steps
+from model import Comparison, Field, Filter, Junction, Measure, Not, Operand, Query, Step, Time, steps
 
 # PostgreSQL also reads words such as `now` as times, and does not read a zone's name in brackets or digits.
 SCHEMA = r"""
@@ -146,23 +145,6 @@ def matches(query: Query) -> str:
     elif query.order and not query.scan:
         conditions.append(f"jsonb_typeof({value_at(query.order[0].path)}) <> 'null'")
     return f"documents WHERE {' AND '.join(conditions)}"
-
-
-def is_misspelled(query: Query) -> str:
-    """Selects whether some comparison or path suits no document, so that Borough may refuse it as a mistake."""
-    suiting = []
-    for term in comparisons(query.filter):
-        value = next((value for value in term.values if value is not None), None)
-        kind = "number" if isinstance(value, Number) else "boolean" if isinstance(value, bool) else "string"
-        if term.operator.endswith("LIKE") and "*" in str(value):
-            suiting.append(Comparison(term.path, "LIKE", ("%*%",)))
-        elif value is not None and term.operator != "IS":
-            suiting.append(Comparison(term.path, "IS", ("array" if term.operator == ":" else kind,)))
-    fields = [*query.order, *query.group, *(measure.field for measure in query.select if measure.field)]
-    paths = [*(term.path for term in comparisons(query.filter)), *(field.path for field in fields), *query.fields]
-    suiting += [Comparison(path, "!=", (None,)) for path in paths if re.search(r"^\w+\W", path)]
-    unsuited = [f"NOT EXISTS (SELECT FROM {matches(replace(query, filter=term))})" for term in suiting]
-    return f"SELECT to_jsonb({' OR '.join(['false', *unsuited])})"
 
 
 def select(query: Query) -> str:

@@ -111,6 +111,23 @@ def test_mistakes_in_conditions_are_refused() -> None:
             misuse()
 
 
+def test_a_likely_mistake_warns_and_stops_only_a_deletion(db: borough.Client, id: str) -> None:
+    items, advice = db.collection("items"), "write the value as true"
+    items.put((id, "a"), {"active": True})
+    quoted, other = Field("active") == "true", Field("active") != "true"
+    with pytest.warns(UserWarning, match=advice) as warned:
+        found = items.query(quoted, partition=id).all(), items.aggregate(quoted, group_by="active", partition=id)
+    assert (found, len(warned)) == (([], []), 2)
+    with pytest.raises(borough.InvalidRequest, match=advice):
+        items.query(quoted, partition=id, strict=True).all()
+    with pytest.raises(borough.InvalidRequest, match=advice):
+        items.delete_many(other, partition=id)
+    with pytest.warns(UserWarning, match=advice):
+        assert items.update_many(other, partition=id, set={"seen": 1}) == 1
+    with pytest.warns(UserWarning, match=advice):
+        assert items.delete_many(other, partition=id, strict=False) == 1
+
+
 def test_long_batches_listings_and_bulk_deletion(db: borough.Client, docs: Docs, id: str) -> None:
     items, keys = db.collection("items"), [(id, f"{n:04}") for n in range(1050)]
     written = db.batch_write(items.ops.put(key, {"n": n}) for n, key in enumerate(keys))

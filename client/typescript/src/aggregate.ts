@@ -7,7 +7,7 @@ import { checkOptions, READ } from "./options.js";
 import { scope, SELECTORS } from "./query.js";
 import { readCall, readHeaders, send } from "./transport.js";
 import type { At, Data, Fields, ReadOptions, Stored } from "./types.js";
-import { expect, itemsOf } from "./wire.js";
+import { expect, itemsOf, warn } from "./wire.js";
 
 type Field<T> = Fields<T>[number];
 export type GroupBy<T> = Fields<T>;
@@ -24,6 +24,8 @@ export interface AggregateOptions<T, S = Select<T>, G = GroupBy<T>> extends Read
   scan?: boolean;
   /** Only the items of this id, in a sorted collection. */
   partition?: string;
+  /** Fails for a likely mistake, in place of a warning on the console. */
+  strict?: boolean;
 }
 
 type ValueAt<T, P> = [At<T, P>] extends [never] ? Scalar : Exclude<Stored<At<T, P>>, undefined> | null;
@@ -42,16 +44,18 @@ export interface Group<T, S, G extends readonly string[]> {
 }
 
 export function aggregate<T, R>(core: Core, collection: string, options: AggregateOptions<T, unknown, unknown>): Promise<R[]> {
-  checkOptions("aggregate", options, [[...READ, "where", "groupBy", "select", "scan", "partition"], [...SELECTORS, "limit"]]);
-  const { where, groupBy, select, scan } = options;
+  const taken = [...READ, "where", "groupBy", "select", "scan", "partition", "strict"];
+  checkOptions("aggregate", options, [taken, [...SELECTORS, "limit"]]);
+  const { where, groupBy, select, scan, strict } = options;
   return send(readCall(core, `aggregate ${collection}`, options), {
     method: "POST",
     path: `${scope(collection, options)}:aggregate`,
     headers: readHeaders(options),
-    body: stringifyJson({ filter: filterText(where), groupBy, select, scan }),
+    body: stringifyJson({ filter: filterText(where), groupBy, select, scan, strict }),
     decode({ body }) {
       const items = itemsOf<Data>(body);
       expect(items.every(({ group, values }) => isObject(group) && isObject(values)));
+      warn(body);
       return items as R[];
     },
   });

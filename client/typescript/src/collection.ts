@@ -17,7 +17,7 @@ import type { CallOptions, Changes, Data, DeleteAllOptions, Doc, Fields, Item, K
 import type { Patch, Projected, ReadOptions, StoredOption, Ttl, WriteOptions, Written } from "./types.js";
 import { copyOf } from "./values.js";
 import { watch, type Watch, type WatchOptions } from "./watch.js";
-import { checkCollection, duration, expect, queryString, segment, ttlText } from "./wire.js";
+import { checkCollection, duration, expect, queryString, segment, ttlText, warn } from "./wire.js";
 import { splitKey, withData, type KeyParts } from "./wire.js";
 
 const UNAPPLIED = [...GUARDS, ...EXPIRY, "orCreate"];
@@ -242,6 +242,7 @@ export class Collection<T> {
       headers: readHeaders(options),
       decode({ body }) {
         expect(isObject(body) && typeof body.count === "number");
+        warn(body);
         return body.count;
       },
     });

@@ -16,7 +16,7 @@ import { writeCall } from "./transport.js";
 import type { CallOptions, Changes, Ttl } from "./types.js";
 import { keyOf, ttlText, type KeyParts } from "./wire.js";
 
-const TAKEN = [...CALL, "scan", "partition"];
+const TAKEN = [...CALL, "scan", "partition", "strict"];
 const REFUSED = [...GUARDS, ...SELECTORS, "limit", "idempotencyKey"];
 
 /** The deadline applies to each request. */
@@ -25,6 +25,8 @@ export interface ManyOptions extends CallOptions {
   scan?: boolean;
   /** Only the items of this id, in a sorted collection. */
   partition?: string;
+  /** Fails for a likely mistake that would match more, in place of a warning. Default: only in `deleteMany`. */
+  strict?: boolean;
 }
 
 /** Builds the write of one document. */
@@ -43,13 +45,15 @@ export function updateMany<T>(core: Core, name: string, where: Filter<T>, change
 
 export function deleteMany<T>(core: Core, name: string, where: Filter<T>, options: ManyOptions = {}) {
   checkOptions("deleteMany", options, [TAKEN, REFUSED]);
-  return writeMany(core, name, where, options, (key, guard) => new Op(name, key, "delete", true, guard));
+  return writeMany(core, name, where, { ...options, strict: options.strict ?? true }, (key, guard) => new Op(name, key, "delete", true, guard));
 }
 
 async function writeMany<T>(core: Core, name: string, where: Filter<T>, options: ManyOptions, write: Write) {
   const condition = conditionText(where);
   const { timeoutMs, signal, scan } = options;
   const limits = { timeoutMs, signal };
+  // Older routers ignore a preference, but refuse an unknown member.
+  const prefer = `any-order${options.strict ? ", handling=strict" : ""}`;
   const scope = { scan, ...("partition" in options && { partition: options.partition }) };
   // The cluster lists everything for a query without a filter.
   if (!(filterText(where) || scan || "partition" in scope)) throw invalid("an empty filter needs `scan` or `partition`");
@@ -63,7 +67,7 @@ async function writeMany<T>(core: Core, name: string, where: Filter<T>, options:
   async function finishPage(pageToken: string | undefined, onlyOutdated: boolean, first?: Call) {
     const keys = { ...limits, ...scope, where, fields: [], pageSize: WRITE_PAGE_SIZE, pageToken, explain: true };
     // Without the session, which would let a follower leave out recent documents.
-    const page = await query({ transport: core.transport }, name, keys, { prefer: "any-order" }).page();
+    const page = await query({ transport: core.transport }, name, keys, { prefer }).page();
     const found = new Map<string, Op>();
     for (const item of page.items) {
       const op = write(keyOf(item), { ifMatch: item.etag });

@@ -18,7 +18,7 @@ export const EXPIRY = ["ttlMs", "expires", "expiresIn", "expiresAt"];
 
 /** A name like one of these may be the program's own, such as `timeout` or `stores`, and ignoring it does no harm. */
 const LENIENT = [
-  ...[...READ, "refreshAheadMs", "waitMs", "pageSize", "concurrency", "onError", "explain", "stored"],
+  ...[...READ, "refreshAheadMs", "waitMs", "pageSize", "concurrency", "onError", "explain", "stored", "strict"],
   ...["fetch", "cacheBytes", "cacheEntries", "followLeader"],
 ];
 /** The options that can hold an object or a function. */

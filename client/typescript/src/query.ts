@@ -9,7 +9,7 @@ import { checkOptions, READ } from "./options.js";
 import { fromStored } from "./stored.js";
 import { readCall, readHeaders, send } from "./transport.js";
 import type { Doc, Item, ReadOptions, StoredOption } from "./types.js";
-import { expect, itemsOf, queryString, segment, toDoc, toItem, type WireItem } from "./wire.js";
+import { expect, itemsOf, queryString, segment, toDoc, toItem, warn, type WireItem } from "./wire.js";
 
 const PAGE = [...READ, "partition", "limit", "pageSize", "pageToken"];
 export const SELECTORS = ["where", "filter", "start", "end", "skip", "offset", "orderBy", "order", "reverse", "stored"];
@@ -48,6 +48,8 @@ export interface QueryOptions<T, F> extends PageOptions {
   scan?: boolean;
   /** Pages also have a `plan`. */
   explain?: boolean;
+  /** Fails for a likely mistake, in place of a warning on the console. */
+  strict?: boolean;
 }
 
 export interface Page<I> {
@@ -55,6 +57,8 @@ export interface Page<I> {
   /** Absent on the last page. Other pages may be short, or even empty. */
   nextPageToken?: string;
   totalSize?: number;
+  /** Likely mistakes in the query, each with the right spelling. */
+  warnings?: string[];
   plan?: {
     index?: string;
     /** Those of an `or`. */
@@ -134,6 +138,7 @@ export class Cursor<I> implements AsyncIterable<I> {
 
 function toPage<I>(body: unknown, convert: (item: WireItem) => I): Page<I> {
   const page = { ...(body as Page<I>), items: itemsOf(body).map(convert) };
+  warn(page);
   expect(page.nextPageToken === undefined || typeof page.nextPageToken === "string");
   return page;
 }
@@ -170,11 +175,12 @@ export function query<T, R>(
   options: QueryOptions<T, unknown>,
   headers?: Record<string, string>,
 ): Cursor<Doc<R>> {
-  checkOptions("query", options, [[...PAGE, "where", "orderBy", "fields", "skip", "totalSize", "scan", "explain"], SELECTORS]);
-  const { where, orderBy, fields, skip, totalSize, scan, explain } = options;
+  const taken = [...PAGE, "where", "orderBy", "fields", "skip", "totalSize", "scan", "explain", "strict"];
+  checkOptions("query", options, [taken, SELECTORS]);
+  const { where, orderBy, fields, skip, totalSize, scan, explain, strict } = options;
   const path = `${scope(collection, options)}:query`;
   const order = orderText(orderBy);
-  const fixed = { filter: filterText(where), orderBy: order, fields, skip, scan, explain };
+  const fixed = { filter: filterText(where), orderBy: order, fields, skip, scan, explain, strict };
   const load: Load<Doc<R>> = (pageSize, pageToken, first) =>
     send(readCall(core, `query ${collection}`, options), {
       method: "POST",

@@ -89,6 +89,11 @@ export function itemsOf<I = WireItem>(body: unknown, count?: number): I[] {
   return body.items as I[];
 }
 
+/** Shows the likely mistakes that the cluster has found in a query. */
+export function warn(body: unknown): void {
+  for (const warning of (body as { warnings?: string[] } | undefined)?.warnings ?? []) console.warn(`borough: ${warning}`);
+}
+
 export function keyOf({ id, sort }: KeyParts): KeyParts {
   expect(typeof id === "string");
   return sort === undefined ? { id } : { id, sort };

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { getEventListeners } from "node:events";
-import { after, test } from "node:test";
+import { after, mock, test } from "node:test";
 import { and, BatchError, gt, gte, has, lt, ne, noneOf, not, oneOf, or } from "borough-client";
 import { containsText, each, endsWith, ilike, isType, like, path, startsWith, type Transaction } from "borough-client";
 import { isBoroughError, parseJson, stringifyJson, type BoroughError, type Filter } from "borough-client";
@@ -320,6 +320,16 @@ test("patterns, times, types and paths select, sort and group, and users' text s
   assert.ok(groups.every(({ skipped }) => !skipped));
   const [titles] = await events.aggregate({ select: { title: { sum: "title" } }, scan: true });
   assert.deepEqual([titles?.values.title, titles?.skipped?.title], [null, 3]);
+
+  const warned = mock.method(console, "warn", () => {});
+  const quoted = { where: { open: "true" as never }, scan: true };
+  assert.deepEqual(await events.query(quoted).toArray(), []);
+  await events.aggregate({ ...quoted, select: { n: { count: true } } });
+  await events.query({ where: { open: true }, scan: true }).toArray();
+  warned.mock.restore();
+  assert.deepEqual(warned.mock.calls.map((call) => /write the value as true/.test(String(call.arguments[0]))), [true, true]);
+  await assert.rejects(events.query({ ...quoted, strict: true }).page(), /write the value as true/);
+  await assert.rejects(events.deleteMany(not(quoted.where), { scan: true }), /write the value as true/);
 
   assert.ok((await events.update("a", { add: { [path("hits", odd)]: 1 } }, { ttlMs: 600_000 })).expires);
   const { data, expires } = await events.update("a", { set: { hits: { b: 1 } } }, { ttlMs: Infinity });

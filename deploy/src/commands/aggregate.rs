@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use borough_client::{Json, Search};
+use borough_proto::http_api::AggregateReply;
 use borough_transfer::export::one_line;
 
 use crate::cli::AggregateArgs;
@@ -21,9 +22,12 @@ pub async fn run(args: AggregateArgs) -> Result<()> {
     let search = if args.scan { search.scan() } else { search };
     let group_by: Vec<_> = args.group_by.iter().map(String::as_str).collect();
     let select: Vec<_> = args.select.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
-    let items = search.aggregate(&group_by, &select).await?;
+    let AggregateReply { items, warnings, .. } = search.aggregate_with_warnings(&group_by, &select).await?;
     for item in &items {
         print(&format!("{}\n", one_line(&serde_json::to_string(item)?)))?;
+    }
+    for warning in warnings {
+        say(&format!("warning: {warning}"));
     }
     for (name, _) in select {
         let total: Option<u64> = items.iter().filter_map(|item| item.skipped.get(name).copied()).sum();

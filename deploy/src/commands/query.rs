@@ -12,9 +12,9 @@ use serde_json::Value;
 use crate::cli::QueryArgs;
 use crate::commands::client;
 use crate::commands::documents::COUNT_DEADLINE;
-use crate::exit::print;
+use crate::exit::{print, say};
 
-/// The total and the plan of each page go to standard error.
+/// The warnings, the total and the plan of each page go to standard error.
 ///
 /// # Errors
 /// When no index narrows the filter, or a page cannot be read.
@@ -23,6 +23,9 @@ pub async fn run(args: QueryArgs) -> Result<()> {
     let page_size = u32::try_from(left).unwrap_or(PAGE_SIZE_MAX).clamp(1, PAGE_SIZE_MAX);
     let mut pages = search(&client(&args.target)?, &args)?.page_size(page_size).pages();
     while let Some(page) = pages.try_next().await? {
+        for warning in &page.warnings {
+            say(&format!("warning: {warning}"));
+        }
         if let Some(total) = page.total_size {
             eprintln!("total: {total}");
         }

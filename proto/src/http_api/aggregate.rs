@@ -26,6 +26,10 @@ pub struct AggregateRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub scan: Option<bool>,
+    /// Refuses a likely mistake with 400, in place of a warning.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub strict: Option<bool>,
 }
 
 /// One value to compute for each group. It has exactly one member.
@@ -115,6 +119,9 @@ impl Aggregation {
 pub struct AggregateReply {
     /// All groups, in ascending order.
     pub items: Vec<AggregateItem>,
+    /// Likely mistakes in the request, each with the right spelling.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// One group.

@@ -235,6 +235,19 @@ pub struct Count {
     pub count: u64,
 }
 
+/// The response of `GET /v1/{collection}:count`.
+// `Count` cannot have the warnings, because it is `Copy`.
+#[doc(hidden)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Count))]
+#[non_exhaustive]
+pub struct CountReply {
+    pub count: u64,
+    /// Likely mistakes in the request, each with the right spelling.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
 impl From<u64> for Count {
     fn from(count: u64) -> Self {
         Self { count }

@@ -48,6 +48,10 @@ pub struct QueryRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub explain: Option<bool>,
+    /// Refuses a likely mistake with 400, in place of a warning. `Prefer: handling=strict` makes it the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub strict: Option<bool>,
     /// The caller accepts matches in any order, and more than once. It travels as `Prefer: any-order`, because older
     /// routers refuse unknown members.
     #[doc(hidden)]
@@ -92,6 +96,9 @@ pub struct QueryPage {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub plan: Option<QueryPlan>,
+    /// Likely mistakes in the request, each with the right spelling.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A document that matches a query.

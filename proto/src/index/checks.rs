@@ -1,25 +1,37 @@
 //! Finds the paths of a query that do not mean what they appear to, in the documents that the query reads anyway.
 //!
-//! Nodes fill in a [`PathCheck`] for each doubtful path, and the reader merges them and decides. A path with a leading
+//! Nodes fill in a [`PathCheck`] for each plain path, and the reader merges them and decides. A path with a leading
 //! dot is never questioned.
 
 use super::path::mistakes::{self, Meant};
 use super::path::{self, Found, Lookup};
 use super::{Invalid, arrays};
+use crate::time::Time;
 use crate::wire::{FieldKind, PathCheck, PathUse};
+
+/// A request searches this many documents for a name like one that they lack, so a sparse field costs little.
+const SEARCHED_MAX: u32 = 16;
+const TIME_BYTES_MAX: usize = 64;
 
 impl PathCheck {
     /// For a path as the request has it in `member`. `None` if it cannot be a mistake.
     pub(crate) fn of(path: &str, member: &str, used: PathUse) -> Option<Self> {
-        let is_doubtful = matches!(used, PathUse::OneValue | PathUse::Elements)
-            || path.contains('.')
-            || mistakes::is_unusual(path);
-        (is_doubtful && !path::is_extended(path)).then(|| Self {
+        // A key need not be among the stored members.
+        let is_key = matches!(path, "id" | "sort") && used != PathUse::Elements;
+        (!is_key && !path::is_extended(path)).then(|| Self {
             path: path.to_owned(),
             member: member.to_owned(),
             used: used.into(),
             ..Self::default()
         })
+    }
+
+    /// For a field that is about to be indexed. Documents often lack an ordinary name until then.
+    #[cfg(feature = "exchange")]
+    pub(crate) fn of_index(path: &str) -> Option<Self> {
+        // Only the checks of a filter see the documents that do not match.
+        Self::of(path, "filter", PathUse::AnyValue)
+            .filter(|_| path.contains('.') || mistakes::is_unusual(path))
     }
 
     /// Whether further documents can change the verdict.
@@ -38,10 +50,25 @@ impl PathCheck {
                 _ => None,
             };
             self.kind = self.kind.or(kind.map(Into::into));
+            if self.used() == PathUse::OneValue
+                && kind == Some(FieldKind::String)
+                && json.len() <= TIME_BYTES_MAX
+            {
+                let text = json.trim_matches('"');
+                self.time = Time::parse(text).map(|_| text.to_owned()).unwrap_or_default();
+            }
+            // `addr = "Rome" OR addr.city = "Rome"` allows for both shapes.
+            let is_entered =
+                || tested.iter().any(|own| own.strip_prefix(path).is_some_and(|rest| rest.starts_with('.')));
             let elements = json.strip_prefix('[');
             match (self.used(), elements) {
                 (PathUse::OneValue, Some(rest)) if rest.trim_start().starts_with(']') => {}
                 (PathUse::OneValue, Some(_)) => self.advice = arrays::explain(path),
+                (PathUse::OneValue, None) if json.starts_with('{') && !is_entered() => {
+                    if self.advice.is_empty() {
+                        self.advice = mistakes::explain_object(document, path).unwrap_or_default();
+                    }
+                }
                 (PathUse::Elements, None) => self.advice = arrays::explain_single(path),
                 _ => self.is_present = true,
             }
@@ -49,21 +76,33 @@ impl PathCheck {
             (self.advice, self.is_certain) = (advice, true);
         } else if !self.is_present && self.advice.is_empty() {
             let in_sum = || (self.used() == PathUse::Sum).then(|| mistakes::in_sum(document, path)).flatten();
-            match mistakes::suspect(document, path, found).or_else(in_sum) {
-                Some(Meant::Expression)
-                    if matches!(self.member.as_str(), "filter" | "orderBy")
-                        && mistakes::is_hyphenated(path) => {}
+            let may_search = self.searched < SEARCHED_MAX;
+            let similar = || may_search.then(|| mistakes::similar(document, path)).flatten();
+            let meant = mistakes::suspect(document, path, found);
+            let meant = match meant {
+                // `addr/city` is no division if the document has that field.
+                None | Some(Meant::Expression) => similar().or(meant).or_else(in_sum),
+                Some(_) => meant,
+            };
+            self.searched += u32::from(may_search);
+            let is_in_query = matches!(self.member.as_str(), "filter" | "orderBy");
+            match meant {
+                Some(Meant::Expression) if is_in_query && mistakes::is_hyphenated(path) => {}
                 // `author.name = "a" OR .author[].name:"a"` allows for both shapes.
                 Some(Meant::Path(meant)) if self.member == "filter" && tested.contains(&meant.as_str()) => {
                     self.is_present = true;
                 }
-                Some(meant) => self.advice = meant.explain(path),
+                Some(meant) => {
+                    self.is_expression =
+                        meant == Meant::Expression && !is_in_query && mistakes::has_marks(path);
+                    self.advice = meant.explain(path);
+                }
                 None => {}
             }
         }
     }
 
-    /// Whether the query must be refused, unless it is uncertain and another document has the path.
+    /// Whether it is a mistake, unless it is uncertain and another document has the path.
     pub(crate) fn is_suspect(&self) -> bool {
         self.is_certain || (!self.is_present && !self.advice.is_empty())
     }
@@ -73,7 +112,7 @@ impl PathCheck {
         let path = serde_json::Value::from(self.path.as_str());
         match self.used() {
             PathUse::AnyValue | PathUse::Sum => format!("{path} != null"),
-            PathUse::OneValue => format!("{path} != null AND {path} IS NOT ARRAY"),
+            PathUse::OneValue => format!("{path} != null AND {path} IS NOT ARRAY AND {path} IS NOT OBJECT"),
             PathUse::Elements => format!("{path} IS ARRAY"),
         }
     }
@@ -91,9 +130,12 @@ impl PathCheck {
         }
         for (own, other) in all.iter_mut().zip(reply) {
             own.is_present |= other.is_present;
-            own.kind = own.kind.or(other.kind);
+            if own.kind.is_none() {
+                (own.kind, own.time) = (other.kind, other.time);
+            }
             if !own.is_certain && (other.is_certain || own.advice.is_empty()) {
                 (own.advice, own.is_certain) = (other.advice, other.is_certain);
+                own.is_expression = other.is_expression;
             }
         }
     }

@@ -15,6 +15,7 @@ mod stricter;
 mod terms;
 #[cfg(test)]
 mod tests;
+mod text_times;
 mod times;
 mod turns;
 mod url;
@@ -30,6 +31,7 @@ pub(crate) use self::doubts::Doubt;
 pub use self::fold::Fold;
 #[cfg(feature = "exchange")]
 pub(crate) use self::sort::{Best, rounded_up};
+pub(crate) use self::text_times::TextTime;
 pub use self::url::UrlPlan;
 
 use self::fit::Fit;
@@ -94,6 +96,9 @@ pub struct Selection {
     /// See [`QueryPlan::stricter_than_if`].
     is_stricter_than_if: bool,
     pub(crate) doubts: Vec<Doubt>,
+    pub(crate) text_times: Vec<TextTime>,
+    /// A likely mistake is refused, and not only reported.
+    pub(crate) is_strict: bool,
     /// The nodes sort the matches by these keys, and ranks are those of the sort.
     pub(crate) sort: Option<wire::Sort>,
     /// The data format that nodes must know for its filter and fields.
@@ -107,7 +112,7 @@ fn bad(invalid: Invalid) -> FullProblem {
 }
 
 /// Writes by filter ask only for keys. A migration that runs again must find nothing, although its filter no longer suits
-/// the documents, so such a query is refused only for a guess that would make it match more.
+/// the documents, so such a query is doubted only for a guess that would make it match more.
 fn is_lenient(request: &QueryRequest) -> bool {
     request.fields.as_ref().is_some_and(Vec::is_empty) && request.total_size != Some(true)
 }
@@ -226,7 +231,10 @@ impl Search {
             scope.search.filter.as_ref().filter(|_| selection.ids.is_none() && token.is_none())
         {
             selection.doubts = doubts::of(&scope, filter);
+            let written = self.filter.as_ref().unwrap_or(filter);
+            selection.text_times = text_times::of(written, filter, is_lenient(&self.request));
         }
+        selection.is_strict = self.request.strict == Some(true);
         Ok(selection)
     }
 
@@ -284,6 +292,8 @@ impl Selection {
             turn: None,
             is_stricter_than_if: false,
             doubts: Vec::new(),
+            text_times: Vec::new(),
+            is_strict: false,
             sort: None,
             format: format::V3,
             fingerprint: 0,

@@ -72,7 +72,7 @@ async function fetchPage({ name: collection, sortKey }, search, ask, pageToken) 
     key: { collection, id: page.items[index].id, sort: page.items[index].sort ?? undefined },
     fields: members(members(item).get("document") ?? "{}"),
   }));
-  return { rows, next: page.nextPageToken, plan: page.plan };
+  return { rows, next: page.nextPageToken, plan: page.plan, warnings: page.warnings };
 }
 
 /** @param {string} [text] A JSON value. */
@@ -102,9 +102,10 @@ export function results(collection, search, explain) {
 
   /** @param {string[]} tokens */
   async function show(tokens) {
-    const { rows, next, plan } = await fetchPage(collection, search, ask, tokens.at(-1));
+    const { rows, next, plan, warnings } = await fetchPage(collection, search, ask, tokens.at(-1));
     trail = tokens;
-    patch(list, rows.length || !next ? documentTable(rows, reload) : empty("No match so far. The search continues on the next page."));
+    patch(list, warnings && div("pad", warnings.map((text) => warning(text))),
+      rows.length || !next ? documentTable(rows, reload) : empty("No match so far. The search continues on the next page."));
     patch(pager, plan && muted(`Read ${plural(plan.rowsRead, "row")} ${plan.index ? `of ${plan.index}` : "without an index"}`, plan.sorted && ", and sorted the matches"),
       muted(`Page ${trail.length + 1}`),
       button("Previous", () => show(trail.slice(0, -1)), { disabled: !trail.length }),
@@ -136,14 +137,14 @@ export function groups({ name }, search, explain) {
   }
   /** @param {string} text */
   function show(text) {
-    /** @type {{ skipped?: Record<string, number | null> }[]} */
-    const all = JSON.parse(text).items;
+    /** @type {{ items: { skipped?: Record<string, number | null> }[], warnings?: string[] }} */
+    const { items: all, warnings = [] } = JSON.parse(text);
     const notes = columns.map((column, index) => {
       const counts = all.map(({ skipped }) => skipped?.[index]);
       if (counts.includes(null)) return warning(`${column} may have skipped values. Older nodes do not count them.`);
       const total = counts.map((count) => count ?? 0).reduce((sum, count) => sum + count, 0);
       return total > 0 && warning(`${column} skipped ${plural(total, "value")}, because it takes only numbers.`);
-    });
+    }).concat(warnings.map((advice) => warning(advice)));
     return [notes.some(Boolean) && div("pad", notes), table("Groups", [...groupBy, ...columns], items(text).map(row))];
   }
   const reload = () => ask("aggregate", { groupBy, select })

@@ -82,7 +82,7 @@ interface Scrape { process: string; at: number; errors: number; buckets: Map<num
 
 interface Draft { method: string; path: string; headers: string; body: string; status?: number }
 interface Row { key: Key; fields: Map<string, string> }
-interface Rows { rows: Row[]; next?: string; plan?: { index?: string; rowsRead: number; sorted?: boolean } }
+interface Rows { rows: Row[]; next?: string; warnings?: string[]; plan?: { index?: string; rowsRead: number; sorted?: boolean } }
 interface QueryShape { collection: string; shape: string; requests: number; totalMs: number; advice?: string }
 
 type Listing<T> = Polled<{ items: T[]; unreachable?: number[] }>;

@@ -32,7 +32,14 @@ pub async fn query(
 ) -> Result<Response, Refusal> {
     let mut request: QueryRequest = parse(&read_body(call, body).await?)?;
     let preferences = call.head.headers.get_all("prefer").into_iter().filter_map(|value| value.to_str().ok());
-    request.any_order = preferences.flat_map(|list| list.split(',')).any(|name| name.trim() == "any-order");
+    for preference in preferences.flat_map(|list| list.split(',')) {
+        match preference.trim() {
+            "any-order" => request.any_order = true,
+            // Older routers ignore a preference, but refuse an unknown member.
+            "handling=strict" => request.strict = request.strict.or(Some(true)),
+            _ => {}
+        }
+    }
     let explain = request.explain == Some(true);
     let search = Search::new(request)?;
     let plan = || search.plan(&call.app.forwarder.watch().map(), info, partition);
@@ -114,6 +121,10 @@ fn page(selected: &Selected, explain: bool) -> Bytes {
         if explain {
             out.put_slice(b",\"plan\":");
             put_json(out, &selected.plan);
+        }
+        if !selected.warnings.is_empty() {
+            out.put_slice(b",\"warnings\":");
+            put_json(out, &selected.warnings);
         }
     })
 }

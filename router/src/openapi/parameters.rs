@@ -215,6 +215,7 @@ pub struct Freshness {
 #[into_params(parameter_in = Header)]
 pub struct AnyOrder {
     /// `any-order`: allow matches to come more than once, which makes the pages of an `OR` without `orderBy` cheaper.
+    /// `handling=strict`: `strict` is true unless the body sets it.
     #[param(rename = "Prefer", required = false)]
     prefer: String,
 }

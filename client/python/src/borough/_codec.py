@@ -82,6 +82,12 @@ class Codec(Generic[T]):
         return self._type is not None and self._model().is_decimal(steps(path))
 
 
+def warn_of_mistakes(reply: Json) -> None:
+    """Passes on the likely mistakes that the cluster has found in a query."""
+    for message in reply.get("warnings", ()):
+        _warn(message)
+
+
 def _warn(message: str) -> None:
     """Names the line of the program that called the client."""
     frame, level = inspect.currentframe(), 1

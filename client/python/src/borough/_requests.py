@@ -10,7 +10,7 @@ from . import _wire as wire
 from ._aggregates import Group
 from ._cache import Found, Miss, Name
 from ._call import Reply, Request
-from ._codec import Codec
+from ._codec import Codec, warn_of_mistakes
 from ._errors import InvalidRequest, TooLarge
 from ._json import Json, encoded, expect, join
 from ._ops import Op, Ref
@@ -131,7 +131,9 @@ def delete_all(path: str, id: str, erase: bool) -> Request[tuple[int, bool]]:
 
 def aggregate(path: str, members: Mapping[str, bytes], headers: Mapping[str, str]) -> Request[list[Group]]:
     def read(reply: Reply) -> list[Group]:
-        found = expect(list, reply.json()["items"])
+        body = reply.json()
+        found = expect(list, body["items"])
+        warn_of_mistakes(body)
         return [
             Group(expect(dict, item["group"]), expect(dict, item["values"]), expect(dict, item.get("skipped", {})))
             for item in found

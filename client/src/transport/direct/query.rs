@@ -57,7 +57,7 @@ impl Direct {
             page.items.push(QueryItem::try_from(document).map_err(|_| way.misanswered())?);
         }
         (page.next_page_token, page.total_size) = (selected.found.next_page_token, selected.total_size);
-        page.plan = explain.then_some(selected.plan);
+        (page.plan, page.warnings) = (explain.then_some(selected.plan), selected.warnings);
         Ok(page)
     }
 
@@ -84,7 +84,10 @@ impl Direct {
                 .or_else(|refusal| UrlPlan::counting_by_key(map, &info, filter).ok_or(refusal))
         };
         let plan = if filter.trim().is_empty() { None } else { Some(way.plan(plan).await?) };
-        way.reader().count_matches(info.id, plan.as_ref()).await.map_err(|error| way.failed(error))
+        let reply = way.reader().count_with_warnings(info.id, plan.as_ref()).await;
+        let reply = reply.map_err(|error| way.failed(error))?;
+        crate::search::log(&reply.warnings);
+        Ok(reply.count)
     }
 
     pub async fn size(&self, call: &Call, collection: &str, id: Option<&str>) -> Result<Size> {

@@ -10,8 +10,8 @@ mod reply;
 use borough_proto::document::{KeyField, inspect_unbounded};
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{
-    AggregateReply, AggregateRequest, BatchGetRequest, BatchKey, Count, DeleteAllRequest, Deletion, Page,
-    QueryPage, QueryRequest, ReadKey, Size, TransactionOp, headers,
+    AggregateReply, AggregateRequest, BatchGetRequest, BatchKey, CountReply, DeleteAllRequest, Deletion,
+    Page, QueryPage, QueryRequest, ReadKey, Size, TransactionOp, headers,
 };
 use bytes::Bytes;
 use http::Method;
@@ -245,13 +245,18 @@ impl Rest {
         call: &Call,
         collection: &str,
         partition: Option<&str>,
-        request: QueryRequest,
+        mut request: QueryRequest,
     ) -> Result<QueryPage> {
+        // Writes by filter must work through older routers, which refuse an unknown member.
+        let preferences = request.any_order.then(|| match request.strict.take() {
+            Some(true) => "any-order, handling=strict",
+            Some(false) | None => "any-order",
+        });
         let id = partition.map(|id| format!("/{}", encoded(id))).unwrap_or_default();
         let mut out = read(call, Method::POST, format!("/v1/{collection}{id}:query"))
             .json(body(&call.operation, &request)?);
-        if request.any_order {
-            out = out.header(HeaderName::from_static("prefer"), HeaderValue::from_static("any-order"));
+        if let Some(preferences) = preferences {
+            out = out.header(HeaderName::from_static("prefer"), HeaderValue::from_static(preferences));
         }
         decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)
     }
@@ -276,7 +281,9 @@ impl Rest {
 
     pub async fn count(&self, call: &Call, collection: &str, filter: &str) -> Result<u64> {
         let out = read(call, Method::GET, format!("/v1/{collection}:count?filter={}", encoded(filter)));
-        Ok(decoded::<Count>(call, &self.exchange(call, &out).await?, Outcome::NotApplied)?.count)
+        let reply: CountReply = decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)?;
+        crate::search::log(&reply.warnings);
+        Ok(reply.count)
     }
 
     pub async fn size(&self, call: &Call, collection: &str, id: Option<&str>) -> Result<Size> {

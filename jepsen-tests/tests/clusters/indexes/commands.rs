@@ -18,6 +18,11 @@ pub async fn round_trip(http: &Http) -> Result<()> {
     let listed = borough(http, "list parts --filter price>10 --order-by price --limit 1", "", 0).await?.out;
     check_eq!(listed, "{\"id\":3,\"sku\":\"c\",\"price\":20}\n");
 
+    let quiet = borough(http, "query parts --scan --filter Price=10", "", 0).await?;
+    check_eq!(quiet.out, "");
+    quiet.says("warning: \"Price\"")?;
+    borough(http, "aggregate parts --group-by $sku", "", 0).await?.says("as in sku")?;
+
     let backup = borough(http, "export parts --full", "", 0).await?.out;
     borough(http, "import spares -", &backup, 0).await?;
     check_eq!(borough(http, "index list spares", "", 0).await?.out.matches("ready").count(), 2);

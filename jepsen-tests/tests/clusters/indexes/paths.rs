@@ -1,4 +1,4 @@
-//! Ids find their documents, and a path is read as it was meant or refused with the right spelling.
+//! Ids find their documents, and a path is read as it was meant or explained with the right spelling.
 
 use anyhow::{Result, ensure};
 use borough_proto::error::ProblemType;
@@ -16,6 +16,7 @@ pub async fn run(http: &Http) -> Result<()> {
     let mut cases = Cases::new();
     cases.run("a reported id finds its document", ids(http)).await;
     cases.run("misread paths in queries", queries(http)).await;
+    cases.run("first-day mistakes get a warning", first_day(http)).await;
     cases.run("misread paths in writes", writes(http)).await;
     cases.run("misread paths in definitions", definitions(http)).await;
     cases.finish()
@@ -32,6 +33,69 @@ async fn found(http: &Http, collection: &str, query: &Value) -> Result<String> {
 async fn shows(call: Call<'_>, kind: impl Into<ProblemKind> + Copy, spelling: &str) -> Result<()> {
     let detail = call.refused(kind).await?.detail;
     ensure!(detail.contains(spelling), "{spelling} is not in: {detail}");
+    Ok(())
+}
+
+/// Posts a request that gets a warning with this `advice`, and a refusal if it is strict. Returns the items.
+pub async fn warns(http: &Http, path: &str, body: &Value, advice: Option<&str>) -> Result<Value> {
+    let mut reply = http.post(path, body).expect(200).await?.json()?;
+    let mut strict = body.clone();
+    strict["strict"] = json!(true);
+    if let Some(advice) = advice {
+        ensure!(reply["warnings"][0].as_str().is_some_and(|text| text.contains(advice)), "{body}: {reply}");
+        shows(http.post(path, &strict), ProblemType::BadParameter, advice).await?;
+    } else {
+        ensure!(reply.get("warnings").is_none(), "{body}: {reply}");
+        http.post(path, &strict).expect(200).await?;
+    }
+    Ok(reply["items"].take())
+}
+
+async fn first_day(http: &Http) -> Result<()> {
+    indexed(http, "parcels", &json!({"fields": [{"field": "sent"}]})).await?;
+    let at = "2024-01-05T10:30:00Z";
+    let parcel =
+        json!({"status": "new", "addr": {"city": "Rome"}, "at": at, "sent": at, "day": "2024-01-05"});
+    load(http, "parcels", [parcel]).await?;
+    let whole_day = r#"at >= TIMESTAMP "2024-01-05" AND at <= TIMESTAMP "2024-01-05 23:59:59.999999""#;
+    for (filter, matches, advice) in [
+        (r#"Status = "new""#, 0, Some("as in status")),
+        ("Addr.City = null", 1, Some("as in addr.city")),
+        (r#"o.status = "new""#, 0, Some("as in status")),
+        (r#"addr/city = "Rome""#, 0, Some("as in addr.city")),
+        (r#"addr = "Rome""#, 0, Some("addr.city = VALUE")),
+        (r#"at = "2024-01-05""#, 0, Some(whole_day)),
+        (r#"at < "2024-01-05 11:00""#, 0, Some(r#"write TIMESTAMP "2024-01-05 11:00""#)),
+        (r#"at > "01/05/2024""#, 1, Some("the year first")),
+        (whole_day, 1, None),
+        (r#"day = "2024-01-05" AND at >= "2024-01-05" AND at < "2024-01-05T11:00:00Z""#, 1, None),
+        ("deletedAt = null AND sender.status = null AND .Status = null", 1, None),
+        (r#"addr = "Rome" OR addr.city = "Rome""#, 1, None),
+    ] {
+        let items =
+            warns(http, "/v1/parcels:query", &json!({"filter": filter, "scan": true}), advice).await?;
+        check_eq!(items.as_array().map(Vec::len), Some(matches), "{filter}");
+    }
+    let unindexed = json!({"filter": r#"Sent = "x""#});
+    shows(http.post("/v1/parcels:query", &unindexed), ProblemKind::NO_INDEX, "sent in place of Sent").await?;
+    // The index finds nothing, so the query itself reads no document.
+    warns(http, "/v1/parcels:query", &json!({"filter": r#"sent = "2024-01-05""#}), Some("the whole day"))
+        .await?;
+    warns(http, "/v1/parcels:query", &json!({"orderBy": "At", "scan": true}), Some("as in at")).await?;
+    let groups =
+        warns(http, "/v1/parcels:aggregate", &json!({"groupBy": ["$status"]}), Some("as in status")).await?;
+    check_eq!(groups[0]["group"], json!({"$status": null}));
+    let counted =
+        http.get("/v1/parcels:count?filter=id%3D%220%22%20AND%20Status%3D1").expect(200).await?.json()?;
+    ensure!(counted["count"] == 0 && counted["warnings"].to_string().contains("as in status"), "{counted}");
+
+    // Advice comes only from the documents that the request may read.
+    http.create_collection("depots", &json!({"sortKey": true})).await?;
+    http.put("/v1/depots/own/1", &json!({"n": 1})).expect(201).await?;
+    http.put("/v1/depots/other/1", &json!({"status": "new", "at": at})).expect(201).await?;
+    let prying = json!({"filter": r#"Status = "new" OR at = "2024-01-05""#});
+    warns(http, "/v1/depots/own:query", &prying, None).await?;
+    warns(http, "/v1/depots/other:query", &prying, Some("as in status")).await?;
     Ok(())
 }
 
@@ -64,14 +128,18 @@ async fn queries(http: &Http) -> Result<()> {
         .await?;
     for (query, spelling) in [
         (json!({"filter": r#"NOT items[].sku:"pen""#, "scan": true}), ".items[].sku:VALUE"),
+        (json!({"orderBy": "items[0].qty desc", "scan": true}), "as in .items[0].qty"),
+    ] {
+        shows(http.post("/v1/baskets:query", &query), ProblemType::BadParameter, spelling).await?;
+    }
+    for (query, spelling) in [
         (json!({"filter": r#"items.sku != "pen""#, "scan": true, "orderBy": "price"}), ".items[].sku:VALUE"),
         (json!({"filter": r#"code = "a" AND items.0.qty = 1"#}), "as in .items[0].qty"),
         (json!({"filter": r#"tags != "x""#, "scan": true}), "tags:VALUE"),
         (json!({"filter": r#"_id = "0""#, "scan": true}), "as in id"),
-        (json!({"orderBy": "items[0].qty desc", "scan": true}), "as in .items[0].qty"),
         (json!({"filter": r#""$.price" = 2"#, "scan": true}), "as in price"),
     ] {
-        shows(http.post("/v1/baskets:query", &query), ProblemType::BadParameter, spelling).await?;
+        warns(http, "/v1/baskets:query", &query, Some(spelling)).await?;
     }
     let unindexed = json!({"filter": "items[0].qty = 1"});
     shows(http.post("/v1/baskets:query", &unindexed), ProblemKind::NO_INDEX, "as in .items[0].qty").await?;

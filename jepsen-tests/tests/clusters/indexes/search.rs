@@ -103,7 +103,7 @@ async fn matches_in_order(http: &Http) -> Result<()> {
         ("score IN (null, 3) AND time > 20", "score desc, time desc"),
         ("draft != true AND score != null", "score desc, time"),
         ("author IN ()", "time"),
-        (r#"score > "x""#, ""),
+        (r#"score > "1""#, ""),
         ("draft = true OR score = null", ""),
     ] {
         let (all, scan) = (expected(filter, order_by)?, order_by.is_empty() && filter.contains(" OR "));

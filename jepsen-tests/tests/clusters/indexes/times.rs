@@ -6,6 +6,8 @@ use jepsen_tests::http::Http;
 use jepsen_tests::{check_eq, indexes};
 use serde_json::json;
 
+use super::paths::warns;
+
 pub async fn run(http: &Http) -> Result<()> {
     http.create_collection("talks", &json!({})).await?;
     // Their instants are in the order of the ids, and their texts are not.
@@ -77,14 +79,13 @@ async fn misspelled(http: &Http) -> Result<()> {
         let query = json!({"filter": filter, "scan": scan});
         let count = json!({"filter": filter, "scan": scan, "select": {"n": {"count": true}}});
         for (path, body) in [("/v1/talks:query", query), ("/v1/talks:aggregate", count)] {
-            let reply =
-                http.post(path, &body).expect(if advice.is_some() { 400 } else { 200 }).await?.json()?;
-            let detail = reply["detail"].as_str().unwrap_or_default();
-            ensure!(detail.contains(advice.unwrap_or_default()), "{body}: {reply}");
+            warns(http, path, &body, advice).await?;
         }
     }
     let migrated = json!({"filter": r#"full = "true""#, "scan": true, "fields": []});
-    http.post("/v1/talks:query", &migrated).expect(200).await?;
+    warns(http, "/v1/talks:query", &migrated, None).await?;
+    let checked = json!({"filter": r#"full = "true""#, "scan": true});
+    check_eq!(warns(http, "/v1/talks:query", &checked, Some("write the value as true")).await?, json!([]));
     for (measure, advice) in [(json!({"count": "*"}), "must be true"), (json!({"sum": 1}), "must be a field")]
     {
         let body = json!({"select": {"n": measure}});

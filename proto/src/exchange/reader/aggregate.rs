@@ -54,9 +54,10 @@ impl<C: ReadContext> Reader<'_, C> {
                 return Ok(Err(too_slow(&plan.selection)));
             }
         }
-        if let Some(problem) = self.mistake(&plan.selection, &walk.checks).await? {
-            return Ok(Err(problem));
-        }
+        let warnings = match self.review(&plan.selection, &walk.checks).await? {
+            Ok(warnings) => warnings,
+            Err(problem) => return Ok(Err(problem)),
+        };
         let mut groups = groups.take().groups;
         if groups.is_empty() && plan.request.group_by.is_empty() {
             groups.push(wire::AggregateGroup::default());
@@ -74,7 +75,7 @@ impl<C: ReadContext> Reader<'_, C> {
                 tokio::task::yield_now().await;
             }
         }
-        Ok(Ok(AggregateReply { items }))
+        Ok(Ok(AggregateReply { items, warnings }))
     }
 
     fn reserve_up_to(&self, reserved: &mut usize, bytes: usize) -> Result<(), ForwardError> {

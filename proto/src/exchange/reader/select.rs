@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::query::{scan_of, too_old};
 use super::{ForwardError, Found, ReadContext, Reader, Why, failure};
-use crate::http_api::QueryPlan;
+use crate::http_api::{CountReply, QueryPlan};
 use crate::index::Invalid;
 use crate::index::plan::Plan;
 use crate::index::search::{Selection, UrlPlan};
@@ -34,6 +34,8 @@ pub struct Selected {
     pub found: Found,
     pub total_size: Option<u64>,
     pub plan: QueryPlan,
+    /// Likely mistakes in the query.
+    pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -210,24 +212,38 @@ impl<C: ReadContext> Reader<'_, C> {
         collection: u32,
         plan: Option<&UrlPlan>,
     ) -> Result<u64, ForwardError> {
-        match plan {
+        Ok(self.count_with_warnings(collection, plan).await?.count)
+    }
+
+    /// The same, with the likely mistakes in the query.
+    ///
+    /// # Errors
+    /// Those of [`Self::count`].
+    #[doc(hidden)]
+    pub async fn count_with_warnings(
+        &mut self,
+        collection: u32,
+        plan: Option<&UrlPlan>,
+    ) -> Result<CountReply, ForwardError> {
+        let count = match plan {
             None => self.count(collection, None).await,
             Some(UrlPlan::Range(plan)) => self.count(collection, Some(&**plan)).await,
             Some(UrlPlan::Selection(selection)) => {
                 let Some(ranges) = selection.ranges() else {
                     let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
                     let total = self.total(&mut run, false).await?.unwrap_or_default();
-                    let mistake = self.mistake(selection, &run.checks).await?;
-                    return mistake.map_or(Ok(total), |problem| {
-                        Err(failure(ShardId(0), Why::Invalid, &problem.detail))
-                    });
+                    return match self.review(selection, &run.checks).await? {
+                        Ok(warnings) => Ok(CountReply { count: total, warnings }),
+                        Err(problem) => Err(failure(ShardId(0), Why::Invalid, &problem.detail)),
+                    };
                 };
                 self.check_nodes(format::V3)?;
                 let scan =
                     wire::IndexScan { collection, index: selection.scan.index, ranges, ..Default::default() };
                 self.sum(self.shards(selection.partition.as_deref())?, scan).await
             }
-        }
+        };
+        Ok(CountReply { count: count?, warnings: Vec::new() })
     }
 
     /// A page of a `:query`, or the problem if its sort, `skip` or `totalSize` is past the bound.
@@ -267,9 +283,10 @@ impl<C: ReadContext> Reader<'_, C> {
                 )));
             }
         }
-        if let Some(problem) = self.mistake(selection, &run.checks).await? {
-            return Ok(Err(problem));
-        }
+        selected.warnings = match self.review(selection, &run.checks).await? {
+            Ok(warnings) => warnings,
+            Err(problem) => return Ok(Err(problem)),
+        };
         selected.plan = QueryPlan {
             shards: u32::try_from(run.asked.len()).unwrap_or(u32::MAX),
             rows_read: run.rows_read,

@@ -88,9 +88,10 @@ impl<C: ReadContext> Reader<'_, C> {
             }
             sort.before = best.cut.as_ref().map(rounded_up);
         }
-        if let Some(problem) = self.mistake(selection, &walk.checks).await? {
-            return Ok(Err(problem));
-        }
+        selected.warnings = match self.review(selection, &walk.checks).await? {
+            Ok(warnings) => warnings,
+            Err(problem) => return Ok(Err(problem)),
+        };
         selected.plan.shards = u32::try_from(walk.asked.len()).unwrap_or(u32::MAX);
         selected.plan.rows_read += walk.rows_read;
         if sort.counts {

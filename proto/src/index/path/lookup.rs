@@ -99,6 +99,14 @@ impl<'a, 'w> Lookup<'a, 'w> {
         Some(Reached { json: outline.json(value), start: outline.start(value), taken })
     }
 
+    /// The names in the object that `steps` lead to.
+    pub(crate) fn names(&self, steps: &[Step<'_>]) -> impl Iterator<Item = &str> {
+        let outline = self.outline();
+        let (value, taken) = outline.walk(steps, self.work);
+        let is_reached = taken == steps.len();
+        outline.members(value).take_while(move |_| is_reached).map(|(name, _)| name)
+    }
+
     /// Visits the [`elements`](super::elements) other than null of what [`Self::find_all`] has `found` at `path`, and
     /// pays for decoding them. False if that is no array, or `visit` has returned false.
     pub(crate) fn elements(

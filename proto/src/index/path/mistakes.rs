@@ -8,6 +8,9 @@ use super::{Found, Lookup, Step, canonical, has_each, is_extended, steps};
 
 /// A longer path or expression is compared with the document only this far, which bounds the work.
 const PARTS_MAX: usize = 6;
+/// Only the first names of an object are searched for a similar one.
+const NAMES_MAX: usize = 256;
+const NAME_BYTES_MAX: usize = 64;
 const NO_EXPRESSIONS: &str = "Borough computes no expressions, so name one field, such as address.city, and store \
      a computed value in a field of its own";
 const FROM_END: &str = "no position counts from the end, so store the last element in a field of its own";
@@ -65,7 +68,12 @@ impl Meant {
 /// Whether `path` has more than names of letters and digits, joined by dots, or is another database's name for `id`
 /// or a column.
 pub(crate) fn is_unusual(path: &str) -> bool {
-    !is_extended(path) && (is_foreign_id(path) || is_column_number(path) || !path.chars().all(is_in_word))
+    !is_extended(path) && (is_foreign_id(path) || is_column_number(path) || has_marks(path))
+}
+
+/// Whether `path` has more than letters, digits, underscores and dots.
+pub(crate) fn has_marks(path: &str) -> bool {
+    !path.chars().all(is_in_word)
 }
 
 fn is_in_word(next: char) -> bool {
@@ -205,12 +213,51 @@ pub(crate) fn suspect(document: &Lookup<'_, '_>, path: &str, found: Found<'_>) -
     (is_property || (is_unusual(path) && is_expression(document, path))).then_some(Meant::Expression)
 }
 
+/// The field that the document has in place of `Status`, `$status`, `o.status` or `addr/city`.
+pub(crate) fn similar(document: &Lookup<'_, '_>, path: &str) -> Option<Meant> {
+    let joined = path.trim_start_matches(['$', '/']).replace('/', ".");
+    // A longer name is more likely an optional object, as in `author.name`.
+    let is_alias = |name: &str| {
+        (name.len() <= 2 || name == "doc") && !document.names(&[]).take(NAMES_MAX).any(|own| own == name)
+    };
+    let without_alias = joined.split_once('.').filter(|(name, _)| is_alias(name)).map(|(_, rest)| rest);
+    let meant = recased(document, &joined).or_else(|| recased(document, without_alias?))?;
+    (meant != steps(path)).then(|| Meant::of(&meant))
+}
+
+/// The steps to a member of the document whose names differ from those of `path` at most in case.
+fn recased(document: &Lookup<'_, '_>, path: &str) -> Option<Vec<Step<'static>>> {
+    let mut found: Vec<Step<'static>> = Vec::new();
+    for name in path.splitn(PARTS_MAX, '.') {
+        let alike = document.names(&found).take(NAMES_MAX).filter(|own| own.eq_ignore_ascii_case(name));
+        let own =
+            alike.min_by_key(|own| *own != name).or_else(|| path.eq_ignore_ascii_case("id").then_some("id"));
+        let own = own?.to_owned();
+        found.push(Step::Member(own.into()));
+    }
+    Some(found)
+}
+
+/// Explains a comparison of the object at `path` with a value. `None` if it is empty.
+pub(crate) fn explain_object(document: &Lookup<'_, '_>, path: &str) -> Option<String> {
+    let parent = steps(path);
+    let inside = |name: &str| {
+        let own = [parent.as_slice(), &[Step::Member(name.into())]].concat();
+        format!("{} = VALUE", canonical(&dotted(&own)))
+    };
+    let names = document.names(&parent).take(PARTS_MAX).filter(|name| name.len() <= NAME_BYTES_MAX);
+    let all: Vec<_> = names.map(inside).collect();
+    (!all.is_empty()).then(|| {
+        format!(
+            "{path:?} is an object, which equals no value; compare a field inside it, as in {}",
+            all.join(" or ")
+        )
+    })
+}
+
 /// What else it suggests for the path of a sum, which is often an expression over fields that may be missing.
 pub(crate) fn in_sum(document: &Lookup<'_, '_>, path: &str) -> Option<Meant> {
     let is_field = |word: &str| !word.is_empty() && first(document, &steps(word)).is_some();
-    if let Some(field) = path.strip_prefix('$').filter(|field| is_field(field)) {
-        return Some(Meant::of(&steps(field)));
-    }
     let function = path.split_once('(').map_or("", |(name, _)| name.trim_end());
     let is_call = FUNCTIONS.iter().any(|known| function.eq_ignore_ascii_case(known));
     let mut operands = path.split(|next| !is_in_word(next)).take(PARTS_MAX);
@@ -395,6 +442,20 @@ mod tests {
             price(net); first name; c++; $ref; $price; og:title; a.c; \
             items.other; empty.x; price.x; sales.2024; tags[]";
         for path in names.split("; ") {
+            assert_eq!(of(path), None, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_similar_name_shows_its_spelling() {
+        let of = |path: &str| similar(&Lookup::new(ORDER, &Work::unlimited()), path);
+        for (paths, meant) in [("Price; $price; t1.PRICE", "price"), ("a/b; /a/b; A.B", "a.b"), ("ID", "id")]
+        {
+            for path in paths.split("; ") {
+                assert_eq!(of(path), Some(Meant::Path(meant.to_owned())), "{path}");
+            }
+        }
+        for path in ["price", "a.price", "author.price", "prices", "price/cost", "$ref", "$"] {
             assert_eq!(of(path), None, "{path}");
         }
     }

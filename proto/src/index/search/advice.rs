@@ -91,7 +91,17 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
         FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, hint.unwrap_or_else(advice)));
     let suggested_index = (can_scan && creation(scope, terms).is_some())
         .then(|| Box::new(Index::from(&ideal(scope, terms)).definition()));
-    let guess = scope.search.checks.iter().find_map(|check| path::guess(&check.path));
+    let recased = |path: &str| {
+        let mut indexed =
+            scope.usable.iter().flat_map(|index| &index.fields).map(|field| field.path.as_str());
+        let meant = indexed.find(|own| *own != path && own.eq_ignore_ascii_case(path))?;
+        Some(format!("names are case-sensitive, and an index has {meant} in place of {path}"))
+    };
+    let guess = scope
+        .search
+        .checks
+        .iter()
+        .find_map(|check| path::guess(&check.path).or_else(|| recased(&check.path)));
     let problem = guess.iter().fold(problem, |problem, guess| problem.and(guess));
     FullProblem { can_scan, suggested_index, ..problem }
 }

@@ -1,5 +1,5 @@
 //! Comparisons that parse, but may be another language's spelling of something else, such as `age > "18"` or
-//! `name LIKE "a*"`. The documents decide, so that a filter which is right for them is never refused.
+//! `name LIKE "a*"`. The documents decide, so that a filter which is right for them gets no warning.
 
 use serde_json::json;
 
@@ -16,7 +16,7 @@ const DOUBTS_MAX: usize = 8;
 const VALUES_MAX: usize = 20;
 const VALUE_BYTES_MAX: usize = 60;
 
-/// The query is refused if no document meets `written`, and one meets `meant`.
+/// The query gets a warning if no document meets `written`, and one meets `meant`.
 #[derive(Debug, Clone)]
 #[cfg_attr(not(feature = "exchange"), allow(dead_code))]
 pub(crate) struct Doubt {

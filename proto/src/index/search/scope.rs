@@ -237,6 +237,8 @@ impl<'a> Scope<'a> {
             turn: None,
             is_stricter_than_if: false,
             doubts: Vec::new(),
+            text_times: Vec::new(),
+            is_strict: false,
             sort: None,
             format: if is_dotted {
                 format::V4

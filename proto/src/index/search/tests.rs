@@ -252,7 +252,7 @@ fn a_name_is_taken_for_an_expression_sooner_in_a_sum() {
         ("price-cost", [false, true]),
         ("price-discount", [false, true]),
         ("COALESCE(tip, 0)", [false, true]),
-        ("$price", [false, true]),
+        ("$price", [true, true]),
         ("price - discount", [true, true]),
         ("weight(kg)", [false, false]),
         ("page-views", [false, false]),

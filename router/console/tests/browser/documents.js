@@ -194,6 +194,10 @@ test("aggregates, sorted scans and the index that they lack", async (t) => {
   await user.seesRow(/^a 2 0\.3$/);
   await user.submit({ Compute: "sum(total), avg(shop)" }, "Search");
   await user.sees("avg(shop) skipped 3 values");
+  await user.submit({ "Group by": "$shop", Compute: "count" }, "Search");
+  await user.sees("write it as in shop");
+  await user.submit({ "Group by": "", Compute: "", Filter: "Total = 7" }, "Search");
+  await user.sees("write it as in total");
   await user.press("Scan without an index", "checkbox");
   await user.submit({ "Group by": "", Compute: "", Filter: 'shop = "secret"', "Order by": "total" }, "Search");
   await user.sees("and sorted the matches");

@@ -12,7 +12,7 @@ from .. import _requests as requests
 from .. import _wire as wire
 from .._aggregates import Aggregation, Group
 from .._call import Reply, Request, backoff, in_time
-from .._codec import PLAIN, Codec
+from .._codec import PLAIN, Codec, warn_of_mistakes
 from .._filters import OrderBy, Where, condition_text, filter_text, order_text
 from .._json import ExactFloat, Json, encoded, expect, join, lossless, parser
 from .._ops import Changes, Edits, Numbers, Op, Ops, Ref
@@ -271,6 +271,7 @@ class AsyncCollection(Generic[T]):
         *,
         partition: str | None = None,
         scan: bool = False,
+        strict: bool = False,
         ttl: Ttl | None = None,
         timeout: Duration | None = None,
         **changes: Unpack[Edits],
@@ -282,16 +283,25 @@ class AsyncCollection(Generic[T]):
         """
         if unexpected := changes.keys() - Edits.__annotations__.keys():
             raise TypeError(f"update_many() got an unexpected keyword argument {min(unexpected)!r}")
-        return await self._write_many(self.ops.edit("_", ttl=ttl, **changes), where, partition, scan, timeout)
+        return await self._write_many(self.ops.edit("_", ttl=ttl, **changes), where, partition, scan, strict, timeout)
 
     async def delete_many(
-        self, where: Where, *, partition: str | None = None, scan: bool = False, timeout: Duration | None = None
+        self,
+        where: Where,
+        *,
+        partition: str | None = None,
+        scan: bool = False,
+        strict: bool = True,
+        timeout: Duration | None = None,
     ) -> int:
-        """Deletes the documents that `query` finds, in the way of `update_many`, and returns their number."""
-        return await self._write_many(self.ops.delete("_"), where, partition, scan, timeout)
+        """Deletes the documents that `query` finds, in the way of `update_many`, and returns their number.
+
+        With `strict`, it refuses a likely mistake that would delete more.
+        """
+        return await self._write_many(self.ops.delete("_"), where, partition, scan, strict, timeout)
 
     async def _write_many(
-        self, op: Op, where: Where, partition: str | None, scan: bool, timeout: Duration | None
+        self, op: Op, where: Where, partition: str | None, scan: bool, strict: bool, timeout: Duration | None
     ) -> int:
         condition = filter_text(where)
         if where is None or (condition is None and partition is None and not scan):
@@ -301,7 +311,7 @@ class AsyncCollection(Generic[T]):
         # A session would let a follower leave out recent documents.
         latest = AsyncCollection(dataclasses.replace(self._sender, session=None), self.name, PLAIN)
         query = latest.query(where, partition=partition, page_size=PAGE_SIZE, scan=scan, timeout=timeout)
-        return await Many(self._sender, op, condition, timeout).run(query.select())
+        return await Many(self._sender, op, condition, timeout).run(query.select(), strict=strict)
 
     def query(
         self,
@@ -313,15 +323,17 @@ class AsyncCollection(Generic[T]):
         skip: int | None = None,
         page_size: int | None = None,
         scan: bool = False,
+        strict: bool = False,
         max_stale: Duration | None = None,
         timeout: Duration | None = None,
     ) -> AsyncQuery[T]:
         """The documents that match. An index must narrow `where`, unless you name a `partition` or allow a `scan`.
 
         Nodes sort if no index has the order. Nothing is sent until you read the result. `timeout` covers each page.
+        A likely mistake gives a warning, or `InvalidRequest` with `strict`.
         """
         paging = Paging(self._sender, self._path(partition), limit, page_size, wire.freshness(max_stale), timeout)
-        members = encoded(filter=filter_text(where), orderBy=order_text(order_by), skip=skip, scan=scan)
+        members = encoded(filter=filter_text(where), orderBy=order_text(order_by), skip=skip, scan=scan, strict=strict)
         self._codec.warn_of_text(where, order_by)
         return AsyncQuery(paging, members, self._codec)
 
@@ -350,7 +362,10 @@ class AsyncCollection(Generic[T]):
         self._codec.warn_of_text(where)
 
         def read(reply: Reply) -> int:
-            return expect(int, reply.json()["count"])
+            body = reply.json()
+            count = expect(int, body["count"])
+            warn_of_mistakes(body)
+            return count
 
         request = Request(f"count {self.name}", "GET", target, read, headers=wire.freshness(max_stale))
         return await self._sender.send(request, timeout)
@@ -363,6 +378,7 @@ class AsyncCollection(Generic[T]):
         select: Mapping[str, Aggregation] | None = None,
         partition: str | None = None,
         scan: bool = False,
+        strict: bool = False,
         max_stale: Duration | None = None,
         timeout: Duration | None = None,
     ) -> builtins.list[Group]:
@@ -372,7 +388,7 @@ class AsyncCollection(Generic[T]):
         an average that skips values of a model's `Decimal` field raises `InvalidRequest`. For others, see `skipped`.
         """
         fields = [group_by] if isinstance(group_by, str) else list(group_by)
-        members = encoded(filter=filter_text(where), groupBy=fields or None, select=select, scan=scan)
+        members = encoded(filter=filter_text(where), groupBy=fields or None, select=select, scan=scan, strict=strict)
         request = requests.aggregate(self._path(partition), members, wire.freshness(max_stale))
         groups = await self._sender.send(request, timeout)
         self._codec.refuse_partial_sums(select or {}, groups)

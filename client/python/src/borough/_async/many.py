@@ -40,8 +40,10 @@ class Many:
     outdated: set[Key] = field(default_factory=set)
     """The documents that others changed first, and that have not been written since."""
 
-    async def run(self, query: AsyncQuery[Json]) -> int:
-        query = AsyncQuery(replace(query._paging, headers={"prefer": "any-order"}), query._members, PLAIN)
+    async def run(self, query: AsyncQuery[Json], *, strict: bool) -> int:
+        # Older routers ignore a preference, but refuse an unknown member.
+        prefer = "any-order, handling=strict" if strict else "any-order"
+        query = AsyncQuery(replace(query._paging, headers={"prefer": prefer}), query._members, PLAIN)
         try:
             token = await self._finish_page(query, None, only_outdated=False)
             while token is not None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from .._call import Reply, Request
-from .._codec import PLAIN, Codec
+from .._codec import PLAIN, Codec, warn_of_mistakes
 from .._errors import InvalidRequest
 from .._json import Json, encoded, expect, join
 from .._results import Document, Item, Page, read_document, typed
@@ -43,6 +43,7 @@ class Paging:
             page = reply.json()
             items = [read_item(item) for item in expect(list, page["items"])]
             total_size = expect(int, page["totalSize"]) if total else None
+            warn_of_mistakes(page)
             return Page(items, page.get("nextPageToken"), total_size, page.get("plan"))
 
         method, operation = ("POST", "query") if body else ("GET", "list")

@@ -13,7 +13,7 @@ from .. import _requests as requests
 from .. import _wire as wire
 from .._aggregates import Aggregation, Group
 from .._call import Reply, Request, backoff, in_time
-from .._codec import PLAIN, Codec
+from .._codec import PLAIN, Codec, warn_of_mistakes
 from .._filters import OrderBy, Where, condition_text, filter_text, order_text
 from .._json import ExactFloat, Json, encoded, expect, join, lossless, parser
 from .._ops import Changes, Edits, Numbers, Op, Ops, Ref
@@ -272,6 +272,7 @@ class Collection(Generic[T]):
         *,
         partition: str | None = None,
         scan: bool = False,
+        strict: bool = False,
         ttl: Ttl | None = None,
         timeout: Duration | None = None,
         **changes: Unpack[Edits],
@@ -283,16 +284,25 @@ class Collection(Generic[T]):
         """
         if unexpected := changes.keys() - Edits.__annotations__.keys():
             raise TypeError(f"update_many() got an unexpected keyword argument {min(unexpected)!r}")
-        return self._write_many(self.ops.edit("_", ttl=ttl, **changes), where, partition, scan, timeout)
+        return self._write_many(self.ops.edit("_", ttl=ttl, **changes), where, partition, scan, strict, timeout)
 
     def delete_many(
-        self, where: Where, *, partition: str | None = None, scan: bool = False, timeout: Duration | None = None
+        self,
+        where: Where,
+        *,
+        partition: str | None = None,
+        scan: bool = False,
+        strict: bool = True,
+        timeout: Duration | None = None,
     ) -> int:
-        """Deletes the documents that `query` finds, in the way of `update_many`, and returns their number."""
-        return self._write_many(self.ops.delete("_"), where, partition, scan, timeout)
+        """Deletes the documents that `query` finds, in the way of `update_many`, and returns their number.
+
+        With `strict`, it refuses a likely mistake that would delete more.
+        """
+        return self._write_many(self.ops.delete("_"), where, partition, scan, strict, timeout)
 
     def _write_many(
-        self, op: Op, where: Where, partition: str | None, scan: bool, timeout: Duration | None
+        self, op: Op, where: Where, partition: str | None, scan: bool, strict: bool, timeout: Duration | None
     ) -> int:
         condition = filter_text(where)
         if where is None or (condition is None and partition is None and not scan):
@@ -302,7 +312,7 @@ class Collection(Generic[T]):
         # A session would let a follower leave out recent documents.
         latest = Collection(dataclasses.replace(self._sender, session=None), self.name, PLAIN)
         query = latest.query(where, partition=partition, page_size=PAGE_SIZE, scan=scan, timeout=timeout)
-        return Many(self._sender, op, condition, timeout).run(query.select())
+        return Many(self._sender, op, condition, timeout).run(query.select(), strict=strict)
 
     def query(
         self,
@@ -314,15 +324,17 @@ class Collection(Generic[T]):
         skip: int | None = None,
         page_size: int | None = None,
         scan: bool = False,
+        strict: bool = False,
         max_stale: Duration | None = None,
         timeout: Duration | None = None,
     ) -> Query[T]:
         """The documents that match. An index must narrow `where`, unless you name a `partition` or allow a `scan`.
 
         Nodes sort if no index has the order. Nothing is sent until you read the result. `timeout` covers each page.
+        A likely mistake gives a warning, or `InvalidRequest` with `strict`.
         """
         paging = Paging(self._sender, self._path(partition), limit, page_size, wire.freshness(max_stale), timeout)
-        members = encoded(filter=filter_text(where), orderBy=order_text(order_by), skip=skip, scan=scan)
+        members = encoded(filter=filter_text(where), orderBy=order_text(order_by), skip=skip, scan=scan, strict=strict)
         self._codec.warn_of_text(where, order_by)
         return Query(paging, members, self._codec)
 
@@ -351,7 +363,10 @@ class Collection(Generic[T]):
         self._codec.warn_of_text(where)
 
         def read(reply: Reply) -> int:
-            return expect(int, reply.json()["count"])
+            body = reply.json()
+            count = expect(int, body["count"])
+            warn_of_mistakes(body)
+            return count
 
         request = Request(f"count {self.name}", "GET", target, read, headers=wire.freshness(max_stale))
         return self._sender.send(request, timeout)
@@ -364,6 +379,7 @@ class Collection(Generic[T]):
         select: Mapping[str, Aggregation] | None = None,
         partition: str | None = None,
         scan: bool = False,
+        strict: bool = False,
         max_stale: Duration | None = None,
         timeout: Duration | None = None,
     ) -> builtins.list[Group]:
@@ -373,7 +389,7 @@ class Collection(Generic[T]):
         an average that skips values of a model's `Decimal` field raises `InvalidRequest`. For others, see `skipped`.
         """
         fields = [group_by] if isinstance(group_by, str) else list(group_by)
-        members = encoded(filter=filter_text(where), groupBy=fields or None, select=select, scan=scan)
+        members = encoded(filter=filter_text(where), groupBy=fields or None, select=select, scan=scan, strict=strict)
         request = requests.aggregate(self._path(partition), members, wire.freshness(max_stale))
         groups = self._sender.send(request, timeout)
         self._codec.refuse_partial_sums(select or {}, groups)

@@ -41,8 +41,10 @@ class Many:
     outdated: set[Key] = field(default_factory=set)
     """The documents that others changed first, and that have not been written since."""
 
-    def run(self, query: Query[Json]) -> int:
-        query = Query(replace(query._paging, headers={"prefer": "any-order"}), query._members, PLAIN)
+    def run(self, query: Query[Json], *, strict: bool) -> int:
+        # Older routers ignore a preference, but refuse an unknown member.
+        prefer = "any-order, handling=strict" if strict else "any-order"
+        query = Query(replace(query._paging, headers={"prefer": prefer}), query._members, PLAIN)
         try:
             token = self._finish_page(query, None, only_outdated=False)
             while token is not None:

@@ -12,17 +12,75 @@ use crate::index::search::{Doubt, Search, Selection};
 use crate::problem::FullProblem;
 use crate::wire::{PathCheck, PathUse};
 
+/// The documents that are read for a stored time, if the query itself has read none.
+const SAMPLE_SIZE: u32 = 8;
+/// Each suspect path may cost a scan.
+const SUSPECTS_MAX: usize = 4;
+
 impl<C: ReadContext> Reader<'_, C> {
-    /// The refusal for the first of `checks` that has found a mistake.
-    pub(in crate::exchange::reader) async fn mistake(
+    /// The warnings about a query that has run, or its refusal. A right program may meet any of the guesses, so only
+    /// `strict` refuses those.
+    pub(in crate::exchange::reader) async fn review(
         &mut self,
         selection: &Selection,
         checks: &[PathCheck],
-    ) -> Result<Option<FullProblem>, ForwardError> {
-        let (collection, partition) = (selection.scan.collection, selection.partition.as_deref());
+    ) -> Result<Result<Vec<String>, FullProblem>, ForwardError> {
+        let refusal = |invalid| Ok(Err(FullProblem::invalid(ProblemType::BadParameter, invalid)));
         for check in checks.iter().filter(|check| check.is_suspect()) {
-            if check.is_certain || !Box::pin(self.probe(collection, partition, check)).await?.is_present {
-                return Ok(Some(FullProblem::invalid(ProblemType::BadParameter, check.invalid())));
+            if check.is_certain
+                || (check.is_expression && !Box::pin(self.is_present(selection, check)).await?)
+            {
+                return refusal(check.invalid());
+            }
+        }
+        let mut guesses = Vec::new();
+        let may_guess = checks.iter().any(PathCheck::is_suspect)
+            || !selection.doubts.is_empty()
+            || !selection.text_times.is_empty();
+        // Before a later page, the caller may have deleted the documents that suited the query.
+        if may_guess && selection.after.is_none() {
+            let searched = Box::pin(self.guess(selection, checks, &mut guesses)).await;
+            // The query has its result, which a failed search for advice must not take away.
+            if selection.is_strict {
+                searched?;
+                if let Some(invalid) = guesses.drain(..).next() {
+                    return refusal(invalid);
+                }
+            }
+        }
+        let mut warnings: Vec<_> = guesses.into_iter().map(|invalid| invalid.detail).collect();
+        warnings.dedup();
+        Ok(Ok(warnings))
+    }
+
+    async fn is_present(&mut self, selection: &Selection, check: &PathCheck) -> Result<bool, ForwardError> {
+        Ok(self.probe(selection.scan.collection, selection.partition.as_deref(), check).await?.is_present)
+    }
+
+    /// Adds the likely mistakes to `guesses`.
+    async fn guess(
+        &mut self,
+        selection: &Selection,
+        checks: &[PathCheck],
+        guesses: &mut Vec<Invalid>,
+    ) -> Result<(), ForwardError> {
+        for check in
+            checks.iter().filter(|check| check.is_suspect() && !check.is_expression).take(SUSPECTS_MAX)
+        {
+            if !Box::pin(self.is_present(selection, check)).await? {
+                guesses.push(check.invalid());
+            }
+        }
+        for time in &selection.text_times {
+            let is_own = |check: &&PathCheck| check.path == time.path && check.used() == PathUse::OneValue;
+            let Some(check) = checks.iter().find(is_own) else { continue };
+            let stored = if check.kind.is_none() && time.is_unusual() {
+                Box::pin(self.sample(selection, check)).await?
+            } else {
+                check.time.clone()
+            };
+            if !stored.is_empty() {
+                guesses.extend(time.advice(&stored).map(|detail| Invalid::new("filter", detail)));
             }
         }
         for Doubt { expected, written, meant, detail } in &selection.doubts {
@@ -40,13 +98,21 @@ impl<C: ReadContext> Reader<'_, C> {
                 continue;
             }
             if Box::pin(self.exists(selection, meant)).await? == Some(true) {
-                return Ok(Some(FullProblem::invalid(
-                    ProblemType::BadParameter,
-                    Invalid::new("filter", detail),
-                )));
+                guesses.push(Invalid::new("filter", detail));
             }
         }
-        Ok(None)
+        Ok(())
+    }
+
+    /// The time that the first documents have at the path of `check`. Empty if they have none.
+    async fn sample(&mut self, selection: &Selection, check: &PathCheck) -> Result<String, ForwardError> {
+        let planned =
+            self.plan_one(selection.scan.collection, selection.partition.as_deref(), "id != null", true);
+        let Some(mut planned) = planned else { return Ok(String::new()) };
+        (planned.page_size, planned.select.checks) = (SAMPLE_SIZE, vec![check.clone()]);
+        let mut run = Run::new(&planned);
+        self.page_after(&mut run, None).await?;
+        Ok(run.checks.pop().map(|check| check.time).unwrap_or_default())
     }
 
     /// Whether a document in the collection or partition of `selection` meets `filter`. `None` if one page cannot tell.
@@ -92,8 +158,7 @@ impl<C: ReadContext> Reader<'_, C> {
         collection: u32,
         path: &str,
     ) -> Result<Option<PathCheck>, ForwardError> {
-        // Only the checks of a filter see the documents that do not match.
-        let Some(check) = PathCheck::of(path, "filter", PathUse::AnyValue) else { return Ok(None) };
+        let Some(check) = PathCheck::of_index(path) else { return Ok(None) };
         Ok(Some(self.probe(collection, None, &check).await?).filter(PathCheck::is_suspect))
     }
 
