@@ -59,7 +59,7 @@ fn merges_end_in_even_shards_and_copy_little() {
         assert_eq!(merged(8, 3, prefers_right).0, [3, 2, 3]);
         for (from, to) in (2..=32).flat_map(|from| (1..from as usize).map(move |to| (from, to))) {
             let (sizes, _) = merged(from, to, prefers_right);
-            assert!(*sizes.iter().max().unwrap() <= u64::from(from).div_ceil(to as u64) + 1, "{sizes:?}");
+            assert!(*sizes.iter().max().unwrap() <= u64::from(from).div_ceil(to as u64), "{sizes:?}");
         }
     }
 }
