@@ -16,7 +16,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from urllib.parse import quote
 
-from commands import Object, eventually
+from commands import Object
 
 SCHEMA = """
     for name in sessions wallets transfers; do borough collection create $name; done
@@ -137,10 +137,10 @@ class Ledger:
         assert not wrong and len(items) == len(expected), f"{collection}{query}, as acknowledged and as found: {wrong}"
 
     def check(self) -> None:
-        def brief_sessions_have_expired() -> None:
-            assert not any(item["id"].startswith("brief-") for item in self._list("sessions?keys=true"))
-
-        eventually(brief_sessions_have_expired)
+        deadline = time.monotonic() + 180
+        while any(item["id"].startswith("brief-") for item in self._list("sessions?keys=true")):
+            assert time.monotonic() < deadline, "sessions outlive their TTL"
+            time.sleep(PAUSE_SECONDS)
         for collection in self.documents:
             self._compare(collection)
         self._compare("users", "&orderBy=email")

@@ -96,7 +96,7 @@ class Reader:
         if command.startswith(". "):
             machine.env.update(re.findall(r"(?m)^(BOROUGH_\w+)=(.*)", machine.shell(f"{command}; env")))
             return ""
-        # The machines have no SSH, so files are copied between their file systems.
+        # The machines have no SSH, so files go straight from one file system to the other.
         if copy := re.fullmatch(r"scp (\S+) (\S+):", command):
             shutil.move(machine.path(f"/tmp/{copy[1]}"), self.machines[copy[2]].path(f"/tmp/{copy[1]}"))
             return ""

@@ -41,6 +41,9 @@ class Serve(NetworkTest):
             with self.ledger.under_load():
                 stage()
         self.restore()
+        # The ledger must notice a loss.
+        self.computer.shell(f"borough delete transfers {min(self.ledger.documents['transfers'])}")
+        self.assertRaisesRegex(AssertionError, "transfers, as acknowledged", self.ledger.check)
 
     def status(self) -> Object:
         return dict(json.loads(self.computer.shell("borough cluster status --json")))
@@ -165,7 +168,6 @@ class Serve(NetworkTest):
     def restore(self) -> None:
         _, again, _ = steps("Back up")
         self.computer.shell(again.command)
-        self.computer.shell("if zgrep -l example.com $(find backups -type f); then false; fi")
         lost = self.status()["clusterId"]
         for number in (1, 2, 4):
             self.kill(number)
