@@ -12,6 +12,8 @@ use crate::identity::Identity;
 use crate::node::{Advertised, Node};
 
 const RETRY: Duration = Duration::from_millis(100);
+/// A cluster that is created at once, as by `borough serve`, is not worth a word.
+const QUIET_FOR: Duration = Duration::from_secs(2);
 const CALL_MAX: Duration = Duration::from_secs(5);
 
 /// Why a node can never join.
@@ -35,7 +37,7 @@ pub async fn join(node: &Arc<Node>) -> Result<(), String> {
 /// [`join`] with a typed error.
 pub(crate) async fn until_admitted(node: &Arc<Node>) -> Result<(), Refusal> {
     let Some(advertised) = node.advertised.get() else { return Ok(()) };
-    let mut logged = false;
+    let (started, mut logged) = (Instant::now(), false);
     loop {
         if node.identity.get().is_some() {
             let change = wire::catalog_command::Change::Join(node.join_request(advertised));
@@ -48,7 +50,7 @@ pub(crate) async fn until_admitted(node: &Arc<Node>) -> Result<(), Refusal> {
         } else if let Some(reply) = ask_seeds(node, advertised).await? {
             joined(node, reply).await.map_err(Refusal::Other)?;
             break;
-        } else if !std::mem::replace(&mut logged, true) {
+        } else if started.elapsed() >= QUIET_FOR && !std::mem::replace(&mut logged, true) {
             tracing::info!(
                 "waiting for an initialised cluster among the seeds, or for `borough cluster init`"
             );

@@ -56,6 +56,12 @@ impl Contact {
         self.0.lock().heard = now;
     }
 
+    /// Whether it has neither heard a leader nor taken part in an election since it was opened.
+    pub fn is_fresh(&self) -> bool {
+        let times = self.0.lock();
+        times.heard == times.opened && times.elected == times.opened
+    }
+
     /// Whether a leader has reached this replica since it was opened, or it has been the leader itself.
     pub fn has_heard(&self) -> bool {
         let times = self.0.lock();
@@ -148,6 +154,16 @@ mod tests {
         assert!(contact.is_due(at(2480), LEASE, PAUSE, 2));
         contact.heard(at(2500));
         assert!(!contact.is_due(at(3499), LEASE, PAUSE, 0));
+    }
+
+    #[test]
+    fn a_replica_is_fresh_until_its_first_leader_or_election() {
+        let start = Instant::now();
+        let [led, elected] = [(); 2].map(|()| Contact::new(start));
+        assert!(!elected.is_due(start + PAUSE, LEASE, PAUSE, 0) && elected.is_fresh());
+        assert!(elected.is_due(start + PAUSE, Duration::ZERO, Duration::ZERO, 0));
+        led.heard(start + PAUSE);
+        assert!(!led.is_fresh() && !elected.is_fresh());
     }
 
     #[test]

@@ -248,7 +248,7 @@ impl Group {
     /// Raft's own election timer is disabled.
     /// The election begins with a pre-vote, so it has no effect if the other voters still hear the leader.
     pub async fn elect_if_silent(&self, lease: Duration, rank_pause: Duration, disk_full: bool) {
-        let (rank, round_trip) = {
+        let (rank, round_trip, is_alone) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             if metrics.state == ServerState::Leader {
@@ -268,12 +268,20 @@ impl Group {
             match voters().position(|voter| voter == self.replica.get()) {
                 Some(place) if self.state.may_lead() => {
                     let rank = rank(place, voters().count(), disk_full || self.state.is_witness());
-                    (rank, trips.max().unwrap_or_default())
+                    let is_alone =
+                        voters().count() == 1 && metrics.vote.leader_id.voted_for == self.replica.get();
+                    (rank, trips.max().unwrap_or_default(), is_alone)
                 }
                 Some(_) | None => return,
             }
         };
-        if !self.contact.is_due(Instant::now(), lease, rank_pause + round_trip * 2, rank) {
+        // A restarted sole voter that was the last to lead has no leader to wait for, and nobody else has a lease (I19).
+        let (lease, pause) = if is_alone && self.contact.is_fresh() {
+            (Duration::ZERO, Duration::ZERO)
+        } else {
+            (lease, rank_pause + round_trip * 2)
+        };
+        if !self.contact.is_due(Instant::now(), lease, pause, rank) {
             return;
         }
         if self.contact.is_new_silence() {

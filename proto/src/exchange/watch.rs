@@ -166,7 +166,9 @@ impl MapWatch {
             let Some(ended) = stop.run_until_cancelled(Box::pin(watched)).await else { return };
             let Err(error) = ended;
             self.note_failure(&addr, &error);
-            failures = if heard { 0 } else { failures + 1 };
+            // Asking the node in this process costs nothing, and a long pause would delay the process's readiness.
+            let is_opening = pool.local().is_some_and(|node| !node.is_open());
+            failures = if heard || is_opening { 0 } else { failures + 1 };
             whole = matches!(error, WatchError::Map(MapError::Gap { .. }));
             let pause = match &error {
                 WatchError::Refresh => REFRESH_EVERY.saturating_sub(started.elapsed()),
