@@ -49,6 +49,13 @@ pub async fn node(
     source: Option<borough_router::SettingsSource>,
 ) -> Result<(), Failure> {
     let NodeSettings { node: config, router, advertise } = settings;
+    // The packaged units of both commands use one directory.
+    if serve::directory::node_dir(&config.data_dir) != config.data_dir {
+        return Err(Failure::DataDir(format!(
+            "data directory {}: it belongs to `borough serve`; start it with that command, or choose another data-dir",
+            config.data_dir.display()
+        )));
+    }
     if let Some(router) = router {
         return Box::pin(embedded::run(config, router, advertise, source, None)).await;
     }

@@ -90,9 +90,7 @@ class Systemd(NetworkTest):
             self.assertIn("if any one node fails", a.admin("borough cluster status --json"))
 
         eventually(is_whole)
-        a.admin(
-            """borough put users 1 '{"name":"Ada"}' || (borough collection create users; borough put users 1 '{"name":"Ada"}')"""
-        )
+        a.admin("""borough collection create users; borough put users 1 '{"name":"Ada"}'""")
         self.assertIn('"status":401', a.admin('curl -sS --cacert "$BOROUGH_CA" https://10.0.0.3:8080/v1/users/1'))
         self.expect_logged(a, "backup@hourly", "full backup")
 
