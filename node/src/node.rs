@@ -274,8 +274,11 @@ impl Node {
             }
         }
         for (replica, (group, first)) in wanted {
-            if self.groups.replica(replica).is_none()
-                && self.registry.standing(replica) != Standing::Removed
+            if let Some(running) = self.groups.replica(replica) {
+                if first {
+                    failures.extend(self.finish_creating(&running, me).await.err());
+                }
+            } else if self.registry.standing(replica) != Standing::Removed
                 && !self.groups.is_set_aside(replica)
                 && let Err(error) =
                     self.open_or_set_aside(group, replica, first.then_some(me), map.epoch()).await
@@ -301,6 +304,14 @@ impl Node {
             }
         }
         if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }
+    }
+
+    /// Creates the group of a first replica, if the process was killed between opening it and doing that.
+    pub(crate) async fn finish_creating(&self, group: &Group, node: NodeId) -> Result<(), String> {
+        if self.registry.is_damaged(group.replica) || group.is_initialized().await {
+            return Ok(());
+        }
+        group.initialize(node).await
     }
 
     /// The first replica of a target creates its group, with all members at once.

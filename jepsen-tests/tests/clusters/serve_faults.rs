@@ -119,6 +119,35 @@ async fn a_first_start_can_be_killed_anywhere() -> Result<()> {
     Ok(())
 }
 
+/// The first replica is the meta group's, and the second the shard's.
+#[tokio::test]
+async fn a_first_replica_that_was_opened_but_not_initialized_gets_its_group() -> Result<()> {
+    for passed in [0, 1] {
+        let (site, flags) = (Site::new()?, "--set listen=@1:7070");
+        std::fs::create_dir_all(site.path("a/node/crash-points"))?;
+        std::fs::write(site.path("a/serve.toml"), "stage = 'creating'\nport = 0\nseeds = []")?;
+        let [stop, kill] =
+            [".stop", ""].map(|end| site.path(&format!("a/node/crash-points/replica-opened{end}")));
+        std::fs::write(if passed == 0 { &kill } else { &stop }, "")?;
+        let mut server = site.spawn("a", flags)?;
+        if passed == 1 {
+            until(LIMIT, "the first replica", || async {
+                let stat = std::fs::read_to_string(format!("/proc/{}/stat", server.pid()))?;
+                ensure!(stat.contains(") T "), "{stat}");
+                Ok(())
+            })
+            .await?;
+            std::fs::write(&kill, "")?;
+            server.signal(nix::sys::signal::Signal::SIGCONT)?;
+        }
+        server.wait_end(LIMIT).await?;
+        ensure!(!kill.exists(), "{}", server.stderr());
+        let mut server = site.serve("a", flags).await?;
+        site.ok(&format!("put users 1 {{}} --router {}", server.line("ready: ", LIMIT).await?)).await?;
+    }
+    Ok(())
+}
+
 #[tokio::test]
 async fn getting_an_address_can_be_killed_anywhere() -> Result<()> {
     let files = ["certs", "certs/ca.crt", "certs/node.key", "admin.env", "node/runtime.json"];

@@ -142,8 +142,10 @@ pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<Strin
     if kept.cluster_id != cluster_id {
         return Err(exists(&kept.cluster_id));
     }
-    if node.meta().is_none() {
-        node.engine.set_format(borough_proto::format::CURRENT);
+    node.engine.set_format(borough_proto::format::CURRENT);
+    if let Some(meta) = node.meta() {
+        node.finish_creating(&meta, NodeId(1)).await.map_err(Status::internal)?;
+    } else {
         let opened = node.open(GroupId::META, FIRST_META_REPLICA, Some(NodeId(1)), 0).await;
         opened.map_err(|error| Status::internal(error.to_string()))?;
     }
