@@ -13,6 +13,9 @@ use crate::service::serve::directory::Directory;
 use crate::service::serve::invitation::{Invitation, Kind};
 use crate::service::serve::{owner, variables};
 
+/// The data directory of the systemd unit.
+const UNIT_DIR: &str = "/var/lib/borough";
+
 pub fn run(args: &InviteArgs) -> Result<()> {
     let (out, (certs, dir)) = (args.out.display(), locate(args)?);
     ensure!(args.out.symlink_metadata().is_err(), "{out} already exists; delete it, or choose another --out");
@@ -35,9 +38,16 @@ pub fn run(args: &InviteArgs) -> Result<()> {
 
     let flag = if args.renew { "--install" } else { "--join" };
     let name = variables::quoted(&args.out.file_name().unwrap_or_default().to_string_lossy());
+    // Without these flags, a machine with the unit would spend its invitation on another directory.
+    let command = if dir.is_some_and(|dir| dir.path() == Path::new(UNIT_DIR)) {
+        let prepare = if args.renew { "" } else { " --prepare" };
+        format!("sudo borough serve --data-dir {UNIT_DIR} {flag} {name}{prepare}")
+    } else {
+        format!("borough serve {flag} {name}")
+    };
     print(&format!(
         "wrote {out}, which is as secret as an admin token. Copy it to {}, and run there:\n  \
-         borough serve {flag} {name}\nif it leaks, pass its certificate to `borough cert revoke`:\n  {}\n",
+         {command}\nif it leaks, pass its certificate to `borough cert revoke`:\n  {}\n",
         args.address,
         kept.display()
     ))

@@ -110,10 +110,10 @@ pub fn node_settings(args: NodeArgs) -> Result<(NodeSettings, Option<SettingsSou
 }
 
 /// A pipe cannot be read again.
-fn has_file(args: &ServiceArgs) -> bool {
+pub(super) fn has_file(args: &ServiceArgs) -> bool {
     args.config.as_ref().is_some_and(|path| path.is_file())
 }
 
-fn one_line(error: &Failure) -> String {
+pub(super) fn one_line(error: &Failure) -> String {
     error.to_string().replace("\n ", "")
 }

@@ -12,7 +12,7 @@ use borough_node::identity::{self, DataDir};
 use borough_proto::metrics::recorder;
 use borough_router::SettingsSource;
 
-use super::{embedded, follow};
+use super::{embedded, follow, reload};
 use crate::cli::ServeArgs;
 use crate::exit::{Failure, print};
 use crate::settings::NodeSettings;
@@ -98,10 +98,9 @@ pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
         used.map_err(|error| Failure::DataDir(error.to_string()))?;
     }
     let start = Start::new(dir.clone(), state.clone(), &loaded.node, url, token, args.prepare);
-    let is_file = args.common.config.as_ref().is_some_and(|path| path.is_file());
+    let is_file = reload::has_file(&args.common);
     let source: SettingsSource = Arc::new(move || {
-        let loaded =
-            settings::load(&args, &dir, &state).map_err(|error| error.to_string().replace("\n ", ""))?;
+        let loaded = settings::load(&args, &dir, &state).map_err(|error| reload::one_line(&error))?;
         loaded.router.ok_or_else(|| NO_ROUTER.to_owned())
     });
     Ok(Some(Server { settings: loaded, source: is_file.then_some(source), start, lock }))

@@ -169,7 +169,7 @@ async fn a_loopback_database_keeps_its_data_when_it_gets_an_address_and_moves() 
     let args = site.args("backup run --to ~/backups --cert-dir ~/a/backup");
     let output = run(&args, &variables, b"", LIMIT).await?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let args = [args, site.args("--router http://@7:1")].concat();
+    let args = [args, site.args("--router ftp://@7")].concat();
     ensure!(!run(&args, &variables, b"", LIMIT).await?.status.success(), "the variable won over --router");
 
     server.kill()?;
@@ -241,9 +241,9 @@ async fn an_invitation_admits_one_machine_and_the_third_brings_three_copies() ->
     let site = Site::new()?;
     let _a = site.first().await?;
     site.ok(r#"put users 1 {"a":1}"#).await?;
+    site.fails("invite @1 --out ~/1", 1, "only machine").await?;
     site.invite("@2 --out ~/2").await?;
     site.fails("invite @3 --out ~/2", 1, "already exists").await?;
-    site.fails("invite @1 --out ~/1", 1, "only machine").await?;
     let text = std::fs::read_to_string(site.path("2"))?;
     let ca_key = std::fs::read_to_string(site.path("a/certs/ca.key"))?;
     let token = site.variables().into_iter().find(|(name, _)| name == "BOROUGH_TOKEN").context("no token")?.1;

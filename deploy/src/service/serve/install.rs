@@ -62,7 +62,14 @@ pub(super) fn own_certificate(dir: &Directory, state: &State, address: &str) -> 
     let problem = match certs.own(address).map(|own| own.check_dates()) {
         Some(Ok(())) => return Ok(()),
         Some(Err(why)) => why,
-        None if certs.has_ca_key() => return run(dir, &certs.issue(address, CERTIFICATE_DAYS)?.0),
+        None if certs.has_ca_key() => {
+            let (mut renewal, _) = certs.issue(address, CERTIFICATE_DAYS)?;
+            // `doctor` sees only the node's certificate, so the others must not expire long before it.
+            if !state.stage.is_founding() {
+                certs.renew_roles(&mut renewal, CERTIFICATE_DAYS)?;
+            }
+            return run(dir, &renewal);
+        }
         None => format!("it is missing, damaged or not for {address}"),
     };
     Err(Failure::Security(format!(

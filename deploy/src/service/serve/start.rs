@@ -189,7 +189,9 @@ impl Start {
         tell(&match self.state.stage {
             Stage::Creating => format!("created cluster {cluster} in {path}"),
             Stage::Securing => format!("cluster {cluster} now requires TLS and tokens"),
-            Stage::Joining | Stage::Member => format!("joined cluster {cluster} as node {}", identity.node),
+            Stage::Joining | Stage::Member => {
+                format!("joined cluster {cluster} as node {}", identity.node.get())
+            }
         });
         if self.token.is_some() {
             let file = quoted(&self.dir.admin_env().to_string_lossy());
