@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_launch::plain_http::Http;
+use borough_proto::doctor::Report;
+use borough_proto::http_api::ClusterStatus;
 use jepsen_tests::process::{Process, run};
 use jepsen_tests::wait::until;
 use serde_json::Value;
@@ -110,14 +112,12 @@ impl Site {
     /// Waits until the one shard is on these nodes, and no operation runs.
     pub async fn settled(&self, router: &str, nodes: &[u64]) -> Result<()> {
         until(LIMIT, "the replicas to be in place", || async {
-            let status =
-                self.json(&format!("cluster status --json --router https://{router}:{PORT}")).await?;
-            let shards = status["shards"].as_array().context("no shards")?;
-            let mut found: Vec<u64> = serde_json::from_value(shards[0]["replicas"].clone())?;
+            let status = self.ok(&format!("cluster status --json --router https://{router}:{PORT}")).await?;
+            let ClusterStatus { mut shards, operations, .. } = serde_json::from_str(&status)?;
+            let mut found = shards.pop().context("no shards")?.replicas;
             found.sort_unstable();
-            let is_busy =
-                status["operations"].as_array().into_iter().flatten().any(|it| it["state"] == "running");
-            ensure!(shards.len() == 1 && found == nodes && !is_busy, "{status}");
+            let is_busy = operations.iter().any(|operation| operation.state == "running");
+            ensure!(shards.is_empty() && found == nodes && !is_busy, "{status}");
             Ok(())
         })
         .await
@@ -125,9 +125,8 @@ impl Site {
 
     /// The advice of `doctor` on certificates.
     async fn certificate_advice(&self) -> Result<String> {
-        let report = self.json("doctor --json").await?;
-        let findings = report["findings"].as_array().context("no findings")?.iter();
-        Ok(findings.filter(|it| it["check"] == "certificates").filter_map(|it| it["fix"].as_str()).collect())
+        let report: Report = serde_json::from_str(&self.ok("doctor --json").await?)?;
+        Ok(report.findings.into_iter().filter(|it| it.check == "certificates").map(|it| it.fix).collect())
     }
 }
 

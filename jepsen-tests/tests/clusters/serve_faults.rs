@@ -72,7 +72,7 @@ async fn probed(site: &Site, host: &str, ca: &str, work: impl Future<Output = Re
 
 /// Each of `files` without a delay, and the last one with each delay.
 fn points<'a>(files: &[&'a str]) -> Vec<(&'a str, u64)> {
-    let (last, files) = files.split_last().unwrap();
+    let Some((last, files)) = files.split_last() else { return Vec::new() };
     files.iter().map(|file| (*file, 0)).chain(DELAYS_MS.map(|delay| (*last, delay))).collect()
 }
 
@@ -88,7 +88,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 }
 
 fn expiry(path: &Path) -> Result<u64> {
-    Ok(read_certificates(path)?[0].not_after_ms)
+    Ok(read_certificates(path)?.first().context("no certificate")?.not_after_ms)
 }
 
 #[tokio::test]
