@@ -42,7 +42,7 @@ impl WriteMany {
     pub(crate) fn new<T>(search: Search<T>, edit: Option<Edit>) -> Self {
         let mut search = search.fields::<Value>(Vec::<String>::new()).page_size(PAGE_SIZE).explain();
         search.request.any_order = true;
-        search.request.strict.get_or_insert(edit.is_none());
+        search.request.deletes = edit.is_none();
         // A follower could leave out recent documents.
         (search.call.session, search.call.max_stale) = (None, None);
         Self { search, edit, ttl: None }

@@ -57,7 +57,8 @@ pub struct SearchPage<T> {
     pub total_size: Option<u64>,
     /// Set after [`Search::explain`].
     pub plan: Option<QueryPlan>,
-    /// Likely mistakes in the search, each with the right spelling. Calls that return no page log them.
+    /// Likely mistakes in the search, each with the right spelling. Calls that return no page log them through
+    /// `tracing` at the level `WARN`. They can quote the filter's values.
     pub warnings: Vec<String>,
 }
 
@@ -218,7 +219,7 @@ impl<T> Search<T> {
     }
 
     /// Whether a likely mistake fails with [`Error::Invalid`], in place of a warning. By default, only
-    /// [`Self::delete_many`] does.
+    /// [`Self::delete_many`] refuses some.
     pub fn strict(mut self, strict: bool) -> Self {
         self.request.strict = Some(strict);
         self
@@ -290,8 +291,8 @@ impl<T> Search<T> {
         WriteMany::new(self, Some(edit))
     }
 
-    /// Deletes every match. Without conditions, it needs a partition or [`Self::scan`]. It refuses a likely mistake that
-    /// would delete more, unless [`Self::strict`] is false.
+    /// Deletes every match. Without conditions, it needs a partition or [`Self::scan`]. It refuses an expression, and a text
+    /// bound that is spelled unlike the stored times, unless [`Self::strict`] is false.
     pub fn delete_many(self) -> WriteMany {
         WriteMany::new(self, None)
     }

@@ -9,6 +9,7 @@ import pytest
 import borough
 from blocking import Connect, Docs
 from borough import Field
+from borough._codec import _log_once
 from borough._session import Session, _decode, _encode
 from proxy import Proxy
 
@@ -111,21 +112,23 @@ def test_mistakes_in_conditions_are_refused() -> None:
             misuse()
 
 
-def test_a_likely_mistake_warns_and_stops_only_a_deletion(db: borough.Client, id: str) -> None:
+@pytest.mark.filterwarnings("error")
+def test_a_likely_mistake_is_logged_once(db: borough.Client, id: str, caplog: pytest.LogCaptureFixture) -> None:
     items, advice = db.collection("items"), "write the value as true"
-    items.put((id, "a"), {"active": True})
+    items.put((id, "a"), {"active": True, "at": "2024-03-05T10:00:00Z"})
     quoted, other = Field("active") == "true", Field("active") != "true"
-    with pytest.warns(UserWarning, match=advice) as warned:
-        found = items.query(quoted, partition=id).all(), items.aggregate(quoted, group_by="active", partition=id)
-    assert (found, len(warned)) == (([], []), 2)
+    _log_once.cache_clear()
+    found = items.query(quoted, partition=id).all(), items.aggregate(quoted, group_by="active", partition=id)
+    assert (found, caplog.text.count(advice)) == (([], []), 1)
     with pytest.raises(borough.InvalidRequest, match=advice):
         items.query(quoted, partition=id, strict=True).all()
     with pytest.raises(borough.InvalidRequest, match=advice):
-        items.delete_many(other, partition=id)
-    with pytest.warns(UserWarning, match=advice):
-        assert items.update_many(other, partition=id, set={"seen": 1}) == 1
-    with pytest.warns(UserWarning, match=advice):
-        assert items.delete_many(other, partition=id, strict=False) == 1
+        items.delete_many(other, partition=id, strict=True)
+    with pytest.raises(borough.InvalidRequest, match="as text"):
+        items.delete_many(Field("at") < "2024/02/01", partition=id)
+    assert items.update_many(other, partition=id, set={"seen": 1}) == 1
+    assert items.delete_many({"ci.active": None}, partition=id) == 1
+    assert "as in active" in caplog.text
 
 
 def test_long_batches_listings_and_bulk_deletion(db: borough.Client, docs: Docs, id: str) -> None:

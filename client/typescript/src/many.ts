@@ -25,7 +25,7 @@ export interface ManyOptions extends CallOptions {
   scan?: boolean;
   /** Only the items of this id, in a sorted collection. */
   partition?: string;
-  /** Fails for a likely mistake that would match more, in place of a warning. Default: only in `deleteMany`. */
+  /** Fails for a likely mistake that would match more, in place of a warning. By default, `deleteMany` fails for some. */
   strict?: boolean;
 }
 
@@ -45,15 +45,15 @@ export function updateMany<T>(core: Core, name: string, where: Filter<T>, change
 
 export function deleteMany<T>(core: Core, name: string, where: Filter<T>, options: ManyOptions = {}) {
   checkOptions("deleteMany", options, [TAKEN, REFUSED]);
-  return writeMany(core, name, where, { ...options, strict: options.strict ?? true }, (key, guard) => new Op(name, key, "delete", true, guard));
+  return writeMany(core, name, where, options, (key, guard) => new Op(name, key, "delete", true, guard), true);
 }
 
-async function writeMany<T>(core: Core, name: string, where: Filter<T>, options: ManyOptions, write: Write) {
+async function writeMany<T>(core: Core, name: string, where: Filter<T>, options: ManyOptions, write: Write, deletes = false) {
   const condition = conditionText(where);
   const { timeoutMs, signal, scan } = options;
   const limits = { timeoutMs, signal };
   // Older routers ignore a preference, but refuse an unknown member.
-  const prefer = `any-order${options.strict ? ", handling=strict" : ""}`;
+  const prefer = `any-order${options.strict ? ", handling=strict" : ""}${deletes && options.strict !== false ? ", deletion" : ""}`;
   const scope = { scan, ...("partition" in options && { partition: options.partition }) };
   // The cluster lists everything for a query without a filter.
   if (!(filterText(where) || scan || "partition" in scope)) throw invalid("an empty filter needs `scan` or `partition`");

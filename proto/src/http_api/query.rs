@@ -57,6 +57,10 @@ pub struct QueryRequest {
     #[doc(hidden)]
     #[serde(skip)]
     pub any_order: bool,
+    /// The matches will be deleted. Unless `strict` is set, an expression and a text bound on times are then refused.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub deletes: bool,
 }
 
 /// Other databases take an object here, so the error has an example.

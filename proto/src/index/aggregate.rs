@@ -145,6 +145,22 @@ impl Aggregate {
 }
 
 impl AggregatePlan {
+    /// Explains each `min` and `max` that has found a number in a string, where "9.50" comes after "100.00".
+    #[cfg(feature = "exchange")]
+    pub(crate) fn numbers_as_text(&self, groups: &[wire::AggregateGroup]) -> Vec<Invalid> {
+        let explain = |(name, output): &(String, Output)| {
+            let Output::Extreme(at) = *output else { return None };
+            let text = groups.first()?.values.get(at)?.json.strip_prefix('"')?.strip_suffix('"')?;
+            serde_json::from_str::<serde_json::Number>(text).ok()?;
+            let path = &self.request.measures.get(at)?.field.as_ref()?.path;
+            let detail = format!(
+                r#"{path:?} is a string in the documents, so min and max compare it as text, where "9.50" comes after "100.00"; store numbers there"#
+            );
+            Some(Invalid::new(format!("select.{name}"), detail))
+        };
+        self.outputs.iter().filter_map(explain).collect()
+    }
+
     /// The result for a group that holds all of its documents.
     pub(crate) fn item(&self, group: wire::AggregateGroup) -> AggregateItem {
         let value = |output: Output| match output {

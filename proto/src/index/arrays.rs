@@ -3,6 +3,7 @@
 
 use super::Expression;
 use super::expression::{Node, Test};
+use super::path::parsable;
 use crate::ClusterMap;
 use crate::wire::{IndexInfo, IndexState};
 
@@ -27,15 +28,16 @@ pub(super) fn misuse_among<'a>(
 }
 
 pub(super) fn explain(path: &str) -> String {
+    let field = parsable(path);
     format!(
-        "{path:?} is an array, which has no order and equals no value; to find an element, write {path}:VALUE, \
-         or NOT {path}:VALUE to exclude it"
+        "{path:?} is an array, which has no order and equals no value; to find an element, write {field}:VALUE, \
+         or NOT {field}:VALUE to exclude it"
     )
 }
 
 /// The converse, for a field that is searched for an element.
 pub(super) fn explain_single(path: &str) -> String {
-    format!("{path:?} is no array, so it has no elements; to compare it, write {path} = VALUE")
+    format!("{path:?} is no array, so it has no elements; to compare it, write {} = VALUE", parsable(path))
 }
 
 pub(super) fn is_has(test: &Test) -> bool {

@@ -34,6 +34,11 @@ impl PathCheck {
             .filter(|_| path.contains('.') || mistakes::is_unusual(path))
     }
 
+    /// False in `select` and `groupBy`.
+    pub(crate) fn is_in_query(&self) -> bool {
+        matches!(self.member.as_str(), "filter" | "orderBy")
+    }
+
     /// Whether further documents can change the verdict.
     pub(super) fn is_open(&self) -> bool {
         !self.is_certain && (!self.is_present || path::has_subscript(&self.path))
@@ -77,7 +82,8 @@ impl PathCheck {
         } else if !self.is_present && self.advice.is_empty() {
             let in_sum = || (self.used() == PathUse::Sum).then(|| mistakes::in_sum(document, path)).flatten();
             let may_search = self.searched < SEARCHED_MAX;
-            let similar = || may_search.then(|| mistakes::similar(document, path)).flatten();
+            let similar =
+                || may_search.then(|| mistakes::similar(document, path, self.is_qualified)).flatten();
             let meant = mistakes::suspect(document, path, found);
             let meant = match meant {
                 // `addr/city` is no division if the document has that field.
@@ -85,16 +91,15 @@ impl PathCheck {
                 Some(_) => meant,
             };
             self.searched += u32::from(may_search);
-            let is_in_query = matches!(self.member.as_str(), "filter" | "orderBy");
             match meant {
-                Some(Meant::Expression) if is_in_query && mistakes::is_hyphenated(path) => {}
                 // `author.name = "a" OR .author[].name:"a"` allows for both shapes.
                 Some(Meant::Path(meant)) if self.member == "filter" && tested.contains(&meant.as_str()) => {
                     self.is_present = true;
                 }
                 Some(meant) => {
+                    let may_be_name = self.is_in_query() && mistakes::is_hyphenated(path);
                     self.is_expression =
-                        meant == Meant::Expression && !is_in_query && mistakes::has_marks(path);
+                        meant == Meant::Expression && !may_be_name && mistakes::has_marks(path);
                     self.advice = meant.explain(path);
                 }
                 None => {}

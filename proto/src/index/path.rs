@@ -17,6 +17,7 @@ pub use self::lookup::{Lookup, Reached};
 #[doc(hidden)]
 pub use self::mistakes::{doubt_field, guess, has_subscript, misread};
 pub(super) use self::outline::Outline;
+pub(crate) use self::steps::parsable;
 pub use self::steps::{Step, canonical, extended_len, has_each, is_extended, steps};
 use super::Invalid;
 use crate::limits::FIELD_PATH_BYTES_MAX;

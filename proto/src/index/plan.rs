@@ -26,6 +26,7 @@ pub struct Plan {
     pub reverse: bool,
     /// Set when the query names one unique value, whose claim leads to the document.
     pub claim: Option<wire::DocumentKey>,
+    pub(crate) text_times: Vec<super::search::TextTime>,
     /// Ties page tokens to the query.
     fingerprint: u64,
 }
@@ -100,6 +101,7 @@ impl Plan {
         Ok(Self {
             fingerprint: xxh3_64_with_seed(&end, xxh3_64_with_seed(&start, seed)),
             claim: lookup.then(|| row::claim_key(index, "", &prefix)),
+            text_times: Vec::new(),
             index: index.clone(),
             partition: partition.map(str::to_owned),
             reverse: shape.reverse,

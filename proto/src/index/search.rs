@@ -31,7 +31,7 @@ pub(crate) use self::doubts::Doubt;
 pub use self::fold::Fold;
 #[cfg(feature = "exchange")]
 pub(crate) use self::sort::{Best, rounded_up};
-pub(crate) use self::text_times::TextTime;
+pub(crate) use self::text_times::{TextTime, looks_like_time};
 pub use self::url::UrlPlan;
 
 use self::fit::Fit;
@@ -99,6 +99,8 @@ pub struct Selection {
     pub(crate) text_times: Vec<TextTime>,
     /// A likely mistake is refused, and not only reported.
     pub(crate) is_strict: bool,
+    /// The matches will be deleted, so an expression and a text bound on times are refused.
+    pub(crate) deletes: bool,
     /// The nodes sort the matches by these keys, and ranks are those of the sort.
     pub(crate) sort: Option<wire::Sort>,
     /// The data format that nodes must know for its filter and fields.
@@ -227,14 +229,13 @@ impl Search {
             selection.is_stricter_than_if = stricter::than_if(&scope, filter);
         }
         // A later page is never doubted, since the caller may have deleted the documents that suited the filter.
-        if let Some(filter) =
-            scope.search.filter.as_ref().filter(|_| selection.ids.is_none() && token.is_none())
-        {
+        if let Some(filter) = scope.search.filter.as_ref().filter(|_| token.is_none()) {
             selection.doubts = doubts::of(&scope, filter);
             let written = self.filter.as_ref().unwrap_or(filter);
             selection.text_times = text_times::of(written, filter, is_lenient(&self.request));
         }
         selection.is_strict = self.request.strict == Some(true);
+        selection.deletes = self.request.deletes && self.request.strict.is_none();
         Ok(selection)
     }
 
@@ -294,6 +295,7 @@ impl Selection {
             doubts: Vec::new(),
             text_times: Vec::new(),
             is_strict: false,
+            deletes: false,
             sort: None,
             format: format::V3,
             fingerprint: 0,

@@ -154,6 +154,7 @@ pub(super) struct Page {
     keys: bool,
     full: bool,
     trace: Trace,
+    pub(super) warnings: Vec<String>,
 }
 
 impl Page {
@@ -166,6 +167,7 @@ impl Page {
             keys: query.keys,
             full: query.full,
             trace,
+            warnings: Vec::new(),
         }
     }
 
@@ -200,7 +202,8 @@ impl Page {
     }
 
     pub(super) fn respond(self, gathered: Gathered, next: Option<&str>) -> Response {
-        let mut response = json(StatusCode::OK, gathered.hold(self.items.finish(next)));
+        let body = self.items.finish_with(next, |out| super::search::put_warnings(out, &self.warnings));
+        let mut response = json(StatusCode::OK, gathered.hold(body));
         self.trace.write(response.headers_mut());
         response
     }

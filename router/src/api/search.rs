@@ -35,6 +35,7 @@ pub async fn query(
     for preference in preferences.flat_map(|list| list.split(',')) {
         match preference.trim() {
             "any-order" => request.any_order = true,
+            "deletion" => request.deletes = true,
             // Older routers ignore a preference, but refuse an unknown member.
             "handling=strict" => request.strict = request.strict.or(Some(true)),
             _ => {}
@@ -122,9 +123,14 @@ fn page(selected: &Selected, explain: bool) -> Bytes {
             out.put_slice(b",\"plan\":");
             put_json(out, &selected.plan);
         }
-        if !selected.warnings.is_empty() {
-            out.put_slice(b",\"warnings\":");
-            put_json(out, &selected.warnings);
-        }
+        put_warnings(out, &selected.warnings);
     })
+}
+
+/// The last member of a page, if there are any.
+pub(super) fn put_warnings(out: &mut bytes::BytesMut, warnings: &[String]) {
+    if !warnings.is_empty() {
+        out.put_slice(b",\"warnings\":");
+        put_json(out, &warnings);
+    }
 }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import logging
 import warnings
 from collections.abc import Callable, Mapping
 from functools import lru_cache
@@ -11,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, get_origin
 from ._aggregates import Aggregation, Group
 from ._errors import DecodeError, InvalidRequest, Outcome
 from ._filters import OrderBy, Where, numeric_paths
-from ._json import Decimals, Json, dumps
+from ._json import Decimals, Json, dumps, expect
 from ._paths import steps
 
 if TYPE_CHECKING:
@@ -85,7 +86,13 @@ class Codec(Generic[T]):
 def warn_of_mistakes(reply: Json) -> None:
     """Passes on the likely mistakes that the cluster has found in a query."""
     for message in reply.get("warnings", ()):
-        _warn(message)
+        _log_once(expect(str, message))
+
+
+@lru_cache(maxsize=256)
+def _log_once(message: str) -> None:
+    """A right program can meet a guess, so it is no Python warning, which `-W error` would raise."""
+    logging.getLogger("borough").warning("borough: %s", message)
 
 
 def _warn(message: str) -> None:

@@ -31,6 +31,8 @@ impl Direct {
             .await?;
         if let Some(token) = &query.page_token {
             plan.resume(token).map_err(|problem| call.refused(problem))?;
+        } else {
+            crate::search::log(&way.reader().warnings(&plan).await);
         }
         let found = way.reader().page(plan, page_size).await.map_err(|error| way.failed(error))?;
         let items =

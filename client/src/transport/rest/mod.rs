@@ -66,6 +66,16 @@ fn body<T: Serialize>(operation: &str, value: &T) -> Result<Bytes> {
     json.map(Bytes::from).map_err(|source| Error::Encode { operation: operation.to_owned(), source })
 }
 
+/// A [`Page`], which cannot gain a field, and its warnings.
+#[derive(serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Listing {
+    items: Vec<Box<serde_json::value::RawValue>>,
+    next_page_token: Option<String>,
+    #[serde(default)]
+    warnings: Vec<String>,
+}
+
 impl Rest {
     pub async fn get(&self, call: &Call, key: &Key) -> Result<Option<RawDoc>> {
         Ok(self.revalidate(call, key, None).await?.map(|found| found.document))
@@ -179,7 +189,9 @@ impl Rest {
             target = format!("{target}?{}", parameters.join("&"));
         }
         let answer = self.exchange(call, &read(call, Method::GET, target)).await?;
-        decoded(call, &answer, Outcome::NotApplied)
+        let Listing { items, next_page_token, warnings } = decoded(call, &answer, Outcome::NotApplied)?;
+        crate::search::log(&warnings);
+        Ok(Page { items, next_page_token })
     }
 
     pub async fn delete_all(
@@ -250,6 +262,7 @@ impl Rest {
         // Writes by filter must work through older routers, which refuse an unknown member.
         let preferences = request.any_order.then(|| match request.strict.take() {
             Some(true) => "any-order, handling=strict",
+            None if request.deletes => "any-order, deletion",
             Some(false) | None => "any-order",
         });
         let id = partition.map(|id| format!("/{}", encoded(id))).unwrap_or_default();

@@ -54,8 +54,8 @@ pub async fn warns(http: &Http, path: &str, body: &Value, advice: Option<&str>) 
 async fn first_day(http: &Http) -> Result<()> {
     indexed(http, "parcels", &json!({"fields": [{"field": "sent"}]})).await?;
     let at = "2024-01-05T10:30:00Z";
-    let parcel =
-        json!({"status": "new", "addr": {"city": "Rome"}, "at": at, "sent": at, "day": "2024-01-05"});
+    let parcel = json!({"status": "new", "addr": {"city": "Rome"}, "at": at, "sent": at, "day": "2024-01-05",
+        "createdAt": at, "user_id": 7, "größe": 1, "total": 2, "cost": 1, "price": "9.50", "due date": at, "my tags": ["a"]});
     load(http, "parcels", [parcel]).await?;
     let whole_day = r#"at >= TIMESTAMP "2024-01-05" AND at <= TIMESTAMP "2024-01-05 23:59:59.999999""#;
     for (filter, matches, advice) in [
@@ -67,6 +67,18 @@ async fn first_day(http: &Http) -> Result<()> {
         (r#"at = "2024-01-05""#, 0, Some(whole_day)),
         (r#"at < "2024-01-05 11:00""#, 0, Some(r#"write TIMESTAMP "2024-01-05 11:00""#)),
         (r#"at > "01/05/2024""#, 1, Some("the year first")),
+        (r#"at > "20240101""#, 0, Some("as text")),
+        ("created_at = 1", 0, Some("as in createdAt")),
+        ("userId = 7", 0, Some("as in user_id")),
+        ("GRÖSSE = 1", 0, Some("as in größe")),
+        (r#"parcels.status = "new""#, 0, Some("as in status")),
+        (r#"data.status = "new""#, 0, Some("as in status")),
+        ("total-cost > 0", 0, Some("no expressions")),
+        (r#"id = "0" AND total = "2""#, 0, Some("write the value as 2")),
+        (r#""due date" = "2024-01-05""#, 0, Some(r#"write .["due date"] >= TIMESTAMP"#)),
+        ("dueDate = 1", 0, Some(r#"as in .["due date"]"#)),
+        (r#""my tags" = "a""#, 0, Some(r#"write .["my tags"]:VALUE"#)),
+        (r#".["due date"] >= TIMESTAMP "2024-01-05" AND .["my tags"]:"a""#, 1, None),
         (whole_day, 1, None),
         (r#"day = "2024-01-05" AND at >= "2024-01-05" AND at < "2024-01-05T11:00:00Z""#, 1, None),
         ("deletedAt = null AND sender.status = null AND .Status = null", 1, None),
@@ -88,6 +100,45 @@ async fn first_day(http: &Http) -> Result<()> {
     let counted =
         http.get("/v1/parcels:count?filter=id%3D%220%22%20AND%20Status%3D1").expect(200).await?.json()?;
     ensure!(counted["count"] == 0 && counted["warnings"].to_string().contains("as in status"), "{counted}");
+
+    warns(
+        http,
+        "/v1/parcels:query",
+        &json!({"orderBy": "created_at", "scan": true}),
+        Some("as in createdAt"),
+    )
+    .await?;
+    for (field, advice) in [("price", Some("store numbers")), ("total", None), ("status", None)] {
+        warns(http, "/v1/parcels:aggregate", &json!({"select": {"top": {"max": field}}}), advice).await?;
+    }
+    for route in ["/v1/parcels", "/v1/parcels:count"] {
+        for (filter, is_doubtful) in [
+            ("sent%3D%222024-01-05%22", true),
+            ("sent%20IN%20(%222024-01-05%22)", true),
+            ("sent%3E%222024-01-05%22", false),
+        ] {
+            let reply = http.get(&format!("{route}?filter={filter}")).expect(200).await?.json()?;
+            check_eq!(
+                reply["warnings"].to_string().contains("the whole day"),
+                is_doubtful,
+                "{route} {filter}"
+            );
+        }
+    }
+    for (filter, is_refused) in [
+        (r#"at < "2024/02/01""#, true),
+        (r#"ci.status = null AND at < "Feb 1, 2024""#, true),
+        (r#""total * cost" != 2"#, true),
+        ("ci.status = null", false),
+        ("Status = null", false),
+        ("total-cost = null", false),
+        (r#"total != "2""#, false),
+    ] {
+        let keys = json!({"filter": filter, "scan": true, "fields": []});
+        let call = http.post("/v1/parcels:query", &keys).header("prefer", "deletion");
+        let reply = call.expect(if is_refused { 400 } else { 200 }).await?.json()?;
+        check_eq!(reply.get("warnings").is_none(), is_refused, "{filter}");
+    }
 
     // Advice comes only from the documents that the request may read.
     http.create_collection("depots", &json!({"sortKey": true})).await?;

@@ -6,6 +6,7 @@ use super::pace::{Pace, too_slow};
 use super::query::too_old;
 use super::{ForwardError, ReadContext, Reader, Why, failure};
 use crate::ShardId;
+use crate::error::ProblemType;
 use crate::http_api::{AggregateItem, AggregateReply};
 use crate::index::Invalid;
 use crate::index::aggregate::{AggregatePlan, Groups};
@@ -54,11 +55,18 @@ impl<C: ReadContext> Reader<'_, C> {
                 return Ok(Err(too_slow(&plan.selection)));
             }
         }
-        let warnings = match self.review(&plan.selection, &walk.checks).await? {
+        let mut warnings = match self.review(&plan.selection, &walk.checks).await? {
             Ok(warnings) => warnings,
             Err(problem) => return Ok(Err(problem)),
         };
         let mut groups = groups.take().groups;
+        for invalid in plan.numbers_as_text(&groups) {
+            if plan.selection.is_strict {
+                return Ok(Err(FullProblem::invalid(ProblemType::BadParameter, invalid)));
+            }
+            warnings.push(invalid.detail);
+        }
+        warnings.dedup();
         if groups.is_empty() && plan.request.group_by.is_empty() {
             groups.push(wire::AggregateGroup::default());
         }

@@ -243,7 +243,9 @@ impl<C: ReadContext> Reader<'_, C> {
                 self.sum(self.shards(selection.partition.as_deref())?, scan).await
             }
         };
-        Ok(CountReply { count: count?, warnings: Vec::new() })
+        let count = count?;
+        let warnings = if let Some(plan) = plan { self.warnings(plan).await } else { Vec::new() };
+        Ok(CountReply { count, warnings })
     }
 
     /// A page of a `:query`, or the problem if its sort, `skip` or `totalSize` is past the bound.

@@ -3,8 +3,10 @@
 use super::{Expression, Node, Source, Test};
 use crate::format;
 use crate::index::arrays::is_has;
+use crate::index::filter::Operator;
 use crate::index::path::mistakes::{self, Meant};
 use crate::index::path::{self, Found, Lookup, PerPath};
+use crate::index::search::looks_like_time;
 use crate::index::value::Value;
 use crate::wire::{PathCheck, PathUse};
 
@@ -87,6 +89,9 @@ impl Expression {
                 compares |= test.needs_single_value();
                 searches |= is_has(test);
                 tests_type |= matches!(test, Test::Is(_));
+                // A bound that is spelled unlike the stored times can hold for all of them.
+                widens |= matches!(test, Test::Compare(operator, Value::Text(text))
+                    if *operator != Operator::Equal && looks_like_time(text));
                 widens |= if is_negated {
                     test.needs_single_value() || !accepts_null(test)
                 } else {

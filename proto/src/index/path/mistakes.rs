@@ -4,7 +4,7 @@
 //! [`through_array`] and [`has_columns`], which are therefore part of data format 5.
 
 use super::steps::dotted;
-use super::{Found, Lookup, Step, canonical, has_each, is_extended, steps};
+use super::{Found, Lookup, Step, canonical, has_each, is_extended, parsable, steps};
 
 /// A longer path or expression is compared with the document only this far, which bounds the work.
 const PARTS_MAX: usize = 6;
@@ -40,10 +40,11 @@ impl Meant {
                  \"array\": true, and an order, an aggregate or an update needs a position, as in {}",
                 path.replace("[]", "[0]")
             ),
-            Self::Path(path) => format!("write it as in {path}"),
+            Self::Path(path) => format!("write it as in {}", parsable(path)),
             Self::Order(field) => format!(
-                "name only {field}, and give the direction apart from it: without quotes in orderBy, or with a \
-                 client's own option, such as desc()"
+                "name only {}, and give the direction apart from it: without quotes in orderBy, or with a \
+                 client's own option, such as desc()",
+                parsable(field)
             ),
             Self::Fields(fields, ignores_case) => format!(
                 "index {}{}",
@@ -213,23 +214,34 @@ pub(crate) fn suspect(document: &Lookup<'_, '_>, path: &str, found: Found<'_>) -
     (is_property || (is_unusual(path) && is_expression(document, path))).then_some(Meant::Expression)
 }
 
-/// The field that the document has in place of `Status`, `$status`, `o.status` or `addr/city`.
-pub(crate) fn similar(document: &Lookup<'_, '_>, path: &str) -> Option<Meant> {
+/// The field that the document has in place of `Status`, `created_at`, `$status`, `o.status` or `addr/city`.
+/// `is_qualified` says that the path starts with the name of the collection.
+pub(crate) fn similar(document: &Lookup<'_, '_>, path: &str, is_qualified: bool) -> Option<Meant> {
     let joined = path.trim_start_matches(['$', '/']).replace('/', ".");
     // A longer name is more likely an optional object, as in `author.name`.
     let is_alias = |name: &str| {
-        (name.len() <= 2 || name == "doc") && !document.names(&[]).take(NAMES_MAX).any(|own| own == name)
+        (is_qualified || name.len() <= 2 || matches!(name, "doc" | "data"))
+            && !document.names(&[]).take(NAMES_MAX).any(|own| own == name)
     };
     let without_alias = joined.split_once('.').filter(|(name, _)| is_alias(name)).map(|(_, rest)| rest);
     let meant = recased(document, &joined).or_else(|| recased(document, without_alias?))?;
     (meant != steps(path)).then(|| Meant::of(&meant))
 }
 
-/// The steps to a member of the document whose names differ from those of `path` at most in case.
+/// Whether two names differ at most in letter case and in what separates their words.
+pub(crate) fn is_alike(one: &str, other: &str) -> bool {
+    fn letters(name: &str) -> impl Iterator<Item = char> {
+        name.chars().filter(|next| !matches!(next, '_' | '-' | ' ')).flat_map(char::to_uppercase)
+    }
+    // `-price` is meant as an order.
+    one.starts_with('-') == other.starts_with('-') && letters(one).eq(letters(other))
+}
+
+/// The steps to a member of the document whose names are like those of `path`.
 fn recased(document: &Lookup<'_, '_>, path: &str) -> Option<Vec<Step<'static>>> {
     let mut found: Vec<Step<'static>> = Vec::new();
     for name in path.splitn(PARTS_MAX, '.') {
-        let alike = document.names(&found).take(NAMES_MAX).filter(|own| own.eq_ignore_ascii_case(name));
+        let alike = document.names(&found).take(NAMES_MAX).filter(|own| is_alike(own, name));
         let own =
             alike.min_by_key(|own| *own != name).or_else(|| path.eq_ignore_ascii_case("id").then_some("id"));
         let own = own?.to_owned();
@@ -243,7 +255,7 @@ pub(crate) fn explain_object(document: &Lookup<'_, '_>, path: &str) -> Option<St
     let parent = steps(path);
     let inside = |name: &str| {
         let own = [parent.as_slice(), &[Step::Member(name.into())]].concat();
-        format!("{} = VALUE", canonical(&dotted(&own)))
+        format!("{} = VALUE", parsable(&canonical(&dotted(&own))))
     };
     let names = document.names(&parent).take(PARTS_MAX).filter(|name| name.len() <= NAME_BYTES_MAX);
     let all: Vec<_> = names.map(inside).collect();
@@ -448,7 +460,7 @@ mod tests {
 
     #[test]
     fn a_similar_name_shows_its_spelling() {
-        let of = |path: &str| similar(&Lookup::new(ORDER, &Work::unlimited()), path);
+        let of = |path: &str| similar(&Lookup::new(ORDER, &Work::unlimited()), path, false);
         for (paths, meant) in [("Price; $price; t1.PRICE", "price"), ("a/b; /a/b; A.B", "a.b"), ("ID", "id")]
         {
             for path in paths.split("; ") {

@@ -74,6 +74,12 @@ pub fn canonical(path: &str) -> Cow<'_, str> {
     dotted(&steps).into()
 }
 
+/// A spelling for advice, which a filter and an order also read as one path.
+pub(crate) fn parsable(path: &str) -> Cow<'_, str> {
+    let needs_quotes = path.contains(|next| ends_path(next) || matches!(next, '"' | '\''));
+    if needs_quotes { dotted(&steps(path)).into() } else { path.into() }
+}
+
 /// The spelling with a leading dot.
 pub(super) fn dotted(steps: &[Step<'_>]) -> String {
     let text: String = steps.iter().map(spelled).collect();

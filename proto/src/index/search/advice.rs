@@ -94,8 +94,8 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
     let recased = |path: &str| {
         let mut indexed =
             scope.usable.iter().flat_map(|index| &index.fields).map(|field| field.path.as_str());
-        let meant = indexed.find(|own| *own != path && own.eq_ignore_ascii_case(path))?;
-        Some(format!("names are case-sensitive, and an index has {meant} in place of {path}"))
+        let meant = indexed.find(|own| *own != path && path::mistakes::is_alike(own, path))?;
+        Some(format!("names must match exactly, and an index has {meant} in place of {path}"))
     };
     let guess = scope
         .search
@@ -132,8 +132,9 @@ fn missing(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
         let (path, index) = (&terms.order.first()?.path, ideal(scope, terms));
         Fit::new(&index, terms)?;
         Some(format!(
-            "{}, and since that may lack documents without {path:?}, add the condition {path:?} != null",
-            definition(scope, &index)
+            "{}, and since that may lack documents without {path:?}, add the condition {} != null",
+            definition(scope, &index),
+            json!(path)
         ))
     };
     creation(scope, terms).or_else(|| (0..terms.nodes.len()).find_map(for_branch)).or_else(for_order)
@@ -203,7 +204,7 @@ fn order_meant_by(path: &str) -> Option<String> {
             _ => None,
         }
     })?;
-    (!field.is_empty()).then(|| format!("{field} {direction}"))
+    (!field.is_empty()).then(|| format!("{} {direction}", path::parsable(field)))
 }
 
 /// The request that creates the ideal index, if that would serve the query.

@@ -218,6 +218,10 @@ impl<'a> Scope<'a> {
             select.choices.push(wire::Choice { rank: Some(0), ..Default::default() });
         }
         select.checks.clone_from(&self.search.checks);
+        for check in &mut select.checks {
+            let first = check.path.split_once('.').map(|(name, _)| name);
+            check.is_qualified = first.is_some_and(|name| name.eq_ignore_ascii_case(&self.collection.name));
+        }
         select.projects = request.fields.is_some();
         select.fields = request.fields.clone().unwrap_or_default();
         let is_dotted = select.fields.iter().any(|field| path::is_extended(field));
@@ -239,6 +243,7 @@ impl<'a> Scope<'a> {
             doubts: Vec::new(),
             text_times: Vec::new(),
             is_strict: false,
+            deletes: false,
             sort: None,
             format: if is_dotted {
                 format::V4

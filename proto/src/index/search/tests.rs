@@ -249,7 +249,7 @@ fn a_write_by_filter_is_doubted_only_where_a_mistake_would_match_more() {
 fn a_name_is_taken_for_an_expression_sooner_in_a_sum() {
     let (body, work) = (br#"{"price":2,"cost":1}"#, Work::unlimited());
     for (path, expected) in [
-        ("price-cost", [false, true]),
+        ("price-cost", [true, true]),
         ("price-discount", [false, true]),
         ("COALESCE(tip, 0)", [false, true]),
         ("$price", [true, true]),

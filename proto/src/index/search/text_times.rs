@@ -3,26 +3,28 @@
 
 use crate::index::Expression;
 use crate::index::expression::Test;
-use crate::index::filter::Operator;
+use crate::index::filter::{Criteria, Operator};
+use crate::index::path::parsable;
 use crate::index::value::Value;
 use crate::time::Time;
+use crate::wire::{FieldKind, IndexInfo};
 
 const TIMES_MAX: usize = 8;
 const TIME_BYTES_MAX: usize = 64;
 /// A date and the mark before its time of day.
 const DATE_BYTES: usize = 11;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TextTime {
     pub path: String,
     text: String,
-    is_bound: bool,
+    pub is_bound: bool,
     /// The planner has added `TIMESTAMP`.
     is_timed: bool,
 }
 
 /// Those of the filter as it was `written`, which the planner has turned into `timed`. `is_lenient` keeps only
-/// `!=` and `NOT IN`.
+/// bounds, `!=` and `NOT IN`, which can match more.
 pub(super) fn of(written: &Expression, timed: &Expression, is_lenient: bool) -> Vec<TextTime> {
     let time = |(field, test, is_negated): (usize, &Test, bool)| {
         let (is_bound, value) = match test {
@@ -31,7 +33,7 @@ pub(super) fn of(written: &Expression, timed: &Expression, is_lenient: bool) -> 
             Test::Has(_) | Test::Time(_) | Test::Like(_) | Test::Is(_) => return None,
         };
         let Value::Text(text) = value else { return None };
-        if (is_lenient && (is_bound || !is_negated)) || !looks_like_time(text) {
+        if (is_lenient && !is_bound && !is_negated) || !looks_like_time(text) {
             return None;
         }
         let path = written.fields.get(field)?.path.clone();
@@ -41,12 +43,28 @@ pub(super) fn of(written: &Expression, timed: &Expression, is_lenient: bool) -> 
     written.signed_tests().into_iter().filter_map(time).take(TIMES_MAX).collect()
 }
 
-/// Also `01/05/2024`, whose order of day and month is unknown.
-fn looks_like_time(text: &str) -> bool {
+/// Those of a single range of `index`.
+pub(super) fn of_range(criteria: &Criteria<'_>, index: &IndexInfo) -> Vec<TextTime> {
+    let times = criteria.comparisons.iter().filter_map(|comparison| {
+        let Value::Text(text) = comparison.operand.as_kind(FieldKind::String)? else { return None };
+        looks_like_time(&text).then(|| TextTime {
+            path: comparison.field.to_string(),
+            text: text.to_string(),
+            is_bound: comparison.operator != Operator::Equal,
+            is_timed: index.has_field(&comparison.field, FieldKind::Timestamp),
+        })
+    });
+    times.take(TIMES_MAX).collect()
+}
+
+/// Also `20240105`, and `01/05/2024`, whose order of day and month is unknown.
+pub(crate) fn looks_like_time(text: &str) -> bool {
+    let is_compact = text.len() == 8 && matches!(text.parse::<u32>(), Ok(19_000_101..21_000_000));
     let is_local = || {
         text.starts_with(|first: char| first.is_ascii_digit()) && text.matches(['/', '.', '-']).count() >= 2
     };
-    text.len() <= TIME_BYTES_MAX && (Time::parse(text).is_some() || (!starts_with_year(text) && is_local()))
+    text.len() <= TIME_BYTES_MAX
+        && (is_compact || Time::parse(text).is_some() || (!starts_with_year(text) && is_local()))
 }
 
 fn starts_with_year(text: &str) -> bool {
@@ -69,9 +87,10 @@ impl TextTime {
         let is_date = text.len() == DATE_BYTES - 1 && starts_with_year(text) && !text.contains(':');
         let has_clock = stored.contains(':') && !(*is_timed && stored.contains("00:00:00"));
         if !is_bound && is_date && has_clock {
+            let field = parsable(path);
             return Some(format!(
-                "{path:?} has a time of day in the documents; for the whole day in UTC, write {path} >= TIMESTAMP \
-                 \"{text}\" AND {path} <= TIMESTAMP \"{text} 23:59:59.999999\""
+                "{path:?} has a time of day in the documents; for the whole day in UTC, write {field} >= TIMESTAMP \
+                 \"{text}\" AND {field} <= TIMESTAMP \"{text} 23:59:59.999999\""
             ));
         }
         let is_right = if starts_with_year(stored) { is_spelled_alike } else { !is_bound };

@@ -4,7 +4,7 @@
 
 use super::scope::Scope;
 use super::terms::Terms;
-use super::{Search, Selection, advice, bad};
+use super::{Search, Selection, advice, bad, text_times};
 use crate::http_api::QueryRequest;
 use crate::index::expression::Test;
 use crate::index::filter::{Criteria, Operator};
@@ -39,7 +39,10 @@ impl UrlPlan {
         let is_plain = criteria.is_ok();
         let (reason, refusal) = match criteria {
             Ok(criteria) => match Plan::new(map, collection, partition, &criteria) {
-                Ok(plan) => return Ok(Self::Range(Box::new(plan))),
+                Ok(mut plan) => {
+                    plan.text_times = text_times::of_range(&criteria, &plan.index);
+                    return Ok(Self::Range(Box::new(plan)));
+                }
                 Err(refusal) => {
                     (Shape::of(&criteria).err().and_then(|invalid| invalid.beyond_range), refusal)
                 }

@@ -292,17 +292,18 @@ class Collection(Generic[T]):
         *,
         partition: str | None = None,
         scan: bool = False,
-        strict: bool = True,
+        strict: bool | None = None,
         timeout: Duration | None = None,
     ) -> int:
         """Deletes the documents that `query` finds, in the way of `update_many`, and returns their number.
 
-        With `strict`, it refuses a likely mistake that would delete more.
+        It refuses an expression, and a text bound that is spelled unlike the stored times, and logs other likely
+        mistakes that would delete more. `strict=True` refuses them all, and `strict=False` none.
         """
         return self._write_many(self.ops.delete("_"), where, partition, scan, strict, timeout)
 
     def _write_many(
-        self, op: Op, where: Where, partition: str | None, scan: bool, strict: bool, timeout: Duration | None
+        self, op: Op, where: Where, partition: str | None, scan: bool, strict: bool | None, timeout: Duration | None
     ) -> int:
         condition = filter_text(where)
         if where is None or (condition is None and partition is None and not scan):
@@ -331,7 +332,7 @@ class Collection(Generic[T]):
         """The documents that match. An index must narrow `where`, unless you name a `partition` or allow a `scan`.
 
         Nodes sort if no index has the order. Nothing is sent until you read the result. `timeout` covers each page.
-        A likely mistake gives a warning, or `InvalidRequest` with `strict`.
+        A likely mistake is logged, or raises `InvalidRequest` with `strict`.
         """
         paging = Paging(self._sender, self._path(partition), limit, page_size, wire.freshness(max_stale), timeout)
         members = encoded(filter=filter_text(where), orderBy=order_text(order_by), skip=skip, scan=scan, strict=strict)

@@ -41,9 +41,9 @@ class Many:
     outdated: set[Key] = field(default_factory=set)
     """The documents that others changed first, and that have not been written since."""
 
-    def run(self, query: Query[Json], *, strict: bool) -> int:
+    def run(self, query: Query[Json], *, strict: bool | None) -> int:
         # Older routers ignore a preference, but refuse an unknown member.
-        prefer = "any-order, handling=strict" if strict else "any-order"
+        prefer = "any-order" + (", deletion" if strict is None else ", handling=strict" if strict else "")
         query = Query(replace(query._paging, headers={"prefer": prefer}), query._members, PLAIN)
         try:
             token = self._finish_page(query, None, only_outdated=False)

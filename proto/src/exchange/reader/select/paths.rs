@@ -2,13 +2,14 @@
 //!
 //! A page may hold only documents that lack a field, so the collection is searched before a name is called a mistake.
 
+use super::super::query::scan_of;
 use super::super::{ForwardError, ReadContext, Reader};
 use super::Run;
 use crate::CollectionId;
 use crate::error::ProblemType;
 use crate::http_api::QueryRequest;
 use crate::index::Invalid;
-use crate::index::search::{Doubt, Search, Selection};
+use crate::index::search::{Doubt, Search, Selection, UrlPlan};
 use crate::problem::FullProblem;
 use crate::wire::{PathCheck, PathUse};
 
@@ -17,9 +18,13 @@ const SAMPLE_SIZE: u32 = 8;
 /// Each suspect path may cost a scan.
 const SUSPECTS_MAX: usize = 4;
 
+fn refuses_expression(selection: &Selection, check: &PathCheck) -> bool {
+    check.is_expression && (selection.deletes || !check.is_in_query())
+}
+
 impl<C: ReadContext> Reader<'_, C> {
     /// The warnings about a query that has run, or its refusal. A right program may meet any of the guesses, so only
-    /// `strict` refuses those.
+    /// `strict` refuses them all.
     pub(in crate::exchange::reader) async fn review(
         &mut self,
         selection: &Selection,
@@ -28,22 +33,25 @@ impl<C: ReadContext> Reader<'_, C> {
         let refusal = |invalid| Ok(Err(FullProblem::invalid(ProblemType::BadParameter, invalid)));
         for check in checks.iter().filter(|check| check.is_suspect()) {
             if check.is_certain
-                || (check.is_expression && !Box::pin(self.is_present(selection, check)).await?)
+                || (refuses_expression(selection, check)
+                    && !Box::pin(self.is_present(selection, check)).await?)
             {
                 return refusal(check.invalid());
             }
         }
-        let mut guesses = Vec::new();
+        let (mut guesses, mut bound) = (Vec::new(), None);
         let may_guess = checks.iter().any(PathCheck::is_suspect)
             || !selection.doubts.is_empty()
             || !selection.text_times.is_empty();
         // Before a later page, the caller may have deleted the documents that suited the query.
         if may_guess && selection.after.is_none() {
-            let searched = Box::pin(self.guess(selection, checks, &mut guesses)).await;
+            let searched = Box::pin(self.guess(selection, checks, &mut guesses, &mut bound)).await;
             // The query has its result, which a failed search for advice must not take away.
-            if selection.is_strict {
+            if selection.is_strict
+                || (selection.deletes && selection.text_times.iter().any(|time| time.is_bound))
+            {
                 searched?;
-                if let Some(invalid) = guesses.drain(..).next() {
+                if let Some(invalid) = if selection.is_strict { guesses.drain(..).next() } else { bound } {
                     return refusal(invalid);
                 }
             }
@@ -53,19 +61,40 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(Ok(warnings))
     }
 
+    /// The likely mistakes in a query that an index serves whole. It reads documents only for a doubtful value.
+    #[doc(hidden)]
+    pub async fn warnings(&mut self, plan: &UrlPlan) -> Vec<String> {
+        let reviewed = match plan {
+            UrlPlan::Range(plan) if plan.text_times.is_empty() => return Vec::new(),
+            UrlPlan::Range(plan) => {
+                let mut selection = Box::new(Selection::of_range(plan, scan_of(plan)));
+                selection.text_times.clone_from(&plan.text_times);
+                let paths = plan.text_times.iter().map(|time| time.path.as_str());
+                let checks: Vec<_> =
+                    paths.filter_map(|path| PathCheck::of(path, "filter", PathUse::OneValue)).collect();
+                Box::pin(self.review(&selection, &checks)).await
+            }
+            UrlPlan::Selection(selection) => Box::pin(self.review(selection, &selection.select.checks)).await,
+        };
+        reviewed.ok().and_then(Result::ok).unwrap_or_default()
+    }
+
     async fn is_present(&mut self, selection: &Selection, check: &PathCheck) -> Result<bool, ForwardError> {
         Ok(self.probe(selection.scan.collection, selection.partition.as_deref(), check).await?.is_present)
     }
 
-    /// Adds the likely mistakes to `guesses`.
+    /// Adds the likely mistakes to `guesses`. A text bound on times also becomes `bound`.
     async fn guess(
         &mut self,
         selection: &Selection,
         checks: &[PathCheck],
         guesses: &mut Vec<Invalid>,
+        bound: &mut Option<Invalid>,
     ) -> Result<(), ForwardError> {
-        for check in
-            checks.iter().filter(|check| check.is_suspect() && !check.is_expression).take(SUSPECTS_MAX)
+        for check in checks
+            .iter()
+            .filter(|check| check.is_suspect() && !refuses_expression(selection, check))
+            .take(SUSPECTS_MAX)
         {
             if !Box::pin(self.is_present(selection, check)).await? {
                 guesses.push(check.invalid());
@@ -79,9 +108,11 @@ impl<C: ReadContext> Reader<'_, C> {
             } else {
                 check.time.clone()
             };
-            if !stored.is_empty() {
-                guesses.extend(time.advice(&stored).map(|detail| Invalid::new("filter", detail)));
+            let Some(detail) = time.advice(&stored).filter(|_| !stored.is_empty()) else { continue };
+            if time.is_bound {
+                bound.get_or_insert_with(|| Invalid::new("filter", &detail));
             }
+            guesses.push(Invalid::new("filter", detail));
         }
         for Doubt { expected, written, meant, detail } in &selection.doubts {
             let is_raised = expected.as_ref().is_none_or(|(path, kind)| {
