@@ -1,89 +1,146 @@
 #!/usr/bin/env python3
-"""An application's requests on Borough, PostgreSQL, Citus and MongoDB, each with three durable copies.
+"""An application's requests on PostgreSQL and Citus from pgbench, and on Borough from wrk.
 
-All stores run at once on loopback, with their data below TMPDIR, and take turns under the load. Citus takes part if
-PostgreSQL has its extension. Any other store that is not installed is named and left out. Needs Linux and Python 3.11.
-Exits with 1 if anything failed or was left out.
+Each store keeps three durable copies on loopback, below TMPDIR. Citus takes part if PostgreSQL has its extension.
+benches/README.md describes the peers and the checks. Exits with 1 if anything failed or was left out.
 """
 
 import argparse
-import dataclasses
+import os
+import re
 import sys
-from contextlib import ExitStack
+from collections.abc import Callable
+from pathlib import Path
 
 sys.dont_write_bytecode = True
 
+import picture
 import rounds
-from generator import number
-from processes import Servers
-from stores import loop
+import table
+from processes import Servers, runs
+from rounds import number
+from stores import wrk
 from stores.borough import BestBorough, Borough
 from stores.citus import Citus
-from stores.mongodb import MongoDB
 from stores.postgres import Postgres
-from stores.store import POSTS_PER_AUTHOR, Data, Store
+from stores.serve import Serve
+from stores.store import DOCUMENT_BYTES, POSTS_PER_AUTHOR, Data, Load, Sample, Store
 
 LONE_CONNECTIONS = 2
+# Larger documents load faster, but from 2 kB on PostgreSQL would move them to a second table.
+LARGE_USER_BYTES = 1000
+REQUESTS = {
+    "get": "Read a document",
+    "put": "Write a document",
+    "mix": "95% reads, 5% writes",
+    "sign-up": "Sign up with a unique email",
+    "transfer": "Transfer between two wallets",
+    "query": "An author's latest 20 posts",
+}
 LOADS = {
-    "get": loop.get,
-    "put": loop.put,
-    "mix": loop.mix,
-    "sign-up": loop.sign_up,
-    "transfer": loop.transfer,
-    "query": loop.latest,
-    "lone-get": loop.get,
-    "lone-cached-get": loop.cached_get,
-    "lone-put": loop.put,
+    **REQUESTS,
+    **{f"lone-{name}": f"{title}, two connections" for name, title in REQUESTS.items()},
+    "long-put": "Write a document, sustained",
 }
-# These differ from `borough-sled` only in how posts are indexed and sharded, so they hold and serve nothing else.
-QUERY_VARIANTS = {
-    "borough-global": ("global", None),
-    "borough-64-shards": ("collection", 64),
-    "borough-global-64-shards": ("global", 64),
+USUAL_LOADS = [*REQUESTS, "lone-get", "lone-query"]
+# Each has a title, and is made from the path of Borough's binary.
+PEERS: dict[str, tuple[str, Callable[[str], Store]]] = {
+    "postgresql": ("PostgreSQL", lambda _: Postgres()),
+    "postgresql-tls": ("PostgreSQL with TLS", lambda _: Postgres(has_tls=True)),
+    "citus": ("Citus", lambda _: Citus()),
+    "defaults": ("Defaults", lambda binary: Borough(binary, "sled")),
+    "serve": ("`borough serve`", Serve),
+    "serve-split": ("`serve` after a split", lambda binary: Serve(binary, is_split=True)),
+    "best": ("Best settings", BestBorough),
+    "best-8-shards": ("Best with 8 shards", lambda binary: BestBorough(binary, shards=8)),
 }
-PEERS = ["postgresql", "citus", "mongodb", "borough-sled", "borough-fjall", "borough-best", *QUERY_VARIANTS]
+USUAL_PEERS = ["postgresql", "citus", "defaults", "serve", "serve-split", "best", "best-8-shards"]
+LARGE_PEERS = ["postgresql", "serve", "best"]
+TABLES: dict[str, Callable[[table.Row], str]] = {
+    "Requests a second": table.rate,
+    "Requests a second, with the servers' CPU in µs": lambda row: f"{table.rate(row)} ({row['cpuUs']['median']:,.0f})",
+    "Times the first column, with the range of the rounds": lambda row: table.times(row["ratio"]["perSecond"]),
+    "p50 / p99 / longest, in ms": lambda row: (
+        f"{row['p50Ms']['median']:,.2f} / {row['p99Ms']['median']:,.1f} / {row['maxMs']['max']:,.0f}"
+    ),
+}
+
+
+def store_of(peer: str, binary: str) -> Store:
+    """`peer` is a name, which for Borough may be followed by another binary and by settings, with commas between."""
+    name, *words = peer.split(",")
+    if name not in PEERS:
+        raise ValueError(f"{name!r} is none of {', '.join(PEERS)}")
+    store = PEERS[name][1](binary)
+    if not isinstance(store, Borough):
+        if words:
+            raise ValueError(f"{name} takes no binary or settings")
+        return store
+    for word in words:
+        if setting := re.fullmatch(r"(BOROUGH_\w+)=(.*)", word):
+            store.settings[setting[1]] = setting[2]
+        elif runs(path := os.path.abspath(os.path.expanduser(word))):
+            store.binary = path
+        else:
+            raise ValueError(f"{word!r} is neither BOROUGH_SETTING=VALUE nor a program")
+    return store
 
 
 def arguments() -> argparse.Namespace:
-    parser = rounds.parser(__doc__, list(LOADS), seconds=10.0)
-    usual = [name for name in PEERS if name != "citus" or not Citus().missing()]
-    parser.add_argument("--peers", nargs="+", choices=PEERS, default=usual, help="ratios refer to the first")
-    parser.add_argument("--connections", type=number(int, LONE_CONNECTIONS, 90), default=64)
-    parser.add_argument("--users", type=number(int, 1, 10**8), default=500_000)
-    parser.add_argument("--wallets", type=number(int, 2, 10**7), default=10_000)
-    parser.add_argument("--authors", type=number(int, 1, 10**5), default=500, help=f"of {POSTS_PER_AUTHOR} posts each")
-    return parser.parse_args()
+    parser = rounds.parser(__doc__, list(LOADS), seconds=5)
+    parser.set_defaults(loads=None, rounds=3, warm_up=1)
+    add = parser.add_argument
+    add("--peers", nargs="+", metavar="NAME[,BINARY][,SETTING=VALUE]", help=f"{', '.join(PEERS)}; ratios to the first")
+    add("--connections", type=number(int, LONE_CONNECTIONS, 90), default=64)
+    size = parser.add_mutually_exclusive_group()
+    size.add_argument("--users", type=number(int, 1, 10**8), default=500_000)
+    size.add_argument("--gigabytes", type=number(float, 0.001, 10**5), help="of users; measures one peer at a time")
+    add("--wallets", type=number(int, 2, 10**7), default=10_000)
+    add("--authors", type=number(int, 1, 10**5), default=500, help=f"of {POSTS_PER_AUTHOR} posts each")
+    add("--long-seconds", type=number(int, 1, 3600), default=300, help="of long-put, all rounds together")
+    add("--picture", metavar="FILE", help="draw the rates and p99 as SVG")
+    options = parser.parse_args()
+    usual = [name for name in USUAL_PEERS if name != "citus" or not Citus().missing()]
+    options.loads = options.loads or [*USUAL_LOADS, *(["long-put"] if options.gigabytes else [])]
+    try:
+        peers = options.peers or (LARGE_PEERS if options.gigabytes else usual)
+        options.stores = {peer: store_of(peer, options.borough) for peer in peers}
+    except ValueError as error:
+        parser.error(f"--peers: {error}")
+    for file in filter(None, (options.json, options.picture)):
+        if not Path(file).parent.is_dir():
+            parser.error(f"the folder of {file} does not exist")
+    return options
 
 
-def store_of(name: str, binary: str) -> Store:
-    if name in QUERY_VARIANTS:
-        return Borough(binary, "sled", *QUERY_VARIANTS[name])
-    if name == "borough-best":
-        return BestBorough(binary)
-    if name.startswith("borough-"):
-        return Borough(binary, name.removeprefix("borough-"))
-    if name == "mongodb":
-        return MongoDB()
-    return Citus() if name == "citus" else Postgres()
+def entry(options: argparse.Namespace, store: Store, data: Data) -> rounds.Entry:
+    def measure(servers: Servers, name: str) -> Sample:
+        connections = LONE_CONNECTIONS if name.startswith("lone-") else options.connections
+        seconds = max(1, options.long_seconds // options.rounds) if name.startswith("long-") else options.seconds
+        request = name.removeprefix("lone-").removeprefix("long-")
+        return store.measure(servers, data, Load(request, connections, options.warm_up, seconds))
 
-
-def entry(options: argparse.Namespace, name: str) -> rounds.Entry:
-    store, data = store_of(name, options.borough), Data(options.users, options.wallets, options.authors)
-
-    def measure(servers: Servers, load: str) -> rounds.Sample:
-        connections = LONE_CONNECTIONS if load.startswith("lone-") else options.connections
-        with ExitStack() as stack:
-            return rounds.warmed_up(stack, options, store, connections, LOADS[load], data)(servers)
-
-    if name in QUERY_VARIANTS:
-        return rounds.Entry(store, dataclasses.replace(data, users=0, wallets=0), ["query"], measure)
     return rounds.Entry(store, data, list(LOADS), measure)
 
 
 def main() -> int:
     options = arguments()
-    setup = {name: getattr(options, name) for name in ("connections", "wallets", "authors")} | {"keys": options.users}
-    return rounds.compare(options, {name: entry(options, name) for name in options.peers}, setup)
+    wrk.require()
+    users, user_bytes = options.users, DOCUMENT_BYTES
+    if options.gigabytes:
+        users, user_bytes = round(options.gigabytes * 1e9 / LARGE_USER_BYTES), LARGE_USER_BYTES
+    data = Data(users, options.wallets, options.authors, user_bytes=user_bytes, user_prefix="")
+    setup = {name: getattr(options, name) for name in ("connections", "wallets", "authors", "long_seconds")}
+    entries = {peer: entry(options, store, data) for peer, store in options.stores.items()}
+    setup |= {"keys": users, "value_bytes": user_bytes}
+    told = rounds.collect(options, entries, setup, one_at_a_time=bool(options.gigabytes))
+    if told["rows"]:
+        titles = LOADS | {name: title for name, (title, _) in PEERS.items()}
+        for caption, cell in TABLES.items():
+            print(f"\n{caption}:\n\n{table.by_peer(told['rows'], titles, cell)}")
+        if options.picture:
+            Path(options.picture).write_text(picture.draw(told) + "\n", encoding="utf-8")
+    return 1 if told["failures"] else 0
 
 
 if __name__ == "__main__":

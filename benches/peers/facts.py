@@ -5,11 +5,12 @@ import platform
 import statistics
 import tempfile
 import time
+from typing import Any
 
 SYNCS = 100
 
 
-def first_field(path, name):
+def first_field(path: str, name: str) -> str | None:
     """The value of the first line `name…: value`, or nothing."""
     try:
         with open(path, encoding="utf-8") as file:
@@ -21,7 +22,7 @@ def first_field(path, name):
     return None
 
 
-def file_system(directory):
+def file_system(directory: str) -> str:
     """The type of what is mounted where `directory` is."""
     best = ("", "unknown")
     with open("/proc/self/mounts", encoding="utf-8") as file:
@@ -33,7 +34,7 @@ def file_system(directory):
     return best[1]
 
 
-def sync_ms():
+def sync_ms() -> float:
     """Median time to append 4 KiB and make them durable, in milliseconds."""
     taken = []
     with tempfile.NamedTemporaryFile() as file:
@@ -45,13 +46,16 @@ def sync_ms():
     return statistics.median(taken) * 1000
 
 
-def machine():
+def memory_bytes() -> int:
+    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+
+
+def machine() -> dict[str, Any]:
     """All of it, by name."""
-    memory = (first_field("/proc/meminfo", "MemTotal") or "0 kB").split()[0]
     return {
         "cores": len(os.sched_getaffinity(0)),
         "processor": first_field("/proc/cpuinfo", "model name") or platform.machine(),
-        "memoryGiB": round(int(memory) / (1 << 20), 1),
+        "memoryGiB": round(memory_bytes() / (1 << 30), 1),
         "kernel": f"{platform.system()} {platform.release()}",
         "fileSystem": file_system(tempfile.gettempdir()),
         "syncMs": round(sync_ms(), 2),

@@ -6,42 +6,48 @@ import signal
 import socket
 import subprocess
 import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Self, TypeVar
 
 TICK = os.sysconf("SC_CLK_TCK")
 STOP_SECONDS = 20
 POLL_SECONDS = 0.05
 
+T = TypeVar("T")
 
 # A server did not do what it should; the text says which and why. It is what the launchers raise.
 Failed = RuntimeError
 
 
 class Interrupts:
-    """Ctrl-C, SIGTERM and SIGHUP as one KeyboardInterrupt: never between the start of a process and its being known, and
-    never a second one, which would cut the cleaning up short."""
+    """Turns Ctrl-C, SIGTERM and SIGHUP into one KeyboardInterrupt, because a second would cut the cleanup short.
+
+    A `with` block delays it, so that no process starts without being recorded.
+    """
 
     SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
-    def __init__(self):
+    def __init__(self) -> None:
         self.held, self.came = False, False
 
-    def install(self):
+    def install(self) -> None:
         for one in self.SIGNALS:
             signal.signal(one, self.handle)
 
-    def handle(self, _number, _frame):
+    def handle(self, _number: int, _frame: object) -> None:
         if not self.came:
             self.came = True
             self.end()
 
-    def end(self):
+    def end(self) -> None:
         if self.came and not self.held:
             raise KeyboardInterrupt
 
-    def __enter__(self):
+    def __enter__(self) -> None:
         self.held = True
 
-    def __exit__(self, *_):
+    def __exit__(self, *_: object) -> None:
         self.held = False
         self.end()
 
@@ -49,7 +55,25 @@ class Interrupts:
 INTERRUPTS = Interrupts()
 
 
-def free_ports(count):
+def output(*command: object, env: Mapping[str, str] | None = None) -> str:
+    words = list(map(str, command))
+    done = subprocess.run(words, check=False, capture_output=True, text=True, env=env)
+    if done.returncode != 0:
+        raise Failed(f"{' '.join(words[:3])}: {(done.stderr or done.stdout).strip()[-1000:]}")
+    return done.stdout.strip()
+
+
+def runs(path: str | Path) -> bool:
+    """Whether it is a program."""
+    return os.path.isfile(path) and os.access(path, os.X_OK)
+
+
+def listens(port: int) -> bool:
+    with socket.create_connection(("127.0.0.1", port), timeout=1):
+        return True
+
+
+def free_ports(count: int) -> list[int]:
     """Ports of the loopback that nobody listens on. Another process could take one before it is used."""
     sockets = [socket.socket() for _ in range(count)]
     for one in sockets:
@@ -60,19 +84,24 @@ def free_ports(count):
     return ports
 
 
-def stat(pid):
+def stat(pid: int) -> tuple[int, int, int] | None:
     """Parent, start, and processor time in ticks: own and that of children waited for. None when it is gone."""
     try:
         with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
             text = file.read()
     except OSError:
         return None
-    # The name in parentheses may hold anything. Behind it: state, ppid, …, utime (12th), stime, cutime, cstime, …, start (20th).
+    # The name in parentheses may hold anything. After it come ppid (2nd), the times (12th to 15th) and start (20th).
     fields = text.rsplit(")", 1)[1].split()
     return int(fields[1]), int(fields[19]), sum(int(field) for field in fields[11:15])
 
 
-def tree(roots):
+def cpu_seconds(pid: int) -> float:
+    found = stat(pid)
+    return found[2] / TICK if found else 0
+
+
+def tree(roots: Iterable[int]) -> dict[tuple[int, int], int]:
     """The processes `roots` and all below them: (pid, start) to ticks. Both together never name another process."""
     seen = {}
     for name in os.listdir("/proc"):
@@ -89,12 +118,7 @@ def tree(roots):
     return {(pid, seen[pid][1]): seen[pid][2] for pid in members}
 
 
-def log_of(process):
-    with open(process.log, encoding="utf-8", errors="replace") as file:
-        return file.read()
-
-
-def terminate(process):
+def terminate(process: subprocess.Popen[Any]) -> None:
     process.terminate()
     with contextlib.suppress(subprocess.TimeoutExpired):
         process.wait(STOP_SECONDS)
@@ -103,62 +127,60 @@ def terminate(process):
 class Servers:
     """The servers of one peer. Use it as a context: whatever happens, they are ended."""
 
-    def __init__(self, directory):
+    def __init__(self, directory: str) -> None:
         self.directory = directory
-        self.started = []
-        self.known = set()
+        # Each process with its log.
+        self.started: dict[subprocess.Popen[Any], Path] = {}
+        self.known: set[tuple[int, int]] = set()
         self.running = contextlib.ExitStack()
 
-    def __enter__(self):
+    def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_):
+    def __exit__(self, *_: object) -> None:
         self.stop()
 
-    def spawn(self, command, **more):
-        """Like `subprocess.Popen`, with a file as `stderr`. The process is counted, and killed if it outlasts `stop`."""
+    def spawn(self, command: Sequence[str | Path], **more: Any) -> subprocess.Popen[Any]:
+        """Like `subprocess.Popen`, with a file as `stderr`. `stop` kills the process if it still runs."""
         with INTERRUPTS:
             process = subprocess.Popen(command, stdin=subprocess.DEVNULL, start_new_session=True, **more)
-            process.name, process.log = os.path.basename(command[0]), more["stderr"].name
-            self.started.append(process)
+            self.started[process] = Path(more["stderr"].name)
         return process
 
-    def enter(self, server):
+    def enter(self, server: contextlib.AbstractContextManager[T]) -> T:
         """Runs a launcher's context, which was given `spawn`, until `stop`."""
         return self.running.enter_context(server)
 
-    def start(self, name, command, **more):
+    def start(self, name: str, command: Sequence[str], **more: Any) -> None:
         """Starts a server; what it says goes to NAME.log in the directory."""
         with open(os.path.join(self.directory, f"{name}.log"), "ab") as log:
             process = self.spawn(command, stdout=log, stderr=log, **more)
-        process.name = name
         self.running.callback(terminate, process)
 
-    def wait(self, what, ready, seconds=60):
-        """Waits until `ready()` answers something true, which it answers, too."""
+    def wait(self, what: str, ready: Callable[[], object], seconds: float = 60) -> None:
+        """Waits until `ready()` returns something true."""
         end = time.monotonic() + seconds
         why = None
         while time.monotonic() < end:
-            for process in self.started:
+            for process, log in self.started.items():
                 if process.poll() is not None:
-                    raise Failed(f"{process.name} has ended: {log_of(process)[-2000:]}")
+                    raise Failed(f"the server of {log} has ended: {log.read_text(errors='replace')[-2000:]}")
             try:
-                found = ready()
-                if found:
-                    return found
+                if ready():
+                    return
             except (OSError, ValueError, KeyError, Failed) as error:
                 why = error
             time.sleep(POLL_SECONDS)
-        logs = "\n".join(f"{one.name}: {log_of(one)[-1000:]}" for one in self.started)
+        logs = "\n".join(f"{log}: {log.read_text(errors='replace')[-1000:]}" for log in self.started.values())
         raise Failed(f"{what}: not within {seconds} s ({why})\n{logs}")
 
-    def cpu_seconds(self):
+    def cpu_seconds(self) -> float:
         """User and system time of all of them so far, children included."""
         members = tree([process.pid for process in self.started])
         self.known |= set(members)
         return sum(members.values()) / TICK
 
-    def stop(self):
+    def stop(self) -> None:
         """Asks each, the last started first, then kills what is left of them and of their children."""
         self.known |= set(tree([process.pid for process in self.started]))
         self.running.close()
@@ -170,8 +192,6 @@ class Servers:
         for pid, start in self.known:
             found = stat(pid)
             if found and found[1] == start:
-                try:
+                with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
-                except ProcessLookupError:
-                    pass
-        self.started, self.known = [], set()
+        self.started, self.known = {}, set()

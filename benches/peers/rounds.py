@@ -1,9 +1,10 @@
 """What the comparisons share: all peers run at once and take turns under each load, so that the machine's drift
-affects them alike."""
+affects them alike. With much data, each peer is loaded, measured and deleted before the next."""
 
 import argparse
 import json
 import os
+import shutil
 import sys
 import tempfile
 import time
@@ -15,12 +16,11 @@ from typing import Any
 
 import facts
 import table
-from generator import number
 from processes import INTERRUPTS, Failed, Servers
-from stores import loop
-from stores.store import DOCUMENT_BYTES, Data, Peer, Store
+from stores import store
+from stores.store import DOCUMENT_BYTES, Data, Peer
 
-Sample = dict[str, float]
+Sample = store.Sample
 
 
 @dataclass(frozen=True)
@@ -33,49 +33,33 @@ class Entry:
     measure: Callable[[Servers, str], Sample]
 
 
+def number(kind: Callable[[str], float], low: float, high: float) -> Callable[[str], float]:
+    """A parser of numbers from `low` to `high`."""
+
+    def parse(text: str) -> float:
+        try:
+            value = kind(text)
+        except ValueError:
+            raise argparse.ArgumentTypeError(f"{text!r} is not a {'whole ' * (kind is int)}number") from None
+        if not low <= value <= high:
+            raise argparse.ArgumentTypeError(f"{text} is not between {low} and {high}")
+        return value
+
+    return parse
+
+
 def parser(description: str | None, loads: Sequence[str], seconds: float) -> argparse.ArgumentParser:
+    """Durations must be whole numbers if `seconds` is an int. wrk and pgbench take no others."""
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     binary = Path(__file__).resolve().parents[2] / "target/release/borough"
-    parser.add_argument("--borough", default=str(binary), help="its binary (default: target/release/borough)")
+    duration = number(type(seconds), 0.1, 3600)
+    parser.add_argument("--borough", type=os.path.abspath, default=str(binary), help="default: target/release/borough")
     parser.add_argument("--loads", nargs="+", choices=loads, default=list(loads))
     parser.add_argument("--rounds", type=number(int, 1, 100), default=5)
-    parser.add_argument("--seconds", type=number(float, 0.1, 3600), default=seconds, help="of each measurement")
-    parser.add_argument("--warm-up", type=number(float, 0.1, 3600), default=2.0, help="seconds before each")
-    parser.add_argument("--json", metavar="FILE", help="write all samples, for picture.py")
+    parser.add_argument("--seconds", type=duration, default=seconds, help="of each measurement")
+    parser.add_argument("--warm-up", type=duration, default=2, help="seconds before each")
+    parser.add_argument("--json", metavar="FILE", help="write all samples")
     return parser
-
-
-def sample(latencies: list[float], seconds: float, server_cpu: float, client_cpu: float) -> Sample:
-    """All arguments are in seconds."""
-    latencies, count = sorted(latencies), len(latencies)
-    return {
-        "requests": count,
-        "perSecond": count / seconds,
-        "p50Ms": latencies[count // 2] * 1e3,
-        "p99Ms": latencies[count * 99 // 100] * 1e3,
-        "cpuUs": server_cpu * 1e6 / count,
-        "generatorCpuUs": client_cpu * 1e6 / count,
-        "load1": os.getloadavg()[0],
-    }
-
-
-def warmed_up(
-    stack: ExitStack, options: argparse.Namespace, store: Store, connections: int, request: loop.Request, data: Data
-) -> Callable[[Servers], Sample]:
-    """Connects to `store` until `stack` closes, and warms it up. Returns the function that measures."""
-    sessions = []
-    for _ in range(connections):
-        sessions.append(store.connect())
-        stack.enter_context(sessions[-1].socket)
-    loop.run(sessions, request, data, options.warm_up)
-
-    def measure(servers: Servers) -> Sample:
-        cpu, own, start = servers.cpu_seconds(), time.process_time(), time.perf_counter()
-        latencies = loop.run(sessions, request, data, options.seconds)
-        elapsed, own = time.perf_counter() - start, time.process_time() - own
-        return sample(latencies, elapsed, servers.cpu_seconds() - cpu, own)
-
-    return measure
 
 
 def megabytes(directory: str) -> int:
@@ -101,7 +85,7 @@ def turns(options: argparse.Namespace, entries: Mapping[str, Entry]) -> Iterator
 
 def run(options: argparse.Namespace, entries: Mapping[str, Entry], told: dict[str, Any]) -> None:
     with ExitStack() as stack:
-        running, loaded = {}, {}
+        running = {}
         for name, entry in entries.items():
             directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="borough-peers-"))
             # PostgreSQL may run as another user.
@@ -109,8 +93,8 @@ def run(options: argparse.Namespace, entries: Mapping[str, Entry], told: dict[st
             running[name] = stack.enter_context(Servers(directory))
             start = time.monotonic()
             entry.peer.start(running[name], entry.data)
-            loaded[name] = f"loaded in {time.monotonic() - start:.0f} s, then {megabytes(directory):,} MB with all logs"
-            told["peers"][name] = f"{entry.peer.version()}; {loaded[name]}"
+            loaded = f"loaded in {time.monotonic() - start:.0f} s, then {megabytes(directory):,} MB with all logs"
+            told["peers"][name] = f"{entry.peer.version()}; {loaded}"
             print(f"{name}: {told['peers'][name]}", file=sys.stderr)
         for load, turn, name in turns(options, entries):
             try:
@@ -119,11 +103,60 @@ def run(options: argparse.Namespace, entries: Mapping[str, Entry], told: dict[st
                 told["failures"].append(f"round {turn}, {name}, {load}: {failure}")
                 continue
             told["samples"].append({"round": turn, "peer": name, "load": load, **found})
+            if found.get("failed"):
+                told["failures"].append(f"round {turn}, {name}, {load}: {found['failed']} requests failed")
             print(f"{load}, {name}: {found['perSecond']:.0f}/s, {found['cpuUs']:.0f} µs", file=sys.stderr)
         for name, entry in entries.items():
             # A cluster may have split its shards under the load.
             if not told["peers"][name].startswith(f"{(version := entry.peer.version())};"):
                 told["peers"][name] += f"; at the end: {version}"
+
+
+def require_disk(groups: Sequence[Mapping[str, Entry]]) -> None:
+    directory = tempfile.gettempdir()
+    free = shutil.disk_usage(directory).free
+    for group in groups:
+        if (needed := sum(entry.peer.disk_bytes(entry.data) for entry in group.values())) > free:
+            sys.exit(
+                f"{', '.join(group)}: about {needed / 1e9:.1f} GB of disk are needed, but {directory} has "
+                f"{free / 1e9:.1f} GB free. Point TMPDIR at a larger disk, or use less data or fewer peers."
+            )
+
+
+def collect(
+    options: argparse.Namespace,
+    entries: Mapping[str, Entry],
+    setup: Mapping[str, object],
+    columns: Sequence[table.Column] = table.COLUMNS,
+    one_at_a_time: bool = False,
+) -> table.Told:
+    """Measures, and prints the table of all figures. `setup` has at least `connections` and `keys`."""
+    INTERRUPTS.install()
+    entries = {name: entry for name, entry in entries.items() if set(entry.loads) & set(options.loads)}
+    skipped = {name: missing for name, entry in entries.items() if (missing := entry.peer.missing())}
+    installed = {name: entry for name, entry in entries.items() if name not in skipped}
+    groups = [{name: entry} for name, entry in installed.items()] if one_at_a_time else [installed]
+    require_disk(groups)
+    told: dict[str, Any] = {
+        "machine": facts.machine(),
+        "options": {"rounds": options.rounds, "seconds": options.seconds, "value_bytes": DOCUMENT_BYTES, **setup},
+        "peers": {},
+        "samples": [],
+        "failures": [f"{name} was left out, for lack of {', '.join(missing)}" for name, missing in skipped.items()],
+    }
+    try:
+        for group in groups:
+            try:
+                run(options, group, told)
+            except (Failed, OSError) as failure:
+                told["failures"].append(str(failure))
+    except KeyboardInterrupt:
+        told["failures"].append("interrupted; the table has what was measured until then")
+    told["rows"] = table.summary(told["samples"], list(installed), options.loads, columns)
+    print(table.markdown(told, columns))
+    if options.json:
+        Path(options.json).write_text(json.dumps(told, indent=1), encoding="utf-8")
+    return told
 
 
 def compare(
@@ -132,28 +165,5 @@ def compare(
     setup: Mapping[str, object],
     columns: Sequence[table.Column] = table.COLUMNS,
 ) -> int:
-    """Measures, prints the table and returns the exit code. `setup` has at least `connections` and `keys`."""
-    INTERRUPTS.install()
-    entries = {name: entry for name, entry in entries.items() if set(entry.loads) & set(options.loads)}
-    skipped = {name: missing for name, entry in entries.items() if (missing := entry.peer.missing())}
-    lengths = {"rounds": options.rounds, "seconds": options.seconds}
-    told: dict[str, Any] = {
-        "machine": facts.machine(),
-        "options": {**lengths, "value_bytes": DOCUMENT_BYTES, "batch": 0, **setup},
-        "peers": {},
-        "samples": [],
-        "skipped": skipped,
-        "failures": [],
-    }
-    installed = {name: entry for name, entry in entries.items() if name not in skipped}
-    try:
-        run(options, installed, told)
-    except (Failed, OSError) as failure:
-        told["failures"].append(str(failure))
-    except KeyboardInterrupt:
-        told["failures"].append("interrupted; the table has what was measured until then")
-    told["rows"] = table.summary(told["samples"], list(installed), options.loads, columns)
-    print(table.markdown(told, columns))
-    if options.json:
-        Path(options.json).write_text(json.dumps(told, indent=1), encoding="utf-8")
-    return 1 if told["failures"] or skipped else 0
+    """Like `collect`, but returns the exit code."""
+    return 1 if collect(options, entries, setup, columns)["failures"] else 0

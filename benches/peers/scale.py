@@ -5,7 +5,7 @@ The quota stands in for a small machine, so the nodes limit the rate, not the co
 the busiest node uses nearly all of its quota. Quotas need root and cgroup v1 or v2. Without them, compare the last
 column instead: the requests that the cluster serves for each CPU second of its busiest node.
 
-Needs Linux and Python 3.11. Exits with 1 if anything failed.
+Needs Linux, Python 3.11 and wrk. Exits with 1 if anything failed.
 """
 
 import argparse
@@ -15,19 +15,16 @@ import time
 from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
-from random import Random
-from typing import Any
 
 sys.dont_write_bytecode = True
 
 import quota
 import rounds
-from cluster import call
-from generator import number
 from processes import Servers
-from stores import loop
-from stores.borough import Borough, Http
-from stores.store import PAGE, Call, Data, Session
+from rounds import number
+from stores import wrk
+from stores.borough import Borough
+from stores.store import PAGE, Data, Load, Sample
 from table import Column
 
 # Longer than the pause between two automatic splits or moves.
@@ -47,27 +44,7 @@ COLUMNS = (
     Column("unevenness", "busiest ÷ average node", 2),
     Column("perBusiestSecond", "requests per CPU second of the busiest node", 0, ratio=True),
 )
-
-
-def global_query(session: Session, data: Data, rng: Random) -> Call:
-    assert isinstance(session, Http)
-    return session.latest(f"a{rng.randrange(data.authors)}", "global-posts")
-
-
-def partition_query(session: Session, data: Data, rng: Random) -> Call:
-    assert isinstance(session, Http)
-    path = f"/v1/sorted-posts/a{rng.randrange(data.authors)}?reverse=true&pageSize={PAGE}"
-    return session.call(f"GET {path}", b"200", documents=PAGE)
-
-
-LOADS: dict[str, loop.Request] = {
-    "get": loop.get,
-    "put": loop.put,
-    "transfer": loop.transfer,
-    "query": loop.latest,
-    "global-query": global_query,
-    "partition-query": partition_query,
-}
+LOADS = ("get", "put", "transfer", "query", "global-query", "partition-query")
 WRITES = ("put", "transfer")
 
 
@@ -75,16 +52,13 @@ class Cluster(Borough):
     """`borough dev` with this many nodes. It holds the posts three times, once for each kind of query."""
 
     def __init__(self, options: argparse.Namespace, nodes: int, shards: int | None) -> None:
-        super().__init__(options.borough, options.engine, shards=shards)
-        self.options, self.nodes = options, nodes
-        self.data = Data(options.users, options.wallets, options.authors, posts_per_author=PAGE)
-        self.flags += ["--nodes", str(nodes)]
+        super().__init__(options.borough, options.engine)
+        self.options, self.nodes, self.shards = options, nodes, shards
+        self.data = Data(options.users, options.wallets, options.authors, posts_per_author=PAGE, user_prefix="")
+        self.flags += [f"--nodes={nodes}", *([f"--shards={shards}"] if shards else [])]
         self.settings |= SETTINGS
         if options.lease_reads:
             self.settings["BOROUGH_RAFT__LEASE_READS"] = "true"
-
-    def status(self) -> Any:
-        return call(f"{self.url}/admin/v1/cluster").json()
 
     def version(self) -> str:
         led: Counter[int] = Counter()
@@ -96,25 +70,9 @@ class Cluster(Borough):
         most = [max(shares.values()) / 2**64 for shares in (led, held)]
         return f"{super().version()}; a node leads up to {most[0]:.1%} of the ids and holds up to {most[1]:.1%}"
 
-    def wait_until_settled(self, servers: Servers) -> None:
-        """Waits for the splits, moves and leader transfers that a cluster of this size makes by itself."""
-        layout, since = None, time.monotonic()
-
-        def is_settled() -> bool:
-            nonlocal layout, since
-            time.sleep(0.5)
-            status = self.status()
-            shards, is_busy = status["shards"], any(not one.get("endedMs") for one in status["operations"])
-            now = [(shard["id"], shard["leader"], shard["replicas"]) for shard in shards]
-            if is_busy or now != layout or any(shard["state"] != "healthy" for shard in shards):
-                layout, since = now, time.monotonic()
-            is_split = self.shards is not None or len(shards) >= 2 * self.nodes
-            return is_split and time.monotonic() - since > SETTLED_SECONDS
-
-        servers.wait("a settled placement", is_settled, 900)
-
     def fill(self, servers: Servers, data: Data) -> None:
-        self.wait_until_settled(servers)
+        # A cluster of this size splits, moves replicas and transfers leaders by itself.
+        self.settle(servers, SETTLED_SECONDS, self.shards or 2 * self.nodes)
         super().fill(servers, data)
         posts = list(data.tables()["posts"])
         self.command("collection", "create", "global-posts")
@@ -126,18 +84,21 @@ class Cluster(Borough):
         # Under a quota, filling the caches would take several rounds.
         for load in self.options.loads:
             if load not in WRITES:
-                with ExitStack() as stack:
-                    rounds.warmed_up(stack, self.options, self, self.options.connections, LOADS[load], data)
+                self.warm_up(servers, data, Load(load, self.options.connections, self.options.warm_up, 0))
 
-    def measure(self, servers: Servers, load: str) -> rounds.Sample:
+    def sample(self, servers: Servers, request: str) -> Sample:
         options = self.options
+        load = Load(request, options.connections * self.nodes, options.warm_up, options.seconds)
+        return self.measure(servers, self.data, load)
+
+    def send(self, servers: Servers, data: Data, load: Load) -> Sample:
         pids = [node["pid"] for node in json.loads(Path(servers.directory, "data/dev.json").read_text())["nodes"]]
         with ExitStack() as stack:
-            for pid in pids if options.quota else []:
-                stack.enter_context(quota.limited(pid, options.quota))
-            measure = rounds.warmed_up(stack, options, self, options.connections * self.nodes, LOADS[load], self.data)
+            for pid in pids if self.options.quota else []:
+                stack.enter_context(quota.limited(pid, self.options.quota))
+            self.warm_up(servers, data, load)
             before, start = [quota.cpu_seconds(pid) for pid in pids], time.perf_counter()
-            sample = measure(servers)
+            sample = self.run(servers, data, load).sample()
             used = [quota.cpu_seconds(pid) - earlier for pid, earlier in zip(pids, before, strict=True)]
             elapsed = time.perf_counter() - start
         return sample | {
@@ -149,7 +110,7 @@ class Cluster(Borough):
 
 
 def arguments() -> argparse.Namespace:
-    parser = rounds.parser(__doc__, list(LOADS), seconds=10.0)
+    parser = rounds.parser(__doc__, list(LOADS), seconds=10)
     sizes = number(int, 3, 64)
     parser.add_argument("--nodes", nargs="+", type=sizes, default=[3, 6, 12], help="ratios refer to the first")
     parser.add_argument("--shards", nargs="+", type=number(int, 0, 1024), help="for each size; 0 for automatic")
@@ -170,6 +131,7 @@ def arguments() -> argparse.Namespace:
 
 def main() -> int:
     options = arguments()
+    wrk.require()
     if options.quota and (obstacle := quota.obstacle()):
         print(f"This machine allows no CPU quotas: {obstacle}")
         options.quota = 0
@@ -179,7 +141,7 @@ def main() -> int:
     for nodes, shards in zip(options.nodes, options.shards or [0] * len(options.nodes), strict=True):
         cluster = Cluster(options, nodes, shards or None)
         name = f"{nodes} nodes" + (f", {shards} shards" if shards else "")
-        entries[name] = rounds.Entry(cluster, cluster.data, list(LOADS), cluster.measure)
+        entries[name] = rounds.Entry(cluster, cluster.data, list(LOADS), cluster.sample)
     connections = " / ".join(str(options.connections * nodes) for nodes in options.nodes)
     setup = {"connections": connections, "keys": options.users, "authors": options.authors, "quota": options.quota}
     return rounds.compare(options, entries, setup, COLUMNS)

@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Tests of the parts that no run would show to be wrong: sums, ratios, processor time of children, and that nothing is left running."""
+"""Tests of what a run would not show to be wrong: figures, checks, the CPU time of children, and the cleanup.
+
+Needs PostgreSQL, wrk, and the path of Borough in PEERS_BINARY.
+"""
 
 import os
 import subprocess
@@ -8,64 +11,120 @@ import tempfile
 import time
 import unittest
 import xml.etree.ElementTree
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
 
 sys.dont_write_bytecode = True
 
-import picture  # noqa: E402
-import table  # noqa: E402
-from processes import Failed, Servers, stat  # noqa: E402
+import picture
+import table
+from processes import Failed, Servers, stat
+from stores import generator
+from stores.borough import BestBorough
+from stores.citus import Citus
+from stores.postgres import Postgres
+from stores.store import PAGE, Data, Load
 
 LIMIT_SECONDS = 60
+DATA = Data(users=10, wallets=50, authors=2, user_prefix="")
 
 
-def sample(peer, load, per_second):
-    return {"peer": peer, "load": load, "perSecond": per_second, "p50Ms": 1.0, "p99Ms": 1000 / per_second, "cpuUs": 10.0,
-            "generatorCpuUs": 5.0, "load1": 1.0}
+def sample(peer: str, load: str, per_second: float) -> table.Row:
+    figures = {"p50Ms": 1.0, "p99Ms": 1000 / per_second, "maxMs": 9.0, "cpuUs": 10.0, "generatorCpuUs": 5.0, "load1": 1}
+    return {"peer": peer, "load": load, "perSecond": per_second, **figures}
 
 
-def told(samples, peers):
-    machine = {"cores": 2, "processor": "p", "memoryGiB": 1, "kernel": "k", "fileSystem": "f", "syncMs": 1, "loadAverage": [0.5]}
-    options = {"connections": 64, "keys": 10, "value_bytes": 300, "rounds": 3, "seconds": 1.0, "batch": 20}
-    return {"machine": machine, "options": options, "peers": {peer: "1" for peer in peers}, "samples": samples, "skipped": {"x": ["y"]},
-            "failures": [], "rows": table.summary(samples, peers, ["get", "batchGet"])}
+def told(samples: list[table.Row], peers: list[str]) -> table.Told:
+    machine = {"cores": 2, "processor": "p", "memoryGiB": 1, "kernel": "k", "fileSystem": "f", "syncMs": 1}
+    return {
+        "machine": machine | {"loadAverage": [0.5]},
+        "options": {"connections": 64, "keys": 10, "value_bytes": 300, "rounds": 3, "seconds": 1.0},
+        "peers": dict.fromkeys(peers, "1"),
+        "samples": samples,
+        "failures": [],
+        "rows": table.summary(samples, peers, ["get", "put"]),
+    }
 
 
-class Tables(unittest.TestCase):
-    SAMPLES = [sample("b", "get", 50), *(sample("a", "get", value) for value in (100, 900, 200)), sample("b", "batchGet", 7)]
+class Figures(unittest.TestCase):
+    SAMPLES = (sample("b", "get", 50), *(sample("a", "get", rate) for rate in (100, 912, 200)), sample("b", "put", 7))
 
-    def test_medians_and_ratios_refer_to_the_first_peer_that_has_the_load(self):
-        rows = table.summary(self.SAMPLES, ["a", "b"], ["get", "batchGet"])
-        self.assertEqual([(row["load"], row["peer"], row["rounds"]) for row in rows], [("get", "a", 3), ("get", "b", 1), ("batchGet", "b", 1)])
-        self.assertEqual(rows[0]["perSecond"], {"median": 200, "min": 100, "max": 900})
+    def test_medians_and_ratios_refer_to_the_first_peer_that_has_the_load(self) -> None:
+        rows = table.summary(self.SAMPLES, ["a", "b"], ["get", "put"])
+        found = [(row["load"], row["peer"], row["rounds"]) for row in rows]
+        self.assertEqual(found, [("get", "a", 3), ("get", "b", 1), ("put", "b", 1)])
+        self.assertEqual(rows[0]["perSecond"], {"median": 200, "min": 100, "max": 912})
         self.assertEqual([row["ratio"]["perSecond"]["median"] for row in rows], [1, 0.25, 1])
 
-    def test_the_range_of_a_ratio_compares_each_round_with_the_same_round(self):
-        samples = [sample(peer, "get", value) for peer, values in (("a", (100, 400, 200)), ("b", (200, 400, 300))) for value in values]
+    def test_the_range_of_a_ratio_compares_each_round_with_the_same_round(self) -> None:
+        rates = {"a": (100, 400, 200), "b": (200, 400, 300)}
+        samples = [sample(peer, "get", rate) for peer in rates for rate in rates[peer]]
         self.assertIn("| get | b | 300 (200–400) | 1.50 (1.00–2.00) |", table.markdown(told(samples, ["a", "b"])))
 
-    def test_the_table_has_a_line_for_each_row_and_for_what_is_missing(self):
-        text = table.markdown(told(self.SAMPLES, ["a", "b"]))
-        lines = [line for line in text.splitlines() if line.startswith("|")]
-        self.assertEqual(len({line.count("|") for line in lines}), 1, text)
-        self.assertEqual(len(lines), 2 + 3 + 1)
-        self.assertIn("| get | b | 50 (50–50) | 0.25 |", text)
-        self.assertIn("skipped: y is missing", text)
+    def test_a_column_for_each_peer_stays_empty_where_it_was_not_measured(self) -> None:
+        rows = told(list(self.SAMPLES), ["a", "b"])["rows"]
+        text = table.by_peer(rows, {"get": "Read", "a": "A"}, table.rate)
+        self.assertEqual(text, "| Request | A | b |\n|---|--:|--:|\n| Read | 200 | 50 |\n| put |  | 7 |")
 
-    def test_the_picture_has_two_bars_for_each_row(self):
-        root = xml.etree.ElementTree.fromstring(picture.draw(told(self.SAMPLES, ["a", "b"])))
+    def test_the_picture_has_two_bars_for_each_row(self) -> None:
+        root = xml.etree.ElementTree.fromstring(picture.draw(told(list(self.SAMPLES), ["a", "b"])))
         titles = [one.text for one in root.iter("{http://www.w3.org/2000/svg}title")]
         self.assertEqual(len(titles), 2 * 3)
-        self.assertIn("a: 200 (100–900)", titles)
+        self.assertIn("a: 200 (100–912)", titles)
+
+    def test_a_stall_counts_for_the_requests_that_it_held_back(self) -> None:
+        self.assertEqual(generator.percentiles(Counter({100: 99, 199: 1}), 100), [100, 100, 199])
+        # The stall adds 900, 800 and so on, down to 200.
+        self.assertEqual(generator.percentiles(Counter({100: 91, 1000: 1}), 100), [100, 900, 1000])
 
 
-def until(check):
+class Checks(unittest.TestCase):
+    """Each store gets the wrong data for a load, which must then fail."""
+
+    def servers(self) -> Servers:
+        directory = self.enterContext(tempfile.TemporaryDirectory())
+        os.chmod(directory, 0o711)
+        return self.enterContext(Servers(directory))
+
+    def test_postgresql(self) -> None:
+        servers, store = self.servers(), Postgres()
+        store.start(servers, replace(DATA, posts_per_author=PAGE - 1))
+        with self.assertRaisesRegex(Failed, "division by zero"):
+            store.measure(servers, replace(DATA, posts_per_author=PAGE - 1), Load("query", 2, 1, 1))
+        with self.assertRaisesRegex(Failed, "expected one row, got 0"):
+            store.measure(servers, replace(DATA, users=20), Load("get", 2, 1, 1))
+        with self.assertRaisesRegex(ValueError, "no balance has changed"):
+            store.check(DATA, "transfer")
+        # Citus's script is also valid without the extension.
+        store.TRANSFER = Citus.TRANSFER
+        store.measure(servers, DATA, Load("transfer", 2, 1, 1))
+        store.measure(servers, DATA, Load("sign-up", 2, 1, 1))
+        store.server.sql("DELETE FROM accounts WHERE id = (SELECT id FROM accounts LIMIT 1)")
+        store.server.sql("UPDATE wallets SET balance = balance + 1 WHERE id = 0")
+        for request, reason in (("sign-up", "accounts after"), ("transfer", "the wallets hold")):
+            with self.assertRaisesRegex(ValueError, reason):
+                store.check(DATA, request)
+
+    def test_borough(self) -> None:
+        servers, store = self.servers(), BestBorough(os.environ["PEERS_BINARY"])
+        store.start(servers, replace(DATA, posts_per_author=PAGE - 1))
+        with self.assertRaisesRegex(Failed, "no request succeeded, and [1-9]"):
+            store.measure(servers, DATA, Load("query", 2, 1, 3))
+        half = store.run(servers, replace(DATA, users=20), Load("get", 2, 0, 3))
+        self.assertGreater(half.failed, 0)
+        self.assertLessEqual(half.succeeded + half.failed, half.sent)
+
+
+def until(check: Callable[[], object]) -> None:
     end = time.monotonic() + LIMIT_SECONDS
     while not check():
         if time.monotonic() > end:
             raise AssertionError("not in time")
 
 
-def runs(one):
+def runs(one: tuple[int, int]) -> bool:
     """Whether it is more than an entry that nobody has waited for."""
     found = stat(one[0])
     if not found or found[1] != one[1]:
@@ -75,42 +134,41 @@ def runs(one):
 
 
 class Processes(unittest.TestCase):
-    def test_children_are_counted_and_nothing_is_left(self):
+    def test_children_are_counted_and_nothing_is_left(self) -> None:
         with tempfile.TemporaryDirectory() as directory, Servers(directory) as servers:
             # The shell's end does not end its child; what the first child has used is in the shell's figures.
-            servers.start("shell", ["sh", "-c", "i=0; (while [ $i -lt 100000 ]; do i=$((i+1)); done); sleep 1000 & wait"])
+            script = "i=0; (while [ $i -lt 100000 ]; do i=$((i+1)); done); sleep 1000 & wait"
+            servers.start("shell", ["sh", "-c", script])
             until(lambda: servers.cpu_seconds() > 0.05 and len(servers.known) > 1 and sleeping(servers))
             known = set(servers.known)
             servers.stop()
             until(lambda: not any(runs(one) for one in known if stat(one[0])))
 
-    def test_a_server_that_ends_is_told_with_what_it_said(self):
+    def test_a_server_that_ends_is_told_with_what_it_said(self) -> None:
         with tempfile.TemporaryDirectory() as directory, Servers(directory) as servers:
             servers.start("loser", ["sh", "-c", "echo no such disk >&2; exit 3"])
-            with self.assertRaisesRegex(Failed, "loser has ended: no such disk"):
+            with self.assertRaisesRegex(Failed, "loser.log has ended: no such disk"):
                 servers.wait("never", lambda: False)
 
 
 class Programs(unittest.TestCase):
-    def told(self, program, *arguments):
-        """Exit code and all that it says, where there is no peer on the PATH."""
-        here = os.path.dirname(os.path.abspath(__file__))
-        command = [sys.executable, os.path.join(here, program), *arguments]
-        done = subprocess.run(command, check=False, capture_output=True, text=True, env={"PATH": ""}, timeout=LIMIT_SECONDS)
-        return done.returncode, done.stdout + done.stderr
+    def assert_refused(self, code: int, reason: str, *arguments: str) -> None:
+        command = [sys.executable, str(Path(__file__).with_name("compare.py")), *arguments]
+        done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=LIMIT_SECONDS)
+        self.assertIn(reason, done.stdout + done.stderr)
+        self.assertEqual(done.returncode, code)
 
-    def test_peers_that_are_all_missing_are_named(self):
-        code, said = self.told("run", "--peers", "borough-sled", "--borough", "/missing", "--generator", sys.executable)
-        self.assertEqual(code, 1, said)
-        self.assertIn("| borough-sled | skipped: borough (cargo build --release -p borough, or --borough) is missing", said)
+    def test_a_missing_peer_is_named(self) -> None:
+        self.assert_refused(1, "best was left out, for lack of borough", "--peers", "best", "--borough", "/missing")
 
-    def test_what_is_neither_setting_nor_program_is_refused(self):
-        code, said = self.told("turns", "--borough", sys.executable, "--kind", "a", "--kind", "b", "threads=2")
-        self.assertEqual(code, 2, said)
-        self.assertIn("--kind b: 'threads=2' is neither BOROUGH_SETTING=VALUE nor a program", said)
+    def test_what_is_neither_setting_nor_program_is_refused(self) -> None:
+        self.assert_refused(2, "'threads=2' is neither BOROUGH_SETTING=VALUE nor", "--peers", "best,threads=2")
+
+    def test_data_that_outgrows_the_disk_is_refused(self) -> None:
+        self.assert_refused(1, "GB of disk are needed", "--peers", "postgresql", "--gigabytes", "100000")
 
 
-def sleeping(servers):
+def sleeping(servers: Servers) -> bool:
     """Whether the shell has come to its second child."""
     names = []
     for pid, _ in servers.known:
@@ -123,5 +181,4 @@ def sleeping(servers):
 
 
 if __name__ == "__main__":
-    os.chdir(os.path.dirname(os.path.abspath(__file__)))
     unittest.main()

@@ -1,1 +1,1 @@
-"""The stores that `compare` measures. Each turns the same application requests into its own protocol."""
+"""The stores that are measured, and the programs that send them an application's requests."""

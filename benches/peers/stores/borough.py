@@ -1,112 +1,157 @@
 """Borough: the cluster of `borough dev`, called over HTTP."""
 
+import contextlib
+import dataclasses
 import json
+import ssl
 import subprocess
+import tempfile
+import time
 from collections.abc import Iterable
-from types import SimpleNamespace
+from http.client import HTTPConnection, HTTPSConnection
+from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
-import peers
-from cluster import call, environment
-from processes import Failed, Servers
-from stores.store import PAGE, Call, Data, Document, Session, Store
+from cluster import REQUEST_SECONDS, dev, environment
+from processes import Failed, Servers, output, runs
+from stores import wrk
+from stores.store import COPIES, Data, Document, Load, Sample, Store
 
-
-class Http(Session):
-    def is_complete(self, reply: bytes) -> bool:
-        body = reply.find(b"\r\n\r\n") + 4
-        if body < 4:
-            return False
-        length = reply.index(b"content-length: ", 0, body) + len(b"content-length: ")
-        return len(reply) >= body + int(reply[length : reply.index(b"\r", length)])
-
-    def call(self, line: str, status: bytes, body: str = "", documents: int = 0) -> Call:
-        head = f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n" if body else ""
-        reply = yield f"{line} HTTP/1.1\r\nHost: 127.0.0.1\r\n{head}\r\n{body}".encode()
-        if reply[9:12] != status or (documents and reply.count(b'"text"') != documents):
-            raise Failed(f"{line}: {reply[:1000]!r}")
-
-    def get(self, key: str) -> Call:
-        return self.call(f"GET /v1/users/{key}", b"200")
-
-    def put(self, key: str, document: Document) -> Call:
-        return self.call(f"PUT /v1/users/{key}", b"200", json.dumps(document))
-
-    def sign_up(self, email: str) -> Call:
-        return self.call("POST /v1/accounts", b"201", json.dumps({"email": email}))
-
-    def transfer(self, payer: str, payee: str) -> Call:
-        ops = [
-            {"collection": "wallets", "id": payer, "add": {"balance": -1}, "atLeast": {"balance": 0}},
-            {"collection": "wallets", "id": payee, "add": {"balance": 1}},
-        ]
-        return self.call("POST /v1:transact", b"200", json.dumps({"ops": ops}))
-
-    def latest(self, author: str, collection: str = "posts") -> Call:
-        query = f"author={author}&orderBy=created%20desc&pageSize={PAGE}"
-        return self.call(f"GET /v1/{collection}?{query}", b"200", documents=PAGE)
+# Disk space for each byte of documents, while they are being overwritten.
+SLED_FACTOR, FJALL_FACTOR = 3.5, 1.5
+# What a node's logs may add to that.
+LOG_BYTES = 1 << 30
 
 
 class Borough(Store):
-    def __init__(self, binary: str, engine: str, scope: str = "collection", shards: int | None = None) -> None:
-        self.binary, self.engine, self.scope, self.shards = binary, engine, scope, shards
-        self.flags = [] if shards is None else ["--shards", str(shards)]
-        self.settings: dict[str, str] = {}
-        self.url = ""
+    def __init__(self, binary: str, engine: str) -> None:
+        super().__init__()
+        self.binary = binary
+        self.flags: list[str] = []
+        # The environment variables of the servers, and of the commands that call them.
+        self.settings = {"BOROUGH_ENGINE": engine}
+        self.client: dict[str, str] = {}
 
     def missing(self) -> list[str]:
-        return [] if peers.runs(self.binary) else ["borough (cargo build --release, or --borough)"]
+        return [] if runs(self.binary) else ["borough (cargo build --release, or --borough)"]
+
+    def setup(self) -> list[str]:
+        return ["dev", *self.flags]
 
     def version(self) -> str:
-        shards = len(call(f"{self.url}/admin/v1/cluster").json()["shards"])
-        layout = f"{self.engine}, {shards} shard{'s' * (shards > 1)}"
-        return f"{peers.output(self.binary, '--version')}, {layout}, posts indexed with {self.scope} scope"
+        shards = len(self.status()["shards"])
+        setup = " ".join([*self.setup(), *(f"{name}={value}" for name, value in self.settings.items())])
+        return f"{output(self.binary, '--version')}, {setup}, {shards} shard{'s' * (shards > 1)}"
+
+    def disk_bytes(self, data: Data) -> int:
+        size = data.size_bytes()
+        factor = SLED_FACTOR if self.settings.get("BOROUGH_ENGINE") == "sled" else FJALL_FACTOR
+        return int(COPIES * (factor * size + min(size, LOG_BYTES)))
 
     def start(self, servers: Servers, data: Data) -> None:
-        cluster = peers.Borough(SimpleNamespace(borough=self.binary), self.engine, self.settings)
-        [self.url] = cluster.start(servers, *self.flags)
+        self.launch(servers)
+        self.settle(servers)
         self.fill(servers, data)
 
+    def launch(self, servers: Servers) -> None:
+        directory, engine = Path(servers.directory, "data"), self.settings["BOROUGH_ENGINE"]
+        cluster = dev(Path(self.binary), directory, engine, self.flags, self.settings, servers.spawn)
+        self.client = {"BOROUGH_ROUTER": servers.enter(cluster)}
+
+    def settle(self, servers: Servers, seconds: float = 0, shards_min: int = 1) -> None:
+        """Waits until every shard has all its copies, and no replica or leader has moved for `seconds`."""
+        layout, since = None, time.monotonic()
+
+        def is_settled() -> bool:
+            nonlocal layout, since
+            time.sleep(0.5)
+            status = self.status()
+            shards, is_busy = status["shards"], any(not one.get("endedMs") for one in status["operations"])
+            now = [(shard["id"], shard.get("leader"), shard["replicas"]) for shard in shards]
+            is_whole = all(shard["state"] == "healthy" and len(shard["replicas"]) == COPIES for shard in shards)
+            if is_busy or not is_whole or len(shards) < shards_min:
+                layout = None
+                return False
+            if now != layout:
+                layout, since = now, time.monotonic()
+            return time.monotonic() - since >= seconds
+
+        servers.wait("a settled placement", is_settled, 900)
+
     def fill(self, servers: Servers, data: Data) -> None:
-        for name in ("wallets", "posts", "accounts"):
+        for name in ("users", "wallets", "posts", "accounts"):
             self.command("collection", "create", name)
         self.command("index", "create", "accounts", "byEmail", "--field", "email", "--unique", "--wait")
+        self.index_posts("posts", "collection")
         for name, rows in data.tables().items():
             self.store(name, rows)
-        self.index_posts("posts", self.scope)
 
     def store(self, collection: str, rows: Iterable[tuple[str, Document]], *flags: str) -> None:
-        if lines := "".join(f"{json.dumps({'id': key, **document})}\n" for key, document in rows):
-            self.command("import", collection, "-", *flags, lines=lines)
+        """Streams the rows, which need not fit in memory."""
+        command, env = [self.binary, "import", collection, "-", "--format=ndjson", *flags], environment(**self.client)
+        with tempfile.TemporaryFile("w+") as log:
+            importer = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log, text=True, env=env)
+            with contextlib.suppress(BrokenPipeError), importer:
+                assert importer.stdin
+                importer.stdin.writelines(f"{json.dumps({'id': key, **document})}\n" for key, document in rows)
+            if importer.wait() != 0:
+                log.seek(0)
+                raise Failed(f"borough import {collection}: {log.read()[-1000:]}")
 
     def index_posts(self, collection: str, scope: str) -> None:
         fields = ["--field", "author", "--field", "created:number"]
         self.command("index", "create", collection, "byAuthor", *fields, "--scope", scope, "--wait")
 
-    def command(self, *words: str, lines: str = "") -> None:
-        command = [self.binary, *words, "--router", self.url]
-        done = subprocess.run(command, input=lines, check=False, capture_output=True, text=True, env=environment())
-        if done.returncode != 0:
-            raise Failed(f"borough {' '.join(words)}: {done.stderr[-1000:]}")
+    def command(self, *words: object) -> str:
+        return output(self.binary, *words, env=environment(**self.client))
+
+    def get(self, path: str) -> tuple[str | None, bytes]:
+        """Returns the header `Borough-Leader` and the body."""
+        host, headers = urlsplit(self.client["BOROUGH_ROUTER"]).netloc, {}
+        link = HTTPConnection(host, timeout=REQUEST_SECONDS)
+        if ca := self.client.get("BOROUGH_CA"):
+            link = HTTPSConnection(host, timeout=REQUEST_SECONDS, context=ssl.create_default_context(cafile=ca))
+            headers["Authorization"] = f"Bearer {self.client['BOROUGH_TOKEN']}"
+        with contextlib.closing(link):
+            link.request("GET", path, headers=headers)
+            response = link.getresponse()
+            return response.getheader("borough-leader"), response.read()
+
+    def status(self) -> Any:
+        return json.loads(self.get("/admin/v1/cluster")[1])
 
     def address(self) -> str:
-        return self.url
+        """The router in the leader if one node leads all shards, as clients choose it. Otherwise the first router."""
+        has_one_leader = len({shard.get("leader") for shard in self.status()["shards"]}) == 1
+        # The header is absent if the router is a separate process, or if its own node leads.
+        return (has_one_leader and self.get("/v1/users/0")[0]) or self.client["BOROUGH_ROUTER"]
 
-    def connect(self) -> Session:
-        return Http(urlsplit(self.address()).port or 80)
+    def run(self, servers: Servers, data: Data, load: Load) -> wrk.Report:
+        report = wrk.run(servers, self.address(), self.client.get("BOROUGH_TOKEN", ""), data, load)
+        if load.request == "sign-up":
+            self.sign_ups_acknowledged += report.succeeded
+            self.sign_ups_sent += report.sent
+        return report
+
+    def warm_up(self, servers: Servers, data: Data, load: Load) -> None:
+        self.run(servers, data, dataclasses.replace(load, seconds=load.warm_up))
+
+    def send(self, servers: Servers, data: Data, load: Load) -> Sample:
+        self.warm_up(servers, data, load)
+        return self.run(servers, data, load).sample()
+
+    def accounts(self) -> int:
+        return int(self.command("count", "accounts"))
+
+    def balances(self) -> list[int]:
+        return [json.loads(line)["balance"] for line in self.command("export", "wallets").splitlines()]
 
 
 class BestBorough(Borough):
-    """The fastest settings: fjall, one shard, embedded routers and leases. All load goes to the leader's router."""
+    """The fastest settings: fjall, embedded routers and leases. The number of shards is the same at every size."""
 
-    def __init__(self, binary: str) -> None:
+    def __init__(self, binary: str, shards: int = 1) -> None:
         super().__init__(binary, "fjall")
-        self.flags += ["--start-small", "--embedded-router"]
-        self.settings |= {"BOROUGH_RAFT__LEASE_READS": "true"}
-
-    def version(self) -> str:
-        return f"{super().version()}, {' '.join(self.flags)}, raft.lease-reads, all load on the leader's router"
-
-    def address(self) -> str:
-        # The header is absent if this router's own node leads.
-        return call(f"{self.url}/v1/users/u0").headers.get("borough-leader", self.url)
+        self.flags = ["--embedded-router", "--start-small" if shards == 1 else f"--shards={shards}"]
+        self.settings |= {"BOROUGH_RAFT__LEASE_READS": "true", "BOROUGH_PLACEMENT__AUTO_SPLIT": "false"}

@@ -1,116 +1,137 @@
-"""PostgreSQL: a primary and two standbys, of which any one must sync each commit. Statements are prepared."""
+"""PostgreSQL: a primary and two standbys, of which any one must sync each commit."""
 
 import json
-import struct
+import shutil
+import subprocess
+from itertools import islice
 
-import peers
+import facts
 import postgres
-from processes import Failed, Servers
-from stores.store import PAGE, Call, Data, Document, Session, Store
+from processes import Servers, output
+from stores import pgbench
+from stores.store import COPIES, Data, Load, Sample, Store
 
+GIB = 1 << 30
+# The free space in a page lets an update leave the indexes alone.
 SCHEMA = """
-CREATE TABLE users (id text PRIMARY KEY, document jsonb NOT NULL);
-CREATE TABLE wallets (id text PRIMARY KEY, balance bigint NOT NULL CHECK (balance >= 0));
-CREATE TABLE posts (id text PRIMARY KEY, author text NOT NULL, created bigint NOT NULL, text text NOT NULL);
-CREATE INDEX ON posts (author, created);
-CREATE TABLE accounts (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), email text NOT NULL UNIQUE);
+CREATE TABLE users (id text NOT NULL, document jsonb NOT NULL) WITH (fillfactor = 90);
+CREATE TABLE wallets (id bigint NOT NULL, balance bigint NOT NULL CHECK (balance >= 0)) WITH (fillfactor = 70);
+CREATE TABLE posts (id bigint NOT NULL, author bigint NOT NULL, created bigint NOT NULL, text text NOT NULL);
+CREATE TABLE accounts (id uuid NOT NULL DEFAULT gen_random_uuid(), email text NOT NULL UNIQUE);
 """
-STATEMENTS = {
-    "get": "SELECT document FROM users WHERE id = $1",
-    "put": "INSERT INTO users VALUES ($1, $2) ON CONFLICT (id) DO UPDATE SET document = excluded.document",
-    "sign_up": "INSERT INTO accounts (email) VALUES ($1) RETURNING id",
-    "transfer": "UPDATE wallets SET balance = balance + CASE id WHEN $1 THEN -1 ELSE 1 END WHERE id IN ($1, $2)",
-    "latest": f"SELECT * FROM posts WHERE author = $1 ORDER BY created DESC LIMIT {PAGE}",
-}
-PROTOCOL_3 = 3 << 16
-
-
-def message(kind: bytes, body: bytes) -> bytes:
-    return kind + struct.pack("!i", len(body) + 4) + body
-
-
-EXECUTE = message(b"E", bytes(5))
-SYNC = message(b"S", b"")
-READY = message(b"Z", b"I")
-
-
-def execute(name: str, *values: str) -> bytes:
-    """The messages that run a prepared statement."""
-    parameters = b"".join(struct.pack("!i", len(value)) + value.encode() for value in values)
-    return message(b"B", b"\0" + name.encode() + struct.pack("!xhh", 0, len(values)) + parameters + bytes(2)) + EXECUTE
-
-
-class Wire(Session):
-    def __init__(self, port: int, statements: dict[str, str]) -> None:
-        super().__init__(port)
-        self.exchange(message(b"", struct.pack("!i", PROTOCOL_3) + b"user\0postgres\0\0"))
-        parse = (message(b"P", f"{name}\0{sql}\0\0\0".encode()) for name, sql in statements.items())
-        self.exchange(b"".join(parse) + SYNC)
-
-    def is_complete(self, reply: bytes) -> bool:
-        # The last byte differs after an error within a transaction.
-        return reply.endswith(READY[:-1], 0, -1)
-
-    def call(self, name: str, tag: str, *values: str) -> Call:
-        reply = yield execute(name, *values) + SYNC
-        if not reply.endswith(tag.encode() + b"\0" + READY):
-            raise Failed(f"{name}: {reply[-1000:]!r}")
-
-    def get(self, key: str) -> Call:
-        return self.call("get", "SELECT 1", key)
-
-    def put(self, key: str, document: Document) -> Call:
-        return self.call("put", "INSERT 0 1", key, json.dumps(document))
-
-    def sign_up(self, email: str) -> Call:
-        return self.call("sign_up", "INSERT 0 1", email)
-
-    def transfer(self, payer: str, payee: str) -> Call:
-        return self.call("transfer", "UPDATE 2", payer, payee)
-
-    def latest(self, author: str) -> Call:
-        return self.call("latest", f"SELECT {PAGE}", author)
-
-
-def replicated(servers: Servers, *settings: str) -> postgres.Server:
-    """Starts a primary and its two standbys, and returns the primary."""
-    quorum = "synchronous_standby_names = 'ANY 1 (*)'"
-    primary: postgres.Server = servers.enter(
-        postgres.Server(quorum, *settings, parent=servers.directory, spawn=servers.spawn)
-    )
-    for _ in range(2):
-        servers.enter(postgres.Server(primary=primary, parent=servers.directory, spawn=servers.spawn))
-    standbys = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
-    servers.wait("both standbys", lambda: primary.sql(standbys) == "2")
-    return primary
+INDEXES = """
+ALTER TABLE users ADD PRIMARY KEY (id);
+ALTER TABLE wallets ADD PRIMARY KEY (id);
+ALTER TABLE posts ADD PRIMARY KEY (id);
+CREATE INDEX ON posts (author, created);
+"""
+# The indexes come last, so that they stay in the buffers if not everything fits.
+PREWARM = """
+CREATE EXTENSION IF NOT EXISTS pg_prewarm;
+SELECT pg_prewarm(oid) FROM pg_class
+WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'i') ORDER BY relkind DESC;
+"""
+# Disk space for each byte of documents, with row headers, free space in pages, and indexes.
+TABLE_FACTOR = 1.45
+# A standby removes WAL one checkpoint later than its primary.
+WAL_FACTOR = 1.5
 
 
 def fill(server: postgres.Server, data: Data) -> None:
     for name, rows in data.tables().items():
         columns = ((key, *([json.dumps(row)] if name == "users" else map(str, row.values()))) for key, row in rows)
-        server.sql(f"COPY {name} FROM STDIN", "".join("\t".join(row) + "\n" for row in columns))
-    server.sql("VACUUM ANALYZE users, wallets, posts, accounts")
-    server.sql("CHECKPOINT")
+        while lines := "".join("\t".join(row) + "\n" for row in islice(columns, 100_000)):
+            server.sql(f"COPY {name} FROM STDIN", lines)
+    server.sql(INDEXES)
+    server.sql("VACUUM (FREEZE, ANALYZE) users, wallets, posts")
+
+
+def replicate(servers: Servers, primary: postgres.Server) -> None:
+    """Adds the standbys. Copying a loaded primary is much faster than replaying its load."""
+    for _ in range(COPIES - 1):
+        servers.enter(postgres.Server(primary=primary, parent=servers.directory, spawn=servers.spawn))
+    primary.sql("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (*)'")
+    primary.sql("SELECT pg_reload_conf()")
+    standbys = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
+    servers.wait("both standbys", lambda: primary.sql(standbys) == str(COPIES - 1))
+    primary.sql(PREWARM)
 
 
 class Postgres(Store):
-    def __init__(self) -> None:
-        self.port = 0
+    PRIMARIES = 1
+    TRANSFER = (
+        "UPDATE wallets SET balance = balance + CASE id WHEN :payer THEN -1 ELSE 1 END WHERE id IN (:payer, :payee);"
+    )
+
+    def __init__(self, has_tls: bool = False) -> None:
+        super().__init__()
+        self.has_tls = has_tls
+        self.settings: dict[str, str] = {}
 
     def missing(self) -> list[str]:
-        return [] if postgres.installed() else ["initdb (package postgresql)"]
+        needs = {"initdb (package postgresql)": postgres.installed()}
+        needs_tls = {"openssl (package openssl)": shutil.which("openssl")} if self.has_tls else {}
+        return [name for name, found in (needs | needs_tls).items() if not found]
 
     def version(self) -> str:
-        return f"{peers.output(postgres.programs() / 'postgres', '--version')}, two standbys with ANY 1"
+        program = output(postgres.programs() / "postgres", "--version")
+        settings = ", ".join(f"{name}={value}" for name, value in self.settings.items())
+        return f"{program}, two standbys with ANY 1, {'TLS on all links' if self.has_tls else 'no TLS'}, {settings}"
+
+    def disk_bytes(self, data: Data) -> int:
+        wal = min(2 * GIB, GIB // 4 + 2 * data.size_bytes())
+        return int(COPIES * (TABLE_FACTOR * data.size_bytes() + self.PRIMARIES * WAL_FACTOR * wal))
+
+    def tune(self, directory: str, data: Data) -> None:
+        """The usual advice, for each server's share of the machine. Durability stays at its defaults."""
+        count = COPIES * self.PRIMARIES
+        memory_mib = facts.memory_bytes() // count >> 20
+        spare = shutil.disk_usage(directory).free - COPIES * TABLE_FACTOR * data.size_bytes()
+        self.settings |= {
+            "shared_buffers": f"{memory_mib // 4}MB",
+            "effective_cache_size": f"{memory_mib * 3 // 4}MB",
+            "maintenance_work_mem": f"{min(2048, memory_mib // 16)}MB",
+            "wal_buffers": "64MB",
+            # As large as the disk allows, because the first change of a page after a checkpoint logs all of it.
+            "max_wal_size": f"{min(16, max(1, int(0.8 * spare / count / WAL_FACTOR / GIB)))}GB",
+            "min_wal_size": "1GB",
+            "checkpoint_timeout": "15min",
+            "checkpoint_completion_target": "0.9",
+            "random_page_cost": "1.1",
+            "effective_io_concurrency": "200",
+            "jit": "off",
+            "max_connections": "300",
+        }
+
+    def primary(self, servers: Servers) -> postgres.Server:
+        lines = [f"{name} = '{value}'" for name, value in self.settings.items()]
+        server = postgres.Server(*lines, parent=servers.directory, spawn=servers.spawn)
+        if self.has_tls:
+            key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout data/server.key"
+            flags = f"req -x509 {key} -subj /CN=127.0.0.1 -out data/server.crt".split()
+            subprocess.run([str(shutil.which("openssl")), *flags], check=True, capture_output=True, **server.options)
+            server.configure("ssl = on")
+        return servers.enter(server)
 
     def start(self, servers: Servers, data: Data) -> None:
-        primary = replicated(servers)
-        self.port = primary.port
-        primary.sql(SCHEMA)
-        fill(primary, data)
+        self.tune(servers.directory, data)
+        self.server = self.primary(servers)
+        self.server.sql(f"{SCHEMA} ALTER TABLE accounts ADD PRIMARY KEY (id)")
+        fill(self.server, data)
+        replicate(servers, self.server)
 
     def address(self) -> str:
-        return f"postgresql://postgres@127.0.0.1:{self.port}/postgres"
+        return f"postgresql://postgres@127.0.0.1:{self.server.port}/postgres" + "?sslmode=require" * self.has_tls
 
-    def connect(self) -> Session:
-        return Wire(self.port, STATEMENTS)
+    def send(self, servers: Servers, data: Data, load: Load) -> Sample:
+        sample = pgbench.run(servers, self.address(), data, load, self.TRANSFER)
+        if load.request == "sign-up":
+            self.sign_ups_acknowledged += int(sample["acknowledged"])
+            self.sign_ups_sent += int(sample["acknowledged"] + sample["failed"])
+        return sample
+
+    def accounts(self) -> int:
+        return int(self.server.sql("SELECT count(*) FROM accounts"))
+
+    def balances(self) -> list[int]:
+        return [int(line) for line in self.server.sql("SELECT balance FROM wallets").split()]

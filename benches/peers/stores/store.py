@@ -1,10 +1,9 @@
 """The data and requests of the application, and what a store must offer to be measured."""
 
 import random
-import socket
 import string
 from abc import ABC, abstractmethod
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 from processes import Servers
@@ -15,21 +14,19 @@ PAGE = 20
 CACHED_USERS = 1000
 BALANCE = 1_000_000
 DOCUMENT_BYTES = 300
+POST_BYTES = 250
+COPIES = 3
 # Texts are slices of this, so that they differ and compress no better than random letters.
 LETTERS = "".join(random.Random(1).choices(string.ascii_lowercase, k=1 << 20))
 
 Document = dict[str, str | int]
-# One request of the application: yields each message to send, and is given the reply.
-Call = Generator[bytes, bytes, None]
+# The figures of one measurement, by name.
+Sample = dict[str, float]
 
 
 def text(rng: random.Random, length: int) -> str:
     start = int(rng.random() * (len(LETTERS) - length))
     return LETTERS[start : start + length]
-
-
-def user(rng: random.Random) -> Document:
-    return {"text": text(rng, DOCUMENT_BYTES - len('{"text":""}'))}
 
 
 @dataclass(frozen=True)
@@ -40,60 +37,40 @@ class Data:
     wallets: int
     authors: int
     posts_per_author: int = POSTS_PER_AUTHOR
+    user_bytes: int = DOCUMENT_BYTES
+    # A user's id is this and a number. The generators need it empty, because pgbench can only draw numbers.
+    user_prefix: str = "u"
+
+    def letters(self) -> int:
+        """The length of a user's text."""
+        return self.user_bytes - len('{"text":""}')
+
+    def size_bytes(self) -> int:
+        return self.users * self.user_bytes + self.authors * self.posts_per_author * POST_BYTES
+
+    def user(self, rng: random.Random) -> Document:
+        return {"text": text(rng, self.letters())}
 
     def tables(self) -> dict[str, Iterator[tuple[str, Document]]]:
         rng = random.Random(2)
         return {
-            "users": ((f"u{n}", user(rng)) for n in range(self.users)),
-            "wallets": ((f"w{n}", {"balance": BALANCE}) for n in range(self.wallets)),
+            "users": ((f"{self.user_prefix}{n}", self.user(rng)) for n in range(self.users)),
+            "wallets": ((str(n), {"balance": BALANCE}) for n in range(self.wallets)),
             "posts": (
-                (f"p{n}", {"author": f"a{n % self.authors}", "created": n, "text": text(rng, 250)})
+                (str(n), {"author": str(n % self.authors), "created": n, "text": text(rng, POST_BYTES)})
                 for n in range(self.authors * self.posts_per_author)
             ),
         }
 
 
-class Session(ABC):
-    """One connection. A call raises `Failed` unless the store did what was asked."""
+@dataclass(frozen=True)
+class Load:
+    """A closed loop: each connection sends `request` again as soon as it has the reply."""
 
-    def __init__(self, port: int) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=120)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-
-    def exchange(self, message: bytes) -> bytes:
-        """Sends one message and waits for its reply."""
-        self.socket.sendall(message)
-        reply = self.receive()
-        while not self.is_complete(reply):
-            reply += self.receive()
-        return reply
-
-    def receive(self) -> bytes:
-        received = self.socket.recv(1 << 16)
-        if not received:
-            raise ConnectionError("the server closed the connection")
-        return received
-
-    @abstractmethod
-    def is_complete(self, reply: bytes) -> bool: ...
-
-    @abstractmethod
-    def get(self, key: str) -> Call: ...
-
-    @abstractmethod
-    def put(self, key: str, document: Document) -> Call: ...
-
-    @abstractmethod
-    def sign_up(self, email: str) -> Call:
-        """Creates an account under a generated id. Emails are unique."""
-
-    @abstractmethod
-    def transfer(self, payer: str, payee: str) -> Call:
-        """Atomically moves 1 between two wallets. No balance may fall below 0."""
-
-    @abstractmethod
-    def latest(self, author: str) -> Call:
-        """Reads the author's latest posts."""
+    request: str
+    connections: int
+    warm_up: int
+    seconds: int
 
 
 class Peer(ABC):
@@ -107,16 +84,51 @@ class Peer(ABC):
     def version(self) -> str: ...
 
     @abstractmethod
+    def disk_bytes(self, data: Data) -> int:
+        """The most disk space that it is expected to take, with all copies and logs."""
+
+    @abstractmethod
     def start(self, servers: Servers, data: Data) -> None:
         """Starts the servers and stores the data."""
 
     @abstractmethod
     def address(self) -> str:
-        """The URL for a client library."""
+        """The URL for a client."""
 
 
 class Store(Peer):
     """Three durable copies of the data. A write is acknowledged once two of them have synced it."""
 
+    def __init__(self) -> None:
+        # A sign-up without a reply, because it failed or the run ended, may have created an account.
+        self.sign_ups_acknowledged = self.sign_ups_sent = 0
+
     @abstractmethod
-    def connect(self) -> Session: ...
+    def send(self, servers: Servers, data: Data, load: Load) -> Sample:
+        """Warms up and measures. Counts the sign-ups of both."""
+
+    @abstractmethod
+    def accounts(self) -> int: ...
+
+    @abstractmethod
+    def balances(self) -> list[int]: ...
+
+    def measure(self, servers: Servers, data: Data, load: Load) -> Sample:
+        sample = self.send(servers, data, load)
+        # The last transfers may still be under way, and wallets in different shards are read at different times.
+        servers.wait("the right result", lambda: self.check(data, load.request), 10)
+        return sample
+
+    def check(self, data: Data, request: str) -> bool:
+        """Raises ValueError unless the store holds what its replies said."""
+        if request == "sign-up":
+            least, most, found = self.sign_ups_acknowledged, self.sign_ups_sent, self.accounts()
+            if not least <= found <= most:
+                raise ValueError(f"{found} accounts after {most} sign-ups, of which {least} were acknowledged")
+        if request == "transfer":
+            balances = self.balances()
+            if sum(balances) != data.wallets * BALANCE:
+                raise ValueError(f"the wallets hold {sum(balances)} instead of {data.wallets * BALANCE}")
+            if set(balances) == {BALANCE}:
+                raise ValueError("no balance has changed")
+        return True
