@@ -18,7 +18,7 @@ import type { Patch, Projected, ReadOptions, StoredOption, Ttl, WriteOptions, Wr
 import { copyOf } from "./values.js";
 import { watch, type Watch, type WatchOptions } from "./watch.js";
 import { checkCollection, duration, expect, queryString, segment, ttlText, warn } from "./wire.js";
-import { splitKey, withData, type KeyParts } from "./wire.js";
+import { keyOf, splitKey, withData, type KeyParts } from "./wire.js";
 
 const UNAPPLIED = [...GUARDS, ...EXPIRY, "orCreate"];
 const WRITE_OPTIONS: OptionNames = [[...KEYED, "ttlMs", "ifMatch", "ifAbsent"], UNAPPLIED];
@@ -45,7 +45,8 @@ export interface Size {
 function version(key: KeyParts, { headers }: Reply): KeyParts & { etag: string; expires?: Date } {
   const [etag, expires] = [headers.get("etag"), headers.get("borough-expires")];
   expect(etag);
-  return expires === null ? { ...key, etag } : { ...key, etag, expires: new Date(expires) };
+  // V8 is slow to add fields to an object that began with a spread.
+  return Object.assign(keyOf(key), expires === null ? { etag } : { etag, expires: new Date(expires) });
 }
 
 /** Makes a response's `data`. */

@@ -1,17 +1,36 @@
-/** `borough-client/node`: a `fetch` on Node's own HTTP client, which takes less CPU and can trust a private CA. */
+/**
+ * `borough-client/node`: a `fetch` that takes less CPU and can trust a private CA.
+ *
+ * A client's requests go straight to sockets. They go through `node:http` where a program depends on that module.
+ */
 
+import { channel } from "node:diagnostics_channel";
 import http from "node:http";
 import https, { type AgentOptions } from "node:https";
+import net from "node:net";
+import { clearTimeout as clearNodeTimeout, setTimeout as setNodeTimeout } from "node:timers";
+import tls from "node:tls";
 import { urlToHttpOptions } from "node:url";
 import { onAbort } from "./abort.js";
 import { shortcuts, type Fetch, type Incoming, type Outgoing } from "./exchange.js";
+import { aborted, IDLE_MS, Pool, requestText, type Platform } from "./node/pool.js";
 
-/** Below the time for which routers and common proxies keep an idle connection. */
-const IDLE_MS = 4000;
+/** The options that an agent only passes on to its sockets. */
+const SOCKET_OPTIONS = [
+  ...["ca", "cert", "key", "pfx", "passphrase", "crl", "secureContext", "ciphers", "minVersion", "maxVersion"],
+  ...["servername", "rejectUnauthorized", "checkServerIdentity", "lookup", "family", "localAddress"],
+];
 
-/** Takes the options of `https.Agent`, such as `ca`, `cert`, `key` and `maxSockets`. */
+const NODE_REQUEST = /^function request\([^]*return (new ClientRequest\(|ReflectConstruct\(ClientRequest,)/;
+const CHANNELS = ["request.created", "request.start", "response.finish"].map((name) => channel(`http.client.${name}`));
+
+/**
+ * Takes the options of `https.Agent`, such as `ca`, `cert`, `key` and `maxSockets`. Those that tune the agent's
+ * pool, as the last one does, make each request take about twice the CPU.
+ */
 export function nodeFetch(options: AgentOptions = {}): Fetch {
   const all = { keepAlive: true, timeout: IDLE_MS, ...options };
+  const needsAgent = Object.keys(options).some((name) => !SOCKET_OPTIONS.includes(name));
   const [plain, secure] = [new http.Agent(all), new https.Agent(all)];
 
   function send(target: http.RequestOptions, path: string, outgoing: Outgoing, timeoutMs?: number) {
@@ -55,16 +74,60 @@ export function nodeFetch(options: AgentOptions = {}): Fetch {
     const { status, headers, bytes } = await send(target, target.path ?? "/", init);
     return { status, headers, arrayBuffer: () => Promise.resolve(bytes) };
   };
-  const routers = new Map<string, http.RequestOptions>();
+  const routes = new Map<string, Route>();
   shortcuts.set(fetch, (router, path, request, timeoutMs) => {
-    let target = routers.get(router);
-    if (!target) routers.set(router, (target = urlToHttpOptions(new URL(router))));
-    return send(target, target.path === "/" ? path : `${target.path}${path}`, request, timeoutMs);
+    let route = routes.get(router);
+    if (!route) routes.set(router, (route = routeTo(new URL(router), all)));
+    const whole = route.prefix + path;
+    const text = needsAgent || isObserved(route.scheme) ? undefined : requestText(route.host, whole, request);
+    if (text === undefined) return send(route.target, whole, request, timeoutMs);
+    return route.pool.send(text, request.signal, timeoutMs);
   });
   return fetch;
 }
 
-/** What an aborted `fetch` throws. */
-function aborted(): Error {
-  return new DOMException("This operation was aborted", "AbortError");
+interface Route {
+  scheme: typeof http | typeof https;
+  target: http.RequestOptions;
+  host: string;
+  prefix: string;
+  pool: Pool;
+}
+
+function routeTo(url: URL, options: AgentOptions): Route {
+  const target = urlToHttpOptions(url);
+  const scheme = url.protocol === "https:" ? https : http;
+  const host = target.hostname ?? "";
+  const port = Number(url.port || (scheme === https ? 443 : 80));
+  const servername = options.servername ?? (net.isIP(host) ? "" : host);
+  let session: Buffer | undefined;
+
+  const connect: Platform["connect"] = (onread) => {
+    // The pool has its own timers.
+    const all = { ...options, timeout: undefined, host, port, onread };
+    if (scheme === http) return net.connect(all).setNoDelay().setKeepAlive(true, 1000);
+    const socket = tls.connect({ ...all, servername, session }).setNoDelay().setKeepAlive(true, 1000);
+    // A refused certificate must mean that nothing was sent.
+    socket.cork();
+    socket.once("secureConnect", () => socket.uncork());
+    return socket.on("session", (next: Buffer) => (session = next)).on("error", () => (session = undefined));
+  };
+  // A test environment may replace the global timers, and a connection outlives its test.
+  const timers = { setTimeout: setNodeTimeout, clearTimeout: clearNodeTimeout };
+  const pool = new Pool({ connect, ...timers, headBytesMax: http.maxHeaderSize });
+  return { scheme, target, host: url.host, prefix: url.pathname === "/" ? "" : url.pathname, pool };
+}
+
+/** Whether each `request` function seen so far is Node's own. */
+const originals = new WeakMap<object, boolean>();
+
+/** Whether a tracer, a mock or a proxy library expects to see the requests. They subscribe, or replace `request`. */
+function isObserved({ request }: Route["scheme"]): boolean {
+  let isOriginal = originals.get(request);
+  // They may have been loaded first, so only its source tells.
+  if (isOriginal === undefined) {
+    isOriginal = NODE_REQUEST.test(Function.prototype.toString.call(request));
+    originals.set(request, isOriginal);
+  }
+  return !isOriginal || CHANNELS.some((each) => each.hasSubscribers);
 }

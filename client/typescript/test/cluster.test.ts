@@ -25,11 +25,16 @@ test("a secure cluster needs its CA and a token, which a provider can renew", as
   const users = (options: object) => new Borough({ url, timeoutMs, ...options }).collection("users");
   await fails(users({ token }).put("1", {}), "connection");
   await fails(users({ token, fetch: nodeFetch() }).put("1", {}), "connection");
+  await fails(users({ token, fetch: nodeFetch({ ca, servername: "other.example" }) }).put("1", {}), "connection");
   await fails(users({ fetch }).put("1", {}), "unauthorized");
   await fails(users({ fetch, token: () => "wrong" }).put("1", {}), "unauthorized");
   await fails(users({ fetch, token: () => Promise.reject(new Error("no")) }).put("1", {}), "token");
   const renewing = ({ refresh }: { refresh: boolean }) => Promise.resolve(refresh ? token : "old");
   await users({ fetch, token: renewing }).put("1", { n: 1 });
+  const [trusted, large] = [users({ fetch, token }), ["é", "€", "x"].map((letter) => letter.repeat(300_000))];
+  await Promise.all(large.map((text, n) => trusted.put(`large${n}`, { text })));
+  const read = await Promise.all(large.map((_, n) => trusted.get(`large${n}`)));
+  assert.deepEqual(read.map((doc) => doc?.data.text), large);
 
   const writer = (await cluster.run("token", "create", "writer", "--right", "write")).trim();
   const blind = await users({ fetch, token: writer }).patch("1", { n: 2 });
