@@ -261,6 +261,14 @@ impl Admin {
         self.order_or_done(format!("remove node {node}"), &format!("nodes/{node}:remove")).await
     }
 
+    /// Like [`Self::remove`], even if that leaves fewer nodes than replicas. The missing copies return with new nodes.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`]; [`Error::Conflict`] when the nodes that would stay are down, or the data format is below 5.
+    pub async fn force_remove(&self, node: u64) -> Result<Option<OperationStatus>> {
+        self.order_or_done(format!("remove node {node}"), &format!("nodes/{node}:remove?force=true")).await
+    }
+
     /// Starts to replace a shard with two new ones. The operation's `moves` name them.
     ///
     /// # Errors

@@ -282,7 +282,7 @@ pub enum ClusterCommand {
     ///
     /// To replace a machine, run this with --when-replaced, and then let the new machine join.
     #[command(after_help = "Example:\n  borough cluster remove 10.0.0.4 --wait")]
-    #[command(arg = operations::when_replaced())]
+    #[command(arg = operations::when_replaced(), arg = operations::force())]
     Remove(DrainArgs),
     /// Replace a shard with two new ones, each with half of its hash range
     ///

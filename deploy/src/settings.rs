@@ -345,12 +345,15 @@ fn fitting<T: Settings>(defaults: &Dict, leaf: &Leaf) -> Result<Value, String> {
     Err(fault.unwrap_or_else(|| "no value".to_owned()))
 }
 
+/// How the fault of a name that does not resolve begins.
+pub(crate) const UNRESOLVED: &str = "cannot resolve";
+
 /// Resolves a listen address. IPv4 is preferred, so that `localhost` is where clients look by default.
 fn resolve(text: &str) -> Result<SocketAddr, String> {
     if !text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
         return Err("expected HOST:PORT, such as localhost:7070, 0.0.0.0:7070 or [::]:7070".to_owned());
     }
-    let addrs = text.to_socket_addrs().map_err(|error| format!("cannot resolve {text:?}: {error}"))?;
+    let addrs = text.to_socket_addrs().map_err(|error| format!("{UNRESOLVED} {text:?}: {error}"))?;
     addrs.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| format!("{text:?} resolves to no address"))
 }
 

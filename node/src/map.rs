@@ -24,6 +24,8 @@ pub struct MapCell {
 pub(crate) struct Reports {
     /// The sizes of collections in the shards that have no replica here, once the meta leader has told them.
     pub remote_sizes: arc_swap::ArcSwapOption<wire::RemoteSizes>,
+    /// By address, why a seed did not admit this node at the last attempt.
+    pub not_admitted: parking_lot::Mutex<std::collections::BTreeMap<String, String>>,
     /// Sends the next report now.
     pub send_now: Notify,
     /// Tells the meta leader's loop that a report has a built index.

@@ -143,7 +143,8 @@ impl Report {
             processes::tls(&mut report, found, now_ms);
         }
         if let Some((tokens, required)) = &evidence.tokens {
-            processes::tokens(&mut report, tokens, *required, now_ms);
+            let is_serve = diagnostics.is_some_and(|found| found.router_tls.serve_address.is_some());
+            processes::tokens(&mut report, tokens, *required, is_serve, now_ms);
         }
         // Only a meta leader that reports conditions makes the other checks. It may know more than this build.
         let known = Kind::ALL.iter().map(|kind| kind.check.to_owned());

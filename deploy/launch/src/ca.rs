@@ -55,6 +55,8 @@ pub fn create(dir: &Path, days: u32, force: bool) -> Result<Vec<PathBuf>> {
 
 /// Replaces the certificate in `ca.crt`, and keeps its key and any other CAs in the file.
 pub fn renew(dir: &Path, days: u32) -> Result<Vec<PathBuf>> {
+    // The usual advice, to create a CA, would replace the one that is meant.
+    reload::read(&dir.join("ca.key")).map_err(|why| anyhow!("{why}; pass the CA's directory with --dir"))?;
     let (key, own) = read_ca(dir)?;
     let path = dir.join("ca.crt");
     let mut pem = ca_params(&key, days)?.self_signed(&key)?.pem();
@@ -145,7 +147,12 @@ fn sign(
     key: &KeyPair,
 ) -> Result<rcgen::Certificate> {
     let (ca_key, ca) = read_ca(dir)?;
-    ca.check_dates().map_err(|why| anyhow!("ca.crt: {why}; run `borough cert ca --renew`"))?;
+    ca.check_dates().map_err(|why| {
+        let dir = crate::shell::quoted(&dir.to_string_lossy());
+        anyhow!(
+            "ca.crt: {why}; if the clock is right, run `borough cert ca --renew --dir {dir}`, and try again"
+        )
+    })?;
     let serves = [Role::Node.name(), Role::Router.name()].contains(&role);
     let mut names = vec![format!("{role}{}", Role::DOMAIN)];
     let local = ["localhost", "127.0.0.1", "::1"].into_iter().filter(|_| serves);

@@ -10,3 +10,4 @@ pub mod plain_http;
 pub mod process;
 pub mod processors;
 pub mod proxy;
+pub mod shell;

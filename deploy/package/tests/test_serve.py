@@ -142,7 +142,7 @@ class Serve(NetworkTest):
 
     def renew_one(self, number: int) -> None:
         def issued() -> set[Path]:
-            return set(self.certs.glob(f"invited/{address(number)}-*.crt"))
+            return set(self.certs.glob(f"invited/{address(number)}/*.crt"))
 
         def presented() -> bytes:
             return ssl.PEM_cert_to_DER_cert(ssl.get_server_certificate((address(number), 8080)))
@@ -152,7 +152,7 @@ class Serve(NetworkTest):
         (new,) = issued() - {old}
         eventually(lambda: self.assertEqual(presented(), ssl.PEM_cert_to_DER_cert(new.read_text())))
         # This is refused while a node uses the old key, and closes the connections that were made with it.
-        revoke = f"borough cert revoke production/certs/invited/{old.name} --node {address(1)}:7070"
+        revoke = f"borough cert revoke production/certs/{old.relative_to(self.certs)} --node {address(1)}:7070"
         eventually(lambda: self.computer.shell(revoke))
 
     def lose_the_first(self) -> None:

@@ -1,5 +1,7 @@
-//! Arguments of `cluster drain|undrain|remove|merge` that their public types cannot have as plain fields: those types are
-//! shared between commands, and their ids are required numbers.
+//! Arguments of `cluster drain|undrain|remove|merge` and `cert revoke` that their public types cannot have as plain
+//! fields: those types are shared between commands, and their ids are required numbers.
+
+use std::path::PathBuf;
 
 use clap::builder::ArgPredicate;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
@@ -7,7 +9,9 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 const NODE: &str = "node";
 const SHARD: &str = "shard";
 const WHEN_REPLACED: &str = "when_replaced";
+const FORCE: &str = "fewer_copies";
 const TO: &str = "to";
+const MORE_FILES: &str = "more_files";
 
 /// It declares no argument, and reads those that its command has. It must be the first field, because the others take
 /// their values out of the matches.
@@ -16,7 +20,9 @@ pub(crate) struct Extra {
     /// How the node was named, if not by its id.
     pub address: Option<String>,
     pub when_replaced: bool,
+    pub force: bool,
     pub to: Option<u32>,
+    pub more_files: Vec<PathBuf>,
 }
 
 impl FromArgMatches for Extra {
@@ -25,7 +31,15 @@ impl FromArgMatches for Extra {
         Ok(Self {
             address: node.filter(|node| node.parse::<u64>().is_err()).map(str::to_owned),
             when_replaced: matches!(matches.try_get_one::<bool>(WHEN_REPLACED), Ok(Some(true))),
+            force: matches!(matches.try_get_one::<bool>(FORCE), Ok(Some(true))),
             to: matches.try_get_one::<u32>(TO).ok().flatten().copied(),
+            more_files: matches
+                .try_get_many::<PathBuf>(MORE_FILES)
+                .into_iter()
+                .flatten()
+                .flatten()
+                .cloned()
+                .collect(),
         })
     }
 
@@ -55,6 +69,21 @@ pub(super) fn when_replaced() -> Arg {
         .long("when-replaced")
         .action(ArgAction::SetTrue)
         .help("First wait for a new node to join. It takes this node's place, and no shard splits")
+}
+
+pub(super) fn force() -> Arg {
+    Arg::new(FORCE).long("force").action(ArgAction::SetTrue).conflicts_with(WHEN_REPLACED).help(
+        "Remove it even if that leaves fewer nodes than replicas. The missing copies return with new nodes",
+    )
+}
+
+pub(super) fn more_files() -> Arg {
+    Arg::new(MORE_FILES)
+        .value_name("FILE")
+        .num_args(1..)
+        .action(ArgAction::Append)
+        .value_parser(clap::value_parser!(PathBuf))
+        .help("More certificates. Of several, those that are in use or have expired are skipped")
 }
 
 pub(super) fn to() -> Arg {

@@ -55,7 +55,8 @@ pub enum CertCommand {
     /// Open connections are closed. This cannot be undone, so install a replacement first. It raises the data format
     /// to 4.
     #[command(
-        after_help = "Example:\n  borough cert revoke leaked.crt --node 10.0.0.1:7070 --cert-dir certs"
+        after_help = "Example:\n  borough cert revoke leaked.crt --node 10.0.0.1:7070 --cert-dir certs",
+        arg = super::operations::more_files()
     )]
     Revoke {
         /// PEM file of the certificate
@@ -73,6 +74,8 @@ pub enum CertCommand {
 
 #[derive(Debug, Args)]
 pub struct AnyNode {
+    #[command(flatten)]
+    pub(crate) extra: super::operations::Extra,
     /// The gRPC address of any node
     #[arg(long, value_name = "ADDR")]
     pub node: String,

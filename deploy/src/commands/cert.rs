@@ -38,7 +38,8 @@ pub async fn run(command: CertCommand) -> Result<()> {
         }
         CertCommand::Show { files } => return show::run(&files),
         CertCommand::Revoke { file, force, node } => {
-            return Box::pin(revoke::run(&file, force, &node.node, node.certs.path())).await;
+            let files = [vec![file], node.extra.more_files].concat();
+            return Box::pin(revoke::run(&files, force, &node.node, node.certs.path())).await;
         }
         CertCommand::Revoked(node) => return Box::pin(revoke::list(&node.node, node.certs.path())).await,
     };

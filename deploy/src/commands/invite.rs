@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use borough_launch::ca;
+use borough_launch::shell::quoted;
 
 use crate::cli::{DATA_DIR, InviteArgs};
 use crate::exit::{print, warn};
@@ -37,7 +38,7 @@ pub fn run(args: &InviteArgs) -> Result<()> {
     ca::sync_parent(&args.out).with_context(cannot_write)?;
 
     let flag = if args.renew { "--install" } else { "--join" };
-    let name = variables::quoted(&args.out.file_name().unwrap_or_default().to_string_lossy());
+    let name = quoted(&args.out.file_name().unwrap_or_default().to_string_lossy());
     // Without these flags, a machine with the unit would spend its invitation on another directory.
     let command = if dir.is_some_and(|dir| dir.path() == Path::new(UNIT_DIR)) {
         let prepare = if args.renew { "" } else { " --prepare" };
@@ -104,7 +105,8 @@ fn issue(args: &InviteArgs, certs: &Certs, dir: Option<&Directory>) -> Result<(I
     if args.renew && cluster.nodes.len() == known {
         warn(&format!("{folder} knows no machine at {address}; a renewal does not let a new one join"));
     }
-    let (mut invitation, kept) = certs.issue(address, args.days)?;
+    let (mut invitation, kept) =
+        certs.issue(address, args.days, if args.renew { "renewal" } else { "invitation" })?;
     if args.renew {
         certs.renew_roles(&mut invitation, args.days)?;
     } else {

@@ -207,10 +207,12 @@ pub async fn undrain(args: NodeArg) -> Result<()> {
 pub async fn remove(args: DrainArgs) -> Result<()> {
     let admin = admin(&args.target)?;
     let node = nodes::named(&admin, args.node, args.extra.address.as_deref()).await?;
-    if args.extra.when_replaced {
-        nodes::wait_for_replacement(&admin, node).await?;
-    }
-    let drain = admin.remove(node).await?;
+    let force = if args.extra.when_replaced {
+        nodes::wait_for_replacement(&admin, node).await?
+    } else {
+        args.extra.force
+    };
+    let drain = if force { admin.force_remove(node).await } else { admin.remove(node).await }?;
     warn(&format!(
         "node {node} leaves the cluster permanently; its machine can return only as a new node, with an empty data directory"
     ));

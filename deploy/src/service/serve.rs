@@ -4,18 +4,19 @@
 //! so a start that was killed is finished by the next one.
 
 use std::fs::File;
-use std::net::TcpListener;
+use std::net::{IpAddr, TcpListener};
 use std::sync::Arc;
 
 use anyhow::anyhow;
 use borough_node::identity::{self, DataDir};
 use borough_proto::metrics::recorder;
+use borough_proto::tls::NOT_YET_VALID;
 use borough_router::SettingsSource;
 
 use super::{embedded, follow, reload};
 use crate::cli::ServeArgs;
 use crate::exit::{Failure, print};
-use crate::settings::NodeSettings;
+use crate::settings::{NodeSettings, UNRESOLVED};
 
 pub mod certs;
 pub mod directory;
@@ -67,8 +68,8 @@ pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
         None => None,
     };
     let (state, invitation) = intent::decide(&args, &dir, recorded.clone(), invitation)?;
-    let loaded = settings::load(&args, &dir, &state)?;
-    check_ports(&loaded)?;
+    let loaded = settings::load(&args, &dir, &state).map_err(|failure| restartable(failure, &state))?;
+    check_ports(&loaded, &state)?;
 
     let lock = lock.map_or_else(|| dir.create(), Ok)?;
     if recorded.is_none() {
@@ -82,11 +83,11 @@ pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
     let url = settings::url(&state, &loaded);
     let mut token = None;
     if let Some((address, url)) = state.address.as_deref().zip(url.as_deref()) {
-        install::own_certificate(&dir, &state, address)?;
+        install::own_certificate(&dir, &state, address).map_err(|failure| restartable(failure, &state))?;
         dir.certs().remember(&loaded.node.advertise, &state)?;
         token = variables::update(&dir, url, state.stage.is_founding())?;
-        recorder::note_serve_address(address);
     }
+    recorder::note_serve_address(state.address.as_deref().unwrap_or(settings::LOOPBACK));
     if args.prepare && !state.stage.is_founding() {
         let has = if state.stage == Stage::Joining { "joins at its next start" } else { "has its cluster" };
         return print(&format!("prepared: {} {has}\n", dir.path().display()))
@@ -104,6 +105,20 @@ pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
         loaded.router.ok_or_else(|| NO_ROUTER.to_owned())
     });
     Ok(Some(Server { settings: loaded, source: is_file.then_some(source), start, lock }))
+}
+
+/// At boot, names may not resolve and the clock may be behind for a while. Unless the cluster has yet to be created, that
+/// is no wrong setting, which a supervisor would give up on.
+fn restartable(failure: Failure, state: &State) -> Failure {
+    let reason = match &failure {
+        _ if state.stage == Stage::Creating => None,
+        Failure::Config(error) if error.faults.iter().all(|fault| fault.what.starts_with(UNRESOLVED)) => {
+            error.faults.first().map(|fault| &fault.what)
+        }
+        Failure::Security(reason) if reason.contains(NOT_YET_VALID) => Some(reason),
+        _ => None,
+    };
+    reason.cloned().map_or(failure, |reason| anyhow!(reason).into())
 }
 
 const NO_ROUTER: &str = "router.listen: must be set";
@@ -141,7 +156,7 @@ fn renew(args: &ServeArgs, dir: &Directory, renewal: &Invitation) -> Result<(), 
     let _lock = if moves { dir.lock()? } else { None };
     if let Some(state) = state.clone().filter(|_| moves) {
         let moved = State { address: Some(renewal.address.clone()), ..state };
-        check_ports(&settings::load(args, dir, &moved)?)?;
+        check_ports(&settings::load(args, dir, &moved)?, &moved)?;
     }
     install::run(dir, renewal)?;
     let when =
@@ -154,7 +169,7 @@ fn renew(args: &ServeArgs, dir: &Directory, renewal: &Invitation) -> Result<(), 
 }
 
 /// Finds a wrong address or port before it is recorded.
-fn check_ports(settings: &NodeSettings) -> Result<(), Failure> {
+fn check_ports(settings: &NodeSettings, state: &State) -> Result<(), Failure> {
     let node = &settings.node;
     let ports = [
         settings.router.as_ref().map(|router| (router.listen, "--port")),
@@ -165,10 +180,17 @@ fn check_ports(settings: &NodeSettings) -> Result<(), Failure> {
     let mut bound = Vec::new();
     for (addr, flag) in ports.into_iter().flatten() {
         bound.push(TcpListener::bind(addr).map_err(|error| match error.kind() {
-            std::io::ErrorKind::AddrNotAvailable => anyhow!(
-                "{} is not an address of this machine. Behind NAT, set `listen` and `router.listen` to a local one",
-                addr.ip()
-            ),
+            std::io::ErrorKind::AddrNotAvailable => {
+                let is_meant = |invited: &&String| invited.parse::<IpAddr>().ok().is_none_or(|ip| ip == addr.ip());
+                let problem = match state.address.as_ref().filter(is_meant) {
+                    Some(invited) if state.stage == Stage::Joining => format!(
+                        "the invitation is for {invited}, which is not an address of this machine. Use it there, or \
+                         make one for this machine with `borough invite ADDRESS --out FILE`"
+                    ),
+                    _ => format!("{} is not an address of this machine", addr.ip()),
+                };
+                anyhow!("{problem}. Behind NAT, set `listen` and `router.listen` to a local address")
+            }
             _ => anyhow!("cannot listen on {addr}: {error}; choose another port with {flag}"),
         })?);
     }

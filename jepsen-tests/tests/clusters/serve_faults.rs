@@ -18,6 +18,8 @@ use jepsen_tests::wait::until;
 
 use crate::serve::{LIMIT, PORT, Site};
 
+mod mistakes;
+
 const PROBE_MAX: Duration = Duration::from_secs(2);
 /// After the node has its identity, the steps leave no file to wait for.
 const DELAYS_MS: [u64; 5] = [0, 10, 30, 100, 300];

@@ -75,9 +75,13 @@ async fn ask_seeds(node: &Node, advertised: &Advertised) -> Result<Option<wire::
                 return Err(Refusal::Other(status.message().to_owned()));
             }
             Ok(Err(status)) => {
-                tracing::debug!(%seed, reason = status.message(), "cannot join through this seed yet")
+                tracing::debug!(%seed, reason = status.message(), "cannot join through this seed yet");
+                node.map.reports.not_admitted.lock().insert(seed.clone(), status.message().to_owned());
             }
-            Err(_) => tracing::debug!(%seed, "the seed timed out"),
+            Err(_) => {
+                tracing::debug!(%seed, "the seed timed out");
+                node.map.reports.not_admitted.lock().remove(seed.as_str());
+            }
         }
     }
     Ok(None)

@@ -9,7 +9,9 @@ use borough_proto::exchange::fence::{Lineage, Run};
 use borough_proto::{NodeId, wire};
 
 use crate::fencing::{self, Refusal, probe};
+use crate::identity::invitation_of;
 use crate::node::Node;
+use crate::placement::catalog::unconfirmed::too_early;
 use crate::raft::{Group, Reply, proposal};
 
 /// Every live node has reported to a new meta leader after this long.
@@ -29,6 +31,15 @@ pub async fn register(
     mut join: wire::JoinRequest,
 ) -> Option<wire::CatalogReply> {
     meta.read_index().await.ok()?;
+    if has_unused_invitation(node, &join) {
+        let answer = probe::ask(&node.peers, &join.addr, &wire::Probe::default()).await;
+        if answer.and_then(|answer| answer.probe).is_none_or(|reply| reply.runs != join.runs) {
+            return Some(too_early(format!(
+                "the cluster cannot reach this machine at {}; check that address, and open its port in the firewall",
+                join.addr
+            )));
+        }
+    }
     let lineage = std::mem::take(&mut join.runs).parse::<Lineage>().ok();
     let record = record_of(node, &join);
     if let Some(record) = record.as_ref().filter(|_| fencing::is_enabled()) {
@@ -60,6 +71,13 @@ pub async fn register(
         Reply::Catalog(reply) => Some(reply),
         Reply::None | Reply::Shard(_) | Reply::Undecodable => None,
     }
+}
+
+/// Only invited nodes are sure to listen before they join. The catalog answers those whose invitation it knows.
+fn has_unused_invitation(node: &Node, join: &wire::JoinRequest) -> bool {
+    let invitation = invitation_of(&join.incarnation);
+    invitation.is_some()
+        && node.catalog.catalog().incarnations.keys().all(|known| invitation_of(known) != invitation)
 }
 
 /// The catalog's record of the member that `join` would replace.

@@ -8,5 +8,6 @@ pub mod drive;
 pub(crate) mod events;
 pub mod meta_leader;
 pub mod operate;
+pub(crate) mod reach;
 pub mod reconfigure;
 pub mod reports;

@@ -16,6 +16,7 @@ use super::admission::REPORTS_DUE;
 use super::meta_leader::{self, propose_local};
 use crate::clock::now_ms;
 use crate::fault::crash;
+use crate::identity::invitation_of;
 use crate::node::Node;
 use crate::placement::catalog;
 use crate::placement::catalog::operations::{absence, holds_replicas};
@@ -56,6 +57,7 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
         Call::Rebalance(_)
         | Call::Drain(_)
         | Call::Remove(_)
+        | Call::ForceRemove(_)
         | Call::Reshard(_)
         | Call::SetReplicas(_)
         | Call::RepairTime(_)
@@ -100,18 +102,19 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
                 ..Default::default()
             })
         }
-        Call::Drain(id) | Call::Remove(id) | Call::Undrain(id) if !known(id) => {
+        Call::Drain(id) | Call::Remove(id) | Call::ForceRemove(id) | Call::Undrain(id) if !known(id) => {
             return refused(Kind::NotFound, format!("there is no node {id}"));
         }
-        Call::Remove(id) if !holds_replicas(map, id) => Change::RemoveNode(wire::RemoveNode { node: id }),
-        Call::Drain(id) => match drain(&catalog, map, &node.observed.lock(), id, false) {
-            Ok(start) => start,
-            Err(why) => return refused(Kind::Refused, why),
-        },
-        Call::Remove(id) => match drain(&catalog, map, &node.observed.lock(), id, true) {
-            Ok(start) => start,
-            Err(why) => return refused(Kind::Refused, why),
-        },
+        Call::Remove(id) | Call::ForceRemove(id) if !holds_replicas(map, id) => {
+            Change::RemoveNode(wire::RemoveNode { node: id })
+        }
+        Call::Drain(id) | Call::Remove(id) | Call::ForceRemove(id) => {
+            let (remove, force) = (!matches!(call, Call::Drain(_)), matches!(call, Call::ForceRemove(_)));
+            match drain(&catalog, map, &node.observed.lock(), id, remove, force) {
+                Ok(start) => start,
+                Err(why) => return refused(Kind::Refused, why),
+            }
+        }
         Call::Reshard(wanted) if !map.shards.iter().any(|info| info.id == wanted.shard) => {
             let hint = "`borough cluster status --shards` lists the current ones";
             return refused(Kind::NotFound, format!("there is no shard {}; {hint}", wanted.shard));
@@ -257,29 +260,44 @@ fn drain(
     observed: &Observed,
     id: u64,
     remove: bool,
+    force: bool,
 ) -> Result<Change, String> {
     let info = map.nodes.iter().find(|info| info.id == id);
     if info.is_some_and(|info| info.state() == wire::NodeState::Removed) {
         return Err(format!("node {id} was removed from the cluster"));
     }
-    if info.is_some_and(|info| info.state() != wire::NodeState::Draining)
-        && let Some(why) = plan::cannot_drain(catalog, observed, NodeId(id))
-    {
-        return Err(why);
+    let can_shrink = map.format >= borough_proto::format::V5;
+    if force && !can_shrink {
+        return Err(
+            "a forced removal needs data format 5; run `borough cluster upgrade` first, or lower the \
+             number of copies with `borough cluster set-replicas`"
+                .to_owned(),
+        );
     }
-    let start = wire::StartOperation {
-        kind: OperationKind::Drain.into(),
-        node: id,
-        remove,
-        stamp_ms: now_ms(),
-        ..Default::default()
+    let started = |shrinks: bool| {
+        let (kind, stamp_ms) = (OperationKind::Drain.into(), now_ms());
+        let start = wire::StartOperation { kind, node: id, remove, shrinks, stamp_ms, ..Default::default() };
+        let mut leaving = catalog.clone();
+        let change = Some(Change::StartOperation(start.clone()));
+        catalog::apply(&mut leaving, wire::CatalogCommand { change });
+        (start, leaving)
     };
+    // A cluster of `borough serve` that lacks nodes anyway can undo its growth. Scripts for others may rely on the refusal.
+    let has_invited = catalog.incarnations.keys().any(|known| invitation_of(known).is_some());
+    let nodes = map.nodes.iter().filter(|info| info.state() != wire::NodeState::Removed).count();
+    let is_growing = can_shrink && has_invited && (2..map.replication_factor as usize).contains(&nodes);
+    let (start, leaving) = started(force || (remove && is_growing));
+    if info.is_some_and(|info| info.state() != wire::NodeState::Draining)
+        && let Some(why) = plan::cannot_drain(&leaving, observed, NodeId(id))
+    {
+        return Err(match plan::cannot_drain(&started(true).1, observed, NodeId(id)) {
+            Some(_) => why,
+            None => format!(
+                "{why} Add a node, or accept fewer copies with `borough cluster remove {id} --force`."
+            ),
+        });
+    }
     // Its moves are those that are missing once the node counts as leaving.
-    let mut leaving = catalog.clone();
-    catalog::apply(
-        &mut leaving,
-        wire::CatalogCommand { change: Some(Change::StartOperation(start.clone())) },
-    );
     let moves = plan::missing_moves(&leaving, observed).into_iter().filter(|step| step.from == id);
     Ok(Change::StartOperation(wire::StartOperation { moves: moves.collect(), ..start }))
 }

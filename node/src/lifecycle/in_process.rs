@@ -79,6 +79,11 @@ impl InProcess {
         self.open.get().map(|open| open.node.map.get())
     }
 
+    /// The reason that `seed` gave for not admitting the node at the last attempt.
+    pub fn not_admitted_by(&self, seed: &str) -> Option<String> {
+        self.open.get()?.node.map.reports.not_admitted.lock().get(seed).cloned()
+    }
+
     /// `Cluster.Init`, for the process that runs the node. A socket could lead to another node.
     pub fn create_cluster(&self, request: wire::InitRequest) -> BoxFuture<'_, Result<String, Status>> {
         Box::pin(async move {

@@ -50,6 +50,7 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         ("report", report::run(shared()).map(Ok).boxed()),
         ("election", raft_timers::heartbeat_and_elect(shared()).map(Ok).boxed()),
         ("clocks", crate::control::clocks::run(shared()).map(Ok).boxed()),
+        ("reachability", crate::control::reach::run(shared()).map(Ok).boxed()),
         ("pings", crate::background::pings::run(shared()).map(Ok).boxed()),
         ("freshness", raft_timers::refresh_freshness(shared()).map(Ok).boxed()),
         ("backup chains", crate::backup::chains::clean_up(shared()).map(Ok).boxed()),

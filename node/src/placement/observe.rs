@@ -82,6 +82,8 @@ pub struct Observed {
     leader_zones: Vec<String>,
     /// Why a move (operation, position) waits.
     waits: BTreeMap<(u64, u32), Wait>,
+    /// The nodes that did not answer the latest call to their addresses, and since when.
+    unanswered: BTreeMap<NodeId, Instant>,
     /// The totals of the running operations. `None` until the first plan of this term.
     outlook: Option<Outlook>,
     /// The latest report of each node that is opening its data directory. They outlive the term.
@@ -109,6 +111,7 @@ impl Observed {
             disk_space: DiskSpace::default(),
             leader_zones: Vec::new(),
             waits: BTreeMap::new(),
+            unanswered: BTreeMap::new(),
             outlook: None,
             starts: BTreeMap::new(),
             events: EventLog::default(),
@@ -183,6 +186,7 @@ impl Observed {
         self.led.clear();
         self.not_leader_since.clear();
         self.waits.clear();
+        self.unanswered.clear();
         self.outlook = None;
         self.silences.clear();
         self.disk_space.forget();
@@ -379,6 +383,19 @@ impl Observed {
         self.reports.contains_key(&node) && self.health(node) == Health::Up
     }
 
+    /// Records which of the nodes that are up have not answered a call to their addresses.
+    pub(crate) fn note_unanswered(&mut self, nodes: impl Iterator<Item = NodeId>) {
+        let since = |node| (node, self.unanswered.get(&node).copied().unwrap_or(self.now));
+        self.unanswered = nodes.map(since).collect();
+    }
+
+    /// Whether the node reports, but takes no calls at its address, as behind a firewall. This rolls back the copies
+    /// for it, so it takes longer than suspecting a node.
+    pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
+        let is_long = |since: &Instant| self.now.saturating_duration_since(*since) / 3 >= self.suspect_after;
+        self.unanswered.get(&node).is_some_and(is_long) && self.is_up(node)
+    }
+
     /// Whether every node in the map has reported in this term, or has had time to. Earlier plans would rest
     /// on incomplete information.
     pub fn knows_all(&self, map: &wire::ClusterMap) -> bool {
@@ -536,6 +553,7 @@ impl Observed {
                 health: self.health(node),
                 heard: self.reports.contains_key(&node),
                 leaving: self.is_leaving(node),
+                unreachable: self.is_unreachable(node),
                 has_room: self.has_room(node),
                 lost: self.latest(node).map(|report| report.lost.clone()).unwrap_or_default(),
                 witnesses: self.witnesses(node).collect(),
@@ -553,6 +571,7 @@ pub struct Standing {
     health: Health,
     heard: bool,
     leaving: bool,
+    unreachable: bool,
     has_room: bool,
     lost: Vec<u64>,
     witnesses: Vec<u64>,

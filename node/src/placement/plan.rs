@@ -355,11 +355,22 @@ fn cluster_with(
             zone: node.zone.clone(),
             standing: standing(node, observed, silent),
         });
-    Cluster {
-        replication_factor: map.replication_factor as usize,
-        nodes: nodes.collect(),
-        groups: groups.collect(),
+    Cluster { replication_factor: factor(catalog, map), nodes: nodes.collect(), groups: groups.collect() }
+}
+
+/// The replicas that each shard is to have. While a drain shrinks the cluster, they are no more than the nodes that stay.
+fn factor(catalog: &wire::Catalog, map: &wire::ClusterMap) -> usize {
+    let running = catalog.operations.iter().filter(|operation| operation.state() == OperationState::Running);
+    let shrinking: Vec<u64> = running.filter(|drain| drain.shrinks).map(|drain| drain.node).collect();
+    let wanted = map.replication_factor as usize;
+    if shrinking.is_empty() {
+        return wanted;
     }
+    // Other drains must not lose a copy.
+    let counts = |node: &&wire::NodeInfo| {
+        node.state() == NodeState::Member || (holds_replicas(map, node.id) && !shrinking.contains(&node.id))
+    };
+    wanted.min(map.nodes.iter().filter(counts).count())
 }
 
 /// The leader's report on the shard or, without a leader, that of the most advanced replica.
@@ -378,7 +389,9 @@ fn standing(node: &wire::NodeInfo, observed: &Observed, silent: Silent) -> Stand
     let id = NodeId(node.id);
     if node.state() == NodeState::Draining || observed.health(id) == Health::Down {
         Standing::Leaving
-    } else if silent == Silent::Open || (observed.is_up(id) && !observed.is_leaving(id)) {
+    } else if silent == Silent::Open
+        || (observed.is_up(id) && !observed.is_leaving(id) && !observed.is_unreachable(id))
+    {
         Standing::Open
     } else {
         Standing::Closed
@@ -528,6 +541,13 @@ pub fn silent_members(map: &wire::ClusterMap, observed: &Observed) -> Vec<NodeId
     ids.filter(|&id| !observed.is_up(id) && observed.health(id) != Health::Down).collect()
 }
 
+/// Names the first member that reports but cannot be reached.
+pub(crate) fn unreachable_member(map: &wire::ClusterMap, observed: &Observed) -> Option<String> {
+    let mut members = map.nodes.iter().filter(|info| info.state() == NodeState::Member);
+    let info = members.find(|info| observed.is_unreachable(NodeId(info.id)))?;
+    Some(format!("node {} cannot be reached at {}", info.id, info.addr))
+}
+
 /// Members that lack room on their disks for more replicas.
 pub fn full_members(map: &wire::ClusterMap, observed: &Observed) -> Vec<NodeId> {
     let members = map.nodes.iter().filter(|info| info.state() == NodeState::Member);
@@ -538,7 +558,9 @@ pub fn full_members(map: &wire::ClusterMap, observed: &Observed) -> Vec<NodeId> 
 pub fn cannot_drain(catalog: &wire::Catalog, observed: &Observed, node: NodeId) -> Option<String> {
     let map = catalog.map.as_ref()?;
     let mut replicas = map.shards.iter().flat_map(|info| &info.replicas);
-    if !replicas.any(|replica| replica.node == node.get()) {
+    // A copy for a node that cannot be reached is rolled back.
+    let counts = |role| role != ReplicaRole::Learner || !observed.is_unreachable(node);
+    if !replicas.any(|replica| replica.node == node.get() && counts(replica.role())) {
         // The meta group can run with fewer members, and the node holds no other replicas.
         return None;
     }
@@ -548,8 +570,11 @@ pub fn cannot_drain(catalog: &wire::Catalog, observed: &Observed, node: NodeId) 
     let others = map.nodes.iter().filter(|info| info.state() == NodeState::Member && info.id != node.get());
     let others: Vec<NodeId> = others.map(|info| NodeId(info.id)).collect();
     let (up, silent): (Vec<NodeId>, _) = others.into_iter().partition(|&id| observed.is_up(id));
+    let unreachable = up.iter().copied().filter(|&id| observed.is_unreachable(id)).collect();
     let full = up.into_iter().filter(|&id| !observed.has_room(id)).collect();
-    for (what, nodes) in [("Not up", silent), ("Not enough disk space on", full)] {
+    for (what, nodes) in
+        [("Not up", silent), ("Unreachable", unreachable), ("Not enough disk space on", full)]
+    {
         if !nodes.is_empty() {
             why = format!("{why} {what}: {}.", balance::list(&nodes));
         }

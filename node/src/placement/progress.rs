@@ -127,6 +127,9 @@ fn wait_reason(catalog: &wire::Catalog, operation: &wire::Operation, observed: &
             if !more {
                 return plan::count_obstacle(map).filter(|_| operation.kind() == OperationKind::Replicas);
             }
+            if let Some(unreachable) = plan::unreachable_member(map, observed) {
+                return Some(unreachable);
+            }
             let silent = plan::silent_members(map, observed);
             let repairs = matches!(operation.kind(), OperationKind::Rebalance | OperationKind::Replicas)
                 && observed.outlook().is_some_and(plan::Outlook::repairs);

@@ -226,9 +226,10 @@ pub(super) fn renew_invited(address: &str) -> String {
     )
 }
 
-pub(super) fn tokens(report: &mut Report, tokens: &TokenList, required: bool, now_ms: u64) {
+/// `borough serve` goes without tokens only on loopback, and its token `admin` is meant to last.
+pub(super) fn tokens(report: &mut Report, tokens: &TokenList, required: bool, is_serve: bool, now_ms: u64) {
     report.check("tokens");
-    if !required {
+    if !required && !is_serve {
         let problem = "tokens are not required, so whoever reaches the router can read and change everything";
         report.add(
             Warning,
@@ -240,6 +241,7 @@ pub(super) fn tokens(report: &mut Report, tokens: &TokenList, required: bool, no
     for token in &tokens.items {
         let name = format!("{:?}", token.name);
         match token.expires.as_deref().and_then(parse_time) {
+            None if is_serve && token.name == "admin" => {}
             None => lasting.push(name),
             Some(expires_ms) if expires_ms < now_ms + 14 * DAY_MS => expiring.push(name),
             Some(_) => {}

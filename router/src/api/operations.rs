@@ -60,10 +60,15 @@ pub async fn control(call: &Call<'_>, operation: u64, control: Control) -> Resul
 /// 404, 409 when it cannot be done, 503, 504.
 pub async fn change_node(call: &Call<'_>, id: u64, change: NodeChange) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
-    Query::parse(call.head.uri.query(), &[])?;
+    let removes = matches!(change, NodeChange::Remove);
+    let force = Query::parse(call.head.uri.query(), if removes { &[Param::Force] } else { &[] })?.force;
+    if force {
+        check_nodes(call, format::V5).await?;
+    }
     let request = match change {
         NodeChange::Drain => Request::Drain(id),
         NodeChange::Undrain => Request::Undrain(id),
+        NodeChange::Remove if force => Request::ForceRemove(id),
         NodeChange::Remove => Request::Remove(id),
     };
     let reply = ask(call, request).await?;

@@ -226,7 +226,8 @@ fn drain_node() {}
 fn undrain_node() {}
 
 /// Drain a node and remove it from the cluster permanently
-#[utoipa::path(post, path = "/admin/v1/nodes/{id}:remove", operation_id = "removeNode", tag = "admin", params(OfNumber, Timeout),
+#[utoipa::path(post, path = "/admin/v1/nodes/{id}:remove", operation_id = "removeNode", tag = "admin",
+    params(OfNumber, ("force" = Option<bool>, Query, description = "Remove it even if that leaves fewer nodes than replicas."), Timeout),
     responses((status = 202, description = "Draining has started; `Location` is the operation.", body = OperationStatus),
         (status = 204, description = "Removed."), (status = 404, response = Problem), (status = 409, response = Problem), CallProblems))]
 fn remove_node() {}

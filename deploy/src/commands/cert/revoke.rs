@@ -1,6 +1,6 @@
 //! `borough cert revoke` and `borough cert revoked`. The list is in the catalog, so it needs no key of the CA.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use borough_launch::ca::read_certificates;
@@ -8,18 +8,45 @@ use borough_launch::init::INIT_TIMEOUT;
 use borough_proto::exchange::channel::cluster_client;
 use borough_proto::http_api::format_time;
 use borough_proto::tls::{ClusterTlsConfig, Role, key_digest, verify_as};
+use borough_proto::token::now_ms;
 use borough_proto::wire::access_client::AccessClient;
 use borough_proto::wire::security_change::Action;
 use borough_proto::wire::{self, RevokedCertificate};
 use tokio::time::timeout;
 
 use crate::commands::cluster::{cause, channel};
-use crate::exit::print;
+use crate::exit::{print, say};
 
 const SUBJECT_CHARS_MAX: usize = 64;
 
-pub async fn run(file: &Path, force: bool, node: &str, cert_dir: Option<&Path>) -> Result<()> {
+/// How nodes of every release name one that has the certificate.
+const IN_USE: &str = "uses this certificate";
+
+/// Why a certificate is left alone. Among several, that is no failure.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Spared(String);
+
+pub async fn run(files: &[PathBuf], force: bool, node: &str, cert_dir: Option<&Path>) -> Result<()> {
     let dir = cert_dir.context("pass the directory of the admin certificate with --cert-dir")?;
+    if let [file] = files {
+        return revoke(file, force, node, dir).await;
+    }
+    let (mut spared, mut failed) = (0, 0);
+    for file in files {
+        if let Err(error) = revoke(file, force, node, dir).await {
+            let (verb, count) =
+                if error.is::<Spared>() { ("kept", &mut spared) } else { ("cannot revoke", &mut failed) };
+            *count += 1;
+            say(&format!("{verb} {}: {error:#}", file.display()));
+        }
+    }
+    ensure!(failed == 0, "failed to revoke {failed} of {} certificates", files.len());
+    ensure!(spared < files.len(), "nothing was revoked");
+    Ok(())
+}
+
+async fn revoke(file: &Path, force: bool, node: &str, dir: &Path) -> Result<()> {
     let chain = read_certificates(file)?;
     let leaf = chain.first().context("the file has no certificate")?;
     ensure!(
@@ -38,14 +65,18 @@ pub async fn run(file: &Path, force: bool, node: &str, cert_dir: Option<&Path>) 
             let found = read_certificates(&path).unwrap_or_default();
             ensure!(
                 found.first().is_none_or(|own| key_digest(&own.der) != key),
-                "{} has this key, so it is probably in use; keep a copy of the leaked certificate, replace it with \
-                 `borough cert {} --force`, install the new one, and revoke the copy. Or pass --force",
-                path.display(),
-                current.name()
+                Spared(format!(
+                    "{} has this key, so it is probably in use; keep a copy of the leaked certificate, replace it with \
+                     `borough cert {} --force`, install the new one, and revoke the copy. Or pass --force",
+                    path.display(),
+                    current.name()
+                ))
             );
         }
         verify_as(&chain, &read_certificates(&dir.join("ca.crt"))?, role).map_err(|why| {
-            anyhow!("this cluster does not accept {}: {why}; --force revokes it anyway", file.display())
+            let why =
+                format!("this cluster does not accept {}: {why}; --force revokes it anyway", file.display());
+            if leaf.not_after_ms < now_ms() { anyhow!(Spared(why)) } else { anyhow!(why) }
         })?;
     }
     let revoked = RevokedCertificate {
@@ -56,10 +87,13 @@ pub async fn run(file: &Path, force: bool, node: &str, cert_dir: Option<&Path>) 
         spare_nodes: !force && leaf.roles().contains(&Role::Node),
     };
     let change = wire::SecurityChange { action: Some(Action::RevokeCertificate(revoked)) };
-    let mut client = AccessClient::new(channel(node, cert_dir)?);
+    let mut client = AccessClient::new(channel(node, Some(dir))?);
     let reply = timeout(INIT_TIMEOUT, client.change(change)).await;
     let reply = reply.with_context(|| format!("no response from {node}; run the command again"))?;
-    reply.map_err(|status| anyhow!("revoke the certificate on {node}: {}", cause(&status)))?;
+    reply.map_err(|status| {
+        let why = format!("revoke the certificate on {node}: {}", cause(&status));
+        if status.message().contains(IN_USE) { anyhow!(Spared(why)) } else { anyhow!(why) }
+    })?;
     print(&format!("revoked {} with key {}\n", leaf.subject, hex(&key)))
 }
 

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use borough_client::Admin;
+use borough_proto::diagnostics::Diagnostics;
+use borough_proto::format;
 use borough_proto::http_api::NodeStatus;
 use tokio::time::{Instant, sleep};
 
@@ -43,14 +45,26 @@ fn at(nodes: &[NodeStatus], address: &str) -> Result<u64> {
 }
 
 /// Returns once a node that has joined since the call is up. Draining `old` then keeps the number of nodes the same.
-pub(super) async fn wait_for_replacement(admin: &Admin, old: u64) -> Result<()> {
+/// `true` if those are fewer than the replicas, so that the removal has to be forced, although it costs no copy.
+pub(super) async fn wait_for_replacement(admin: &Admin, old: u64) -> Result<bool> {
     let before = admin.status().await?;
     let is_staying =
         |node: &NodeStatus| node.id == old && !matches!(node.state.as_str(), "draining" | "removed");
     // An earlier run has got further, or the cluster will say that there is no such node.
     if !before.nodes.iter().any(is_staying) {
-        return Ok(());
+        return Ok(false);
     }
+    let members =
+        || before.nodes.iter().filter(|node| !matches!(node.state.as_str(), "draining" | "removed"));
+    let replicas = before.replication_factor as usize;
+    let count = members().count();
+    let needed = if count < replicas && can_force(admin).await? { count } else { replicas };
+    let after = members().filter(|node| node.id == old || node.state != "down").count();
+    ensure!(
+        after >= needed,
+        "replacing node {old} would leave too few nodes: {after} for {needed} replicas; first add nodes, start those \
+         that are down, or run `borough cluster set-replicas {after}`"
+    );
     say(&format!(
         "waiting for a new node to join in place of node {old}; if it has joined already, run this without --when-replaced"
     ));
@@ -63,7 +77,7 @@ pub(super) async fn wait_for_replacement(admin: &Admin, old: u64) -> Result<()> 
             Ok(status) => {
                 if let Some(new) = status.nodes.iter().find(is_new) {
                     say(&format!("node {} ({}) has joined", new.id, new.addr));
-                    return Ok(());
+                    return Ok(needed < replicas);
                 }
                 answered = Instant::now();
             }
@@ -71,6 +85,11 @@ pub(super) async fn wait_for_replacement(admin: &Admin, old: u64) -> Result<()> 
             Err(_) => {}
         }
     }
+}
+
+async fn can_force(admin: &Admin) -> Result<bool> {
+    let found: Diagnostics = serde_json::from_slice(&admin.get("diagnostics").await?)?;
+    Ok(found.data_format >= Some(format::V5))
 }
 
 #[cfg(test)]

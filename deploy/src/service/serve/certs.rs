@@ -8,7 +8,9 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, anyhow};
 use borough_launch::ca;
+use borough_proto::http_api::format_time;
 use borough_proto::tls::{BACKUP_ROLE, Certificate, Role, key_digest, parse_pem};
+use borough_proto::token::now_ms;
 use serde::{Deserialize, Serialize};
 
 use super::directory::{State, create_private, update};
@@ -97,7 +99,8 @@ impl Certs {
         let path = self.file(CLUSTER);
         let mut cluster: Cluster = toml::from_str(&text::read_file(&path)?)
             .map_err(|error| anyhow!("{} is damaged: {}", path.display(), error.message()))?;
-        let files = fs::read_dir(self.file(INVITED)).into_iter().flatten().flatten();
+        let list = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten();
+        let files = list(self.file(INVITED)).flat_map(|machine| list(machine.path()));
         let mut invited: Vec<_> =
             files.filter_map(|file| ca::read_certificates(&file.path()).ok()).flatten().collect();
         invited.sort_by_key(|certificate| (Reverse(certificate.not_before_ms), certificate.subject.clone()));
@@ -110,15 +113,18 @@ impl Certs {
         Ok(cluster)
     }
 
-    /// A renewal with a new key for the machine at `address`, and where its certificate is kept for revocation.
+    /// A renewal with a new key for the machine at `address`, and where its certificate is kept for revocation. That
+    /// file's name has the time and the `purpose`.
     ///
     /// # Errors
     /// When the CA is unusable, or the folder cannot be written.
-    pub fn issue(&self, address: &str, days: u32) -> Result<(Invitation, PathBuf)> {
+    pub fn issue(&self, address: &str, days: u32, purpose: &str) -> Result<(Invitation, PathBuf)> {
         let (node_cert, node_key) = ca::node_pair(&self.0, address, days)?;
         let id = hex(&key_digest(&leaf(&node_cert)?.der));
         create_private(&self.file(INVITED))?;
-        let kept = self.file(INVITED).join(format!("{address:.200}-{id:.8}.crt"));
+        let folder = self.file(INVITED).join(address);
+        create_private(&folder)?;
+        let kept = folder.join(format!("{}-{purpose}-{id:.8}.crt", format_time(now_ms()).replace(':', "")));
         ca::write(&kept, &node_cert, ca::PUBLIC)?;
         // Only certificates are copied, whatever else somebody has put into the file.
         let ca_cert = only_certificates(&text::read_file(&self.file("ca.crt"))?);

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use borough_launch::ca;
+use borough_launch::shell::quoted;
 use serde::{Deserialize, Serialize};
 
 use super::certs::Certs;
@@ -99,6 +100,18 @@ impl Directory {
 
     pub fn error(&self, detail: impl Display) -> Failure {
         Failure::DataDir(format!("data directory {}: {detail:#}", self.0.display()))
+    }
+
+    /// How to get a certificate for `address` into this directory.
+    pub(super) fn renewal_advice(&self, address: &str) -> String {
+        let dir = format!("--data-dir {}", quoted(&self.0.to_string_lossy()));
+        let invite = format!("borough invite {address} --renew --out FILE");
+        let first = if self.certs().has_ca_key() {
+            format!("`{invite} {dir}`")
+        } else {
+            format!("`{invite}` where the CA's key is")
+        };
+        format!("run {first}, and then here `borough serve --address {address} --install FILE {dir}`")
     }
 
     /// Locks the directory itself, so that nothing is written. `None` if it does not exist.

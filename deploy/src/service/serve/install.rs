@@ -63,7 +63,7 @@ pub(super) fn own_certificate(dir: &Directory, state: &State, address: &str) -> 
         Some(Ok(())) => return Ok(()),
         Some(Err(why)) => why,
         None if certs.has_ca_key() => {
-            let (mut renewal, _) = certs.issue(address, CERTIFICATE_DAYS)?;
+            let (mut renewal, _) = certs.issue(address, CERTIFICATE_DAYS, "own")?;
             // `doctor` sees only the node's certificate, so the others must not expire long before it.
             if !state.stage.is_founding() {
                 certs.renew_roles(&mut renewal, CERTIFICATE_DAYS)?;
@@ -73,8 +73,8 @@ pub(super) fn own_certificate(dir: &Directory, state: &State, address: &str) -> 
         None => format!("it is missing, damaged or not for {address}"),
     };
     Err(Failure::Security(format!(
-        "{}: {problem}. Run `borough invite {address} --renew --out FILE` where the CA's key is, and then here \
-         `borough serve --install FILE`",
-        certs.file("node.crt").display()
+        "{}: {problem}. For a new certificate, {}",
+        certs.file("node.crt").display(),
+        dir.renewal_advice(address)
     )))
 }

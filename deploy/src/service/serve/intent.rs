@@ -56,9 +56,8 @@ pub(super) fn decide(
             && dir.certs().own(address).is_none()
         {
             return Err(Failure::Security(format!(
-                "this machine's certificate is not for {address}. To move it there, run `borough invite {address} \
-                 --renew --out FILE` where the CA's key is, and then here `borough serve --address {address} \
-                 --install FILE`"
+                "this machine's certificate is not for {address}. To move it there, {}",
+                dir.renewal_advice(address)
             )));
         }
         state.address = Some(address.clone());

@@ -15,7 +15,7 @@ use crate::exit::Failure;
 use crate::service::sources;
 use crate::settings::{self, Advertise, ConfigError, Fault, Flag, FlagValue, NodeSettings, Origins};
 
-const LOOPBACK: &str = "127.0.0.1";
+pub(super) const LOOPBACK: &str = "127.0.0.1";
 
 pub(super) fn load(args: &ServeArgs, dir: &Directory, state: &State) -> Result<NodeSettings, Failure> {
     let other = settings::defaults::<borough_router::Config>();

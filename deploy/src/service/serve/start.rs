@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use borough_launch::init::{admin_token, start_small};
+use borough_launch::shell::quoted;
 use borough_node::{InProcess, identity};
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client, met_other_ca};
 use borough_proto::secret::Secret;
@@ -17,7 +18,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 use super::directory::{Directory, Stage, State};
-use super::variables::quoted;
 use crate::exit::{Failure, print};
 
 const REPLICAS: u32 = 3;
@@ -89,7 +89,7 @@ impl Start {
             secure(local, token).await?;
         }
         if self.state.stage == Stage::Joining {
-            self.join().await?;
+            self.join(local).await?;
         }
         if self.state.stage != Stage::Member {
             self.report()?;
@@ -113,7 +113,7 @@ impl Start {
                     "cannot join: {reason}; make a new invitation with `borough invite`"
                 ))
             }
-            other => other,
+            other => super::restartable(other, &self.state),
         }
     }
 
@@ -137,7 +137,7 @@ impl Start {
     }
 
     /// The node joins by itself. This waits for that, and finds out why if it does not.
-    async fn join(&self) -> Result<(), Failure> {
+    async fn join(&self, local: &InProcess) -> Result<(), Failure> {
         let joined = async {
             while !identity::exists(&self.dir.node()) {
                 sleep(POLL).await;
@@ -146,12 +146,12 @@ impl Start {
         tokio::select! {
             biased;
             () = joined => Ok(()),
-            failed = self.watch_seeds() => failed,
+            failed = self.watch_seeds(local) => failed,
         }
     }
 
     /// Ends only with an error.
-    async fn watch_seeds(&self) -> Result<(), Failure> {
+    async fn watch_seeds(&self, local: &InProcess) -> Result<(), Failure> {
         let mut channel = self.node.channel();
         ClusterTls::enable(&mut channel, &self.node.cluster_tls, Role::Node)
             .map_err(|error| Failure::Security(error.to_string()))?;
@@ -171,10 +171,12 @@ impl Start {
                 )));
             }
             answers.sort_by_key(|(_, answer)| answer.is_err());
-            let reasons: Vec<_> =
-                answers.iter().map(|(seed, answer)| format!("{seed}: {}", reason(answer))).collect();
+            let reasons: Vec<_> = answers
+                .iter()
+                .map(|(seed, answer)| format!("{seed}: {}", reason(answer, local.not_admitted_by(seed))))
+                .collect();
             let waiting = format!("waiting to join the cluster ({})", reasons.join("; "));
-            if Instant::now() >= log_at {
+            if Instant::now() >= log_at || self.waiting.borrow().as_ref() != Some(&waiting) {
                 tracing::warn!("{waiting}");
                 log_at = Instant::now() + REPEAT_EVERY;
             }
@@ -263,9 +265,12 @@ async fn ask(channel: &ChannelSettings, seed: &str, own: &str) -> Result<bool, S
     Ok(!reply.into_inner().cluster_id.is_empty())
 }
 
-fn reason(answer: &Result<bool, Status>) -> String {
+fn reason(answer: &Result<bool, Status>, said: Option<String>) -> String {
     match answer {
-        Ok(true) => "it responds, but has not admitted this machine yet, which takes a quorum".to_owned(),
+        Ok(true) => format!(
+            "it responds, but has not admitted this machine yet: {}",
+            said.as_deref().unwrap_or("that takes a quorum")
+        ),
         Ok(false) => "it has not joined either".to_owned(),
         Err(status) => {
             let causes = std::iter::successors(std::error::Error::source(status), |&cause| cause.source());

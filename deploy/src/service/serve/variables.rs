@@ -4,6 +4,7 @@
 
 use anyhow::{Context as _, Result};
 use borough_launch::ca;
+use borough_launch::shell::quoted;
 use borough_proto::secret::Secret;
 use borough_proto::token;
 
@@ -12,14 +13,6 @@ use crate::text;
 
 const HEADER: &str = "# Load it with `. admin.env`. `borough serve` keeps the URL and the paths current.\n";
 const TOKEN: &str = "export BOROUGH_TOKEN=";
-
-/// As a POSIX shell reads it.
-pub fn quoted(text: &str) -> String {
-    if text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/:._-+@".contains(&byte)) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
 
 /// `text` with each of `lines` in place of the line that sets the same variable, or else at the end.
 fn with_lines(text: &str, lines: &[String]) -> String {

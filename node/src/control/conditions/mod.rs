@@ -66,6 +66,7 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
 
     nodes::conditions,
     nodes::starting,
+    nodes::unreachable,
 
     quotas::conditions,
 

@@ -39,3 +39,15 @@ pub(super) fn starting(facts: &Facts<'_>) -> Vec<Condition> {
     };
     facts.status.nodes.iter().filter(|node| node.state == "starting").filter_map(of_node).collect()
 }
+
+pub(super) fn unreachable(facts: &Facts<'_>) -> Vec<Condition> {
+    let of_node = |NodeStatus { id, addr, .. }: &NodeStatus| {
+        let message = format!("node {id} runs, but cannot be reached at {addr}, so it gets no data");
+        let remedy = format!(
+            "check that address and open its port in the firewall, or run `borough cluster remove {id}`"
+        );
+        Kind::NODE_DOWN.error(format!("node {id}"), message, remedy)
+    };
+    let members = facts.status.nodes.iter().filter(|node| node.state != "removed");
+    members.filter(|node| facts.observed.is_unreachable(NodeId(node.id))).map(of_node).collect()
+}

@@ -4,6 +4,7 @@ use borough_proto::NodeId;
 use borough_proto::wire::{self, NodeState, ReplicaRole};
 
 use crate::placement::observe::Observed;
+use crate::placement::plan::unreachable_member;
 
 /// The weakest group decides, and the meta group counts like a shard. A replica counts once it votes.
 pub(super) fn describe(map: &wire::ClusterMap, observed: &Observed) -> String {
@@ -14,10 +15,16 @@ pub(super) fn describe(map: &wire::ClusterMap, observed: &Observed) -> String {
             .filter(|replica| replica.role() != ReplicaRole::Learner && counts(replica))
             .count()
     };
+    // It gets no new entries.
+    let is_reached = |replica: &wire::ReplicaInfo| !observed.is_unreachable(NodeId(replica.node));
     let spare_votes = |info: &wire::ShardInfo| {
-        count(info, &|replica| observed.votes(replica)).checked_sub(count(info, &|_| true) / 2 + 1)
+        count(info, &|replica| observed.votes(replica) && is_reached(replica))
+            .checked_sub(count(info, &|_| true) / 2 + 1)
     };
-    let copies = groups().map(|info| count(info, &|replica| observed.is_intact(replica))).min().unwrap_or(0);
+    let copies = groups()
+        .map(|info| count(info, &|replica| observed.is_intact(replica) && is_reached(replica)))
+        .min()
+        .unwrap_or(0);
     let spare = groups().map(spare_votes).min().flatten().map(|spare| spare.min(copies.saturating_sub(1)));
     let verdict = match spare {
         None => "some shards have no quorum, so their requests fail until enough nodes are back".to_owned(),
@@ -40,6 +47,9 @@ pub(super) fn describe(map: &wire::ClusterMap, observed: &Observed) -> String {
     let silent: Vec<_> = silent.map(|id| format!("node {id}")).collect();
     if !silent.is_empty() {
         return format!("with {} out of service, {verdict}", silent.join(" and "));
+    }
+    if let Some(unreachable) = unreachable_member(map, observed) {
+        return format!("while {unreachable}, {verdict}");
     }
     let members = map.nodes.iter().filter(|node| node.state() == NodeState::Member).count();
     if copies < members.min(map.replication_factor as usize) {

@@ -89,7 +89,9 @@ pub(super) fn start(catalog: &mut wire::Catalog, start: wire::StartOperation) ->
     };
     if let Some(operation) = catalog.operations.iter_mut().find(same) {
         touched |= !moves.is_empty() || (start.remove && !operation.remove);
+        touched |= start.shrinks && !operation.shrinks;
         operation.remove |= start.remove;
+        operation.shrinks |= start.shrinks;
         operation.moves.extend(moves);
         return wire::CatalogReply { changed: touched, operation: operation.id, ..Default::default() };
     }
@@ -97,8 +99,9 @@ pub(super) fn start(catalog: &mut wire::Catalog, start: wire::StartOperation) ->
     if kind == OperationKind::Replicas || (moves.is_empty() && !start.asked && kind != OperationKind::Drain) {
         return wire::CatalogReply::default();
     }
-    let (node, remove, started_ms) = (start.node, start.remove, start.stamp_ms);
-    add(catalog, wire::Operation { kind: kind.into(), node, remove, moves, started_ms, ..Default::default() })
+    let (kind, node, remove, shrinks, started_ms) =
+        (kind.into(), start.node, start.remove, start.shrinks, start.stamp_ms);
+    add(catalog, wire::Operation { kind, node, remove, shrinks, moves, started_ms, ..Default::default() })
 }
 
 /// Starts `operation` under the next id, and forgets the oldest ones that have ended.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use borough_proto::wire::{self, MoveStep, NodeState, OperationKind, OperationState, ReplicaRole};
 use borough_proto::{GroupId, NodeId, ReplicaId};
 
-use super::{Act, Step, groups_of, has_quorum_without, is_paused, owner_of, relocates, unfinished};
+use super::{Act, Step, factor, groups_of, has_quorum_without, is_paused, owner_of, relocates, unfinished};
 use crate::placement::catalog::operations::{is_open, is_unfinished};
 use crate::placement::observe::{Health, Observed};
 
@@ -99,7 +99,7 @@ pub(super) fn moves(
             let act = match step.step() {
                 MoveStep::Pending
                     if is_obsolete(operation, step, map, observed)
-                        || is_outdated(step, info, map, observed)
+                        || is_outdated(step, info, factor(catalog, map), observed)
                         || (replan && relocates(step)) =>
                 {
                     Act::TakeBack
@@ -255,10 +255,11 @@ pub(super) fn misaligned(catalog: &wire::Catalog, map: &wire::ClusterMap, observ
     groups.filter(|(_, group)| !moving.contains_key(&group.get())).filter_map(align).collect()
 }
 
-/// Whether a move's target node is down or no longer a member.
+/// Whether a move's target node is down, cannot be reached or is no longer a member.
 fn lost(node: u64, map: &wire::ClusterMap, observed: &Observed) -> bool {
     let member = map.nodes.iter().any(|info| info.id == node && info.state() == NodeState::Member);
-    node != 0 && (!member || observed.health(NodeId(node)) == Health::Down)
+    node != 0
+        && (!member || observed.health(NodeId(node)) == Health::Down || observed.is_unreachable(NodeId(node)))
 }
 
 /// Whether a move that has not started should be dropped: its target is lost or lacks disk space, or the node
@@ -287,13 +288,8 @@ fn removes_needed_witness(step: &wire::Move, info: &wire::ShardInfo, observed: &
 }
 
 /// Whether the move adds or removes a replica of a shard for a replication factor that has changed since.
-fn is_outdated(
-    step: &wire::Move,
-    info: &wire::ShardInfo,
-    map: &wire::ClusterMap,
-    observed: &Observed,
-) -> bool {
-    let (has, wanted) = (info.replicas.len(), map.replication_factor as usize);
+fn is_outdated(step: &wire::Move, info: &wire::ShardInfo, wanted: usize, observed: &Observed) -> bool {
+    let has = info.replicas.len();
     (step.from == 0 && step.group != GroupId::META.get() && has >= wanted)
         || (removes_live(step, info, observed) && has <= wanted)
 }
