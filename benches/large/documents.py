@@ -30,6 +30,8 @@ class Collection:
     """It holds the documents with numbers below this."""
     overwritten: list[int] = field(default_factory=list)
     """For each version after the first, how many documents were written with it."""
+    random_percent: int = 100
+    """How much of each document does not compress."""
 
     def document(self, number: int, more: bytes = b"") -> bytes:
         version = len(self.overwritten)
@@ -38,7 +40,8 @@ class Collection:
         group = number // GROUP_DOCUMENTS
         head = b'{"id":"load-%d","group":%d,"version":%d,%b"text":"' % (number, group, version, more)
         seed = number + (version * 256 + ord(self.name[0])) * 1_000_000_007
-        return b'%b%b"}' % (head, text(seed, self.document_bytes - len(head) - 2))
+        length = self.document_bytes - len(head) - 2
+        return b'%b%b"}' % (head, text(seed, length * self.random_percent // 100).ljust(length, b"-"))
 
     def lines(self, count: int, more: bytes = b"") -> Iterator[bytes]:
         """The first `count` documents as NDJSON, each with the members in `more`."""

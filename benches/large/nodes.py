@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import IO, Any
 
 import memory
-from cluster import call, environment, server
+from cluster import OPENER, call, environment, server
 
 POLL_SECONDS = 0.1
 # sled can take this long to open a large directory.
@@ -106,6 +106,9 @@ class Cluster:
         self.nodes: list[Node] = []
         self.running = contextlib.ExitStack()
         self.url = ""
+        # What commands and requests need besides the URL.
+        self.variables: dict[str, str] = {}
+        self.headers, self.opener = DEADLINE, OPENER
         self.deadline = time.monotonic() + START_SECONDS
         self.evicts_every = float("inf")
         self.evicted = self.sampled = 0.0
@@ -185,13 +188,15 @@ class Cluster:
             total.update(node.used())
         return total
 
+    def environment(self) -> dict[str, str]:
+        return environment(**self.variables) | ({"BOROUGH_ROUTER": self.url} if self.url else {})
+
     @contextlib.contextmanager
     def command(self, *arguments: str, **streams: Any) -> Iterator["subprocess.Popen[bytes]"]:
         """Runs a `borough` command during the block, and then waits for its success."""
         what = f"`borough {' '.join(arguments)}`"
         with tempfile.TemporaryFile() as errors:
-            variables = environment(BOROUGH_ROUTER=self.url) if self.url else environment()
-            process = subprocess.Popen([self.binary, *arguments], stderr=errors, env=variables, **streams)
+            process = subprocess.Popen([self.binary, *arguments], stderr=errors, env=self.environment(), **streams)
             try:
                 yield process
                 self.wait(f"{what} ends", lambda: process.poll() is not None)
@@ -219,7 +224,7 @@ class Cluster:
     def request(self, method: str, path: str, body: object = None, headers: dict[str, str] | None = None) -> Any:
         """Repeats the request while it, or an item of its batch, is refused or has an unknown outcome."""
         while True:
-            response = call(self.url + path, method, body, DEADLINE | (headers or {}))
+            response = call(self.url + path, method, body, self.headers | (headers or {}), self.opener)
             if response.status < 300:
                 answer = json.loads(response.text or "{}")
                 if all(item.get("status") not in (503, 504) for item in answer.get("items", [])):

@@ -1,4 +1,4 @@
-"""The options that both runs take."""
+"""The options that all runs take."""
 
 import argparse
 import re
