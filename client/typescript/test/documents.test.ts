@@ -330,7 +330,7 @@ test("patterns, times, types and paths select, sort and group, and users' text s
   assert.deepEqual(warned.mock.calls.map((call) => /write the value as true/.test(String(call.arguments[0]))), [true, true]);
   await assert.rejects(events.query({ ...quoted, strict: true }).page(), /write the value as true/);
   await assert.rejects(events.deleteMany(not(quoted.where), { scan: true, strict: true }), /write the value as true/);
-  await assert.rejects(events.deleteMany({ id: "a", at: lt("2026/02/01") } as never, { scan: true }), /as text/);
+  await assert.rejects(events.deleteMany({ id: "a", at: lt("2026/02/01") }, { scan: true }), /as text/);
 
   assert.ok((await events.update("a", { add: { [path("hits", odd)]: 1 } }, { ttlMs: 600_000 })).expires);
   const { data, expires } = await events.update("a", { set: { hits: { b: 1 } } }, { ttlMs: Infinity });
