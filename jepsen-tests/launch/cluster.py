@@ -35,12 +35,18 @@ class Response:
         return json.loads(self.text)
 
 
-def call(url: str, method: str = "GET", body: Any = None, headers: dict[str, str] | None = None) -> Response:
+def call(
+    url: str,
+    method: str = "GET",
+    body: Any = None,
+    headers: dict[str, str] | None = None,
+    opener: urllib.request.OpenerDirector = OPENER,
+) -> Response:
     """Sends `body` as JSON, or as it is if it is bytes."""
     data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
     request = urllib.request.Request(url, data, {"Content-Type": "application/json", **(headers or {})}, method=method)
     try:
-        with OPENER.open(request, timeout=REQUEST_SECONDS) as response:
+        with opener.open(request, timeout=REQUEST_SECONDS) as response:
             return Response(response.status, response.headers, response.read().decode())
     except urllib.error.HTTPError as error:
         return Response(error.code, error.headers, error.read().decode())
