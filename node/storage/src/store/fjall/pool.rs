@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lsm_tree::Cache;
 use parking_lot::{Condvar, Mutex};
@@ -22,6 +22,8 @@ const MEMTABLES_BYTES: u64 = 96 << 20;
 pub(super) const HELD_BYTES_MAX: u64 = 160 << 20;
 /// Half of the threads flush, and half compact.
 const THREADS: usize = 4;
+/// Writes count as ended once nothing was flushed for this long.
+const WRITES_END_AFTER: Duration = Duration::from_secs(1);
 /// What compactions leave free besides the room for all memtables. A node needs that much to keep running.
 const KEEP_FREE_BYTES: u64 = 64 << 20;
 const FLUSH_POLL: Duration = Duration::from_millis(2);
@@ -62,6 +64,9 @@ pub(super) struct Pool {
     /// The bytes in memtables that can still be flushed.
     pub held_bytes: AtomicU64,
     trees: Mutex<Vec<Weak<Tree>>>,
+    flushed_at: Mutex<Option<Instant>>,
+    /// Whether a CPU is left for requests while all threads for compactions run.
+    has_spare_cpu: bool,
     /// How many threads run. They start with the first tree.
     threads: Mutex<usize>,
     /// Counts the reasons to look for work.
@@ -94,6 +99,8 @@ impl Workers {
             next_table_id: AtomicU64::new(0),
             held_bytes: AtomicU64::new(0),
             trees: Mutex::default(),
+            flushed_at: Mutex::default(),
+            has_spare_cpu: thread::available_parallelism().is_ok_and(|cpus| cpus.get() > THREADS / 2),
             threads: Mutex::default(),
             events: Mutex::default(),
             woken: Condvar::new(),
@@ -116,8 +123,10 @@ impl Pool {
         while *threads < THREADS {
             if *threads < THREADS / 2 {
                 self.spawn("fjall-flush", Self::flush_one)?;
-            } else {
+            } else if *threads == THREADS / 2 || self.has_spare_cpu {
                 self.spawn("fjall-compact", Self::compact_one)?;
+            } else {
+                self.spawn("fjall-compact", Self::compact_for_writes)?;
             }
             *threads += 1;
         }
@@ -177,6 +186,10 @@ impl Pool {
         }
     }
 
+    pub fn note_flush(&self) {
+        *self.flushed_at.lock() = Some(Instant::now());
+    }
+
     pub fn wait_for_memory(&self) {
         while self.held_bytes.load(Relaxed) > HELD_BYTES_MAX && !self.stopped.load(Relaxed) {
             self.wake();
@@ -200,6 +213,13 @@ impl Pool {
         // The tree keeps a failure for its next call.
         let _ = tree.write_memtable();
         true
+    }
+
+    /// Takes the last CPU only while writes add work. What an import leaves behind would otherwise make every read
+    /// wait for a time slice at each of its steps.
+    fn compact_for_writes(&self) -> bool {
+        let is_written = self.flushed_at.lock().is_some_and(|at| at.elapsed() < WRITES_END_AFTER);
+        is_written && self.compact_one()
     }
 
     /// Does one step for the tree that has waited longest. Returns whether there was work.

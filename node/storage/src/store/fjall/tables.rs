@@ -10,10 +10,13 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::Fault;
 use super::manifest::{self, Listed};
+use crate::keeper::entries;
 use crate::store::files::failed;
 use crate::store::{SpaceId, StoreError};
 
 const STEP_BYTES: usize = 256 << 10;
+/// The end of a table holds what opening it reads, and usually its whole filter.
+const END_BYTES: usize = 64 << 10;
 
 /// A durable copy of a table. It lies beside the tables, under a new id.
 pub(super) struct Replacement {
@@ -39,6 +42,14 @@ fn entry(table: &Table) -> Listed {
 /// Newest level first.
 pub(super) fn listed(tree: &AnyTree) -> Vec<(PathBuf, Listed)> {
     tree.current_version().iter_tables().map(|table| (table.path.to_path_buf(), entry(table))).collect()
+}
+
+/// Has the ends of all tables read at once. `lsm-tree` opens them in turn, and would wait for the disk twice for each.
+pub(super) fn prefetch_ends(dir: &Path) {
+    for table in entries(dir).filter_map(|path| File::open(path).ok()) {
+        let bytes = table.metadata().map_or(0, |metadata| metadata.len());
+        crate::disk::prefetch(&table, bytes.saturating_sub(END_BYTES as u64), END_BYTES);
+    }
 }
 
 /// `None` once a compaction has replaced it.

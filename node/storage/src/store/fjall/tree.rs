@@ -96,6 +96,7 @@ impl Open {
             {
                 return Err(Fault::Damaged(format!("{} has no table list", dir.display())));
             }
+            tables::prefetch_ends(&dir.join(TABLES_FOLDER));
             let seqno = SequenceNumberCounter::default();
             let filter: Arc<dyn Factory> = Arc::new(closing.clone());
             let config = config(dir, seqno.clone()).use_cache(pool.cache.get());
@@ -257,6 +258,7 @@ impl Tree {
         });
         self.pool.held_bytes.fetch_sub(bytes, Relaxed);
         if written?.is_some() {
+            self.pool.note_flush();
             self.request_compaction();
         }
         Ok(())
