@@ -134,7 +134,13 @@ impl Cluster {
     /// Waits until a cluster that started small has the shards that its nodes need, equally wide and evenly placed.
     async fn wait_split(&self) -> anyhow::Result<()> {
         let (nodes, replicas) = (self.options.nodes, usize::try_from(self.options.replicas)?);
-        let rules = SplitRules { started_small: true, nodes, replicas, split_bytes: u64::MAX };
+        let rules = SplitRules {
+            started_small: true,
+            nodes,
+            replicas,
+            split_bytes: u64::MAX,
+            first_split_bytes: None,
+        };
         for shards in 2..=rules.shards_needed() {
             until(HEAL_LIMIT, "an automatic split", || async {
                 let found = self.status().await?.shards.len();

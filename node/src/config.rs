@@ -129,6 +129,10 @@ pub struct PlacementConfig {
     /// Bytes of documents above which a shard splits by itself.
     #[garde(range(min = 1 << 16))]
     pub split_bytes: u64,
+    /// The same for the only shard of a cluster that started small, whose later shards get at least as much. Unset: a
+    /// quarter of `split_bytes`.
+    #[garde(range(min = 1 << 16))]
+    pub first_split_bytes: Option<u64>,
     /// How long a shard that was split or merged keeps its data and forwards late requests.
     #[serde(with = "humantime_serde")]
     #[garde(skip)]
@@ -269,6 +273,7 @@ impl Default for PlacementConfig {
             leader_zones: Vec::new(),
             auto_split: None,
             split_bytes: 4 << 30,
+            first_split_bytes: None,
             keep_replaced: Duration::from_secs(120),
         }
     }

@@ -9,8 +9,8 @@ use crate::http_api::ShardStatus;
 const SHARDS_PER_NODE_MIN: usize = 2;
 /// Replicas are spread evenly if no node has more than this percentage of the average.
 const EVEN_PERCENT_MAX: usize = 125;
-/// The only shard of a cluster that started small splits at the size limit divided by this, because its split and each
-/// repair copy all of the cluster's data.
+/// By default, the only shard of a cluster that started small splits at the size limit divided by this, because its
+/// split and each repair copy all of the cluster's data.
 const FIRST_SPLIT_DIVISOR: u64 = 4;
 /// The disk space that each engine needs per byte.
 const SLED_PER_BYTE: u64 = 4;
@@ -27,12 +27,20 @@ pub struct SplitRules {
     pub replicas: usize,
     /// `placement.split-bytes`.
     pub split_bytes: u64,
+    /// `placement.first-split-bytes`.
+    pub first_split_bytes: Option<u64>,
 }
 
 impl SplitRules {
-    /// The most bytes of one of this many shards.
-    pub fn bytes_max(&self, shards: usize) -> u64 {
-        self.split_bytes / if self.started_small && shards == 1 { FIRST_SPLIT_DIVISOR } else { 1 }
+    /// The most bytes of one of this many shards. It may outgrow the usual limit only while it `has_room`: while its
+    /// nodes have [`room_to_grow`].
+    pub fn bytes_max(&self, shards: usize, has_room: bool) -> u64 {
+        let usual =
+            self.split_bytes / if self.started_small && shards == 1 { FIRST_SPLIT_DIVISOR } else { 1 };
+        let Some(first) = self.first_split_bytes.filter(|_| self.started_small) else { return usual };
+        // With a lower limit, the halves would split again at once.
+        let wanted = if shards == 1 { first } else { first.max(usual) };
+        if has_room { wanted } else { wanted.min(usual) }
     }
 
     /// The shards that its nodes need. Fewer nodes never need more, so removing a node splits nothing, and the number
@@ -52,7 +60,11 @@ impl SplitRules {
     }
 
     /// Why the cluster would split again once each of `groups` is one shard.
-    pub fn objection(&self, groups: &[&[ShardStatus]]) -> Option<String> {
+    pub fn objection(
+        &self,
+        groups: &[&[ShardStatus]],
+        has_room: impl Fn(&[ShardStatus]) -> bool,
+    ) -> Option<String> {
         let (nodes, needed) = (self.nodes, self.shards_needed());
         if groups.len() < needed {
             return Some(format!("its {nodes} nodes need {needed} shards"));
@@ -64,10 +76,14 @@ impl SplitRules {
                 "a shard would have more than 1/{needed} of the hashes, which is too much for its {nodes} nodes"
             ));
         }
-        let bytes = merged().map(|group| group.iter().map(|shard| shard.bytes).sum::<u64>()).max()?;
-        let bytes_max = self.bytes_max(groups.len());
-        (bytes > bytes_max).then(|| {
-            format!("a shard would have {}, and splits above {}", text::bytes(bytes), text::bytes(bytes_max))
+        merged().find_map(|group| {
+            let bytes = group.iter().map(|shard| shard.bytes).sum::<u64>();
+            let bytes_max = self.bytes_max(groups.len(), has_room(group));
+            (bytes > bytes_max).then(|| {
+                let why = if bytes > self.bytes_max(groups.len(), true) { "" } else { " on disks this full" };
+                let [bytes, bytes_max] = [bytes, bytes_max].map(text::bytes);
+                format!("a shard would have {bytes}, and splits above {bytes_max}{why}")
+            })
         })
     }
 }
@@ -139,6 +155,11 @@ pub fn copy_bytes(document_bytes: u64, documents: u64, on_fjall: bool) -> u64 {
     let records = stored_bytes(document_bytes, documents).saturating_mul(disk_per_byte(on_fjall));
     // sled's factor already covers what a record has besides its document.
     records.min(document_bytes.saturating_mul(SLED_PER_BYTE))
+}
+
+/// The free disk space below which a large shard splits early. The rest is for what is written until the split ends.
+pub fn room_to_grow(copy_bytes: u64) -> u64 {
+    copy_bytes.saturating_add(copy_bytes / 2)
 }
 
 #[cfg(test)]

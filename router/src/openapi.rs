@@ -140,6 +140,7 @@ impl Modify for AddedMembers {
             status.properties.insert("erasedThrough".to_owned(), String::schema());
             status.properties.insert("survives".to_owned(), String::schema());
             status.properties.insert("splitBytes".to_owned(), u64::schema());
+            status.properties.insert("firstSplitBytes".to_owned(), u64::schema());
             let names = ObjectBuilder::new().additional_properties(Some(String::schema()));
             status.properties.insert("indexBuilds".to_owned(), names.into());
             let counts = ObjectBuilder::new().additional_properties(Some(u64::schema()));

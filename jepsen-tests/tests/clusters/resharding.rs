@@ -4,6 +4,7 @@
 
 mod forwarding;
 mod growing;
+mod large;
 mod long;
 mod shrinking;
 mod small;

@@ -153,6 +153,7 @@ async fn a_loopback_database_keeps_its_data_when_it_gets_an_address_and_moves() 
     let mut server = site.serve("a", "--existing --address @2").await?;
     ensure!(server.stdout() == site.expand(&format!("ready: https://@2:{PORT}\n")), "{}", server.stdout());
     ensure!(site.json("get users 1").await?["a"] == 1);
+    ensure!(site.json("cluster status --json").await?["firstSplitBytes"] == 16_u64 << 30);
     site.fails("get users 1 --token=", 1, "BOROUGH_TOKEN").await?;
     ensure!(Http::new().get(&site.expand(&format!("http://@2:{PORT}/v1/users/1")), LIMIT).await.is_err());
     ensure!((mode(&site.path("a"))?, mode(&site.path("a/admin.env"))?) == (0o700, 0o600));

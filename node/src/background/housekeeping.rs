@@ -180,6 +180,7 @@ pub(crate) fn check_disk(node: &Node) {
     // Once writes have resumed, the copy that the room was kept for must not stop them again.
     let in_use = reserve.shrinking.load(Ordering::Relaxed) && !node.disk_full.load(Ordering::Relaxed);
     reserve.keep(if node.engine_kind() == EngineKind::Sled && !in_use { reserve_on_sled(node) } else { 0 });
+    reserve.free.store(free, Ordering::Relaxed);
     reserve.low.store(reserve.level(free) >= DiskLevel::Low, Ordering::Relaxed);
     let full = free < reserve.bytes();
     if !lacks_files && node.disk_full.swap(full, Ordering::Relaxed) != full {

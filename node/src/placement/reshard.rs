@@ -3,6 +3,7 @@
 
 mod excess;
 pub(crate) mod journal;
+pub(crate) mod room;
 mod saturation;
 
 use std::time::Duration;
@@ -17,6 +18,7 @@ use super::catalog::operations::is_open;
 use super::catalog::reshard::{is_reshard, obstacle};
 use super::observe::{Health, Observed};
 use super::plan::bytes_of;
+use crate::config::PlacementConfig;
 use crate::shard::limits::width_factor;
 
 pub use excess::enough_shards;
@@ -143,12 +145,13 @@ pub fn is_automatic(map: &wire::ClusterMap, setting: Option<bool>) -> bool {
     setting.unwrap_or_else(|| map.resharding.as_ref().is_some_and(|all| all.automatic))
 }
 
-fn rules(map: &wire::ClusterMap, split_bytes: u64) -> SplitRules {
+fn rules(map: &wire::ClusterMap, settings: &PlacementConfig) -> SplitRules {
     SplitRules {
         started_small: map.started_small(),
         nodes: map.nodes.iter().filter(|node| node.state() == NodeState::Member).count(),
         replicas: map.replication_factor as usize,
-        split_bytes,
+        split_bytes: settings.split_bytes,
+        first_split_bytes: settings.first_split_bytes,
     }
 }
 
@@ -174,8 +177,25 @@ pub fn due<'a>(
     now_ms: u64,
     skipped: impl Fn(u32) -> bool,
 ) -> Option<(&'a wire::ShardInfo, Cause)> {
+    due_under(
+        catalog,
+        observed,
+        &PlacementConfig { split_bytes, ..PlacementConfig::default() },
+        now_ms,
+        skipped,
+    )
+}
+
+/// [`due`], under all the limits in `settings`.
+pub(crate) fn due_under<'a>(
+    catalog: &'a wire::Catalog,
+    observed: &Observed,
+    settings: &PlacementConfig,
+    now_ms: u64,
+    skipped: impl Fn(u32) -> bool,
+) -> Option<(&'a wire::ShardInfo, Cause)> {
     let map = catalog.map.as_ref().filter(|map| is_steady(catalog, map, observed))?;
-    let rules = rules(map, split_bytes);
+    let rules = rules(map, settings);
     let is_recent = |operation: &&wire::Operation| {
         Duration::from_millis(now_ms.abs_diff(operation.ended_ms)) < RETRY_AFTER
     };
@@ -188,10 +208,14 @@ pub fn due<'a>(
     let splittable = || map.shards.iter().filter(|info| !has_failed(info) && !skipped(info.id));
     let candidates = || splittable().filter(|info| !was_merged(info));
     let bytes = |info: &wire::ShardInfo| bytes_of(ShardId(info.id), observed);
-    let split_bytes = rules.bytes_max(map.shards.len());
-    if let Some(largest) =
-        candidates().max_by_key(|info| bytes(info)).filter(|info| bytes(info) > split_bytes)
-    {
+    let is_above =
+        |info: &wire::ShardInfo, has_room| bytes(info) > rules.bytes_max(map.shards.len(), has_room);
+    let has_room = |info: &wire::ShardInfo| {
+        room::is_borrowed(catalog, map)
+            || room::least(map, observed, &[info]).is_none_or(|room| room.allows(1))
+    };
+    let too_large = candidates().filter(|info| is_above(info, false) && is_above(info, has_room(info)));
+    if let Some(largest) = too_large.max_by_key(|info| bytes(info)) {
         return Some((largest, Cause::Size));
     }
     // A cluster that has merged back to one shard gives a new node its share at once, like a new cluster.

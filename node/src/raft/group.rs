@@ -337,11 +337,28 @@ impl Group {
         }
     }
 
+    /// As leader, the last index that each replica is known to have.
+    fn followers_matched(&self) -> Vec<Option<u64>> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics
+            .replication
+            .iter()
+            .flat_map(|all| all.values())
+            .map(|matched| matched.map(|id| id.index))
+            .collect()
+    }
+
     /// Flushes the engine and purges the flushed log entries, keeping about the last `keep_bytes`.
     ///
     /// # Errors
     /// A message if the group has stopped.
     pub async fn compact(&self, keep_bytes: u64) -> Result<(), String> {
+        self.compact_sparing(keep_bytes, 0).await
+    }
+
+    /// [`Self::compact`], but a leader also keeps what its followers lack, if that is at most `lag_bytes_max`.
+    pub(super) async fn compact_sparing(&self, keep_bytes: u64, lag_bytes_max: u64) -> Result<(), String> {
         let log = self.state.log();
         let applied = self.state.applied();
         self.raft.trigger().snapshot().await.map_err(|error| error.to_string())?;
@@ -354,6 +371,13 @@ impl Group {
         let entries = last.saturating_sub(first) + 1;
         let keep = keep_bytes / (log.live_bytes() / entries).max(1);
         let through = applied.min(last.saturating_sub(keep)).min(self.state.purgeable());
+        let can_catch_up =
+            |&matched: &u64| matched + 1 >= first && log.bytes_behind(matched) <= lag_bytes_max;
+        // A new leader does not know how far an absent follower has got.
+        let matched =
+            self.followers_matched().into_iter().map(|matched| matched.unwrap_or(first.saturating_sub(1)));
+        let through =
+            matched.filter(|&matched| matched < through).filter(can_catch_up).min().unwrap_or(through);
         if through < first {
             return Ok(());
         }

@@ -39,7 +39,7 @@ pub(super) const IDLE_AFTER: Duration = Duration::from_secs(10);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most entries in one append message, which also has a size limit.
 const APPEND_ENTRIES_MAX: u64 = 1024;
-/// How many overwritten bytes a snapshot scan may keep before it fails.
+/// How many overwritten bytes a snapshot scan may keep before it fails. A large shard gets a multiple.
 const OVERLAY_BYTES_MAX: u64 = 64 << 20;
 /// The first byte of the note, the metadata in a replica's log that names its group.
 const NOTE_VERSION: u8 = 1;
@@ -380,8 +380,11 @@ impl Groups {
             if held {
                 group.state.release_all();
             }
+            let keep_bytes = self.log_bytes_max(&group) / keep_divisor;
+            let (state, spare) = (&group.state, self.reserve.spare_bytes());
+            let lag_bytes_max = super::large::lag_bytes_max(state.data_bytes(), state.limit_factor(), spare);
             let flushing =
-                tokio::time::timeout(FLUSH_TIMEOUT, group.compact(self.log_bytes_max(&group) / keep_divisor));
+                tokio::time::timeout(FLUSH_TIMEOUT, group.compact_sparing(keep_bytes, lag_bytes_max));
             match flushing.await {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => tracing::warn!(group = %group.group, %error, "log compaction failed"),

@@ -17,6 +17,7 @@ mod drains;
 pub mod group;
 pub mod groups;
 mod invariants;
+mod large;
 mod lease;
 pub mod log_storage;
 pub mod network;

@@ -43,6 +43,8 @@ pub(crate) struct Reserve {
     needed: AtomicU64,
     /// Whether the last rewrite on a full disk did not fit.
     pub(crate) lacks_room: AtomicBool,
+    /// The free bytes at the last check.
+    pub(crate) free: AtomicU64,
     /// Whether this disk was low or exhausted at the last check.
     pub(crate) low: AtomicBool,
     /// Whether the engine is rewriting files to free space.
@@ -58,6 +60,7 @@ impl Reserve {
             limit,
             needed: AtomicU64::new(0),
             lacks_room: AtomicBool::new(false),
+            free: AtomicU64::new(0),
             low: AtomicBool::new(false),
             shrinking: AtomicBool::new(false),
             unswept: ArcSwap::default(),
@@ -68,6 +71,11 @@ impl Reserve {
     /// The free bytes below which the disk is full.
     pub(crate) fn bytes(&self) -> u64 {
         self.limit.max(self.needed.load(Ordering::Relaxed))
+    }
+
+    /// The free bytes above the reserve at the last check.
+    pub(super) fn spare_bytes(&self) -> u64 {
+        self.free.load(Ordering::Relaxed).saturating_sub(self.bytes())
     }
 
     /// The reserve with room to delete from a sled shard of `shard_bytes` and to copy the rest. An operator who has

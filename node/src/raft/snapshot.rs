@@ -97,6 +97,8 @@ pub struct SnapshotSender {
 
 struct Transfer {
     scan: Arc<Mutex<PointInTime>>,
+    /// How many times the usual limit the scan's overlay has.
+    overlay_factor: f64,
     header: wire::SnapshotHeader,
     /// Chunks sent and not acknowledged, with their sequence.
     unacknowledged: VecDeque<(u64, Sent)>,
@@ -166,6 +168,7 @@ impl SnapshotSender {
         };
         let mut transfer = Transfer {
             scan: Arc::new(Mutex::new(scan)),
+            overlay_factor: state.overlay_factor() as f64,
             header,
             unacknowledged: VecDeque::new(),
             acknowledged: 0,
@@ -216,8 +219,9 @@ impl SnapshotSender {
                 let data = transfer.next_chunk(sequence).await?;
                 ended = data.is_none();
                 let data = data.unwrap_or_default();
-                let (share, filled) = (self.pacer.share(), transfer.scan.lock().filled());
-                self.pacer.wait(charged_bytes(data.len(), share, filled)).await;
+                // A larger overlay is only for what the full rate cannot avoid.
+                let filled = (transfer.scan.lock().filled() * transfer.overlay_factor).min(1.0);
+                self.pacer.wait(charged_bytes(data.len(), self.pacer.share(), filled)).await;
                 let sent = u64::try_from(data.len()).unwrap_or(u64::MAX);
                 bytes += sent;
                 metrics::counter!(MOVED_BYTES, "way" => "snapshot").increment(sent);

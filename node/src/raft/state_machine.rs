@@ -96,6 +96,11 @@ pub trait Machine: Send + Sync + 'static {
     fn limit_factor(&self) -> u64 {
         1
     }
+
+    /// About the size of its data, which the duration of a snapshot's transfer follows.
+    fn data_bytes(&self) -> u64 {
+        0
+    }
 }
 
 /// The applied position, and the membership at that position.
@@ -269,6 +274,20 @@ impl ReplicaState {
         self.machine.limit_factor()
     }
 
+    /// See [`Machine::data_bytes`].
+    pub(super) fn data_bytes(&self) -> u64 {
+        self.machine.data_bytes()
+    }
+
+    /// What the limit on a scan's overlay is multiplied by.
+    pub(super) fn overlay_factor(&self) -> u64 {
+        super::large::overlay_factor(
+            self.data_bytes(),
+            self.overlay_bytes_max,
+            crate::config::memory::available,
+        )
+    }
+
     /// The replica's log.
     pub fn log(&self) -> &GroupLog {
         &self.log
@@ -370,8 +389,9 @@ impl ReplicaState {
     pub fn begin_scan(&self) -> (PointInTime, SnapshotMeta) {
         // A snapshot of a witness would replace an intact copy with an empty one (I17).
         assert!(!self.is_witness(), "{} is a witness, and has no data to scan", self.id);
+        let overlay_bytes_max = self.overlay_bytes_max.saturating_mul(self.overlay_factor());
         let position = self.position.lock();
-        let scan = self.space.load().space.begin_scan(self.overlay_bytes_max);
+        let scan = self.space.load().space.begin_scan(overlay_bytes_max);
         (scan, SnapshotMeta { last_log_id: position.applied, last_membership: position.membership.clone() })
     }
 

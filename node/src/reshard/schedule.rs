@@ -92,7 +92,7 @@ async fn split_automatically(node: &Arc<Node>) {
         let is_automatic = reshard::is_automatic(node.map.get().wire(), settings.auto_split);
         let due = (leads(node) && is_automatic).then(|| {
             let (catalog, skipped) = (node.catalog.catalog(), |shard| refused.contains_key(&shard));
-            let due = reshard::due(&catalog, &node.observed.lock(), settings.split_bytes, now_ms(), skipped);
+            let due = reshard::due_under(&catalog, &node.observed.lock(), settings, now_ms(), skipped);
             due.map(|(info, cause)| (info.id, cause))
         });
         if watched.0 != due.flatten() {

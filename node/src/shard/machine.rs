@@ -187,6 +187,10 @@ impl Machine for ShardMachine {
         self.factor()
     }
 
+    fn data_bytes(&self) -> u64 {
+        self.header().document_bytes
+    }
+
     fn load(&self, space: &VersionedSpace) -> Result<(), StoreError> {
         let header = state::load_header(space)?;
         let (indexes, table) =

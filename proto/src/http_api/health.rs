@@ -54,6 +54,9 @@ pub struct ClusterDetails {
     /// The meta leader's `placement.split-bytes`, or 0 if automatic splits are off. `None` before release 0.5.
     #[serde(default, rename = "splitBytes", skip_serializing_if = "Option::is_none")]
     pub split_bytes: Option<u64>,
+    /// The meta leader's `placement.first-split-bytes`, if it has a value.
+    #[serde(default, rename = "firstSplitBytes", skip_serializing_if = "Option::is_none")]
+    pub first_split_bytes: Option<u64>,
 }
 
 impl ClusterDetails {

@@ -1,7 +1,8 @@
 use super::*;
 use crate::key;
 
-const SMALL: SplitRules = SplitRules { started_small: true, nodes: 3, replicas: 3, split_bytes: 4000 };
+const SMALL: SplitRules =
+    SplitRules { started_small: true, nodes: 3, replicas: 3, split_bytes: 4000, first_split_bytes: None };
 
 /// Each has 100 bytes and one key.
 fn equal(count: u32) -> Vec<ShardStatus> {
@@ -66,7 +67,8 @@ fn merges_end_in_even_shards_and_copy_little() {
 
 #[test]
 fn a_number_that_would_split_again_has_an_objection() {
-    let objection = |rules: SplitRules, to| rules.objection(&groups(&equal(16), to)).unwrap_or_default();
+    let objection =
+        |rules: SplitRules, to| rules.objection(&groups(&equal(16), to), |_| true).unwrap_or_default();
     assert_eq!(objection(SMALL, 1), "a shard would have 1.56 KiB, and splits above 1000 B");
     assert_eq!(objection(SMALL, 2), "");
     let six = SplitRules { nodes: 6, ..SMALL };
@@ -79,5 +81,22 @@ fn a_number_that_would_split_again_has_an_objection() {
     uneven[0].range[1] = uneven[2].range[1].clone();
     uneven[3].range[1] = uneven[6].range[1].clone();
     uneven.retain(|shard| ![1, 2, 4, 5, 6].contains(&shard.id));
-    assert!(six.objection(&groups(&uneven, 4)).unwrap().contains("more than 1/4 of the hashes"));
+    assert!(six.objection(&groups(&uneven, 4), |_| true).unwrap().contains("more than 1/4 of the hashes"));
+}
+
+#[test]
+fn the_size_of_the_first_split_holds_for_its_halves_and_needs_room() {
+    let limits = |rules: SplitRules| {
+        [(1, true), (2, true), (1, false), (2, false)]
+            .map(|(shards, has_room)| rules.bytes_max(shards, has_room))
+    };
+    let first = |bytes| SplitRules { first_split_bytes: Some(bytes), ..SMALL };
+    assert_eq!(limits(SMALL), [1000, 4000, 1000, 4000]);
+    assert_eq!(limits(first(16_000)), [16_000, 16_000, 1000, 4000]);
+    assert_eq!(limits(first(500)), [500, 4000, 500, 4000]);
+    assert_eq!(limits(SplitRules { started_small: false, ..first(16_000) }), [4000; 4]);
+
+    let objection = |has_room| first(16_000).objection(&groups(&equal(16), 1), |_| has_room);
+    assert_eq!(objection(true), None);
+    assert!(objection(false).unwrap().ends_with("splits above 1000 B on disks this full"));
 }

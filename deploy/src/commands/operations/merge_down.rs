@@ -113,8 +113,15 @@ fn check(status: &ClusterDetails, to: usize) -> Result<()> {
         nodes: members.count(),
         replicas: status.base.replication_factor as usize,
         split_bytes,
+        first_split_bytes: status.first_split_bytes,
     };
-    let objection = |count| rules.objection(&shard_count::groups(&status.base.shards, count));
+    let has_room = |group: &[ShardStatus]| {
+        let needed = shard_count::room_to_grow(copy_bytes(status, group));
+        let nodes = status.base.nodes.iter();
+        let mut nodes = nodes.filter(|node| group.iter().any(|shard| shard.replicas.contains(&node.id)));
+        nodes.all(|node| node.disk_free_bytes >= needed)
+    };
+    let objection = |count| rules.objection(&shard_count::groups(&status.base.shards, count), has_room);
     let Some(objection_now) = objection(to) else { return Ok(()) };
     let fewest = (to..status.base.shards.len()).find(|&count| objection(count).is_none());
     let instead = fewest.map(|fewest| format!("merge to {fewest} instead, or ")).unwrap_or_default();
@@ -125,12 +132,17 @@ fn check(status: &ClusterDetails, to: usize) -> Result<()> {
     )
 }
 
+/// The disk space that a shard made of `group` needs.
+fn copy_bytes(status: &ClusterDetails, group: &[ShardStatus]) -> u64 {
+    let on_fjall = status.engine.as_deref() == Some("fjall");
+    let each = group.iter().map(|shard| shard_count::copy_bytes(shard.bytes, shard.keys, on_fjall));
+    each.fold(0, u64::saturating_add)
+}
+
 /// Fails unless each node that may get a new shard has room for its last and largest copy.
 fn check_disks(status: &ClusterDetails, to: usize) -> Result<()> {
-    let on_fjall = status.engine.as_deref() == Some("fjall");
-    let copy_bytes = |shard: &ShardStatus| shard_count::copy_bytes(shard.bytes, shard.keys, on_fjall);
     for group in shard_count::groups(&status.base.shards, to).into_iter().filter(|group| group.len() > 1) {
-        let needed = group.iter().map(copy_bytes).fold(0, u64::saturating_add);
+        let needed = copy_bytes(status, group);
         for node in status.base.nodes.iter().filter(|node| node.state == "up") {
             ensure!(
                 node.disk_free_bytes >= needed

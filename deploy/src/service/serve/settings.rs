@@ -5,6 +5,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use borough_node::config::PlacementConfig;
 use borough_node::identity::ENGINE_DIR;
 use borough_proto::tls::{ClusterTlsConfig, Role, is_reachable};
 
@@ -16,6 +17,8 @@ use crate::service::sources;
 use crate::settings::{self, Advertise, ConfigError, Fault, Flag, FlagValue, NodeSettings, Origins};
 
 pub(super) const LOOPBACK: &str = "127.0.0.1";
+/// While every machine has all data, a split only makes transactions and queries dearer.
+const FIRST_SPLIT_BYTES: u64 = 16 << 30;
 
 pub(super) fn load(args: &ServeArgs, dir: &Directory, state: &State) -> Result<NodeSettings, Failure> {
     let other = settings::defaults::<borough_router::Config>();
@@ -31,6 +34,10 @@ pub(super) fn load(args: &ServeArgs, dir: &Directory, state: &State) -> Result<N
     }
     let node = &mut loaded.node;
     node.take_identity = args.take_identity;
+    // It would override a limit that the operator has chosen.
+    if node.placement.split_bytes == PlacementConfig::default().split_bytes {
+        node.placement.first_split_bytes.get_or_insert(FIRST_SPLIT_BYTES);
+    }
     node.admin_listen_may_move = !given.contains_key("admin-listen");
     node.listen_may_move = state.address.is_none() && !given.contains_key("listen");
     if let Some(address) = state.address.as_ref().filter(|_| !given.contains_key("advertise")) {

@@ -71,6 +71,7 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     quotas::conditions,
 
     shards::conditions,
+    shards::lacks_room,
 
     time::conditions,
 
@@ -130,6 +131,7 @@ fn document(catalog: &wire::Catalog, observed: &Observed, config: &Config, now_m
         details.survives = Some(survival::describe(map, observed));
         let splits = reshard::is_automatic(map, config.placement.auto_split);
         details.split_bytes = Some(if splits { config.placement.split_bytes } else { 0 });
+        details.first_split_bytes = config.placement.first_split_bytes;
         details.format4_definitions = map.format4_definitions();
         let facts = Facts { catalog, map, observed, status: &details.base, config, now_ms };
         details.engine = facts.engine().map(|engine| engine.name().to_owned());

@@ -1,9 +1,10 @@
-//! More shards than a cluster that started small needs.
+//! More shards than a cluster that started small needs, and shards that outgrow the room for their split.
 
-use borough_proto::conditions::{Condition, Kind};
+use borough_proto::conditions::{Condition, Kind, text};
 
 use super::Facts;
 use crate::placement::reshard;
+use crate::placement::reshard::room::Shortage;
 
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let (settings, shards) = (&facts.config.placement, &facts.status.shards);
@@ -21,7 +22,34 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
             format!("unless it is much busier at other times, run `borough cluster merge --to {enough}`");
         Kind::SHARDS_EXCESS.warning("cluster", message, remedy)
     };
-    Vec::from_iter(
-        reshard::enough_shards(facts.catalog, facts.observed, shards, settings.split_bytes).map(advice),
-    )
+    Vec::from_iter(reshard::enough_shards(facts.catalog, facts.observed, shards, settings).map(advice))
+}
+
+pub(super) fn lacks_room(facts: &Facts<'_>) -> Vec<Condition> {
+    let settings = &facts.config.placement;
+    if !reshard::is_automatic(facts.map, settings.auto_split) {
+        return Vec::new();
+    }
+    let warning = |Shortage { shard, bytes, bytes_max, room, wanted_bytes }: Shortage| {
+        let [bytes, bytes_max, free, copy, wanted] =
+            [bytes, bytes_max, room.free_bytes, room.copy_bytes, wanted_bytes].map(text::bytes);
+        let (node, grow) = (room.node, format!("grow the volumes until each has {wanted} free"));
+        let cause = format!("node {node} has {free} free, and the copy needs {copy}");
+        let (message, remedy) = if room.free_bytes < room.copy_bytes {
+            (
+                format!("shard {shard} has {bytes} and cannot split, not even for a new node: {cause}"),
+                format!("{grow}, or replace the nodes with larger ones; a purge needs room for a copy too"),
+            )
+        } else {
+            (
+                format!("shard {shard} has {bytes} and will split before it has {bytes_max}: {cause}"),
+                format!(
+                    "transactions and queries cost more after a split, so {grow}; or accept that, and run \
+                     `borough cluster split {shard}`"
+                ),
+            )
+        };
+        Kind::SPLIT_LACKS_ROOM.warning("cluster", message, remedy)
+    };
+    Vec::from_iter(reshard::room::shortage(facts.catalog, facts.observed, settings).map(warning))
 }

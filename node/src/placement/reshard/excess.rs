@@ -6,7 +6,8 @@ use borough_proto::wire::{self, NodeState};
 use borough_proto::{NodeId, ShardId, shard_count};
 
 use super::saturation::{APPLYING_MIN, BUSY_MIN};
-use super::{Observed, hot_rate, is_steady, obstacle, rules};
+use super::{Observed, hot_rate, is_steady, obstacle, room, rules};
+use crate::config::PlacementConfig;
 
 /// Merged shards must have room to grow by this factor, or a cluster would be told to undo its latest split.
 const GROWTH_FACTOR: u64 = 2;
@@ -16,7 +17,7 @@ pub fn enough_shards(
     catalog: &wire::Catalog,
     observed: &Observed,
     shards: &[ShardStatus],
-    split_bytes: u64,
+    settings: &PlacementConfig,
 ) -> Option<usize> {
     let map = catalog.map.as_ref().filter(|map| map.started_small())?;
     // A drained node may return.
@@ -24,7 +25,13 @@ pub fn enough_shards(
     if is_draining || !is_steady(catalog, map, observed) || obstacle(map).is_some() {
         return None;
     }
-    let rules = rules(map, split_bytes / GROWTH_FACTOR);
+    let mut rules = rules(map, settings);
+    rules.split_bytes /= GROWTH_FACTOR;
+    rules.first_split_bytes = rules.first_split_bytes.map(|bytes| bytes / GROWTH_FACTOR);
+    let has_room = |group: &[ShardStatus]| {
+        let merged = map.shards.iter().filter(|info| group.iter().any(|shard| shard.id == info.id));
+        room::least(map, observed, &merged.collect::<Vec<_>>()).is_some_and(|room| room.allows(GROWTH_FACTOR))
+    };
     let members = map.nodes.iter().filter(|node| node.state() == NodeState::Member);
     let busy: f64 = members.filter_map(|node| observed.latest(NodeId(node.id))).map(|it| it.busy).sum();
     let requests = |shards: &[ShardStatus]| -> f64 {
@@ -38,7 +45,7 @@ pub fn enough_shards(
     let is_enough = |&count: &usize| {
         let (groups, is_wide) = (shard_count::groups(shards, count), count < LIMIT_FACTOR_MAX as usize);
         // The leaders that remain must not be saturated even if all work goes to them.
-        rules.objection(&groups).is_none()
+        rules.objection(&groups, has_room).is_none()
             && busy < BUSY_MIN * count.min(rules.nodes) as f64
             && groups
                 .iter()

@@ -45,6 +45,10 @@ fn next(cluster: &Cluster, observed: &Observed) -> Option<(u32, Cause)> {
     due(&cluster.0, observed, SPLIT_BYTES, 2, |_| false).map(|(info, cause)| (info.id, cause))
 }
 
+fn settings(first_split_bytes: Option<u64>) -> PlacementConfig {
+    PlacementConfig { split_bytes: SPLIT_BYTES, first_split_bytes, ..PlacementConfig::default() }
+}
+
 fn split(cluster: &mut Cluster, shard: u32) {
     let started = cluster.start(shard, false).unwrap();
     cluster.change(started.id, Action::Commit(true));
@@ -99,6 +103,47 @@ fn the_only_shard_splits_at_a_quarter_of_the_size() {
     assert_eq!(Cluster::new(1, 1).due(2, |_| (SPLIT_BYTES, 0.0)), None, "it did not start small");
 }
 
+/// Each shard has `bytes`, and node 2 has `disk_free_bytes` and fjall, where a copy takes twice that.
+fn on_disk(cluster: &Cluster, bytes: u64, disk_free_bytes: u64) -> Observed {
+    let mut observed = cluster.observed(|_| (bytes, 0.0));
+    observed.report(wire::NodeReport { node: 2, disk_free_bytes, ..Default::default() });
+    observed
+}
+
+#[test]
+fn a_large_shard_warns_and_then_splits_while_its_copy_fits() {
+    let (mut cluster, settings) = (small(3), settings(Some(4000)));
+    let state = |cluster: &Cluster, bytes, free| {
+        let observed = on_disk(cluster, bytes, free);
+        let splits = due_under(&cluster.0, &observed, &settings, 2, |_| false).is_some();
+        (splits, room::shortage(&cluster.0, &observed, &settings).is_some())
+    };
+    assert_eq!([4000, 4001].map(|bytes| state(&cluster, bytes, GIB)), [(false, false), (true, false)]);
+    assert_eq!(
+        [4000, 3000, 2999].map(|free| state(&cluster, 1000, free)),
+        [(false, false), (false, true), (true, true)]
+    );
+    assert_eq!(state(&cluster, 250, 0), (false, false), "it is within the usual limit");
+
+    let started = cluster.start(0, false).unwrap();
+    cluster.change(started.id, Action::Commit(true));
+    assert_eq!(state(&cluster, 2001, 0), (false, false), "the replaced shard will free its space");
+    cluster.change(started.id, Action::Forget(true));
+    assert_eq!([GIB, 6000].map(|free| state(&cluster, 2001, free)), [(false, false), (true, true)]);
+}
+
+#[test]
+fn no_merge_is_advised_that_full_disks_would_undo() {
+    let mut cluster = small(3);
+    split(&mut cluster, 0);
+    let enough = |free| {
+        let observed = on_disk(&cluster, 500, free);
+        let shards = crate::placement::status::document(&cluster.0, &observed).shards;
+        enough_shards(&cluster.0, &observed, &shards, &settings(Some(4000)))
+    };
+    assert_eq!([6000, 5999].map(enough), [Some(1), None]);
+}
+
 #[test]
 fn a_cluster_that_merged_back_to_one_shard_splits_for_a_new_node() {
     let mut cluster = small(3);
@@ -124,7 +169,7 @@ fn shards_are_in_excess_unless_nodes_size_or_load_need_them() {
     };
     let enough = |cluster: &Cluster, observed: Observed| {
         let shards = crate::placement::status::document(&cluster.0, &observed).shards;
-        enough_shards(&cluster.0, &observed, &shards, SPLIT_BYTES)
+        enough_shards(&cluster.0, &observed, &shards, &settings(None))
     };
     let mut cluster = quartered(3);
     let by_size = |bytes| enough(&cluster, cluster.observed(|_| (bytes, 0.0)));

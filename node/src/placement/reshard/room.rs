@@ -1,0 +1,93 @@
+//! Whether the disks can still hold the copy that the split of a large shard needs.
+
+use borough_proto::shard_count::room_to_grow;
+use borough_proto::{NodeId, ShardId, wire};
+
+use super::{Observed, bytes_of, copy_bytes, is_open, is_reshard, rules};
+use crate::config::PlacementConfig;
+
+/// The warning of an early split begins once less than this many copies fit.
+const WARNING_COPIES: u64 = 2;
+
+/// A node's free disk space, and what a copy needs there.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Room {
+    pub node: u64,
+    pub free_bytes: u64,
+    pub copy_bytes: u64,
+}
+
+impl Room {
+    /// Whether a shard of this many times the size would not split early.
+    pub(super) fn allows(self, times: u64) -> bool {
+        self.free_bytes >= room_to_grow(self.copy_bytes.saturating_mul(times))
+    }
+}
+
+/// The node of `shards` that has the least to spare after a copy of them all.
+pub(super) fn least(
+    map: &wire::ClusterMap,
+    observed: &Observed,
+    shards: &[&wire::ShardInfo],
+) -> Option<Room> {
+    let mut nodes: Vec<_> =
+        shards.iter().flat_map(|info| &info.replicas).map(|replica| replica.node).collect();
+    nodes.sort_unstable();
+    nodes.dedup();
+    let rooms = nodes.into_iter().filter_map(|node| {
+        let report = observed.latest(NodeId(node))?;
+        let copy_bytes = copy_bytes(map, observed, report, shards.iter().copied());
+        Some(Room { node, free_bytes: report.disk_free_bytes, copy_bytes })
+    });
+    rooms.min_by_key(|room| i128::from(room.free_bytes) - i128::from(room.copy_bytes))
+}
+
+/// Whether the disks hold copies that will be gone soon. Their free space is then no reason to split.
+pub(super) fn is_borrowed(catalog: &wire::Catalog, map: &wire::ClusterMap) -> bool {
+    let mut open = catalog.operations.iter().filter(|operation| is_open(operation));
+    !map.finished_reshards().is_empty()
+        || open.any(|operation| {
+            is_reshard(operation) || operation.purge.is_some() || operation.conversion.is_some()
+        })
+}
+
+/// A shard that will split before it has `bytes_max`, or cannot split at all.
+pub(crate) struct Shortage {
+    pub shard: u32,
+    pub bytes: u64,
+    pub bytes_max: u64,
+    pub room: Room,
+    /// The free space with which it could grow to its limit, and then split.
+    pub wanted_bytes: u64,
+}
+
+/// The largest shard above the usual limit whose disks are getting too full.
+pub(crate) fn shortage(
+    catalog: &wire::Catalog,
+    observed: &Observed,
+    settings: &PlacementConfig,
+) -> Option<Shortage> {
+    let map = catalog.map.as_ref().filter(|map| !is_borrowed(catalog, map))?;
+    let rules = rules(map, settings);
+    let [usual, bytes_max] = [false, true].map(|has_room| rules.bytes_max(map.shards.len(), has_room));
+    let shortages = map.shards.iter().filter_map(|info| {
+        let bytes = Some(bytes_of(ShardId(info.id), observed)).filter(|&bytes| bytes > usual)?;
+        let room = least(map, observed, &[info])?;
+        let last_copy = u128::from(room.copy_bytes) * u128::from(bytes_max.max(bytes)) / u128::from(bytes);
+        let last_copy = u64::try_from(last_copy).unwrap_or(u64::MAX);
+        let wanted_bytes = room_to_grow(last_copy).saturating_add(last_copy - room.copy_bytes);
+        let warning_bytes = if bytes > bytes_max {
+            room.copy_bytes
+        } else {
+            wanted_bytes.min(room.copy_bytes.saturating_mul(WARNING_COPIES))
+        };
+        (room.free_bytes < warning_bytes).then_some(Shortage {
+            shard: info.id,
+            bytes,
+            bytes_max,
+            room,
+            wanted_bytes,
+        })
+    });
+    shortages.max_by_key(|shortage| shortage.bytes)
+}
