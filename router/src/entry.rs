@@ -48,7 +48,8 @@ impl Entry {
     /// Answers one request. Those of the data plane, which are nearly all, go straight to what answers them: looking for another
     /// route first costs as much as parsing them. What comes on an `overflow` connection does, too.
     pub async fn answer(&self, request: Request<Body>, overflow: bool) -> Response {
-        if overflow || request.uri().path().starts_with("/v1/") {
+        // No slash, because of `/v1:transact` and the like.
+        if overflow || request.uri().path().starts_with("/v1") {
             return completed(&self.app, request, |request| request::handle(&self.app, request, overflow))
                 .await;
         }
