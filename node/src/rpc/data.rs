@@ -16,7 +16,7 @@ use borough_proto::exchange::turn::others_first;
 use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::{ClusterMap, CollectionId, ShardId, wire};
 use futures::stream::{BoxStream, FuturesUnordered};
-use futures::{Stream, StreamExt, TryStreamExt as _};
+use futures::{Stream, StreamExt, TryFutureExt as _, TryStreamExt as _};
 use prost::Message;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::Instant;
@@ -507,9 +507,9 @@ fn read_timed_out() -> Fault {
     timed_out().with_outcome(wire::Outcome::NotApplied)
 }
 
-/// Runs a read until its deadline.
-async fn with_deadline<T>(deadline: Instant, reading: impl Future<Output = T>) -> Result<T, Fault> {
-    tokio::time::timeout_at(deadline, reading).await.map_err(|_| read_timed_out())
+/// Runs a read until its deadline. An `async fn` would hold `reading` twice, and copy it when it starts.
+fn with_deadline<F: Future>(deadline: Instant, reading: F) -> impl Future<Output = Result<F::Output, Fault>> {
+    tokio::time::timeout_at(deadline, reading).map_err(|_| read_timed_out())
 }
 
 fn read_fault(error: ReadError) -> Fault {
