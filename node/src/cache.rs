@@ -4,19 +4,26 @@
 //! the placeholder of a key that it changes, so a fill that read before the change cannot be kept. A reader that
 //! joined such a fill had a read barrier from before the change, or it would have waited for apply to be done.
 //! Entries belong to one opening of a space, never to be had again: what is left of a replica that went away, or whose
-//! data a snapshot replaced, is never asked for and ages out.
+//! data a snapshot replaced, is never asked for, and a [`Sweep`] removes it.
 //!
 //! Queries keep their shard's apply out while they read, so they fill without a placeholder. They also keep index rows
 //! here (`shard/row_cache.rs`).
+//!
+//! Documents that nobody has read yet wait in `cache/warm.rs`. A fill takes its record from there instead of the engine,
+//! and apply changes that copy before it removes the placeholder.
+
+mod warm;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quick_cache::sync::{Cache as Inner, DefaultLifecycle, GuardResult, PlaceholderGuard};
-use quick_cache::{DefaultHashBuilder, Equivalent, Weighter};
+use quick_cache::sync::{Cache as Inner, GuardResult, Iter, PlaceholderGuard};
+use quick_cache::{DefaultHashBuilder, Equivalent, Lifecycle, Weighter};
 
+pub(crate) use self::warm::Room;
+use self::warm::Warm;
 use crate::blocking::{Adaptive, Scans};
 use crate::store::snapshot::Instance;
 
@@ -27,11 +34,18 @@ const DOCUMENT_BYTES_ESTIMATE: u64 = 512;
 /// Loads that take longer on average are worth a hand-off: a few times its cost, and less than a read from an SSD.
 const SLOW_LOAD: Duration = Duration::from_micros(75);
 const LOAD_THREADS: usize = 32;
+const SWEEP_STEP_ENTRIES: usize = 1024;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Key {
     space: Instance,
     document: Bytes,
+}
+
+impl Key {
+    fn borrowed(&self) -> Lookup<'_> {
+        Lookup { space: self.space, document: &self.document }
+    }
 }
 
 /// A [`Key`] that is borrowed, and hashes alike.
@@ -52,8 +66,25 @@ struct Weigh;
 
 impl Weighter<Key, Option<Bytes>> for Weigh {
     fn weight(&self, key: &Key, record: &Option<Bytes>) -> u64 {
-        let record = record.as_ref().map_or(0, Bytes::len);
-        ENTRY_OVERHEAD_BYTES + (allocated_bytes(key.document.len()) + allocated_bytes(record)) as u64
+        weight(&key.document, record.as_ref())
+    }
+}
+
+fn weight(key: &[u8], record: Option<&Bytes>) -> u64 {
+    ENTRY_OVERHEAD_BYTES + (allocated_bytes(key.len()) + allocated_bytes(record.map_or(0, Bytes::len))) as u64
+}
+
+/// Gives the room of evicted and replaced entries back.
+#[derive(Clone)]
+struct Release(Arc<Warm>);
+
+impl Lifecycle<Key, Record> for Release {
+    /// An entry that is freed after the lock is released.
+    type RequestState = Option<(Key, Record)>;
+
+    fn on_evict(&self, state: &mut Self::RequestState, key: Key, record: Record) {
+        self.0.release(Weigh.weight(&key, &record));
+        *state = Some((key, record));
     }
 }
 
@@ -65,11 +96,13 @@ fn allocated_bytes(bytes: usize) -> usize {
 
 type Record = Option<Bytes>;
 /// The right to fill a place.
-type Guard<'a> = PlaceholderGuard<'a, Key, Record, Weigh, DefaultHashBuilder, DefaultLifecycle<Key, Record>>;
+type Guard<'a> = PlaceholderGuard<'a, Key, Record, Weigh, DefaultHashBuilder, Release>;
 
 /// Shared by all replicas of a node.
 pub struct Cache {
-    inner: Inner<Key, Option<Bytes>, Weigh>,
+    /// What has been read. Each entry reserves its room in `warm` first.
+    inner: Inner<Key, Record, Weigh, DefaultHashBuilder, Release>,
+    warm: Arc<Warm>,
     /// Where misses read the engine.
     pub loads: Arc<Adaptive>,
     /// Where queries that scan read it.
@@ -83,8 +116,16 @@ impl Cache {
     pub fn new(bytes_max: u64) -> Self {
         let estimate = bytes_max / (DOCUMENT_BYTES_ESTIMATE + ENTRY_OVERHEAD_BYTES);
         let items = usize::try_from(estimate).unwrap_or(usize::MAX);
+        let warm = Arc::new(Warm::new(bytes_max));
         Self {
-            inner: Inner::with_weighter(items, bytes_max, Weigh),
+            inner: Inner::with(
+                items,
+                bytes_max,
+                Weigh,
+                DefaultHashBuilder::default(),
+                Release(Arc::clone(&warm)),
+            ),
+            warm,
             loads: Adaptive::new(SLOW_LOAD, LOAD_THREADS),
             scans: Scans::new(),
             hits: AtomicU64::new(0),
@@ -106,7 +147,10 @@ impl Cache {
         let key = Key { space, document };
         match self.inner.get_value_or_guard_async(&key).await {
             Ok(record) => Ok(self.hit(record)),
-            Err(guard) => self.fill(guard, load.await),
+            Err(guard) => match self.warm.take(&key.borrowed()) {
+                Some(record) => Ok(self.promote(&key, guard, record)),
+                None => self.fill(&key, guard, load.await),
+            },
         }
     }
 
@@ -123,17 +167,23 @@ impl Cache {
     ) -> Result<Option<(Option<Bytes>, bool)>, E> {
         let key = Key { space, document };
         if self.loads.is_slow() {
-            return Ok(self.inner.get(&key).map(|record| self.hit(record)));
+            let found = self.inner.get(&key);
+            if found.is_some() || self.warm.get(&key.borrowed()).is_none() {
+                return Ok(found.map(|record| self.hit(record)));
+            }
         }
         match self.inner.get_value_or_guard(&key, Some(Duration::ZERO)) {
             GuardResult::Value(record) => Ok(Some(self.hit(record))),
-            GuardResult::Guard(guard) => self.fill(guard, self.loads.inline(load)).map(Some),
+            GuardResult::Guard(guard) => match self.warm.take(&key.borrowed()) {
+                Some(record) => Ok(Some(self.promote(&key, guard, record))),
+                None => self.fill(&key, guard, self.loads.inline(load)).map(Some),
+            },
             GuardResult::Timeout => Ok(None),
         }
     }
 
-    /// Loads a record ahead of its readers, counting neither a hit nor a miss. Returns the bytes added, or `None`
-    /// if it is cached or being loaded.
+    /// Keeps a record as if it had been read, counting neither a hit nor a miss. Returns its bytes, or `None`
+    /// if it has been read or is being loaded.
     ///
     /// # Errors
     /// That of `load`.
@@ -147,9 +197,8 @@ impl Cache {
         let GuardResult::Guard(guard) = self.inner.get_value_or_guard(&key, Some(Duration::ZERO)) else {
             return Ok(None);
         };
-        let record = load()?;
-        let bytes = Weigh.weight(&key, &record);
-        Ok(guard.insert(record).ok().map(|()| bytes))
+        let record = self.warm.take(&key.borrowed()).map_or_else(load, |record| Ok(Some(record)))?;
+        Ok(self.insert(&key, guard, record))
     }
 
     /// Like [`get_or_load_now`](Self::get_or_load_now), for a reader that keeps the space's apply out.
@@ -159,8 +208,13 @@ impl Cache {
         document: &[u8],
         load: impl FnOnce() -> Result<Option<Bytes>, E>,
     ) -> Result<Option<Bytes>, E> {
-        if let Some(record) = self.look_up(space, document) {
+        let key = Lookup { space, document };
+        if let Some(record) = self.inner.get(&key) {
             return Ok(self.hit(record).0);
+        }
+        if let Some(record) = self.warm.take(&key) {
+            self.insert_between_batches(space, document, Some(record.clone()));
+            return Ok(self.hit(Some(record)).0);
         }
         self.misses.fetch_add(1, Ordering::Relaxed);
         let record = self.loads.inline(load)?;
@@ -170,16 +224,29 @@ impl Cache {
 
     /// The entry under `key`, counting neither a hit nor a miss.
     pub(crate) fn look_up(&self, space: Instance, key: &[u8]) -> Option<Option<Bytes>> {
-        self.inner.get(&Lookup { space, document: key })
+        let key = Lookup { space, document: key };
+        self.inner.get(&key).or_else(|| self.warm.get(&key).map(Some))
     }
 
     /// The caller must have kept the space's apply out since it read `value` (I7).
     pub(crate) fn insert_between_batches(&self, space: Instance, key: &[u8], value: Option<Bytes>) {
+        self.warm.reserve(weight(key, value.as_ref()));
         self.inner.insert(Key { space, document: Bytes::copy_from_slice(key) }, value);
     }
 
+    /// Like [`Self::insert_between_batches`], for a document that nobody has asked for. It is kept only if there is room.
+    pub(crate) fn warm_between_batches(&self, space: Instance, document: &[u8], record: Bytes) {
+        let key = Lookup { space, document };
+        if !self.inner.contains_key(&key) {
+            self.warm.put(&key, record);
+        }
+    }
+
+    /// Removes what has been read under `key`, and its placeholder.
     pub(crate) fn remove(&self, space: Instance, key: &[u8]) {
-        self.inner.remove(&Lookup { space, document: key });
+        if let Some((key, record)) = self.inner.remove(&Lookup { space, document: key }) {
+            self.warm.release(Weigh.weight(&key, &record));
+        }
     }
 
     fn hit(&self, record: Option<Bytes>) -> (Option<Bytes>, bool) {
@@ -187,30 +254,68 @@ impl Cache {
         (record, true)
     }
 
-    fn fill<E>(&self, guard: Guard<'_>, loaded: Result<Record, E>) -> Result<(Record, bool), E> {
+    fn promote(&self, key: &Key, guard: Guard<'_>, record: Bytes) -> (Record, bool) {
+        self.insert(key, guard, Some(record.clone()));
+        self.hit(Some(record))
+    }
+
+    fn fill<E>(&self, key: &Key, guard: Guard<'_>, loaded: Result<Record, E>) -> Result<(Record, bool), E> {
         self.misses.fetch_add(1, Ordering::Relaxed);
         let record = loaded?;
-        // Refused when apply changed the key meanwhile; the value read is still right for this reader.
-        let _ = guard.insert(record.clone());
+        self.insert(key, guard, record.clone());
         Ok((record, false))
     }
 
-    /// Apply changed `document`: a cached entry takes the new record, a fill under way is made void.
+    /// Returns the bytes added, or `None` if apply has changed the key meanwhile. The record is still right for its reader.
+    fn insert(&self, key: &Key, guard: Guard<'_>, record: Record) -> Option<u64> {
+        let bytes = Weigh.weight(key, &record);
+        self.warm.reserve(bytes);
+        guard.insert(record).inspect_err(|_| self.warm.release(bytes)).ok().map(|()| bytes)
+    }
+
+    /// Apply changed `document`: a cached entry takes the new record, and a fill under way is made void. Any other record
+    /// is kept if there is room. It must not be a slice of a larger buffer.
     pub fn update(&self, space: Instance, document: Bytes, record: Option<Bytes>) {
         let key = Key { space, document };
-        if let Err((key, _)) = self.inner.replace(key, record, true) {
-            self.inner.remove(&key);
+        if self.inner.contains_key(&key) {
+            self.warm.take(&key.borrowed());
+            let bytes = Weigh.weight(&key, &record);
+            self.warm.reserve(bytes);
+            // A copy, because apply's key may be a slice of a log entry.
+            let copy = Key { space, document: Bytes::copy_from_slice(&key.document) };
+            if self.inner.replace(copy, record, true).is_ok() {
+                return;
+            }
+            self.warm.release(bytes);
+        } else if let Some(record) = record {
+            self.warm.put(&key.borrowed(), record);
+        } else {
+            self.warm.take(&key.borrowed());
         }
+        // Last, so that a fill that has taken the earlier warm record cannot keep it.
+        self.remove(space, &key.document);
+    }
+
+    pub(crate) fn room(&self) -> Room {
+        self.warm.room()
+    }
+
+    pub(crate) fn sweep(&self) -> Sweep<'_> {
+        Sweep { cache: self, read: self.inner.iter(), warm_from: Some(0) }
+    }
+
+    pub(crate) fn bytes_max(&self) -> u64 {
+        self.warm.bytes_max()
     }
 
     /// Bytes held now, bookkeeping included.
     pub fn bytes(&self) -> u64 {
-        self.inner.weight()
+        self.inner.weight() + self.warm.bytes()
     }
 
     /// Entries held now.
     pub fn entries(&self) -> u64 {
-        self.inner.len() as u64
+        self.inner.len() as u64 + self.warm.entries()
     }
 
     pub fn hits(&self) -> u64 {
@@ -226,6 +331,30 @@ impl Cache {
         let hits = self.hits() as f64;
         let all = hits + self.misses() as f64;
         if all > 0.0 { hits / all } else { 0.0 }
+    }
+}
+
+/// Removes the entries of spaces that are no longer used, in steps that are short enough not to delay readers.
+pub(crate) struct Sweep<'a> {
+    cache: &'a Cache,
+    read: Iter<'a, Key, Record, Weigh, DefaultHashBuilder, Release>,
+    warm_from: Option<u64>,
+}
+
+impl Sweep<'_> {
+    /// Takes one step, and returns whether more are needed.
+    pub(crate) fn keep_only(&mut self, spaces: &[Instance]) -> bool {
+        if let Some(first) = self.warm_from {
+            self.warm_from = self.cache.warm.retain(spaces, first, SWEEP_STEP_ENTRIES);
+            return true;
+        }
+        for _ in 0..SWEEP_STEP_ENTRIES {
+            let Some((key, _)) = self.read.next() else { return false };
+            if !spaces.contains(&key.space) {
+                self.cache.remove(key.space, &key.document);
+            }
+        }
+        true
     }
 }
 
@@ -269,7 +398,7 @@ mod tests {
         };
         let (record, hit) = cache.get_or_load(space(), key.clone(), load).await.unwrap();
         assert_eq!((record, hit), (Some(Bytes::from_static(b"old")), false));
-        assert_eq!(get(&cache, "a", Some("new")).await, (Some(Bytes::from_static(b"new")), false));
+        assert_eq!(get(&cache, "a", None).await, (Some(Bytes::from_static(b"new")), true));
     }
 
     #[tokio::test]
@@ -287,7 +416,7 @@ mod tests {
         assert_eq!(cache.get_or_load(space(), key.clone(), load).await.unwrap(), (None, false));
         assert_eq!(now("another"), Some((None, true)));
         cache.update(space(), key.clone(), None);
-        cache.inner.remove(&Key { space: space(), document: key.clone() });
+        cache.remove(space(), &key);
         assert_eq!(now("x"), Some((Some(Bytes::from_static(b"x")), false)));
         assert_eq!(get(&cache, "a", None).await, (Some(Bytes::from_static(b"x")), true));
         assert_eq!((cache.hits(), cache.misses()), (2, 2));
@@ -326,10 +455,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn updates_do_not_fill_and_the_bound_holds() {
+    async fn reads_displace_what_was_only_written_and_the_bound_holds() {
         let cache = Cache::new(1 << 20);
         cache.update(space(), Bytes::from_static(b"a"), Some(Bytes::from_static(b"x")));
-        assert_eq!(cache.entries(), 0);
+        assert_eq!(cache.entries(), 1);
         for index in 0..20_000_u32 {
             let key = Bytes::from(index.to_be_bytes().to_vec());
             let load = async { Ok::<_, Infallible>(Some(Bytes::from(vec![0; 300]))) };
@@ -337,5 +466,51 @@ mod tests {
         }
         assert!(cache.bytes() <= 1 << 20, "{} bytes", cache.bytes());
         assert!(cache.entries() > 1000);
+        assert_eq!((cache.warm.entries(), cache.warm.used_bytes()), (0, cache.bytes()));
+    }
+
+    #[tokio::test]
+    async fn writes_evict_nothing_and_a_sweep_regains_room() {
+        let (cache, other) = (Cache::new(1 << 20), Instance::next());
+        get(&cache, "read", Some("once")).await;
+        cache.insert_between_batches(other, b"read", None);
+        assert_eq!(cache.room(), Room::Left);
+        for index in 0..5000_u32 {
+            cache.update(other, index.to_be_bytes().to_vec().into(), Some(vec![0; 300].into()));
+        }
+        assert!(cache.bytes() <= 1 << 20, "{} bytes", cache.bytes());
+        assert_eq!(cache.room(), Room::Full);
+        let mut sweep = cache.sweep();
+        while sweep.keep_only(&[space()]) {}
+        assert_eq!((cache.entries(), cache.room(), cache.room()), (1, Room::Regained, Room::Left));
+        assert!(get(&cache, "read", None).await.1);
+    }
+
+    #[test]
+    fn readers_that_race_with_apply_leave_nothing_stale() {
+        const KEYS: u64 = 64;
+        // Room for about half of the keys.
+        let cache = Cache::new(8 << 10);
+        let engine: Vec<_> = (0..KEYS).map(|_| AtomicU64::new(0)).collect();
+        let bytes = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes());
+        let record = |version: u64| (!version.is_multiple_of(5)).then(|| bytes(version));
+        let stored = |key: u64| &engine[usize::try_from(key).unwrap()];
+        let read = |key: u64| {
+            let load = || Ok::<_, Infallible>(record(stored(key).load(Ordering::SeqCst)));
+            cache.get_or_load_now(space(), bytes(key), load).unwrap();
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| (0..50_000).for_each(|turn| read(turn * 7 % KEYS)));
+            for version in 1..50_000 {
+                let key = version % KEYS;
+                stored(key).store(version, Ordering::SeqCst);
+                cache.update(space(), bytes(key), record(version));
+                let earlier = (key + KEYS - 1) % KEYS;
+                let found = cache.look_up(space(), &bytes(earlier));
+                assert!(found.is_none_or(|found| found == record(version - 1)), "version {version}");
+            }
+        });
+        assert_eq!(cache.warm.used_bytes(), cache.bytes());
+        assert!(cache.bytes() <= 8 << 10, "{} bytes", cache.bytes());
     }
 }

@@ -21,9 +21,11 @@ mod row_cache;
 pub mod sweep;
 #[cfg(test)]
 pub mod tests;
+mod warm;
 
 pub(crate) use index_scan::Member;
 pub use machine::ShardMachine;
+pub(crate) use warm::Pass;
 
 /// A read advances the shard's time no further beyond the node's.
 const TICK_AHEAD_MS_MAX: u64 = 1000;

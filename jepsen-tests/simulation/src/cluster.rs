@@ -366,7 +366,12 @@ fn config(id: HostId, schedule: &Schedule) -> Config {
     let mut config = Config {
         advertise: network::address(id),
         join: (1..=schedule.load.hosts).map(network::address).collect(),
-        cache_bytes: Some(1 << 20),
+        // The small ones overflow, so that misses, evictions and warming meet.
+        cache_bytes: Some(match schedule.load.seed % 3 {
+            0 => 1 << 20,
+            1 => 32 << 10,
+            _ => 10 << 10,
+        }),
         ..Config::default()
     };
     config.log.segment_bytes = schedule.segment_bytes;

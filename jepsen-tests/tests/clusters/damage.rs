@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::{Point, Storage, read_documents};
 use borough_proto::conditions::Kind;
+use borough_proto::key::hash_id;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Node, Options};
@@ -47,6 +48,18 @@ impl Marked {
             until(HEAL_LIMIT, "the document", || async { http.get(&self.path).expect(200).await?.json() });
         check_eq!(found.await?.get("v"), Some(&json!(self.value)));
         Ok(())
+    }
+
+    /// Puts more before it than the node's next cache holds. Otherwise warming would find its damage first.
+    async fn keep_cold(&self, cluster: &mut Cluster, node: u64) -> Result<()> {
+        let hash = hash_id(self.path.trim_start_matches("/v1/users/"));
+        let ids = (0_u64..).map(|number| format!("before-{hash}-{number}"));
+        for id in ids.filter(|id| hash_id(id) < hash).take(24) {
+            let large = json!({"v": "x".repeat(60_000)});
+            cluster.http().put(&format!("/v1/users/{id}"), &large).expect(201).await?;
+        }
+        cluster.node_mut(node)?.args.push("--set=cache-bytes=1048576".to_owned());
+        equal(cluster).await
     }
 
     /// Flips a bit of every stored copy in a part of the node's directory.
@@ -180,6 +193,7 @@ async fn scrubbed(cluster: &mut Cluster, part: &str) -> Result<()> {
 
 async fn compacted(cluster: &mut Cluster) -> Result<()> {
     let marked = Marked::write(cluster).await?;
+    marked.keep_cold(cluster, 2).await?;
     age(cluster.node_mut(2)?, &marked, "0s").await?;
     let node = cluster.node_mut(2)?;
     node.terminate().await?;
@@ -202,6 +216,7 @@ async fn compacted(cluster: &mut Cluster) -> Result<()> {
 
 async fn read(cluster: &mut Cluster) -> Result<()> {
     let marked = Marked::write(cluster).await?;
+    marked.keep_cold(cluster, 2).await?;
     // A start reads the first and the last page.
     for number in 0..40 {
         for id in [format!("0-{number}"), format!("~-{number}")] {

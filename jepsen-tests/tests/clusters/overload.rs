@@ -23,6 +23,8 @@ use tokio::net::TcpStream;
 use super::tenants::shares::token;
 use crate::monitoring::{env, metric, restart_router};
 
+mod cache;
+
 const WRITERS: usize = 200;
 const BODY_BYTES: usize = 32 << 10;
 const SHORT_QUEUE: (&str, &str) = ("BOROUGH_LIMITS__QUEUE_LENGTH_MIN", "16");
@@ -304,8 +306,8 @@ async fn warm_cache(cluster: &mut Cluster) -> Result<()> {
     let old = leader(&http).await?;
     cluster.node_mut(old)?.terminate().await?;
     let admin = cluster.node_mut(leader(&http).await?)?.admin.clone();
-    until(HEAL_LIMIT, "both documents to be cached", || async {
-        ensure!(metric(&admin, "borough_cache_entries").await? >= 2.0);
+    until(HEAL_LIMIT, "the most read keys to arrive", || async {
+        ensure!(metric(&admin, "borough_cache_warmed_total").await? >= 1.0);
         Ok(())
     })
     .await?;

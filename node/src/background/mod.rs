@@ -22,6 +22,7 @@ mod shrink;
 mod strain;
 pub mod subscriptions;
 pub(crate) mod time_repair;
+pub(crate) mod warm;
 
 use std::time::Duration;
 

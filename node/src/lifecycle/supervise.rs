@@ -70,6 +70,7 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         ("purge", crate::background::purge::run(shared()).map(Ok).boxed()),
         ("time repair", crate::background::time_repair::run(shared()).map(Ok).boxed()),
         ("open files", crate::background::open_files::run(shared()).map(Ok).boxed()),
+        ("cache warming", crate::background::warm::run(shared()).map(Ok).boxed()),
         ("scrub", scrub::run(shared()).map(Ok).boxed()),
         ("log compaction", housekeeping::compact(shared()).map(Ok).boxed()),
         ("space reclamation", housekeeping::reclaim(shared()).map(Ok).boxed()),

@@ -1,4 +1,4 @@
-//! Warms the cache of a shard's next leader with the keys that were read most.
+//! Warms the cache of a shard's next leader with the keys that were read most, even if that cache is full.
 //!
 //! The transfer of leadership does not wait for this, and a failure only leaves the cache cold.
 

@@ -552,7 +552,8 @@ fn read_chunks(tree: &Tree, key: &[u8], manifest: &Manifest) -> Result<Option<By
         value.extend_from_slice(&chunk);
     }
     let whole = value.len() as u64 == manifest.value_bytes && crc32fast::hash(&value) == manifest.value_crc;
-    Ok(whole.then(|| Bytes::from(value)))
+    // Without its spare capacity, which the document cache would keep but not count.
+    Ok(whole.then(|| Bytes::from(value.into_boxed_slice())))
 }
 
 fn tagged(tag: u8, key: &[u8]) -> Vec<u8> {
