@@ -30,7 +30,7 @@ const CHANNELS = ["request.created", "request.start", "response.finish"].map((na
  */
 export function nodeFetch(options: AgentOptions = {}): Fetch {
   const all = { keepAlive: true, timeout: IDLE_MS, ...options };
-  const needsAgent = Object.keys(options).some((name) => !SOCKET_OPTIONS.includes(name));
+  const needsAgent = !isNode() || Object.keys(options).some((name) => !SOCKET_OPTIONS.includes(name));
   const [plain, secure] = [new http.Agent(all), new https.Agent(all)];
 
   function send(target: http.RequestOptions, path: string, outgoing: Outgoing, timeoutMs?: number) {
@@ -84,6 +84,12 @@ export function nodeFetch(options: AgentOptions = {}): Fetch {
     return route.pool.send(text, request.signal, timeoutMs);
   });
   return fetch;
+}
+
+/** Deno, Bun and others imitate Node's modules, and may lack the sockets' `onread`. Node.js 20 has no `navigator`. */
+function isNode(): boolean {
+  const { navigator } = globalThis as { navigator?: { userAgent?: string } };
+  return navigator?.userAgent?.startsWith("Node.js") ?? true;
 }
 
 interface Route {

@@ -49,6 +49,9 @@ async function proxy(t: TestContext, answer: (socket: Socket, request: string) =
 test("a response reads the same wherever it is cut", () => {
   const framed = [OK + SIZED, `${OK}${CHUNKED}\r\n`, `${OK}${CHUNKED}Trailer: 1\r\n\r\n`];
   const others = [`HTTP/1.1 103 Early Hints\r\nETag: "2"\r\n\r\n${OK}${SIZED}`, `${OK}\r\n${BODY}`];
+  const padded = CHUNKED.replace("1;", "0000000000000001 ;");
+  others.push(`\r\n${OK}${SIZED}`, `${OK}${padded}\r\n`, `${OK}Transfer-Encoding: identity\r\n\r\n${BODY}`);
+  others.push(`${OK}Transfer-Encoding: chunked\r\n${CHUNKED}\r\n`);
   for (const text of [...framed, ...others]) {
     for (let size = 1; size <= text.length + 1; size++) {
       const { status, headers, bytes } = read(text, size) ?? assert.fail(text);
@@ -58,7 +61,7 @@ test("a response reads the same wherever it is cut", () => {
   for (const text of framed) {
     for (let length = 0; length < text.length; length++) assert.equal(read(text.slice(0, length), 7), undefined);
   }
-  for (const start of ["204", "304 Not Modified\r\nContent-Length: 5", "200 OK\r\nContent-Length: 0"]) {
+  for (const start of ["101", "204", "304 Not Modified\r\nContent-Length: 5", "200 OK\r\nContent-Length: 0"]) {
     assert.equal(new ResponseReader(200).read(Buffer.from(`HTTP/1.1 ${start}\r\n\r\n`))?.bytes.byteLength, 0);
   }
   const { headers } = read(`${OK}X-Date: date: 1\r\nDate-X: 2\r\netag: "2"\r\nA: 1 \r\na:\t2\r\n${SIZED}`, 9) ?? assert.fail();
@@ -69,7 +72,7 @@ test("a response whose end is in doubt is refused", () => {
   const chunked = `${OK}Transfer-Encoding: chunked\r\n\r\n`;
   const texts = [
     ...["SSH-2.0", "HTTP/1.1 200 OK\n\n", "HTTP/2 200\r\n\r\n", `${OK}A: ${"a".repeat(200)}`],
-    ...["Content-Length: 1", "Content-Length : 10", " folded", "Transfer-Encoding: chunked"].map((line) => `${OK}${line}\r\n${SIZED}`),
+    ...["Transfer-Encoding: identity", "Content-Length: 1", "Content-Length : 10", " folded", "Transfer-Encoding: chunked"].map((line) => `${OK}${line}\r\n${SIZED}`),
     ...["Content-Length: -1", "Content-Length:", "Transfer-Encoding: gzip"].map((line) => `${OK}${line}\r\n\r\n`),
     ...["x\r\n", "\r\n", "1\r\nab\r\n"].map((chunk) => chunked + chunk),
   ];
@@ -84,6 +87,7 @@ test("a connection is used again only if its server keeps it, and sent nothing e
     [`${OK}${CHUNKED}\r\n`, 1],
     [`${OK}Connection: keep-alive\r\nKeep-Alive: timeout=60\r\n${SIZED}`, 1],
     [`${OK}Connection: keep-alive\r\nKeep-Alive: timeout=1\r\n${SIZED}`, 2],
+    [`${OK}Keep-Alive: timeout=1\r\n${SIZED}`, 2],
     [`${OK}Connection: Close\r\n${SIZED}`, 2],
     [OK.replace("1.1", "1.0") + SIZED, 2],
     [OK + SIZED + OK, 2],
@@ -125,6 +129,16 @@ test("a process waits for its requests, and not for idle connections", async (t)
     const docs = new Borough({ url: "${url}", fetch: nodeFetch(), timeoutMs: 60_000 }).collection("docs");
     docs.get("a").then(() => docs.get("b")).then(() => console.log(process.getActiveResourcesInfo().filter((kind) => /TCP|Time/.test(kind))));`;
   assert.equal((await promisify(execFile)(process.execPath, ["-e", program])).stdout, "[]\n");
+});
+
+test("another runtime's sockets need no onread", async (t) => {
+  const { url } = await proxy(t, (socket) => socket.write(OK + SIZED));
+  const program = `
+    const [net, { Borough }, { nodeFetch }] = ["node:net", "borough-client", "borough-client/node"].map(require);
+    Object.defineProperty(globalThis, "navigator", { value: { userAgent: "Deno/2.1.4" } });
+    net.connect = (options) => (options.onread ? process.exit(1) : net.createConnection(options));
+    new Borough({ url: "${url}", fetch: nodeFetch(), timeoutMs: 60_000 }).collection("docs").get("a").then(({ data }) => console.log(data.n));`;
+  assert.equal((await promisify(execFile)(process.execPath, ["-e", program])).stdout, "é\n");
 });
 
 test("requests go through node:http for an agent's options, a tracer or a mock, and otherwise past it", async (t) => {

@@ -3,7 +3,9 @@
 import type { Incoming } from "../exchange.js";
 
 const HEAD = /^HTTP\/1\.[01] [1-9]\d\d(?: [^\r\n]*)?(?:\r\n[\w!#$%&'*+.^`|~-]+:[^\r\n]*)*$/;
-const CHUNK_SIZE = /^[\da-f]{1,12}(?:;[^\r\n]*)?$/i;
+const CHUNK_SIZE = /^0*[\da-f]{1,12}(?:[ \t]*;[^\r\n]*)?$/i;
+/** Some proxies repeat the header that they were sent. */
+const CHUNKED = /^chunked(?:, *chunked)*$/;
 /** The client's headers of which only the first counts, as in `node:http`. */
 const SINGLE = ["content-type", "etag", "location", "retry-after"];
 
@@ -91,6 +93,8 @@ export class ResponseReader {
 
   #readLine(data: Buffer, at: number): number {
     const isHead = this.#next === "head";
+    // Some servers end a body with a line break that its length does not count.
+    if (isHead && (data[at] === LINE_END[0] || data[at] === LINE_END[1])) return at + 1;
     const ending = isHead ? HEAD_END : LINE_END;
     const end = data.indexOf(ending, at);
     if ((end < 0 ? data.length : end) - at > this.#lineBytesMax) throw malformed("too large a header");
@@ -110,19 +114,19 @@ export class ResponseReader {
   #takeHead(text: string): void {
     if (!HEAD.test(text)) throw malformed("no valid HTTP");
     const status = (this.#status = Number(text.slice(9, 12)));
-    // The real response follows an informational one.
-    if (status < 200) return;
+    // The real response follows an informational one, unless the server changes to another protocol.
+    if (status < 200 && status !== 101) return;
     const head = (this.#head = new Head(text));
     const connection = head.get("connection");
-    if (text.startsWith("HTTP/1.0") || (connection && /\bclose\b/i.test(connection))) this.keepMs = 0;
-    else if (connection) this.keepMs = Number(/^timeout=(\d+)/.exec(head.get("keep-alive") ?? "")?.[1] ?? Infinity) * 1000;
+    if (status === 101 || text.startsWith("HTTP/1.0") || (connection && /\bclose\b/i.test(connection))) this.keepMs = 0;
+    else this.keepMs = Number(/^timeout=(\d+)/.exec(head.get("keep-alive") ?? "")?.[1] ?? Infinity) * 1000;
 
     const length = head.get("content-length");
-    const coding = head.get("transfer-encoding");
-    if (status === 204 || status === 304) {
+    const coding = head.get("transfer-encoding")?.toLowerCase();
+    if (status === 101 || status === 204 || status === 304) {
       this.#next = "done";
-    } else if (coding !== null) {
-      if (length !== null || coding.toLowerCase() !== "chunked") throw malformed("an invalid Transfer-Encoding");
+    } else if (coding !== undefined && (coding !== "identity" || length !== null)) {
+      if (length !== null || !CHUNKED.test(coding)) throw malformed("an invalid Transfer-Encoding");
       this.#next = "size";
     } else {
       if (length !== null && !/^\d{1,15}$/.test(length)) throw malformed("an invalid Content-Length");
