@@ -291,8 +291,8 @@ impl<T> Search<T> {
         WriteMany::new(self, Some(edit))
     }
 
-    /// Deletes every match. Without conditions, it needs a partition or [`Self::scan`]. It refuses an expression, and a text
-    /// bound that is spelled unlike the stored times, unless [`Self::strict`] is false.
+    /// Deletes every match. Without conditions, it needs a partition or [`Self::scan`]. It refuses a likely mistake that
+    /// could match everything, such as `_id != "1"`, unless [`Self::strict`] is false.
     pub fn delete_many(self) -> WriteMany {
         WriteMany::new(self, None)
     }

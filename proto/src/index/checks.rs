@@ -68,7 +68,7 @@ impl PathCheck {
             let elements = json.strip_prefix('[');
             match (self.used(), elements) {
                 (PathUse::OneValue, Some(rest)) if rest.trim_start().starts_with(']') => {}
-                (PathUse::OneValue, Some(_)) => self.advice = arrays::explain(path),
+                (PathUse::OneValue, Some(_)) => (self.advice, self.is_alias) = (arrays::explain(path), false),
                 (PathUse::OneValue, None) if json.starts_with('{') && !is_entered() => {
                     if self.advice.is_empty() {
                         self.advice = mistakes::explain_object(document, path).unwrap_or_default();
@@ -82,8 +82,13 @@ impl PathCheck {
         } else if !self.is_present && self.advice.is_empty() {
             let in_sum = || (self.used() == PathUse::Sum).then(|| mistakes::in_sum(document, path)).flatten();
             let may_search = self.searched < SEARCHED_MAX;
-            let similar =
-                || may_search.then(|| mistakes::similar(document, path, self.is_qualified)).flatten();
+            let mut is_alias = false;
+            let mut similar = || {
+                let meant;
+                (meant, is_alias) =
+                    may_search.then(|| mistakes::similar(document, path, self.is_qualified))??;
+                Some(meant)
+            };
             let meant = mistakes::suspect(document, path, found);
             let meant = match meant {
                 // `addr/city` is no division if the document has that field.
@@ -97,10 +102,9 @@ impl PathCheck {
                     self.is_present = true;
                 }
                 Some(meant) => {
-                    let may_be_name = self.is_in_query() && mistakes::is_hyphenated(path);
                     self.is_expression =
-                        meant == Meant::Expression && !may_be_name && mistakes::has_marks(path);
-                    self.advice = meant.explain(path);
+                        meant == Meant::Expression && !self.is_in_query() && mistakes::has_marks(path);
+                    (self.advice, self.is_alias) = (meant.explain(path), is_alias);
                 }
                 None => {}
             }
@@ -140,7 +144,7 @@ impl PathCheck {
             }
             if !own.is_certain && (other.is_certain || own.advice.is_empty()) {
                 (own.advice, own.is_certain) = (other.advice, other.is_certain);
-                own.is_expression = other.is_expression;
+                (own.is_expression, own.is_alias) = (other.is_expression, other.is_alias);
             }
         }
     }

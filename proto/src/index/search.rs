@@ -99,7 +99,7 @@ pub struct Selection {
     pub(crate) text_times: Vec<TextTime>,
     /// A likely mistake is refused, and not only reported.
     pub(crate) is_strict: bool,
-    /// The matches will be deleted, so an expression and a text bound on times are refused.
+    /// The matches will be deleted, so a mistake that could match everything is refused. Only on the first page.
     pub(crate) deletes: bool,
     /// The nodes sort the matches by these keys, and ranks are those of the sort.
     pub(crate) sort: Option<wire::Sort>,
@@ -235,7 +235,7 @@ impl Search {
             selection.text_times = text_times::of(written, filter, is_lenient(&self.request));
         }
         selection.is_strict = self.request.strict == Some(true);
-        selection.deletes = self.request.deletes && self.request.strict.is_none();
+        selection.deletes = self.request.deletes && self.request.strict.is_none() && token.is_none();
         Ok(selection)
     }
 

@@ -81,8 +81,10 @@ pub async fn page(
     }
     let map = call.map().await?;
     let mut reader = reader(call, &map);
-    let warnings = if query.page_token.is_none() { reader.warnings(&plan).await } else { Vec::new() };
-    let found = reader.page(plan, query.page_size).await.map_err(|error| planner.explain(error))?;
+    let found = reader.page_of(&mut plan, query.page_size).await.map_err(|error| planner.explain(error))?;
+    let has_matches = !found.documents.is_empty();
+    let warnings =
+        if query.page_token.is_none() { reader.warnings(&plan, has_matches).await } else { Vec::new() };
     let mut page = Page::new(reader.context.trace, query);
     page.warnings = warnings;
     for document in found.documents {

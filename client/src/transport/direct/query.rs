@@ -31,10 +31,11 @@ impl Direct {
             .await?;
         if let Some(token) = &query.page_token {
             plan.resume(token).map_err(|problem| call.refused(problem))?;
-        } else {
-            crate::search::log(&way.reader().warnings(&plan).await);
         }
-        let found = way.reader().page(plan, page_size).await.map_err(|error| way.failed(error))?;
+        let found = way.reader().page_of(&mut plan, page_size).await.map_err(|error| way.failed(error))?;
+        if query.page_token.is_none() {
+            crate::search::log(&way.reader().warnings(&plan, !found.documents.is_empty()).await);
+        }
         let items =
             found.documents.into_iter().map(|document| way.item(document, query)).collect::<Result<_>>()?;
         Ok(Page { items, next_page_token: found.next_page_token })

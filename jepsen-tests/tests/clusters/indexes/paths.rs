@@ -51,11 +51,16 @@ pub async fn warns(http: &Http, path: &str, body: &Value, advice: Option<&str>) 
     Ok(reply["items"].take())
 }
 
+fn deletion<'a>(http: &'a Http, keys: &Value) -> Call<'a> {
+    http.post("/v1/parcels:query", keys).header("prefer", "deletion")
+}
+
 async fn first_day(http: &Http) -> Result<()> {
     indexed(http, "parcels", &json!({"fields": [{"field": "sent"}]})).await?;
     let at = "2024-01-05T10:30:00Z";
     let parcel = json!({"status": "new", "addr": {"city": "Rome"}, "at": at, "sent": at, "day": "2024-01-05",
-        "createdAt": at, "user_id": 7, "größe": 1, "total": 2, "cost": 1, "price": "9.50", "due date": at, "my tags": ["a"]});
+        "createdAt": at, "user_id": 7, "größe": 1, "total": 2, "cost": 1, "price": "9.50", "due date": at, "my tags": ["a"],
+        "items": [{"sku": "x"}], "active": true});
     load(http, "parcels", [parcel]).await?;
     let whole_day = r#"at >= TIMESTAMP "2024-01-05" AND at <= TIMESTAMP "2024-01-05 23:59:59.999999""#;
     for (filter, matches, advice) in [
@@ -132,13 +137,30 @@ async fn first_day(http: &Http) -> Result<()> {
         ("ci.status = null", false),
         ("Status = null", false),
         ("total-cost = null", false),
-        (r#"total != "2""#, false),
+        (r#""total * cost" = null"#, false),
+        (r#"_id NOT IN ("1")"#, true),
+        (r#"NOT items.sku:"x""#, true),
+        (r#"items.sku != "x""#, true),
+        ("items.sku = null", false),
+        (r#""my tags" != "a""#, true),
+        (r#"user_id != "7""#, true),
+        (r#"active != "true""#, true),
+        (r#"Status != "paid""#, true),
+        (r#"ci.status != "ok" AND userId != 7"#, true),
+        ("total-cost != 0", true),
+        (r#"ci.status != "ok""#, false),
+        (r#"data.status != "ok""#, false),
     ] {
-        let keys = json!({"filter": filter, "scan": true, "fields": []});
-        let call = http.post("/v1/parcels:query", &keys).header("prefer", "deletion");
-        let reply = call.expect(if is_refused { 400 } else { 200 }).await?.json()?;
-        check_eq!(reply.get("warnings").is_none(), is_refused, "{filter}");
+        let mut keys = json!({"filter": filter, "scan": true, "fields": []});
+        if is_refused {
+            shows(deletion(http, &keys), ProblemType::BadParameter, "strict: false").await?;
+            keys["strict"] = json!(false);
+        }
+        let reply = deletion(http, &keys).expect(200).await?.json()?;
+        ensure!(reply.get("warnings").is_some(), "{filter}: {reply}");
     }
+    // No document has the number 3, so nothing shows that it was meant.
+    deletion(http, &json!({"filter": r#"total != "3""#, "scan": true, "fields": []})).expect(200).await?;
 
     // Advice comes only from the documents that the request may read.
     http.create_collection("depots", &json!({"sortKey": true})).await?;

@@ -55,7 +55,7 @@ impl<C: ReadContext> Reader<'_, C> {
                 return Ok(Err(too_slow(&plan.selection)));
             }
         }
-        let mut warnings = match self.review(&plan.selection, &walk.checks).await? {
+        let mut warnings = match self.review(&plan.selection, &walk.checks, groups.count() > 0).await? {
             Ok(warnings) => warnings,
             Err(problem) => return Ok(Err(problem)),
         };

@@ -193,12 +193,22 @@ impl<C: ReadContext> Reader<'_, C> {
     ///
     /// # Errors
     /// The first error of a shard.
-    pub async fn page(&mut self, plan: UrlPlan, page_size: u32) -> Result<Found, ForwardError> {
+    pub async fn page(&mut self, mut plan: UrlPlan, page_size: u32) -> Result<Found, ForwardError> {
+        self.page_of(&mut plan, page_size).await
+    }
+
+    /// The same, but the caller keeps the plan for [`Self::warnings`].
+    ///
+    /// # Errors
+    /// Those of [`Self::page`].
+    #[doc(hidden)]
+    pub async fn page_of(&mut self, plan: &mut UrlPlan, page_size: u32) -> Result<Found, ForwardError> {
         match plan {
-            UrlPlan::Range(plan) => self.query(*plan, page_size).await,
-            UrlPlan::Selection(mut selection) => {
+            UrlPlan::Range(plan) if plan.is_empty() => Ok(Found::default()),
+            UrlPlan::Range(plan) => self.page_of_range(plan, page_size).await,
+            UrlPlan::Selection(selection) => {
                 selection.page_size = page_size;
-                self.page_after(&mut Run::new(&selection), selection.after.clone()).await
+                self.page_after(&mut Run::new(selection), selection.after.clone()).await
             }
         }
     }
@@ -232,7 +242,7 @@ impl<C: ReadContext> Reader<'_, C> {
                 let Some(ranges) = selection.ranges() else {
                     let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
                     let total = self.total(&mut run, false).await?.unwrap_or_default();
-                    return match self.review(selection, &run.checks).await? {
+                    return match self.review(selection, &run.checks, total > 0).await? {
                         Ok(warnings) => Ok(CountReply { count: total, warnings }),
                         Err(problem) => Err(failure(ShardId(0), Why::Invalid, &problem.detail)),
                     };
@@ -244,7 +254,7 @@ impl<C: ReadContext> Reader<'_, C> {
             }
         };
         let count = count?;
-        let warnings = if let Some(plan) = plan { self.warnings(plan).await } else { Vec::new() };
+        let warnings = if let Some(plan) = plan { self.warnings(plan, count > 0).await } else { Vec::new() };
         Ok(CountReply { count, warnings })
     }
 
@@ -285,7 +295,8 @@ impl<C: ReadContext> Reader<'_, C> {
                 )));
             }
         }
-        selected.warnings = match self.review(selection, &run.checks).await? {
+        let has_matches = !selected.found.documents.is_empty();
+        selected.warnings = match self.review(selection, &run.checks, has_matches).await? {
             Ok(warnings) => warnings,
             Err(problem) => return Ok(Err(problem)),
         };

@@ -88,7 +88,7 @@ impl<C: ReadContext> Reader<'_, C> {
             }
             sort.before = best.cut.as_ref().map(rounded_up);
         }
-        selected.warnings = match self.review(selection, &walk.checks).await? {
+        selected.warnings = match self.review(selection, &walk.checks, !best.rows.is_empty()).await? {
             Ok(warnings) => warnings,
             Err(problem) => return Ok(Err(problem)),
         };

@@ -85,10 +85,12 @@ impl Expression {
         let tests = self.signed_tests();
         let check = |position: usize, path: &str| {
             let (mut compares, mut searches, mut tests_type, mut widens) = (false, false, false, false);
+            let mut excludes_value = false;
             for &(_, test, is_negated) in tests.iter().filter(|(field, ..)| *field == position) {
                 compares |= test.needs_single_value();
                 searches |= is_has(test);
                 tests_type |= matches!(test, Test::Is(_));
+                excludes_value |= is_negated && (test.needs_single_value() || is_has(test));
                 // A bound that is spelled unlike the stored times can hold for all of them.
                 widens |= matches!(test, Test::Compare(operator, Value::Text(text))
                     if *operator != Operator::Equal && looks_like_time(text));
@@ -105,7 +107,8 @@ impl Expression {
                 (false, false, false) if path == "_id" => return None,
                 _ => PathUse::AnyValue,
             };
-            PathCheck::of(path, "filter", used).filter(|_| !is_lenient || widens || path::has_subscript(path))
+            let check = PathCheck { excludes_value, ..PathCheck::of(path, "filter", used)? };
+            (!is_lenient || widens || path::has_subscript(path)).then_some(check)
         };
         let plain = self.fields.iter().enumerate().filter(|(_, field)| !field.is_extended);
         plain.filter_map(|(position, field)| check(position, &field.path)).collect()

@@ -28,6 +28,8 @@ pub(crate) struct Doubt {
     pub meant: String,
     /// Shows the right spelling.
     pub detail: String,
+    /// It is about `!=` or `NOT IN`, and `meant` looks for the same values in another type.
+    pub excludes_value: bool,
 }
 
 pub(super) fn of(scope: &Scope<'_>, filter: &Expression) -> Vec<Doubt> {
@@ -59,6 +61,7 @@ pub(super) fn of(scope: &Scope<'_>, filter: &Expression) -> Vec<Doubt> {
             written: declared.is_none().then(|| format!("{} IS {}", json!(path), FieldType::from(wanted))),
             meant: format!("{} {meant}", json!(path)),
             detail,
+            excludes_value: is_negated && matches!(test, Test::Compare(Operator::Equal, _) | Test::In(_)),
         }));
     }
     doubts.truncate(DOUBTS_MAX);
@@ -154,5 +157,6 @@ fn of_pattern(path: &str, test: &Test) -> Option<Doubt> {
             r"{mark} is no wildcard; write the pattern as {}, or \\{mark} to match it",
             json!(meant)
         ),
+        excludes_value: false,
     })
 }

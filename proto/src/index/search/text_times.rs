@@ -19,6 +19,8 @@ pub(crate) struct TextTime {
     pub path: String,
     text: String,
     pub is_bound: bool,
+    /// It is `=` or `IN`, so a match shows that it suits the documents.
+    pub is_lookup: bool,
     /// The planner has added `TIMESTAMP`.
     is_timed: bool,
 }
@@ -33,12 +35,13 @@ pub(super) fn of(written: &Expression, timed: &Expression, is_lenient: bool) -> 
             Test::Has(_) | Test::Time(_) | Test::Like(_) | Test::Is(_) => return None,
         };
         let Value::Text(text) = value else { return None };
-        if (is_lenient && !is_bound && !is_negated) || !looks_like_time(text) {
+        let is_lookup = !is_bound && !is_negated;
+        if (is_lenient && is_lookup) || !looks_like_time(text) {
             return None;
         }
         let path = written.fields.get(field)?.path.clone();
         let is_timed = Time::parse(text).is_some() && !timed.times_as_text().contains(&path.as_str());
-        Some(TextTime { path, text: text.to_string(), is_bound, is_timed })
+        Some(TextTime { path, text: text.to_string(), is_bound, is_lookup, is_timed })
     };
     written.signed_tests().into_iter().filter_map(time).take(TIMES_MAX).collect()
 }
@@ -51,6 +54,7 @@ pub(super) fn of_range(criteria: &Criteria<'_>, index: &IndexInfo) -> Vec<TextTi
             path: comparison.field.to_string(),
             text: text.to_string(),
             is_bound: comparison.operator != Operator::Equal,
+            is_lookup: comparison.operator == Operator::Equal,
             is_timed: index.has_field(&comparison.field, FieldKind::Timestamp),
         })
     });
@@ -59,12 +63,25 @@ pub(super) fn of_range(criteria: &Criteria<'_>, index: &IndexInfo) -> Vec<TextTi
 
 /// Also `20240105`, and `01/05/2024`, whose order of day and month is unknown.
 pub(crate) fn looks_like_time(text: &str) -> bool {
-    let is_compact = text.len() == 8 && matches!(text.parse::<u32>(), Ok(19_000_101..21_000_000));
-    let is_local = || {
-        text.starts_with(|first: char| first.is_ascii_digit()) && text.matches(['/', '.', '-']).count() >= 2
+    let is_date = |date: u32| {
+        (1900..2100).contains(&(date / 10_000)) && matches!((date / 100 % 100, date % 100), (1..=12, 1..=31))
     };
-    text.len() <= TIME_BYTES_MAX
-        && (is_compact || Time::parse(text).is_some() || (!starts_with_year(text) && is_local()))
+    let is_compact = text.len() == 8 && text.parse::<u32>().is_ok_and(is_date);
+    text.len() <= TIME_BYTES_MAX && (is_compact || Time::parse(text).is_some() || ends_with_year(text))
+}
+
+/// Such as `1.5.24` and `05-Jan-2024 10:00`, but not `1.2.3` or `10.1.10.1`.
+fn ends_with_year(text: &str) -> bool {
+    let mut parts = text.splitn(3, ['/', '.', '-']);
+    let (Some(first), Some(second), Some(rest)) = (parts.next(), parts.next(), parts.next()) else {
+        return false;
+    };
+    let is_day = |part: &str| matches!(part.trim().parse::<u8>(), Ok(1..=31));
+    let year = rest.trim_start().split([' ', ',', 'T', ':']).next().unwrap_or_default();
+    is_day(first)
+        && (is_day(second) || second.starts_with(char::is_alphabetic))
+        && matches!(year.len(), 2 | 4)
+        && year.bytes().all(|digit| digit.is_ascii_digit())
 }
 
 fn starts_with_year(text: &str) -> bool {
@@ -80,7 +97,7 @@ impl TextTime {
 
     /// What to write instead, if the field holds times such as `stored`. It shows nothing of that one.
     pub fn advice(&self, stored: &str) -> Option<String> {
-        let Self { path, text, is_bound, is_timed } = self;
+        let Self { path, text, is_bound, is_timed, .. } = self;
         let is_alike =
             |(own, other): (u8, u8)| own == other || (own.is_ascii_digit() && other.is_ascii_digit());
         let is_spelled_alike = text.bytes().zip(stored.bytes()).take(DATE_BYTES).all(is_alike);
@@ -107,6 +124,16 @@ impl TextTime {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn addresses_versions_and_serial_numbers_are_no_times() {
+        for text in ["20240105", "01/05/2024", "1/5/2024, 10:00", "31.1.24", "05-Jan-2024 10:00"] {
+            assert!(looks_like_time(text), "{text}");
+        }
+        for text in ["10.0.0.1", "10.1.10.1", "1.2.3", "1.0.12", "20000002", "555-12-3456"] {
+            assert!(!looks_like_time(text), "{text}");
+        }
+    }
 
     #[test]
     fn advice_depends_on_how_times_are_stored() {

@@ -297,7 +297,7 @@ class Collection(Generic[T]):
     ) -> int:
         """Deletes the documents that `query` finds, in the way of `update_many`, and returns their number.
 
-        It refuses an expression, and a text bound that is spelled unlike the stored times, and logs other likely
+        It refuses a likely mistake that could match everything, such as `_id != "1"`, and logs other likely
         mistakes that would delete more. `strict=True` refuses them all, and `strict=False` none.
         """
         return self._write_many(self.ops.delete("_"), where, partition, scan, strict, timeout)

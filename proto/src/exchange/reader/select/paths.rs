@@ -2,6 +2,8 @@
 //!
 //! A page may hold only documents that lack a field, so the collection is searched before a name is called a mistake.
 
+use tokio::time::{Instant, timeout};
+
 use super::super::query::scan_of;
 use super::super::{ForwardError, ReadContext, Reader};
 use super::Run;
@@ -17,9 +19,15 @@ use crate::wire::{PathCheck, PathUse};
 const SAMPLE_SIZE: u32 = 8;
 /// Each suspect path may cost a scan.
 const SUSPECTS_MAX: usize = 4;
+/// A finished query waits this part of its remaining time for warnings, which may need shards that it did not.
+const ADVICE_PART: u32 = 10;
 
-fn refuses_expression(selection: &Selection, check: &PathCheck) -> bool {
-    check.is_expression && (selection.deletes || !check.is_in_query())
+/// A query that has run.
+#[derive(Clone, Copy)]
+struct Reviewed<'a> {
+    selection: &'a Selection,
+    checks: &'a [PathCheck],
+    has_matches: bool,
 }
 
 impl<C: ReadContext> Reader<'_, C> {
@@ -29,41 +37,41 @@ impl<C: ReadContext> Reader<'_, C> {
         &mut self,
         selection: &Selection,
         checks: &[PathCheck],
+        has_matches: bool,
     ) -> Result<Result<Vec<String>, FullProblem>, ForwardError> {
         let refusal = |invalid| Ok(Err(FullProblem::invalid(ProblemType::BadParameter, invalid)));
         for check in checks.iter().filter(|check| check.is_suspect()) {
             if check.is_certain
-                || (refuses_expression(selection, check)
-                    && !Box::pin(self.is_present(selection, check)).await?)
+                || (check.is_expression && !Box::pin(self.is_present(selection, check)).await?)
             {
                 return refusal(check.invalid());
             }
         }
-        let (mut guesses, mut bound) = (Vec::new(), None);
+        let (query, mut guesses) = (Reviewed { selection, checks, has_matches }, Vec::new());
         let may_guess = checks.iter().any(PathCheck::is_suspect)
             || !selection.doubts.is_empty()
             || !selection.text_times.is_empty();
         // Before a later page, the caller may have deleted the documents that suited the query.
         if may_guess && selection.after.is_none() {
-            let searched = Box::pin(self.guess(selection, checks, &mut guesses, &mut bound)).await;
-            // The query has its result, which a failed search for advice must not take away.
-            if selection.is_strict
-                || (selection.deletes && selection.text_times.iter().any(|time| time.is_bound))
-            {
-                searched?;
-                if let Some(invalid) = if selection.is_strict { guesses.drain(..).next() } else { bound } {
-                    return refusal(invalid);
+            Box::pin(self.guess(query, true, &mut guesses)).await?;
+            if let Some(mut invalid) = guesses.drain(..).next() {
+                if selection.deletes {
+                    invalid.detail += ". To delete anyway, pass strict: false";
                 }
+                return refusal(invalid);
             }
+            // The query has its result, which a slow or failed search for advice must not take away.
+            let wait = self.deadline.saturating_duration_since(Instant::now()) / ADVICE_PART;
+            let _ = Box::pin(timeout(wait, self.guess(query, false, &mut guesses))).await;
         }
         let mut warnings: Vec<_> = guesses.into_iter().map(|invalid| invalid.detail).collect();
         warnings.dedup();
         Ok(Ok(warnings))
     }
 
-    /// The likely mistakes in a query that an index serves whole. It reads documents only for a doubtful value.
+    /// The likely mistakes in a query that an index has served whole. It reads documents only for a doubtful value.
     #[doc(hidden)]
-    pub async fn warnings(&mut self, plan: &UrlPlan) -> Vec<String> {
+    pub async fn warnings(&mut self, plan: &UrlPlan, has_matches: bool) -> Vec<String> {
         let reviewed = match plan {
             UrlPlan::Range(plan) if plan.text_times.is_empty() => return Vec::new(),
             UrlPlan::Range(plan) => {
@@ -72,9 +80,11 @@ impl<C: ReadContext> Reader<'_, C> {
                 let paths = plan.text_times.iter().map(|time| time.path.as_str());
                 let checks: Vec<_> =
                     paths.filter_map(|path| PathCheck::of(path, "filter", PathUse::OneValue)).collect();
-                Box::pin(self.review(&selection, &checks)).await
+                Box::pin(self.review(&selection, &checks, has_matches)).await
             }
-            UrlPlan::Selection(selection) => Box::pin(self.review(selection, &selection.select.checks)).await,
+            UrlPlan::Selection(selection) => {
+                Box::pin(self.review(selection, &selection.select.checks, has_matches)).await
+            }
         };
         reviewed.ok().and_then(Result::ok).unwrap_or_default()
     }
@@ -83,18 +93,23 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(self.probe(selection.scan.collection, selection.partition.as_deref(), check).await?.is_present)
     }
 
-    /// Adds the likely mistakes to `guesses`. A text bound on times also becomes `bound`.
+    /// Adds to `guesses` the likely mistakes that the query is refused for if `refusing`, and else the others.
     async fn guess(
         &mut self,
-        selection: &Selection,
-        checks: &[PathCheck],
+        query: Reviewed<'_>,
+        refusing: bool,
         guesses: &mut Vec<Invalid>,
-        bound: &mut Option<Invalid>,
     ) -> Result<(), ForwardError> {
+        let Reviewed { selection, checks, has_matches } = query;
+        let is_due =
+            |spares_nothing: bool| refusing == (selection.is_strict || (selection.deletes && spares_nothing));
+        let guards_deletion = refusing && selection.deletes;
         for check in checks
             .iter()
-            .filter(|check| check.is_suspect() && !refuses_expression(selection, check))
-            .take(SUSPECTS_MAX)
+            .filter(|check| {
+                check.is_suspect() && !check.is_expression && is_due(check.excludes_value && !check.is_alias)
+            })
+            .take(if guards_deletion { checks.len() } else { SUSPECTS_MAX })
         {
             if !Box::pin(self.is_present(selection, check)).await? {
                 guesses.push(check.invalid());
@@ -102,29 +117,28 @@ impl<C: ReadContext> Reader<'_, C> {
         }
         for time in &selection.text_times {
             let is_own = |check: &&PathCheck| check.path == time.path && check.used() == PathUse::OneValue;
-            let Some(check) = checks.iter().find(is_own) else { continue };
-            let stored = if check.kind.is_none() && time.is_unusual() {
+            let Some(check) = checks.iter().find(is_own).filter(|_| is_due(time.is_bound)) else { continue };
+            let is_suited = time.is_lookup && has_matches;
+            let stored = if check.kind.is_none() && !is_suited && time.is_unusual() {
                 Box::pin(self.sample(selection, check)).await?
             } else {
                 check.time.clone()
             };
             let Some(detail) = time.advice(&stored).filter(|_| !stored.is_empty()) else { continue };
-            if time.is_bound {
-                bound.get_or_insert_with(|| Invalid::new("filter", &detail));
-            }
             guesses.push(Invalid::new("filter", detail));
         }
-        for Doubt { expected, written, meant, detail } in &selection.doubts {
+        for Doubt { expected, written, meant, detail, excludes_value } in &selection.doubts {
             let is_raised = expected.as_ref().is_none_or(|(path, kind)| {
                 checks
                     .iter()
                     .any(|check| check.path == *path && check.kind.is_some() && check.kind() != *kind)
             });
-            if !is_raised {
+            if !is_raised || !is_due(*excludes_value) {
                 continue;
             }
+            // A collection that is too large to search must not lose the guard.
             if let Some(written) = written
-                && Box::pin(self.exists(selection, written)).await? != Some(false)
+                && Box::pin(self.exists(selection, written)).await?.unwrap_or(!guards_deletion)
             {
                 continue;
             }
