@@ -20,7 +20,7 @@ const SAMPLE_SIZE: u32 = 8;
 /// Each suspect path may cost a scan.
 const SUSPECTS_MAX: usize = 4;
 /// A finished query waits this part of its remaining time for warnings, which may need shards that it did not.
-const ADVICE_PART: u32 = 10;
+const ADVICE_PART: u32 = 4;
 
 /// A query that has run.
 #[derive(Clone, Copy)]
