@@ -26,7 +26,11 @@ pub(crate) async fn run(node: Arc<Node>) {
         let (mut ticks, mut passes) = (ticker(CHECK_EVERY), Passes::new());
         loop {
             ticks.tick().await;
-            while node.ready.load(Ordering::Relaxed) && step(&node, &mut passes).await {}
+            while node.ready.load(Ordering::Relaxed) {
+                if !step(&node, &mut passes).await {
+                    break;
+                }
+            }
         }
     };
     node.stop.run_until_cancelled(Box::pin(warming)).await;
