@@ -181,11 +181,7 @@ impl Report {
             (Err(_), _) if evidence.blames_expired_certificate() => self.add(
                 Level::Error,
                 "the router reaches no node, because node certificates have expired",
-                format!(
-                    "{}. With `borough serve`, {}",
-                    processes::renew("node"),
-                    processes::renew_invited("ADDRESS")
-                ),
+                processes::renew("node"),
             ),
             (Err(error), Err(_)) if needs_admin(error) => self.add(
                 Level::Error,

@@ -219,7 +219,7 @@ pub(super) fn renew(role: &str) -> String {
     )
 }
 
-pub(super) fn renew_invited(address: &str) -> String {
+fn renew_invited(address: &str) -> String {
     format!(
         "run `borough invite {address} --renew --out FILE` where the CA's key is, then `borough serve --install FILE` \
          on that machine; it needs no restart"
