@@ -39,7 +39,7 @@ async fn misses(http: &Http, ids: Range<u32>, round: u32) -> Result<u32> {
     let read = |id| async move {
         let path = format!("/v1/users/{id}");
         let answer = until(HEAL_LIMIT, "a read", || http.get(&path).expect(200)).await?;
-        check_eq!(answer.json()?["round"], json!(round), "{path}");
+        check_eq!(answer.json()?.get("round"), Some(&json!(round)), "{path}");
         anyhow::Ok(u32::from(answer.need("cache-status")? != "borough; hit"))
     };
     let missed: Vec<_> = stream::iter(ids).map(read).buffer_unordered(16).try_collect().await?;

@@ -22,7 +22,7 @@ async fn follow(text: &[u8], start: &str) -> Result<Output> {
     let words = found.and_then(shlex::split).with_context(|| format!("no `{start}` in: {text}"))?;
     let folder = words.last().context("no words")?;
     let words: Vec<_> =
-        words[1..].iter().map(|word| word.replace("FILE", &format!("{folder}.file"))).collect();
+        words.iter().skip(1).map(|word| word.replace("FILE", &format!("{folder}.file"))).collect();
     run(&words, &[], b"", LIMIT).await
 }
 
