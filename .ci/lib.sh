@@ -122,7 +122,9 @@ deferred=(
   slow::clocks::
   slow::resharding::shrinking::{a_cluster_replaces,an_interrupted}
   slow::erasure::logs::
-  slow::chaos::{a_run_goes_on,backups_are_consistent_while_meta,documents_go_when,increments_cut,listings_are_complete}
+  slow::{remedies::for_one_node,resharding::large::a_follower,rollback_warnings::so_does,tenants::tenants_cannot}
+  readers_never_go_back_while_layers_are_drained writers_that_outrun_the_disk
+  slow::chaos::{a_run_goes_on,backups_are_consistent_while_,documents_go_when,increments_cut,listings_are_complete}
   slow::chaos::{resent_writes_apply_once_over,sessions_of_the_client,reads_are_as_fresh,unique_values_have_one_owner}
   slow::chaos::{transactions_and_indexes_share,transfers_are_atomic,watchers_miss_no_change_while_leaders}
 )
