@@ -457,7 +457,8 @@ mod tests {
     #[tokio::test]
     async fn reads_displace_what_was_only_written_and_the_bound_holds() {
         let cache = Cache::new(1 << 20);
-        cache.update(space(), Bytes::from_static(b"a"), Some(Bytes::from_static(b"x")));
+        // Larger than the few bytes that the other entries leave over.
+        cache.update(space(), Bytes::from_static(b"a"), Some(Bytes::from(vec![0; 28_000])));
         assert_eq!(cache.entries(), 1);
         for index in 0..20_000_u32 {
             let key = Bytes::from(index.to_be_bytes().to_vec());
