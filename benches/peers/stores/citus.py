@@ -1,11 +1,15 @@
 """Citus: a coordinator and two workers, each of them a PostgreSQL primary with two quorum standbys."""
 
+import dataclasses
+
 import postgres
 from processes import Servers, output, runs
 from stores.postgres import SCHEMA, Postgres, fill, replicate
-from stores.store import Data
+from stores.store import Data, Load, Sample
 
 WORKERS = 2
+# Each new connection starts a process on every worker, which takes longer than the usual warm-up.
+WARM_UP_SECONDS_MIN = 3
 SETTINGS = {
     "shared_preload_libraries": "citus",
     # As many as Borough starts with.
@@ -67,3 +71,6 @@ COMMIT;
 
     def address(self) -> str:
         return f"{super().address()}?sslmode=disable"
+
+    def send(self, servers: Servers, data: Data, load: Load) -> Sample:
+        return super().send(servers, data, dataclasses.replace(load, warm_up=max(load.warm_up, WARM_UP_SECONDS_MIN)))

@@ -27,7 +27,6 @@ CREATE INDEX ON posts (author, created);
 """
 # The indexes come last, so that they stay in the buffers if not everything fits.
 PREWARM = """
-CREATE EXTENSION IF NOT EXISTS pg_prewarm;
 SELECT pg_prewarm(oid) FROM pg_class
 WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'i') ORDER BY relkind DESC;
 """
@@ -42,8 +41,11 @@ def fill(server: postgres.Server, data: Data) -> None:
         columns = ((key, *([json.dumps(row)] if name == "users" else map(str, row.values()))) for key, row in rows)
         while lines := "".join("\t".join(row) + "\n" for row in islice(columns, 100_000)):
             server.sql(f"COPY {name} FROM STDIN", lines)
-    server.sql(INDEXES)
+    # Citus refuses several of these in one command.
+    for statement in INDEXES.strip().splitlines():
+        server.sql(statement)
     server.sql("VACUUM (FREEZE, ANALYZE) users, wallets, posts")
+    server.sql("CREATE EXTENSION pg_prewarm")
 
 
 def replicate(servers: Servers, primary: postgres.Server) -> None:
