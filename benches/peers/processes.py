@@ -176,7 +176,12 @@ class Servers:
 
     def cpu_seconds(self) -> float:
         """User and system time of all of them so far, children included."""
-        members = tree([process.pid for process in self.started])
+        roots = [process.pid for process in self.started]
+        members = tree(roots)
+        # A process that ends during a scan hands its time to its parent, and may be counted twice or not at all.
+        while (again := tree(roots)).keys() != members.keys():
+            members = again
+        members = again
         self.known |= set(members)
         return sum(members.values()) / TICK
 
