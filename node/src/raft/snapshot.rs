@@ -48,6 +48,7 @@ const WINDOW: usize = 8;
 const SENDS_MAX: usize = 2;
 /// Without an acknowledgement for this long a transfer counts as broken.
 const STALL: Duration = Duration::from_secs(20);
+/// How many attempts in a row may fail without progress.
 const ATTEMPTS_MAX: u32 = 5;
 /// How long a resumed transfer waits for the broken connection's handler to end.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -178,8 +179,11 @@ impl SnapshotSender {
         let started = Instant::now();
         let mut attempt = 0;
         loop {
-            attempt += 1;
-            match self.attempt(peers, node, &mut transfer).await {
+            let acknowledged = transfer.acknowledged;
+            let result = self.attempt(peers, node, &mut transfer).await;
+            // A large transfer would never end on a link that breaks now and then, if every break counted.
+            attempt = if transfer.acknowledged > acknowledged { 1 } else { attempt + 1 };
+            match result {
                 Ok((vote, bytes)) => {
                     tracing::info!(group = %state.group, %to, bytes, ms = started.elapsed().as_millis(), "snapshot installed");
                     return Ok(vote);

@@ -1,11 +1,11 @@
 //! Runs whole nodes in one process. A cluster grows from one to three replicas under writes. The log is
-//! purged, so the new replicas need snapshots, and one transfer is interrupted and resumes.
+//! purged, so the new replicas need snapshots, and one transfer is interrupted repeatedly and resumes.
 
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
@@ -29,9 +29,10 @@ const SHARD: ShardId = ShardId(0);
 /// More entries than are kept after a flush.
 const LOADED: u64 = 1_500;
 const BODY_BYTES: usize = 4_000;
-/// The first connection that carries this many bytes to the second node is cut. Only a snapshot is that
-/// large.
-const CUT_AFTER_BYTES: u64 = 4 << 20;
+/// Connections that carry this many bytes to the second node are cut. Only a snapshot is that large.
+const CUT_AFTER_BYTES: u64 = 800 << 10;
+/// More than the attempts that a transfer makes without progress.
+const CUTS: u32 = 6;
 
 pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let give_up = Instant::now() + TIMEOUT;
@@ -98,10 +99,10 @@ pub fn config(data_dir: &Path, engine: EngineKind, join: &[String]) -> Config {
     }
 }
 
-/// A proxy in front of a node, which cuts one connection in the middle.
+/// A proxy in front of a node, which cuts some connections in the middle.
 #[derive(Default)]
 struct Cutter {
-    cut: AtomicBool,
+    cuts: AtomicU32,
 }
 
 impl Cutter {
@@ -124,7 +125,8 @@ impl Cutter {
         let (mut buffer, mut here) = (vec![0; 16 << 10], 0);
         while let Ok(read @ 1..) = from.read(&mut buffer).await {
             here += read as u64;
-            if here > CUT_AFTER_BYTES && !self.cut.swap(true, Ordering::Relaxed) {
+            if here > CUT_AFTER_BYTES && self.cuts.load(Ordering::Relaxed) < CUTS {
+                self.cuts.fetch_add(1, Ordering::Relaxed);
                 return;
             }
             if to.write_all(&buffer[..read]).await.is_err() {
@@ -337,7 +339,7 @@ async fn grow() {
         },
     );
     caller.voters(2).await;
-    assert!(cutter.cut.load(Ordering::Relaxed), "the transfer was cut");
+    assert_eq!(cutter.cuts.load(Ordering::Relaxed), CUTS, "the transfer was cut");
     let mut found = generations(dirs[1].path());
     found.sort();
     assert_eq!(found, ["0", "1"], "the catalog by log, the shard by one resumed snapshot");
