@@ -208,18 +208,24 @@ impl Cache {
         document: &[u8],
         load: impl FnOnce() -> Result<Option<Bytes>, E>,
     ) -> Result<Option<Bytes>, E> {
-        let key = Lookup { space, document };
-        if let Some(record) = self.inner.get(&key) {
-            return Ok(self.hit(record).0);
-        }
-        if let Some(record) = self.warm.take(&key) {
-            self.insert_between_batches(space, document, Some(record.clone()));
-            return Ok(self.hit(Some(record)).0);
+        if let Some(record) = self.get_between_batches(space, document) {
+            return Ok(record);
         }
         self.misses.fetch_add(1, Ordering::Relaxed);
         let record = self.loads.inline(load)?;
         self.insert_between_batches(space, document, record.clone());
         Ok(record)
+    }
+
+    /// Like [`Self::get_or_load_between_batches`], but returns `None` in place of loading.
+    pub(crate) fn get_between_batches(&self, space: Instance, document: &[u8]) -> Option<Record> {
+        let key = Lookup { space, document };
+        if let Some(record) = self.inner.get(&key) {
+            return Some(self.hit(record).0);
+        }
+        let record = self.warm.take(&key)?;
+        self.insert_between_batches(space, document, Some(record.clone()));
+        Some(self.hit(Some(record)).0)
     }
 
     /// The entry under `key`, counting neither a hit nor a miss.

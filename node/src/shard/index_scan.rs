@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use borough_proto::wire;
 use borough_proto::work::Work;
 
-use super::row_cache::Cached;
+use super::row_cache::{Cached, OnMiss};
 use super::{Clock, Shard, ShardReadError, Wait};
 use crate::raft::ReadError;
 use crate::state::index::{Cursor, Merge, Selector, Watch};
@@ -185,17 +185,28 @@ impl Shard {
 
 /// Runs a selection over `members`, which are in the order of their replicas.
 async fn merge(selector: &Arc<Selector>, members: &[Member]) -> Result<Merge, ShardReadError> {
-    let mut merge = Merge::new(Arc::clone(selector), members.iter().map(|member| member.now_ms));
-    let inline =
-        selector.is_light() && members.iter().all(|member| !member.shard.machine.cache.loads.is_slow());
+    let begin = || Merge::new(Arc::clone(selector), members.iter().map(|member| member.now_ms));
+    let is_engine_slow = members.iter().any(|member| member.shard.machine.cache.loads.is_slow());
     let steps = members.len() as u64 * (INLINE_STEPS + selector.ranges() as u64 * (1 + ENGINE_READ_STEPS));
-    if inline && advance_merge(&mut merge, members, steps, true)? {
+    if selector.is_light() && is_engine_slow {
+        // Only misses measure the engine, so it stays "slow" for as long as everything is cached. Without this attempt,
+        // every query would then pay for a hand-off to another thread.
+        let mut merge = begin();
+        if let Ok(true) = advance_merge(&mut merge, members, steps, OnMiss::Fail) {
+            return Ok(merge);
+        }
+    }
+    let mut merge = begin();
+    let inline = selector.is_light() && !is_engine_slow;
+    if inline && advance_merge(&mut merge, members, steps, OnMiss::Fill)? {
         return Ok(merge);
     }
-    let is_first = !inline && !selector.is_long();
+    // Only the first chunk adds documents to the cache.
+    let on_miss = if inline || selector.is_long() { OnMiss::FillRows } else { OnMiss::Fill };
     // Most need no more than these steps, which they take without waiting for a turn.
-    let first_steps = if selector.is_scan() { is_first.then_some(steps) } else { Some(TURN_STEPS) };
-    Box::pin(complete(merge, members.into(), first_steps, is_first)).await
+    let first_steps =
+        if selector.is_scan() { (on_miss == OnMiss::Fill).then_some(steps) } else { Some(TURN_STEPS) };
+    Box::pin(complete(merge, members.into(), first_steps, on_miss)).await
 }
 
 /// Completes a merge on blocking threads, for as long as its caller waits.
@@ -203,7 +214,7 @@ async fn complete(
     mut merge: Merge,
     members: Arc<[Member]>,
     mut first_steps: Option<u64>,
-    mut is_first: bool,
+    mut on_miss: OnMiss,
 ) -> Result<Merge, ShardReadError> {
     let Some(scans) = members.first().map(|first| Arc::clone(&first.shard.machine.cache.scans)) else {
         return Ok(merge);
@@ -224,7 +235,12 @@ async fn complete(
                     None if scans.has_company() => SHORT_CHUNK_STEPS,
                     Some(_) | None => CHUNK_STEPS,
                 };
-                if advance_merge(&mut merge, &members, steps, std::mem::take(&mut is_first))? {
+                if advance_merge(
+                    &mut merge,
+                    &members,
+                    steps,
+                    std::mem::replace(&mut on_miss, OnMiss::FillRows),
+                )? {
                     return Ok((merge, true));
                 }
                 left = left.saturating_sub(steps);
@@ -235,7 +251,7 @@ async fn complete(
         };
         match on_thread(take_turn).await? {
             (complete, true) => return Ok(complete),
-            (begun, false) => (merge, is_first) = (begun, false),
+            (begun, false) => (merge, on_miss) = (begun, OnMiss::FillRows),
         }
     }
 }
@@ -246,12 +262,12 @@ async fn on_thread<T: Send + 'static>(
     blocking::run(work).await.map_err(|error| ReadError::NotFresh(error.to_string()))?
 }
 
-/// Runs one chunk. Only the first one adds documents to the cache, so that a long scan does not displace others.
+/// Runs one chunk, and returns whether the merge is complete.
 fn advance_merge(
     merge: &mut Merge,
     members: &[Member],
     steps: u64,
-    is_first: bool,
+    on_miss: OnMiss,
 ) -> Result<bool, ShardReadError> {
     let _no_batches: Vec<_> = members.iter().map(|member| member.shard.machine.rows.read()).collect();
     if !members.iter().all(|member| merge.selector.is_served_by(&member.shard.machine.indexes.load())) {
@@ -268,7 +284,7 @@ fn advance_merge(
         cache: &member.shard.machine.cache,
         rows: &member.shard.machine.row_cache,
         space: &space.space,
-        adds_documents: is_first,
+        on_miss,
         engine_reads: &engine_reads,
     });
     let views: Vec<_> = views.collect();

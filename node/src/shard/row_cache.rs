@@ -82,19 +82,37 @@ impl RowCache {
     }
 }
 
+/// What a read does when the cache lacks the answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnMiss {
+    /// Reads the engine, and adds documents and index rows to the cache.
+    Fill,
+    /// Reads the engine, and adds only index rows, so that a long scan does not displace other documents.
+    FillRows,
+    /// Fails, for a caller that must not wait for the disk.
+    Fail,
+}
+
+fn not_cached() -> StoreError {
+    let source = std::io::ErrorKind::WouldBlock.into();
+    StoreError::Io { operation: "read", path: "the cache".into(), source }
+}
+
 /// A space, read through the cache. Apply must be kept out for as long as this lives.
 pub(super) struct Cached<'a> {
     pub cache: &'a Cache,
     pub rows: &'a RowCache,
     pub space: &'a VersionedSpace,
-    /// Whether documents that the cache lacks are added to it.
-    pub adds_documents: bool,
+    pub on_miss: OnMiss,
     /// Counts the calls to the engine: lookups, and steps of scans.
     pub engine_reads: &'a AtomicU64,
 }
 
 impl Cached<'_> {
     fn engine_scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
+        if self.on_miss == OnMiss::Fail {
+            return Box::new(std::iter::repeat_with(|| Err(not_cached())));
+        }
         let mut scan = View::scan(self.space, range, reverse);
         Box::new(std::iter::from_fn(move || {
             self.engine_reads.fetch_add(1, Ordering::Relaxed);
@@ -110,10 +128,12 @@ impl View for Cached<'_> {
             self.engine_reads.fetch_add(1, Ordering::Relaxed);
             View::get(self.space, key)
         };
-        if self.adds_documents {
-            return self.cache.get_or_load_between_batches(self.space.instance(), key, load);
+        let space = self.space.instance();
+        match self.on_miss {
+            OnMiss::Fill => self.cache.get_or_load_between_batches(space, key, load),
+            OnMiss::FillRows => self.cache.look_up(space, key).map_or_else(load, Ok),
+            OnMiss::Fail => self.cache.get_between_batches(space, key).ok_or_else(not_cached),
         }
-        self.cache.look_up(self.space.instance(), key).map_or_else(load, Ok)
     }
 
     fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {

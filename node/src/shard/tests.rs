@@ -142,6 +142,29 @@ async fn a_closed_collection_is_neither_read_nor_written() {
     alone.end().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn while_the_engine_is_slow_only_a_query_that_needs_it_moves_to_another_thread() {
+    use futures::FutureExt as _;
+    let alone = Alone::start(Duration::from_millis(1)).await;
+    alone.write(0, vec![put("a", "{}"), put("b", "{}")]).await;
+    let (shard, loads) = (&alone.shard, &alone.shard.machine.cache.loads);
+    while !loads.is_slow() {
+        loads.inline(|| tokio::time::advance(Duration::from_millis(1)).now_or_never());
+    }
+    // From here on, work for another thread becomes a task, which cannot end before this test yields.
+    crate::blocking::run_inline_on_this_thread();
+    let selector = |choices| {
+        let scan = wire::IndexScan { collection: 1, limit: 10, ..Default::default() };
+        let select = wire::Select { choices, rows_max: 100, bytes_max: 1 << 20, ..Default::default() };
+        Arc::new(state::index::Selector::new(scan, select).unwrap())
+    };
+    let (no_range, listing) = (selector(vec![wire::Choice::default()]), selector(Vec::new()));
+    assert!(shard.select_with(&no_range, 0, Wait::Never, &[]).now_or_never().unwrap().is_ok());
+    assert!(shard.select_with(&listing, 0, Wait::Never, &[]).now_or_never().is_none());
+    assert_eq!(shard.select_with(&listing, 0, Wait::Never, &[]).await.unwrap().0.items.len(), 2);
+    alone.end().await;
+}
+
 /// Otherwise a size could read its stored total before a sweep, and the expired documents after it.
 #[test]
 fn a_batch_waits_for_readers_also_in_a_shard_without_indexes() {

@@ -28,7 +28,7 @@ impl Fixture {
     /// Checks the first `rows` of a scan, and returns how often it has read the engine.
     fn engine_reads(&self, range: &KeyRange, reverse: bool, rows: usize) -> u64 {
         let (Self { cache, space, .. }, engine_reads) = (self, &AtomicU64::new(0));
-        let cached = Cached { cache, rows: &self.rows, space, adds_documents: true, engine_reads };
+        let cached = Cached { cache, rows: &self.rows, space, on_miss: OnMiss::Fill, engine_reads };
         let first = |view: &dyn View| -> Vec<_> {
             view.scan(range.clone(), reverse).take(rows).map(Result::unwrap).collect()
         };
@@ -55,6 +55,28 @@ fn a_range_is_read_from_the_engine_once_until_one_of_its_rows_changes() {
     assert_eq!([fixture.engine_reads(&next_page, true, 5), reads(1, 10)], [3, 0]);
     fixture.change(row(&[2, 99]), Some(vec![]));
     assert_eq!([reads(1, 5), reads(2, 5)], [0, 5]);
+}
+
+#[test]
+fn a_view_that_fails_on_a_miss_serves_what_is_cached_and_remembers_no_absence() {
+    let fixture = Fixture::new();
+    for number in 0..5 {
+        fixture.change(row(&[1, number]), Some(vec![number]));
+    }
+    fixture.change(Bytes::from_static(b"d"), Some(vec![7]));
+    let (Fixture { cache, rows, space }, engine_reads) = (&fixture, &AtomicU64::new(0));
+    let view = |on_miss| Cached { cache, rows, space, on_miss, engine_reads };
+    let range = (Bound::Included(row(&[1])), Bound::Excluded(row(&[2])));
+    let cached_rows = || view(OnMiss::Fail).scan(range.clone(), false).take_while(Result::is_ok).count();
+    assert_eq!(cached_rows(), 0);
+    assert!(view(OnMiss::Fail).get(b"d").is_err());
+    assert_eq!(fixture.engine_reads(&range, false, 3), 3);
+    assert_eq!(cached_rows(), 3);
+    assert_eq!(fixture.engine_reads(&range, false, 9), 3);
+    assert_eq!(engine_reads.load(Ordering::Relaxed), 0);
+    for on_miss in [OnMiss::Fill, OnMiss::Fail] {
+        assert_eq!(view(on_miss).get(b"d").unwrap(), Some(Bytes::from_static(&[7])));
+    }
 }
 
 #[test]
