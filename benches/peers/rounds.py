@@ -75,12 +75,18 @@ def megabytes(directory: str) -> int:
 
 
 def turns(options: argparse.Namespace, entries: Mapping[str, Entry]) -> Iterator[tuple[str, int, str]]:
-    """Yields load, round and peer. Each round begins with another peer."""
+    """Yields load, round and peer. Each round begins with another peer.
+
+    Every second round goes backwards. Otherwise the same peer would always pay for the work that another left behind.
+    """
     for load in options.loads:
         names = [name for name, entry in entries.items() if load in entry.loads]
         for turn in range(options.rounds if names else 0):
             first = turn % len(names)
-            yield from ((load, turn + 1, name) for name in names[first:] + names[:first])
+            order = names[first:] + names[:first]
+            if turn % 2:
+                order[1:] = reversed(order[1:])
+            yield from ((load, turn + 1, name) for name in order)
 
 
 def run(options: argparse.Namespace, entries: Mapping[str, Entry], told: dict[str, Any]) -> None:
