@@ -19,12 +19,21 @@ local function check_pages(page)
   end
 end
 
+-- wrk asks for a connection's first delay as soon as it has connected. `connections` counts those of this thread.
+local function hold_first_requests(connections, wait_ms)
+  delay = function()
+    connections = connections - 1
+    return connections >= 0 and wait_ms or 0
+  end
+end
+
 function init(args)
   local kind, token = args[1], args[2]
-  local seed, users, length, wallets, authors, page = unpack(args, 3)
+  local seed, users, length, wallets, authors, page, connections, wait_ms = unpack(args, 3)
   users, length, wallets, authors, page = 0 + users, 0 + length, 0 + wallets, 0 + authors, 0 + page
   math.randomseed(seed + number)
   sent, wrong = 0, 0
+  if wait_ms ~= "0" then hold_first_requests(0 + connections, 0 + wait_ms) end
 
   local random = math.random
   local letters = {}

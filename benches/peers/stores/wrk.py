@@ -5,6 +5,8 @@ import random
 import resource
 import shutil
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -13,6 +15,8 @@ from stores import generator
 from stores.store import PAGE, Data, Load, Sample
 
 SCRIPT = Path(__file__).with_name("wrk.lua")
+# With TLS, requests begin this much later. They would otherwise wait behind the other connections' handshakes.
+HANDSHAKE_SECONDS = 1
 
 
 def require() -> None:
@@ -47,9 +51,19 @@ class Report:
 
 def run(servers: Servers, url: str, token: str, data: Data, load: Load) -> Report:
     """Runs without a warm-up."""
-    flags = [f"--threads={generator.threads(load.connections)}", f"--connections={load.connections}"]
-    flags += [f"--duration={load.seconds}s", "--timeout=30s", f"--script={SCRIPT}"]
+    threads = generator.threads(load.connections)
+    wait = HANDSHAKE_SECONDS if url.startswith("https:") else 0
+    flags = [f"--threads={threads}", f"--connections={load.connections}"]
+    flags += [f"--duration={wait + load.seconds}s", "--timeout=30s", f"--script={SCRIPT}"]
     numbers = [random.getrandbits(48), data.users, data.letters(), data.wallets, data.authors, PAGE]
-    cpu, own = servers.cpu_seconds(), children_cpu_seconds()
-    fields = json.loads(output("wrk", *flags, url, "--", load.request, token, *numbers).splitlines()[-1])
+    numbers += [load.connections // threads, wait * 1000]
+    own = children_cpu_seconds()
+    with ThreadPoolExecutor(1) as pool:
+        cpu = servers.cpu_seconds()
+        printed = pool.submit(output, "wrk", *flags, url, "--", load.request, token, *numbers)
+        if wait:
+            time.sleep(wait)
+            cpu = servers.cpu_seconds()
+    fields = json.loads(printed.result().splitlines()[-1])
+    fields["microseconds"] -= wait * 1_000_000
     return Report(**fields, cpu_seconds=[servers.cpu_seconds() - cpu, children_cpu_seconds() - own])
