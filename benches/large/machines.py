@@ -73,6 +73,7 @@ class Machines(Cluster):
     def destroy(self, node: Node) -> None:
         node.kill()
         self.nodes.remove(node)
+        self.destroyed.append(node)
         shutil.rmtree(node.directory)
 
     def avoid(self, victim: Node | None) -> None:

@@ -104,6 +104,8 @@ class Cluster:
     def __init__(self, binary: Path, directory: Path, logs: Path, settings: dict[str, str], limit: int | None) -> None:
         self.binary, self.directory, self.logs, self.settings, self.limit = binary, directory, logs, settings, limit
         self.nodes: list[Node] = []
+        # Their use of the CPU and the disk still counts.
+        self.destroyed: list[Node] = []
         self.running = contextlib.ExitStack()
         self.url = ""
         # What commands and requests need besides the URL.
@@ -184,7 +186,7 @@ class Cluster:
 
     def used(self) -> Counter[str]:
         total: Counter[str] = Counter()
-        for node in self.nodes:
+        for node in self.nodes + self.destroyed:
             total.update(node.used())
         return total
 
