@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use crate::format::Feature;
 use crate::id::{CollectionId, NodeId, ShardId};
 use crate::key::hash_id;
 use crate::wire;
@@ -143,7 +144,8 @@ impl ClusterMap {
     /// index and plan wrong queries, so its map lacks such indexes.
     #[doc(hidden)]
     pub fn readable_in(self: Arc<Self>, format: u32) -> Arc<Self> {
-        let is_readable = |index: &wire::IndexInfo| index.format() <= format.max(crate::format::V3);
+        let known = format.max(Feature::IndexOptions.format());
+        let is_readable = |index: &wire::IndexInfo| index.format() <= known;
         if self.wire.indexes.iter().all(is_readable) {
             return self;
         }

@@ -3,11 +3,19 @@
 //! An older node would skip fields that it does not know and diverge from its peers (I5). So the catalog records a
 //! format, which rises with `borough cluster upgrade` or when a newer feature is first used, and never falls. Until
 //! then an upgrade can be rolled back.
+//!
+//! Code outside this module names no format. It asks whether a format has the `Feature` that it needs.
+
+mod feature;
 
 use crate::index::Expression;
 use crate::index::path::is_extended;
 use crate::limits::BATCH_ITEMS_MAX;
 use crate::{ClusterMap, ShardId, add, wire};
+
+#[doc(hidden)]
+pub use feature::Feature;
+pub(crate) use feature::GAINS;
 
 /// The newest format that this build supports.
 pub const CURRENT: u32 = V5;
@@ -55,6 +63,19 @@ pub fn check_nodes_for(map: &wire::ClusterMap, format: u32) -> Result<(), String
         )),
         None => Ok(()),
     }
+}
+
+/// The format that a request to rise to `wanted` asks of this build.
+#[doc(hidden)]
+pub fn target(wanted: u32) -> u32 {
+    wanted.clamp(V2, CURRENT)
+}
+
+/// The format to try next when a node is too old for a rise to `wanted`. Replicas from release 0.3 on read a higher
+/// number as their own format, and the others must do as they do (I5).
+#[doc(hidden)]
+pub fn fallback(wanted: u32) -> Option<u32> {
+    (wanted >= V4).then(|| wanted.min(CURRENT) - 1)
 }
 
 /// The value of [`wire::Command::format`] in a cluster with this map.

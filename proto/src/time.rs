@@ -5,7 +5,7 @@
 
 use jiff::civil::{Date, date};
 
-use crate::format;
+use crate::format::{self, Feature};
 
 #[cfg(test)]
 mod tests;
@@ -256,7 +256,7 @@ impl Cursor<'_> {
             Some(sign) => sign * self.clock(25)?.0,
             None => is_utc.then_some(0)?,
         };
-        if self.1 >= format::V5 && self.attempt(|text| text.go_zone(offset)).is_some() {
+        if Feature::NumericZones.is_in(self.1) && self.attempt(|text| text.go_zone(offset)).is_some() {
             return Some(offset);
         }
         self.0 = match self.0 {

@@ -7,8 +7,9 @@ use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use crate::exchange::{ForwardError, Forwarder};
+use crate::format::Feature;
 use crate::wire::subscription_call::Call;
-use crate::{ClusterMap, ShardId, format, wire};
+use crate::{ClusterMap, ShardId, wire};
 
 /// Shards that are asked at the same time.
 pub const SHARDS_AT_ONCE_MAX: usize = 64;
@@ -51,7 +52,7 @@ pub async fn ask_leaders(
     deadline: Instant,
 ) -> Result<(), ForwardError> {
     // Release 0.1 has no such call.
-    if format::check_nodes(map.wire()).is_err() {
+    if Feature::Subscriptions.check_nodes(map.wire()).is_err() {
         return Ok(());
     }
     // A leader confirms its quorum and checks the revision against its map before it finds no such subscription.

@@ -48,42 +48,6 @@ pub(super) fn versions(report: &mut Report, found: &Diagnostics, nodes: &[NodeSt
     data_format(report, found.data_format);
 }
 
-/// The fixes that a cluster lacks below each format. Features that raise the format by themselves are not listed.
-const FORMAT_GAINS: [(u32, &[&str]); 3] = [
-    (
-        format::V3,
-        &[
-            "keeping idempotency keys for a guaranteed hour",
-            "refusing keys from before a collection was recreated",
-            "the fixes that keep subscriptions from losing events",
-            "backups of subscriptions",
-            "named consumers",
-        ],
-    ),
-    (
-        format::V4,
-        &[
-            "closing a deleted collection on every shard before its name is reused",
-            "the fixes that keep jobs from running early, out of order or after they were cancelled",
-            "index builds that refuse no write for its type",
-            "a standby that keeps its cut during a full load and remembers its promotion",
-            "exact comparison of numbers with more than 40 digits in `if`, `addToSet` and `remove`",
-            "separate files for each replica on fjall, so that freeing space holds up no writes",
-            "comparing the replicas of large shards under constant writes",
-            "`raft.lease-reads`",
-        ],
-    ),
-    (
-        format::V5,
-        &[
-            "refusing writes that would hold up their shard (`limits.request-work-max`)",
-            "finding a numeric `id` by its text in `if`",
-            "refusing writes with a path that lacks its leading dot",
-            "Go's numeric zone names and `İ` in `if`, jobs, and new indexes and rules",
-        ],
-    ),
-];
-
 /// Only a warning: a cluster stays at its format on purpose for as long as a rollback must be possible.
 fn data_format(report: &mut Report, found: Option<u32>) {
     report.check("data format");
@@ -92,7 +56,7 @@ fn data_format(report: &mut Report, found: Option<u32>) {
         Some(found) => format!("the cluster has data format {found}"),
         None => "the router is too old to report the data format".to_owned(),
     };
-    let missing = FORMAT_GAINS.iter().filter(|(format, _)| found < Some(*format));
+    let missing = format::GAINS.iter().filter(|(format, _)| found < Some(*format));
     let missing =
         missing.map(|(format, gains)| format!("these stay off until format {format}: {}", gains.join(", ")));
     let problem = format!("{state}; {}", Vec::from_iter(missing).join("; "));

@@ -10,6 +10,7 @@ use tonic::{Code, Request, Status};
 
 use super::Forwarder;
 use super::leader::{Failure, call_leader};
+use crate::format::Feature;
 use crate::key::hash_id;
 use crate::limits::MESSAGE_BYTES_MAX;
 use crate::secret::Secret;
@@ -173,7 +174,7 @@ impl BackupClient {
         call: &Call,
     ) -> Result<Result<wire::BackupReply, BackupError>, Failure> {
         let (map, (first, last)) = (self.forwarder.watch().map(), hashes.unwrap_or_default());
-        if let Err(reason) = crate::format::check_nodes(map.wire()) {
+        if let Err(reason) = Feature::Backups.check_nodes(map.wire()) {
             return Ok(Err(BackupError::Refused(reason)));
         }
         let shard = hashes.and_then(|_| map.shard_of_hash(first));

@@ -9,12 +9,13 @@ use tokio::time::Instant;
 use super::leader::{Failure, call_leader};
 use super::{ForwardError, Forwarder, Why};
 use crate::error::Outcome;
+use crate::format::Feature;
 use crate::positions::{HashRange, Positions};
 use crate::wire::changes_reply::Result as Reply;
 use crate::wire::changes_request::Call;
 use crate::wire::hold_change::Action;
 use crate::wire::{self, ChangeFilter, Fault, FaultCode};
-use crate::{NodeId, ShardId, format, limits};
+use crate::{NodeId, ShardId, limits};
 
 /// The longest single poll. A replica that is cut off from its peers is noticed after this long.
 const POLL_MAX: Duration = Duration::from_secs(2);
@@ -242,7 +243,7 @@ impl Forwarder {
         deadline: Instant,
     ) -> Result<(HashRange, Reply), Failure> {
         let (map, unknown) = (self.watch.map(), || Failure::NoReply("not in the cluster map".to_owned()));
-        if let Err(detail) = format::check_nodes(map.wire()) {
+        if let Err(detail) = Feature::Changes.check_nodes(map.wire()) {
             return Ok((range, Reply::Fault(Fault::new(FaultCode::OutdatedNode, detail))));
         }
         let info = map.shard_of_hash(range.first).ok_or_else(unknown)?;

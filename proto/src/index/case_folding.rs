@@ -3,13 +3,13 @@
 //! Apply uses it, so the table is part of data format 4 and must never change (I5). The standard library's tables
 //! change with the compiler.
 
-use crate::format;
+use crate::format::Feature;
 
 /// The table leaves it alone, because it has no simple folding outside Turkish. Its lower case is `i`.
 pub(super) const DOTTED_I: char = 'İ';
 
 pub(super) fn fold_in_format(character: char, format: u32) -> char {
-    if character == DOTTED_I && format >= format::V5 { 'i' } else { fold(character) }
+    if character == DOTTED_I && Feature::DottedI.is_in(format) { 'i' } else { fold(character) }
 }
 
 fn fold(character: char) -> char {

@@ -1,7 +1,7 @@
 //! Validation of index definitions, shared by routers and the catalog.
 
 use super::{Invalid, path, rules};
-use crate::format;
+use crate::format::Feature;
 use crate::http_api::IndexDefinition;
 use crate::limits::{
     ARRAY_INDEXES_MAX, GLOBAL_INDEXES_MAX, INDEX_FIELDS_MAX, INDEX_NAME_BYTES_MAX, INDEXES_MAX,
@@ -20,7 +20,9 @@ impl wire::IndexInfo {
         let has_doubtful = written().any(|path| !path::is_extended(path) && is_doubtful(path));
         let literal_paths = !has_doubtful && written().any(|path| is_doubtful(&path::canonical(path)));
         let index = Self::from(definition);
-        if format >= format::V5 && (has_doubtful || literal_paths || index.format() >= format::V4) {
+        if Feature::VersionedDefinitions.is_in(format)
+            && (has_doubtful || literal_paths || index.is_extended())
+        {
             Self { defined_in: format, literal_paths, ..index }
         } else {
             index
@@ -29,7 +31,7 @@ impl wire::IndexInfo {
 
     /// Whether it refuses the documents in which it would misread a field.
     pub(crate) fn checks_paths(&self) -> bool {
-        self.defined_in >= format::V5 && !self.literal_paths
+        Feature::PathChecks.is_in(self.defined_in) && !self.literal_paths
     }
 
     /// Explains the first of its paths that looks mistaken.
@@ -39,15 +41,21 @@ impl wire::IndexInfo {
         fields.find_map(|field| path::doubt_field(&field.path)).or_else(|| rules::doubt(&self.condition))
     }
 
+    /// Whether it is partial, or has a timestamp or a path that starts with a dot.
+    #[doc(hidden)]
+    pub fn is_extended(&self) -> bool {
+        let has_extended_paths = self.fields.iter().any(|field| path::is_extended(&field.path));
+        !self.condition.is_empty() || self.has_times() || has_extended_paths
+    }
+
     /// The oldest data format whose nodes, routers and backup jobs understand it.
     pub fn format(&self) -> u32 {
-        let has_new_paths = self.fields.iter().any(|field| path::is_extended(&field.path));
-        if !self.condition.is_empty() || self.has_times() || has_new_paths {
-            format::V4
+        if self.is_extended() {
+            Feature::ExtendedIndexes.format()
         } else if self.is_plain() {
-            format::V2
+            Feature::Indexes.format()
         } else {
-            format::V3
+            Feature::IndexOptions.format()
         }
     }
 }

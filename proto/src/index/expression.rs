@@ -23,7 +23,7 @@ use super::row::Source;
 use super::value::Value;
 use super::{Invalid, case_folding, path};
 use crate::decimal::Decimal;
-use crate::format;
+use crate::format::{self, Feature};
 use crate::wire::FieldKind;
 use crate::work::{FOLDED_BYTE, TIME, Work};
 
@@ -108,13 +108,13 @@ impl Expression {
 
     /// The lowest data format whose nodes can parse its text.
     pub fn format(&self) -> u32 {
-        let is_new = self.fields.iter().any(|field| field.is_extended) || self.root.needs_format_4();
+        let is_new = self.fields.iter().any(|field| field.is_extended) || self.root.is_extended();
         if self.has_new_time() {
-            format::V5
+            Feature::NumericZones.format()
         } else if is_new {
-            format::V4
+            Feature::ExtendedQueries.format()
         } else {
-            format::V3
+            Feature::Queries.format()
         }
     }
 
@@ -124,7 +124,7 @@ impl Expression {
 
     /// Refuses a time that the nodes of a cluster in this data format may be unable to parse.
     pub(crate) fn check_format(&self, format: u32, member: &str) -> Result<(), Invalid> {
-        if format >= format::V5 || !self.has_new_time() {
+        if Feature::NumericZones.is_in(format) || !self.has_new_time() {
             return Ok(());
         }
         let detail = "has a time whose zone name needs data format 5; leave the name out, or run `borough cluster upgrade`";
@@ -196,7 +196,7 @@ impl Expression {
         format: u32,
     ) -> bool {
         // As in older nodes, which cannot parse it (I5).
-        if format < format::V5 && self.has_new_time() {
+        if !Feature::NumericZones.is_in(format) && self.has_new_time() {
             return false;
         }
         let subject = Subject { root: &self.root, document, lookup, format };
@@ -280,7 +280,9 @@ impl<'a, 'e> Found<'a, 'e> {
     }
 
     fn long_number(&self, json: &str) -> Option<Value<'a>> {
-        Decimal::parse_to_compare(json).filter(|_| self.subject.format >= format::V4).map(Value::Number)
+        Decimal::parse_to_compare(json)
+            .filter(|_| Feature::LongNumbers.is_in(self.subject.format))
+            .map(Value::Number)
     }
 
     /// What a test compares.
@@ -445,10 +447,10 @@ impl Node {
         }
     }
 
-    fn needs_format_4(&self) -> bool {
+    fn is_extended(&self) -> bool {
         match self {
-            Self::All(nodes) | Self::Any(nodes) => nodes.iter().any(Self::needs_format_4),
-            Self::Not(node) => node.needs_format_4(),
+            Self::All(nodes) | Self::Any(nodes) => nodes.iter().any(Self::is_extended),
+            Self::Not(node) => node.is_extended(),
             Self::Test(_, Test::Compare(..) | Test::In(_) | Test::Has(_)) => false,
             Self::Test(_, Test::Time(_) | Test::Like(_) | Test::Is(_)) => true,
         }

@@ -4,7 +4,7 @@
 //! backtracks, and takes time linear in the text.
 
 use super::{Invalid, case_folding};
-use crate::format;
+use crate::format::Feature;
 use crate::limits::PATTERN_PART_CHARS_MAX;
 use crate::work::{PATTERN_BYTE, SEARCHED_BYTE, Work};
 
@@ -32,12 +32,13 @@ pub(super) struct Pattern {
 impl Pattern {
     pub fn parse(source: &str, is_folded: bool) -> Result<Self, Invalid> {
         let differs = is_folded && source.contains(case_folding::DOTTED_I);
-        let older = differs.then(|| Self::parse_in_format(source, is_folded, format::V4)).transpose()?;
-        Ok(Self { older: older.map(Box::new), ..Self::parse_in_format(source, is_folded, format::V5)? })
+        let parse = |format| Self::parse_in_format(source, is_folded, format);
+        let older = differs.then(|| parse(Feature::DottedI.format_before())).transpose()?;
+        Ok(Self { older: older.map(Box::new), ..parse(Feature::DottedI.format())? })
     }
 
     pub fn in_format(&self, format: u32) -> &Self {
-        self.older.as_deref().filter(|_| format < format::V5).unwrap_or(self)
+        self.older.as_deref().filter(|_| !Feature::DottedI.is_in(format)).unwrap_or(self)
     }
 
     fn parse_in_format(source: &str, is_folded: bool, format: u32) -> Result<Self, Invalid> {

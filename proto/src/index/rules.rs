@@ -9,9 +9,10 @@ use super::definition::validate_name;
 use super::path::{self, Lookup};
 use super::row::Source;
 use super::{Expression, Invalid, arrays};
+use crate::format::Feature;
 use crate::limits::{CLUSTER_CONDITIONS_BYTES_MAX, CONDITION_BYTES_MAX, RULES_MAX};
 use crate::work::Work;
-use crate::{ClusterMap, format, wire};
+use crate::{ClusterMap, wire};
 
 /// Bytes of text whose parsed form a thread keeps (I8).
 const PARSED_BYTES_MAX: usize = 256 << 10;
@@ -36,7 +37,7 @@ fn holds<'a>(
 ) -> Result<bool, String> {
     let test = |parsed: &Option<Expression>| {
         // Release 0.4 drops `defined_in` when it sends a definition again, so the text may prove a later format.
-        let format = |parsed: &Expression| defined_in.max(parsed.format()).max(format::V4);
+        let format = |parsed: &Expression| defined_in.max(parsed.format()).max(Feature::Rules.format());
         parsed.as_ref().map_or(Ok(false), |parsed| parsed.test_in(document, lookup, format(parsed)))
     };
     PARSED.with_borrow_mut(|parsed| {
@@ -129,7 +130,7 @@ impl wire::IndexInfo {
 impl wire::ClusterMap {
     /// By collection, the number of rules and indexes that need data format 4, if there are any.
     pub fn format4_definitions(&self) -> BTreeMap<String, u64> {
-        let indexes: Vec<_> = self.indexes.iter().filter(|index| index.format() >= format::V4).collect();
+        let indexes: Vec<_> = self.indexes.iter().filter(|index| index.is_extended()).collect();
         let count = |info: &wire::CollectionInfo| {
             let rules = info.rules.as_ref().map_or(0, |rules| rules.conditions.len());
             (rules + indexes.iter().filter(|index| index.collection == info.id).count()) as u64
@@ -197,10 +198,11 @@ impl wire::Rules {
     /// Gives the rules the meaning of the cluster's `format`, except those that `current` already has.
     #[doc(hidden)]
     pub fn define_in(&mut self, format: u32, current: Option<&Self>) {
+        let for_new_rules = if Feature::VersionedDefinitions.is_in(format) { format } else { 0 };
         let defined_in = |(name, condition): (&String, &String)| {
             let mut kept = current.into_iter().flat_map(Self::definitions);
             let kept = kept.find(|&(own, (text, _))| own == name && text == condition);
-            kept.map_or(if format >= format::V5 { format } else { 0 }, |(_, (_, format))| format)
+            kept.map_or(for_new_rules, |(_, (_, format))| format)
         };
         let formats: Vec<_> = self.pairs().map(defined_in).collect();
         self.defined_in = if formats.iter().any(|&format| format > 0) { formats } else { Vec::new() };
@@ -252,6 +254,7 @@ impl wire::Rules {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format;
     use crate::http_api::{IndexDefinition, IndexField};
     use crate::index::row::{claims_of, rows};
 

@@ -42,13 +42,14 @@ use super::expression::Test;
 use super::filter::{Criteria, within, written_order};
 use super::path::{self, Found, Lookup, PerPath};
 use super::{Expression, Invalid, Projection, arrays, plan, row};
+use crate::ClusterMap;
 use crate::error::ProblemType;
+use crate::format::{self, Feature};
 use crate::http_api::{QueryPlan, QueryRequest};
 use crate::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 use crate::problem::{FullProblem, ProblemKind};
 use crate::wire::{self, IndexState, PathCheck, PathUse};
 use crate::work::Work;
-use crate::{ClusterMap, format};
 
 /// Takes the place of the index in the token of a page that the nodes have sorted.
 const SORTED: u32 = u32::MAX;
@@ -297,7 +298,7 @@ impl Selection {
             is_strict: false,
             deletes: false,
             sort: None,
-            format: format::V3,
+            format: Feature::Queries.format(),
             fingerprint: 0,
         }
     }

@@ -3,13 +3,14 @@
 use bytes::Bytes;
 
 use super::{Write, check_key};
+use crate::ClusterMap;
 use crate::document::{Inspected, KeyField, flags, inspect};
 use crate::error::ProblemType;
+use crate::format::Feature;
 use crate::idempotency::{CLAIM, Key};
 use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
 use crate::problem::FullProblem;
 use crate::wire::{self, CollectionInfo, OpStatus, op::Action};
-use crate::{ClusterMap, format};
 
 /// The ids that are tried for one in a given shard.
 const CANDIDATES_MAX: u32 = 1024;
@@ -103,7 +104,7 @@ impl<'a> Create<'a> {
         unit: &wire::Unit,
         key: Option<&Key>,
     ) -> Option<(String, wire::Unit)> {
-        let allowed = self.generated && key?.is_random() && format::of(map) >= format::V3;
+        let allowed = self.generated && key?.is_random() && map.has(Feature::ColocatedIds);
         let used = unit.idempotency.as_ref().filter(|_| allowed)?;
         let shard_of = |id: &str| map.shard_of_id(id).map(|shard| shard.id);
         let wanted = shard_of(&used.key);

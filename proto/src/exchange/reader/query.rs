@@ -1,9 +1,10 @@
 //! Scatter-gather over the index rows of all shards: pages, counts and sizes.
 
 use super::{Answer, ForwardError, ReadContext, Reader, Why, failure};
+use crate::format::Feature;
 use crate::http_api::Size;
 use crate::index::plan::Plan;
-use crate::{NodeId, ShardId, format, wire};
+use crate::{NodeId, ShardId, wire};
 
 /// One page of a query.
 #[derive(Debug, Default)]
@@ -29,8 +30,7 @@ impl<C: ReadContext> Reader<'_, C> {
     /// # Errors
     /// The first error of a shard; [`Why::OutdatedNode`] if a node cannot count.
     pub async fn count(&mut self, collection: u32, plan: Option<&Plan>) -> Result<u64, ForwardError> {
-        format::check_nodes(self.map.wire())
-            .map_err(|detail| failure(ShardId(0), Why::OutdatedNode, &detail))?;
+        self.check_nodes(Feature::Counts.format())?;
         let range = match plan {
             Some(plan) if plan.is_empty() => return Ok(0),
             Some(plan) if plan.claim.is_some() => {
@@ -51,8 +51,7 @@ impl<C: ReadContext> Reader<'_, C> {
         info: &wire::CollectionInfo,
         partition: Option<&str>,
     ) -> Result<Size, ForwardError> {
-        format::check_nodes_for(self.map.wire(), format::V3)
-            .map_err(|detail| failure(ShardId(0), Why::OutdatedNode, &detail))?;
+        self.check_nodes(Feature::Sizes.format())?;
         let bytes = self.sum(self.shards(partition)?, size_scan(info.id, partition)).await?;
         Ok(Size::new(bytes, info, partition.is_some()))
     }

@@ -14,13 +14,14 @@ use tokio::time::Instant;
 
 use super::query::{scan_of, too_old};
 use super::{ForwardError, Found, ReadContext, Reader, Why, failure};
+use crate::format::{self, Feature};
 use crate::http_api::{CountReply, QueryPlan};
 use crate::index::Invalid;
 use crate::index::plan::Plan;
 use crate::index::search::{Selection, UrlPlan};
 use crate::limits::{PAGE_BYTES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
 use crate::problem::{FullProblem, ProblemKind};
-use crate::{NodeId, ShardId, format, wire};
+use crate::{NodeId, ShardId, wire};
 
 /// A round may take this part of the bound.
 const ROUNDS: u32 = 8;
@@ -247,7 +248,7 @@ impl<C: ReadContext> Reader<'_, C> {
                         Err(problem) => Err(failure(ShardId(0), Why::Invalid, &problem.detail)),
                     };
                 };
-                self.check_nodes(format::V3)?;
+                self.check_nodes(Feature::Queries.format())?;
                 let scan =
                     wire::IndexScan { collection, index: selection.scan.index, ranges, ..Default::default() };
                 self.sum(self.shards(selection.partition.as_deref())?, scan).await

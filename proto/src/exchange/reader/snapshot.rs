@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::{ForwardError, ReadContext, Reader, Why, failure};
 use crate::exchange::forward::nothing_applied;
+use crate::format::Feature;
 use crate::limits::{
     BATCH_ITEMS_MAX, DOCUMENT_BYTES_MAX, LOCKED_READ_BYTES_MAX, TRANSACTION_STORED_BYTES_MAX,
 };
-use crate::{ShardId, format, wire};
+use crate::{ShardId, wire};
 
 /// Even the largest documents then fit into one message.
 pub(super) const READ_KEYS_MAX: usize = 32;
@@ -29,7 +30,7 @@ impl<C: ReadContext> Reader<'_, C> {
         keys: &[wire::DocumentKey],
     ) -> Result<Vec<Option<wire::Document>>, ForwardError> {
         // The locked read would raise the format, which a mere reader must not do.
-        if keys.len() > BATCH_ITEMS_MAX && format::of(self.map) < format::V4 {
+        if keys.len() > BATCH_ITEMS_MAX && !self.map.has(Feature::LargeTransactions) {
             let detail = format!(
                 "reading more than {BATCH_ITEMS_MAX} documents needs data format 4; run `borough cluster upgrade`"
             );

@@ -10,10 +10,11 @@ use super::pace::Pace;
 use super::query::too_old;
 use super::select::part;
 use super::{ForwardError, ReadContext, Reader};
+use crate::format::Feature;
 use crate::index::row::partition_prefix;
 use crate::index::search::Selection;
 use crate::limits::{PAGE_BYTES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
-use crate::{ShardId, format, wire};
+use crate::{ShardId, wire};
 
 /// The most requests in one round.
 const REQUESTS_MAX: usize = 256;
@@ -91,7 +92,7 @@ impl<C: ReadContext> Reader<'_, C> {
     }
 
     pub(super) fn walk<'s>(&self, selection: &'s Selection) -> Result<Walk<'s>, ForwardError> {
-        self.check_nodes(format::V4)?;
+        self.check_nodes(Feature::Aggregates.format())?;
         let mut legs = VecDeque::new();
         for source in selection.sources() {
             let homes = self.homes_of_ids(source)?;

@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 use super::{Expression, Field, Node, Test, Type};
-use crate::format;
+use crate::format::Feature;
 use crate::index::filter::{Operator, Parser, canonical};
 use crate::index::like::Pattern;
 use crate::index::value::Value;
@@ -211,9 +211,9 @@ impl<'a> Grammar<'a> {
         let token = self.parser.token();
         let text = Value::from_json(token).filter(|value| *value != Value::Null);
         let read = |format| text.clone()?.indexed_in_format(FieldKind::Timestamp, format);
-        let older = read(format::V4);
+        let older = read(Feature::NumericZones.format_before());
         field.has_new_time |= older.is_none();
-        let Some(instant) = older.or_else(|| read(format::V5)) else {
+        let Some(instant) = older.or_else(|| read(Feature::NumericZones.format())) else {
             return Err(self
                 .parser
                 .misspelled(r#"a time such as "2026-03-01T09:00:00Z""#, spelling::of_value));

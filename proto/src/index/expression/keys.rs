@@ -3,7 +3,7 @@
 
 use super::{Found, Operator, Test, Value, compares, contains};
 use crate::decimal::Decimal;
-use crate::format;
+use crate::format::Feature;
 
 /// The number that is written exactly like this key.
 fn integer(key: &str) -> Option<Value<'static>> {
@@ -15,7 +15,7 @@ impl<'a> Found<'a, '_> {
     /// The key as text if the field has a number, or as a number if the field has the id as text.
     pub(super) fn other_spelling(&self) -> Option<Value<'a>> {
         let (path, document) = (self.field.path.as_str(), self.subject.document);
-        if !matches!(path, "id" | "sort") || self.subject.format < format::V5 {
+        if !matches!(path, "id" | "sort") || !Feature::NumericKeys.is_in(self.subject.format) {
             return None;
         }
         let key = match (path, self.value(false)?, document.sort) {

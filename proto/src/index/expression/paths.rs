@@ -1,7 +1,7 @@
 //! The paths of a condition that may not mean what they appear to.
 
 use super::{Expression, Node, Source, Test};
-use crate::format;
+use crate::format::Feature;
 use crate::index::arrays::is_has;
 use crate::index::filter::Operator;
 use crate::index::path::mistakes::{self, Meant};
@@ -32,7 +32,7 @@ impl Expression {
     }
 
     fn check_subscripts(&self, lookup: &Lookup<'_, '_>, format: u32) -> Result<(), String> {
-        let mut checked = self.plain_paths().filter(|_| format >= format::V5);
+        let mut checked = self.plain_paths().filter(|_| Feature::PathChecks.is_in(format));
         checked.find_map(|path| path::misread(lookup, path)).map_or(Ok(()), Err)
     }
 
@@ -53,7 +53,7 @@ impl Expression {
         let holds = self.matches_found(document, lookup, &found, format);
         let (mut doubted, mut advice) = (Vec::new(), None);
         for (position, (field, found)) in self.fields.iter().zip(&found).enumerate() {
-            if format < format::V5 || field.is_extended || *found != Found::NoObject {
+            if !Feature::PathChecks.is_in(format) || field.is_extended || *found != Found::NoObject {
                 continue;
             }
             match mistakes::through_array(lookup, &field.path) {
@@ -149,6 +149,7 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format;
     use crate::work::Work;
 
     #[test]

@@ -9,11 +9,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::fit::Fit;
 use super::terms::{Relation, Terms};
 use super::{Search, Selection};
+use crate::ClusterMap;
+use crate::format::Feature;
 use crate::index::value::Value;
 use crate::index::{Expression, path, row};
 use crate::limits::{ID_BYTES_MAX, IN_VALUES_MAX, PAGE_SIZE_DEFAULT};
 use crate::wire::{self, IndexInfo, IndexState};
-use crate::{ClusterMap, format};
 
 impl IndexInfo {
     /// Whether `filter` repeats its condition, so that the documents which that leaves out cannot match.
@@ -246,9 +247,9 @@ impl<'a> Scope<'a> {
             deletes: false,
             sort: None,
             format: if is_dotted {
-                format::V4
+                Feature::ExtendedQueries.format()
             } else {
-                filter.as_ref().map_or(format::V3, Expression::format)
+                filter.as_ref().map_or(Feature::Queries.format(), Expression::format)
             },
             fingerprint,
         }

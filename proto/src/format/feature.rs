@@ -1,0 +1,281 @@
+//! What each data format adds. Other code asks for a [`Feature`], so that only this module knows the numbers.
+
+use super::{V2, V3, V4, V5, check_nodes_for};
+use crate::{ClusterMap, wire};
+
+/// A capability, or a change of behaviour, that starts with some data format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Feature {
+    // Documents and queries
+    /// `:query`, and the expressions that it shares with the `if` of a write.
+    Queries,
+    /// `LIKE`, `ILIKE`, `IS`, `TIMESTAMP`, and paths that start with a dot.
+    ExtendedQueries,
+    /// Nodes aggregate or sort the matches of a query.
+    Aggregates,
+    /// Shards count the documents of a collection or an index.
+    Counts,
+    /// Numbers of more than 40 digits are compared exactly.
+    LongNumbers,
+    /// A test of `id` or `sort` finds a number by its text, and the reverse.
+    NumericKeys,
+    /// A time may end in one of Go's numeric zone names.
+    NumericZones,
+    /// `ILIKE` folds `İ` to `i`.
+    DottedI,
+    /// A write is refused if one of its paths would be misread for lack of a leading dot.
+    PathChecks,
+    /// Transactions of more than [`BATCH_ITEMS_MAX`](crate::limits::BATCH_ITEMS_MAX) operations.
+    LargeTransactions,
+    /// A write is refused once it has used up its budget of work.
+    WorkBudget,
+
+    // Retries
+    /// An idempotency key records its caller and its collections, and is kept for a guaranteed time.
+    ProtectedKeys,
+    /// A generated id is chosen in the shard of the request's idempotency key.
+    ColocatedIds,
+    /// A session omits the documents that a reply does not show, and keeps more replies in its pages.
+    CompactSessions,
+
+    // Collections and indexes
+    /// A collection can be told from an earlier one of the same name.
+    Incarnations,
+    /// The catalog changes only the options that a `PATCH` names, so concurrent ones do not undo each other.
+    OptionPatches,
+    /// The catalog lists a change until every shard has confirmed it. Each shard closes deleted collections and
+    /// indexes in its log, and its entries name the epoch of the leader's map.
+    ConfirmedChanges,
+    /// Shards keep the sizes of collections and partitions.
+    Sizes,
+    /// Limits on the size of a collection or a partition.
+    Quotas,
+    /// Conditions that every document of a collection must meet.
+    Rules,
+    /// Secondary indexes, and the definitions that shards keep of them.
+    Indexes,
+    /// Global indexes, and array or descending fields.
+    IndexOptions,
+    /// Partial indexes, timestamp fields, and fields whose paths start with a dot.
+    ExtendedIndexes,
+    /// An index build proceeds in rounds that the catalog numbers.
+    BuildRounds,
+    /// The operation of an index build records the index's name.
+    NamedBuilds,
+    /// A rule or an index records the format that defined it, and keeps the meaning that it had there.
+    VersionedDefinitions,
+
+    // Changes and subscriptions
+    /// Change records, and the holds that keep them.
+    Changes,
+    /// A change record notes which images its collection kept at the time.
+    RecordedImages,
+    /// Each collection has a share of the space for change records.
+    ChangeShares,
+    /// Subscriptions and their backlogs.
+    Subscriptions,
+    /// A subscription lists its consumers.
+    Consumers,
+    /// A backlog stays correct through a merge: it gets extra room, and its entries are also listed by time.
+    MergedBacklogs,
+    /// Delayed jobs and delayed retries.
+    Delays,
+    /// A job's time may have any supported spelling, and its record keeps the time that was asked for.
+    JobTimes,
+    /// Delivery holds back a job that a transaction has locked, and cancels one whose document has expired.
+    JobChecks,
+    /// A worker can give back an event without using up an attempt.
+    Unstarted,
+    /// A dead letter omits `id` and `sort` if an index would refuse them.
+    KeylessDeadLetters,
+    /// Dead letters can be queued again.
+    Redrive,
+
+    // Erasure
+    /// Erasure, which includes tracking the stored responses that have documents, and keeping no deleted key.
+    Erasure,
+    /// Purges, which remove deleted data from files.
+    Purge,
+
+    // Backups and standbys
+    /// Backups and restores.
+    Backups,
+    /// Backups include subscriptions and their backlogs.
+    BacklogBackups,
+    /// A cluster can follow the backups of another.
+    Standby,
+    /// A standby keeps its previous cut during a full load.
+    PreviousCut,
+    /// A standby can be promoted while a cut is partly installed.
+    ForcedPromotion,
+    /// The cluster map records that a standby was promoted.
+    RecordedPromotion,
+
+    // Security
+    /// The catalog stores tokens and the cluster's security settings.
+    StoredTokens,
+    /// The rights `monitor`, `backup` and `schema`.
+    NarrowRights,
+    /// Certificates can be revoked.
+    Revocation,
+    /// An invitation admits only one node.
+    SingleUseInvitations,
+
+    // Operating a cluster
+    /// Splits and merges of shards.
+    Resharding,
+    /// The cluster map records that the cluster was created with `--start-small`.
+    StartSmall,
+    /// The number of replicas can be changed, and the meta group grows with it.
+    SetReplicas,
+    /// A node can be removed although its shards are left with fewer replicas.
+    ForcedRemoval,
+    /// The cluster has one storage engine, which new nodes adopt and a conversion changes.
+    ClusterEngine,
+    /// On fjall, each replica has files of its own.
+    ReplicaTrees,
+    /// A leader that holds a lease reads without asking its followers.
+    LeaseReads,
+    /// Replicas are compared by a summed hash, at markers that an operator can also ask for.
+    SummedHashes,
+    /// A shard's time can be set back, and the jobs that it made due too early wait again.
+    TimeRepair,
+}
+
+impl Feature {
+    /// The data format that introduced it. Replicas of different releases must agree on this, so it never changes (I5).
+    pub const fn format(self) -> u32 {
+        match self {
+            Self::Counts
+            | Self::Indexes
+            | Self::Changes
+            | Self::Subscriptions
+            | Self::Backups
+            | Self::StoredTokens
+            | Self::Resharding => V2,
+            Self::Queries
+            | Self::ProtectedKeys
+            | Self::ColocatedIds
+            | Self::CompactSessions
+            | Self::Incarnations
+            | Self::OptionPatches
+            | Self::Sizes
+            | Self::Quotas
+            | Self::IndexOptions
+            | Self::RecordedImages
+            | Self::ChangeShares
+            | Self::Consumers
+            | Self::MergedBacklogs
+            | Self::Delays
+            | Self::KeylessDeadLetters
+            | Self::Redrive
+            | Self::BacklogBackups
+            | Self::Standby
+            | Self::SetReplicas => V3,
+            Self::ExtendedQueries
+            | Self::Aggregates
+            | Self::LongNumbers
+            | Self::LargeTransactions
+            | Self::ConfirmedChanges
+            | Self::Rules
+            | Self::ExtendedIndexes
+            | Self::BuildRounds
+            | Self::JobTimes
+            | Self::JobChecks
+            | Self::Unstarted
+            | Self::Erasure
+            | Self::Purge
+            | Self::PreviousCut
+            | Self::ForcedPromotion
+            | Self::RecordedPromotion
+            | Self::NarrowRights
+            | Self::Revocation
+            | Self::StartSmall
+            | Self::ClusterEngine
+            | Self::ReplicaTrees
+            | Self::LeaseReads
+            | Self::SummedHashes => V4,
+            Self::NumericKeys
+            | Self::NumericZones
+            | Self::DottedI
+            | Self::PathChecks
+            | Self::WorkBudget
+            | Self::NamedBuilds
+            | Self::VersionedDefinitions
+            | Self::SingleUseInvitations
+            | Self::ForcedRemoval
+            | Self::TimeRepair => V5,
+        }
+    }
+
+    /// The last data format without it.
+    pub const fn format_before(self) -> u32 {
+        self.format() - 1
+    }
+
+    /// Whether data format `format` has it.
+    pub const fn is_in(self, format: u32) -> bool {
+        format >= self.format()
+    }
+
+    /// Checks that every node supports it, even if the cluster's format does not have it yet.
+    ///
+    /// # Errors
+    /// A message that names a node that is too old.
+    pub fn check_nodes(self, map: &wire::ClusterMap) -> Result<(), String> {
+        check_nodes_for(map, self.format())
+    }
+}
+
+impl wire::ClusterMap {
+    /// Whether the cluster's data format has `feature`.
+    #[doc(hidden)]
+    pub fn has(&self, feature: Feature) -> bool {
+        feature.is_in(self.format)
+    }
+}
+
+impl ClusterMap {
+    /// Whether the cluster's data format has `feature`.
+    #[doc(hidden)]
+    pub fn has(&self, feature: Feature) -> bool {
+        self.wire().has(feature)
+    }
+}
+
+/// The fixes that a cluster lacks below each format. Features that raise the format by themselves are not listed.
+pub(crate) const GAINS: [(u32, &[&str]); 3] = [
+    (
+        V3,
+        &[
+            "keeping idempotency keys for a guaranteed hour",
+            "refusing keys from before a collection was recreated",
+            "the fixes that keep subscriptions from losing events",
+            "backups of subscriptions",
+            "named consumers",
+        ],
+    ),
+    (
+        V4,
+        &[
+            "closing a deleted collection on every shard before its name is reused",
+            "the fixes that keep jobs from running early, out of order or after they were cancelled",
+            "index builds that refuse no write for its type",
+            "a standby that keeps its cut during a full load and remembers its promotion",
+            "exact comparison of numbers with more than 40 digits in `if`, `addToSet` and `remove`",
+            "separate files for each replica on fjall, so that freeing space holds up no writes",
+            "comparing the replicas of large shards under constant writes",
+            "`raft.lease-reads`",
+        ],
+    ),
+    (
+        V5,
+        &[
+            "refusing writes that would hold up their shard (`limits.request-work-max`)",
+            "finding a numeric `id` by its text in `if`",
+            "refusing writes with a path that lacks its leading dot",
+            "Go's numeric zone names and `İ` in `if`, jobs, and new indexes and rules",
+        ],
+    ),
+];
