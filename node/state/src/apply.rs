@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use borough_proto::{format, wire};
+use borough_proto::format::Feature;
+use borough_proto::wire;
 use bytes::Bytes;
 use prost::Message;
 
@@ -179,7 +180,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.queues = Arc::new(Queues::load(self.overlay.view)?);
         }
         self.entry = index;
-        if self.header.format < format::V4 && command.format >= format::V4 {
+        if !self.header.has(Feature::Erasure) && Feature::Erasure.is_in(command.format) {
             // Nothing is known about the responses that were stored so far.
             self.header.keys_mixed_ms = self.header.time_ms;
             self.header.keys_unlisted_ms = self.header.time_ms;
@@ -399,7 +400,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if reply.units.iter().any(|unit| unit.step.is_some()) {
             stored.to_mut().units.iter_mut().for_each(|unit| unit.step = None);
         }
-        if self.header.format >= format::V3
+        if self.header.has(Feature::CompactSessions)
             && reply.units.iter().flat_map(|unit| &unit.ops).any(|op| !op.document.is_empty())
             && !shows_merged_document(command)
         {

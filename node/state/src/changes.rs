@@ -13,7 +13,7 @@ mod time_repair;
 
 use std::ops::Bound;
 
-use borough_proto::format;
+use borough_proto::format::Feature;
 use borough_proto::wire::{self, ChangeKind, ChangeRecord, OpStatus};
 use bytes::Bytes;
 use prost::Message;
@@ -124,7 +124,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         record.limit_images(images);
         // An erasure leaves the documents of a deleted collection to the sweep, and one may expire first.
         record.before.take_if(|_| self.indexes.closed().contains(collection));
-        if self.header.format >= format::V3 {
+        if self.header.has(Feature::RecordedImages) {
             record.images = self.rules.collections.get(&collection).map(|rule| rule.images);
         }
         if self.records_backlogs() {
@@ -134,7 +134,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     fn records_backlogs(&self) -> bool {
-        self.rules.all.is_some() && self.header.format >= format::V3
+        self.rules.all.is_some() && self.header.has(Feature::BacklogBackups)
     }
 
     /// Records that the backlog entry under `key` was added for `event` or, without one, removed, if a hold asks for it.

@@ -11,7 +11,7 @@ pub mod retention;
 mod tests;
 
 use borough_proto::age::is_future;
-use borough_proto::format;
+use borough_proto::format::Feature;
 use borough_proto::idempotency::{self, CLAIM};
 use borough_proto::key::hash_id;
 use borough_proto::wire::{self, OpStatus};
@@ -127,7 +127,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             reply: Some(wire::UnitReply { step: None, ..reply.clone() }),
             ..Default::default()
         };
-        if self.header.format >= format::V3 {
+        if self.header.has(Feature::ProtectedKeys) {
             record.caller = Some(idempotency.caller);
             record.hash = unit.ops.first().map(|op| hash_id(&op.id));
             record.incarnations = idempotency.incarnations;
@@ -170,11 +170,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
             for op in record.reply.iter_mut().flat_map(|reply| &mut reply.ops) {
                 // Collections have other ids here.
                 op.owner_collection = 0;
-                if self.header.format < format::V4 {
+                if !self.header.has(Feature::Erasure) {
                     (op.owner_hash, record.erasures) = (0, 0);
                 }
             }
-            if self.header.format < format::V3 {
+            if !self.header.has(Feature::ProtectedKeys) {
                 // Older replicas drop the fields that they do not know (I5).
                 (record.caller, record.hash, record.incarnations) = (None, None, 0);
             }

@@ -10,7 +10,7 @@ mod tests;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_proto::format;
+use borough_proto::format::Feature;
 use borough_proto::key::hash_id;
 use borough_proto::wire::{self, step_reply::State};
 use bytes::Bytes;
@@ -222,7 +222,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     fn ranges_to_erase(&self, subject: &Subject, progress: &Progress) -> Vec<KeyRange> {
         let (header, through, now_ms) = (&self.header, progress.through, progress.through_ms);
         // A leader's map can be older than the format.
-        let is_known = header.format >= format::V4;
+        let is_known = header.has(Feature::Erasure);
         let mixed_ms = if is_known && !subject.is_home { header.keys_mixed_ms.min(now_ms) } else { now_ms };
         let unlisted_ms = if is_known { header.keys_unlisted_ms } else { now_ms };
         let has_responses = mixed_ms > 0 && mixed_ms >= header.changes_trimmed_ms;

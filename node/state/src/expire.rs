@@ -7,7 +7,8 @@
 use std::ops::{Bound, Range};
 use std::time::Duration;
 
-use borough_proto::{format, limits, wire};
+use borough_proto::format::Feature;
+use borough_proto::{limits, wire};
 use bytes::Bytes;
 
 use super::apply::{Apply, bytes_u64, subtract};
@@ -213,7 +214,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         for &collection in &sweep.collections {
             // A later leader may not know yet that it was deleted.
             self.close_index(collection);
-            if self.header.format >= format::V4 {
+            if self.header.has(Feature::ConfirmedChanges) {
                 self.close_deleted(
                     &[wire::IdRange { start: collection, end: collection.saturating_add(1) }],
                     0,

@@ -81,6 +81,7 @@ mod user_data;
 mod validate;
 mod visit;
 
+use borough_proto::format::Feature;
 use borough_storage::{fault, store};
 use bytes::Bytes;
 use prost::Message;
@@ -222,6 +223,11 @@ pub struct Header {
 const SLOT_MAX: usize = 0xffff;
 
 impl Header {
+    /// Whether the entries applied so far have turned on `feature`.
+    pub(crate) fn has(&self, feature: Feature) -> bool {
+        feature.is_in(self.format)
+    }
+
     /// The position of a slot of the log entry `index`. A version is the position of the operation that computed it.
     pub fn position(&self, index: u64, slot: usize) -> u64 {
         (index.saturating_add(self.lift) << SLOT_MAX.count_ones()) | slot.min(SLOT_MAX) as u64

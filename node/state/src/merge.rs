@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use borough_proto::decimal::Decimal;
 use borough_proto::document::{DocumentError, flags, inspect, inspect_unbounded};
-use borough_proto::format::V4;
+use borough_proto::format::Feature;
 use borough_proto::limits;
 use borough_proto::wire::OpStatus;
 use bytes::Bytes;
@@ -386,7 +386,8 @@ impl<'a> Cursor<'a> {
             Some(b'"') => text(out, b'"', &unescaped(self.string()?).ok_or_else(|| self.malformed())?),
             _ => {
                 let raw = self.value()?;
-                let parse = if forms.format >= V4 { Decimal::parse_long } else { Decimal::parse };
+                let is_exact = Feature::LongNumbers.is_in(forms.format);
+                let parse = if is_exact { Decimal::parse_long } else { Decimal::parse };
                 match parse(raw) {
                     Some(number) => number.encode(out),
                     None => text(out, b'=', raw),
@@ -475,6 +476,7 @@ fn unescaped(raw: &str) -> Option<Cow<'_, str>> {
 
 #[cfg(test)]
 mod tests {
+    use borough_proto::format::V4;
     use proptest::prelude::*;
     use serde_json::Value as Json;
 

@@ -1,10 +1,11 @@
 //! Runs operations on documents: preconditions, the new record, and the counters and expiry entries that follow it.
 
+use borough_proto::format::Feature;
 use borough_proto::index::path::Lookup;
 use borough_proto::key::hash_id;
+use borough_proto::limits;
 use borough_proto::wire::{self, OpStatus, op::Action};
 use borough_proto::work::Work;
-use borough_proto::{format, limits};
 use bytes::Bytes;
 
 use super::apply::{Apply, subtract};
@@ -38,7 +39,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             {
                 return Ok(refused_at(ops.len(), replies.len(), status(OpStatus::TooMuchWork)));
             }
-            if !reply.document.is_empty() && self.header.format >= format::V4 {
+            if !reply.document.is_empty() && self.header.has(Feature::Erasure) {
                 (reply.owner_hash, reply.owner_collection) = (hash_id(&op.id), op.collection);
             }
             replies.push(reply);

@@ -8,7 +8,8 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::{format, wire};
+use borough_proto::format::Feature;
+use borough_proto::wire;
 use bytes::Bytes;
 use prost::Message;
 
@@ -291,7 +292,8 @@ impl Loaded {
         let mut outcome = Outcome { sequence: session.sequence, reply, external: false };
         let (bytes, watermark) = (outcome.reply.len(), self.record.watermark);
         let inline = bytes <= INLINE_BYTES_MAX
-            || (format >= format::V3 && self.page(overlay, session.id, page)?.make_room(bytes, watermark));
+            || (Feature::CompactSessions.is_in(format)
+                && self.page(overlay, session.id, page)?.make_room(bytes, watermark));
         if !inline {
             outcome.external = true;
             let reply = std::mem::take(&mut outcome.reply);

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use borough_proto::format;
+use borough_proto::format::Feature;
 use bytes::Bytes;
 use prost::Message;
 
@@ -64,7 +64,7 @@ pub struct Sizes {
 impl Sizes {
     pub fn load<V: View + ?Sized>(view: &V, header: &Header) -> Result<Self, StoreError> {
         let mut sizes = Self::default();
-        if header.format < format::V3 {
+        if !header.has(Feature::Sizes) {
             return Ok(sizes);
         }
         for entry in view.scan(keys::prefixed(&[keys::COLLECTION_SIZE]), false) {
@@ -172,7 +172,7 @@ pub(super) fn recorded<V: View + ?Sized>(
 impl<V: View + ?Sized> Apply<'_, V> {
     /// Called for each change of the document under `key`.
     pub(super) fn resize(&mut self, key: &[u8], growth: i64) -> Result<(), StoreError> {
-        if growth == 0 || self.header.format < format::V3 {
+        if growth == 0 || !self.header.has(Feature::Sizes) {
             return Ok(());
         }
         let Some(collection) = keys::parse_collection(key) else { return Ok(()) };
@@ -190,7 +190,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         {
             // Only writes continue this, so it starts over rather than keep a deleted document's key.
             let starts_over =
-                growth < 0 && size.through.as_deref() == Some(key) && self.header.format >= format::V4;
+                growth < 0 && size.through.as_deref() == Some(key) && self.header.has(Feature::Erasure);
             size.bytes = if starts_over { 0 } else { size.bytes.saturating_add_signed(growth) };
             self.store_partition_size(collection, partition, true, &size);
         }
@@ -243,19 +243,19 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     pub(super) fn skip_measuring_if_empty(&mut self) {
-        self.header.measured |= self.header.format >= format::V3
+        self.header.measured |= self.header.has(Feature::Sizes)
             && self.header.document_bytes == 0
             && self.sizes.through.is_empty();
     }
 
     /// Leaders measure no empty shard, which would therefore keep the key of a deleted document.
     pub(super) fn was_emptied_while_measuring(&self) -> bool {
-        self.header.document_bytes == 0 && !self.sizes.through.is_empty() && self.header.format >= format::V4
+        self.header.document_bytes == 0 && !self.sizes.through.is_empty() && self.header.has(Feature::Erasure)
     }
 
     /// Adds the next documents to the sizes of their collections.
     pub(super) fn measure_collections(&mut self) -> Result<(), StoreError> {
-        if self.header.measured || self.header.format < format::V3 {
+        if self.header.measured || !self.header.has(Feature::Sizes) {
             return Ok(());
         }
         let after = Some(self.sizes.through.clone()).filter(|through| !through.is_empty());

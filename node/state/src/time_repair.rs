@@ -9,7 +9,7 @@
 
 use std::ops::Bound;
 
-use borough_proto::format;
+use borough_proto::format::Feature;
 use borough_proto::wire::{self, step_reply::State};
 use bytes::Bytes;
 use prost::Message;
@@ -88,7 +88,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn repair_time(&mut self, step: &wire::RepairTime) -> Result<State, StoreError> {
         if let Some(progress) = self.repair_progress()? {
             self.continue_repair(progress)?;
-        } else if step.operation > self.header.repair && self.header.format >= format::V5 {
+        } else if step.operation > self.header.repair && self.header.has(Feature::TimeRepair) {
             if self.header.time_ms <= step.time_ms.saturating_add(TOLERANCE_MS) {
                 self.header.repair = step.operation;
             } else if step.keep_expired || self.sweep_expired()? {

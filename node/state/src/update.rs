@@ -6,6 +6,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 
+use borough_proto::format::Feature;
 use borough_proto::index::Expression;
 use borough_proto::index::path::{self, Found, Lookup, is_extended};
 use borough_proto::index::row::Source;
@@ -34,7 +35,7 @@ pub(super) fn misread<'p>(
     paths: impl Iterator<Item = &'p String>,
     format: u32,
 ) -> Option<wire::OpReply> {
-    let mut paths = (0..).zip(paths).filter(|_| format >= borough_proto::format::V5);
+    let mut paths = (0..).zip(paths).filter(|_| Feature::PathChecks.is_in(format));
     let (field, misread) = paths.find_map(|(field, path)| Some((field, path::misread(before, path)?)))?;
     Some(wire::OpReply { field, misread, ..status(OpStatus::NoSuchPlace) })
 }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use borough_proto::format::Feature;
 use borough_proto::wire::{self, ChangeFilter};
 use bytes::Bytes;
 use prost::Message;
@@ -116,7 +117,7 @@ pub fn read_reserve<V: View + ?Sized>(
 impl<V: View + ?Sized> Apply<'_, V> {
     /// Called for each record of format 3 that enters or leaves the log.
     pub(super) fn count_change(&mut self, collection: u32, bytes: i64) {
-        if self.header.format >= borough_proto::format::V3 {
+        if self.header.has(Feature::ChangeShares) {
             let usage = self.sizes.edit(collection);
             usage.changes_bytes = usage.changes_bytes.saturating_add_signed(bytes);
         }
@@ -145,7 +146,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Whether records that the size limit removes go to reserves. Those from before a merge are in no common order.
     pub(super) fn shares_limit(&self) -> bool {
-        self.header.format >= borough_proto::format::V3
+        self.header.has(Feature::ChangeShares)
             && self.rules.collections.len() > 1
             && self.rules.history.is_none()
     }

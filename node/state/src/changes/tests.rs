@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use borough_proto::format;
 use borough_proto::positions::{HashRange, Positions};
 use borough_proto::wire::hold_change::Action;
 use borough_proto::wire::step::Kind;

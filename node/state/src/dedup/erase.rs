@@ -1,6 +1,6 @@
 //! Takes an id's documents out of idempotency records. The rest stays, so a repeat is still not applied. Format 4.
 
-use borough_proto::format;
+use borough_proto::format::Feature;
 use borough_proto::wire::{self, ChangeKind, ChangeRecord};
 use bytes::Bytes;
 use prost::Message;
@@ -29,7 +29,7 @@ pub(crate) fn erased(stored: Bytes, subject: &Subject) -> Result<Option<Bytes>, 
 impl<V: View + ?Sized> Apply<'_, V> {
     /// Notes how far erasures must look for the documents of a record that is being stored.
     pub(super) fn note_documents(&mut self, record: &KeyRecord) {
-        let Some(reply) = record.reply.as_ref().filter(|_| self.header.format >= format::V4) else { return };
+        let Some(reply) = record.reply.as_ref().filter(|_| self.header.has(Feature::Erasure)) else { return };
         for op in reply.ops.iter().filter(|op| !op.document.is_empty()) {
             if reply.ops.len() > 1 && Some(op.owner_hash) != record.hash {
                 self.header.keys_mixed_ms = self.header.keys_mixed_ms.max(record.stamp_ms);

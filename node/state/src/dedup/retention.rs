@@ -7,8 +7,9 @@
 use std::ops::Bound;
 use std::time::Duration;
 
+use borough_proto::format::Feature;
 use borough_proto::idempotency::only_delete;
-use borough_proto::{format, limits, wire};
+use borough_proto::{limits, wire};
 
 use super::usage;
 use crate::expire::{SWEPT_BYTES_MAX, before};
@@ -171,7 +172,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 } else if self.header.idempotency_bytes > bytes_max && stamp_ms < evict_before_ms {
                     self.swept.keys_evicted += 1;
                     self.trimmed_keys.evicted_ms = stamp_ms;
-                    if self.header.format >= format::V3 {
+                    if self.header.has(Feature::ProtectedKeys) {
                         self.header.keys_evicted_ms = self.header.keys_evicted_ms.max(stamp_ms);
                     }
                 } else {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use borough_proto::format;
 use borough_proto::wire::HashRange;
 use borough_proto::wire::reshard_task::Task;
 use proptest::prelude::*;

@@ -1,10 +1,10 @@
 //! Erasures of the id "a", whose documents say "secret".
 
-use borough_proto::ClusterMap;
 use borough_proto::positions::HashRange;
 use borough_proto::subscription::TYPES;
 use borough_proto::wire::subscription_task::Task;
 use borough_proto::wire::{ChangeKind, Images, OpStatus, op::Action, step::Kind};
+use borough_proto::{ClusterMap, format};
 
 use super::*;
 use crate::changes::{Query, Rules};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use borough_proto::format;
+use borough_proto::format::Feature;
 use borough_proto::index::path::Lookup;
 use borough_proto::index::row::{BadValue, Placed, Source, claims_of_row, partition_prefix, rows, rows_in};
 use borough_proto::wire::{self, IndexInfo, OpStatus, value_change::Kind};
@@ -128,7 +128,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             version.map_or(Ok(Vec::new()), |one| rows_in(index, subject.source(one.record), &one.lookup))
         };
         let (before, computed) = (rows_of(old), rows_of(new));
-        if new.is_none() && state.violations > 0 && self.header.format >= format::V4 {
+        if new.is_none() && state.violations > 0 && self.header.has(Feature::Erasure) {
             // The list has its key, which a paused build would keep.
             self.set_listed(state, subject.key, false)?;
         } else if before.is_err() || computed.is_err() {

@@ -1,6 +1,7 @@
 //! A target of a split or merge: installs pages, with their cursor in the same batch (I4), and inherits the rest.
 
-use borough_proto::{format, wire};
+use borough_proto::format::Feature;
+use borough_proto::wire;
 use bytes::Bytes;
 use prost::Message;
 
@@ -80,7 +81,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.header.keys_evicted_ms = self.header.keys_evicted_ms.max(source.keys_evicted_ms);
             self.close_deleted(&source.closed, 0);
         }
-        if self.header.format >= format::V4 {
+        if self.header.has(Feature::Erasure) {
             // The inherited change records may have responses whose keys are gone.
             self.header.keys_mixed_ms = self.header.keys_mixed_ms.max(self.header.time_ms);
         }

@@ -3,7 +3,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_proto::format;
+use borough_proto::format::Feature;
 use borough_proto::subscription::{event_number, job, position_of};
 use borough_proto::wire::{self, ChangeRecord};
 use bytes::Bytes;
@@ -146,7 +146,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Removes entries that are older than the seek's time but queued after newer ones. Returns whether it has
     /// scanned all entries.
     fn remove_skipped(&mut self, queue: &mut Queue) -> Result<bool, StoreError> {
-        if self.header.format < format::V3 || queue.info.seek_ms == 0 {
+        if !self.header.has(Feature::MergedBacklogs) || queue.info.seek_ms == 0 {
             return Ok(true);
         }
         let (event, hash) = (queue.checked_event, queue.checked_hash).max((queue.first, 0));
@@ -169,7 +169,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             for entry in entries_of(queue, record) {
                 if self.find_entry(queue, entry.event, entry.hash)?.is_none() {
                     // The record may be from before a merge.
-                    self.add_entry(queue, &Entry { listed: self.header.format >= format::V3, ..entry });
+                    let listed = self.header.has(Feature::MergedBacklogs);
+                    self.add_entry(queue, &Entry { listed, ..entry });
                     let key = key(ENTRY, queue.info.id, entry.event, entry.hash);
                     self.record_backlog(key, entry.hash, Some(record));
                 }

@@ -5,7 +5,7 @@
 
 use std::ops::{Bound, RangeInclusive};
 
-use borough_proto::format;
+use borough_proto::format::Feature;
 use borough_proto::limits::{COLLECTION_SUBSCRIPTIONS_MAX, DOCUMENT_BYTES_MAX, ID_BYTES_MAX, SORT_BYTES_MAX};
 use borough_proto::wire::{self, BacklogChange, ChangeKind, ChangeRecord, QueuedEvent};
 use bytes::Bytes;
@@ -151,7 +151,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let collection = queue.info.collection;
             let record = change.record.clone().map(|record| {
                 // Older replicas would drop the field (I5).
-                let scheduled_ms = record.scheduled_ms.filter(|_| self.header.format >= format::V4);
+                let scheduled_ms = record.scheduled_ms.filter(|_| self.header.has(Feature::JobTimes));
                 ChangeRecord { collection, scheduled_ms, ..record }
             });
             if change.due_ms != 0 {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use borough_proto::format;
+use borough_proto::format::Feature;
 use borough_proto::subscription::job;
 use borough_proto::time::Time;
 use borough_proto::wire::{self, ChangeRecord};
@@ -53,7 +53,7 @@ pub(super) enum Verdict {
 
 impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn locked_jobs(&self, queue: &Queue) -> LockedJobs {
-        if self.header.format < format::V4 {
+        if !self.header.has(Feature::JobChecks) {
             return LockedJobs::default();
         }
         LockedJobs::new(&self.transactions, queue)
@@ -66,7 +66,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         entry: &Entry,
         read_bytes: &mut u64,
     ) -> Result<Verdict, StoreError> {
-        if self.header.format < format::V4 || entry.job.is_none() {
+        if !self.header.has(Feature::JobChecks) || entry.job.is_none() {
             return Ok(Verdict::Deliver);
         }
         let Some(copy) = self.overlay.get(&key(COPY, queue.info.id, entry.event, entry.hash))? else {
@@ -80,7 +80,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms) {
             return Ok(Verdict::Cancel);
         }
-        let is_early = self.header.format >= format::V5 && record.scheduled_ms > Some(now_ms);
+        let is_early = self.header.has(Feature::TimeRepair) && record.scheduled_ms > Some(now_ms);
         let asked_ms = || {
             let path =
                 queue.info.not_before.as_deref().filter(|_| is_early || record.scheduled_ms.is_none())?;

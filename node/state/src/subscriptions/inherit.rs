@@ -1,6 +1,6 @@
 //! The backlogs that a shard inherits in a split or merge.
 
-use borough_proto::format;
+use borough_proto::format::Feature;
 use borough_proto::wire::{self, HashRange};
 use bytes::Bytes;
 use prost::Message;
@@ -35,7 +35,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             }
             if let Some(value) = value {
                 let entry = queue.decode_entry(value.clone())?;
-                self.add_entry(&mut queue, &Entry { listed: self.header.format >= format::V3, ..entry });
+                let listed = self.header.has(Feature::MergedBacklogs);
+                self.add_entry(&mut queue, &Entry { listed, ..entry });
             }
             self.store_queue(queue);
             return Ok(());
@@ -77,7 +78,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 queue.extra_windows = queue.extra_windows.max(from.extra_windows);
                 queue.removed |= from.removed;
                 queue.installed |= from.installed;
-                if self.header.format >= format::V3 {
+                if self.header.has(Feature::MergedBacklogs) {
                     // Each source of a merge had the whole limit to itself.
                     queue.extra_bytes =
                         if sources.len() > 1 { queue.bytes } else { from.extra_bytes.min(queue.bytes) };

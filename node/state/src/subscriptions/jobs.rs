@@ -9,7 +9,7 @@
 
 use std::ops::Bound;
 
-use borough_proto::format;
+use borough_proto::format::Feature;
 use borough_proto::index::row::Source;
 use borough_proto::limits::BATCH_BYTES_MAX;
 use borough_proto::subscription::{event_number, job};
@@ -170,7 +170,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Rounds up, so that no job is early. A missing time is meant as "now", but any other value is counted as a mistake.
     fn read_time(&self, queue: &mut Queue, document: Source<'_>) -> Option<u64> {
         let (path, now_ms) = (queue.info.not_before.as_deref()?, self.header.time_ms);
-        if self.header.format < format::V4 {
+        if !self.header.has(Feature::JobTimes) {
             return job::due_ms(document, path);
         }
         let time = Time::parse_or_unix_in_format(&job::field_text(document, path)?, self.header.format);
@@ -181,7 +181,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     pub(super) fn wait_until(&mut self, queue: &mut Queue, record: ChangeRecord, due_ms: u64) {
-        let scheduled_ms = (self.header.format >= format::V4).then_some(due_ms);
+        let scheduled_ms = self.header.has(Feature::JobTimes).then_some(due_ms);
         // Never in the past, where a release would have to read the tombstones of earlier jobs.
         let record = ChangeRecord { due_ms: due_ms.max(self.header.time_ms).max(1), scheduled_ms, ..record };
         let (hash, event) = (record.id_hash(), event_number(&record, record.kind()));

@@ -22,7 +22,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, fs, io};
 
-use borough_proto::{ReplicaId, format};
+use borough_proto::ReplicaId;
+use borough_proto::format::Feature;
 
 use self::pool::{BlockCache, Workers};
 use self::shared::SharedEngine;
@@ -180,7 +181,8 @@ impl Engine for FjallEngine {
     }
 
     fn set_format(&self, format: u32) {
-        let shares = format < format::V4 && list_trees(&self.dir).unwrap_or_default().is_empty();
+        let shares =
+            !Feature::ReplicaTrees.is_in(format) && list_trees(&self.dir).unwrap_or_default().is_empty();
         self.shares.store(shares, Ordering::Relaxed);
     }
 
