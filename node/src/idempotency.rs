@@ -3,9 +3,10 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use borough_proto::diagnostics::IdempotencyKeys;
+use borough_proto::format::Feature;
 use borough_proto::limits::IDEMPOTENCY_RETENTION;
 use borough_proto::wire::{self, Fault, FaultCode};
-use borough_proto::{ClusterMap, CollectionId, ShardId, format};
+use borough_proto::{ClusterMap, CollectionId, ShardId};
 
 use crate::clock::now_ms;
 use crate::node::Node;
@@ -56,7 +57,7 @@ impl Budget {
         let room = self.bytes_max.saturating_sub(others).max(share.saturating_mul(factor));
         match self.explicit {
             Some(bytes_max) => KeyLimits::evicting(bytes_max.saturating_mul(factor)),
-            None if header.format < format::V3 => KeyLimits::evicting(room),
+            None if !Feature::ProtectedKeys.is_in(header.format) => KeyLimits::evicting(room),
             None => KeyLimits::protecting(room),
         }
     }

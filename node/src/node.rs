@@ -13,6 +13,7 @@ use arc_swap::ArcSwap;
 use borough_proto::exchange::fence::{Lineage, Run};
 use borough_proto::exchange::pool::PoolSettings;
 use borough_proto::exchange::{ForwardSettings, Forwarder};
+use borough_proto::format::Feature;
 use borough_proto::{ClusterMap, GroupId, NodeId, ReplicaId, ShardId, wire};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
@@ -297,7 +298,7 @@ impl Node {
             failures.push(error.to_string());
         }
         // Only now: after a rollback, an older version would forget a promise.
-        if self.config.raft.lease_reads && self.registry.format() >= borough_proto::format::V4 {
+        if self.config.raft.lease_reads && Feature::LeaseReads.is_in(self.registry.format()) {
             match self.registry.record_leases(&self.dir) {
                 Ok(()) => self.groups.allow_leases(),
                 Err(error) => tracing::warn!(%error, "leases stay off until the cluster map changes"),

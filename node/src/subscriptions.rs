@@ -6,11 +6,12 @@ mod redrive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::format::Feature;
 use borough_proto::limits::{LEASE_MAX, PULL_EVENTS_MAX};
 use borough_proto::wire::subscription_call::Call;
 use borough_proto::wire::subscription_task::Task;
 use borough_proto::wire::{self, Fault, FaultCode, LeaseOutcome, SubscriptionInfo, SubscriptionReply};
-use borough_proto::{ClusterMap, CollectionId, format};
+use borough_proto::{ClusterMap, CollectionId};
 use tokio::time::Instant;
 
 use crate::clock;
@@ -24,8 +25,9 @@ use crate::transactions::{Host, Leader, scan};
 const IDLE_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// The router has raised the format, but this node may not know yet.
-fn check_format(map: &ClusterMap, needed: u32) -> Result<(), Fault> {
-    if format::of(map) < needed {
+fn check_format(map: &ClusterMap, feature: Feature) -> Result<(), Fault> {
+    if !map.has(feature) {
+        let needed = feature.format();
         return Err(Fault::new(
             FaultCode::NotFresh,
             format!("this node has not heard of data format {needed} yet"),
@@ -82,14 +84,14 @@ impl Subscription<'_> {
                     && update.delay_ms.is_none_or(allowed) =>
             {
                 if update.unstarted {
-                    check_format(&map, format::V4)?;
+                    check_format(&map, Feature::Unstarted)?;
                 } else if update.delay_ms.is_some() {
-                    check_format(&map, format::V3)?;
+                    check_format(&map, Feature::Delays)?;
                 }
                 reply.outcome = Some(self.propose(Task::Update(update), call.session).await?);
             }
             Some(Call::Redrive(page)) => {
-                check_format(&map, format::V3)?;
+                check_format(&map, Feature::Redrive)?;
                 reply.redrive = Some(Box::pin(self.redrive(&map, info, page)).await?);
             }
             Some(_) | None => {
@@ -243,7 +245,7 @@ impl Subscription<'_> {
             map,
             name: &info.name,
             indexes,
-            may_omit_key: format::stamp(map) >= format::V3,
+            may_omit_key: map.has(Feature::KeylessDeadLetters),
         };
         let items =
             leases.into_iter().zip(&records).map(|(lease, record)| writer.item(lease, record)).collect();

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::format::Feature;
+use borough_proto::unconfirmed;
 use borough_proto::wire::{self, Fault};
-use borough_proto::{format, unconfirmed};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -74,7 +75,7 @@ async fn drop_unique(node: &Arc<Node>) {
         let map = node.map.get();
         let mut deleted =
             led_indexes(node, |index| index.info.unique && !index.info.global && !index.dropped);
-        deleted.retain(|(_, index)| format::of(&map) < format::V4 && map.is_deleted(index.info.id));
+        deleted.retain(|(_, index)| !map.has(Feature::ConfirmedChanges) && map.is_deleted(index.info.id));
         if !deleted.is_empty()
             && unconfirmed::ask_leaders(node.forwarder(), &map, background_deadline()).await.is_ok()
         {
@@ -113,7 +114,7 @@ async fn build(node: &Arc<Node>) {
 
 /// Takes one step in each shard whose collections' sizes lack some documents. Returns whether there was one to take.
 async fn measure(node: &Arc<Node>) -> bool {
-    if node.map.get().wire().format < format::V3 {
+    if !node.map.get().has(Feature::Sizes) {
         return false;
     }
     let mut worked = false;

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::NodeId;
 use borough_proto::age::is_future;
+use borough_proto::format::Feature;
 use borough_proto::positions::{HashRange, Positions};
 use borough_proto::wire::{self, Fault, FaultCode, barrier_request::Phase};
-use borough_proto::{NodeId, format};
 use futures::StreamExt as _;
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
@@ -84,7 +85,7 @@ fn seeking<'a>(map: &'a wire::ClusterMap, reports: &[wire::ShardPosition]) -> Op
             |report: &wire::ShardPosition| report.backlogs.get(&info.id).map_or(0, |own| own.seek_revision);
         reports.iter().any(|report| finished(report) < info.seek_revision)
     };
-    let found = map.subscriptions.iter().find(|info| map.format >= format::V3 && is_behind(info));
+    let found = map.subscriptions.iter().find(|info| map.has(Feature::BacklogBackups) && is_behind(info));
     found.map(|info| info.name.as_str())
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use borough_proto::exchange::fence::FencedChannel;
 use borough_proto::exchange::leader::{Failure, call_leader, candidates};
+use borough_proto::format::Feature;
 use borough_proto::unconfirmed::{ask_leaders, collection, still_closing};
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::{NodeId, wire};
@@ -155,7 +156,7 @@ pub async fn propose_local(node: &Arc<Node>, command: &wire::CatalogCommand) -> 
 /// accept it, and a name that this node saw deleted is reused once every shard's leader knows of the deletion.
 async fn refuse_reuse(node: &Node, command: &wire::CatalogCommand) -> Option<wire::CatalogReply> {
     let (map, change) = (node.map.get(), command.change.as_ref()?);
-    if map.wire().format >= borough_proto::format::V4 {
+    if map.has(Feature::ConfirmedChanges) {
         return unconfirmed::refusal(map.wire(), change);
     }
     let wire::catalog_command::Change::PutCollection(put) = change else { return None };

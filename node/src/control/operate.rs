@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::NodeId;
+use borough_proto::format::Feature;
 use borough_proto::http_api::OperationList;
 use borough_proto::wire::{self, OperationKind};
 use serde::Serialize;
@@ -266,7 +267,7 @@ fn drain(
     if info.is_some_and(|info| info.state() == wire::NodeState::Removed) {
         return Err(format!("node {id} was removed from the cluster"));
     }
-    let can_shrink = map.format >= borough_proto::format::V5;
+    let can_shrink = map.has(Feature::ForcedRemoval);
     if force && !can_shrink {
         return Err(
             "a forced removal needs data format 5; run `borough cluster upgrade` first, or lower the \

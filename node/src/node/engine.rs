@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use borough_proto::{format, wire};
+use borough_proto::format::Feature;
+use borough_proto::wire;
 
 use super::Node;
 use crate::config::EngineKind;
@@ -36,7 +37,7 @@ impl Node {
         let map = self.map.get();
         match map.wire().engine() {
             // After a rollback, the new node would expect sled.
-            wire::StorageEngine::Unspecified if map.wire().format >= format::V4 => {
+            wire::StorageEngine::Unspecified if map.has(Feature::ClusterEngine) => {
                 self.engine_kind().to_wire()
             }
             engine => engine,

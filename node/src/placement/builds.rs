@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use borough_proto::ShardId;
+use borough_proto::format::Feature;
 use borough_proto::http_api::OperationStatus;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::{self, IndexProgress, OperationState};
-use borough_proto::{ShardId, format};
 
 use super::catalog::indexes::{self, is_open_build};
 use super::observe::Observed;
@@ -74,7 +75,7 @@ fn next(
         }));
     }
     let is_over = match round {
-        0 => map.format >= format::V4,
+        0 => map.has(Feature::BuildRounds),
         _ if round.is_multiple_of(2) => !(may_end && all_led && reports.iter().copied().all(is_complete)),
         _ => is_confirmed && all_led,
     };
@@ -157,6 +158,8 @@ fn violations(map: &wire::ClusterMap, index: &wire::IndexInfo, reports: &[&Index
 
 #[cfg(test)]
 mod tests {
+    use borough_proto::format;
+
     use super::*;
     use crate::placement::catalog::apply;
 

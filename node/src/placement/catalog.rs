@@ -2,6 +2,7 @@
 //!
 //! `apply` is a pure function of the catalog and the command (I5). Epochs only grow (I6), and ids are never reused.
 
+use borough_proto::format::Feature;
 use borough_proto::http_api::valid_collection_name;
 use borough_proto::index::rules::{check_format, check_room};
 use borough_proto::{GroupId, ShardId, key, limits, wire};
@@ -33,9 +34,9 @@ const FIRST_REPLICA_MAX: u64 = u64::MAX / 2;
 /// Applies `command`. An unknown command from a newer version changes nothing.
 pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire::CatalogReply {
     if let Some(refusal) = catalog.map.as_mut().and_then(|map| format::raise(map, &command)) {
-        // Replicas from release 0.3 on read a higher number as their own format, and the others must do as they do (I5).
-        if let Some(Change::RaiseFormat(to @ borough_proto::format::V4..)) = command.change {
-            let lower = to.min(borough_proto::format::CURRENT) - 1;
+        if let Some(Change::RaiseFormat(to)) = command.change
+            && let Some(lower) = borough_proto::format::fallback(to)
+        {
             apply(catalog, wire::CatalogCommand { change: Some(Change::RaiseFormat(lower)) });
         }
         return refusal;
@@ -125,7 +126,7 @@ fn initialize(catalog: &mut wire::Catalog, init: wire::InitCatalog) -> wire::Cat
         wire::ShardInfo { id: 0, first: 0, last: 0, epoch: 1, replicas: vec![voter(init.meta_replica)] };
     let users = wire::CollectionInfo { id: 1, name: FIRST_COLLECTION.to_owned(), ..Default::default() };
     // Older replicas would drop it (I5).
-    let started_small = init.start_small && init.format >= borough_proto::format::V4;
+    let started_small = init.start_small && Feature::StartSmall.is_in(init.format);
     catalog.incarnations.insert(join.incarnation.clone(), node);
     catalog.next_node = node + 1;
     catalog.next_replica = next_replica;
@@ -169,7 +170,7 @@ fn invitation_user<'a>(
     incarnation: &str,
 ) -> Option<&'a wire::NodeInfo> {
     // Older replicas would admit it (I5).
-    let invitation = invitation_of(incarnation).filter(|_| map.format >= borough_proto::format::V5)?;
+    let invitation = invitation_of(incarnation).filter(|_| map.has(Feature::SingleUseInvitations))?;
     let (_, id) = incarnations.iter().find(|(known, _)| invitation_of(known) == Some(invitation))?;
     map.nodes.iter().find(|node| node.id == *id)
 }
@@ -248,7 +249,7 @@ fn put_or_patch_collection(
     let mut wanted =
         wire::CollectionInfo { incarnation: next_incarnation(map), ..put.collection.unwrap_or_default() };
     // Older replicas would ignore `kept` (I5).
-    if let Some(kept) = put.kept.filter(|_| map.format >= borough_proto::format::V3) {
+    if let Some(kept) = put.kept.filter(|_| map.has(Feature::OptionPatches)) {
         let Some(current) = map.collections.iter().find(|info| info.name == wanted.name) else {
             return refuse("the collection was deleted");
         };
@@ -294,7 +295,7 @@ fn put_collection(catalog: &mut wire::Catalog, wanted: wire::CollectionInfo) -> 
         ));
     }
     // Older replicas would drop it (I5).
-    let incarnation = if map.format >= borough_proto::format::V3 { wanted.incarnation } else { 0 };
+    let incarnation = if map.has(Feature::Incarnations) { wanted.incarnation } else { 0 };
     let wanted = with_limits(wanted, &wire::CollectionInfo::default());
     let info = wire::CollectionInfo { id: map.next_collection, incarnation, ..wanted };
     map.next_collection += 1;

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use borough_proto::format::Feature;
 use borough_proto::http_api::{MoveStatus, OperationStatus};
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::{self, NodeState, OperationState};
-use borough_proto::{NodeId, ShardId, format};
+use borough_proto::{NodeId, ShardId};
 
 use super::catalog::operations::is_open;
 use super::catalog::purges::current;
@@ -61,7 +62,7 @@ pub(crate) fn next(
         // The last request may come from a clock that was far ahead.
         let since = Duration::from_millis(stamp_ms.abs_diff(catalog.purge_requested_ms));
         // A setting must not end the possibility of a rollback.
-        let is_due = !period.is_zero() && since >= period && map.format >= format::V4;
+        let is_due = !period.is_zero() && since >= period && map.has(Feature::Purge);
         let is_wrong = is_ahead(catalog.erased_through_ms, stamp_ms) && !is_refuted(catalog);
         return Vec::from_iter((is_due || is_wrong).then_some(Change::StartPurge(stamp_ms)));
     };

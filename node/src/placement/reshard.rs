@@ -8,11 +8,12 @@ mod saturation;
 
 use std::time::Duration;
 
+use borough_proto::format::Feature;
 use borough_proto::http_api::{MoveStatus, OperationStatus};
 use borough_proto::shard_count::{self, SplitRules};
 use borough_proto::wire::reshard_change::Start;
 use borough_proto::wire::{self, NodeState, OperationState, ReplicaRole, StorageEngine};
-use borough_proto::{NodeId, ShardId, format};
+use borough_proto::{NodeId, ShardId};
 
 use super::catalog::operations::is_open;
 use super::catalog::reshard::{is_reshard, obstacle};
@@ -80,7 +81,7 @@ pub fn start(
 /// Whether the node's new replicas get trees of their own in fjall. Below format 4, they share one database, which
 /// needs room to be rewritten whole.
 fn is_on_fjall(map: &wire::ClusterMap, report: &wire::NodeReport) -> bool {
-    map.format >= format::V4
+    map.has(Feature::ReplicaTrees)
         && report.conversion.is_none()
         && report.replicas.iter().all(|replica| replica.engine() == StorageEngine::Fjall)
 }

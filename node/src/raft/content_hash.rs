@@ -12,8 +12,9 @@ use std::num::Wrapping;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use borough_proto::format::Feature;
 use borough_proto::replicas::ContentHash;
-use borough_proto::{format, wire};
+use borough_proto::wire;
 use openraft::EntryPayload;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -153,7 +154,7 @@ pub(crate) struct Scrub {
 impl Scrub {
     /// The marker for a cluster at this data format. It decides the hash, so that all replicas take the same one.
     pub(crate) fn marker(format: u32) -> Proposal {
-        if format >= format::V4 { SUMMED.clone() } else { ORDERED.clone() }
+        if Feature::SummedHashes.is_in(format) { SUMMED.clone() } else { ORDERED.clone() }
     }
 
     /// Whether its hash is summed, if the entry is a marker.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::ShardId;
+use borough_proto::format::Feature;
 use borough_proto::wire::reshard_change::Action;
 use borough_proto::wire::{self, catalog_command::Change, reshard_request::Call};
 use tokio::time::{Instant, sleep, timeout};
@@ -135,7 +136,7 @@ pub async fn plan(
 ) -> Result<Change, String> {
     let (map, id) = (node.map.get(), wanted.shard);
     let shard = map.shard(ShardId(id)).ok_or_else(|| format!("there is no shard {id}"))?;
-    borough_proto::format::check_nodes(map.wire())?;
+    Feature::Resharding.check_nodes(map.wire())?;
     let start = reshard::start(map.wire(), &node.observed.lock(), shard, wanted.merge)?;
     // No large or hot id is a reason to leave nodes idle.
     if !wanted.merge && !wanted.force && cause != Some(Cause::IdleNodes) {

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::ShardId;
+use borough_proto::format::Feature;
 use borough_proto::wire::reshard_request::Call;
 use borough_proto::wire::reshard_task::Task;
 use borough_proto::wire::{self, Fault, FaultCode, HashRange};
-use borough_proto::{ShardId, format};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -89,7 +90,7 @@ fn check(header: &Header, id: u64) -> Result<(), Fault> {
 fn check_backlogs(node: &Node, leader: &Leader, task: &wire::ReshardTask) -> Result<(), Fault> {
     let (map, queues) = (leader.map(), Arc::clone(&leader.machine().queues.borrow()));
     let ends_merge = matches!(&task.task, Some(Task::Finish(finish)) if finish.sources.len() > 1);
-    if !ends_merge || format::stamp(&map) >= format::V3 || leader.machine().header().is_filled() {
+    if !ends_merge || map.has(Feature::MergedBacklogs) || leader.machine().header().is_filled() {
         return Ok(());
     }
     let total_max = node.config.limits.changes_held_bytes_max;

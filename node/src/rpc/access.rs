@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use borough_proto::{format, token, wire};
+use borough_proto::format::Feature;
+use borough_proto::{token, wire};
 use futures::future::join_all;
 use tonic::{Code, Request, Response, Status};
 use wire::catalog_command::Change;
@@ -35,7 +36,7 @@ impl wire::access_server::Access for AccessService {
             Some(Action::CreateToken(info)) => {
                 token::check(info).map_err(|error| Status::invalid_argument(error.to_string()))?;
                 if token::has_narrow_right(info) {
-                    check_format_4(&self.0)?;
+                    check_nodes(&self.0, Feature::NarrowRights)?;
                 }
                 ("create token", info.name.clone())
             }
@@ -79,15 +80,15 @@ impl wire::access_server::Access for AccessService {
 }
 
 /// The catalog checks this too, but not if its leader is one of the older nodes.
-fn check_format_4(node: &Node) -> Result<(), Status> {
-    format::check_nodes_for(node.map.get().wire(), format::V4).map_err(Status::failed_precondition)
+fn check_nodes(node: &Node, feature: Feature) -> Result<(), Status> {
+    feature.check_nodes(node.map.get().wire()).map_err(Status::failed_precondition)
 }
 
 async fn prepare_revocation(node: &Node, revoked: &mut wire::RevokedCertificate) -> Result<(), Status> {
     if revoked.key_sha256.len() != size_of::<token::Digest>() || revoked.subject.len() > SUBJECT_BYTES_MAX {
         return Err(Status::invalid_argument("the key's digest or the subject has a wrong length"));
     }
-    check_format_4(node)?;
+    check_nodes(node, Feature::Revocation)?;
     revoked.revoked_ms = now_ms();
     if !std::mem::take(&mut revoked.spare_nodes) {
         return Ok(());

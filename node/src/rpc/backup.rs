@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::exchange::backup::{CALL_MAX, TOKEN_HEADER};
-use borough_proto::format::{V2, V3, V4};
+use borough_proto::format::Feature;
 use borough_proto::wire::{self, Fault, FaultCode, backup_request::Call, catalog_command::Change};
 use borough_proto::{ShardId, token};
 use tokio::sync::Semaphore;
@@ -119,7 +119,7 @@ impl BackupService {
             Some(Call::Changes(read)) => {
                 let reply = source::changes(&leader()?, first..=last, read, deadline).await?;
                 // An older worker would ignore the flag and store a torn cut. Its next run takes a later one.
-                if reply.overtaken && format < V4 {
+                if reply.overtaken && !Feature::Erasure.is_in(format) {
                     return Err(Fault::new(FaultCode::Invalid, OVERTAKEN));
                 }
                 Ok(reply)
@@ -194,9 +194,11 @@ fn is_part_of_backup(call: Option<&Call>) -> bool {
 fn check_caller(map: &wire::ClusterMap, format: u32) -> Result<(), Fault> {
     let planned =
         map.restores.iter().flat_map(|restore| &restore.standby).flat_map(|standby| &standby.indexes);
-    let index = map.indexes.iter().chain(planned).find(|index| index.format() > format.max(V2));
-    let unknown = match (index, map.collections.iter().find(|info| format < V4 && info.has_rules())) {
-        (Some(index), _) if index.format() == V3 => {
+    let known = format.max(Feature::Indexes.format());
+    let index = map.indexes.iter().chain(planned).find(|index| index.format() > known);
+    let collection = map.collections.iter().find(|info| !Feature::Rules.is_in(format) && info.has_rules());
+    let unknown = match (index, collection) {
+        (Some(index), _) if !index.is_extended() => {
             format!("index {} is global or has an array or descending field", index.name)
         }
         (Some(index), _) => {
@@ -262,6 +264,7 @@ impl wire::backup_server::Backup for BackupService {
 #[cfg(test)]
 mod tests {
     use borough_proto::ClusterMap;
+    use borough_proto::format::{V3, V4};
     use borough_proto::positions::Positions;
     use borough_proto::wire::op::Action;
 

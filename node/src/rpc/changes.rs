@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::format::Feature;
 use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::wire::changes_reply::Result as Reply;
 use borough_proto::wire::changes_request::Call;
 use borough_proto::wire::hold_change::Action;
 use borough_proto::wire::{self, Fault, FaultCode, HashRange};
-use borough_proto::{NodeId, ShardId, format};
+use borough_proto::{NodeId, ShardId};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
@@ -124,8 +125,8 @@ impl ChangesService {
         if action == Action::Create && holds()?.iter().filter(|hold| hold.0 != name).count() >= HOLDS_MAX {
             return Err(invalid(format!("the shard has reached its limit of {HOLDS_MAX} holds")));
         }
-        if self.node.map.get().wire().format < format::V2 {
-            raise_format(&self.node, format::V2, deadline).await?;
+        if !self.node.map.get().has(Feature::Changes) {
+            raise_format(&self.node, Feature::Changes.format(), deadline).await?;
         }
         let limits = shard.change_limits(&self.node.map.get(), &self.node.config.limits);
         let task = wire::ChangeTask { limits, hold: Some(change), ..Default::default() };

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use borough_proto::{ReplicaId, format, wire};
+use borough_proto::format::Feature;
+use borough_proto::{ReplicaId, wire};
 use tonic::{Request, Response, Status};
 
 use crate::background::scrub::compare;
@@ -20,7 +21,7 @@ impl wire::markers_server::Markers for MarkersService {
     ) -> Result<Response<wire::AppendedMarker>, Status> {
         let (node, replica) = (&self.0, ReplicaId(request.into_inner().replica));
         let group = node.groups.replica(replica).ok_or_else(|| Status::not_found("no such replica"))?;
-        if format::of(&node.map.get()) < format::V4 {
+        if !node.map.get().has(Feature::SummedHashes) {
             return Err(Status::failed_precondition("this needs data format 4"));
         }
         if node.disk_full.load(Ordering::Relaxed) {

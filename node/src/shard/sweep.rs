@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use borough_proto::format::{self, Feature};
 use borough_proto::limits::DEADLINE_MAX;
-use borough_proto::{ClusterMap, GroupId, format, wire};
+use borough_proto::{ClusterMap, GroupId, wire};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -174,7 +175,7 @@ impl Shard {
             }
         };
         // From format 4 a sweep closes what it empties, also as the shard's first entry in that format.
-        let format = Some(format::of(map)).filter(|&format| format >= format::V4).unwrap_or(0);
+        let format = if map.has(Feature::ConfirmedChanges) { format::of(map) } else { 0 };
         let expire_max = u64::from(sweep.expire_max);
         let command =
             wire::Command { stamp_ms: now, format, sweep: Some(sweep), known_repair, ..Default::default() };

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use borough_proto::ShardId;
+use borough_proto::format::Feature;
 use borough_proto::unconfirmed::SHARDS_AT_ONCE_MAX;
 use borough_proto::wire::{self, Fault, IndexState, OpStatus, index_task::Task, op::Action};
-use borough_proto::{ShardId, format};
 use bytes::Bytes;
 use futures::future::try_join_all;
 
@@ -25,7 +26,7 @@ pub const STEP_DOCUMENTS: usize = 250;
 pub async fn sync_definitions(host: &impl Host) -> Result<(), Fault> {
     let (map, indexes) = (host.map(), host.machine().indexes.load_full());
     // A read never raises the format, so older clusters count by reading.
-    if map.wire().format < format::V2 {
+    if !map.has(Feature::Indexes) {
         return Ok(());
     }
     let counters: Vec<_> =
@@ -55,7 +56,7 @@ pub(crate) async fn drop_unused(host: &impl Host) -> Result<(), Fault> {
     let (map, indexes) = (host.map(), host.machine().indexes.load_full());
     // Another shard may answer lookups from its claims until it has closed the index, so writes must keep taking them.
     let is_unused = |info: &wire::IndexInfo| {
-        !info.global && (!info.unique || (format::of(&map) >= format::V4 && !map.is_closing(info.id)))
+        !info.global && (!info.unique || (map.has(Feature::ConfirmedChanges) && !map.is_closing(info.id)))
     };
     let deleted = indexes
         .all()

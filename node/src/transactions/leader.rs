@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use borough_proto::exchange::{ForwardError, Why};
+use borough_proto::format::Feature;
 use borough_proto::wire::{self, Fault, FaultCode, Outcome};
 use borough_proto::{ClusterMap, CollectionId, ShardId};
 use tokio::time::Instant;
@@ -160,7 +161,7 @@ impl Host for Leader {
     }
 
     fn work_max(&self) -> Option<u64> {
-        let is_counted = borough_proto::format::of(&self.map()) >= borough_proto::format::V5;
+        let is_counted = self.map().has(Feature::WorkBudget);
         is_counted.then_some(self.node.config.limits.request_work_max)
     }
 
@@ -178,7 +179,7 @@ impl Host for Leader {
         // A coordinator gives what its earlier entries have left.
         let budget = self.work_max().filter(|_| command.units.iter().any(|unit| !unit.ops.is_empty()));
         command.work_max = budget.map(|max| command.work_max.unwrap_or(max).min(max));
-        command.map_epoch = if command.format >= borough_proto::format::V4 { map.epoch() } else { 0 };
+        command.map_epoch = if Feature::ConfirmedChanges.is_in(command.format) { map.epoch() } else { 0 };
         resolve_expiry(&self.shard, command);
         let proposal = proposal(&*command);
         let proposed = ProposedBytes::take(&self.node, proposal.0.len() as u64 + COMMAND_OVERHEAD_BYTES);

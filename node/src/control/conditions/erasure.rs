@@ -1,7 +1,7 @@
 //! Purges that do not keep up with `purge-period`.
 
 use borough_proto::conditions::{Condition, Kind, text};
-use borough_proto::format;
+use borough_proto::format::Feature;
 
 use super::Facts;
 use crate::placement::purge::erased_through_ms;
@@ -14,7 +14,7 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     if period.is_zero() {
         return Vec::new();
     }
-    if facts.map.format < format::V4 {
+    if !facts.map.has(Feature::Purge) {
         let message = "purge-period has no effect below data format 4, so deleted data stays in files";
         return vec![Kind::ERASURE_OVERDUE.warning("cluster", message, "run `borough cluster upgrade`")];
     }

@@ -1,5 +1,6 @@
 //! Backup chains, their writers' leases, and unfinished restores in the catalog. Every change may be repeated.
 
+use borough_proto::format::Feature;
 use borough_proto::wire::{self, backup_change::Action};
 
 use super::{changed, put_collection, refuse, standby, subscriptions};
@@ -137,7 +138,7 @@ fn finish_restore(catalog: &mut wire::Catalog, id: u64) -> Result<(), String> {
         return Err("a collection was deleted during the restore; run it again".to_owned());
     }
     // Older replicas would drop it (I5).
-    if let Some(standby) = restore.standby.clone().filter(|_| map.format >= borough_proto::format::V4) {
+    if let Some(standby) = restore.standby.clone().filter(|_| map.has(Feature::RecordedPromotion)) {
         map.promoted =
             Some(Box::new(wire::Standby { collections: Vec::new(), indexes: Vec::new(), ..standby }));
     }

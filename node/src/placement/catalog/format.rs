@@ -1,8 +1,11 @@
 //! Raises the catalog's data format when a command first needs it.
 
+use borough_proto::format::{self, Feature};
+use borough_proto::wire::backup_change::Action::{BeginRestore, BeginRound, BuildIndexes, ForcePromotion};
 use borough_proto::wire::catalog_command::Change;
+use borough_proto::wire::security_change::Action::{CreateToken, RevokeCertificate};
 use borough_proto::wire::subscription_change::Action;
-use borough_proto::{format, token, wire};
+use borough_proto::{token, wire};
 
 use super::refuse;
 
@@ -10,89 +13,82 @@ use super::refuse;
 /// alike in every build (I5), so the answer for a released command never changes.
 fn needed_by(command: &wire::CatalogCommand) -> u32 {
     match &command.change {
-        Some(change) if defines_format_5(change) => format::V5,
-        Some(change) if defines_format_4(change) => format::V4,
-        Some(Change::RaiseFormat(to)) => (*to).clamp(format::V2, format::CURRENT),
-        Some(Change::Subscription(wire::SubscriptionChange { action: Some(Action::Put(info)), .. }))
-            if info.names_consumers() || info.delays_jobs() =>
-        {
-            format::V3
-        }
-        Some(Change::Backup(wire::BackupChange {
-            action: Some(wire::backup_change::Action::BeginRestore(begin)),
-            ..
-        })) if !begin.subscriptions.is_empty() || begin.collections.iter().any(sets_quota) => format::V3,
-        Some(Change::Backup(wire::BackupChange {
-            action: Some(wire::backup_change::Action::BeginRound(_)),
-            ..
-        })) => format::V3,
-        Some(Change::Backup(wire::BackupChange {
-            action:
-                Some(
-                    wire::backup_change::Action::ForcePromotion(_)
-                    | wire::backup_change::Action::BuildIndexes(_),
-                ),
-            ..
-        })) => format::V4,
-        Some(Change::PutCollection(put)) if put.collection.as_ref().is_some_and(sets_quota) => format::V3,
-        Some(Change::Index(wire::IndexChange { index: Some(index), delete: false, .. }))
-            if !index.is_plain() =>
-        {
-            format::V3
-        }
-        Some(Change::StartTimeRepair(_)) => format::V5,
-        Some(Change::SetReplicas(_)) => format::V3,
-        Some(Change::SetEngine(_) | Change::StartPurge(_)) => format::V4,
-        Some(Change::SetChanges(set)) if set.images.is_some() => format::V2,
-        Some(Change::Index(change)) if !change.delete => format::V2,
-        Some(Change::Backup(_) | Change::Reshard(_) | Change::Security(_) | Change::Subscription(_)) => {
-            format::V2
-        }
-        _ => 0,
+        Some(Change::RaiseFormat(to)) => format::target(*to),
+        Some(change) => features_of(change).into_iter().map(Feature::format).max().unwrap_or(0),
+        None => 0,
     }
 }
 
-/// Whether `change` brings rules or an index with the meaning of format 5, as a restore can.
-fn defines_format_5(change: &Change) -> bool {
-    use wire::backup_change::Action::{BeginRestore, BeginRound};
-    let is_new = |index: &wire::IndexInfo| index.defined_in > 0;
-    let have_new_rules = |all: &[wire::CollectionInfo]| {
-        all.iter().flat_map(|info| &info.rules).any(|rules| !rules.defined_in.is_empty())
-    };
+/// The features for which `change` raises the format.
+fn features_of(change: &Change) -> Vec<Feature> {
     match change {
-        Change::PutCollection(put) => have_new_rules(put.collection.as_slice()),
-        Change::Index(change) => !change.delete && change.index.as_ref().is_some_and(is_new),
-        Change::Backup(wire::BackupChange { action: Some(BeginRestore(begin)), .. }) => {
-            have_new_rules(&begin.collections)
+        Change::PutCollection(put) => put.collection.iter().flat_map(features_of_collection).collect(),
+        Change::Index(change) if !change.delete => {
+            change.index.iter().flat_map(features_of_index).chain([Feature::Indexes]).collect()
         }
-        Change::Backup(wire::BackupChange { action: Some(BeginRound(begin)), .. }) => {
-            have_new_rules(&begin.collections) || begin.indexes.iter().any(is_new)
-        }
-        _ => false,
+        Change::Backup(change) => features_of_backup(change),
+        Change::Subscription(change) => match &change.action {
+            Some(Action::Put(info)) => used([
+                (Feature::Subscriptions, true),
+                (Feature::Consumers, info.names_consumers()),
+                (Feature::Delays, info.delays_jobs()),
+            ]),
+            _ => vec![Feature::Subscriptions],
+        },
+        Change::Security(change) => match &change.action {
+            Some(CreateToken(info)) if token::has_narrow_right(info) => vec![Feature::NarrowRights],
+            Some(RevokeCertificate(_)) => vec![Feature::Revocation],
+            _ => vec![Feature::StoredTokens],
+        },
+        Change::SetChanges(set) if set.images.is_some() => vec![Feature::Changes],
+        Change::Reshard(_) => vec![Feature::Resharding],
+        Change::SetReplicas(_) => vec![Feature::SetReplicas],
+        Change::SetEngine(_) => vec![Feature::ClusterEngine],
+        Change::StartPurge(_) => vec![Feature::Purge],
+        Change::StartTimeRepair(_) => vec![Feature::TimeRepair],
+        _ => Vec::new(),
     }
 }
 
-/// Whether `change` brings rules, a revocation, or an index or a right that older nodes would misread.
-fn defines_format_4(change: &Change) -> bool {
-    use wire::backup_change::Action::{BeginRestore, BeginRound};
-    use wire::security_change::Action::{CreateToken, RevokeCertificate};
-    let is_new = |index: &wire::IndexInfo| index.format() >= format::V4;
-    let have_rules = |all: &[wire::CollectionInfo]| all.iter().any(wire::CollectionInfo::has_rules);
-    match change {
-        Change::Security(wire::SecurityChange { action: Some(CreateToken(info)) }) => {
-            token::has_narrow_right(info)
+fn features_of_backup(change: &wire::BackupChange) -> Vec<Feature> {
+    let mut features = vec![Feature::Backups];
+    match &change.action {
+        Some(BeginRestore(begin)) => {
+            features.extend(begin.collections.iter().flat_map(features_of_collection));
+            if !begin.subscriptions.is_empty() {
+                features.push(Feature::BacklogBackups);
+            }
         }
-        Change::Security(wire::SecurityChange { action: Some(RevokeCertificate(_)) }) => true,
-        Change::PutCollection(put) => have_rules(put.collection.as_slice()),
-        Change::Index(change) => !change.delete && change.index.as_ref().is_some_and(is_new),
-        Change::Backup(wire::BackupChange { action: Some(BeginRestore(begin)), .. }) => {
-            have_rules(&begin.collections)
+        Some(BeginRound(begin)) => {
+            features.push(Feature::Standby);
+            features.extend(begin.collections.iter().flat_map(features_of_collection));
+            features.extend(begin.indexes.iter().flat_map(features_of_index));
         }
-        Change::Backup(wire::BackupChange { action: Some(BeginRound(begin)), .. }) => {
-            have_rules(&begin.collections) || begin.indexes.iter().any(is_new)
-        }
-        _ => false,
+        Some(ForcePromotion(_) | BuildIndexes(_)) => features.push(Feature::ForcedPromotion),
+        _ => {}
     }
+    features
+}
+
+fn features_of_collection(info: &wire::CollectionInfo) -> Vec<Feature> {
+    let is_versioned = info.rules.as_ref().is_some_and(|rules| !rules.defined_in.is_empty());
+    used([
+        (Feature::Quotas, sets_quota(info)),
+        (Feature::Rules, info.has_rules()),
+        (Feature::VersionedDefinitions, is_versioned),
+    ])
+}
+
+fn features_of_index(index: &wire::IndexInfo) -> Vec<Feature> {
+    used([
+        (Feature::IndexOptions, !index.is_plain()),
+        (Feature::ExtendedIndexes, index.is_extended()),
+        (Feature::VersionedDefinitions, index.defined_in > 0),
+    ])
+}
+
+fn used(features: impl IntoIterator<Item = (Feature, bool)>) -> Vec<Feature> {
+    features.into_iter().filter(|&(_, is_used)| is_used).map(|(feature, _)| feature).collect()
 }
 
 fn sets_quota(info: &wire::CollectionInfo) -> bool {
@@ -184,7 +180,6 @@ mod tests {
 
     #[test]
     fn narrow_rights_and_revocations_need_format_4() {
-        use wire::security_change::Action::{CreateToken, RevokeCertificate};
         let needed = |action| {
             let change = Some(Change::Security(wire::SecurityChange { action: Some(action) }));
             needed_by(&wire::CatalogCommand { change })

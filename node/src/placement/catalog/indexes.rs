@@ -1,6 +1,6 @@
 //! Index definitions in the catalog, kept in step with the operations that build them.
 
-use borough_proto::format;
+use borough_proto::format::Feature;
 use borough_proto::index::{definition, rules};
 use borough_proto::wire::{self, IndexState, OperationKind, OperationState};
 
@@ -37,8 +37,8 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> 
                 return refuse(invalid.to_string());
             }
             let (id, operation) = (map.next_collection, catalog.next_operation.max(1));
-            let (state, round) = (IndexState::Building.into(), u32::from(map.format >= format::V4));
-            let index_name = name(map, &wanted).filter(|_| map.format >= format::V5).unwrap_or_default();
+            let (state, round) = (IndexState::Building.into(), u32::from(map.has(Feature::BuildRounds)));
+            let index_name = name(map, &wanted).filter(|_| map.has(Feature::NamedBuilds)).unwrap_or_default();
             map.indexes.push(wire::IndexInfo { id, operation, state, round, ..wanted });
             map.next_collection += 1;
             map.epoch += 1;
@@ -70,7 +70,7 @@ pub(super) fn next_round(catalog: &mut wire::Catalog, next: &wire::IndexRound) -
             && index.state() != IndexState::Ready
             && next.round.checked_sub(1) == Some(index.round)
     };
-    let Some(map) = catalog.map.as_mut().filter(|map| map.format >= format::V4) else {
+    let Some(map) = catalog.map.as_mut().filter(|map| map.has(Feature::BuildRounds)) else {
         return wire::CatalogReply::default();
     };
     let Some(index) = map.indexes.iter_mut().find(is_due) else { return wire::CatalogReply::default() };

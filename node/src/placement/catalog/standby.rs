@@ -7,7 +7,7 @@ mod previous;
 use std::collections::BTreeMap;
 use std::mem::take;
 
-use borough_proto::format;
+use borough_proto::format::Feature;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::standby::Phase;
 use borough_proto::wire::{self, IndexInfo, IndexState, backup_change::Action};
@@ -82,7 +82,7 @@ pub(super) fn begin_round(
     let mut standby = restore.standby.take().unwrap_or_default();
     if round.full {
         // Older replicas delete the collections (I5).
-        if map.format >= format::V4 && restore.previous.is_none() && standby.installed_time_ms > 0 {
+        if map.has(Feature::PreviousCut) && restore.previous.is_none() && standby.installed_time_ms > 0 {
             previous::keep(map, &mut restore, standby);
         }
         let kept = restore.previous.as_ref().and_then(|previous| previous.standby.as_ref());
@@ -240,6 +240,8 @@ pub(super) fn build_indexes(catalog: &mut wire::Catalog, stamp_ms: u64) -> Refus
 
 #[cfg(test)]
 mod tests {
+    use borough_proto::format;
+
     use super::*;
 
     fn catalog() -> wire::Catalog {

@@ -4,9 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use borough_proto::format::Feature;
+use borough_proto::unconfirmed;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::{self, backup_change::Action};
-use borough_proto::{format, unconfirmed};
 
 use super::{changed, refuse};
 
@@ -23,7 +24,7 @@ pub(super) struct Before {
 impl Before {
     /// `None` while older replicas would drop the list (I5).
     pub fn of(catalog: &wire::Catalog) -> Option<Self> {
-        let map = catalog.map.as_ref().filter(|map| map.format >= format::V4)?;
+        let map = catalog.map.as_ref().filter(|map| map.has(Feature::ConfirmedChanges))?;
         // No shard has served a collection of an unfinished restore or a standby.
         let is_served = |id: u32| !map.restores.iter().any(|restore| restore.closes(id));
         let subscriptions = map.subscriptions.iter().filter(|info| !info.restoring);
@@ -111,6 +112,8 @@ pub(crate) fn refusal(map: &wire::ClusterMap, change: &Change) -> Option<wire::C
 
 #[cfg(test)]
 mod tests {
+    use borough_proto::format;
+
     use super::*;
 
     fn apply(catalog: &mut wire::Catalog, change: Change) -> wire::CatalogReply {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use borough_proto::format::Feature;
 use borough_proto::wire::{self, MoveStep, NodeState};
 use borough_proto::{GroupId, NodeId};
 
@@ -33,7 +34,7 @@ pub(super) fn moves(
     let stays = |node: &&wire::NodeInfo| node.state() == NodeState::Member;
     let expected: BTreeSet<NodeId> = map.nodes.iter().filter(stays).map(|node| NodeId(node.id)).collect();
     // A meta leader of an older release would shrink a larger group again.
-    let factor = if map.format >= borough_proto::format::V3 { cluster.replication_factor } else { 0 };
+    let factor = if map.has(Feature::SetReplicas) { cluster.replication_factor } else { 0 };
     let most = META_REPLICAS_MAX.max(factor);
     let mut moves = Vec::new();
     // Each move gets closer to the target, and each node leaves or joins at most once.

@@ -1,5 +1,6 @@
 //! Purges in the catalog and on the meta leader, with made-up reports.
 
+use borough_proto::format;
 use borough_proto::wire::Control::{Cancel, Pause, Resume};
 
 use super::*;

@@ -1,8 +1,8 @@
 mod small;
 
-use borough_proto::ClusterMap;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::reshard_change::Action;
+use borough_proto::{ClusterMap, format};
 
 use super::journal::Journal;
 use super::*;
