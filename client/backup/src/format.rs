@@ -9,7 +9,7 @@ mod subscription;
 
 use anyhow::{Context as _, Result};
 use borough_proto::age::is_future;
-use borough_proto::format::{V3, V4};
+use borough_proto::format::Feature;
 use borough_proto::http_api::format_time;
 use borough_proto::positions::{HashRange, Positions};
 use borough_proto::wire;
@@ -218,8 +218,8 @@ impl Content for Cut {
     fn format(&self) -> u32 {
         match self.data_format() {
             _ if self.is_sealed() => 3,
-            V4.. => 3,
-            V3 => 2,
+            needed if Feature::Rules.is_in(needed) => 3,
+            needed if Feature::IndexOptions.is_in(needed) => 2,
             _ if self.subscriptions.is_some() => 2,
             _ => 1,
         }

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::exchange::backup::BackupClient;
+use borough_proto::format::{self, Feature};
 use borough_proto::positions::HashRange;
-use borough_proto::{format, wire};
+use borough_proto::wire;
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -185,7 +186,8 @@ impl Job<'_> {
         let name = format!("{}-{started_ms}-{}", cut.number, fingerprint(cut, self.options));
         let map = self.client.map().await?;
         // An older meta leader would drop the options that it does not know.
-        if let Some(needed @ format::V3..) = self.collections.iter().map(Collection::data_format).max() {
+        let needed = self.collections.iter().map(Collection::data_format).max().unwrap_or(0);
+        if needed > Feature::Backups.format() {
             format::check_nodes_for(map.wire(), needed).map_err(anyhow::Error::msg)?;
         }
         let affected: BTreeSet<_> =

@@ -12,12 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use borough_proto::ClusterMap;
 use borough_proto::exchange::backup::BackupClient;
+use borough_proto::format::{self, Feature};
 use borough_proto::http_api::StandbyInfo;
 use borough_proto::positions::HashRange;
 use borough_proto::wire::standby::Phase::{Installed, Installing, Promoting};
 use borough_proto::wire::{self, StandbyRound};
-use borough_proto::{ClusterMap, format};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -189,7 +190,7 @@ impl<'a> Standby<'a> {
             "nothing was changed\nhint: a standby needs an empty cluster of its own; check --router";
         let map = self.client.map().await?;
         // An older meta leader would ignore the rounds.
-        format::check_nodes_for(map.wire(), format::V3).map_err(anyhow::Error::msg)?;
+        Feature::Standby.check_nodes(map.wire()).map_err(anyhow::Error::msg)?;
         ensure!(map.wire().restores.is_empty(), "the cluster has an unfinished restore; {HINT}");
         if let Some(info) = map.wire().subscriptions.first() {
             bail!("the cluster has subscription {}; {HINT}", info.name);
@@ -278,7 +279,8 @@ impl<'a> Standby<'a> {
             (self.observer)(Event::Notice(text));
         }
         // An older meta leader would drop the options that it does not know.
-        if let needed @ format::V4.. = plan.cut.data_format() {
+        let needed = plan.cut.data_format();
+        if needed > Feature::Standby.format() {
             format::check_nodes_for(self.client.map().await?.wire(), needed).map_err(anyhow::Error::msg)?;
         }
         Ok(self.client.begin_round(begin).await?)

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use borough_proto::age::is_future;
 use borough_proto::exchange::backup::{BackupClient, BackupError};
-use borough_proto::format::V3;
+use borough_proto::format::Feature;
 
 use crate::chain::{CUTS_MAX, head_file};
 use crate::format::{Damage, Head};
@@ -97,7 +97,7 @@ impl<'a> Worker<'a> {
         self.options.full = false;
         if !std::mem::replace(&mut self.has_stored, true) {
             let map = self.client.map().await?;
-            if map.wire().format < V3 && !map.wire().subscriptions.is_empty() {
+            if !map.has(Feature::BacklogBackups) && !map.wire().subscriptions.is_empty() {
                 self.notice(
                     "this backup lacks the subscriptions; to include them, run `borough cluster upgrade`"
                         .to_owned(),
@@ -191,7 +191,7 @@ impl<'a> Worker<'a> {
         let (newest, map) = (self.newest_chain().await?, self.client.map().await?);
         // A chain from before data format 3 goes on only while there are no subscriptions for it to miss.
         let is_outdated = |head: &Head| {
-            (!head.subscriptions && map.wire().format >= V3 && !map.wire().subscriptions.is_empty())
+            (!head.subscriptions && map.has(Feature::BacklogBackups) && !map.wire().subscriptions.is_empty())
                 || self.has_other_keys(head)
         };
         match newest.filter(|chain| !chain.head.as_ref().is_ok_and(is_outdated)) {
@@ -283,7 +283,7 @@ impl<'a> Worker<'a> {
             started_ms: cluster_time_ms(self.client).await?,
             start,
             ranges,
-            subscriptions: map.wire().format >= V3,
+            subscriptions: map.has(Feature::BacklogBackups),
             ..Head::new(map.cluster_id(), self.storage.keys.fingerprints())
         };
         head.mac = head.expected_mac(&self.storage.keys, chain);

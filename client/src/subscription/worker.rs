@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use borough_proto::format;
+use borough_proto::format::Feature;
 use borough_proto::http_api::LeaseStatus;
 use borough_proto::limits::PULL_EVENTS_MAX;
 use futures::future::{join, join_all};
@@ -131,7 +131,7 @@ impl Subscription {
         if !self.has_unstarted.load(Relaxed) {
             let found =
                 Admin::new(self.core.clone()).whoami().await.ok().and_then(|caller| caller.data_format);
-            self.has_unstarted.fetch_or(found.is_some_and(|found| found >= format::V4), Relaxed);
+            self.has_unstarted.fetch_or(found.is_some_and(|found| Feature::Unstarted.is_in(found)), Relaxed);
         }
         self.has_unstarted.load(Relaxed)
     }

@@ -5,12 +5,13 @@ use std::num::NonZeroU64;
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::{Outcome, ProblemType};
+use borough_proto::format::{self, Feature};
 use borough_proto::http_api::headers::MERGE_PATCH;
 use borough_proto::http_api::{CollectionDetails, CollectionPatch, parse_ttl, valid_collection_name};
 use borough_proto::limits::{COLLECTION_NAME_BYTES_MAX, DOCUMENT_BYTES_MAX};
 use borough_proto::positions::HashRange;
 use borough_proto::problem::ProblemKind;
-use borough_proto::{format, unconfirmed, wire};
+use borough_proto::{unconfirmed, wire};
 use http::{Method, StatusCode};
 use tokio::sync::MutexGuard;
 
@@ -85,13 +86,15 @@ fn has_quotas(options: &CollectionPatch) -> bool {
     options.max_bytes.is_some() || options.max_partition_bytes.is_some()
 }
 
-/// The data format that the request needs, if any.
-fn needed_format(options: &CollectionPatch) -> Option<u32> {
+/// The newest feature that the request needs, if any.
+fn needed_feature(options: &CollectionPatch) -> Option<Feature> {
     if matches!(&options.rules, Some(Some(rules)) if !rules.is_empty()) {
-        return Some(format::V4);
+        return Some(Feature::Rules);
     }
     let sets_quota = options.max_bytes.flatten().or(options.max_partition_bytes.flatten()).is_some();
-    sets_quota.then_some(format::V3).or(matches!(options.changes, Some(Some(_))).then_some(format::V2))
+    sets_quota
+        .then_some(Feature::Quotas)
+        .or(matches!(options.changes, Some(Some(_))).then_some(Feature::Changes))
 }
 
 /// `base` with the options. As the catalog expects, quotas and rules are unset to keep them, and 0 or empty to remove them.
@@ -171,13 +174,12 @@ async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response,
 
 /// Checks the rules, and that every node knows the options.
 async fn check_options(call: &Call<'_>, name: &str, options: &CollectionPatch) -> Result<(), Refusal> {
-    let Some(needed) = needed_format(options) else { return Ok(()) };
+    let Some(needed) = needed_feature(options) else { return Ok(()) };
     let map = call.map().await?;
     if let Some(rules) = rules_of(options) {
         rules.validate_for(&map, map.collection(name).map_or(0, |info| info.id))?;
     }
-    format::check_nodes_for(map.wire(), needed)
-        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))
+    needed.check_nodes(map.wire()).map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))
 }
 
 /// Sets `changes`, which the catalog keeps apart from `info`, and waits for the shards.
@@ -244,7 +246,7 @@ async fn confirm_options(
 /// Returns once every shard's leader has the quotas.
 async fn confirm_quotas(call: &Call<'_>, info: &wire::CollectionInfo) -> Result<(), Refusal> {
     let map = call.map().await?;
-    if format::of(&map) < format::V3 || map.restore_of(info.id).is_some() {
+    if !map.has(Feature::Quotas) || map.restore_of(info.id).is_some() {
         return Ok(());
     }
     super::query::reader(call, &map).confirm_map(info.id).await.map_err(|error| unconfirmed(&error))

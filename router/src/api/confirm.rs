@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::{format, unconfirmed};
+use borough_proto::format::Feature;
+use borough_proto::unconfirmed;
 
 use super::call::Call;
 use crate::http::refusal::Refusal;
@@ -20,7 +21,7 @@ pub(super) fn is_pending(call: &Call<'_>, subject: &str) -> bool {
 /// 504 with the outcome `applied`.
 pub(super) async fn changes(call: &Call<'_>, subject: &str, changed: bool) -> Result<(), Refusal> {
     let map = call.map().await?;
-    let is_confirmed = if changed && format::of(&map) < format::V4 {
+    let is_confirmed = if changed && !map.has(Feature::ConfirmedChanges) {
         unconfirmed::ask_leaders(&call.app.forwarder, &map, call.deadline).await.is_ok()
     } else {
         wait(call, subject).await

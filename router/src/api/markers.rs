@@ -1,10 +1,11 @@
 //! `POST /admin/v1/replicas/{id}:mark`, with which `borough cluster check` compares shards that are being written.
 
 use axum::response::Response;
+use borough_proto::NodeId;
 use borough_proto::error::ProblemType;
+use borough_proto::format::Feature;
 use borough_proto::replicas::Marker;
 use borough_proto::wire::{self, markers_client::MarkersClient};
-use borough_proto::{NodeId, format};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use http::StatusCode;
@@ -28,7 +29,7 @@ pub async fn mark(call: &Call<'_>, id: u64) -> Result<Response, Refusal> {
     let group = map.shards().iter().chain(map.meta()).find(has_it);
     let group =
         group.ok_or_else(|| Refusal::new(ProblemType::NotFound, format!("there is no replica {id}")))?;
-    if format::of(&map) < format::V4 {
+    if !map.has(Feature::SummedHashes) {
         return Err(Refusal::new(ProblemType::Conflict, "this needs data format 4"));
     }
     let mut calls = FuturesUnordered::new();

@@ -3,7 +3,7 @@
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
-use borough_proto::format;
+use borough_proto::format::{self, Feature};
 use borough_proto::http_api::{FormatUpgrade, RepairTime, SetEngine, SetReplicas};
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, REPLICAS_MAX};
 use borough_proto::problem::ProblemKind;
@@ -63,7 +63,7 @@ pub async fn change_node(call: &Call<'_>, id: u64, change: NodeChange) -> Result
     let removes = matches!(change, NodeChange::Remove);
     let force = Query::parse(call.head.uri.query(), if removes { &[Param::Force] } else { &[] })?.force;
     if force {
-        check_nodes(call, format::V5).await?;
+        check_nodes(call, Feature::ForcedRemoval.format()).await?;
     }
     let request = match change {
         NodeChange::Drain => Request::Drain(id),
@@ -83,7 +83,8 @@ pub async fn change_node(call: &Call<'_>, id: u64, change: NodeChange) -> Result
 pub async fn reshard(call: &Call<'_>, shard: u32, merge: bool) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
     let force = Query::parse(call.head.uri.query(), if merge { &[] } else { &[Param::Force] })?.force;
-    format::check_nodes(call.map().await?.wire())
+    Feature::Resharding
+        .check_nodes(call.map().await?.wire())
         .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
     started(ask(call, Request::Reshard(wire::StartReshard { shard, merge, force })).await?)
 }
@@ -101,7 +102,7 @@ pub async fn set_replicas(call: &Call<'_>, body: &mut Body) -> Result<Response, 
         let detail = format!("replicas: must be 1 to {REPLICAS_MAX}");
         return Err(Refusal::new(ProblemType::BadRequest, detail).field("replicas"));
     }
-    check_nodes(call, format::V3).await?;
+    check_nodes(call, Feature::SetReplicas.format()).await?;
     let reply = ask(call, Request::SetReplicas(replicas)).await?;
     reached(call, reply.epoch).await?;
     let mut response = started(reply)?;
@@ -117,7 +118,7 @@ pub async fn set_engine(call: &Call<'_>, body: &mut Body) -> Result<Response, Re
     check_post(&call.head.headers)?;
     Query::parse(call.head.uri.query(), &[])?;
     let SetEngine { engine, .. } = parse(&call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?)?;
-    check_nodes(call, format::V4).await?;
+    check_nodes(call, Feature::ClusterEngine.format()).await?;
     let reply = ask(call, Request::SetEngine(wire::StorageEngine::from(engine).into())).await?;
     reached(call, reply.epoch).await?;
     let mut response = started(reply)?;
@@ -132,7 +133,7 @@ pub async fn set_engine(call: &Call<'_>, body: &mut Body) -> Result<Response, Re
 pub async fn purge(call: &Call<'_>) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
     Query::parse(call.head.uri.query(), &[])?;
-    raise_format(call, format::V4).await?;
+    raise_format(call, Feature::Purge.format()).await?;
     started(ask(call, Request::Purge(true)).await?)
 }
 
@@ -145,7 +146,7 @@ pub async fn repair_time(call: &Call<'_>, body: &mut Body) -> Result<Response, R
     let validate_only = Query::parse(call.head.uri.query(), &[Param::ValidateOnly])?.validate_only;
     let RepairTime { ttl_max_ms, .. } =
         parse(&call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?)?;
-    check_nodes(call, format::V5).await?;
+    check_nodes(call, Feature::TimeRepair.format()).await?;
     let request =
         wire::TimeRepairRequest { validate_only, ttl_max_ms, router_ms: borough_proto::token::now_ms() };
     let reply = ask(call, Request::RepairTime(request)).await?;

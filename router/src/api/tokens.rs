@@ -5,10 +5,11 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
+use borough_proto::format::{self, Feature};
 use borough_proto::http_api::{CreatedToken, Token, TokenList, TokenRequest, Whoami, check_token_name};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::wire::security_change::Action;
-use borough_proto::{format, token, wire};
+use borough_proto::{token, wire};
 use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
 
@@ -59,7 +60,9 @@ async fn create(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
     not_in_file(call, &info.name)?;
     reauthorize(call).await?;
     if token::has_narrow_right(&info) {
-        raise_format(call, format::V4).await.map_err(|refusal| refusal.field("rights"))?;
+        raise_format(call, Feature::NarrowRights.format())
+            .await
+            .map_err(|refusal| refusal.field("rights"))?;
     }
     let created = CreatedToken::new(Token::from(&info), secret);
     let reply = call.app.cluster.change_security(Action::CreateToken(info), call.deadline).await?;

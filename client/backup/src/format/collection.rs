@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use borough_proto::format::Feature;
 use borough_proto::http_api::{self, IndexDefinition};
-use borough_proto::{format, wire};
+use borough_proto::wire;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -81,10 +82,11 @@ impl Index {
 impl Collection {
     /// The oldest data format that has its rules and indexes.
     pub(crate) fn data_format(&self) -> u32 {
-        let least = if self.rules.is_empty() { format::V2 } else { format::V4 };
+        let least = if self.rules.is_empty() { Feature::Backups } else { Feature::Rules };
         let defined =
             self.indexes.iter().filter_map(|index| index.defined_in).chain(self.rules_defined_in.clone());
-        self.indexes.iter().map(|index| index.info(self.id).format()).chain(defined).fold(least, u32::max)
+        let formats = self.indexes.iter().map(|index| index.info(self.id).format());
+        formats.chain(defined).fold(least.format(), u32::max)
     }
 
     pub(crate) fn new(info: &wire::CollectionInfo, map: &wire::ClusterMap) -> Self {

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use borough_proto::ClusterMap;
+use borough_proto::format::Feature;
 use borough_proto::wire::standby::Phase::{Installed, Promoting};
 use borough_proto::wire::{self, IndexState, StandbyRound};
-use borough_proto::{ClusterMap, format};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -122,7 +123,7 @@ impl Standby<'_> {
             "this cannot be undone: the cluster stops following its primary and accepts writes, and it will never \
              get the primary's later writes",
         );
-        if !is_whole && format::of(map) < format::V4 {
+        if !is_whole && !map.has(Feature::ForcedPromotion) {
             self.warn("this raises the data format to 4, so the nodes cannot be rolled back");
         }
         let age = age(round.time_ms);
@@ -219,7 +220,7 @@ fn check_force(View { map, restore, round, .. }: &View, force: bool) -> Result<(
          standby with {result}, and reports what may be partial"
     );
     // An older meta leader would ignore the command.
-    format::check_nodes_for(map.wire(), format::V4).map_err(anyhow::Error::msg)
+    Feature::ForcedPromotion.check_nodes(map.wire()).map_err(anyhow::Error::msg)
 }
 
 /// After a failback, an old promotion must not pass for the one that the caller means.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use borough_proto::exchange::backup::{BackupClient, BackupError};
+use borough_proto::format::Feature;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::format::sha256;
@@ -48,7 +49,7 @@ impl<'a> Lease<'a> {
 
     /// Outwaits the lease of a worker that was killed.
     async fn acquire(&self, observer: Observer<'_>) -> Result<()> {
-        borough_proto::format::check_nodes(self.client.map().await?.wire()).map_err(BackupError::Refused)?;
+        Feature::Backups.check_nodes(self.client.map().await?.wire()).map_err(BackupError::Refused)?;
         let deadline = Instant::now() + TTL * 2;
         let mut notice = Some("waiting for another backup to this location to end");
         loop {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 use borough_client::{Admin, Error};
 use borough_proto::http_api::{CollectionDetails, Index};
-use borough_proto::{format, wire};
+use borough_proto::wire;
 
 use super::omitted::is_unknown_route;
 use crate::stdio::say;
@@ -38,7 +38,7 @@ impl Census {
     /// # Errors
     /// When the cluster has counted more than the router has shown.
     pub fn check(&self, collection: &CollectionDetails, indexes: &[Index]) -> Result<()> {
-        let is_new = |index: &&Index| wire::IndexInfo::from(index.definition()).format() >= format::V4;
+        let is_new = |index: &&Index| wire::IndexInfo::from(index.definition()).is_extended();
         let shown = (collection.rules.len() + indexes.iter().filter(is_new).count()) as u64;
         let name = &collection.base.name;
         ensure!(

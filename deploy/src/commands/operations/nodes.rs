@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use borough_client::Admin;
 use borough_proto::diagnostics::Diagnostics;
-use borough_proto::format;
+use borough_proto::format::Feature;
 use borough_proto::http_api::NodeStatus;
 use tokio::time::{Instant, sleep};
 
@@ -89,7 +89,7 @@ pub(super) async fn wait_for_replacement(admin: &Admin, old: u64) -> Result<bool
 
 async fn can_force(admin: &Admin) -> Result<bool> {
     let found: Diagnostics = serde_json::from_slice(&admin.get("diagnostics").await?)?;
-    Ok(found.data_format >= Some(format::V5))
+    Ok(found.data_format.is_some_and(|format| Feature::ForcedRemoval.is_in(format)))
 }
 
 #[cfg(test)]

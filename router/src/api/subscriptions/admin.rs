@@ -6,6 +6,7 @@ use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::exchange::cluster_time::now_ms;
+use borough_proto::format::Feature;
 use borough_proto::http_api::{
     Backlog, SeekRequest, SubscriptionList, SubscriptionOptions, TOKEN_PREFIX, WhenFull, format_time,
     parse_time,
@@ -16,7 +17,7 @@ use borough_proto::problem::ProblemKind;
 use borough_proto::subscription::{MAX_ATTEMPTS_DEFAULT, NAME_RULE, TYPES, valid_name};
 use borough_proto::wire::subscription_change::{Action, Seek};
 use borough_proto::wire::{self, SubscriptionInfo};
-use borough_proto::{ShardId, format, unconfirmed};
+use borough_proto::{ShardId, unconfirmed};
 use futures::future::join_all;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 use http::{Method, StatusCode};
@@ -200,11 +201,16 @@ async fn change(call: &Call<'_>, name: &str, action: Action) -> Result<bool, Ref
     if let Action::Put(info) = &action
         && (info.names_consumers() || info.delays_jobs())
     {
-        let field = if info.names_consumers() { "consumers" } else { "notBefore" };
+        let (field, feature) = if info.names_consumers() {
+            ("consumers", Feature::Consumers)
+        } else {
+            ("notBefore", Feature::Delays)
+        };
         // The catalog would raise it too, but an old node on the way there would drop the option and report success.
-        raise_format(call, format::V3).await.map_err(|refusal| refusal.field(field))?;
+        raise_format(call, feature.format()).await.map_err(|refusal| refusal.field(field))?;
     }
-    format::check_nodes(call.map().await?.wire())
+    Feature::Subscriptions
+        .check_nodes(call.map().await?.wire())
         .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
     let change = wire::SubscriptionChange { name: name.to_owned(), action: Some(action) };
     let reply = call.app.cluster.change_subscription(change, call.deadline).await?;

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use axum::response::Response;
+use borough_proto::ShardId;
 use borough_proto::error::Problem;
+use borough_proto::format::Feature;
 use borough_proto::http_api::{
     AcknowledgeRequest, ExtendLeaseRequest, LeaseStatus, LeaseStatusList, format_time,
 };
@@ -11,7 +13,6 @@ use borough_proto::limits::{LEASE_MAX, PULL_EVENTS_MAX};
 use borough_proto::problem::{FullProblem, ProblemKind};
 use borough_proto::subscription::AckIds;
 use borough_proto::wire::{self, SubscriptionInfo, subscription_call};
-use borough_proto::{ShardId, format};
 use futures::future::join_all;
 use http::StatusCode;
 
@@ -39,15 +40,18 @@ pub(super) async fn extend(
     let lease_ms = duration_ms("lease", &request.lease, LEASE_MAX)?;
     let delay_ms = request.delay.map(|delay| duration_ms("delay", &delay, LEASE_MAX)).transpose()?;
     let unstarted = request.unstarted;
-    // The newest option that the request uses, and its data format.
-    let option =
-        if unstarted { Some(("unstarted", format::V4)) } else { delay_ms.map(|_| ("delay", format::V3)) };
+    // The newest option that the request uses, and its feature.
+    let option = if unstarted {
+        Some(("unstarted", Feature::Unstarted))
+    } else {
+        delay_ms.map(|_| ("delay", Feature::Delays))
+    };
     if let Some((field, _)) = option.filter(|_| lease_ms > 0) {
         return Err(invalid(field, "gives the events back, so it needs \"lease\": \"0s\""));
     }
     let info = find_for_worker(call, collection, &request.subscription).await?;
-    if let Some((field, needed)) = option {
-        Box::pin(allow_option(call, field, needed)).await.map_err(|refusal| refusal.field(field))?;
+    if let Some((field, feature)) = option {
+        Box::pin(allow_option(call, field, feature)).await.map_err(|refusal| refusal.field(field))?;
     }
     let change = wire::UpdateLeases { leases: Vec::new(), extend_ms: Some(lease_ms), delay_ms, unstarted };
     update(call, &info, &request.ack_ids, change).await
@@ -55,15 +59,16 @@ pub(super) async fn extend(
 
 /// Older nodes would ignore the option, so the format must rise first. That ends rollback, so the right to read
 /// is not enough to cause it.
-async fn allow_option(call: &Call<'_>, field: &str, needed: u32) -> Result<(), Refusal> {
+async fn allow_option(call: &Call<'_>, field: &str, feature: Feature) -> Result<(), Refusal> {
+    let needed = feature.format();
     let may = |right: Right| call.caller.may(right, None, Ids::InBody);
     let Err(denied) = may(Right::Admin).or_else(|_| may(Right::Write)) else {
         return raise_format(call, needed).await.map(drop);
     };
-    if format::of(&*call.map().await?) < needed {
+    if !call.map().await?.has(feature) {
         call.app.catalog.catch_up(call.arrived, call.deadline).await?;
     }
-    if format::of(&*call.map().await?) >= needed {
+    if call.map().await?.has(feature) {
         return Ok(());
     }
     Err(call.app.deny(call.head, call.caller, denied).reworded(&format!(

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
+use borough_proto::ShardId;
 use borough_proto::error::ProblemType;
+use borough_proto::format::Feature;
 use borough_proto::http_api::{RedriveRequest, RedriveResult};
 use borough_proto::key::hash_id;
 use borough_proto::wire::{self, SubscriptionInfo, subscription_call};
-use borough_proto::{ShardId, format};
 use http::StatusCode;
 use tokio::time::{Instant, sleep};
 
@@ -35,7 +36,7 @@ pub async fn redrive(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Res
     }
     let fingerprint = info.id.rotate_left(32) ^ u64::from(info.dead_letters);
     let start = request.page_token.map_or(Ok(Place::START), |token| Place::decode(&token, fingerprint))?;
-    raise_format(call, format::V3).await?;
+    raise_format(call, Feature::Redrive.format()).await?;
     let until = call.arrived + (call.deadline - call.arrived) / 4;
     let mut result = RedriveResult::default();
     let mut next = step(call, &info, start, &mut result).await?;
