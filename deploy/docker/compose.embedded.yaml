@@ -1,6 +1,6 @@
 # Three nodes, each with a router: docker compose -f deploy/docker/compose.embedded.yaml up --build
 # Then: curl http://127.0.0.1:8080/admin/v1/cluster    (or port 8081 or 8082)
-# This cluster has no TLS and no tokens. See docs/operate/embedded-router.md.
+# This cluster has no TLS and no tokens. See docs/operate/proxies.md.
 name: borough-embedded
 
 x-node: &node

@@ -15,7 +15,7 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  # The image's own user. Volumes from releases 0.1 and 0.2 belong to root; see docs/operate/installation.md.
+  # The image's own user. Volumes from releases 0.1 and 0.2 belong to root; see docs/reference/compatibility.md.
   user: ${CONTAINER_USER:-65532}
 
 # A node with much data is not unhealthy while it opens it.

@@ -17,8 +17,9 @@ def packages() -> tempfile.TemporaryDirectory[str]:
 
 
 def examples(page: str, heading: str) -> list[str]:
-    """The code blocks of a section of the manual, without prompts."""
-    section = (REPOSITORY / "docs" / "operate" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    """The code blocks between a heading of the manual and the next heading of any level, without prompts."""
+    sections = re.split(r"(?m)^##+ ", (REPOSITORY / "docs" / "operate" / page).read_text())
+    (section,) = (section for section in sections if section.startswith(f"{heading}\n"))
     return [re.sub(r"(?m)^\$ ", "", block) for block in re.findall(r"(?s)```\w+\n(.*?)```", section)]
 
 

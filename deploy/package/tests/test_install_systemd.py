@@ -30,7 +30,7 @@ class Systemd(NetworkTest):
         machine.shell(before)
         install(machine, package)
         if package == ARCHIVE:
-            machine.shell(blocks("installation.md", "systemd")[1])
+            machine.shell(blocks("installation.md", "Units from the archive")[0])
         self.servers.append(Booted(machine))
         return self.servers[-1]
 
@@ -234,10 +234,10 @@ END""")
             borough put users 1 '{"name":"Ada"}'
         """)
         primary.shell("head -c 32 /dev/urandom | base64 >crm.secret")
-        follow(primary, *examples("workers.md", "Sinks"))
+        follow(primary, *examples("installation.md", "Sinks"))
         eventually(lambda: self.assertIn('"events":0', primary.admin("borough subscription show crm")))
 
-        back_up, give_disk = examples("workers.md", "Backups")
+        back_up, give_disk = examples("installation.md", "Backups")
         follow(primary, give_disk + back_up)
         self.expect_logged(primary, "backup@hourly", "cut 1 ")
         primary.shell(f"""
@@ -245,7 +245,7 @@ END""")
         """)
 
         primary.send("encryption.key", second)
-        follow(second, *examples("workers.md", "The standby"))
+        follow(second, *examples("installation.md", "The standby"))
         self.expect_logged(second, "standby", "installed cut 1 ")
         # `--keep` must see the standby's mark.
         primary.shell(f"sudo -u borough-backup sh -c 'cat {BACKUPS}/standbys/*'")

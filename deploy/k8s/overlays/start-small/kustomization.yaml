@@ -1,4 +1,4 @@
-# The tls overlay for a new cluster that starts with one shard; see docs/operate/resharding.md.
+# The tls overlay for a new cluster that starts with one shard; see docs/operate/operating.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../tls]
