@@ -18,6 +18,8 @@ use crate::wire;
 pub const CLAIM: u32 = u32::MAX;
 
 /// Starts a key whose sender promises that it is random, and belongs to one request only.
+/// Such a key saves the Raft round of the claim. A `POST` whose id comes from the caller's token still takes
+/// that round.
 pub const RANDOM_PREFIX: &str = "borough-random-";
 
 /// A caller's key, as it is stored.

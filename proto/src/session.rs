@@ -3,6 +3,9 @@
 //! A token is opaque to callers: base64url of a version byte and varint pairs, in shard order. It is bounded;
 //! one that would grow past the bound turns into "everything", which only a linearizable read satisfies.
 //!
+//! A token orders reads within each shard, not across shards. If Ada gives up a unique email address and Bob
+//! takes it, a lookup on followers can still find Ada for a caller that has not seen her change.
+//!
 //! The last pair says which cluster it is of. A cluster that was there before may have come to indexes that this one won't reach for
 //! long: who waited for them would not be answered.
 

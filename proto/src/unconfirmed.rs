@@ -2,6 +2,9 @@
 //!
 //! From data format 4 the map lists them by subject until the meta leader has every shard's confirmation. Below that,
 //! whoever needs one asks the shards with [`ask_leaders`].
+//!
+//! The name of a deleted collection cannot be used again until every shard has confirmed the deletion.
+//! Otherwise a shard with an old map could store a write to the new collection in the deleted one.
 
 use futures::future::try_join_all;
 use tokio::time::Instant;

@@ -2,6 +2,9 @@
 //!
 //! Routers and direct clients both use it, so they accept the same requests, give the same answers and share
 //! idempotency keys. It does no I/O and checks no rights.
+//!
+//! A collection's default TTL and `requirePreconditions` are applied here, from the sender's cluster map. A
+//! router whose node is cut off can therefore use the old options for some seconds after they have changed.
 
 pub mod batch;
 pub mod create;

@@ -52,6 +52,8 @@ pub struct Group {
     /// The latest round of leadership confirmation. Reads join it until it is sent.
     round: Mutex<Option<Arc<Round>>>,
     /// The latest freshness bound: a time at which this replica was current, and the index that proves it.
+    /// The monotonic clock can stop while the machine is suspended. After resuming, the replica can then
+    /// exceed a read's `max-stale=N` for up to N seconds.
     proven: Mutex<Option<(Instant, u64)>>,
     contact: Contact,
     /// Whether a quorum answers, while this replica leads.

@@ -17,6 +17,8 @@ use crate::wal::VoteRecord;
 /// How long a promise lasts. A replica that opens may wait this long too, so no later release may promise more.
 pub(super) const PROMISE_MS: u32 = 500;
 const PROMISE: Duration = Duration::from_millis(PROMISE_MS as u64);
+/// How long a leader relies on the promises. Voters keep their promises whatever the election timeout is, so
+/// with leases a shorter timeout cannot bring a failover below the length of a promise.
 const LEASE: Duration = Duration::from_millis(450);
 /// A read renews a lease of this age, which leaves the rest for the round trip.
 const RENEW_AFTER: Duration = Duration::from_millis(150);

@@ -1,6 +1,9 @@
 //! Drives an erasure once its documents are deleted: through the id's shard, all other shards, and the claims.
 //!
 //! Each shard keeps its own progress (`state::erase`), so any leader can continue for the next request.
+//!
+//! The stored response of a transaction across shards can hold the id's documents in any shard. An erasure
+//! therefore needs a leader in every shard before it can finish.
 
 use std::time::Duration;
 

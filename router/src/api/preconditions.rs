@@ -42,6 +42,9 @@ pub fn check_batch(headers: &HeaderMap) -> Result<(), Refusal> {
 
 /// Evaluates the preconditions of a PUT, PATCH or DELETE of a collection.
 ///
+/// The router evaluates them before it asks the catalog for the change, so two requests that race through
+/// different routers can both pass.
+///
 /// # Errors
 /// 412 naming the header.
 pub fn check_collection(conditions: &Conditions, name: &str, exists: bool) -> Result<(), Refusal> {

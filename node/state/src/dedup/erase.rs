@@ -1,4 +1,7 @@
 //! Takes an id's documents out of idempotency records. The rest stays, so a repeat is still not applied. Format 4.
+//!
+//! A record that was stored below format 4, or that came from a backup, may not say whose documents it holds.
+//! Such a record loses every document that might belong to the erased id.
 
 use borough_proto::format::Feature;
 use borough_proto::wire::{self, ChangeKind, ChangeRecord};
