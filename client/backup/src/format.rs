@@ -1,6 +1,52 @@
 //! The backup format: JSON files that carry their own checksum, and data files whose checksums they list.
 //!
 //! A change that an older reader must not ignore needs a new [`VERSION`].
+//!
+//! # Layout
+//!
+//! A chain is named after its first cut, its start time and a random suffix.
+//!
+//! | File | Content |
+//! |---|---|
+//! | `CHAIN.json` | The cluster's id and the number of the last cut |
+//! | `CHAIN/cuts/000042.json` | A [`Cut`], with the checksums of its new data files and of the previous cut |
+//! | `CHAIN/pages/FIRST-LAST.N.SUM.gz` | The documents, idempotency records and events of a hash range |
+//! | `CHAIN/changes/000042.N.SUM.gz` | Writes, removals and changes of backlogs, in order for each id |
+//! | `CHAIN/progress/` | Where an unfinished full backup resumes |
+//! | `CHAIN/bridge/` | For standbys, the changes between the previous chain's last cut and this chain |
+//! | `CHAIN/restores/`, `standbys/` | Marks that protect chains from `--keep` for a day |
+//! | `recovery.json` | The report of `borough recover`, which names its pages `all.N.SUM.gz` |
+//!
+//! A cut's file is written last, once its data files are durable. Readers ignore data files that no cut
+//! lists, and the next worker deletes them.
+//!
+//! A JSON file is `{"format":2,"sha256":"...","content":{...}}` and a newline. The checksum covers the bytes
+//! of `content`, preceded from format 3 on by the digits of the format.
+//!
+//! A data file is a gzip stream of `CopyRecord` messages (`proto/proto/borough/v1/install.proto`), each
+//! preceded by its length as a varint. To get the state at a cut, apply the chain's pages and then its
+//! changes. For a document, the higher version wins. For an event, the last record that names it wins.
+//!
+//! # Versions
+//!
+//! Each file is written in the oldest format that can hold it, and every release reads all earlier formats.
+//! Release 0.2 writes format 1, release 0.3 added format 2, and release 0.4 added format 3. A cluster below
+//! data format 3 still writes format 1, so that its backups stay usable after a rollback.
+//!
+//! # Encryption
+//!
+//! In an encrypted chain, a data file ends with `.gz.age` and is an age file around the gzip stream. The
+//! listed sizes and checksums are those of the encrypted files. `CHAIN.json` and each cut list the `keys` by
+//! their fingerprints, which are the first 16 hexadecimal digits of the SHA-256 of the public key's text.
+//!
+//! A cut's definitions are in `sealed`, an age file in base64. The `mac` in a JSON file is an HMAC keyed by
+//! the public keys, which only workers check. With age 1.3 or later, these commands decrypt a data file and a
+//! cut's definitions:
+//!
+//! ```text
+//! age -d -i KEY CHAIN/pages/FILE.gz.age | gzip -d
+//! jq -r .content.sealed CHAIN/cuts/000001.json | base64 -d | age -d -i KEY
+//! ```
 
 mod collection;
 pub mod data;

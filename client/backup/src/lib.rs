@@ -1,4 +1,5 @@
-//! Backup, restore and the warm standby for Borough. They run as a client of the nodes; `docs/reference/compatibility.md` describes the files.
+//! Backup, restore and the warm standby for Borough. They run as a client of the nodes. The [`mod@format`]
+//! module describes the files.
 //!
 //! A *cut* is one moment across all shards. A *chain* is a full backup and the increments that follow it, each of
 //! which ends with a cut. Errors are written for operators, and name the cause and the remedy.

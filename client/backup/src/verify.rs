@@ -1,4 +1,8 @@
 //! Finds missing, truncated and damaged files.
+//!
+//! Verification cannot know about a chain whose folder and head are both gone, or about the data files of an
+//! unreadable cut. Without a private key it only compares checksums, which finds accidents but not a
+//! deliberate change.
 
 use anyhow::{Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};

@@ -3,6 +3,9 @@
 //! That cluster may have gone on after the cut, and other clusters may be restored from the same backup. None of them
 //! can be asked and no clock is trusted. So a gap passes the lost writes, and a random distance separates the restores.
 //! Both are shares of the versions that are left, so that no number of generations uses them all up.
+//!
+//! Restored documents keep their ETags. An ETag that the target cluster gave out before the restore can equal
+//! a restored one, so the manual tells operators to keep applications away until the restore has finished.
 
 use borough_proto::key::hash_id;
 

@@ -3,6 +3,9 @@
 //! The directories are only read: engines write when they are opened, so they are opened in a copy. Each replica's
 //! whole log is replayed, committed or not, because a replica learns of a commit only after the client may have.
 //! Shards end at different moments, so the result is no cut (I15). The [`Report`] says where that shows.
+//!
+//! Replaying whole logs can bring back writes that were never acknowledged, or that the other replicas had
+//! discarded. Memory grows with the number of log entries and with the report, but not with the documents.
 
 mod directory;
 mod indexes;

@@ -2,6 +2,24 @@
 //!
 //! A directory belongs to one node id of one cluster for ever; anything else is refused with a
 //! sentence that says what to do.
+//!
+//! The files of a data directory belong together, so nobody may restore or delete only some of them:
+//!
+//! | Path | Content |
+//! |---|---|
+//! | `log/` | The segments of the write-ahead log, which all replicas share |
+//! | `engine/` | Documents and shard state. `ENGINE` names the first engine, and `CONVERTED` a later one |
+//! | `identity.json`, `incarnation` | The ids of the cluster and the node, and the directory's random id |
+//! | `runs.json` | The directory's last 100 starts, by which a copy is detected |
+//! | `seeds.json` | The `join` addresses of the last admitted start |
+//! | `starts` | The number of starts in a row after which the node has not run properly |
+//! | `replicas.json`, `damaged.json` | The replicas that the directory has held, and the damaged ones |
+//! | `leases` | Marks a node that has run with leader leases |
+//! | `damaged-*/` | A log or engine that was moved aside until its replicas are rebuilt |
+//! | `peak-sizes.json` | Each replica's largest size since it last freed space |
+//! | `scrubbed`, `scrubbing.json`, `compared.json` | The progress of the scrub |
+//! | `map.bin` | The last known cluster map |
+//! | `LOCK`, `runtime.json` | The running process's lock, id and addresses |
 
 use std::fs::{self, File};
 use std::io::Write;

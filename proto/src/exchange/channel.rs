@@ -114,6 +114,8 @@ impl Default for ChannelSettings {
         Self {
             local_address: None,
             connector: None,
+            // A connection and its TLS handshake must complete in this time, so links with a delay above
+            // 250 ms one way are not supported.
             connect_timeout: Duration::from_millis(1000),
             keepalive_interval: Duration::from_millis(1000),
             keepalive_timeout: Duration::from_millis(2000),

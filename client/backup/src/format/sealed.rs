@@ -4,6 +4,10 @@
 //! together with a checksum of all that, which ties the data files and the previous cut to the key.
 //!
 //! A worker's next cut vouches for the positions, ranges and bridge that it builds on, so it first checks their MAC.
+//!
+//! The storage still shows the cluster's id, hash ranges, log positions, the times of cuts, the sizes and
+//! record counts of files, and the keys' fingerprints. Because age does not authenticate the sender, whoever
+//! has a public key can forge a chain. Only the pin of a cut reveals such a forgery.
 
 use std::mem::take;
 

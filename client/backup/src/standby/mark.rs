@@ -1,4 +1,8 @@
 //! A standby's mark in the backup location. It makes backups bridge their chains and keep those that it still needs.
+//!
+//! A standby that finds no bridge loads the newest chain in full. A chain has no bridge if the mark had
+//! expired, if the cluster had stopped recording changes, or if the keys changed. A worker with new keys
+//! cannot authenticate the last cut of the old chain, so it does not build on that cut.
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};

@@ -6,6 +6,9 @@
 //!
 //! Below data format 4 all spaces share one fjall database, which earlier releases can open: `shared`. From then on,
 //! `space` moves them out of it one at a time. A space's own tree, once it exists, overrides its part of the database.
+//!
+//! In the shared database, freeing space compacts all replicas at once, which can halt the node's writes.
+//! Damage to that database can also pause all replicas.
 
 mod manifest;
 mod pool;
