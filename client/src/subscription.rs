@@ -1,4 +1,7 @@
 //! Pulling and acknowledging the events of a subscription.
+//!
+//! Even a direct client pulls through a router. Nodes know no tokens, so only a router can check a
+//! subscription's consumers.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};

@@ -1,4 +1,7 @@
 //! Change records as CloudEvents 1.0 in JSON. An event is always one line.
+//!
+//! The attributes `subject`, `partitionkey` and `sortkey` hold the exact key. CloudEvents forbids control
+//! characters in attributes, so a strict receiver can refuse the event of a key that has one.
 
 use std::fmt::Write as _;
 

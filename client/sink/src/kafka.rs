@@ -1,4 +1,7 @@
 //! Produces events to a Kafka topic. An event counts as delivered once all in-sync replicas have it.
+//!
+//! The producer is not idempotent. A request that timed out can still be stored after a newer record of the
+//! same key, and compaction then keeps the older event.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

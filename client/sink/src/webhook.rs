@@ -1,4 +1,7 @@
 //! Posts each event as a structured CloudEvent, signed as the Standard Webhooks specification describes.
+//!
+//! The sink ignores proxy variables and follows no redirect. A redirect is a failed attempt, like any other
+//! status that the sink does not know.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

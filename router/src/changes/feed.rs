@@ -1,4 +1,9 @@
 //! Decides which records a watcher gets, and advances its cursor past them. No I/O.
+//!
+//! A partition's feed covers every recorded collection. A collection that starts recording joins the feed
+//! without its earlier writes, and one that stops recording leaves it without an error. If a collection
+//! records again after the watcher has seen it, the watcher gets 410, because it has missed the writes in
+//! between.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

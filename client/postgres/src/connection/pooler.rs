@@ -1,6 +1,10 @@
 //! Finds out whether a pooler lends a connection's session to other clients between transactions.
 //!
 //! It sends only simple queries that read, so it leaves nothing behind in such a session.
+//!
+//! `migrate plan` and the sink work through a pooler in transaction mode. The other commands of a migration
+//! refuse that mode, because their advisory locks need a session of their own. Nothing works in statement
+//! mode, which allows no transactions.
 
 use std::time::Duration;
 

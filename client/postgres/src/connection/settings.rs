@@ -1,4 +1,7 @@
 //! libpq's connection strings. Errors quote nothing, because any part of a malformed string may be a password.
+//!
+//! Unlike in libpq, the default host is `localhost` and a login times out by default. Service files,
+//! Kerberos, revocation lists and encrypted keys are not supported.
 
 use std::collections::BTreeMap;
 

@@ -3,6 +3,9 @@
 //! Until the switch, they stop publishing a table in the transaction that takes its replica identity away, so that its
 //! updates keep working. While the fence is raised, they refuse the schema changes that remove or rewrite rows or
 //! undo the fence, and fence new partitions.
+//!
+//! The setting `borough.sink = on` lets a session make a refused change. A refused `DETACH PARTITION ...
+//! CONCURRENTLY` stays pending until such a session finalizes it.
 
 use anyhow::{Result, bail};
 use tokio_postgres::error::SqlState;

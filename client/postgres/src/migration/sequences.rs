@@ -1,4 +1,7 @@
 //! Reads and sets the sequences that fill the tables' columns, and those that the plan lists.
+//!
+//! A sequence that only a function or a trigger calls belongs to no column, so the plan must list it. Going
+//! back moves such a sequence past its counter only, because no column tells which values are in use.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

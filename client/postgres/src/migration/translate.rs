@@ -2,6 +2,11 @@
 //!
 //! SQL's logic has a third value, which passes a check and leaves a row out of an index. Borough's has two. So each `NOT`
 //! moves inwards to the comparisons, and each of those then says what null does.
+//!
+//! A condition tests the JSON before PostgreSQL converts it, so it matches the original only for values in
+//! the form that the migration writes. Other values can pass a rule or a unique index and then be rejected by
+//! the sink: a date with a time of day, a UUID in upper case or without hyphens, a value that its column
+//! rounds or trims, and a key column that differs from the document's key.
 
 use std::fmt;
 

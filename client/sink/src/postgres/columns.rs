@@ -3,6 +3,10 @@
 //! The session is a replica, so foreign keys and triggers do not fire for its writes. Those of other sessions do, and a
 //! check that waits for a row fails if that is deleted and inserted again. So rows are updated in place. Where they
 //! cannot be, the table is locked first, so that such checks start only after the commit.
+//!
+//! A row is deleted and inserted again in three cases: rows exchange unique values, the value of a `GENERATED
+//! ALWAYS AS IDENTITY` column changes, or the role lacks `UPDATE`. An exchange needs the events of all its
+//! rows. If it involves more rows than a shard can lease, it waits until the operator drops the unique index.
 
 use std::collections::BTreeSet;
 

@@ -2,6 +2,9 @@
 //!
 //! Each line is an object with one member that names its kind. Readers reject unknown kinds and fields, so later
 //! additions are never dropped silently.
+//!
+//! The format has no checksum: the counts in the end marker reveal truncation, and gzip can add a checksum.
+//! The records are those of the REST API's `full=true` and `restore`, so a change to one changes the other.
 
 use std::collections::BTreeMap;
 

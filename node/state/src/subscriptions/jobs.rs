@@ -6,6 +6,9 @@
 //!
 //! A link from the document to the job's key finds it in both places. Links are derived: splits and restores install
 //! the jobs in any order, but the one that counts comes last.
+//!
+//! Jobs enter the queue in the order of their due times, and each keeps the `id`, `sequence` and `time` of
+//! its write. Two items of one id can therefore be delivered with the higher `sequence` first.
 
 use std::ops::Bound;
 

@@ -1,4 +1,7 @@
 //! Grants, extends and ends leases by the shard's time, and moves failed events to the dead letters.
+//!
+//! Job leases follow the same time as expiry, so they end early if most clocks jump ahead. After the clocks
+//! are corrected, job leases last about a third longer for as long as the shard's time is still ahead.
 
 use std::collections::BTreeSet;
 

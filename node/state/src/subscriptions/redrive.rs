@@ -1,4 +1,7 @@
 //! Queues dead letters again. Deleting a letter and queuing its event are one step, so a repeat does neither. Format 3.
+//!
+//! A redriven event is not its document's delayed job. A later write, deletion or expiry of the document
+//! therefore does not replace or cancel the event.
 
 use borough_proto::wire::{self, LeaseOutcome};
 

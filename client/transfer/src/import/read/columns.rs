@@ -1,4 +1,8 @@
 //! Infers the types of CSV columns and converts their values to JSON. Ambiguous values stay text, with a warning.
+//!
+//! A column takes its type from `--columns`, else from an index on its field, else from a sample of its
+//! values. A value that does not fit a type from the first two sources rejects its row. A value that does not
+//! fit an inferred type stays text, with a warning.
 
 use std::borrow::Cow;
 
