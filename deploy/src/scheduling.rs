@@ -1,4 +1,8 @@
 //! How the system schedules the threads of a service.
+//!
+//! By default a thread that wakes preempts the running one, so processes that share a CPU handle their
+//! messages one at a time. `SCHED_BATCH` avoids that, but adds waits of a few milliseconds beside a CPU-bound
+//! program.
 
 use borough_launch::processors::{PROCESSORS_MAX, available};
 

@@ -1,4 +1,7 @@
 //! Builds every HTTP/1.1 client: a pool of plain and TLS connections. It ignores proxy variables and follows no redirects.
+//!
+//! The clients use hyper and rustls directly. Enabling TLS in reqwest would also change an application's own
+//! reqwest, because Cargo unifies features.
 
 use std::io;
 use std::task::{Context, Poll};

@@ -7,6 +7,13 @@
 //!
 //! A claim detects reuse, and keeps a generated id for retries. A random key is never reused, so it is claimed only for
 //! such an id, and then in the entry that creates the document.
+//!
+//! The id could be computed from the key without any claim, but an older router would then give a retry
+//! another id. A random key is marked by a prefix and not by a header, so that the mark stays with a key that
+//! an application saves for later.
+//!
+//! Any other key is claimed before its write is sent. If both ran in parallel, the write could be applied
+//! although the key had been reused.
 
 use xxhash_rust::xxh3::Xxh3;
 

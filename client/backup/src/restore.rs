@@ -177,6 +177,8 @@ struct Job<'a> {
 impl Job<'_> {
     async fn run(&self, unfinished: Option<u64>) -> Result<()> {
         let cut = &self.plan.cut;
+        // All files are verified first, although they are then read twice. Otherwise `--replace` could delete
+        // a collection and then meet a damaged file.
         refuse_damage(cut.number, &check_files(self.storage, self.plan, true, self.observer).await?)?;
         let replaced = self.replaced().await?;
         let started_ms = match unfinished {

@@ -1,5 +1,9 @@
 //! Produces events to a Kafka topic. An event counts as delivered once all in-sync replicas have it.
 //!
+//! The sink makes its own batches on top of rskafka's protocol layer, because rskafka's producer resends a
+//! batch that a broker has stored and then throttled. librdkafka would need a long C build, and krafka would
+//! need Kafka 3.9.
+//!
 //! The producer is not idempotent. A request that timed out can still be stored after a newer record of the
 //! same key, and compaction then keeps the older event.
 

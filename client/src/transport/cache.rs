@@ -1,4 +1,5 @@
-//! The documents that `get` has read with `max_stale`. `docs/internals/client-cache.md` explains the rules.
+//! The documents that `get` has read with `max_stale`. "Client cache" in `docs/internals/protocols.md`
+//! explains the rules.
 //!
 //! A client has one token, so the keys need none.
 

@@ -1,4 +1,7 @@
-/** The documents that `get` has read with `maxStaleMs`. docs/internals/client-cache.md explains the rules. */
+/**
+ * The documents that `get` has read with `maxStaleMs`.
+ * "Client cache" in docs/internals/protocols.md explains the rules.
+ */
 
 import { CACHE_ENTRY_BYTES, CACHE_WRITES_MAX, LAG_SECONDS_MAX } from "./limits.js";
 import type { KeyParts } from "./wire.js";

@@ -1,4 +1,4 @@
-//! This node's part in a purge (I20). docs/internals/purge.md explains the two stages.
+//! This node's part in a purge (I20). "Purge" in `docs/internals/protocols.md` explains the two stages.
 //!
 //! While the purge settles, it finds out which of the shards that it leads have finished their deletions. Then it takes
 //! each replica past a barrier, purges its log and rewrites its files. Progress is kept only in memory: a restart takes

@@ -2,6 +2,8 @@
 //!
 //! They have only the room that the other entries leave, so they go first and never evict one of those. `quick_cache`
 //! cannot rank entries like that: what enters it while it has room outlasts what is read later.
+//!
+//! Followers keep these documents too, because they serve reads and take over after a crash.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};

@@ -7,6 +7,8 @@
 //!
 //! A node that is opening its data directory is silent too, but is not down while it makes progress. It tells
 //! every member of the meta group, so each knows of it when it becomes the leader.
+//!
+//! The silences are not kept in the catalog, because every brief one would then cost a write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -7,6 +7,9 @@
 //! There are two hashes. The ordered one, which every release knows, fails once writes ahead of its scan fill the
 //! overlay. The summed one adds up a hash of each record. It corrects the sum for such writes at every step, and so keeps
 //! nothing of them.
+//!
+//! Hashes are computed on demand. A hash that apply kept current would miss changes made outside apply, which
+//! are what the comparison looks for.
 
 use std::num::Wrapping;
 use std::sync::LazyLock;

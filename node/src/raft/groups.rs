@@ -149,6 +149,8 @@ impl Groups {
             max_in_snapshot_log_to_keep: u64::MAX,
             // The transfer has its own timeouts, so this is only a backstop.
             install_snapshot_timeout: 3_600_000,
+            // `api_batch_linger_ms` keeps its default, because lingering for 1 ms made a PUT cost 5% more
+            // CPU.
             ..RaftSettings::default()
         };
         let settings = settings.validate().map_err(|error| error.to_string())?;

@@ -2,7 +2,7 @@
 //!
 //! A voter keeps its [`Promise`] where every vote and campaign passes, on the way into the log. So nothing depends on
 //! why Raft wants to vote. The leader's [`Lease`] begins before the promises and is shorter, which allows for clocks
-//! whose rates differ by 10 %. `docs/internals/read-confirmation.md` has the proof.
+//! whose rates differ by 10 %. "Leader leases" in `docs/internals/protocols.md` has the proof.
 
 use std::time::Duration;
 
@@ -75,6 +75,10 @@ impl Promise {
     }
 
     /// Stops making promises, and waits until `vote` breaks none. A committed vote elects nobody: its leader has won.
+    ///
+    /// The voter delays its vote instead of refusing it. This one place then covers both votes and campaigns,
+    /// and a leader cannot renew its lease for ever against a candidate. The replica's Raft task stands still
+    /// meanwhile. Pre-votes change no vote, so they are not delayed.
     pub(super) async fn before_vote(&self, vote: VoteRecord) {
         let until = {
             let mut promised = self.0.lock();

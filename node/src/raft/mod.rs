@@ -7,6 +7,23 @@
 //! - `round_trips` measures the links, and `pipeline` overlaps appends on slow ones.
 //! - `contact` times elections, `check_quorum` detects an isolated leader, and `confirm` proves leadership
 //!   for reads. `lease` lets one such proof last for a while.
+//!
+//! # Upgrading openraft
+//! Stable 0.10.2 changes types that public items such as `encode_payload` take, and Cargo allows only one
+//! 0.10 in a lock file. If that break is ever accepted, run the simulation and mixed-version chaos tests,
+//! because 0.10.2 also behaves differently:
+//! - `enable_tick: false` does not stop elections. `enable_elect` must be off too.
+//! - The vote request of a leadership transfer names the old leader's vote. Releases 0.1 to 0.3 send only a
+//!   flag, so their transfers would wait for Raft's lease unless the receiver supplies that vote.
+//! - A restarted follower refuses to vote for a whole lease, unless its last leader is the candidate.
+//! - A follower answers a heartbeat without waiting for earlier appends to be synced.
+//! - A heartbeat is not cancelled at its timeout, and blocks the next one.
+//! - Up to 2,048 entries of any size are read ahead of the state machine, which breaks the bound on memory
+//!   (I8).
+//! - Voters change without a joint membership if all quorums overlap.
+//!
+//! The pinned release lacks a fix that keeps the applying of entries from overtaking a queued snapshot. An
+//! assertion stops the node if that happens.
 
 pub mod barrier;
 mod check_quorum;

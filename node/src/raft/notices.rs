@@ -6,6 +6,10 @@
 //! which releases the waiting notice.
 //!
 //! Entries are never delayed, and to Raft a delayed notice is only a slow message.
+//!
+//! A follower may therefore not know that the last entries of its log are committed. If that follower is the
+//! only survivor of its group, only `borough recover` returns those writes. Delaying the notices of all
+//! followers would make reads with a session token wait, and gains nothing under saturated writes.
 
 use std::pin::pin;
 use std::sync::Arc;

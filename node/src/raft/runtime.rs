@@ -3,6 +3,8 @@
 //! Raft updates up to seven watch channels after each step, and a write to three replicas takes about a dozen
 //! steps. Receivers are rarely waiting. tokio's channel is built for many waiters, and locks and notifies
 //! eight waiter lists on every update. This one checks a counter first.
+//!
+//! These channels save about 5% of the CPU of a PUT, which is close to the noise of the benchmark.
 
 use std::fmt;
 use std::future::Future;

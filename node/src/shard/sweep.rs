@@ -131,6 +131,7 @@ impl Shard {
         let behind = self.documents_behind().min(u64::from(SweepLimits::DOCUMENTS_MAX)) as u32;
         // Only a sweep that finds a backlog sets it again, so one that fails is not repeated without a pause.
         let target = self.machine.sweep_target.lock().take();
+        // A standby removes no document by its own clock. The primary's removals arrive in later cuts.
         let keep_expired = map.standby().is_some();
         // Writes may still be under way that the leader before has answered and whose answer was lost. This leader's clock
         // may be ahead of its: what tells those writes from new ones must outlive every one of them.

@@ -45,6 +45,8 @@ struct KeyRecord {
     #[prost(fixed64, optional, tag = "7")]
     hash: Option<u64>,
     /// [`wire::Idempotency::incarnations`]. Format 3.
+    /// A repeat after a collection was recreated is refused instead of applied again, because the other
+    /// collections of a transaction may still hold its effects.
     #[prost(fixed64, tag = "8")]
     incarnations: u64,
     /// How many times erasures have changed it. Of two copies, the one with more is newer. Format 4.

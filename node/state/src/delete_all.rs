@@ -1,6 +1,9 @@
 //! Deletes the documents of one id, as many as one entry may. Each gets its own position, and all are one unit.
 //!
 //! It waits for every transaction that has a lock among them, so none is applied in part or after a `done`.
+//!
+//! There is no range lock, so a stream of transactions on new sort keys can keep a deletion waiting until its
+//! deadline. Apply chooses the documents, so the size of a step is part of the data format (I5).
 
 use borough_proto::wire::{self, ChangeKind, OpStatus, op::Action};
 use bytes::Bytes;

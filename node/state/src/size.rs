@@ -3,6 +3,9 @@
 //! Collections are counted in memory and stored once per batch. Documents from before format 3 are added in key order,
 //! by entries that the leader proposes. A partition has a record only once a quota has needed its size. Splits and
 //! merges copy neither kind: a target counts documents as it installs them, and measures partitions again.
+//!
+//! A record for every partition would add a read and a write to every write, which is why partitions are
+//! measured on demand.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

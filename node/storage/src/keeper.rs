@@ -4,6 +4,9 @@
 //! the engines know which files they need and how to write them again. They do that through [`Keeper::restore`], which
 //! first makes sure that the directory is still this process's, and records the loss for the node's report.
 //! The directory's small files are kept open and restored here.
+//!
+//! Setting the replicas aside would not do. A clean-up job can delete the files of all nodes at once, which
+//! would leave no replica to rebuild from.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata, TryLockError};

@@ -225,6 +225,8 @@ impl Pool {
     }
 
     /// The base URL of the router in `node`, if that is another process which answers. Asking opens its stream.
+    /// A node announces this URL on its data stream and not in the catalog. That needs no data format, and a
+    /// router never names another router whose node it cannot reach.
     #[doc(hidden)]
     pub fn router_url(&self, node: NodeId) -> Option<Arc<String>> {
         let peers = self.peers.load();

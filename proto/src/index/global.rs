@@ -5,6 +5,9 @@
 //! of the row's position. Like any claim it can outlive its value, so it only names a candidate.
 //!
 //! The encoding is part of data format 3 and must never change.
+//!
+//! A global row holds no copy of its document. A copy would save a query's second read, but would turn every
+//! write and every delete into a transaction across shards.
 
 use super::row::{Placed, id_of_values, key_position};
 use crate::limits::{ID_BYTES_MAX, INDEX_FIELDS_MAX, INDEX_VALUE_BYTES_MAX, SORT_BYTES_MAX};

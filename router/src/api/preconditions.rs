@@ -2,6 +2,9 @@
 //!
 //! A precondition is evaluated or rejected, never ignored (RFC 9110 §13.2.1). No entity tag matches such a resource, and `*` tests
 //! whether it exists.
+//!
+//! The router checks these preconditions, so a check is not atomic across routers. Checking them in the
+//! catalog would make the replicas of old and new releases apply an entry differently (I5).
 
 use axum::response::Response;
 use borough_proto::error::ProblemType;

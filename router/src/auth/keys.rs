@@ -1,4 +1,7 @@
 //! Keys that verify JWT signatures (RFC 7517, 7518 and 8037). A key determines its algorithm; a token cannot choose another.
+//!
+//! Signatures are verified with ring, which TLS already uses. The `jsonwebtoken` crate would need either a
+//! second cryptography library, or a process-wide provider with the same verification code as here.
 
 use std::ops::RangeInclusive;
 

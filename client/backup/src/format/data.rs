@@ -1,4 +1,7 @@
 //! Data files: a gzip stream of length-prefixed `CopyRecord` messages, encrypted if there are keys.
+//!
+//! Each file fits in memory and in one request, so no multipart upload is needed. zstd would be faster than
+//! gzip, but would add a C library.
 
 use std::io::{Read as _, Write as _};
 

@@ -4,6 +4,9 @@
 //! updates keep working. While the fence is raised, they refuse the schema changes that remove or rewrite rows or
 //! undo the fence, and fence new partitions.
 //!
+//! The guard is off by default, because event triggers need a superuser and would stop scripts that drop the
+//! old tables. It allows other schema changes, because the sink needs new columns and partitions.
+//!
 //! The setting `borough.sink = on` lets a session make a refused change. A refused `DETACH PARTITION ...
 //! CONCURRENTLY` stays pending until such a session finalizes it.
 

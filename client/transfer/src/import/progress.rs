@@ -1,4 +1,7 @@
 //! Which rows are finished, saved beside the input so that a later run can skip them.
+//!
+//! Progress is kept by row number and not by byte offset, which works for every format, compressed or not. A
+//! resumed import therefore reads its input again from the start.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;

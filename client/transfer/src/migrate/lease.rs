@@ -3,6 +3,9 @@
 //! Every write is a transaction that checks the lease, and a worker takes the lease before it reads a row. So nothing that
 //! an earlier worker has sent, or will send when it wakes up, can be applied afterwards. A worker whose own write has an
 //! unknown outcome must start again, with a new lease.
+//!
+//! A precondition on each document could not replace the lease, because a late create would find a deleted
+//! document absent and bring it back.
 
 use anyhow::{Context as _, Result};
 use borough_client::{Client, DocumentKey, Error, Etag, Json, Outcome};

@@ -1,6 +1,9 @@
 //! Sends spans to an OpenTelemetry collector, as OTLP/HTTP with JSON or protobuf bodies.
 //!
 //! Requests never wait for the collector: while it is slow or away, spans are dropped.
+//!
+//! This exporter replaces the OpenTelemetry SDK and its crates. The SDK would help little, because one fsync
+//! serves many requests and spans must therefore be built from timestamps anyway.
 
 use std::path::Path;
 use std::time::Duration;

@@ -3,6 +3,9 @@
 //!
 //! Each replica has its own schedule, which only a finished hash advances. So a comparison that fails, or that a restart
 //! or a change of leader interrupts, stays due.
+//!
+//! A difference is reported and not repaired, because without a failed checksum nothing proves which replica
+//! is wrong.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

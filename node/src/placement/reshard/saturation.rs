@@ -1,4 +1,7 @@
 //! Whether a shard's leader is saturated in a way that a split would relieve.
+//!
+//! Saturation is judged by CPU time. Request rates would mislead, because a single shard's leader always has
+//! more requests than the average node. Latency would mislead too, because it also rises on a busy machine.
 
 use borough_proto::wire::{self, ReplicaRole};
 use borough_proto::{NodeId, ShardId};

@@ -64,6 +64,8 @@ impl Group {
     }
 
     /// Whether the vouching voter and this replica are a quorum that had elected no later leader.
+    /// With five voters they never are. The vouch is then ignored, because it cannot shorten a round that
+    /// other reads share.
     fn is_vouched_for(&self, vouch: &wire::Leadership) -> bool {
         if self.awaits_clocks() {
             return false;

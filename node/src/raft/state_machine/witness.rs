@@ -3,6 +3,10 @@
 //! Elections and commits need only the vote and each entry's index and term. A witness has these, so it votes and
 //! acknowledges entries as before. It applies nothing, purges only for a snapshot that it has received, and sends no
 //! snapshots. It reads an unreadable entry as a blank one, which it never sends.
+//!
+//! A witness may lead, so that it can pass on entries that the other replicas lack, and it then hands over.
+//! It does not lead if an unreadable entry could have changed the membership. A shard that needs an entry
+//! which only such a witness has must wait for `borough recover`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -3,6 +3,9 @@
 //! The log is trimmed from its oldest end, whoever filled it. But a record whose collection is within an equal share of
 //! the limit moves to that collection's **reserve**, where reads of the one collection still find it. Reserves count
 //! towards the limit. Splits and merges do not copy them.
+//!
+//! Records move to a reserve because holds, backups and merges rely on one position below which the log is
+//! gone. Trimming each collection separately would need such a position for each.
 
 use std::collections::BTreeMap;
 

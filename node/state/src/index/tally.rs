@@ -2,6 +2,9 @@
 //!
 //! Counts add the stretches that they have read, and apply adjusts them. The caller keeps apply out during a count.
 //! A stretch is not used once one of its rows may have expired. Nothing here is stored or replicated.
+//!
+//! Stored counters would cost every write, would serve only whole values, and would include expired
+//! documents.
 
 #[cfg(test)]
 mod tests;

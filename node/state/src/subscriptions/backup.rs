@@ -2,6 +2,9 @@
 //!
 //! Pages list the entries while they change. Change records report every entry that was added or removed since the
 //! chain began, so applying them in order gives the backlog at the cut. Leases and attempts are not copied.
+//!
+//! Listing a backlog after the cut would not work. The list would miss the events that were acknowledged
+//! meanwhile, although the cut lacks their effects.
 
 use std::ops::{Bound, RangeInclusive};
 

@@ -1,4 +1,7 @@
 //! A participant's steps: prepare and resolve. Documents and the cache hold only what is committed (I7).
+//!
+//! A resolve reads the documents again. Remembering the reads of the prepare would save about a quarter of a
+//! sign-up's engine reads, but the engine takes only 5% of a sign-up's CPU.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

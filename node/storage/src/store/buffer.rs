@@ -15,6 +15,8 @@
 //!
 //! The buffer uses no async runtime. The caller checks [`Space::drain_due`] and calls [`Space::drain`] where
 //! blocking is allowed.
+//!
+//! A layer is dropped once the engine has it. Keeping written layers for reads made a PUT cost 5% more CPU.
 
 mod key;
 mod layers;

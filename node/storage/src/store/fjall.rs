@@ -7,6 +7,12 @@
 //! Below data format 4 all spaces share one fjall database, which earlier releases can open: `shared`. From then on,
 //! `space` moves them out of it one at a time. A space's own tree, once it exists, overrides its part of the database.
 //!
+//! With 256 spaces, a fjall keyspace for each took seven times the memory of a tree for each, and eight times
+//! as long to open. One keyspace for all wrote half as much again.
+//!
+//! Large values stay in the tables. Keeping 10 kB values in separate files wrote less than a third as much,
+//! but took 30% more space. The scrub and `shrink` would also have to learn about those files.
+//!
 //! In the shared database, freeing space compacts all replicas at once, which can halt the node's writes.
 //! Damage to that database can also pause all replicas.
 

@@ -6,6 +6,9 @@
 //!
 //! **No gap contains a key of the space.** A write splits the gaps before it reaches the space, and shortens those that
 //! are being read. Gaps therefore change only the cost of a scan, never its result (I5). Nothing here is stored.
+//!
+//! Stored cursors would avoid the same scans, but would need a data format and code for each kind of key.
+//! They would also miss the tombstones behind a job that is stuck.
 
 #[cfg(test)]
 mod tests;

@@ -13,6 +13,13 @@
 //! - A database reuses space but never frees it. In measurements the file stays at five to eight times the
 //!   live bytes under any number of overwrites, and at its peak size after removals. `rewrite` therefore
 //!   replaces a database with a copy after large removals.
+//!
+//! These ideas did not help:
+//! - Other segment sizes save at most 7% of the disk, and only until keys are overwritten.
+//! - Rewriting a database after overwrites gains little, because a fresh copy takes 2.2 times the data.
+//! - A newer snapshot would shorten a restart, but sled writes one only when it opens. Reopening would pause
+//!   the replica and empty its cache, and writing the file from outside would race with the reuse of
+//!   segments.
 
 mod eviction;
 #[cfg(target_os = "linux")]

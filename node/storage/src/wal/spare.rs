@@ -17,6 +17,8 @@ use super::segment::{Blocks, Segment, create_zeroed};
 /// The most spare files to keep.
 const SPARES_MAX: usize = 3;
 /// If a segment's batches average at least this many bytes, new files are allocated without writing zeros.
+/// Overwriting zeros syncs faster than extending a file, but during bulk writes the zeros waste disk
+/// bandwidth.
 const LARGE_BATCH_BYTES: u64 = 64 << 10;
 /// The delay before retrying after a file could not be created.
 const RETRY: Duration = Duration::from_secs(1);

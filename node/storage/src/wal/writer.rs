@@ -29,6 +29,8 @@ use crate::fault::defect::{self, Defect};
 const BATCH_BYTES_MAX: u64 = 4 << 20;
 
 /// The idle time after which the last batch is sealed.
+/// Waiting 50 ms would save up to 10% of the CPU of a PUT, but corruption of the last batch would look like a
+/// torn write for that much longer.
 const SEAL_AFTER: Duration = Duration::from_millis(2);
 
 /// How often, at most, the writer checks that its segment still has its name. It spares a busy log a call per batch.

@@ -16,6 +16,8 @@ use crate::store::{Batch, KeyRange, StoreError};
 
 /// The size limit of a layer. It is below the largest batch that sled takes whole (128 KiB, including the
 /// overhead of chunked values), because larger batches are written twice.
+/// Always using large layers on sled saves up to 12% of the CPU of a PUT, but makes the 99th percentile and
+/// the files 25 to 50% larger, and slows imports.
 const LAYER_BYTES_MAX: u64 = 96 << 10;
 /// The size limit of a layer that merges well, since overwritten values are never written, and of layers for
 /// engines that handle large batches.

@@ -5,6 +5,10 @@
 //! The newest segment ends with arbitrary bytes, and every other one with padding. Where the messages break off, a
 //! segment is therefore damaged if an intact message of its own follows, or if a newer segment exists. Free segments
 //! are intact or all zeros, because sled clears them when it opens.
+//!
+//! The file also holds stale and torn bytes, so anything less certain does not count as damage: a false alarm
+//! on every node would stop the shard. Verification must run before sled opens the file, because sled's
+//! recovery clears the segments that it takes to be free, and with them the evidence.
 
 use std::collections::HashMap;
 use std::fs::File;

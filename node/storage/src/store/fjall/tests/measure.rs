@@ -1,4 +1,4 @@
-//! The measurements behind the layout, which docs/internals/decisions.md reports. They need Linux. Run each alone:
+//! The measurements behind the choice of one tree for each space. They need Linux. Run each alone:
 //! `cargo test --workspace --all-features --lib measure::NAME -- --ignored --nocapture`.
 
 use fjall::{Database, KeyspaceCreateOptions, PersistMode};
