@@ -1,5 +1,7 @@
 //! Finds the commit for `borough_build_info`: `GIT_COMMIT`, or in release builds the checkout's.
 //! Warns when a release build does not get the compiler profile.
+//! Cargo does not notice a change of the compiler wrapper, so run `cargo clean --release` after one.
+//! `cargo install --git` ignores `.cargo/config.toml`, so its build never gets the profile.
 
 use std::env;
 use std::process::Command;

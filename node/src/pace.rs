@@ -1,5 +1,8 @@
 //! Paces a node's background work: replica moves, splits and merges, index builds, backups and purges.
 //!
+//! The byte rate covers snapshots, the log entries that existed when a replica was added, and the documents
+//! that a split or merge copies. Later writes are sent at once, or the copy might never catch up.
+//!
 //! All of it runs at one **share** of its full speed. The share halves while a timer fires late (the CPUs are saturated)
 //! or requests take much longer than usual, and grows back in steps, as in LEDBAT (RFC 6817). It scales the byte rate of
 //! copies between nodes, and the idle time between steps of work.

@@ -117,6 +117,8 @@ async fn answer(
     let (target, spec) = routed?;
     let peer = head.extensions.get::<Peer>().map(|peer| peer.0);
     let mut trust_forwarded = app.config.rate_limit.trust_forwarded;
+    // The rate limit follows authorization, so a request that `authorize` refuses with 401 or 403 does not
+    // count against it. A request that a handler refuses after reading its body does count.
     if let Some(limit) = &*app.limit.load() {
         *extra = limit.check(caller.token(), peer, &head.headers)?;
         trust_forwarded = limit.config.trust_forwarded;

@@ -1,5 +1,8 @@
 //! `borough node --router-listen`: a node and a router in one process.
 //!
+//! With three replicas, a linearizable read takes four messages through an embedded router and six through a
+//! separate one. Under a leader lease it takes two at the leader, as does a stale read at any replica.
+//!
 //! The router has a runtime of its own. Connections, handshakes and bodies then never wait in the queues of Raft's
 //! tasks, and the system shares the CPUs between the two as it would between two processes.
 
@@ -150,6 +153,8 @@ fn scheme(tls: &borough_router::TlsConfig) -> &'static str {
 }
 
 /// Where clients of other routers can reach the one at `bound`. `node` is the node's own address.
+/// A router that listens on every interface takes the host from `node`. The result is `None` if the router is
+/// behind a proxy, or if it listens on loopback while its node does not, unless the operator has set a URL.
 fn url(
     advertise: Advertise,
     tls: &borough_router::TlsConfig,

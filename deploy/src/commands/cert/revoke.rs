@@ -1,4 +1,7 @@
 //! `borough cert revoke` and `borough cert revoked`. The list is in the catalog, so it needs no key of the CA.
+//!
+//! Nodes, routers, direct clients and backup jobs learn of a revocation with the cluster map. A process that
+//! has no map yet therefore trusts the first node that it calls, even if that node has a revoked key.
 
 use std::path::{Path, PathBuf};
 

@@ -14,6 +14,9 @@
 //!   live bytes under any number of overwrites, and at its peak size after removals. `rewrite` therefore
 //!   replaces a database with a copy after large removals.
 //!
+//! sled slows down once the data outgrows its cache, because it reads each missing page in several pieces and
+//! copies tree nodes. Its writers wait for an fsync after every 64 KiB, which is costly on slow disks.
+//!
 //! These ideas did not help:
 //! - Other segment sizes save at most 7% of the disk, and only until keys are overwritten.
 //! - Rewriting a database after overwrites gains little, because a fresh copy takes 2.2 times the data.

@@ -37,6 +37,8 @@ impl Proxies {
             })
         };
         let endpoint: Option<Uri> = endpoint.map(str::parse).transpose().context("invalid S3 endpoint")?;
+        // `AWS_PROXY_URL` and `AWS_PROXY_EXCLUDES` override the general variables for Borough alone. Only a
+        // proxy from `AWS_PROXY_URL` is also used for an endpoint on loopback.
         let own = first(&["AWS_PROXY_URL"]);
         let excluded = first(&["AWS_PROXY_EXCLUDES", "no_proxy", "NO_PROXY"]).map_or("", |(_, hosts)| hosts);
         let excluded = match (excluded, own) {
