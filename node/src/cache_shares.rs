@@ -1,4 +1,7 @@
 //! Divides the engine's page cache among a node's replicas by the width of their hash ranges.
+//!
+//! On sled, a replica keeps its share until the node restarts. The total therefore exceeds
+//! `engine-cache-bytes` during a split or merge, and after the node has taken over other nodes' replicas.
 
 use std::collections::HashMap;
 

@@ -3,6 +3,9 @@
 //!
 //! A client that is alone may use all of a limit. Counts are kept in fixed tables (I8). Two clients that hash to the
 //! same row are counted together, until the next start draws another hash.
+//!
+//! Each router compares only its own clients. Connections, the limits of nodes and the calls of direct
+//! clients are not divided, but served in order of arrival.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};

@@ -1,4 +1,7 @@
 //! Records the cluster's events on the members of the meta group, and keeps their copies equal.
+//!
+//! The copies are in memory, so the list works without a quorum or disk space. The list survives a rolling
+//! restart, but starts again if all members stop. A condition that lasts under half a second may be missed.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,10 @@
 //!
 //! A pass verifies each replica's files and log, reading past the caches, and continues after a restart. Beside it,
 //! `compare` compares the replicas of each group.
+//!
+//! The scrub does not cover everything. The rest of the log, and the engines' recovery files and table lists,
+//! are verified only at a start. In a sled file, the scrub can miss damage to the last records written, and a
+//! whole zeroed segment of 512 KiB.
 
 pub(crate) mod compare;
 mod schedule;

@@ -1,6 +1,9 @@
 //! Measures how hard a node and its shards work, as evidence for splits in a cluster that started small.
 //!
 //! It counts CPU time, which a node does not get while it waits for a disk or for other programs on its machine.
+//!
+//! Saturation is never detected under a CPU quota below one CPU, or if only the threads of an embedded router
+//! are at their limit.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;

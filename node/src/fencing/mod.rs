@@ -2,6 +2,18 @@
 //!
 //! `runs` stores the directory's lineage, `seeds` its `join` list, `probe` asks addresses who they are, `survey` draws conclusions from
 //! the answers, and `addresses` remembers where peers were found. The meta leader's part is `control::admission`.
+//!
+//! Fencing cannot detect these cases, each of which can lose acknowledged writes:
+//!
+//! - A node is restored from a snapshot taken since its last start, and its shards' leaders have changed
+//!   since. The node then looks like a lagging follower.
+//! - Most nodes are restored to an earlier time, so that no node remembers the later writes.
+//! - A running virtual machine is cloned together with its memory.
+//! - A copy starts while the original runs and reaches some peers, but neither the copy nor the meta leader.
+//! - A volume without file locking is mounted twice while the first process is unreachable.
+//!
+//! A copy of most nodes that starts while the live cluster is stopped counts as a move, and the remaining
+//! live nodes may join it.
 
 pub mod addresses;
 pub mod probe;

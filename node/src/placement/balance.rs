@@ -1,5 +1,8 @@
 //! Decides which nodes hold the replicas of every group and which of them lead.
 //!
+//! The planner counts shards, not the widths of their hash ranges. Where some shards are twice as wide as
+//! others, a node can lead more than its share of the ids until the wide shards are split.
+//!
 //! Planning is a pure function of the cluster's state. The order of nodes and groups does not affect the
 //! plan, and planning again after a plan has been carried out gives an empty plan.
 //!

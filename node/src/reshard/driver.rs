@@ -1,5 +1,8 @@
 //! Takes one split or merge from its start to its commit. All progress is in the shards, so a new meta leader starts
 //! from the top.
+//!
+//! If the meta group loses its quorum during the switch, the sources' hash range is unavailable until the
+//! quorum returns.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,6 +7,9 @@
 //!
 //! Latency lags behind the queue, so the current number of requests in flight is used as well: to notice a
 //! growing queue early, and to cap the queue while the share adjusts.
+//!
+//! Admission control does not prevent every election. If overload stalls a node for an election timeout,
+//! throughput drops and some admitted requests time out.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;

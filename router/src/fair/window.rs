@@ -2,6 +2,13 @@
 //!
 //! The window is on only while a light client sends requests beside a load. It then forwards a limited weight of
 //! requests at a time, and parks the rest. While it is off, a request costs a few atomic operations and no lock.
+//!
+//! Suppose that an import has 2,000 writes in flight, and the cluster serves 5,000 a second. Another client's
+//! request would wait 400 ms behind them. With 200 forwarded and 1,800 parked, that request waits 40 ms. The
+//! import loses some throughput, because Raft's batches are smaller.
+//!
+//! The window covers only this router. A flood through another router or from a direct client still queues at
+//! the nodes.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
