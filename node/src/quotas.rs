@@ -2,6 +2,11 @@
 //!
 //! A node reads the sizes of its own replicas directly. The meta leader adds up the other shards from the nodes'
 //! reports, and sends the sum in its reply to each report.
+//!
+//! A collection can therefore pass `maxBytes` by the writes in flight, including unfinished transactions. If
+//! the leader's node lacks some shards, the collection can also pass it by what those shards accept between
+//! reports. Without a meta leader, a node keeps the last sizes that it was told, and a restarted node knows
+//! only its own replicas. Even then, a shard refuses growth once it holds `maxBytes` by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -88,6 +88,8 @@ async fn change_rules(
         ensure!(rules.remove(rule).is_some(), "{name} has no rule {rule}");
     }
     rules.extend(set);
+    // The API replaces all rules and has no version to compare, so two commands that run at once can undo
+    // each other's changes.
     Ok(admin.set_rules(name, &rules).await?)
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Only callers' operations are counted, and one that passes the budget fails its unit like any other refusal. Resolves,
 //! sweeps, erasures, index builds and restores cannot be refused, so they are not counted.
+//!
+//! Reads have no budget, because their work ends at their deadline.
 
 #[cfg(test)]
 mod tests;

@@ -2,6 +2,10 @@
 //!
 //! A unit is judged as a whole, after its operations have run, so it may delete one document to make room for another.
 //! Partitions are exact: expired documents do not count, and a unit waits if its fate depends on a prepared transaction.
+//!
+//! The first write that needs a partition's size measures it over several entries, and a split or restore
+//! makes that necessary again. If the write reaches its deadline first, the next write continues the
+//! measurement.
 
 #[cfg(test)]
 mod tests;

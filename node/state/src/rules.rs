@@ -1,4 +1,7 @@
 //! Refuses writes whose document fails a rule of its collection. The rules come with the log entry (I5).
+//!
+//! Deletes are not checked, so a document that is older than a rule can always be removed. A document that
+//! fails several rules is refused with the name that sorts first.
 
 use borough_proto::index::row::Source;
 use borough_proto::wire::{self, OpStatus};

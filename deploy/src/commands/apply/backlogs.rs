@@ -1,4 +1,7 @@
 //! The undelivered work that deleting subscriptions would discard.
+//!
+//! `--keep-backlogs` checks a backlog again just before the deletion, but writes do not stop for that check.
+//! An event from that last moment reaches only the subscriptions that remain.
 
 use borough_client::{Admin, Error};
 use borough_proto::http_api::Backlog;

@@ -1,4 +1,7 @@
 //! The steps from a cluster's definitions to a file's. An option that the file leaves out keeps its value.
+//!
+//! `--prune` deletes last, so that an old index serves queries until its replacement is ready. The limits on
+//! indexes and subscriptions therefore count the old and the new ones together.
 
 use std::fmt;
 

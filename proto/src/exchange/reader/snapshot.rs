@@ -3,6 +3,9 @@
 //! Versions never repeat, so two passes that find the same versions prove a moment between them. That fails when a
 //! document changes or is absent. Then a locked read follows: a transaction of checks, which queues with the writers
 //! and returns the documents as of its commit. Those too large for its reply come from a pass that saw the same version.
+//!
+//! Writers can therefore starve only a very large read: one of over 48 documents, of which over 32 are larger
+//! than 160 KiB and keep changing.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

@@ -1,4 +1,9 @@
 //! The ways to find a search's matches in one collection: an index, keys, the branches of an `OR`, or a scan.
+//!
+//! If no ready index serves both the filter and the order, the nodes sort. The matches then come from the
+//! first source that applies: the keys in a condition on `id`, the index that narrows the filter most, a
+//! source for each branch of an `OR`, or the items of the request's partition. A document that matches
+//! several branches of an `OR` belongs to the first of them, so that it is returned once.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -1,6 +1,10 @@
 //! Compares a string as a time where the filter or an index says that its field is one.
 //!
 //! It writes `TIMESTAMP` into the filter's text, so nodes of every release that knows times read it alike.
+//!
+//! A string still compares as text if it is not a time, or if a `string` index on the field could serve the
+//! comparison. A write's `if`, a partial index's `where` and a rule are never rewritten, so they need
+//! `TIMESTAMP`.
 
 use super::Search;
 use super::scope::Scope;

@@ -3,6 +3,10 @@
 //! A document has its rows from the moment of its commit, but a row may be stale. So each document is ranked by its
 //! own values, which also keeps one that has just moved within the range. Where that would cost too much, the caller
 //! reads the ordinary rows of all shards instead. Both have the same ranks, and so the same page tokens.
+//!
+//! A query does not advance a session token past the change that made it leave a document out. If a post has
+//! just moved from Ada to Bob, a query for Ada's posts omits it, but the next read of that post with the same
+//! token can still show Ada as its author.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
