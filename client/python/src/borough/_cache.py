@@ -1,4 +1,4 @@
-"""The documents that `get` has read with `max_stale`. docs/internals/client-cache.md explains the rules."""
+"""The documents that `get` has read with `max_stale`. "Client cache" in docs/internals/protocols.md has the rules."""
 
 from __future__ import annotations
 
