@@ -38,4 +38,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.part }}
+      - if: matrix.part == 'site'
+        uses: taiki-e/install-action@v2
+        with: {tool: mdbook@0.5.2}
       - run: .ci/run "$PART"

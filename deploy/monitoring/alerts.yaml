@@ -1,5 +1,5 @@
 # Prometheus alert rules for one Borough cluster. Test them with `promtool test rules alerts.test.yaml`.
-# Set the external label borough_docs to the URL of your copy of docs/ to make runbook_url a link.
+# To make runbook_url a link, set the external label borough_docs to the URL of docs/ in your repository or on the manual's site.
 groups:
   - name: borough
     rules:
