@@ -3,12 +3,8 @@
 //! Run `cargo build --release`, and then `cargo bench -p borough-benches --bench cluster -- NAME`.
 //! Processor time is user + system of all processes, from `/proc` (Linux).
 
-#[path = "cluster/cold.rs"]
-mod cold;
 #[path = "cluster/counters.rs"]
 mod counters;
-#[path = "cluster/growth.rs"]
-mod growth;
 #[path = "cluster/import.rs"]
 mod import;
 #[path = "cluster/jobs.rs"]
@@ -87,8 +83,6 @@ enum Command {
     Jobs(jobs::Args),
     /// Latencies in round trips on three zones with a delay between them, and the share of stale reads that stay local.
     Regions(regions::Args),
-    /// Import rate, uniform reads and peak memory as the data grows, then recovery from `kill -9` of all nodes.
-    Growth(growth::Args),
     /// Counter updates to large documents, as a transaction and as a batch right after it.
     Counters(counters::Args),
     /// An `IN` of 50 values relative to a query of one, and `:update` relative to PUT.
@@ -171,9 +165,6 @@ fn run(cli: &Cli) -> Result<()> {
             Command::Recover(recover) => recover::run(&mut cluster, &binary(args)?, recover).await?,
             Command::Jobs(args) => Box::pin(jobs::run(&cluster, args)).await?,
             Command::Regions(args) => Box::pin(regions::run(&cluster, args)).await?,
-            Command::Growth(growth) => {
-                growth::run(&mut cluster, &binary(args)?, &args.engine, growth).await?
-            }
             Command::Counters(args) => counters::run(&cluster, args).await?,
             Command::Queries(args) => Box::pin(queries::run(&cluster, args)).await?,
         }
@@ -264,7 +255,7 @@ impl Usage {
         for (name, pid) in nodes.chain([("router".to_owned(), cluster.router.pid())]) {
             let pid = pid.with_context(|| format!("{name} has exited"))?;
             usage.cpu.push((name.clone(), usage::cpu_seconds(pid)?));
-            usage.memory.push((name, memory_bytes(pid, "VmRSS:")?));
+            usage.memory.push((name, resident_bytes(pid)?));
         }
         Ok(usage)
     }
@@ -292,11 +283,10 @@ impl Usage {
     }
 }
 
-/// Memory of a process in bytes: `VmRSS:` is what is resident, and `VmHWM:` its peak.
-fn memory_bytes(pid: u32, field: &str) -> Result<u64> {
+fn resident_bytes(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/status");
     let status = std::fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix(field));
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kib = line.and_then(|text| text.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok());
-    Ok(kib.with_context(|| format!("{path} has no {field} in kB"))? * 1024)
+    Ok(kib.with_context(|| format!("{path} has no VmRSS in kB"))? * 1024)
 }

@@ -11,12 +11,12 @@ use tokio::time::Instant;
 
 use crate::Usage;
 
-/// Imports the documents of `load` from number `first` on, and prints the rate.
-pub async fn run(cluster: &LocalCluster, binary: &Path, load: &Options, first: u64) -> Result<()> {
-    let count = load.keys - first;
+/// Imports the documents of `load`, and prints the rate.
+pub async fn run(cluster: &LocalCluster, binary: &Path, load: &Options) -> Result<()> {
+    let count = load.keys;
     let path = cluster.data_dir().join("documents.ndjson");
     let mut file = BufWriter::new(File::create(&path).context("make the file to import")?);
-    for number in first..load.keys {
+    for number in 0..count {
         let head = format!(r#"{{"id":"load-{number}","n":{number},"text":""#);
         let rest = load.value_bytes.saturating_sub(head.len() + 2);
         // Hardly two are alike, so nothing is won by compressing them.

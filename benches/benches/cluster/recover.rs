@@ -16,7 +16,7 @@ pub struct Args {
 }
 
 pub async fn run(cluster: &mut LocalCluster, binary: &Path, args: &Args) -> Result<()> {
-    import::run(cluster, binary, &Options { keys: args.documents, ..Options::default() }, 0).await?;
+    import::run(cluster, binary, &Options { keys: args.documents, ..Options::default() }).await?;
     for node in cluster.nodes.values_mut() {
         node.process()?.kill()?;
     }

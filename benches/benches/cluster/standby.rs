@@ -41,7 +41,7 @@ pub async fn run(primary: &mut LocalCluster, binary: &Path, args: &Args) -> Resu
     let (keys, rate, seconds) = (args.documents, Some(args.rate), args.seconds);
     let load = Options { seconds, warm_up: 0.0, keys, rate, mix, preloaded: true, ..Options::default() };
     let from = &primary.router_url();
-    import::run(primary, binary, &load, 0).await?;
+    import::run(primary, binary, &load).await?;
     let built = borough(from, "index create users byNumber --field n:number --unique --wait").await?;
     println!("index build on the primary: {built:.1} s");
     borough(from, "backup run --to backup").await?;

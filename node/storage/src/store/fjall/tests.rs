@@ -1,7 +1,5 @@
 //! Trees of their own: their compactions and memory, and the move out of the shared database.
 
-mod measure;
-
 use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 use std::thread;

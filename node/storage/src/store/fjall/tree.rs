@@ -24,8 +24,6 @@ use lsm_tree::{AbstractTree, AnyTree, Config, Guard as _, SeqNo, SequenceNumberC
 use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
 
 use self::compact::Closing;
-#[cfg(test)]
-pub(super) use self::compact::leveled;
 use self::copy::Files;
 pub(super) use self::copy::page;
 use super::pool::Pool;
@@ -69,7 +67,7 @@ impl fmt::Debug for Tree {
     }
 }
 
-pub(super) fn config(dir: &Path, seqno: SequenceNumberCounter) -> Config {
+fn config(dir: &Path, seqno: SequenceNumberCounter) -> Config {
     // Below the first level, indexes and filters are read through the cache, so memory does not grow with the data.
     let (first, others) = (PinningPolicy::new([true, false]), PinningPolicy::new([false, true]));
     Config::new(dir, seqno, SequenceNumberCounter::default())

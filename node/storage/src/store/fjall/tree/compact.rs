@@ -75,7 +75,7 @@ fn table_bytes(tree_bytes: u64) -> u64 {
 }
 
 /// Sizes the upper levels by the last one, so that the values that they replace stay a small part of the tree.
-pub(in crate::store::fjall) fn leveled(tree: &AnyTree) -> Leveled {
+fn leveled(tree: &AnyTree) -> Leveled {
     let last = tree.current_version().iter_levels().last().map_or(0, |level| level.size());
     let times = last as f32 / (table_bytes(last) * u64::from(MERGED)) as f32;
     let ratios = if times > 10.0 { vec![times.sqrt(), 100.0] } else { vec![10.0] };
