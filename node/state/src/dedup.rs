@@ -200,7 +200,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     fn store_key(&mut self, key: Bytes, record: &KeyRecord) -> Result<(), StoreError> {
         let (age, value) = (record.age(), Bytes::from(record.encode_to_vec()));
         self.count_key(record, record_bytes(&age, &key, &value), true)?;
-        self.note_documents(record);
+        self.raise_erasure_bounds(record);
         self.overlay.put(age, key.clone());
         self.overlay.put(key, value);
         Ok(())

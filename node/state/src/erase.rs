@@ -23,7 +23,7 @@ use crate::store::{KeyRange, StoreError};
 
 // All replicas must agree on these.
 /// An erasure lapses this long after its last step.
-const LAPSE_MS: u64 = 30_000;
+const IDLE_TIMEOUT_MS: u64 = 30_000;
 /// The erasures that a new one looks at, to remove those that have lapsed.
 const TIDIED_MAX: usize = 256;
 
@@ -81,7 +81,7 @@ fn progress_key(id: &str, scope: u32) -> Bytes {
 }
 
 /// The documents that are erased.
-pub(crate) struct Subject {
+pub(crate) struct ErasureTarget {
     pub id: String,
     pub hash: u64,
     /// Whether this is the shard of the id.
@@ -92,14 +92,14 @@ pub(crate) struct Subject {
     indexes: Arc<Indexes>,
 }
 
-impl Subject {
+impl ErasureTarget {
     pub fn covers(&self, collection: u32) -> bool {
         self.collections.binary_search(&collection).is_ok() || self.indexes.closed().contains(collection)
     }
 
     /// Drops its documents from the reply to a unit whose first id has `hash`, and returns whether there were any. A
     /// document whose owner is not known is dropped if it may be one of them.
-    pub fn erase_reply(&self, reply: &mut wire::UnitReply, hash: Option<u64>) -> bool {
+    pub fn redact_reply(&self, reply: &mut wire::UnitReply, hash: Option<u64>) -> bool {
         let may_be_own = reply.ops.len() > 1 || (self.is_home && hash.is_none_or(|hash| hash == self.hash));
         let mut erased = false;
         for op in reply.ops.iter_mut().filter(|op| !op.document.is_empty()) {
@@ -152,7 +152,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             // The id may have new documents by now.
             Some(_) | None => return Ok(State::Aborted),
         };
-        let subject = Subject {
+        let target = ErasureTarget {
             id: erase.id.clone(),
             hash: hash_id(&erase.id),
             is_home: !erase.elsewhere,
@@ -162,12 +162,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
         // A time repair moves idempotency records in the order that they are scanned in.
         let is_done = !self.header.repairing
             && !self.is_locked_in_deleted(&erase.id)
-            && self.erase_stages(&subject, &mut progress)?;
+            && self.erase_stages(&target, &mut progress)?;
         if is_done && erase.finish {
             self.overlay.remove(key);
-            erase.key.iter().try_for_each(|key| self.store_done(key))?;
+            erase.key.iter().try_for_each(|key| self.mark_erasure_done(key))?;
         } else {
-            self.store_progress(key, progress, subject.is_home);
+            self.store_progress(key, progress, target.is_home);
         }
         Ok(if is_done { State::Committed } else { State::Pending })
     }
@@ -183,7 +183,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// Returns whether all stages are done.
-    fn erase_stages(&mut self, subject: &Subject, progress: &mut Progress) -> Result<bool, StoreError> {
+    fn erase_stages(&mut self, target: &ErasureTarget, progress: &mut Progress) -> Result<bool, StoreError> {
         let mut budget = STEP_BYTES;
         loop {
             if progress.through == 0 {
@@ -194,8 +194,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 // The cached pages would bring the documents back.
                 std::mem::take(&mut self.sessions).write_back(&mut self.overlay);
             }
-            for range in self.ranges_to_erase(subject, progress) {
-                let visit = |apply: &mut Self, key, value| apply.erase_value(subject, key, value);
+            for range in self.ranges_to_erase(target, progress) {
+                let visit = |apply: &mut Self, key, value| apply.erase_value(target, key, value);
                 if !self.visit_range(range, &mut progress.cursor, &mut budget, &visit)? {
                     return Ok(false);
                 }
@@ -203,8 +203,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             match progress.stage() {
                 Stage::Done => return Ok(true),
                 Stage::Log => {}
-                Stage::LateLog if subject.is_home => {
-                    self.announce_erasure(subject);
+                Stage::LateLog if target.is_home => {
+                    self.announce_erasure(target);
                     progress.cursor = Bytes::new();
                 }
                 Stage::LateLog
@@ -219,19 +219,19 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// The keys of the current stage, in order. Other shards than the id's can have only responses.
-    fn ranges_to_erase(&self, subject: &Subject, progress: &Progress) -> Vec<KeyRange> {
+    fn ranges_to_erase(&self, target: &ErasureTarget, progress: &Progress) -> Vec<KeyRange> {
         let (header, through, now_ms) = (&self.header, progress.through, progress.through_ms);
         // A leader's map can be older than the format.
         let is_known = header.has(Feature::Erasure);
-        let mixed_ms = if is_known && !subject.is_home { header.keys_mixed_ms.min(now_ms) } else { now_ms };
+        let mixed_ms = if is_known && !target.is_home { header.keys_mixed_ms.min(now_ms) } else { now_ms };
         let unlisted_ms = if is_known { header.keys_unlisted_ms } else { now_ms };
         let has_responses = mixed_ms > 0 && mixed_ms >= header.changes_trimmed_ms;
         match progress.stage() {
-            Stage::Log | Stage::LateLog if subject.is_home || has_responses => {
+            Stage::Log | Stage::LateLog if target.is_home || has_responses => {
                 vec![changes::record_range(header.changes_trimmed, through)]
             }
-            Stage::Reserves if subject.is_home => self.reserved_ranges(|id| subject.covers(id), through),
-            Stage::Backlogs if subject.is_home => self.copied_ranges(subject, through),
+            Stage::Reserves if target.is_home => self.reserved_ranges(|id| target.covers(id), through),
+            Stage::Backlogs if target.is_home => self.backlog_copy_ranges(target, through),
             Stage::Keys => vec![keys::numbered_until(keys::IDEMPOTENCY_BODY, mixed_ms)],
             Stage::OldKeys => vec![keys::numbered_until(keys::IDEMPOTENCY_AGE, unlisted_ms)],
             Stage::Sessions => {
@@ -242,13 +242,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// Returns the bytes that it has read besides `value`.
-    fn erase_value(&mut self, subject: &Subject, key: Bytes, value: Bytes) -> Result<usize, StoreError> {
+    fn erase_value(&mut self, target: &ErasureTarget, key: Bytes, value: Bytes) -> Result<usize, StoreError> {
         match key.first().copied() {
-            Some(keys::CHANGE | keys::RESERVED_CHANGE) => self.erase_stored_change(subject, key, value)?,
-            Some(keys::SUBSCRIPTION) => self.erase_copy(subject, &key, value)?,
-            Some(keys::IDEMPOTENCY_BODY | keys::IDEMPOTENCY_AGE) => return self.erase_key(subject, &key),
+            Some(keys::CHANGE | keys::RESERVED_CHANGE) => self.erase_stored_change(target, key, value)?,
+            Some(keys::SUBSCRIPTION) => self.erase_backlog_copy(target, &key, value)?,
+            Some(keys::IDEMPOTENCY_BODY | keys::IDEMPOTENCY_AGE) => {
+                return self.erase_idempotency_record(target, &key);
+            }
             _ => {
-                if let Some(left) = sessions::erased(&key, value, subject)? {
+                if let Some(left) = sessions::redact(&key, value, target)? {
                     self.overlay.put(key, left.into());
                 }
             }
@@ -263,7 +265,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     fn store_progress(&mut self, key: Bytes, mut progress: Progress, holds_writes: bool) {
-        progress.until_ms = self.header.time_ms.saturating_add(LAPSE_MS);
+        progress.until_ms = self.header.time_ms.saturating_add(IDLE_TIMEOUT_MS);
         if holds_writes {
             self.header.erasing_until_ms = progress.until_ms;
         }

@@ -13,7 +13,7 @@ use borough_proto::wire;
 use bytes::Bytes;
 use prost::Message;
 
-use super::erase::Subject;
+use super::erase::ErasureTarget;
 use super::overlay::Overlay;
 use super::{Header, SESSION_SPAN_MAX, View, damaged, keys};
 use crate::store::StoreError;
@@ -364,25 +364,29 @@ impl LoadedPage {
 }
 
 /// What is left of the page or the large outcome under `key`, if it has something to erase.
-pub(super) fn erased(key: &[u8], stored: Bytes, subject: &Subject) -> Result<Option<Vec<u8>>, StoreError> {
+pub(super) fn redact(
+    key: &[u8],
+    stored: Bytes,
+    target: &ErasureTarget,
+) -> Result<Option<Vec<u8>>, StoreError> {
     if key.first() == Some(&keys::SESSION_REPLY) {
-        return erased_outcome(&stored, subject);
+        return redact_outcome(&stored, target);
     }
     let mut page = Page::decode(stored).map_err(|error| damaged("session page", &error))?;
     let mut changed = false;
     for outcome in &mut page.outcomes {
-        if let Some(left) = erased_outcome(&outcome.reply, subject)? {
+        if let Some(left) = redact_outcome(&outcome.reply, target)? {
             (outcome.reply, changed) = (left, true);
         }
     }
     Ok(changed.then(|| page.encode_to_vec()))
 }
 
-fn erased_outcome(stored: &[u8], subject: &Subject) -> Result<Option<Vec<u8>>, StoreError> {
+fn redact_outcome(stored: &[u8], target: &ErasureTarget) -> Result<Option<Vec<u8>>, StoreError> {
     let mut reply = wire::CommandReply::decode(stored).map_err(|error| damaged("session outcome", &error))?;
     let mut changed = false;
     for unit in &mut reply.units {
-        changed |= subject.erase_reply(unit, None);
+        changed |= target.redact_reply(unit, None);
     }
     Ok(changed.then(|| reply.encode_to_vec()))
 }

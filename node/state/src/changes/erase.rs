@@ -9,31 +9,31 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::decode;
-use crate::erase::Subject;
+use crate::erase::ErasureTarget;
 use crate::store::StoreError;
 use crate::subscriptions::{backup, has_event};
 use crate::{Apply, View, dedup, keys};
 
-impl Subject {
+impl ErasureTarget {
     /// What is left of `record`, if it has something to erase.
-    pub(crate) fn erase_record(&self, record: &ChangeRecord) -> Result<Option<ChangeRecord>, StoreError> {
+    pub(crate) fn redact_record(&self, record: &ChangeRecord) -> Result<Option<ChangeRecord>, StoreError> {
         let with_after = |after| ChangeRecord { after, ..record.clone() };
         Ok(match (record.kind(), record.after.clone()) {
-            (ChangeKind::Key, Some(stored)) => dedup::erase::erased(stored, self)?.map(Some).map(with_after),
+            (ChangeKind::Key, Some(stored)) => dedup::erase::redact(stored, self)?.map(Some).map(with_after),
             (ChangeKind::Backlog, Some(stored)) if record.hash == Some(self.hash) => {
                 let events = backup::change_of(record)?.map(|change| change.events).unwrap_or_default();
                 // Without a record, it says that the event has left the backlog.
-                self.erase_change(&decode(stored)?).map(|left| {
+                self.redact_change(&decode(stored)?).map(|left| {
                     let stays = events.iter().all(|queued| has_event(&left, queued.event));
                     with_after(stays.then(|| left.encode_to_vec().into()))
                 })
             }
-            _ => self.erase_change(record),
+            _ => self.redact_change(record),
         })
     }
 
     /// The same for the change of a document.
-    pub(crate) fn erase_change(&self, record: &ChangeRecord) -> Option<ChangeRecord> {
+    pub(crate) fn redact_change(&self, record: &ChangeRecord) -> Option<ChangeRecord> {
         if record.id != self.id || !self.covers(record.collection) {
             return None;
         }
@@ -66,12 +66,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Erases a record of the log together with its events, or one of a reserve, whose events have their own copies.
     pub(crate) fn erase_stored_change(
         &mut self,
-        subject: &Subject,
+        target: &ErasureTarget,
         key: Bytes,
         value: Bytes,
     ) -> Result<(), StoreError> {
         let (old_bytes, record) = (value.len(), decode::<ChangeRecord>(value)?);
-        let Some(left) = subject.erase_record(&record)? else { return Ok(()) };
+        let Some(left) = target.redact_record(&record)? else { return Ok(()) };
         if key.first() == Some(&keys::RESERVED_CHANGE) {
             self.replace_reserved(key, old_bytes, &left);
             return Ok(());
@@ -82,10 +82,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// Tells the routers to drop the records that they have read before.
-    pub(crate) fn announce_erasure(&mut self, subject: &Subject) {
-        let recorded = self.rules.collections.keys().copied().filter(|&id| subject.covers(id));
+    pub(crate) fn announce_erasure(&mut self, target: &ErasureTarget) {
+        let recorded = self.rules.collections.keys().copied().filter(|&id| target.covers(id));
         for collection in Vec::from_iter(recorded) {
-            let (kind, id) = (ChangeKind::Erasure.into(), subject.id.clone());
+            let (kind, id) = (ChangeKind::Erasure.into(), target.id.clone());
             self.record_in_next_slot(ChangeRecord { kind, collection, id, ..Default::default() });
         }
     }

@@ -9,29 +9,29 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::KeyRecord;
-use crate::erase::Subject;
+use crate::erase::ErasureTarget;
 use crate::store::StoreError;
 use crate::{Apply, View, keys};
 
 impl KeyRecord {
-    /// Returns whether it had a document of `subject`.
-    fn erase(&mut self, subject: &Subject) -> bool {
+    /// Returns whether it had a document of `target`.
+    fn erase(&mut self, target: &ErasureTarget) -> bool {
         let hash = self.hash;
-        let erased = self.reply.as_mut().is_some_and(|reply| subject.erase_reply(reply, hash));
+        let erased = self.reply.as_mut().is_some_and(|reply| target.redact_reply(reply, hash));
         self.erasures = self.erasures.saturating_add(erased.into());
         erased
     }
 }
 
 /// What is left of the `stored` record, if it has something to erase.
-pub(crate) fn erased(stored: Bytes, subject: &Subject) -> Result<Option<Bytes>, StoreError> {
+pub(crate) fn redact(stored: Bytes, target: &ErasureTarget) -> Result<Option<Bytes>, StoreError> {
     let mut record = KeyRecord::read(stored)?;
-    Ok(record.erase(subject).then(|| record.encode_to_vec().into()))
+    Ok(record.erase(target).then(|| record.encode_to_vec().into()))
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
     /// Notes how far erasures must look for the documents of a record that is being stored.
-    pub(super) fn note_documents(&mut self, record: &KeyRecord) {
+    pub(super) fn raise_erasure_bounds(&mut self, record: &KeyRecord) {
         let Some(reply) = record.reply.as_ref().filter(|_| self.header.has(Feature::Erasure)) else { return };
         for op in reply.ops.iter().filter(|op| !op.document.is_empty()) {
             if reply.ops.len() > 1 && Some(op.owner_hash) != record.hash {
@@ -44,12 +44,16 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// Erases the record that `entry` of the age index, or of the index of bodies, stands for. Returns the bytes read.
-    pub(crate) fn erase_key(&mut self, subject: &Subject, entry: &[u8]) -> Result<usize, StoreError> {
+    pub(crate) fn erase_idempotency_record(
+        &mut self,
+        target: &ErasureTarget,
+        entry: &[u8],
+    ) -> Result<usize, StoreError> {
         let age = keys::with_prefix(keys::IDEMPOTENCY_AGE, entry);
         let Some(key) = self.overlay.get(&age)? else { return Ok(0) };
         let stored = self.overlay.get(&key)?.unwrap_or_default();
         let (bytes, mut record) = (stored.len(), KeyRecord::read(stored)?);
-        if record.erase(subject) {
+        if record.erase(target) {
             self.remove_key(age, key.clone())?;
             self.store_key(key.clone(), &record)?;
             if self.rules.all.is_some() {
@@ -68,7 +72,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// Makes a repeat of the request that has finished an erasure say so.
-    pub(crate) fn store_done(&mut self, key: &wire::Idempotency) -> Result<(), StoreError> {
+    pub(crate) fn mark_erasure_done(&mut self, key: &wire::Idempotency) -> Result<(), StoreError> {
         let key = keys::idempotency(&key.key, key.position);
         let Some(stored) = self.overlay.get(&key)? else { return Ok(()) };
         let mut record = self.remove_key(KeyRecord::read(stored)?.age(), key.clone())?;

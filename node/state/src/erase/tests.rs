@@ -372,10 +372,10 @@ fn steps_are_bounded_and_continue_while_other_ids_are_written() {
 }
 
 #[test]
-fn an_abandoned_erasure_lapses_and_spares_later_writes() {
+fn an_abandoned_erasure_times_out_and_spares_later_writes() {
     let mut world = World::new(format::V4, u64::MAX);
     let erase = world.begin(0, &[1, 2]);
-    world.now_ms += LAPSE_MS;
+    world.now_ms += IDLE_TIMEOUT_MS;
     assert_eq!(world.write(put("a", KEPT)).status(), OpStatus::Created);
     assert_eq!(world.step(&erase), State::Aborted);
     assert_eq!(kinds(&world.read(false), "a"), [ChangeKind::Created]);

@@ -11,30 +11,30 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{COPY, ENTRY, Entry, Queue, has_event, key, parse_key};
-use crate::erase::Subject;
+use crate::erase::ErasureTarget;
 use crate::store::{KeyRange, StoreError};
 use crate::{Apply, View, changes};
 
 impl<V: View + ?Sized> Apply<'_, V> {
     /// The backlogs' own copies of records, up to the position `through`.
-    pub(crate) fn copied_ranges(&self, subject: &Subject, through: u64) -> Vec<KeyRange> {
+    pub(crate) fn backlog_copy_ranges(&self, target: &ErasureTarget, through: u64) -> Vec<KeyRange> {
         let last = through.saturating_mul(2).saturating_add(1);
         let range = |id, first| {
             (Bound::Included(key(COPY, id, first, 0)), Bound::Included(key(COPY, id, last, u64::MAX)))
         };
-        let queues = self.queues.all().filter(|queue| subject.covers(queue.info.collection));
+        let queues = self.queues.all().filter(|queue| target.covers(queue.info.collection));
         queues.map(|queue| range(queue.info.id, queue.first)).collect()
     }
 
-    pub(crate) fn erase_copy(
+    pub(crate) fn erase_backlog_copy(
         &mut self,
-        subject: &Subject,
+        target: &ErasureTarget,
         copy: &[u8],
         value: Bytes,
     ) -> Result<(), StoreError> {
         if let Some((_, subscription, event, hash)) = parse_key(copy)
-            && hash == subject.hash
-            && let Some(left) = subject.erase_change(&changes::decode(value)?)
+            && hash == target.hash
+            && let Some(left) = target.redact_change(&changes::decode(value)?)
         {
             self.erase_event(subscription, event, &left)?;
         }
