@@ -4,6 +4,8 @@
 //! each replica past a barrier, purges its log and rewrites its files. Progress is kept only in memory: a restart takes
 //! new barriers, and the engine knows which replicas need no second rewrite.
 
+mod progress;
+
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,6 +15,7 @@ use borough_proto::wire::{self, DiskLevel};
 use borough_proto::{ClusterMap, ReplicaId};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use self::progress::ReplicaProgress;
 use crate::node::Node;
 use crate::raft::Group;
 use crate::shard::Shard;
@@ -26,23 +29,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 const BARRIER_MAX: Duration = Duration::from_secs(1);
 const REWRITES: &str = "borough_purge_rewrites_total";
 
-/// How far one replica has got in the current stage.
-struct Progress {
-    /// Its state and log are clean after this entry, once `is_final`.
-    barrier: u64,
-    /// What was under way at the first barrier has ended, and the barrier was moved past that.
-    is_final: bool,
-    since: Instant,
-    is_log_purged: bool,
-    /// It has settled or, in the second stage, its engine's files are clean.
-    is_done: bool,
-}
-
 /// The work for one stage of one purge.
 #[derive(Default)]
 struct Work {
     stage: (u64, bool),
-    replicas: BTreeMap<ReplicaId, Progress>,
+    replicas: BTreeMap<ReplicaId, ReplicaProgress>,
     report: wire::PurgeReport,
 }
 
@@ -99,26 +90,24 @@ impl Work {
 
     /// Takes the replica's barrier if it has none, and waits for the transactions that were prepared by then. One that
     /// has committed may still have to delete something here.
-    async fn barrier(&mut self, node: &Node, group: &Group) -> Result<&mut Progress, String> {
+    async fn barrier(&mut self, node: &Node, group: &Group) -> Result<&mut ReplicaProgress, String> {
         if let Entry::Vacant(entry) = self.replicas.entry(group.replica) {
             let deadline = Instant::now() + group.extend_wait(BARRIER_MAX, 2);
             let Ok(Ok(barrier)) = timeout_at(deadline, group.current_index(deadline)).await else {
                 return Err("no leader responds".to_owned());
             };
-            let since = Instant::now();
-            let progress = Progress { barrier, is_final: false, since, is_log_purged: false, is_done: false };
-            entry.insert(progress);
+            entry.insert(ReplicaProgress::new(barrier));
         }
         let progress = self.replicas.get_mut(&group.replica).ok_or("it has no barrier")?;
-        if group.state.applied() < progress.barrier {
+        if group.state.applied() < progress.barrier() {
             return Err("the replica is catching up".to_owned());
         }
         let shard = group.group.shard().and_then(|shard| node.shard(shard));
         let is_prepared = |shard: Shard| {
             let table = shard.machine.locks.table();
-            table.prepared.values().any(|prepared| prepared.entry <= progress.barrier)
+            table.prepared.values().any(|prepared| prepared.entry <= progress.barrier())
         };
-        if !progress.is_final && shard.is_some_and(is_prepared) {
+        if progress.is_barrier_provisional() && shard.is_some_and(is_prepared) {
             return Err("a transaction is not resolved".to_owned());
         }
         Ok(progress)
@@ -151,7 +140,7 @@ impl Work {
         through_ms: u64,
     ) -> Result<(), String> {
         let progress = self.barrier(node, &shard.group).await?;
-        if !progress.is_final {
+        if progress.is_barrier_provisional() {
             // A step that began before a deletion could log the document's key after every barrier.
             let _no_steps = shard.machine.index_steps.write().await;
             let (looking, map) = (shard.clone(), Arc::clone(map));
@@ -159,9 +148,9 @@ impl Work {
                 return Err(why.to_owned());
             }
             // Those deletions may have released claims.
-            (progress.barrier, progress.is_final) = (shard.group.state.settle().await, true);
+            progress.finalize_barrier(shard.group.state.settle().await);
         }
-        check_claims(shard, progress.barrier).await
+        check_claims(shard, progress.barrier()).await
     }
 
     /// The second stage. Returns true after each rewrite, so that the next one sees the newest map.
@@ -179,7 +168,7 @@ impl Work {
         }
         for group in &groups {
             let progress = self.replicas.get_mut(&group.replica);
-            let Some(progress) = progress.filter(|progress| progress.is_final && !progress.is_done) else {
+            let Some(progress) = progress.filter(|progress| progress.is_file_purge_due()) else {
                 continue;
             };
             // A rewrite takes long, and the report must not show an earlier wait meanwhile.
@@ -187,7 +176,7 @@ impl Work {
             *node.map.reports.purge.lock() = Some(self.report.clone());
             match node.purge_replica_files(group).await {
                 Ok(rewritten) => {
-                    progress.is_done = true;
+                    progress.record_files_purged();
                     let shard = group.group.shard().and_then(|shard| node.shard(shard));
                     self.report.bytes += shard.as_ref().map_or(0, |it| it.machine.header().document_bytes);
                     if rewritten {
@@ -200,6 +189,14 @@ impl Work {
             }
         }
         result?;
+        for group in &groups {
+            let progress = self.replicas.get(&group.replica);
+            assert!(
+                progress.is_some_and(ReplicaProgress::is_clean),
+                "{} is not clean: {progress:?}",
+                group.replica
+            );
+        }
         node.purge_other_files().await?;
         tracing::info!(operation = self.report.operation, "removed deleted data from this node's files");
         self.report.finished_task = task;
@@ -207,7 +204,7 @@ impl Work {
     }
 
     async fn purge_log(&mut self, node: &Node, map: &ClusterMap, group: &Group) -> Result<(), String> {
-        if self.replicas.get(&group.replica).is_some_and(|progress| progress.is_log_purged) {
+        if self.replicas.get(&group.replica).is_some_and(ReplicaProgress::is_log_purged) {
             return Ok(());
         }
         // A target may not have got a deletion yet, and a source that was replaced never gets it.
@@ -219,25 +216,25 @@ impl Work {
             Some(_) | None => {}
         }
         let progress = self.barrier(node, group).await?;
-        if !progress.is_final {
+        if progress.is_barrier_provisional() {
             if let Some(shard) = group.group.shard().and_then(|shard| node.shard(shard)) {
                 // A journal has the keys of deleted documents, and an abandoned one goes only in the background.
                 if shard.machine.header().journal_bytes > 0 {
                     return Err("a split or merge is copying it".to_owned());
                 }
                 // A new shard has its own list of released values, also if its source has settled.
-                check_claims(&shard, progress.barrier).await?;
+                check_claims(&shard, progress.barrier()).await?;
             }
-            (progress.barrier, progress.is_final) = (group.state.settle().await, true);
+            progress.finalize_barrier(group.state.settle().await);
         }
         // A follower that lacks purged entries needs a snapshot. One that may not return must not keep them here.
-        let is_patient = progress.since.elapsed() < node.config.raft.down_after;
-        let mut lacking = group.nodes_lacking(progress.barrier).into_iter();
+        let is_patient = progress.age() < node.config.raft.down_after;
+        let mut lacking = group.nodes_lacking(progress.barrier()).into_iter();
         if let Some(peer) = lacking.find(|peer| is_patient || !node.unreachable.lock().contains_key(peer)) {
             return Err(format!("the replica on node {} needs the log", peer.get()));
         }
-        group.purge_through(progress.barrier).await?;
-        progress.is_log_purged = true;
+        group.purge_through(progress.barrier()).await?;
+        progress.record_log_purged();
         Ok(())
     }
 }

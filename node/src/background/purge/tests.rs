@@ -78,7 +78,7 @@ async fn the_source_of_a_split_is_cleaned_only_without_its_journal() {
     while work.purge_log(&alone.node, &map, &group).await.is_err() {
         sleep(POLL).await;
     }
-    assert!(work.replicas[&group.replica].barrier >= aborted);
+    assert!(work.replicas[&group.replica].barrier() >= aborted);
     alone.end().await;
 }
 
@@ -101,6 +101,6 @@ async fn the_target_of_a_split_is_cleaned_only_without_the_released_values_of_it
     while work.purge_log(&alone.node, &map, &group).await.is_err() {
         sleep(POLL).await;
     }
-    assert!(work.replicas[&group.replica].barrier >= cleaned_at);
+    assert!(work.replicas[&group.replica].barrier() >= cleaned_at);
     alone.end().await;
 }
