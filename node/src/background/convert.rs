@@ -91,7 +91,7 @@ async fn convert_next(node: &Arc<Node>, turn: Turn) -> Result<bool, String> {
         check_room(node, turn, left.iter().map(|group| size(node, group)))?;
     }
     let (turning, keeper) = (Arc::clone(&engines), Arc::clone(node.dir.keeper()));
-    blocking(move || turning.convert_to(turn.engine, &keeper)).await?.map_err(|error| error.to_string())?;
+    blocking(move || turning.set_target(turn.engine, &keeper)).await?.map_err(|error| error.to_string())?;
     node.share_engine_cache(&node.map.get());
     left.retain(|group| group.state.damage.get().is_none() && !node.registry.is_damaged(group.replica));
     // Each replica that leaves sled makes room for a larger one.

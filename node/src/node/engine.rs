@@ -28,7 +28,7 @@ impl Node {
 
     pub(crate) fn engine_of(&self, group: &Group) -> EngineKind {
         let space = SpaceId { replica: group.replica, generation: group.state.space().number };
-        self.engines().map_or(self.config.engine, |engines| engines.home(space))
+        self.engines().map_or(self.config.engine, |engines| engines.owner(space))
     }
 
     /// The engine for a node that joins through this one. A cluster from an older release records one only with its

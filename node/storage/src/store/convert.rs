@@ -1,11 +1,19 @@
-//! Both engines of a directory, so that spaces can change engines one at a time while they are in use.
+//! Lets a directory hold both storage engines, so that its spaces can be converted one at a time while they are in use.
 //!
-//! The engine that the directory was created with has its files at the top. The other is a *guest* in a subdirectory of
-//! its name. Each space has one *home* engine, and new spaces go to the *current* one. `copy` moves a space there, and
-//! `space` keeps its handles working.
+//! - The *root* engine has its files at the top of the directory. The directory was created with that engine.
+//! - The *nested* engine is the other one. Its files are in a subdirectory with its name.
+//! - The *target* engine gets new spaces, and conversions move spaces into it. It is either of the two.
+//! - The *owner* of a space is the engine that serves the space's reads and writes.
+//! - A *duplicate* is a space in an engine that is not its owner. A conversion makes a *copy* of the *original*. The
+//!   copy is the duplicate until the conversion commits, and the original is the duplicate afterwards.
 //!
-//! No record says where a space is. If a crash leaves it in both engines, the current one has the copy, and the copy
-//! counts once its [`UNFINISHED`] key is gone.
+//! No file records the owners, so [`ConvertibleEngine::open`] infers them. If both engines have a space, the one in
+//! the target engine is the copy, and a complete copy wins. Two rules keep that inference right after any crash:
+//!
+//! 1. All duplicates are removed before the target changes.
+//! 2. When a space is dropped, its duplicate is removed first.
+//!
+//! `copy` converts one space, and `space` keeps the handles of that space working meanwhile.
 
 mod copy;
 mod space;
@@ -30,8 +38,8 @@ use super::{Engine, HoldsUserData, Pace, Space, SpaceId, StoreError, Verificatio
 use crate::config::EngineKind;
 use crate::keeper::{Keeper, entries};
 
-/// The first key that a copy gets, and the last that it loses. Engines lose only their latest batches, so a copy that
-/// lacks any data has this key or is empty.
+/// Marks a copy as incomplete. A conversion writes this key before any data, and removes it to commit. In a crash an
+/// engine loses only its latest batches, so a copy that lacks any data either has this key or is empty.
 const UNFINISHED: &[u8] = b"\xffunfinished-copy";
 
 /// Opens an engine in a directory that exists.
@@ -41,28 +49,47 @@ pub(super) type Opener = Box<dyn Fn(EngineKind, &Path) -> Result<Arc<dyn Engine>
 pub struct ConvertibleEngine {
     dir: PathBuf,
     opener: Opener,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<EngineState>>,
     slots: Slots<ConvertibleSpace>,
-    /// The engine that last failed to restore its files.
-    lacking: Mutex<Option<EngineKind>>,
+    /// The engine that failed in the latest call of [`Engine::restore_files`].
+    failed_to_restore: Mutex<Option<EngineKind>>,
     holds_user_data: OnceLock<HoldsUserData>,
 }
 
-struct State {
-    host: (EngineKind, Arc<dyn Engine>),
-    /// Open while it is current or has spaces.
-    guest: Option<Arc<dyn Engine>>,
-    current: EngineKind,
-    homes: BTreeMap<SpaceId, EngineKind>,
+#[derive(Clone)]
+struct OpenEngine {
+    kind: EngineKind,
+    engine: Arc<dyn Engine>,
 }
 
-impl State {
-    fn uses(&self, kind: EngineKind) -> bool {
-        self.current == kind || self.homes.values().any(|home| *home == kind)
+struct EngineState {
+    root: OpenEngine,
+    /// The nested engine stays open at least while it is the target or owns a space.
+    nested: Option<Arc<dyn Engine>>,
+    target: EngineKind,
+    owners: BTreeMap<SpaceId, EngineKind>,
+}
+
+impl EngineState {
+    fn nested_kind(&self) -> EngineKind {
+        other(self.root.kind)
     }
 
-    fn is_elsewhere(&self, id: SpaceId, kind: EngineKind) -> bool {
-        self.homes.get(&id).is_some_and(|home| *home != kind)
+    /// The engine `kind`, if it is open.
+    fn find(&self, kind: EngineKind) -> Option<OpenEngine> {
+        if kind == self.root.kind {
+            return Some(self.root.clone());
+        }
+        self.nested.clone().map(|engine| OpenEngine { kind, engine })
+    }
+
+    fn uses(&self, kind: EngineKind) -> bool {
+        self.target == kind || self.owners.values().any(|owner| *owner == kind)
+    }
+
+    /// Whether the space `id` that was found in the engine `kind` is a duplicate.
+    fn is_duplicate(&self, id: SpaceId, kind: EngineKind) -> bool {
+        self.owners.get(&id).is_some_and(|owner| *owner != kind)
     }
 }
 
@@ -80,58 +107,74 @@ impl fmt::Debug for ConvertibleEngine {
 }
 
 impl ConvertibleEngine {
-    /// Finds each space's home, and finishes or discards a copy that a crash has interrupted.
+    /// Opens the engines of `dir`, and finishes or discards a conversion that a crash has interrupted.
     pub(super) fn open(
         dir: &Path,
-        host: EngineKind,
-        current: EngineKind,
+        root: EngineKind,
+        target: EngineKind,
         opener: Opener,
     ) -> Result<Self, StoreError> {
-        let state = State { host: (host, opener(host, dir)?), guest: None, current, homes: BTreeMap::new() };
-        let (state, slots, lacking) = (Arc::new(Mutex::new(state)), Slots::default(), Mutex::default());
-        let this =
-            Self { dir: dir.to_owned(), opener, state, slots, lacking, holds_user_data: OnceLock::new() };
-        if current != host || dir.join(other(host).name()).exists() {
-            this.open_guest(other(host))?;
+        let state = EngineState {
+            root: OpenEngine { kind: root, engine: opener(root, dir)? },
+            nested: None,
+            target,
+            owners: BTreeMap::new(),
+        };
+        let this = Self {
+            dir: dir.to_owned(),
+            opener,
+            state: Arc::new(Mutex::new(state)),
+            slots: Slots::default(),
+            failed_to_restore: Mutex::default(),
+            holds_user_data: OnceLock::new(),
+        };
+        let nested = other(root);
+        if target == nested || dir.join(nested.name()).exists() {
+            this.open_nested(nested)?;
         }
-        let (mut engines, mut homes) = (this.engines(), BTreeMap::new());
-        engines.sort_by_key(|(kind, _)| *kind == current);
-        for (kind, engine) in engines {
+        let (mut engines, mut owners) = (this.engines(), BTreeMap::new());
+        engines.sort_by_key(|open| open.kind == target);
+        for OpenEngine { kind, engine } in engines {
             for id in engine.spaces()? {
-                if !homes.contains_key(&id) || is_complete(&*engine, id)? {
-                    homes.insert(id, kind);
+                if !owners.contains_key(&id) || is_complete(&*engine, id)? {
+                    owners.insert(id, kind);
                 }
             }
         }
-        this.state.lock().homes = homes;
+        this.state.lock().owners = owners;
         if let Err(error) = this.remove_leftovers() {
             log!(WARN, %error, "failed to remove what an interrupted conversion has left");
         }
         Ok(this)
     }
 
-    fn open_guest(&self, kind: EngineKind) -> Result<(), StoreError> {
+    fn open_nested(&self, kind: EngineKind) -> Result<(), StoreError> {
         let dir = self.dir.join(kind.name());
         create_dir(&dir)?;
-        let guest = (self.opener)(kind, &dir)?;
-        self.state.lock().guest = Some(guest);
+        let engine = (self.opener)(kind, &dir)?;
+        let mut state = self.state.lock();
+        debug_assert_eq!(kind, state.nested_kind(), "the root engine was opened in {}", dir.display());
+        state.nested = Some(engine);
         Ok(())
     }
 
-    /// The open engines, the host first.
-    fn engines(&self) -> Vec<(EngineKind, Arc<dyn Engine>)> {
+    /// The open engines, the root engine first.
+    fn engines(&self) -> Vec<OpenEngine> {
         let state = self.state.lock();
-        let guest = state.guest.clone().map(|guest| (other(state.host.0), guest));
-        std::iter::once(state.host.clone()).chain(guest).collect()
+        [state.root.kind, state.nested_kind()].into_iter().filter_map(|kind| state.find(kind)).collect()
     }
 
     fn engine(&self, kind: EngineKind) -> Result<Arc<dyn Engine>, StoreError> {
-        let open = self.engines().into_iter().find(|(open, _)| *open == kind);
-        open.map(|(_, engine)| engine).ok_or_else(|| StoreError::Engine {
+        let found = self.state.lock().find(kind);
+        found.map(|open| open.engine).ok_or_else(|| StoreError::Engine {
             operation: "find engine",
             space: "any".to_owned(),
             detail: format!("{} is not open", kind.name()),
         })
+    }
+
+    fn is_duplicate(&self, id: SpaceId, kind: EngineKind) -> bool {
+        self.state.lock().is_duplicate(id, kind)
     }
 
     /// Limits the deletions that call for a purge. It applies to spaces that are opened later. Without it, all do.
@@ -139,76 +182,93 @@ impl ConvertibleEngine {
         self.holds_user_data.get_or_init(|| holds_user_data);
     }
 
-    /// The engine of new spaces.
-    pub fn current(&self) -> EngineKind {
-        self.state.lock().current
+    /// The engine that gets new spaces, and into which conversions move spaces.
+    pub fn target(&self) -> EngineKind {
+        self.state.lock().target
     }
 
-    /// The engine that has a space, or would get it.
-    pub fn home(&self, id: SpaceId) -> EngineKind {
+    /// The engine that owns the space `id`, or that would own it if it were created.
+    pub fn owner(&self, id: SpaceId) -> EngineKind {
         let state = self.state.lock();
-        state.homes.get(&id).copied().unwrap_or(state.current)
+        state.owners.get(&id).copied().unwrap_or(state.target)
     }
 
-    /// Whether that engine has spaces, or gets the new ones.
+    /// Whether the engine `kind` is the target or owns a space.
     pub fn uses(&self, kind: EngineKind) -> bool {
         self.state.lock().uses(kind)
     }
 
-    /// The spaces that are not in the engine `kind`.
+    /// The spaces that the engine `kind` does not own.
     pub fn spaces_outside(&self, kind: EngineKind) -> Vec<SpaceId> {
-        self.state.lock().homes.iter().filter(|(_, home)| **home != kind).map(|(id, _)| *id).collect()
+        self.state.lock().owners.iter().filter(|(_, owner)| **owner != kind).map(|(id, _)| *id).collect()
     }
 
-    /// Durably gives the directory to the engine `kind`, unless it has spaces or was converted. No space may be opened
-    /// meanwhile.
+    /// Durably makes `kind` both the root engine and the target. Does nothing if the directory has spaces or was ever
+    /// converted. No space may be opened meanwhile.
     ///
     /// # Errors
     /// [`StoreError`] when the marker cannot be written.
     pub fn adopt(&self, kind: EngineKind, keeper: &Keeper) -> Result<(), StoreError> {
-        if self.current() == kind || !self.spaces()?.is_empty() || open::is_converted(&self.dir) {
+        if self.target() == kind || !self.spaces()?.is_empty() || open::is_converted(&self.dir) {
             return Ok(());
         }
         let engine = (self.opener)(kind, &self.dir)?;
         open::write_name(&self.dir, open::MARKER, kind, |new, path| keeper.replace(new, path))?;
         let mut state = self.state.lock();
-        (state.host, state.current) = ((kind, engine), kind);
+        state.root = OpenEngine { kind, engine };
+        state.target = kind;
         Ok(())
     }
 
-    /// Durably makes `kind` the current engine. No [`Conversion`] may be running.
+    /// Durably makes `kind` the target engine. It moves no space, and no [`Conversion`] may be running.
     ///
     /// # Errors
     /// [`StoreError`] when files cannot be written or removed.
-    pub fn convert_to(&self, kind: EngineKind, keeper: &Keeper) -> Result<(), StoreError> {
-        // After the turn, an outdated original would pass for a complete copy.
+    pub fn set_target(&self, kind: EngineKind, keeper: &Keeper) -> Result<(), StoreError> {
+        // Duplicates must be gone before the target changes. The next start would take an outdated original in the
+        // new target engine for a complete copy, and discard the writes since the original was replaced.
         self.remove_leftovers()?;
-        if self.current() != kind {
-            if self.engine(kind).is_err() {
-                self.open_guest(kind)?;
-            }
-            open::mark_converted(&self.dir, kind, keeper)?;
-            self.state.lock().current = kind;
+        if self.target() == kind {
+            return Ok(());
         }
+        let is_open = self.state.lock().find(kind).is_some();
+        if !is_open {
+            self.open_nested(kind)?;
+        }
+        open::mark_converted(&self.dir, kind, keeper)?;
+        self.state.lock().target = kind;
         Ok(())
     }
 
-    /// Removes abandoned copies, the originals of finished ones, and a guest that is no longer used.
+    /// Removes what conversions leave behind. No [`Conversion`] may be running, because its copy is a duplicate too.
     fn remove_leftovers(&self) -> Result<(), StoreError> {
-        for (kind, engine) in self.engines() {
+        self.remove_duplicates()?;
+        self.remove_nested_if_unused()
+    }
+
+    fn remove_duplicates(&self) -> Result<(), StoreError> {
+        for OpenEngine { kind, engine } in self.engines() {
             for id in engine.spaces()? {
+                // The slot keeps the space from being dropped and created again between the check and the removal.
                 let _slot = self.slots.enter(id);
-                if self.state.lock().is_elsewhere(id, kind) {
+                if self.is_duplicate(id, kind) {
                     engine.drop_space(id)?;
                 }
             }
         }
+        Ok(())
+    }
+
+    fn remove_nested_if_unused(&self) -> Result<(), StoreError> {
         let mut state = self.state.lock();
-        let kind = other(state.host.0);
-        let unused = if state.uses(kind) { None } else { state.guest.take() };
+        let kind = state.nested_kind();
+        if state.uses(kind) {
+            return Ok(());
+        }
+        let Some(nested) = state.nested.take() else { return Ok(()) };
+        // Closing an engine can block, so the lock is released first.
         drop(state);
-        let Some(guest) = unused else { return Ok(()) };
-        drop(guest);
+        drop(nested);
         remove_dir(&self.dir, kind.name())
     }
 }
@@ -230,34 +290,41 @@ fn is_complete(engine: &dyn Engine, id: SpaceId) -> Result<bool, StoreError> {
     }
 }
 
+/// Whether `path` is a directory that an engine is removing, or a rewritten one that has yet to replace its original.
+fn is_temporary(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.starts_with(TRASH_PREFIX) || (name.ends_with(".new") && path.is_dir())
+}
+
 impl Engine for ConvertibleEngine {
     fn open_space(&self, id: SpaceId) -> Result<Arc<dyn Space>, StoreError> {
         let mut slot = self.slots.enter(id);
         if let Some(space) = slot.open() {
             return Ok(space);
         }
-        let home = {
+        let owner = {
             let mut state = self.state.lock();
-            let current = state.current;
-            *state.homes.entry(id).or_insert(current)
+            let target = state.target;
+            *state.owners.entry(id).or_insert(target)
         };
-        let inner = self.engine(home)?.open_space(id)?;
-        // Its original was lost, or the engine has lost its last batches. Other damage shows where it is read.
+        let inner = self.engine(owner)?.open_space(id)?;
+        // An incomplete copy must not serve as the space. It gets here if its original was lost, or if the engine has
+        // lost the commit. A failed read is ignored, because other damage is reported where the data is read.
         if open::is_converted(&self.dir) && matches!(inner.get(UNFINISHED), Ok(Some(_))) {
             let detail = "only a part of it was copied from the other engine".to_owned();
             return Err(StoreError::Damaged { space: id.to_string(), detail });
         }
         let holds_user_data = self.holds_user_data.get().copied().unwrap_or(|_, _| true);
-        let space =
-            Arc::new(ConvertibleSpace::new(id, inner, Deletions::open(&self.dir, id, holds_user_data)));
+        let deletions = Deletions::open(&self.dir, id, holds_user_data);
+        let space = Arc::new(ConvertibleSpace::new(id, inner, deletions));
         slot.set(Arc::clone(&space));
         Ok(space)
     }
 
     fn spaces(&self) -> Result<Vec<SpaceId>, StoreError> {
         let mut spaces = BTreeSet::new();
-        for (_, engine) in self.engines() {
-            spaces.extend(engine.spaces()?);
+        for open in self.engines() {
+            spaces.extend(open.engine.spaces()?);
         }
         Ok(spaces.into_iter().collect())
     }
@@ -269,28 +336,30 @@ impl Engine for ConvertibleEngine {
         }
         remove_marker(&self.dir, id)?;
         // A duplicate goes first, so that a crash does not leave it in the space's place.
-        let (home, mut engines) = (self.home(id), self.engines());
-        engines.sort_by_key(|(kind, _)| *kind == home);
-        engines.iter().try_for_each(|(_, engine)| engine.drop_space(id))?;
-        self.state.lock().homes.remove(&id);
+        let (owner, mut engines) = (self.owner(id), self.engines());
+        engines.sort_by_key(|open| open.kind == owner);
+        engines.iter().try_for_each(|open| open.engine.drop_space(id))?;
+        self.state.lock().owners.remove(&id);
         Ok(())
     }
 
     fn disk_bytes(&self) -> Result<u64, StoreError> {
-        // The host's directory contains the guest's.
-        let host = Arc::clone(&self.state.lock().host.1);
-        host.disk_bytes()
+        // The root engine measures the whole directory, which contains the nested engine's files.
+        let root = Arc::clone(&self.state.lock().root.engine);
+        root.disk_bytes()
     }
 
     fn reclaim(&self) -> Result<(), StoreError> {
-        self.engines().iter().try_for_each(|(_, engine)| engine.reclaim())
+        self.engines().iter().try_for_each(|open| open.engine.reclaim())
     }
 
     fn shrink(&self, spaces: &[SpaceId], keep_free: u64, urgent: bool) -> Result<bool, StoreError> {
         let mut fitted = true;
-        for (kind, engine) in self.engines().into_iter().filter(|(kind, _)| self.uses(*kind)) {
-            let own: Vec<_> = spaces.iter().copied().filter(|id| self.home(*id) == kind).collect();
-            fitted &= engine.shrink(&own, keep_free, urgent)?;
+        for OpenEngine { kind, engine } in self.engines() {
+            if self.uses(kind) {
+                let owned: Vec<_> = spaces.iter().copied().filter(|id| self.owner(*id) == kind).collect();
+                fitted &= engine.shrink(&owned, keep_free, urgent)?;
+            }
         }
         Ok(fitted)
     }
@@ -299,19 +368,20 @@ impl Engine for ConvertibleEngine {
         let dropped = || StoreError::Dropped { operation: "purge", space: id.to_string() };
         let space = self.slots.enter(id).open().ok_or_else(dropped)?;
         let _one_at_a_time = space.purging.lock();
-        let home = {
+        let owner = {
             let writes = space.writes.lock();
-            // The copy may have what was deleted since it began.
+            // A purge rewrites only the original, and the copy's files may hold data that was deleted since it began.
             if writes.mirror.is_some() {
                 return Err(not_yet(id, "it is being converted to another engine"));
             }
             if !space.deletions.lock().begin_purge() {
                 return Ok(false);
             }
-            self.home(id)
+            self.owner(id)
         };
-        self.engine(home)?.purge(id, keep_free, pace)?;
-        // A marker must not outlive its space.
+        self.engine(owner)?.purge(id, keep_free, pace)?;
+        // The slot keeps the space from being dropped while its purge marker is written. A marker that outlived its
+        // space would make a new space with the same id look purged.
         let slot = self.slots.enter(id);
         if !slot.open().is_some_and(|open| Arc::ptr_eq(&open, &space)) {
             return Err(dropped());
@@ -321,25 +391,18 @@ impl Engine for ConvertibleEngine {
     }
 
     fn leftover(&self) -> Result<Option<String>, StoreError> {
-        for (kind, engine) in self.engines() {
-            if let Some(id) =
-                engine.spaces()?.into_iter().find(|id| self.state.lock().is_elsewhere(*id, kind))
-            {
+        for OpenEngine { kind, engine } in self.engines() {
+            if let Some(id) = engine.spaces()?.into_iter().find(|id| self.is_duplicate(*id, kind)) {
                 return Ok(Some(format!("replica {} is being converted to another engine", id.replica)));
             }
             if let Some(leftover) = engine.leftover()? {
                 return Ok(Some(leftover));
             }
         }
-        let is_temporary = |path: &PathBuf| {
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            name.starts_with(TRASH_PREFIX) || (name.ends_with(".new") && path.is_dir())
-        };
-        let dirs =
-            EngineKind::ALL.into_iter().map(|kind| self.dir.join(kind.name())).chain([self.dir.clone()]);
-        for dir in dirs {
-            finish_removals(&dir)?;
-            if let Some(path) = entries(&dir).find(is_temporary) {
+        let nested_dirs = EngineKind::ALL.map(|kind| self.dir.join(kind.name()));
+        for dir in nested_dirs.iter().chain([&self.dir]) {
+            finish_removals(dir)?;
+            if let Some(path) = entries(dir).find(|path| is_temporary(path)) {
                 return Ok(Some(format!("{} is being written or removed", path.display())));
             }
         }
@@ -347,15 +410,15 @@ impl Engine for ConvertibleEngine {
     }
 
     fn set_format(&self, format: u32) {
-        self.engines().iter().for_each(|(_, engine)| engine.set_format(format));
+        self.engines().iter().for_each(|open| open.engine.set_format(format));
     }
 
     fn tidy(&self, keep_free: u64) -> Result<(), StoreError> {
-        self.engines().iter().try_for_each(|(_, engine)| engine.tidy(keep_free))
+        self.engines().iter().try_for_each(|open| open.engine.tidy(keep_free))
     }
 
     fn check(&self) -> Result<(), StoreError> {
-        self.engines().iter().try_for_each(|(_, engine)| engine.check())
+        self.engines().iter().try_for_each(|open| open.engine.check())
     }
 
     fn verify(&self) -> Verification {
@@ -363,33 +426,32 @@ impl Engine for ConvertibleEngine {
     }
 
     fn verify_parts(&self, wanted: &dyn Fn(Option<ReplicaId>) -> bool) -> Verification {
-        let steps = |(kind, engine): (EngineKind, Arc<dyn Engine>)| {
+        let mut steps = Vec::new();
+        for OpenEngine { kind, engine } in self.engines() {
             let state = Arc::clone(&self.state);
-            // Damage in a copy says nothing about the space.
-            engine
-                .verify_parts(wanted)
-                .filter(move |step| !matches!(step, Err((id, _)) if state.lock().is_elsewhere(*id, kind)))
-        };
-        let steps: Vec<_> = self.engines().into_iter().map(steps).collect();
+            // Damage in a duplicate is not reported, or an intact replica would be replaced.
+            steps.push(engine.verify_parts(wanted).filter(move |step| match step {
+                Ok(_) => true,
+                Err((id, _)) => !state.lock().is_duplicate(*id, kind),
+            }));
+        }
         Box::new(steps.into_iter().flatten())
     }
 
     fn damaged(&self) -> Vec<(SpaceId, StoreError)> {
-        let at_home = |(kind, engine): (EngineKind, Arc<dyn Engine>)| {
-            let mut damaged = engine.damaged();
-            damaged.retain(|(id, _)| !self.state.lock().is_elsewhere(*id, kind));
-            damaged
-        };
-        self.engines().into_iter().flat_map(at_home).collect()
+        let mut damaged = Vec::new();
+        for OpenEngine { kind, engine } in self.engines() {
+            damaged.extend(engine.damaged().into_iter().filter(|(id, _)| !self.is_duplicate(*id, kind)));
+        }
+        damaged
     }
 
     fn restore_files(&self, keeper: &Arc<Keeper>) -> bool {
         // An engine that has all its files tells the keeper that the loss is over, so it must come after the other.
-        let (mut lacking, mut engines) = (self.lacking.lock(), self.engines());
-        engines.sort_by_key(|(kind, _)| Some(*kind) != *lacking);
-        *lacking =
-            engines.into_iter().find(|(_, engine)| !engine.restore_files(keeper)).map(|(kind, _)| kind);
-        lacking.is_none()
+        let (mut failed, mut engines) = (self.failed_to_restore.lock(), self.engines());
+        engines.sort_by_key(|open| Some(open.kind) != *failed);
+        *failed = engines.into_iter().find(|open| !open.engine.restore_files(keeper)).map(|open| open.kind);
+        failed.is_none()
     }
 
     fn convertible(self: Arc<Self>) -> Option<Arc<Self>> {
@@ -397,10 +459,10 @@ impl Engine for ConvertibleEngine {
     }
 
     fn share_cache(&self, shares: HashMap<ReplicaId, f64>) {
-        self.engines().iter().for_each(|(_, engine)| engine.share_cache(shares.clone()));
+        self.engines().iter().for_each(|open| open.engine.share_cache(shares.clone()));
     }
 
     fn takes_long_batches(&self) -> bool {
-        self.engines().iter().all(|(kind, engine)| engine.takes_long_batches() || !self.uses(*kind))
+        self.engines().iter().all(|open| open.engine.takes_long_batches() || !self.uses(open.kind))
     }
 }

@@ -14,7 +14,8 @@ use crate::keeper::Keeper;
 pub const MARKER: &str = "ENGINE";
 /// Either file's name until it is durable.
 const MARKER_NEW: &str = "ENGINE.new";
-/// Names the engine of the last conversion that was begun. The marker keeps naming the owner of the files beside it.
+/// Names the target engine of the last conversion that was begun. [`MARKER`] keeps naming the root engine, whose files
+/// lie beside it. `convert` defines these terms.
 pub const CONVERTED: &str = "CONVERTED";
 
 /// Opens the engine in `dir`, creating both if needed. A directory that was converted opens with its own engine,
@@ -31,8 +32,8 @@ pub fn open_engine(
 ) -> Result<Arc<dyn Engine>, StoreError> {
     create_dir(dir)?;
     unsynced::rewrite_if_marked(dir)?;
-    let host = read_name(dir, MARKER).filter(|_| is_converted(dir)).unwrap_or(kind);
-    match claim(host, dir) {
+    let root = read_name(dir, MARKER).filter(|_| is_converted(dir)).unwrap_or(kind);
+    match claim(root, dir) {
         // The directory is not ours and was not touched, so leave no marker in it.
         Err(error @ StoreError::Engine { .. }) => return Err(error),
         claimed => unsynced::mark_on_failure(dir, claimed)?,
@@ -47,7 +48,8 @@ pub fn open_engine(
         };
         unsynced::mark_on_failure(dir, open())
     };
-    Ok(Arc::new(ConvertibleEngine::open(dir, host, kind_in(dir).unwrap_or(host), Box::new(opener))?))
+    let target = kind_in(dir).unwrap_or(root);
+    Ok(Arc::new(ConvertibleEngine::open(dir, root, target, Box::new(opener))?))
 }
 
 /// Whether no engine was ever opened in `dir`.
@@ -57,9 +59,9 @@ pub fn is_new(dir: &Path) -> bool {
 
 /// The engine that `dir` belongs to. During a conversion, some spaces are still in the other.
 pub fn kind_in(dir: &Path) -> Option<EngineKind> {
-    let host = read_name(dir, MARKER)?;
+    let root = read_name(dir, MARKER)?;
     // A guess is enough if the file is damaged: spaces are looked for in both engines.
-    Some(if is_converted(dir) { read_name(dir, CONVERTED).unwrap_or(other(host)) } else { host })
+    Some(if is_converted(dir) { read_name(dir, CONVERTED).unwrap_or(other(root)) } else { root })
 }
 
 /// Whether a conversion of `dir` has ever begun.

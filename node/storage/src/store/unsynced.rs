@@ -75,7 +75,7 @@ fn rewrite_below(dir: &Path) -> Result<(), StoreError> {
         let path = entry.path();
         let kind = entry.file_type().map_err(failed("examine", &path))?;
         // The other engine may be writing in its subdirectory, which has a marker of its own.
-        if kind.is_dir() && !EngineKind::ALL.iter().any(|guest| entry.file_name() == guest.name()) {
+        if kind.is_dir() && !EngineKind::ALL.iter().any(|nested| entry.file_name() == nested.name()) {
             rewrite_below(&path)?;
         } else if kind.is_file() {
             rewrite(&path).map_err(failed("rewrite", &path))?;

@@ -95,8 +95,8 @@ impl Conversion {
         id: SpaceId,
         latch: &DamageLatch,
     ) -> Result<Self, StoreError> {
-        let (slot, to) = (engine.slots.enter(id), engine.current());
-        let space = slot.open().filter(|_| engine.home(id) != to);
+        let (slot, to) = (engine.slots.enter(id), engine.target());
+        let space = slot.open().filter(|_| engine.owner(id) != to);
         let space =
             space.ok_or_else(|| StoreError::Dropped { operation: "convert", space: id.to_string() })?;
         let target = engine.engine(to)?;
@@ -196,14 +196,14 @@ impl Conversion {
             return Err(error);
         }
         self.space.replace(Arc::clone(&self.copy));
-        self.engine.state.lock().homes.insert(self.id, self.to);
+        self.engine.state.lock().owners.insert(self.id, self.to);
         Ok(())
     }
 
     /// Removes the original after the commit, and the copy before it. Blocks.
     ///
     /// # Errors
-    /// [`StoreError`] when files cannot be removed. [`ConvertibleEngine::convert_to`] and the next start try again.
+    /// [`StoreError`] when files cannot be removed. [`ConvertibleEngine::set_target`] and the next start try again.
     pub fn end(self) -> Result<(), StoreError> {
         self.space.writes.lock().mirror = None;
         self.engine.remove_leftovers()

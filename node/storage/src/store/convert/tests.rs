@@ -164,7 +164,7 @@ impl Rig {
 
     fn begin(&self, to: EngineKind) -> Result<Conversion, StoreError> {
         self.space();
-        self.engine().convert_to(to, &self.keeper)?;
+        self.engine().set_target(to, &self.keeper)?;
         Conversion::begin(self.engine(), id(1, 0), &DamageLatch::default())
     }
 
@@ -183,7 +183,7 @@ impl Rig {
         let held = |kind| self.engine().engine(kind).map_or(0, |engine| engine.spaces().unwrap().len());
         let holders = || EngineKind::ALL.map(held);
         assert_eq!(holders().iter().sum::<usize>(), 1, "{case}");
-        if self.engine().home(id(1, 0)) != to {
+        if self.engine().owner(id(1, 0)) != to {
             self.convert(to);
         }
         assert_eq!(holders(), EngineKind::ALL.map(|kind| usize::from(kind == to)), "{case}");
@@ -206,7 +206,7 @@ fn crash_after(rig: &mut Rig, steps: usize, flushes: bool, kept: usize) -> bool 
     drop(conversion);
     rig.crash(kept);
     let case = format!("to {to:?}, {steps} steps, flushes {flushes}, {kept} batches kept");
-    assert_eq!(rig.engine().home(id(1, 0)) == to, is_committed, "{case}");
+    assert_eq!(rig.engine().owner(id(1, 0)) == to, is_committed, "{case}");
     rig.check(to, &case);
     is_committed
 }
@@ -302,7 +302,7 @@ fn spaces_come_and_go_during_a_conversion_that_can_turn_back() {
     // The original is still there, and outdated by this write.
     rig.write().unwrap();
     rig.flush();
-    rig.engine().convert_to(Sled, &rig.keeper).unwrap();
+    rig.engine().set_target(Sled, &rig.keeper).unwrap();
     rig.crash(0);
     rig.check(Sled, "back");
     assert!(!rig.path().join("fjall").exists());
@@ -356,7 +356,7 @@ fn only_a_converted_directory_opens_as_another_engine_than_was_asked_for() {
     assert!(rig.engine().restore_files(&rig.keeper) && rig.keeper.restore_small_files());
     assert_eq!(rig.keeper.report(), None, "a conversion is no loss of files");
     rig.crash(0);
-    assert_eq!(rig.engine().current(), Fjall);
+    assert_eq!(rig.engine().target(), Fjall);
     rig.check(Fjall, "reopened");
 }
 

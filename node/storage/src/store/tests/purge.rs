@@ -176,7 +176,7 @@ fn a_purge_waits_for_a_conversion() {
     let (fixture, root) = (Fixture::new(Kind::Disk(EngineKind::Sled)), tempfile::tempdir().unwrap());
     let engines = fixture.engine.clone().unwrap().convertible().unwrap();
     fill(&*fixture.space());
-    engines.convert_to(EngineKind::Fjall, &Keeper::lock(root.path()).unwrap()).unwrap();
+    engines.set_target(EngineKind::Fjall, &Keeper::lock(root.path()).unwrap()).unwrap();
     let mut conversion = Conversion::begin(&engines, id(1, 0), &DamageLatch::default()).unwrap();
     conversion.step().unwrap();
     erase(&*fixture.space());
