@@ -132,20 +132,34 @@ impl ConvertibleEngine {
         if target == nested || dir.join(nested.name()).exists() {
             this.open_nested(nested)?;
         }
-        let (mut engines, mut owners) = (this.engines(), BTreeMap::new());
-        engines.sort_by_key(|open| open.kind == target);
-        for OpenEngine { kind, engine } in engines {
-            for id in engine.spaces()? {
-                if !owners.contains_key(&id) || is_complete(&*engine, id)? {
-                    owners.insert(id, kind);
-                }
-            }
-        }
+        let owners = this.infer_owners()?;
         this.state.lock().owners = owners;
         if let Err(error) = this.remove_leftovers() {
             log!(WARN, %error, "failed to remove what an interrupted conversion has left");
         }
         Ok(this)
+    }
+
+    /// Decides which engine owns each space on disk, by the rule in the module's header.
+    fn infer_owners(&self) -> Result<BTreeMap<SpaceId, EngineKind>, StoreError> {
+        let target = self.target();
+        let mut owners = BTreeMap::new();
+        // Only the engine that is not the target can have originals.
+        let source = self.state.lock().find(other(target));
+        if let Some(OpenEngine { kind, engine }) = source {
+            for id in engine.spaces()? {
+                owners.insert(id, kind);
+            }
+        }
+        // A space in the target engine that has an original is a copy, and replaces the original only if complete.
+        let engine = self.engine(target)?;
+        for id in engine.spaces()? {
+            let has_original = owners.contains_key(&id);
+            if !has_original || accept_copy(&*engine, id)? {
+                owners.insert(id, target);
+            }
+        }
+        Ok(owners)
     }
 
     fn open_nested(&self, kind: EngineKind) -> Result<(), StoreError> {
@@ -162,6 +176,12 @@ impl ConvertibleEngine {
     fn engines(&self) -> Vec<OpenEngine> {
         let state = self.state.lock();
         [state.root.kind, state.nested_kind()].into_iter().filter_map(|kind| state.find(kind)).collect()
+    }
+
+    /// Those of the engines `kinds` that are open, in the given order.
+    fn engines_in_order(&self, kinds: [EngineKind; 2]) -> Vec<OpenEngine> {
+        let state = self.state.lock();
+        kinds.into_iter().filter_map(|kind| state.find(kind)).collect()
     }
 
     fn engine(&self, kind: EngineKind) -> Result<Arc<dyn Engine>, StoreError> {
@@ -273,21 +293,27 @@ impl ConvertibleEngine {
     }
 }
 
-/// Whether a copy has all the data. If so, it is made durable: its last batches may have survived only in the page cache.
-fn is_complete(engine: &dyn Engine, id: SpaceId) -> Result<bool, StoreError> {
-    let check = || -> Result<bool, StoreError> {
-        let copy = engine.open_space(id)?;
-        let first = copy.scan((Bound::Unbounded, Bound::Unbounded), false).next().transpose()?;
-        if first.is_none() || copy.get(UNFINISHED)?.is_some() {
-            return Ok(false);
-        }
-        copy.flush().map(|()| true)
-    };
-    match check() {
-        // If the original is outdated, its applied position shows that (I2).
+/// Returns whether a copy that was found at a start may replace its original. If so, the copy is durable.
+fn accept_copy(engine: &dyn Engine, id: SpaceId) -> Result<bool, StoreError> {
+    match flush_if_complete(engine, id) {
+        // A damaged copy is discarded even if it was committed. The original may then be outdated, which the replica
+        // detects from the original's applied position (I2).
         Err(error) if error.is_damage() => Ok(false),
-        checked => checked,
+        result => result,
     }
+}
+
+/// Flushes a copy if it has all the data, and returns whether it has.
+fn flush_if_complete(engine: &dyn Engine, id: SpaceId) -> Result<bool, StoreError> {
+    let copy = engine.open_space(id)?;
+    let first_item = copy.scan((Bound::Unbounded, Bound::Unbounded), false).next().transpose()?;
+    if first_item.is_none() || copy.get(UNFINISHED)?.is_some() {
+        return Ok(false);
+    }
+    // The copy's last batches may have survived only in the page cache. Without this flush, a power loss after the
+    // removal of the original would lose them.
+    copy.flush()?;
+    Ok(true)
 }
 
 /// Whether `path` is a directory that an engine is removing, or a rewritten one that has yet to replace its original.
@@ -335,10 +361,12 @@ impl Engine for ConvertibleEngine {
             space.writes.lock().mirror = None;
         }
         remove_marker(&self.dir, id)?;
-        // A duplicate goes first, so that a crash does not leave it in the space's place.
-        let (owner, mut engines) = (self.owner(id), self.engines());
-        engines.sort_by_key(|open| open.kind == owner);
-        engines.iter().try_for_each(|open| open.engine.drop_space(id))?;
+        // The duplicate is removed first. If a crash left only the duplicate, the next start would take that
+        // incomplete or outdated data for the space.
+        let owner = self.owner(id);
+        for open in self.engines_in_order([other(owner), owner]) {
+            open.engine.drop_space(id)?;
+        }
         self.state.lock().owners.remove(&id);
         Ok(())
     }
@@ -447,11 +475,21 @@ impl Engine for ConvertibleEngine {
     }
 
     fn restore_files(&self, keeper: &Arc<Keeper>) -> bool {
-        // An engine that has all its files tells the keeper that the loss is over, so it must come after the other.
-        let (mut failed, mut engines) = (self.failed_to_restore.lock(), self.engines());
-        engines.sort_by_key(|open| Some(open.kind) != *failed);
-        *failed = engines.into_iter().find(|open| !open.engine.restore_files(keeper)).map(|open| open.kind);
-        failed.is_none()
+        let mut failed = self.failed_to_restore.lock();
+        // The keeper tracks one loss for both engines, and an engine that has all its files reports that loss as over.
+        // So the engine that failed last time goes first, and the other is not asked until that one has succeeded.
+        let engines = match *failed {
+            Some(kind) => self.engines_in_order([kind, other(kind)]),
+            None => self.engines(),
+        };
+        for OpenEngine { kind, engine } in engines {
+            if !engine.restore_files(keeper) {
+                *failed = Some(kind);
+                return false;
+            }
+        }
+        *failed = None;
+        true
     }
 
     fn convertible(self: Arc<Self>) -> Option<Arc<Self>> {
