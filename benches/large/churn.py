@@ -1,4 +1,9 @@
-"""Writes sessions that expire and jobs that are worked off, and checks that their cost stays level."""
+"""Writes sessions that expire and jobs that are worked off, and checks that their cost stays level.
+
+One node gets 1,000 sessions and 100 jobs a second. The run prints the node's CPU per request, memory and disk use for
+every five minutes. The aim is that each grows by at most a quarter from minute 10 to minute 60. Caches, idempotency
+keys and change records have low limits, so that they are full by minute 10.
+"""
 
 import shutil
 import statistics

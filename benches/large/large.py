@@ -1,4 +1,27 @@
-"""Takes one node through its life with far more data than memory, and compares it with a tenth of that data."""
+"""Takes one node through its life with far more data than memory, and compares it with a tenth of that data.
+
+The documents do not compress, and each shard has one replica. The run does all steps with a tenth of the data first,
+and then prints each figure beside that of the smaller run. A missed aim is only printed, but a wrong result fails.
+
+  load       imports two collections of equal size
+  read       sends uniform GETs while it evicts the node's files from the page cache
+  overwrite  imports the first collection again
+  expire     adds a twentieth to the data, all of which expires at once
+  index      indexes the first collection
+  kill       kills the node right after writes, and starts it with a cold page cache
+  split      splits the largest shard
+  backup     takes a full backup
+  delete     deletes a tenth of the first collection by id, and the second as a whole
+  restore    restores the backup into a new cluster, which replaces the old one
+  join       adds a node, which takes half of the shards
+  export     compares every byte of every document
+
+Every step ends with a check of the collections' sizes and of a sample of documents. Except during the restore, another
+client writes up to 50 small documents a second, to find stalls and lost writes.
+
+A cgroup limits each node's memory, including its page cache. That needs root, and with cgroup v2 also systemd.
+Without the limit, the run says so, and evicts the node's files from the page cache every second.
+"""
 
 import argparse
 import shutil

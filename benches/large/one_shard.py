@@ -1,4 +1,19 @@
-"""Takes three machines with one large shard through a repair, a purge, a restart, a backup and a split, under load."""
+"""Takes three machines with one large shard through a repair, a purge, a restart, a backup and a split, under load.
+
+Three `borough serve` run on this machine. The default size should fit into 64 GB of disk, and `--random-percent 100`
+needs about 150 GB. `--size 20MB --rate 50` tries the script.
+
+  load     fills the only shard
+  repair   destroys a machine, and replaces it with a new one
+  purge    deletes a document, and has every replica rewritten
+  restart  kills the leader, and starts it with a cold page cache
+  backup   takes a full backup, and verifies it
+  split    makes the first split. Automatic splits are off, because the machines share a disk
+  export   compares every byte of every document, and the replicas with each other
+
+The steps from the repair to the split run under steady PUTs, and print their time and the longest write. The figure
+`snapshots sent / data` should be about 1 for the repair, and 0 for the restart.
+"""
 
 import argparse
 import contextlib

@@ -10,7 +10,7 @@ from pathlib import Path
 def parser(description: str | None, directory: str) -> argparse.ArgumentParser:
     # So that the servers are stopped and their data is removed.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    options = argparse.ArgumentParser(description=description)
+    options = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("binary", type=lambda path: Path(path).resolve(), help="a release build of borough")
     options.add_argument("--engine", choices=["fjall", "sled"], default="fjall", help="default: fjall")
     options.add_argument("--dir", type=Path, default=Path(directory), help=f"for data and logs (default: {directory})")

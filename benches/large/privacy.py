@@ -1,4 +1,10 @@
-"""Measures how much a purge delays requests, and how much encryption slows a backup."""
+"""Measures how much a purge delays requests, and how much encryption slows a backup.
+
+One node holds documents of 1 kB. The run compares the p99 of requests alone with their p99 while one purge follows
+another. A fifth of the requests are PUTs, which overwrite documents in every shard, so each purge rewrites all shards.
+The run also times full backups to a local directory, without and with a key. Each figure is the median of five
+alternating runs. All of that takes about five minutes.
+"""
 
 import argparse
 import json

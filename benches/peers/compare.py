@@ -1,8 +1,28 @@
 #!/usr/bin/env python3
 """An application's requests on PostgreSQL and Citus from pgbench, and on Borough from wrk.
 
-Each store keeps three durable copies on loopback, below TMPDIR. Citus takes part if PostgreSQL has its extension.
-benches/README.md describes the peers and the checks. Exits with 1 if anything failed or was left out.
+Each store keeps three copies on loopback, below TMPDIR, and acknowledges a write once two have synced it. The peers:
+
+  postgresql      a primary and two standbys with `ANY 1`. Each has a third of the memory, and a quarter of that as
+                  prewarmed `shared_buffers`. The output lists all settings
+  postgresql-tls  the same with TLS, also to the standbys. Compare `serve` with this peer
+  citus           a coordinator and two workers, each with two such standbys, and 8 shards. It takes part if the
+                  PostgreSQL whose `initdb` is on the PATH has the extension, in version 11.2 or later
+  defaults        `borough dev`: sled, 8 shards and a separate router
+  serve           `borough serve` on three addresses, with TLS, tokens and no other setting
+  serve-split     the same after `borough cluster split`
+  best            `borough dev --start-small --embedded-router` on fjall, with leader leases and no automatic splits
+  best-8-shards   the same with 8 shards
+
+All stores run at once and take turns. Requests choose uniformly among the users, wallets and authors. They all go to
+one router, which is the leader's if one node leads every shard. A load whose name starts with `lone-` uses two
+connections. `long-put` runs for minutes, so that checkpoints and compactions count.
+
+wrk corrects latencies for the requests that a waiting connection could not send, and this script corrects pgbench's
+log in the same way. The range of a ratio compares each round with the same round of the first peer.
+
+Errors and refusals do not count as requests. Every query must return 20 posts, transfers must keep the wallets' sum,
+and every acknowledged sign-up must have its account. Exits with 1 if anything failed or was left out.
 """
 
 import argparse

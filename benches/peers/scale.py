@@ -5,6 +5,15 @@ The quota stands in for a small machine, so the nodes limit the rate, not the co
 the busiest node uses nearly all of its quota. Quotas need root and cgroup v1 or v2. Without them, compare the last
 column instead: the requests that the cluster serves for each CPU second of its busiest node.
 
+If the busiest node stays below its quota, lower --quota or raise --connections. A GET costs the router and the
+generator more than the nodes, so on two cores GETs need the smallest quota. Small quotas understate the growth,
+because an idle node takes about 1% of a core. Transfers grow more slowly than PUTs, because a node with more peers
+sends smaller batches.
+
+Each cluster first splits its shards as it would by default, which leaves shards of two widths. `--shards 8 16 32`
+makes them equal. The loads `query`, `global-query` and `partition-query` read an author's latest 20 posts: by an index
+of scope `collection`, by one of scope `global`, and from a sorted collection whose ids are the authors.
+
 Needs Linux, Python 3.11 and wrk. Exits with 1 if anything failed.
 """
 
