@@ -358,7 +358,7 @@ impl Engine for ConvertibleEngine {
     fn drop_space(&self, id: SpaceId) -> Result<(), StoreError> {
         let mut slot = self.slots.enter(id);
         if let Some(space) = slot.take() {
-            space.writes.lock().mirror = None;
+            space.writes.lock().mirroring.stop();
         }
         remove_marker(&self.dir, id)?;
         // The duplicate is removed first. If a crash left only the duplicate, the next start would take that
@@ -399,7 +399,7 @@ impl Engine for ConvertibleEngine {
         let owner = {
             let writes = space.writes.lock();
             // A purge rewrites only the original, and the copy's files may hold data that was deleted since it began.
-            if writes.mirror.is_some() {
+            if writes.mirroring.is_on() {
                 return Err(not_yet(id, "it is being converted to another engine"));
             }
             if !space.deletions.lock().begin_purge() {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::space::{ConvertibleSpace, Mirror, Writes};
+use super::space::{ConvertibleSpace, Mirror, Mirroring, WriteState};
 use super::{ConvertibleEngine, UNFINISHED};
 use crate::config::EngineKind;
 use crate::store::{Batch, DamageLatch, KeyRange, Space, SpaceId, StoreError, Watched};
@@ -84,6 +84,10 @@ fn set_unfinished(copy: &dyn Space, unfinished: bool) -> Result<(), StoreError> 
     copy.apply(Batch { changes: vec![(Bytes::from_static(UNFINISHED), value)] })
 }
 
+fn dropped(id: SpaceId) -> StoreError {
+    StoreError::Dropped { operation: "convert", space: id.to_string() }
+}
+
 impl Conversion {
     /// Starts to move an open space to the directory's current engine. Only one conversion may run at a time. Damage
     /// in the original sets `latch`.
@@ -97,16 +101,13 @@ impl Conversion {
     ) -> Result<Self, StoreError> {
         let (slot, to) = (engine.slots.enter(id), engine.target());
         let space = slot.open().filter(|_| engine.owner(id) != to);
-        let space =
-            space.ok_or_else(|| StoreError::Dropped { operation: "convert", space: id.to_string() })?;
+        let space = space.ok_or_else(|| dropped(id))?;
         let target = engine.engine(to)?;
         target.drop_space(id)?;
         let copy = target.open_space(id)?;
         set_unfinished(&*copy, true)?;
         let mirror = Mirror { copy: Arc::clone(&copy), written: HashSet::new() };
-        let mut writes = space.writes.lock();
-        (writes.mirror, writes.missed) = (Some(mirror), None);
-        drop(writes);
+        space.writes.lock().mirroring = Mirroring::On(mirror);
         let (original, next) =
             (Watched::wrap(Arc::clone(space.inner()), latch), Step::Fill(Bound::Unbounded));
         Ok(Self { engine: Arc::clone(engine), id, to, space, original, copy, next, copied_bytes: 0 })
@@ -132,7 +133,7 @@ impl Conversion {
 
     /// The part of a step that batches do not wait for.
     pub(super) fn read(&self) -> Result<Page, StoreError> {
-        if let Some(mirror) = &mut self.space.writes.lock().mirror {
+        if let Mirroring::On(mirror) = &mut self.space.writes.lock().mirroring {
             mirror.written.clear();
         }
         let start = match &self.next {
@@ -154,11 +155,10 @@ impl Conversion {
         let space = Arc::clone(&self.space);
         let mut guard = space.writes.lock();
         let writes = &mut *guard;
-        let Some(mirror) = &writes.mirror else {
-            return Err(match &writes.missed {
-                Some(cause) => self.error(format!("the copy missed a write: {cause}")),
-                None => StoreError::Dropped { operation: "convert", space: self.id.to_string() },
-            });
+        let mirror = match &writes.mirroring {
+            Mirroring::On(mirror) => mirror,
+            Mirroring::Failed(cause) => return Err(self.error(format!("the copy missed a write: {cause}"))),
+            Mirroring::Off => return Err(dropped(self.id)),
         };
         let Page { mut original, mut copy, last } = page?;
         // What was read of these keys may be outdated, and the copy has their new values.
@@ -182,12 +182,12 @@ impl Conversion {
         Ok(())
     }
 
-    fn commit(&self, writes: &mut Writes) -> Result<(), StoreError> {
+    fn commit(&self, writes: &mut WriteState) -> Result<(), StoreError> {
         let target = self.engine.engine(self.to)?;
         if let Some((_, damage)) = target.damaged().into_iter().find(|(id, _)| *id == self.id) {
             return Err(damage);
         }
-        writes.mirror = None;
+        writes.mirroring.stop();
         if let Err(error) = set_unfinished(&*self.copy, false).and_then(|()| self.copy.flush()) {
             // The next start might find the copy complete, so the original must not get ahead of it.
             if target.drop_space(self.id).is_err() {
@@ -205,7 +205,7 @@ impl Conversion {
     /// # Errors
     /// [`StoreError`] when files cannot be removed. [`ConvertibleEngine::set_target`] and the next start try again.
     pub fn end(self) -> Result<(), StoreError> {
-        self.space.writes.lock().mirror = None;
+        self.space.writes.lock().mirroring.stop();
         self.engine.remove_leftovers()
     }
 

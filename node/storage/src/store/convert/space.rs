@@ -15,7 +15,7 @@ pub(super) struct ConvertibleSpace {
     id: SpaceId,
     first: Link,
     /// Held while a batch is applied, and while a conversion needs the space and its copy to stand still.
-    pub writes: Mutex<Writes>,
+    pub writes: Mutex<WriteState>,
     /// Lock it after `writes`.
     pub deletions: Mutex<Deletions>,
     /// Held throughout a purge. Lock it first.
@@ -29,21 +29,43 @@ struct Link {
     next: OnceLock<Box<Link>>,
 }
 
+/// What happens to the batches of a space.
 #[derive(Debug, Default)]
-pub(super) struct Writes {
-    pub mirror: Option<Mirror>,
-    /// Why the mirror was given up, unless the space was dropped.
-    pub missed: Option<String>,
-    /// Why no batch may be applied any more.
+pub(super) struct WriteState {
+    pub mirroring: Mirroring,
+    /// Why all batches are refused until the space is opened again. It is set when a commit has an unknown outcome.
     pub frozen: Option<String>,
 }
 
-/// A copy that gets every batch too.
+/// Whether batches are applied to a conversion's copy as well as to the original.
+#[derive(Debug, Default)]
+pub(super) enum Mirroring {
+    /// No conversion is running. A conversion that finds this state has had its space dropped.
+    #[default]
+    Off,
+    On(Mirror),
+    /// A batch failed with this error, so the copy may differ from the original and must not be committed.
+    Failed(String),
+}
+
 #[derive(Debug)]
 pub(super) struct Mirror {
     pub copy: Arc<dyn Space>,
-    /// The keys that have changed since the conversion began to read its page.
+    /// The keys that batches have changed since the conversion began to read its current page.
     pub written: HashSet<Bytes>,
+}
+
+impl Mirroring {
+    pub fn is_on(&self) -> bool {
+        matches!(self, Self::On(_))
+    }
+
+    /// Stops applying batches to the copy. An earlier failure is kept for the conversion to report.
+    pub fn stop(&mut self) {
+        if self.is_on() {
+            *self = Self::Off;
+        }
+    }
 }
 
 impl Link {
@@ -106,17 +128,18 @@ impl Space for ConvertibleSpace {
             return Err(StoreError::Engine { operation: "apply", space: self.id.to_string(), detail });
         }
         self.deletions.lock().watch(&**self.inner(), &batch)?;
-        let Some(mirror) = &mut writes.mirror else { return self.inner().apply(batch) };
+        let Mirroring::On(mirror) = &mut writes.mirroring else { return self.inner().apply(batch) };
         mirror.written.extend(batch.changes.iter().map(|(key, _)| key.clone()));
-        let applied = self.inner().apply(batch.clone());
-        let missed = match &applied {
-            Ok(()) => mirror.copy.apply(batch).err().map(|error| error.to_string()),
-            Err(error) => Some(error.to_string()),
-        };
-        if missed.is_some() {
-            (writes.mirror, writes.missed) = (None, missed);
+        if let Err(error) = self.inner().apply(batch.clone()) {
+            // The original may have applied the batch despite the error.
+            writes.mirroring = Mirroring::Failed(error.to_string());
+            return Err(error);
         }
-        applied
+        // A failure of the copy ends only the conversion. The batch has succeeded, because the original has it.
+        if let Err(error) = mirror.copy.apply(batch) {
+            writes.mirroring = Mirroring::Failed(error.to_string());
+        }
+        Ok(())
     }
 
     fn flush(&self) -> Result<(), StoreError> {
