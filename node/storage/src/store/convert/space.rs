@@ -1,4 +1,8 @@
-//! A handle that follows its space from one engine to the other, in the middle of a scan too.
+//! The handle of a space, which keeps working when a conversion moves the space to the other engine.
+//!
+//! A *backing* is the space in one engine. Each commit of a conversion appends a backing to the handle's list, and the
+//! last one is in use. Reads take no lock. They check afterwards whether their backing was replaced, and if so they
+//! discard the result and read again, because the replaced backing may have been outdated or already removed.
 
 use std::collections::HashSet;
 use std::ops::Bound;
@@ -10,23 +14,24 @@ use parking_lot::Mutex;
 use crate::store::purge::Deletions;
 use crate::store::{Batch, KeyRange, Scan, Space, SpaceId, StoreError};
 
+/// The lock order is `purging`, `writes`, `deletions`.
 #[derive(Debug)]
 pub(super) struct ConvertibleSpace {
     id: SpaceId,
-    first: Link,
-    /// Held while a batch is applied, and while a conversion needs the space and its copy to stand still.
+    first: Backing,
+    /// Held while a batch is applied, and while a conversion needs the original and the copy to stay unchanged.
     pub writes: Mutex<WriteState>,
-    /// Lock it after `writes`.
     pub deletions: Mutex<Deletions>,
-    /// Held throughout a purge. Lock it first.
+    /// Held throughout a purge.
     pub purging: Mutex<()>,
 }
 
-/// The space in one engine. Scans borrow it, so it stays when the next has replaced it. It holds no files once dropped.
+/// Scans borrow their backing, so a replaced backing stays in the list. It keeps no files open once its engine has
+/// dropped the space.
 #[derive(Debug)]
-struct Link {
+struct Backing {
     space: Arc<dyn Space>,
-    next: OnceLock<Box<Link>>,
+    replacement: OnceLock<Box<Backing>>,
 }
 
 /// What happens to the batches of a space.
@@ -68,38 +73,53 @@ impl Mirroring {
     }
 }
 
-impl Link {
-    fn last(&self) -> &Self {
-        let mut link = self;
-        while let Some(next) = link.next.get() {
-            link = next;
+impl Backing {
+    fn new(space: Arc<dyn Space>) -> Self {
+        Self { space, replacement: OnceLock::new() }
+    }
+
+    fn is_replaced(&self) -> bool {
+        self.replacement.get().is_some()
+    }
+
+    fn latest(&self) -> &Self {
+        let mut backing = self;
+        while let Some(replacement) = backing.replacement.get() {
+            backing = replacement;
         }
-        link
+        backing
     }
 }
 
 impl ConvertibleSpace {
     pub fn new(id: SpaceId, space: Arc<dyn Space>, deletions: Deletions) -> Self {
-        let (first, deletions) = (Link { space, next: OnceLock::new() }, Mutex::new(deletions));
-        Self { id, first, writes: Mutex::default(), deletions, purging: Mutex::default() }
+        Self {
+            id,
+            first: Backing::new(space),
+            writes: Mutex::default(),
+            deletions: Mutex::new(deletions),
+            purging: Mutex::default(),
+        }
     }
 
+    /// The space in the engine that owns it.
     pub fn inner(&self) -> &Arc<dyn Space> {
-        &self.first.last().space
+        &self.first.latest().space
     }
 
-    /// Sends all further calls to `space`. The caller holds `writes`.
+    /// Sends all further calls to `space`. The caller holds `writes`, so that no batch goes to the old backing.
     pub fn replace(&self, space: Arc<dyn Space>) {
-        let replaced = self.first.last().next.set(Box::new(Link { space, next: OnceLock::new() }));
+        debug_assert!(self.writes.is_locked(), "{} was replaced while batches could be applied", self.id);
+        let replaced = self.first.latest().replacement.set(Box::new(Backing::new(space)));
         assert!(replaced.is_ok(), "{} was replaced twice at once", self.id);
     }
 
-    /// Repeats `call` if the space was replaced meanwhile, because the original may be gone.
-    fn run<T>(&self, call: impl Fn(&dyn Space) -> T) -> T {
+    /// Runs `call` on the latest backing, and again if that backing was replaced meanwhile.
+    fn on_latest<T>(&self, call: impl Fn(&dyn Space) -> T) -> T {
         loop {
-            let link = self.first.last();
-            let result = call(&*link.space);
-            if link.next.get().is_none() {
+            let backing = self.first.latest();
+            let result = call(&*backing.space);
+            if !backing.is_replaced() {
                 return result;
             }
         }
@@ -108,18 +128,13 @@ impl ConvertibleSpace {
 
 impl Space for ConvertibleSpace {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.run(|space| space.get(key))
+        self.on_latest(|space| space.get(key))
     }
 
     fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
-        let link = self.first.last();
-        Box::new(Following {
-            link,
-            scan: link.space.scan(range.clone(), reverse),
-            range,
-            reverse,
-            last: None,
-        })
+        let backing = self.first.latest();
+        let scan = backing.space.scan(range.clone(), reverse);
+        Box::new(ResumingScan { backing, scan, range, reverse, last_key: None })
     }
 
     fn apply(&self, batch: Batch) -> Result<(), StoreError> {
@@ -143,40 +158,49 @@ impl Space for ConvertibleSpace {
     }
 
     fn flush(&self) -> Result<(), StoreError> {
-        self.run(|space| space.flush())
+        self.on_latest(|space| space.flush())
     }
 }
 
-/// A scan that goes on in the next link.
-struct Following<'a> {
-    link: &'a Link,
+/// A scan that resumes in the latest backing when its own is replaced.
+struct ResumingScan<'a> {
+    backing: &'a Backing,
     scan: Scan<'a>,
+    /// The range of `scan`.
     range: KeyRange,
     reverse: bool,
-    /// The last key that it has returned.
-    last: Option<Vec<u8>>,
+    /// The last key that was returned from `scan`. The buffer is reused for each key.
+    last_key: Option<Vec<u8>>,
 }
 
-impl Iterator for Following<'_> {
+impl ResumingScan<'_> {
+    /// Starts a scan of the latest backing, over the keys that have not been returned yet.
+    fn resume(&mut self) {
+        if let Some(last_key) = self.last_key.take() {
+            let (low, high) = &mut self.range;
+            let start = if self.reverse { high } else { low };
+            *start = Bound::Excluded(last_key.into());
+        }
+        let backing = self.backing.latest();
+        self.scan = backing.space.scan(self.range.clone(), self.reverse);
+        self.backing = backing;
+    }
+}
+
+impl Iterator for ResumingScan<'_> {
     type Item = Result<(Bytes, Bytes), StoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            let item = self.scan.next();
-            if self.link.next.get().is_none() {
-                if let Some(Ok((key, _))) = &item {
-                    let last = self.last.get_or_insert_default();
-                    last.clear();
-                    last.extend_from_slice(key);
-                }
-                return item;
-            }
-            if let Some(last) = self.last.take() {
-                *(if self.reverse { &mut self.range.1 } else { &mut self.range.0 }) =
-                    Bound::Excluded(last.into());
-            }
-            let link = self.link.last();
-            (self.link, self.scan) = (link, link.space.scan(self.range.clone(), self.reverse));
+        let mut item = self.scan.next();
+        while self.backing.is_replaced() {
+            self.resume();
+            item = self.scan.next();
         }
+        if let Some(Ok((key, _))) = &item {
+            let last_key = self.last_key.get_or_insert_default();
+            last_key.clear();
+            last_key.extend_from_slice(key);
+        }
+        item
     }
 }
