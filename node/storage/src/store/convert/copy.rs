@@ -1,12 +1,15 @@
-//! Moves one space to the other engine while it stays in use.
+//! Converts one space to the target engine while the space stays in use.
 //!
-//! 1. The copy is filled page by page. Every batch goes to both meanwhile.
-//! 2. Both are read again and compared, page by page.
-//! 3. The copy durably loses its [`UNFINISHED`] key, and takes over. This is the commit.
+//! A *page* is a range of keys with about [`PAGE_BYTES`] of data. *Mirroring* applies every batch to both the original
+//! and the copy, from the start of the conversion until its commit. The parent module defines the other terms.
+//!
+//! 1. The copy gets the [`UNFINISHED`] key, and is then filled page by page.
+//! 2. The original and the copy are read again and compared, page by page.
+//! 3. The [`UNFINISHED`] key is durably removed, and the copy replaces the original. This is the commit.
 //! 4. The original is removed.
 //!
-//! Batches wait while a page is written, and for the commit's flush. They go on while a page is read, because that may
-//! pass any number of deleted keys. Reads never wait.
+//! Batches wait while a page is written or compared, and for the commit's flush. They do not wait while a page is read,
+//! because a scan may have to skip any number of deleted keys. Reads never wait.
 
 use std::collections::HashSet;
 use std::ops::Bound;
@@ -15,73 +18,86 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::space::{ConvertibleSpace, Mirror, Mirroring, WriteState};
-use super::{ConvertibleEngine, UNFINISHED};
+use super::{ConvertibleEngine, UNFINISHED, other};
 use crate::config::EngineKind;
 use crate::store::{Batch, DamageLatch, KeyRange, Space, SpaceId, StoreError, Watched};
 
-/// With [`KEY_BYTES`] for each key, a page is a batch that sled takes whole.
+/// The size of a page, counting [`KEY_OVERHEAD_BYTES`] for each key. sled takes a batch of this size whole.
 const PAGE_BYTES: usize = 64 << 10;
-const KEY_BYTES: usize = 64;
+const KEY_OVERHEAD_BYTES: usize = 64;
 
-/// The move of one space. Call [`Self::step`] until [`Self::is_committed`] or an error, and then [`Self::end`].
+/// The conversion of one space. Call [`Self::step`] until [`Self::is_committed`] or an error, and then [`Self::end`].
 #[derive(Debug)]
 pub struct Conversion {
-    engine: Arc<ConvertibleEngine>,
+    engines: Arc<ConvertibleEngine>,
     id: SpaceId,
-    to: EngineKind,
+    target: EngineKind,
     space: Arc<ConvertibleSpace>,
     original: Arc<dyn Space>,
     copy: Arc<dyn Space>,
-    next: Step,
+    phase: CopyPhase,
     copied_bytes: u64,
 }
 
+/// What the next step of a conversion does.
 #[derive(Debug, Clone, PartialEq)]
-enum Step {
-    /// With the start of the page.
+enum CopyPhase {
+    /// It copies the page that starts at this bound.
     Fill(Bound<Bytes>),
+    /// It compares the page that starts at this bound.
     Compare(Bound<Bytes>),
+    /// It replaces the original with the copy.
     Commit,
-    End,
+    /// No step is left.
+    Committed,
 }
 
+/// Keys and values, in the form of a batch's changes.
 type Items = Vec<(Bytes, Option<Bytes>)>;
 
-/// A range of keys with their values.
+/// A page as it was read while batches went on.
 #[derive(Default)]
-pub(super) struct Page {
+pub(super) struct CopyPage {
     original: Items,
-    /// Read only for a comparison.
+    /// The same range of the copy. It is read only in [`CopyPhase::Compare`].
     copy: Items,
-    /// The range's last key, unless no more follow.
-    last: Option<Bytes>,
+    /// The page's last key, or `None` if the page extends to the end of the space.
+    last_key: Option<Bytes>,
 }
 
-/// Also returns the last key if it has stopped at `bytes_max`.
-fn read_items(
-    space: &dyn Space,
-    range: KeyRange,
-    bytes_max: usize,
-) -> Result<(Items, Option<Bytes>), StoreError> {
-    let (mut items, mut bytes) = (Vec::new(), 0);
+struct ScannedItems {
+    items: Items,
+    /// The key that reached the size limit, or `None` if the whole range was read.
+    stopped_at: Option<Bytes>,
+}
+
+/// Reads `range`, without the [`UNFINISHED`] key, until the items have `bytes_max`.
+fn read_items(space: &dyn Space, range: KeyRange, bytes_max: usize) -> Result<ScannedItems, StoreError> {
+    let mut items = Vec::new();
+    let mut bytes = 0;
     for item in space.scan(range, false) {
         let (key, value) = item?;
         if key == UNFINISHED {
             continue;
         }
-        bytes += key.len() + value.len() + KEY_BYTES;
-        let last = (bytes >= bytes_max).then(|| key.clone());
-        items.push((key, Some(value)));
-        if last.is_some() {
-            return Ok((items, last));
+        bytes += key.len() + value.len() + KEY_OVERHEAD_BYTES;
+        if bytes >= bytes_max {
+            items.push((key.clone(), Some(value)));
+            return Ok(ScannedItems { items, stopped_at: Some(key) });
         }
+        items.push((key, Some(value)));
     }
-    Ok((items, None))
+    Ok(ScannedItems { items, stopped_at: None })
 }
 
-fn set_unfinished(copy: &dyn Space, unfinished: bool) -> Result<(), StoreError> {
-    let value = unfinished.then(|| Bytes::from_static(b"1"));
-    copy.apply(Batch { changes: vec![(Bytes::from_static(UNFINISHED), value)] })
+fn mark_unfinished(copy: &dyn Space) -> Result<(), StoreError> {
+    copy.apply(Batch { changes: vec![(Bytes::from_static(UNFINISHED), Some(Bytes::from_static(b"1")))] })
+}
+
+/// Durably removes the [`UNFINISHED`] key. From then on, a start chooses the copy over the original.
+fn mark_complete(copy: &dyn Space) -> Result<(), StoreError> {
+    copy.apply(Batch { changes: vec![(Bytes::from_static(UNFINISHED), None)] })?;
+    copy.flush()
 }
 
 fn dropped(id: SpaceId) -> StoreError {
@@ -89,124 +105,176 @@ fn dropped(id: SpaceId) -> StoreError {
 }
 
 impl Conversion {
-    /// Starts to move an open space to the directory's current engine. Only one conversion may run at a time. Damage
+    /// Starts to convert an open space to the directory's target engine. Only one conversion may run at a time. Damage
     /// in the original sets `latch`.
     ///
     /// # Errors
-    /// [`StoreError::Dropped`] if the space is not open, otherwise as the engine fails.
+    /// [`StoreError::Dropped`] if the space is not open or the target engine already owns it, otherwise as the engine
+    /// fails.
     pub fn begin(
-        engine: &Arc<ConvertibleEngine>,
+        engines: &Arc<ConvertibleEngine>,
         id: SpaceId,
         latch: &DamageLatch,
     ) -> Result<Self, StoreError> {
-        let (slot, to) = (engine.slots.enter(id), engine.target());
-        let space = slot.open().filter(|_| engine.owner(id) != to);
-        let space = space.ok_or_else(|| dropped(id))?;
-        let target = engine.engine(to)?;
-        target.drop_space(id)?;
-        let copy = target.open_space(id)?;
-        set_unfinished(&*copy, true)?;
+        // The slot is held until mirroring is on. Dropping the space then stops the mirroring, and so the conversion.
+        let slot = engines.slots.enter(id);
+        let target = engines.target();
+        let Some(space) = slot.open() else { return Err(dropped(id)) };
+        if engines.owner(id) == target {
+            return Err(dropped(id));
+        }
+        let target_engine = engines.engine(target)?;
+        // An earlier attempt may have left a copy, which has missed the batches since then.
+        target_engine.drop_space(id)?;
+        let copy = target_engine.open_space(id)?;
+        // The mark precedes all data, or a start after a crash would take a partial copy for a complete one.
+        mark_unfinished(&*copy)?;
         let mirror = Mirror { copy: Arc::clone(&copy), written: HashSet::new() };
         space.writes.lock().mirroring = Mirroring::On(mirror);
-        let (original, next) =
-            (Watched::wrap(Arc::clone(space.inner()), latch), Step::Fill(Bound::Unbounded));
-        Ok(Self { engine: Arc::clone(engine), id, to, space, original, copy, next, copied_bytes: 0 })
+        let original = Watched::wrap(Arc::clone(space.inner()), latch);
+        Ok(Self {
+            engines: Arc::clone(engines),
+            id,
+            target,
+            space,
+            original,
+            copy,
+            phase: CopyPhase::Fill(Bound::Unbounded),
+            copied_bytes: 0,
+        })
     }
 
-    /// The values' bytes in the pages that were copied.
+    /// The bytes of the values in the pages that were copied.
     pub fn copied_bytes(&self) -> u64 {
         self.copied_bytes
     }
 
     pub fn is_committed(&self) -> bool {
-        self.next == Step::End
+        self.phase == CopyPhase::Committed
     }
 
     /// Copies or compares one page, or commits. Blocks.
     ///
     /// # Errors
-    /// [`StoreError`]. The space stays in its engine.
+    /// [`StoreError`]. The original keeps serving the space.
     pub fn step(&mut self) -> Result<(), StoreError> {
-        let page = self.read();
-        self.finish(page)
+        let page = self.prepare_step();
+        self.finish_step(page)
     }
 
-    /// The part of a step that batches do not wait for.
-    pub(super) fn read(&self) -> Result<Page, StoreError> {
+    /// The first half of a step, which batches do not wait for. The page is empty in phases that need none.
+    pub(super) fn prepare_step(&self) -> Result<CopyPage, StoreError> {
         if let Mirroring::On(mirror) = &mut self.space.writes.lock().mirroring {
             mirror.written.clear();
         }
-        let start = match &self.next {
-            Step::Fill(start) | Step::Compare(start) => start,
-            // This leaves little to sync while batches wait.
-            Step::Commit => return self.copy.flush().map(|()| Page::default()),
-            Step::End => return Ok(Page::default()),
-        };
-        let (original, last) = read_items(&*self.original, (start.clone(), Bound::Unbounded), PAGE_BYTES)?;
-        let mut page = Page { original, copy: Vec::new(), last };
-        if matches!(self.next, Step::Compare(_)) {
-            let end = page.last.clone().map_or(Bound::Unbounded, Bound::Included);
-            page.copy = read_items(&*self.copy, (start.clone(), end), usize::MAX)?.0;
+        match &self.phase {
+            CopyPhase::Fill(start) => self.read_original(start),
+            CopyPhase::Compare(start) => self.read_both(start),
+            CopyPhase::Commit => {
+                // This flush leaves little for the commit's own flush, which batches wait for.
+                self.copy.flush()?;
+                Ok(CopyPage::default())
+            }
+            CopyPhase::Committed => Ok(CopyPage::default()),
         }
+    }
+
+    fn read_original(&self, start: &Bound<Bytes>) -> Result<CopyPage, StoreError> {
+        let scanned = read_items(&*self.original, (start.clone(), Bound::Unbounded), PAGE_BYTES)?;
+        Ok(CopyPage { original: scanned.items, copy: Vec::new(), last_key: scanned.stopped_at })
+    }
+
+    fn read_both(&self, start: &Bound<Bytes>) -> Result<CopyPage, StoreError> {
+        let mut page = self.read_original(start)?;
+        let end = page.last_key.clone().map_or(Bound::Unbounded, Bound::Included);
+        page.copy = read_items(&*self.copy, (start.clone(), end), usize::MAX)?.items;
         Ok(page)
     }
 
-    pub(super) fn finish(&mut self, page: Result<Page, StoreError>) -> Result<(), StoreError> {
+    /// The second half of a step, during which no batch is applied.
+    pub(super) fn finish_step(&mut self, page: Result<CopyPage, StoreError>) -> Result<(), StoreError> {
         let space = Arc::clone(&self.space);
-        let mut guard = space.writes.lock();
-        let writes = &mut *guard;
+        let mut writes = space.writes.lock();
+        // These errors take precedence over an error in `page`, which a dropped space or a failed copy may have caused.
         let mirror = match &writes.mirroring {
             Mirroring::On(mirror) => mirror,
             Mirroring::Failed(cause) => return Err(self.error(format!("the copy missed a write: {cause}"))),
             Mirroring::Off => return Err(dropped(self.id)),
         };
-        let Page { mut original, mut copy, last } = page?;
-        // What was read of these keys may be outdated, and the copy has their new values.
-        for items in [&mut original, &mut copy] {
-            items.retain(|(key, _)| !mirror.written.contains(key));
-        }
-        self.next = match self.next {
-            Step::Fill(_) => {
-                let values = original.iter().flat_map(|(_, value)| value);
-                self.copied_bytes += values.map(|value| value.len() as u64).sum::<u64>();
-                self.copy.apply(Batch { changes: original })?;
-                last.map_or(Step::Compare(Bound::Unbounded), |last| Step::Fill(Bound::Excluded(last)))
+        let mut page = page?;
+        // The page may have outdated values for keys that were written while it was read. Mirroring has given the copy
+        // their new values, which the page must neither overwrite nor be compared with.
+        page.original.retain(|(key, _)| !mirror.written.contains(key));
+        page.copy.retain(|(key, _)| !mirror.written.contains(key));
+        self.phase = match self.phase {
+            CopyPhase::Fill(_) => self.fill(page)?,
+            CopyPhase::Compare(_) => self.compare(page)?,
+            CopyPhase::Commit => {
+                self.commit(&mut writes)?;
+                CopyPhase::Committed
             }
-            Step::Compare(_) if original != copy => {
-                return Err(self.error("the copy differs from the original".to_owned()));
-            }
-            Step::Compare(_) => last.map_or(Step::Commit, |last| Step::Compare(Bound::Excluded(last))),
-            Step::Commit => self.commit(writes).map(|()| Step::End)?,
-            Step::End => Step::End,
+            CopyPhase::Committed => CopyPhase::Committed,
         };
         Ok(())
     }
 
+    /// Writes `page` to the copy, and returns the next phase.
+    fn fill(&mut self, page: CopyPage) -> Result<CopyPhase, StoreError> {
+        let values = page.original.iter().flat_map(|(_, value)| value);
+        self.copied_bytes += values.map(|value| value.len() as u64).sum::<u64>();
+        self.copy.apply(Batch { changes: page.original })?;
+        Ok(match page.last_key {
+            Some(key) => CopyPhase::Fill(Bound::Excluded(key)),
+            None => CopyPhase::Compare(Bound::Unbounded),
+        })
+    }
+
+    /// Checks that `page` is the same in the original and in the copy, and returns the next phase.
+    fn compare(&self, page: CopyPage) -> Result<CopyPhase, StoreError> {
+        if page.original != page.copy {
+            return Err(self.error("the copy differs from the original".to_owned()));
+        }
+        Ok(match page.last_key {
+            Some(key) => CopyPhase::Compare(Bound::Excluded(key)),
+            None => CopyPhase::Commit,
+        })
+    }
+
+    /// Makes the target engine the owner, first on disk and then in memory.
     fn commit(&self, writes: &mut WriteState) -> Result<(), StoreError> {
-        let target = self.engine.engine(self.to)?;
-        if let Some((_, damage)) = target.damaged().into_iter().find(|(id, _)| *id == self.id) {
+        let target_engine = self.engines.engine(self.target)?;
+        if let Some((_, damage)) = target_engine.damaged().into_iter().find(|(id, _)| *id == self.id) {
             return Err(damage);
         }
         writes.mirroring.stop();
-        if let Err(error) = set_unfinished(&*self.copy, false).and_then(|()| self.copy.flush()) {
-            // The next start might find the copy complete, so the original must not get ahead of it.
-            if target.drop_space(self.id).is_err() {
+        if let Err(error) = mark_complete(&*self.copy) {
+            // The commit may have reached the disk, in which case the next start would choose the copy and lose all
+            // later batches. So either the copy is removed, or the space takes no more batches.
+            let removed = target_engine.drop_space(self.id);
+            if removed.is_err() {
                 writes.frozen = Some(format!("its conversion failed while committing: {error}"));
             }
             return Err(error);
         }
         self.space.replace(Arc::clone(&self.copy));
-        self.engine.state.lock().owners.insert(self.id, self.to);
+        let previous_owner = self.engines.state.lock().owners.insert(self.id, self.target);
+        // Dropping the space stops the mirroring before it forgets the owner, and the mirroring was still on.
+        debug_assert_eq!(
+            previous_owner,
+            Some(other(self.target)),
+            "the owner of {} before its commit",
+            self.id
+        );
         Ok(())
     }
 
-    /// Removes the original after the commit, and the copy before it. Blocks.
+    /// Removes the original if the conversion has committed, and otherwise the copy. Blocks.
     ///
     /// # Errors
     /// [`StoreError`] when files cannot be removed. [`ConvertibleEngine::set_target`] and the next start try again.
     pub fn end(self) -> Result<(), StoreError> {
         self.space.writes.lock().mirroring.stop();
-        self.engine.remove_leftovers()
+        self.engines.remove_leftovers()
     }
 
     fn error(&self, detail: String) -> StoreError {

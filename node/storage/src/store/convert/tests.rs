@@ -258,9 +258,9 @@ fn batches_go_on_while_a_page_is_read() {
     let mut rig = Rig::in_memory();
     let mut conversion = rig.begin(Fjall).unwrap();
     while !conversion.is_committed() {
-        let page = conversion.read();
+        let page = conversion.prepare_step();
         rig.write().unwrap();
-        conversion.finish(page).unwrap();
+        conversion.finish_step(page).unwrap();
     }
     conversion.end().unwrap();
     rig.flush();
