@@ -16,7 +16,7 @@ use crate::fault::crash;
 use crate::node::Node;
 use crate::placement::conversion::shortage;
 use crate::raft::Group;
-use crate::store::{Conversion, ConvertibleEngine, SpaceId, StoreError};
+use crate::store::{ConvertibleEngine, SpaceConversion, SpaceId, StoreError};
 
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// How long it works between two idle times.
@@ -132,7 +132,8 @@ async fn convert(
     let (name, latch) = (group.group, group.state.damage.clone());
     drop(group);
     let failed = |error: StoreError| format!("failed to convert {}: {error}", name.title());
-    let mut conversion = blocking(move || Conversion::begin(&engines, id, &latch)).await?.map_err(failed)?;
+    let mut conversion =
+        blocking(move || SpaceConversion::begin(&engines, id, &latch)).await?.map_err(failed)?;
     let mut result = Ok(());
     while result.is_ok()
         && !conversion.is_committed()
@@ -168,7 +169,7 @@ async fn convert(
     result.and(ended.map_err(failed))
 }
 
-fn burst(conversion: &mut Conversion) -> Result<(), StoreError> {
+fn burst(conversion: &mut SpaceConversion) -> Result<(), StoreError> {
     let started = std::time::Instant::now();
     while !conversion.is_committed() && started.elapsed() < BURST {
         conversion.step()?;

@@ -29,7 +29,7 @@ use std::sync::{Arc, OnceLock};
 use borough_proto::ReplicaId;
 use parking_lot::Mutex;
 
-pub use self::copy::Conversion;
+pub use self::copy::SpaceConversion;
 use self::space::ConvertibleSpace;
 use super::files::{TRASH_PREFIX, create_dir, finish_removals, remove_dir};
 use super::purge::{Deletions, not_yet, remove_marker};
@@ -240,7 +240,7 @@ impl ConvertibleEngine {
         Ok(())
     }
 
-    /// Durably makes `kind` the target engine. It moves no space, and no [`Conversion`] may be running.
+    /// Durably makes `kind` the target engine. It moves no space, and no [`SpaceConversion`] may be running.
     ///
     /// # Errors
     /// [`StoreError`] when files cannot be written or removed.
@@ -260,7 +260,7 @@ impl ConvertibleEngine {
         Ok(())
     }
 
-    /// Removes what conversions leave behind. No [`Conversion`] may be running, because its copy is a duplicate too.
+    /// Removes what conversions leave behind. No conversion may be running, because its copy is a duplicate too.
     fn remove_leftovers(&self) -> Result<(), StoreError> {
         self.remove_duplicates()?;
         self.remove_nested_if_unused()

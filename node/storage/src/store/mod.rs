@@ -39,7 +39,7 @@ use crate::keeper::Keeper;
 
 pub use self::buffer::BufferedEngine;
 #[doc(hidden)]
-pub use self::convert::{Conversion, ConvertibleEngine};
+pub use self::convert::{ConvertibleEngine, SpaceConversion};
 pub use self::fjall::FjallEngine;
 pub use self::memory::MemoryEngine;
 #[doc(hidden)]

@@ -28,7 +28,7 @@ const KEY_OVERHEAD_BYTES: usize = 64;
 
 /// The conversion of one space. Call [`Self::step`] until [`Self::is_committed`] or an error, and then [`Self::end`].
 #[derive(Debug)]
-pub struct Conversion {
+pub struct SpaceConversion {
     engines: Arc<ConvertibleEngine>,
     id: SpaceId,
     target: EngineKind,
@@ -104,7 +104,7 @@ fn dropped(id: SpaceId) -> StoreError {
     StoreError::Dropped { operation: "convert", space: id.to_string() }
 }
 
-impl Conversion {
+impl SpaceConversion {
     /// Starts to convert an open space to the directory's target engine. Only one conversion may run at a time. Damage
     /// in the original sets `latch`.
     ///

@@ -162,10 +162,10 @@ impl Rig {
         self.states.drain(..self.states.len() - 1);
     }
 
-    fn begin(&self, to: EngineKind) -> Result<Conversion, StoreError> {
+    fn begin(&self, to: EngineKind) -> Result<SpaceConversion, StoreError> {
         self.space();
         self.engine().set_target(to, &self.keeper)?;
-        Conversion::begin(self.engine(), id(1, 0), &DamageLatch::default())
+        SpaceConversion::begin(self.engine(), id(1, 0), &DamageLatch::default())
     }
 
     fn convert(&self, to: EngineKind) {

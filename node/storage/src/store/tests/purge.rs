@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::*;
 use crate::keeper::{Keeper, entries};
-use crate::store::{Conversion, DamageLatch, Pace};
+use crate::store::{DamageLatch, Pace, SpaceConversion};
 
 /// It ends keys, so that neither their common prefixes nor compression hide its first occurrence.
 fn marker() -> Bytes {
@@ -177,7 +177,7 @@ fn a_purge_waits_for_a_conversion() {
     let engines = fixture.engine.clone().unwrap().convertible().unwrap();
     fill(&*fixture.space());
     engines.set_target(EngineKind::Fjall, &Keeper::lock(root.path()).unwrap()).unwrap();
-    let mut conversion = Conversion::begin(&engines, id(1, 0), &DamageLatch::default()).unwrap();
+    let mut conversion = SpaceConversion::begin(&engines, id(1, 0), &DamageLatch::default()).unwrap();
     conversion.step().unwrap();
     erase(&*fixture.space());
     assert!(purge(&fixture).is_err());
