@@ -3,6 +3,8 @@
 //! By default a thread that wakes preempts the running one, so processes that share a CPU handle their
 //! messages one at a time. `SCHED_BATCH` avoids that, but adds waits of a few milliseconds beside a CPU-bound
 //! program.
+//!
+//! On two cores, `SCHED_BATCH` saves about 25% of the CPU of a PUT, and 20% of that of a GET.
 
 use borough_launch::processors::{PROCESSORS_MAX, available};
 

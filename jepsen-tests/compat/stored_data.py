@@ -1,5 +1,8 @@
 """Opens what a release stored, and compares the responses with the ones that the release gave."""
 
+# From release 0.3 on, the data was written with the servers' clocks in the year 2100, so that its idempotency
+# keys and events do not expire. Write a new release's data in the same way.
+
 import json
 import subprocess
 import tarfile

@@ -34,6 +34,8 @@ RESHARDING = ["0:split", "1:split", "3:merge", "2:split"]
 # For each kind of query, so that one bug does not hide the others.
 FAULTS_SHOWN = 3
 RESULT_CHARACTERS = 1500
+# A query that was generated to fit an index must succeed. Any other query may be refused, but its result must
+# not be wrong. No documents change while the queries run, because the chaos workload `indexed` covers that.
 # A run proves too little unless each of these had matches, and was answered more often than refused.
 COVERED = [
     *["query", "get", "count", "IN", "OR", "NOT", "order", "partition", "fields", "skip", "total", "scan"],

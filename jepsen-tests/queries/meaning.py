@@ -1,5 +1,9 @@
 """What a query means according to the manual, in SQL over `jsonb`. It knows nothing about indexes or plans."""
 
+# PostgreSQL itself matches the patterns, reads the times and adds the numbers. The SQL spells out where
+# Borough differs: a condition is never unknown, `ILIKE` folds case, types sort in another order, and a mean
+# has 40 digits.
+
 import re
 
 from exact import Number, dumps

@@ -1,4 +1,7 @@
 //! Counter updates to large documents: one transaction, and the same updates as a batch right after it.
+//!
+//! The batch waits until the engine has stored the transaction's documents. That takes longest on sled,
+//! which syncs after every 64 KiB.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,7 @@
 //! A light tenant beside one that overloads the cluster. Each has a token of its own.
+//!
+//! The load generator's core must have idle time, or the result measures the generator. Pin the nodes to
+//! another core with `--node-arg=--set=cpu-affinity=0`, and slow them there with busy loops.
 
 use std::time::Duration;
 

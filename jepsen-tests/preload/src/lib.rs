@@ -11,6 +11,8 @@
 //!   of time are not scaled, they are a tenth off at most.
 //!
 //! Not seen: what is written through a shared mapping, and system calls made without the C library (the `rustix` crate's).
+//! Borough writes through no mapping, but fjall renames files through `rustix`. Those renames therefore
+//! count as durable at once.
 #![cfg(target_os = "linux")]
 
 mod clock;

@@ -1,4 +1,7 @@
 //! What happens when: a schedule is made from its seed alone, before anything runs.
+//!
+//! The random faults overlap, and can begin before a new cluster has all its replicas, so they may never
+//! leave a quorum. Availability is therefore checked afterwards, while a single node is out.
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};

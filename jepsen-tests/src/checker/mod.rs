@@ -5,6 +5,9 @@
 //! nothing, or too much to decide within bounds, is [`Verdict::Unknown`], never `Valid`.
 //!
 //! A call lies before another when it ended before the other began; calls that touch in one instant overlap.
+//!
+//! The checkers of `counter`, `transfer`, `set`, `scan` and `indexed` check bounds and membership, not a total
+//! order. Those of `session`, `stale`, `ttl` and `append` need each write to a key to have a unique value.
 
 pub mod append;
 pub mod backup;

@@ -1,4 +1,7 @@
 //! The nemeses `split` and `reshard`: an operator splits and merges shards, one after another.
+//!
+//! These nemeses count as having taken effect only if a split or merge completes. They do nothing under
+//! `upgrade`, because a split would prevent the rollback.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};

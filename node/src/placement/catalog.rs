@@ -1,6 +1,9 @@
 //! The catalog: nodes, collections and the cluster map, replicated by the meta group.
 //!
 //! `apply` is a pure function of the catalog and the command (I5). Epochs only grow (I6), and ids are never reused.
+//!
+//! The catalog limits a cluster's size, because it is one record that every step of a move rewrites. Ten
+//! times as many shards as `SHARDS_MAX` would need a record for each shard, or several meta groups.
 
 use borough_proto::format::Feature;
 use borough_proto::http_api::valid_collection_name;

@@ -1,4 +1,8 @@
 //! The real coordinator, participants and state machines, over a simulated log and network with a paused clock.
+//!
+//! A seed decides the transactions, leader changes, restarts and clock skew, and which messages and entries
+//! are late, duplicated or lost. Only these tests catch the planted defects `no-fence`, `finish-any-version`,
+//! `propose-half`, `copy-replaces` and `trust-clocks`.
 
 mod cases;
 mod cluster;

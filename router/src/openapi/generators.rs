@@ -19,6 +19,7 @@ pub fn adapt(api: &mut Value) {
 }
 
 /// Generated clients send defaults, but the router tells a given parameter or option from an absent one.
+/// A parameter's description must therefore state its default.
 fn remove_defaults(value: &mut Value) {
     match value {
         Value::Object(members) => {
