@@ -21,13 +21,13 @@ fn map(has_collection: bool) -> Arc<ClusterMap> {
 async fn a_shard_settles_once_what_had_expired_or_was_deleted_is_swept() {
     let alone = Alone::start(Duration::from_millis(1)).await;
     alone.write(1000, vec![ttl(put("expires", "{}"), 50), put("stays", "{}")]).await;
-    assert_eq!(Work::default().settle(&alone.node, &map(true), 1049).await, Ok(()));
+    assert_eq!(StageWork::default().settle_led_shards(&alone.node, &map(true), 1049).await, Ok(()));
     for (map, waits) in [(map(true), "shard 0: expired"), (map(false), "shard 0: a deleted collection")] {
-        let mut work = Work::default();
-        let why = work.settle(&alone.node, &map, 1050).await.unwrap_err();
+        let mut work = StageWork::default();
+        let why = work.settle_led_shards(&alone.node, &map, 1050).await.unwrap_err();
         assert!(why.starts_with(waits) && work.report.settled.is_empty(), "{why}");
         sweep(vec![alone.shard.clone()], &map, SweepLimits::new(1 << 20)).await;
-        assert_eq!(work.settle(&alone.node, &map, 1050).await, Ok(()));
+        assert_eq!(work.settle_led_shards(&alone.node, &map, 1050).await, Ok(()));
         assert_eq!(work.report.settled, [0]);
     }
     alone.end().await;
@@ -36,11 +36,13 @@ async fn a_shard_settles_once_what_had_expired_or_was_deleted_is_swept() {
 #[tokio::test(start_paused = true)]
 async fn a_shard_settles_only_after_the_running_step_of_an_index_build() {
     let alone = Alone::start(Duration::from_millis(1)).await;
-    let (map, mut work) = (map(true), Work::default());
+    let (map, mut work) = (map(true), StageWork::default());
     let step = alone.shard.machine.index_steps.read().await;
-    assert!(timeout_at(Instant::now() + PAUSE_MAX, work.settle(&alone.node, &map, 0)).await.is_err());
+    assert!(
+        timeout_at(Instant::now() + PAUSE_MAX, work.settle_led_shards(&alone.node, &map, 0)).await.is_err()
+    );
     drop(step);
-    assert_eq!(work.settle(&alone.node, &map, 0).await, Ok(()));
+    assert_eq!(work.settle_led_shards(&alone.node, &map, 0).await, Ok(()));
     assert_eq!(work.report.settled, [0]);
     alone.end().await;
 }
@@ -48,7 +50,7 @@ async fn a_shard_settles_only_after_the_running_step_of_an_index_build() {
 #[tokio::test(start_paused = true)]
 async fn a_log_is_purged_through_its_barrier_but_not_during_a_transfer() {
     let alone = Alone::start(Duration::from_millis(1)).await;
-    let (group, map, mut work) = (Arc::clone(&alone.shard.group), map(true), Work::default());
+    let (group, map, mut work) = (Arc::clone(&alone.shard.group), map(true), StageWork::default());
     alone.write(1, vec![put("before", "{}")]).await;
     let (barrier, hold) = (group.state.applied(), group.state.hold_log(0));
     assert_eq!(work.purge_log(&alone.node, &map, &group).await.unwrap_err(), "a snapshot is being sent");
@@ -65,7 +67,7 @@ async fn a_log_is_purged_through_its_barrier_but_not_during_a_transfer() {
 #[tokio::test(start_paused = true)]
 async fn the_source_of_a_split_is_cleaned_only_without_its_journal() {
     let alone = Alone::start(Duration::from_millis(1)).await;
-    let (group, map, mut work) = (Arc::clone(&alone.shard.group), map(true), Work::default());
+    let (group, map, mut work) = (Arc::clone(&alone.shard.group), map(true), StageWork::default());
     let entry = |task| {
         let reshard_task = Some(Box::new(wire::ReshardTask { id: 1, task: Some(task) }));
         proposal(&wire::Command { reshard_task, ..Default::default() })
@@ -85,7 +87,7 @@ async fn the_source_of_a_split_is_cleaned_only_without_its_journal() {
 #[tokio::test(start_paused = true)]
 async fn the_target_of_a_split_is_cleaned_only_without_the_released_values_of_its_source() {
     let alone = Alone::start(Duration::from_millis(1)).await;
-    let (group, map, mut work) = (Arc::clone(&alone.shard.group), map(true), Work::default());
+    let (group, map, mut work) = (Arc::clone(&alone.shard.group), map(true), StageWork::default());
     let released = wire::StoredRecord { key: "gclaim".into(), value: Some("".into()) };
     let page = wire::CopyPage { records: vec![released], ..Default::default() };
     for task in [Task::Create(Default::default()), Task::Copy(page), Task::Finish(Default::default())] {
