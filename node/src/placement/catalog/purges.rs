@@ -1,32 +1,40 @@
-//! Purges in the catalog: one runs at a time, and the map names the nodes that have yet to finish it (I20).
+//! Purges in the catalog (I20). One purge is **current**, which means running or paused, and at most one more is queued.
+//!
+//! Once all shards have finished their background deletions, the purge is **settled** and every member gets a **task**: to
+//! clean its files. `Purge::left` maps each node that has yet to finish to the number of its task. The number is the
+//! catalog's next replica id at the time of the assignment, so a node that gets a new replica also gets a new number.
 
 use borough_proto::wire::{self, NodeState, OperationKind, OperationState};
 
 use super::{changed, operations, refuse};
 
+/// Whether the operation is the current purge or the queued one.
 fn is_active(operation: &wire::Operation) -> bool {
     operation.purge.is_some() && matches!(operation.state(), OperationState::Running | OperationState::Paused)
 }
 
-/// The purge that is running or paused. At most one more is queued behind it.
+/// The current purge, which is the older one if another is queued.
 pub(crate) fn current(catalog: &wire::Catalog) -> Option<(&wire::Operation, &wire::Purge)> {
     let operation = catalog.operations.iter().find(|operation| is_active(operation))?;
     Some((operation, operation.purge.as_ref()?))
 }
 
+/// The current purge, if it is the operation `id`. A late command for an earlier purge must not change this one.
 fn current_mut(operations: &mut [wire::Operation], id: u64) -> Option<&mut wire::Purge> {
     let operation = operations.iter_mut().find(|operation| is_active(operation));
     operation.filter(|operation| operation.id == id)?.purge.as_mut()
 }
 
-/// The current purge may have taken its barriers before the request, so only one that has not begun can cover it.
+/// Records a request for a purge. The current purge cannot cover the request, because its barriers may be older. So the
+/// request adds a purge, or joins the queued one, which has not begun.
 pub(super) fn start(catalog: &mut wire::Catalog, stamp_ms: u64) -> wire::CatalogReply {
     if catalog.map.is_none() {
         return refuse("the cluster is not initialised");
     }
     catalog.purge_requested_ms = stamp_ms;
     let purge = Some(wire::Purge { through_ms: stamp_ms, ..Default::default() });
-    if let Some(queued) = catalog.operations.iter_mut().filter(|operation| is_active(operation)).nth(1) {
+    let queued = catalog.operations.iter_mut().filter(|operation| is_active(operation)).nth(1);
+    if let Some(queued) = queued {
         queued.purge = purge;
         return wire::CatalogReply { operation: queued.id, ..changed() };
     }
@@ -34,7 +42,7 @@ pub(super) fn start(catalog: &mut wire::Catalog, stamp_ms: u64) -> wire::Catalog
     operations::add(catalog, wire::Operation { kind, purge, started_ms: stamp_ms, ..Default::default() })
 }
 
-/// Gives every member its task.
+/// Ends the first stage, and gives every member its task.
 pub(super) fn settle(catalog: &mut wire::Catalog, operation: u64) -> wire::CatalogReply {
     let wire::Catalog { map: Some(map), operations, next_replica, .. } = catalog else {
         return wire::CatalogReply::default();
@@ -42,47 +50,52 @@ pub(super) fn settle(catalog: &mut wire::Catalog, operation: u64) -> wire::Catal
     let Some(purge) = current_mut(operations, operation).filter(|purge| !purge.settled) else {
         return wire::CatalogReply::default();
     };
+    let task = *next_replica;
     let members = map.nodes.iter().filter(|node| node.state() != NodeState::Removed);
-    purge.left = members.map(|node| (node.id, *next_replica)).collect();
-    (purge.settled, purge.next_replica) = (true, *next_replica);
+    purge.left = members.map(|node| (node.id, task)).collect();
+    purge.next_replica = *next_replica;
+    purge.settled = true;
     changed()
 }
 
+/// Records that a node has finished its task. Nothing changes if the node has been given a newer task since.
 pub(super) fn finish_node(catalog: &mut wire::Catalog, step: wire::NodePurged) -> wire::CatalogReply {
-    let purge = current_mut(&mut catalog.operations, step.operation);
-    let Some(purge) = purge.filter(|purge| purge.left.get(&step.node) == Some(&step.task)) else {
+    let Some(purge) = current_mut(&mut catalog.operations, step.operation) else {
         return wire::CatalogReply::default();
     };
+    if purge.left.get(&step.node) != Some(&step.task) {
+        return wire::CatalogReply::default();
+    }
     purge.left.remove(&step.node);
     purge.finished.push(step.node);
     changed()
 }
 
-/// Whether the operation is a purge that must not be done yet. A node may have got a replica since its end was proposed.
+/// Whether the operation is a purge that must not end yet. The leader's proposal to end it is not enough, because a node
+/// may have been given a new replica, and so a new task, since the proposal.
 pub(super) fn is_unfinished(operation: &wire::Operation) -> bool {
     is_active(operation)
         && operation.purge.as_ref().is_some_and(|purge| !purge.settled || !purge.left.is_empty())
 }
 
-/// Records a purge that is done. A time in the future comes from a clock that was ahead, and proves nothing.
+/// Advances `erased_through_ms` for a purge that is done. A time after `now_ms` comes from a clock that was ahead and
+/// proves nothing, so the purge's own time is capped, and an earlier purge's time is discarded.
 pub(super) fn record_end(catalog: &mut wire::Catalog, through_ms: u64, now_ms: u64) {
-    let earlier_ms = Some(catalog.erased_through_ms).filter(|&time_ms| time_ms <= now_ms).unwrap_or(0);
-    catalog.erased_through_ms = through_ms.min(now_ms).max(earlier_ms);
+    let earlier_ms = if catalog.erased_through_ms <= now_ms { catalog.erased_through_ms } else { 0 };
+    let proven_ms = through_ms.min(now_ms);
+    catalog.erased_through_ms = proven_ms.max(earlier_ms);
 }
 
-/// Keeps the tasks in step with the replicas and members, and shows them in the map while their purge runs.
+/// Keeps the current purge's tasks in step with the replicas and members, and announces the purge in the map while it runs.
 pub(super) fn reconcile(catalog: &mut wire::Catalog) {
     let wire::Catalog { map: Some(map), operations, next_replica, .. } = catalog else { return };
     let mut purging = None;
     if let Some(operation) = operations.iter_mut().find(|operation| is_active(operation)) {
-        assign(operation, map, *next_replica);
-        let running = operation.purge.as_ref().filter(|_| operation.state() == OperationState::Running);
-        purging = running.map(|purge| wire::Purging {
-            operation: operation.id,
-            through_ms: purge.through_ms,
-            settled: purge.settled,
-            left: purge.left.clone(),
-        });
+        if let Some(purge) = operation.purge.as_mut().filter(|purge| purge.settled) {
+            assign_tasks_for_new_replicas(purge, map, *next_replica);
+            drop_tasks_of_removed_nodes(purge, map, &mut operation.reason);
+        }
+        purging = announcement(operation);
     }
     if map.purging != purging {
         map.purging = purging;
@@ -90,19 +103,41 @@ pub(super) fn reconcile(catalog: &mut wire::Catalog) {
     }
 }
 
-fn assign(operation: &mut wire::Operation, map: &wire::ClusterMap, next_replica: u64) {
-    let Some(purge) = operation.purge.as_mut().filter(|purge| purge.settled) else { return };
-    // A new replica may be filled from a log or a snapshot that is older than the purge.
-    let first_new = std::mem::replace(&mut purge.next_replica, next_replica);
-    for replica in map.groups().flat_map(|(_, info)| &info.replicas).filter(|it| it.id >= first_new) {
+/// What the map shows of the current purge. A paused purge is not shown, which makes the nodes stop working on it.
+fn announcement(operation: &wire::Operation) -> Option<wire::Purging> {
+    if operation.state() != OperationState::Running {
+        return None;
+    }
+    let purge = operation.purge.as_ref()?;
+    Some(wire::Purging {
+        operation: operation.id,
+        through_ms: purge.through_ms,
+        settled: purge.settled,
+        left: purge.left.clone(),
+    })
+}
+
+/// A new replica may be filled from a log or a snapshot that still holds deleted data. Its node therefore gets a new task,
+/// even if the node has already finished.
+fn assign_tasks_for_new_replicas(purge: &mut wire::Purge, map: &wire::ClusterMap, next_replica: u64) {
+    let first_new = purge.next_replica;
+    let replicas = map.groups().flat_map(|(_, info)| &info.replicas);
+    for replica in replicas.filter(|replica| replica.id >= first_new) {
         purge.left.insert(replica.node, next_replica);
         purge.finished.retain(|&node| node != replica.node);
     }
+    purge.next_replica = next_replica;
+}
+
+/// A removed node will never finish, and its disk may still hold deleted data. `reason` tells the operator so.
+fn drop_tasks_of_removed_nodes(purge: &mut wire::Purge, map: &wire::ClusterMap, reason: &mut String) {
     for node in map.nodes.iter().filter(|node| node.state() == NodeState::Removed) {
-        if purge.left.remove(&node.id).is_some() {
-            let separator = if operation.reason.is_empty() { "" } else { "; " };
-            operation.reason +=
-                &format!("{separator}node {} was removed before it had finished, so wipe its disk", node.id);
+        if purge.left.remove(&node.id).is_none() {
+            continue;
         }
+        if !reason.is_empty() {
+            reason.push_str("; ");
+        }
+        reason.push_str(&format!("node {} was removed before it had finished, so wipe its disk", node.id));
     }
 }
