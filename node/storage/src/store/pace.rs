@@ -14,26 +14,33 @@ use crate::keeper::entries;
 /// Slows a purge down.
 pub struct Pace {
     rest: Box<dyn Fn(Duration) -> Option<Duration> + Send + Sync>,
-    /// When the last rest ended, and how long the purge may work from then.
-    burst: Mutex<(Instant, Duration)>,
+    burst: Mutex<Burst>,
+}
+
+/// The work between two rests.
+struct Burst {
+    started: Instant,
+    /// How long the purge may work before it must rest again.
+    length: Duration,
 }
 
 impl Pace {
-    /// `rest` is told how long the purge has worked, and blocks until it may go on. It returns for how long, or `None`
-    /// to call it off.
+    /// `rest` is told how long the purge has worked, and blocks until the purge may go on. `rest` returns how long the
+    /// purge may work next, or `None` to cancel the purge.
     pub fn new(rest: impl Fn(Duration) -> Option<Duration> + Send + Sync + 'static) -> Self {
-        Self { rest: Box::new(rest), burst: Mutex::new((Instant::now(), Duration::ZERO)) }
+        let burst = Burst { started: Instant::now(), length: Duration::ZERO };
+        Self { rest: Box::new(rest), burst: Mutex::new(burst) }
     }
 
-    /// Rests if that is due. Returns false if the purge was called off.
+    /// Rests if that is due. Returns false if the purge was cancelled.
     pub(super) fn step(&self) -> bool {
         let mut burst = self.burst.lock();
-        let worked = burst.0.elapsed();
-        if worked < burst.1 {
+        let worked = burst.started.elapsed();
+        if worked < burst.length {
             return true;
         }
         let next = (self.rest)(worked);
-        *burst = (Instant::now(), next.unwrap_or_default());
+        *burst = Burst { started: Instant::now(), length: next.unwrap_or_default() };
         next.is_some()
     }
 }
@@ -49,10 +56,11 @@ impl OldFiles {
         Self(files.filter(|file| file.metadata().is_ok_and(|it| it.len() > PIECE_BYTES)).collect())
     }
 
-    /// Shrinks, piece by piece, those that are deleted and that nothing else has open. It only closes the others, and
-    /// all of them where open files are not listed.
+    /// Truncates, piece by piece, the files that are deleted and that nothing else has open. The other files are only closed,
+    /// and so are all files on a system that does not list open files.
     pub fn free(self, pace: &Pace) {
-        // Before the list is made, because a file with a name can still be opened.
+        // Deleted files are picked before handles are counted. A file that still had a name could be opened after the
+        // count, and would then be truncated under its reader.
         let deleted = |file: File| Some((file.metadata().ok().filter(|it| it.nlink() == 0)?, file));
         let files: Vec<_> = self.0.into_iter().filter_map(deleted).collect();
         if files.is_empty() {
@@ -65,10 +73,17 @@ impl OldFiles {
         }
         for (metadata, file) in files {
             if handles.get(&(metadata.dev(), metadata.ino())) == Some(&1) {
-                let mut pieces = (0..metadata.len().div_ceil(PIECE_BYTES)).rev();
-                // After a failure, closing frees the rest.
-                pieces.all(|piece| pace.step() && file.set_len(piece * PIECE_BYTES).is_ok());
+                truncate_in_pieces(&file, metadata.len(), pace);
             }
+        }
+    }
+}
+
+/// Stops at a failure or a cancellation. Closing the file then frees the rest.
+fn truncate_in_pieces(file: &File, bytes: u64, pace: &Pace) {
+    for piece in (0..bytes.div_ceil(PIECE_BYTES)).rev() {
+        if !pace.step() || file.set_len(piece * PIECE_BYTES).is_err() {
+            return;
         }
     }
 }
