@@ -31,7 +31,9 @@ impl Node {
         Ok(())
     }
 
-    /// Runs `work` on a thread that may block. Dropping the call, or stopping the node, calls the pace off.
+    /// Runs `work` on a thread that may block. Each time the work has to rest, its thread asks this future, which sleeps
+    /// and answers with the length of the next burst. Dropping the future or stopping the node closes that channel, which
+    /// cancels the work at its next rest.
     async fn paced<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Arc<Pace>) -> T + Send + 'static,
@@ -44,18 +46,20 @@ impl Node {
         }));
         let working = crate::blocking::run(move || work(&pace));
         while let Some(Some((worked, go_on))) = self.stop.run_until_cancelled(rests.recv()).await {
-            let _ = go_on.send(self.groups.pacer().rest_after(worked, self.traffic.is_serving()).await);
+            let next_burst = self.groups.pacer().rest_after(worked, self.traffic.is_serving()).await;
+            let _ = go_on.send(next_burst);
         }
         drop(rests);
         let done = self.stop.run_until_cancelled(working).await.ok_or("it is stopping")?;
         done.map_err(|error| error.to_string())
     }
 
-    /// Afterwards the replica's space has nothing in its files that it had deleted or overwritten before. Returns
-    /// whether that took a rewrite.
+    /// Removes from the files of the replica's space everything that was deleted or overwritten before the call. Returns
+    /// whether the space had to be rewritten.
     pub(crate) async fn purge_replica_files(&self, group: &Group) -> Result<bool, String> {
         self.check_files()?;
-        let (generation, engine) = (group.state.space(), Arc::clone(&self.engine));
+        let generation = group.state.space();
+        let engine = Arc::clone(&self.engine);
         let id = SpaceId { replica: group.replica, generation: generation.number };
         let keep_free = self.groups.reserve.bytes();
         let purging = self.paced(move |pace| {
@@ -78,16 +82,31 @@ impl Node {
     /// during the call. No file that was deleted before is still open.
     pub(crate) async fn purge_other_files(&self) -> Result<(), String> {
         self.check_files()?;
-        // Its files may be the last copy (I17).
+        // A damaged replica's files may be the last copy of its shard, so they must not be removed (I17).
         if let Some((replica, _)) = self.registry.damaged().first() {
             return Err(format!("replica {replica} is damaged, and must be replaced first"));
         }
         self.drop_abandoned_spaces().await?;
-        let (engine, dir) = (Arc::clone(&self.engine), self.dir.path().to_owned());
+        self.clear_leftovers().await?;
+        // The log comes last. The records of a replica that was being removed are dead only once the check has passed.
+        let log = self.dir.path().join("log");
+        let held = self.paced(move |_| OldFiles::hold(&log)).await?;
+        self.retire_log_files().await?;
+        self.paced(move |pace| held.free(pace)).await?;
+        self.close_deleted_files().await
+    }
+
+    /// Removes the damaged files that were moved aside. Then fails if the engine or the log still holds anything that
+    /// belongs to no running replica, because no rewrite has cleaned that.
+    async fn clear_leftovers(&self) -> Result<(), String> {
+        let engine = Arc::clone(&self.engine);
+        let dir = self.dir.path().to_owned();
         let listing = crate::blocking::run(move || -> Result<_, StoreError> {
             remove_moved_aside(&dir)?;
-            // In this order, a space that becomes trash meanwhile is not missed.
-            Ok((engine.spaces()?, engine.leftover()?))
+            // The spaces are listed first. In the other order, both lists would miss a space that became trash in between.
+            let spaces = engine.spaces()?;
+            let leftover = engine.leftover()?;
+            Ok((spaces, leftover))
         });
         let listed = listing.await.map_err(|error| error.to_string())?;
         let (spaces, leftover) = listed.map_err(|error| error.to_string())?;
@@ -97,13 +116,7 @@ impl Node {
         if let Some(replica) = unused.map(|id| id.replica).or_else(stopped) {
             return Err(format!("replica {replica} is being opened, replaced or removed"));
         }
-        leftover.map_or(Ok(()), Err)?;
-        // Last, because the records of a replica that was waited for are dead only now.
-        let log = self.dir.path().join("log");
-        let held = self.paced(move |_| OldFiles::hold(&log)).await?;
-        self.retire_log_files().await?;
-        self.paced(move |pace| held.free(pace)).await?;
-        self.close_deleted_files().await
+        leftover.map_or(Ok(()), Err)
     }
 
     /// Repeats the removals of spaces that have failed.
@@ -126,7 +139,8 @@ impl Node {
         dropped.map_err(|error| error.to_string())
     }
 
-    /// Waits for sled's threads, scrubs and readers of the log. A deleted file can be read for as long as it is open.
+    /// Waits until sled's threads, scrubs and readers of the log have closed the deleted files. The content of a deleted
+    /// file can still be read for as long as the file is open.
     async fn close_deleted_files(&self) -> Result<(), String> {
         let list = || {
             let dir = self.dir.path().to_owned();
