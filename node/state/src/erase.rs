@@ -360,9 +360,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         value: Bytes,
     ) -> Result<usize, StoreError> {
         match stage {
-            Stage::Changes | Stage::NewChanges | Stage::Reserves => {
-                self.erase_stored_change(target, key, value)?
-            }
+            Stage::Changes | Stage::NewChanges => self.erase_logged_change(target, key, value)?,
+            Stage::Reserves => self.erase_reserved_change(target, key, value)?,
             Stage::Backlogs => self.erase_backlog_copy(target, &key, value)?,
             Stage::IndexedResponses | Stage::UnindexedResponses => {
                 return self.erase_idempotency_record(target, &key);
