@@ -363,7 +363,7 @@ impl LoadedPage {
     }
 }
 
-/// What is left of the page or the large outcome under `key`, if it has something to erase.
+/// The page or the large outcome under `key` without the documents of an erasure's `target`. `None` if it has none.
 pub(super) fn redact(
     key: &[u8],
     stored: Bytes,
@@ -375,8 +375,9 @@ pub(super) fn redact(
     let mut page = Page::decode(stored).map_err(|error| damaged("session page", &error))?;
     let mut changed = false;
     for outcome in &mut page.outcomes {
-        if let Some(left) = redact_outcome(&outcome.reply, target)? {
-            (outcome.reply, changed) = (left, true);
+        if let Some(redacted) = redact_outcome(&outcome.reply, target)? {
+            outcome.reply = redacted;
+            changed = true;
         }
     }
     Ok(changed.then(|| page.encode_to_vec()))
@@ -386,6 +387,7 @@ fn redact_outcome(stored: &[u8], target: &ErasureTarget) -> Result<Option<Vec<u8
     let mut reply = wire::CommandReply::decode(stored).map_err(|error| damaged("session outcome", &error))?;
     let mut changed = false;
     for unit in &mut reply.units {
+        // A session does not store which ids a unit had.
         changed |= target.redact_reply(unit, None);
     }
     Ok(changed.then(|| reply.encode_to_vec()))
