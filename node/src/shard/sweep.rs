@@ -1,7 +1,13 @@
-//! Sweeps of the shards that a node leads. Each is a log entry that removes a bounded amount; others follow while there is more.
+//! Proposes the sweeps of the shards that a node leads.
 //!
-//! Shards take turns, for half of the time. A shard is **behind** if it has a backlog and gains documents about as fast
-//! as sweeps remove them. It would fill the disk, so it gets larger sweeps, beside the others and without a pause.
+//! - A **sweep** is a log entry that removes a bounded number of expired documents, documents of deleted collections,
+//!   old idempotency records and idle sessions (`node/state/src/expire.rs`).
+//! - A **round** sweeps each shard once, and then repeats for a bounded time where more is left. One starts every second.
+//! - A shard has a **backlog** if a sweep leaves expired documents to the next one.
+//! - A shard is **behind** if it has a backlog and gains documents about as fast as sweeps remove them.
+//!
+//! Shards normally take turns and use half of each second, so that sweeps do not crowd out requests. A shard that is
+//! behind would fill the disk at that pace. It gets larger sweeps, which run beside the others and without a pause.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -20,16 +26,18 @@ use crate::clock::{self, now_ms};
 use crate::raft::proposal;
 use crate::state::dedup::retention::KeyLimits;
 use crate::state::{self, SweepLimits};
+use crate::store::StoreError;
 
-/// How long shards are swept again that have more to remove: the rest of a second is for callers alone.
-const AGAIN_MAX: Duration = Duration::from_millis(500);
-/// Likewise for shards that are behind: until the next round is due.
-const BEHIND_AGAIN_MAX: Duration = Duration::from_secs(1);
+/// How long a round repeats sweeps. The rest of the second is left to requests.
+const REPEAT_MAX: Duration = Duration::from_millis(500);
+/// How long a round repeats the sweeps of shards that are behind: until the next round is due.
+const BEHIND_REPEAT_MAX: Duration = Duration::from_secs(1);
+/// How long a round waits for one sweep to be applied.
 const PROPOSE_MAX: Duration = Duration::from_secs(5);
-/// How many shards that are behind are swept at once.
+/// The most shards that are behind and are swept at the same time.
 const BEHIND_SHARDS_MAX: usize = 8;
-/// A backlog must shrink by one part in this many of what sweeps remove.
-const PROGRESS_PARTS: u64 = 4;
+/// A shard with a backlog is behind unless it shrinks by one document for every this many that sweeps remove.
+const REMOVED_PER_SHRINK: u64 = 4;
 
 /// Sweeps each of `shards`, and then in turns those that have more to remove, for a bounded time.
 pub async fn sweep(shards: Vec<Shard>, map: &ClusterMap, limits: SweepLimits) {
@@ -43,156 +51,261 @@ pub(crate) async fn sweep_each(
     limits: SweepLimits,
     keys: impl Fn(&ShardMachine) -> KeyLimits,
 ) {
-    let deleted: Arc<[_]> = deleted_collections(map).into();
-    // Semaphores serve in order of arrival.
-    let (in_turn, at_once) = (Semaphore::new(1), Semaphore::new(BEHIND_SHARDS_MAX));
-    let (started, first_turns, mut sweeps) = (Instant::now(), AtomicUsize::new(shards.len()), Vec::new());
+    let round = SweepRound::new(map, limits, shards.len());
+    let mut sweeps = Vec::new();
     for shard in &shards {
-        let (deleted, keys, in_turn, at_once, first_turns) =
-            (&deleted, &keys, &in_turn, &at_once, &first_turns);
-        sweeps.push(async move {
-            let mut is_first = true;
-            loop {
-                let is_behind = shard.documents_behind() > 0;
-                let turns = if is_behind { at_once } else { in_turn };
-                let _turn = turns.acquire().await;
-                let has_time = if is_behind {
-                    started.elapsed() < BEHIND_AGAIN_MAX || first_turns.load(Ordering::Relaxed) > 0
-                } else {
-                    started.elapsed() < AGAIN_MAX
-                };
-                if !is_first && !has_time {
-                    return;
-                }
-                let keys = keys(&shard.machine);
-                let limits =
-                    SweepLimits { keys_bytes_max: keys.bytes_max, keys_retention: keys.retention, ..limits };
-                let has_more = shard.sweep(deleted, limits, keys.age_min, map).await;
-                if std::mem::take(&mut is_first) {
-                    first_turns.fetch_sub(1, Ordering::Relaxed);
-                }
-                if !has_more {
-                    return;
-                }
-            }
-        });
+        sweeps.push(round.sweep_shard(shard, &keys));
     }
     futures::future::join_all(sweeps).await;
 }
 
-/// Those of `shards` that still have documents of a deleted collection.
+/// Those of `shards` that still have documents of a deleted collection. A shard that cannot be read is left out.
 pub(crate) async fn unswept(shards: Vec<Shard>, map: Arc<ClusterMap>) -> BTreeSet<GroupId> {
     if shards.is_empty() {
         return BTreeSet::new();
     }
     let finding = crate::blocking::run(move || {
         let deleted = deleted_collections(&map);
-        let has_deleted = |shard: &&Shard| {
-            matches!(
-                shard.machine.emptied.first_left(&shard.group.state.space().space, &deleted),
-                Ok(Some(_))
-            )
-        };
-        shards.iter().filter(has_deleted).map(|shard| shard.group.group).collect::<BTreeSet<_>>()
+        let mut unswept = BTreeSet::new();
+        for shard in &shards {
+            let first_left = shard.machine.emptied.first_left(&shard.group.state.space().space, &deleted);
+            if matches!(first_left, Ok(Some(_))) {
+                unswept.insert(shard.group.group);
+            }
+        }
+        unswept
     });
     finding.await.unwrap_or_default()
 }
 
-/// Ids that were given out, from 1 on, and belong to no collection or index any more.
+/// The ids of deleted collections and indexes, as ascending ranges. Ids are given out from 1 on and never reused, so
+/// these are the gaps between the ids in the map.
 pub(crate) fn deleted_collections(map: &ClusterMap) -> Vec<Range<u32>> {
-    let next = map.wire().next_collection;
-    let mut there: Vec<u32> = map.wire().collections.iter().map(|info| info.id).collect();
-    there.extend(map.wire().indexes.iter().map(|index| index.id));
-    there.sort_unstable();
-    let (mut from, mut deleted) = (1, Vec::new());
-    for id in there.into_iter().take_while(|&id| id < next).chain([next]) {
-        if from < id {
-            deleted.push(from..id);
+    let next_id = map.wire().next_collection;
+    let mut live_ids: Vec<u32> = map.wire().collections.iter().map(|info| info.id).collect();
+    live_ids.extend(map.wire().indexes.iter().map(|index| index.id));
+    live_ids.sort_unstable();
+    let mut deleted = Vec::new();
+    let mut gap_start = 1;
+    for gap_end in live_ids.into_iter().take_while(|&id| id < next_id).chain([next_id]) {
+        if gap_start < gap_end {
+            deleted.push(gap_start..gap_end);
         }
-        from = id.saturating_add(1);
+        gap_start = gap_end.saturating_add(1);
     }
     deleted
 }
 
+/// How a shard's next sweep is scheduled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SweepPriority {
+    /// The shard takes turns with the others.
+    Normal,
+    /// The shard is behind, and waits only for other shards that are.
+    Behind,
+}
+
+/// What a round does with a shard after one sweep.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum AfterSweep {
+    /// The sweep was applied, and more may be left to remove.
+    Repeat,
+    /// Nothing was due, or another sweep in this round would achieve nothing.
+    Stop,
+}
+
+/// What the sweeps of one round share.
+struct SweepRound<'a> {
+    map: &'a ClusterMap,
+    /// The [`deleted_collections`] of `map`.
+    deleted: Arc<[Range<u32>]>,
+    limits: SweepLimits,
+    started: Instant,
+    /// Semaphores serve in order of arrival, so a shard with much to remove cannot starve the others.
+    normal_turns: Semaphore,
+    behind_turns: Semaphore,
+    /// How many shards have not finished their first sweep of this round.
+    first_sweeps_left: AtomicUsize,
+}
+
+impl<'a> SweepRound<'a> {
+    fn new(map: &'a ClusterMap, limits: SweepLimits, shard_count: usize) -> Self {
+        Self {
+            map,
+            deleted: deleted_collections(map).into(),
+            limits,
+            started: Instant::now(),
+            normal_turns: Semaphore::new(1),
+            behind_turns: Semaphore::new(BEHIND_SHARDS_MAX),
+            first_sweeps_left: AtomicUsize::new(shard_count),
+        }
+    }
+
+    /// Sweeps `shard` once, however late its turn comes, and then again while the round has time.
+    async fn sweep_shard(&self, shard: &Shard, keys: &impl Fn(&ShardMachine) -> KeyLimits) {
+        let mut is_first = true;
+        loop {
+            let priority = shard.sweep_priority();
+            let turns = match priority {
+                SweepPriority::Normal => &self.normal_turns,
+                SweepPriority::Behind => &self.behind_turns,
+            };
+            let _turn = turns.acquire().await;
+            if !is_first && !self.may_repeat(priority) {
+                return;
+            }
+            let key_limits = keys(&shard.machine);
+            let next = shard.sweep_once(self, key_limits).await;
+            if is_first {
+                is_first = false;
+                let left = self.first_sweeps_left.fetch_sub(1, Ordering::Relaxed);
+                assert!(left > 0, "{} was not counted in its round of sweeps", shard.group.group);
+            }
+            if next == AfterSweep::Stop {
+                return;
+            }
+        }
+    }
+
+    fn may_repeat(&self, priority: SweepPriority) -> bool {
+        let elapsed = self.started.elapsed();
+        match priority {
+            SweepPriority::Normal => elapsed < REPEAT_MAX,
+            // The next round cannot start before every shard has had its first sweep. Stopping earlier would leave a
+            // shard that is behind idle until then.
+            SweepPriority::Behind => {
+                elapsed < BEHIND_REPEAT_MAX || self.first_sweeps_left.load(Ordering::Relaxed) > 0
+            }
+        }
+    }
+}
+
+/// The inputs that decide what one sweep removes.
+struct SweepPlanner {
+    now_ms: u64,
+    limits: SweepLimits,
+    /// Younger idempotency records are not evicted to make room.
+    keys_age_min: Option<Duration>,
+    deleted: Arc<[Range<u32>]>,
+    /// A standby removes no document by its own clock. The primary's removals arrive in later cuts.
+    keep_expired: bool,
+    /// Whether a write that the previous leader has applied can still be resent, because its answer was lost. This
+    /// leader's clock may be ahead of the previous leader's, which makes the session and the idempotency record of such
+    /// a write look old. If a sweep removed them for their age, the resent write would be applied a second time.
+    is_new_leader: bool,
+}
+
+impl SweepPlanner {
+    fn new(shard: &Shard, round: &SweepRound<'_>, keys: KeyLimits, documents_behind: u64) -> Self {
+        let is_new_leader = shard.group.led_for().is_none_or(|led| led <= DEADLINE_MAX);
+        // `extend_retention` must come after this reading of the clock, to allow for a jump that the reading finds.
+        let now_ms = now_ms();
+        let keys_age_min = keys.age_min.map(clock::extend_retention);
+        let catch_up = documents_behind.min(u64::from(SweepLimits::DOCUMENTS_MAX)) as u32;
+        let limits = SweepLimits {
+            expire_max: round.limits.expire_max.max(catch_up),
+            keys_bytes_max: keys.bytes_max,
+            keys_retention: clock::extend_retention(keys.retention),
+            sessions_retention: clock::extend_retention(round.limits.sessions_retention),
+        };
+        Self {
+            now_ms,
+            limits,
+            keys_age_min,
+            deleted: Arc::clone(&round.deleted),
+            keep_expired: round.map.standby().is_some(),
+            is_new_leader,
+        }
+    }
+
+    /// The sweep that is due in `shard`, if any. This also updates each caller's fair share of the idempotency records.
+    /// It reads what the sweep would remove, so it must not run on a thread that serves requests.
+    fn plan(&self, shard: &Shard) -> Result<Option<wire::Sweep>, StoreError> {
+        let space = shard.group.state.space();
+        let header = shard.machine.header();
+        let share = self.limits.keys(self.keys_age_min).fair_share(&space.space, &header, self.now_ms)?;
+        *shard.machine.key_share.lock() = share;
+
+        let mut limits = self.limits;
+        let mut keys_age_min = self.keys_age_min;
+        if self.is_new_leader {
+            limits = limits.documents_only();
+            keys_age_min = keys_age_min.map(|_| Duration::MAX);
+        }
+        let first_left = shard.machine.emptied.first_left(&space.space, &self.deleted)?;
+        let to_empty = first_left.map(|id| id..id + 1);
+        state::sweep_due_keeping(
+            &space.space,
+            &header,
+            self.now_ms,
+            limits,
+            keys_age_min,
+            self.keep_expired,
+            to_empty.as_slice(),
+        )
+    }
+}
+
 impl Shard {
+    /// By how many documents the shard exceeds the target that its last sweep has set. 0 without a backlog.
     fn documents_behind(&self) -> u64 {
         let target = *self.machine.sweep_target.lock();
         target.map_or(0, |target| self.machine.header().documents.saturating_sub(target))
     }
 
-    /// Removes some of what has to go, if this replica leads. Whether there may be more.
-    async fn sweep(
-        &self,
-        deleted: &Arc<[Range<u32>]>,
-        limits: SweepLimits,
-        keys_age_min: Option<Duration>,
-        map: &ClusterMap,
-    ) -> bool {
-        let behind = self.documents_behind().min(u64::from(SweepLimits::DOCUMENTS_MAX)) as u32;
-        // Only a sweep that finds a backlog sets it again, so one that fails is not repeated without a pause.
+    fn sweep_priority(&self) -> SweepPriority {
+        if self.documents_behind() > 0 { SweepPriority::Behind } else { SweepPriority::Normal }
+    }
+
+    /// Plans one sweep, and proposes it if anything is due.
+    async fn sweep_once(&self, round: &SweepRound<'_>, keys: KeyLimits) -> AfterSweep {
+        let documents_behind = self.documents_behind();
+        // Only a sweep that finds a backlog sets the target again. A shard whose sweeps fail would otherwise stay behind,
+        // and keep its priority.
         let target = self.machine.sweep_target.lock().take();
-        // A standby removes no document by its own clock. The primary's removals arrive in later cuts.
-        let keep_expired = map.standby().is_some();
-        // Writes may still be under way that the leader before has answered and whose answer was lost. This leader's clock
-        // may be ahead of its: what tells those writes from new ones must outlive every one of them.
-        let settled = self.group.led_for().is_some_and(|led| led > DEADLINE_MAX);
-        let (now, shard, deleted) = (now_ms(), self.clone(), Arc::clone(deleted));
+        let planner = SweepPlanner::new(self, round, keys, documents_behind);
+        let stamp_ms = planner.now_ms;
+        // The plan depends on the shard's time, so the shard must ignore the sweep if a time repair begins after this.
         let known_repair = Some(self.machine.header().repair);
-        let age_min = keys_age_min.map(clock::extend_retention);
-        let limits = SweepLimits {
-            expire_max: limits.expire_max.max(behind),
-            keys_retention: clock::extend_retention(limits.keys_retention),
-            sessions_retention: clock::extend_retention(limits.sessions_retention),
-            ..limits
-        };
-        // It reads what would go: not on a thread that serves others.
-        let looking = crate::blocking::run(move || {
-            let (space, header) = (shard.group.state.space(), shard.machine.header());
-            let share = limits.keys(age_min).fair_share(&space.space, &header, now)?;
-            *shard.machine.key_share.lock() = share;
-            let (limits, age_min) = if settled {
-                (limits, age_min)
-            } else {
-                (limits.documents_only(), age_min.map(|_| Duration::MAX))
-            };
-            let left = shard.machine.emptied.first_left(&space.space, &deleted)?.map(|id| id..id + 1);
-            state::sweep_due_keeping(
-                &space.space,
-                &header,
-                now,
-                limits,
-                age_min,
-                keep_expired,
-                left.as_slice(),
-            )
-        });
-        let sweep = match looking.await {
-            Ok(Ok(Some(sweep))) => sweep,
-            Ok(Ok(None)) | Err(_) => return false,
-            Ok(Err(error)) if error.is_dropped() => return false,
-            Ok(Err(error)) => {
-                tracing::error!(group = %self.group.group, %error, "expiry sweep failed to read the shard");
-                return false;
-            }
-        };
-        // From format 4 a sweep closes what it empties, also as the shard's first entry in that format.
-        let format = if map.has(Feature::ConfirmedChanges) { format::of(map) } else { 0 };
+        let Some(sweep) = self.plan_sweep(planner).await else { return AfterSweep::Stop };
+        // From format 4 a sweep closes the collections that it empties. The entry carries the format, because it may be
+        // the shard's first one since the upgrade.
+        let format = if round.map.has(Feature::ConfirmedChanges) { format::of(round.map) } else { 0 };
         let expire_max = u64::from(sweep.expire_max);
         let command =
-            wire::Command { stamp_ms: now, format, sweep: Some(sweep), known_repair, ..Default::default() };
-        let (before, expired_before) = (self.machine.header(), self.machine.expired.load(Ordering::Relaxed));
+            wire::Command { stamp_ms, format, sweep: Some(sweep), known_repair, ..Default::default() };
+
+        let before = self.machine.header();
+        let expired_before = self.machine.expired.load(Ordering::Relaxed);
         let proposed = tokio::time::timeout(PROPOSE_MAX, self.group.propose(proposal(&command))).await;
         let removed = self.machine.expired.load(Ordering::Relaxed) - expired_before;
-        // Half is enough to tell a backlog, because locked documents stay.
-        if removed > expire_max / 2 {
-            let target = target.unwrap_or(before.documents).saturating_sub(removed / PROGRESS_PARTS);
+
+        // A sweep skips locked documents, so it can stay below its limit despite a backlog. Half of the limit is enough.
+        let has_backlog = removed > expire_max / 2;
+        if has_backlog {
+            let target = target.unwrap_or(before.documents).saturating_sub(removed / REMOVED_PER_SHRINK);
             *self.machine.sweep_target.lock() = Some(target);
         }
-        // Expired documents stay due while they are locked.
-        let stuck =
+        // Expired documents stay due while a transaction locks them. Repeating would only fill the log with idle sweeps.
+        let is_blocked =
             self.machine.locks.in_use() && self.machine.header().document_bytes == before.document_bytes;
-        // Otherwise it may not lead any more: the next leader sweeps.
-        matches!(proposed, Ok(Ok(_))) && !stuck
+        // After a failed proposal this replica may not lead any more, and the next leader takes over the sweeps.
+        let was_applied = matches!(proposed, Ok(Ok(_)));
+        if was_applied && !is_blocked { AfterSweep::Repeat } else { AfterSweep::Stop }
+    }
+
+    /// Runs `planner` on a thread that may block. Returns `None` if nothing is due or the shard cannot be read.
+    async fn plan_sweep(&self, planner: SweepPlanner) -> Option<wire::Sweep> {
+        let shard = self.clone();
+        let planned = crate::blocking::run(move || planner.plan(&shard)).await.ok()?;
+        match planned {
+            Ok(sweep) => sweep,
+            Err(error) if error.is_dropped() => None,
+            Err(error) => {
+                tracing::error!(group = %self.group.group, %error, "expiry sweep failed to read the shard");
+                None
+            }
+        }
     }
 }
 
