@@ -23,7 +23,7 @@ use lsm_tree::file::TABLES_FOLDER;
 use lsm_tree::{AbstractTree, AnyTree, Config, Guard as _, SeqNo, SequenceNumberCounter};
 use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
 
-use self::compact::Closing;
+use self::compact::CompactionControl;
 use self::copy::Files;
 pub(super) use self::copy::page;
 use super::pool::Pool;
@@ -51,7 +51,7 @@ pub(super) struct Tree {
     /// Its place in the queue for compactions, or 0.
     pub due_since: AtomicU64,
     damage: OnceLock<String>,
-    closing: Closing,
+    control: CompactionControl,
 }
 
 /// One opening of the tree.
@@ -80,7 +80,7 @@ fn config(dir: &Path, seqno: SequenceNumberCounter) -> Config {
 }
 
 impl Open {
-    fn new(id: SpaceId, dir: &Path, pool: &Pool, closing: &Closing) -> Result<Self, StoreError> {
+    fn new(id: SpaceId, dir: &Path, pool: &Pool, control: &CompactionControl) -> Result<Self, StoreError> {
         // Opening deletes what the newest table list has replaced, so that list must be durable.
         if !create_dir(dir)? {
             sync_dir(dir)?;
@@ -96,7 +96,7 @@ impl Open {
             }
             tables::prefetch_ends(&dir.join(TABLES_FOLDER));
             let seqno = SequenceNumberCounter::default();
-            let filter: Arc<dyn Factory> = Arc::new(closing.clone());
+            let filter: Arc<dyn Factory> = Arc::new(control.clone());
             let config = config(dir, seqno.clone()).use_cache(pool.cache.get());
             let tree = config.with_compaction_filter_factory(Some(filter)).open()?;
             seqno.fetch_max(tree.get_highest_seqno().map_or(1, |highest| highest + 1));
@@ -119,8 +119,8 @@ impl Tree {
     }
 
     fn open_in(dir: &Path, id: SpaceId, pool: &Arc<Pool>) -> Result<Arc<Self>, StoreError> {
-        let closing = Closing::default();
-        let open = Open::new(id, dir, pool, &closing)?;
+        let control = CompactionControl::default();
+        let open = Open::new(id, dir, pool, &control)?;
         let tree = Arc::new(Self {
             id,
             pool: Arc::clone(pool),
@@ -132,7 +132,7 @@ impl Tree {
             active_bytes: AtomicU64::new(0),
             due_since: AtomicU64::new(0),
             damage: OnceLock::new(),
-            closing,
+            control,
         });
         pool.add(&tree)?;
         tree.request_compaction();
@@ -150,7 +150,7 @@ impl Tree {
 
     /// Discards what is not flushed. Later calls fail.
     pub fn close(&self) {
-        self.closing.0.store(true, Relaxed);
+        self.control.is_closing.store(true, Relaxed);
         let _excluded = self.exclude_writes();
         let _files = self.files.lock();
         self.retire();

@@ -13,7 +13,7 @@ use lsm_tree::compaction::{Leveled, PullDown};
 use lsm_tree::file::TABLES_FOLDER;
 use lsm_tree::{AbstractTree, AnyTree};
 
-use super::purge::Paced;
+use super::purge::PurgePacer;
 use super::{NEWEST, Open, Tree};
 use crate::keeper::entries;
 use crate::store::fjall::shrink::{self, Shrinkable};
@@ -42,12 +42,16 @@ const BYTES_PER_TOMBSTONE: u64 = 1 << 10;
 /// A purge stops resting once so many flushed memtables wait for it, before that would slow writes.
 const RUNS_PACED_MAX: usize = 16;
 
-/// Once its flag is set, the tree's compactions fail at their next value, so that closing does not wait for them. During
-/// a purge it also holds the pace.
+/// Lets a tree stop or slow down its running compactions. `lsm-tree` calls it as a filter for every entry.
 #[derive(Clone, Default)]
-pub(super) struct Closing(pub Arc<AtomicBool>, pub Arc<AssertUnwindSafe<ArcSwapOption<Paced>>>);
+pub(super) struct CompactionControl {
+    /// Once this is set, compactions fail at their next entry, so that closing the tree does not wait for them.
+    pub is_closing: Arc<AtomicBool>,
+    /// Set while the compaction of a purge is paced.
+    pub pacer: Arc<AssertUnwindSafe<ArcSwapOption<PurgePacer>>>,
+}
 
-impl Factory for Closing {
+impl Factory for CompactionControl {
     fn name(&self) -> &str {
         "closing"
     }
@@ -57,12 +61,12 @@ impl Factory for Closing {
     }
 }
 
-impl CompactionFilter for Closing {
+impl CompactionFilter for CompactionControl {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
-        if let Some(paced) = self.1.load().as_deref() {
-            paced.write(item.key().len() + item.value()?.len())?;
+        if let Some(pacer) = self.pacer.load().as_deref() {
+            pacer.before_write(item.key().len() + item.value()?.len())?;
         }
-        if self.0.load(Relaxed) {
+        if self.is_closing.load(Relaxed) {
             Err(io::Error::other("the tree is closing").into())
         } else {
             Ok(Verdict::Keep)
@@ -94,7 +98,7 @@ impl Tree {
     /// Delays a writer in proportion to what it wrote, while compactions are behind.
     pub(super) fn slow_down(&self, bytes: u64, runs: usize) {
         if runs > RUNS_PACED_MAX {
-            self.closing.1.store(None);
+            self.control.pacer.store(None);
         }
         if runs > RUNS_MAX && self.damage.get().is_none() {
             thread::sleep(
@@ -215,7 +219,7 @@ impl Shrinkable for Tree {
         let _compacting = self.compacting.lock();
         let dropped = || {
             let error = || StoreError::Dropped { operation: "compact", space: self.id.to_string() };
-            self.closing.0.load(Relaxed).then(error)
+            self.control.is_closing.load(Relaxed).then(error)
         };
         if let Some(error) = dropped().or_else(|| self.damage()).or_else(|| self.failure("compact")) {
             return Err(error);

@@ -137,7 +137,7 @@ impl Tree {
         let mut files = self.files.lock();
         self.read("reopen", |_| Ok(()))?;
         self.retire();
-        let open = change().and_then(|()| Open::new(self.id, &self.dir(), &self.pool, &self.closing));
+        let open = change().and_then(|()| Open::new(self.id, &self.dir(), &self.pool, &self.control));
         let open = open.map_err(|error| self.fail(error))?;
         *files = Files::of(&open);
         self.open.store(Some(Arc::new(open)));

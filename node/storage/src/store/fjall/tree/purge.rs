@@ -1,7 +1,8 @@
-//! Rewrites a tree for a purge, at its pace.
+//! Rewrites a tree for a purge. One compaction merges all tables, which drops deleted and overwritten entries. The purge
+//! ends only once the replaced tables are deleted, and a running scan can delay that.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -21,26 +22,34 @@ use crate::store::{OldFiles, Pace, Space as _, StoreError};
 const SCANS_TIMEOUT: Duration = Duration::from_secs(30);
 const SCANS_POLL: Duration = Duration::from_millis(2);
 
-/// Paces the compaction of a purge.
-pub(super) struct Paced {
+/// Spreads the writes and syncs of a purge's compaction over time.
+pub(super) struct PurgePacer {
     pace: Arc<Pace>,
-    tables: PathBuf,
+    tables_dir: PathBuf,
+    /// The tree's counter of table ids. A table's file is named after its id.
     next_table: SequenceNumberCounter,
     unsynced_bytes: AtomicU64,
 }
 
-impl Paced {
-    /// Call it for each entry. `lsm-tree` syncs only whole tables, and the last one while it keeps readers out.
-    pub fn write(&self, bytes: usize) -> io::Result<()> {
+impl PurgePacer {
+    /// Call it for each entry, with the entry's size. It syncs the new table in small pieces. `lsm-tree` would sync only
+    /// whole tables, which delays the log's syncs, and it syncs the last table while it keeps readers out.
+    pub fn before_write(&self, bytes: usize) -> io::Result<()> {
         if self.unsynced_bytes.fetch_add(bytes as u64, Relaxed) >= PIECE_BYTES {
             self.unsynced_bytes.store(0, Relaxed);
-            // After a flush this is another table, until the compaction begins its next one.
-            let newest = self.next_table.get().saturating_sub(1);
-            File::open(self.tables.join(newest.to_string())).map_or(Ok(()), |table| table.sync_data())?;
+            self.sync_newest_table()?;
         }
-        // A purge that is called off ends without more rests, because an error would fail the tree.
+        // A cancelled purge finishes its compaction without further rests, because an error would fail the whole tree.
         self.pace.step();
         Ok(())
+    }
+
+    /// After a flush, the newest table is the flush's until the compaction begins its next table. Syncing the wrong table
+    /// is harmless, because these syncs serve only latency and not durability.
+    fn sync_newest_table(&self) -> io::Result<()> {
+        let newest = self.next_table.get().saturating_sub(1);
+        let Ok(table) = File::open(self.tables_dir.join(newest.to_string())) else { return Ok(()) };
+        table.sync_data()
     }
 }
 
@@ -54,30 +63,49 @@ impl Tree {
         if !fits {
             return Err(no_room(self.id, self.table_bytes()));
         }
-        let (compacting, flushing) = (self.compacting.lock(), self.flushing.lock());
-        // These include tables that an earlier compaction has replaced and a scan still keeps.
-        let tables = self.dir().join(TABLES_FOLDER);
-        let old: Vec<_> = entries(&tables).collect();
+        let compacting = self.compacting.lock();
+        // A table that a flush is still writing would be listed but not merged, and would never go away.
+        let flushing = self.flushing.lock();
+        let tables_dir = self.dir().join(TABLES_FOLDER);
+        // The directory also has the tables that an earlier compaction has replaced and that a scan still keeps.
+        let old_tables: Vec<PathBuf> = entries(&tables_dir).collect();
         drop(flushing);
-        let held = OldFiles::hold(&tables);
+        let held = OldFiles::hold(&tables_dir);
+        let merged = self.merge_all_paced(&tables_dir, pace);
+        drop(compacting);
+        merged?;
+        self.wait_until_deleted(&old_tables, pace)?;
+        held.free(pace);
+        Ok(())
+    }
+
+    /// The caller holds the `compacting` lock, so that no other compaction is paced by mistake.
+    fn merge_all_paced(&self, tables_dir: &Path, pace: &Arc<Pace>) -> Result<(), StoreError> {
         let next_table = self.read("compact", |open| match &open.tree {
             AnyTree::Standard(tree) => Ok(tree.table_id_counter.clone()),
             AnyTree::Blob(tree) => Ok(tree.index.table_id_counter.clone()),
         })?;
-        let paced = Paced { pace: Arc::clone(pace), tables, next_table, unsynced_bytes: AtomicU64::new(0) };
-        self.closing.1.store(Some(Arc::new(paced)));
+        let pacer = PurgePacer {
+            pace: Arc::clone(pace),
+            tables_dir: tables_dir.to_owned(),
+            next_table,
+            unsynced_bytes: AtomicU64::new(0),
+        };
+        self.control.pacer.store(Some(Arc::new(pacer)));
         let merged = self.merge_all();
-        self.closing.1.store(None);
-        drop(compacting);
-        merged?;
+        self.control.pacer.store(None);
+        merged
+    }
+
+    /// `lsm-tree` deletes a replaced table only when the last scan that uses it has ended.
+    fn wait_until_deleted(&self, tables: &[PathBuf], pace: &Pace) -> Result<(), StoreError> {
         let deadline = Instant::now() + SCANS_TIMEOUT;
-        while old.iter().any(|table| table.exists()) {
+        while tables.iter().any(|table| table.exists()) {
             if Instant::now() > deadline || !pace.step() {
                 return Err(not_yet(self.id, "a scan still uses its old files"));
             }
             thread::sleep(SCANS_POLL);
         }
-        held.free(pace);
         Ok(())
     }
 }
