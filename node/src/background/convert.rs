@@ -1,6 +1,12 @@
-//! Converts this node's replicas to the cluster's engine, one at a time, while the map gives it the turn.
+//! Converts this node's replicas to the cluster's storage engine, one replica at a time.
 //!
-//! It keeps no state: the engines know which replicas are left, and an interrupted copy is discarded.
+//! The meta leader assigns a conversion to one node at a time (`placement::conversion`), and the cluster map announces
+//! that [`Assignment`]. This task works only while the map names this node, and reports its progress to the meta leader.
+//!
+//! The task stores nothing. The engines know which replicas are left, and an interrupted copy is discarded.
+//!
+//! Every error here is handled alike: its text is shown to the operator as the reason for waiting, and the task tries
+//! again after a pause.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,160 +25,196 @@ use crate::raft::Group;
 use crate::store::{ConvertibleEngine, SpaceConversion, SpaceId, StoreError};
 
 const CHECK_EVERY: Duration = Duration::from_millis(200);
-/// How long it works between two idle times.
+/// How long the task copies before it idles, to leave the disk and the CPUs to requests.
 const BURST: Duration = Duration::from_millis(20);
 /// A failed copy may have taken long, so the next attempt waits this many times as long, within these limits.
 const PAUSE_TIMES: u32 = 4;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 
+/// The cluster map's request that this node convert its replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Turn {
+struct Assignment {
     operation: u64,
-    engine: EngineKind,
+    target: EngineKind,
 }
 
-fn turn(node: &Node) -> Option<Turn> {
+/// The wait after a failed attempt. It ends early if the assignment changes.
+struct RetryPause {
+    assignment: Assignment,
+    until: Instant,
+}
+
+/// The result of an attempt that has not failed.
+enum NodeConversion {
+    /// The attempt has worked on one replica, and more may be left.
+    Unfinished,
+    /// The target engine owns all spaces.
+    Finished,
+}
+
+fn current_assignment(node: &Node) -> Option<Assignment> {
     let map = node.map.get();
-    let own = map.wire().converting.filter(|turn| turn.node == node.node_id().get())?;
-    Some(Turn { operation: own.operation, engine: EngineKind::from_wire(map.wire().engine())? })
+    let converting = map.wire().converting.filter(|converting| converting.node == node.node_id().get())?;
+    let target = EngineKind::from_wire(map.wire().engine())?;
+    Some(Assignment { operation: converting.operation, target })
 }
 
 pub(crate) async fn run(node: Arc<Node>) {
     let mut ticks = ticker(CHECK_EVERY);
-    let mut paused: Option<(Turn, Instant)> = None;
+    let mut pause: Option<RetryPause> = None;
     while node.stop.run_until_cancelled(ticks.tick()).await.is_some() {
-        let current = turn(&node);
-        paused.take_if(|(of, until)| Some(*of) != current || *until <= Instant::now());
-        let Some(turn) = current else {
+        let Some(assignment) = current_assignment(&node) else {
+            pause = None;
             *node.map.reports.conversion.lock() = None;
             continue;
         };
-        if paused.is_some() {
+        pause.take_if(|pause| pause.assignment != assignment || pause.until <= Instant::now());
+        if pause.is_some() {
             continue;
         }
         let started = Instant::now();
-        match convert_next(&node, turn).await {
-            Ok(done) => {
-                report(&node, turn, wire::ConversionReport { done, ..Default::default() });
-                if done {
-                    node.map.reports.send_now.notify_one();
-                } else {
-                    ticks.reset_immediately();
-                }
+        match convert_next(&node, assignment).await {
+            Ok(NodeConversion::Unfinished) => {
+                report(&node, assignment, wire::ConversionReport::default());
+                ticks.reset_immediately();
             }
-            Err(waits) => {
-                let pause = (started.elapsed() * PAUSE_TIMES).clamp(PAUSE_MIN, PAUSE_MAX);
-                paused = Some((turn, Instant::now() + pause));
-                if node.map.reports.conversion.lock().as_ref().is_none_or(|last| last.waits != waits) {
-                    tracing::warn!(reason = %waits, "the conversion to another engine waits");
-                }
-                report(&node, turn, wire::ConversionReport { waits, ..Default::default() });
+            Ok(NodeConversion::Finished) => {
+                report(&node, assignment, wire::ConversionReport { done: true, ..Default::default() });
+                node.map.reports.send_now.notify_one();
+            }
+            Err(reason) => {
+                let length = (started.elapsed() * PAUSE_TIMES).clamp(PAUSE_MIN, PAUSE_MAX);
+                pause = Some(RetryPause { assignment, until: Instant::now() + length });
+                report_waiting(&node, assignment, reason);
             }
         }
     }
 }
 
-fn report(node: &Node, turn: Turn, progress: wire::ConversionReport) {
+/// Sets what the node's next reports to the meta leader say about the conversion.
+fn report(node: &Node, assignment: Assignment, progress: wire::ConversionReport) {
     *node.map.reports.conversion.lock() =
-        Some(wire::ConversionReport { operation: turn.operation, ..progress });
+        Some(wire::ConversionReport { operation: assignment.operation, ..progress });
+}
+
+/// Reports why the conversion waits, and logs the reason unless the last report had the same.
+fn report_waiting(node: &Node, assignment: Assignment, reason: String) {
+    let is_new = node.map.reports.conversion.lock().as_ref().is_none_or(|last| last.waits != reason);
+    if is_new {
+        tracing::warn!(%reason, "the conversion to another engine waits");
+    }
+    report(node, assignment, wire::ConversionReport { waits: reason, ..Default::default() });
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
     crate::blocking::run(work).await.map_err(|error| error.to_string())
 }
 
-/// Converts one replica, or returns true if none is left. An error says what it waits for.
-async fn convert_next(node: &Arc<Node>, turn: Turn) -> Result<bool, String> {
-    let Some(engines) = node.engines() else { return Ok(true) };
-    let mut left = node.groups.all();
-    left.retain(|group| node.engine_of(group) != turn.engine);
-    if !left.is_empty() {
-        check_room(node, turn, left.iter().map(|group| size(node, group)))?;
+/// Converts the smallest replica that is left, if there is one.
+async fn convert_next(node: &Arc<Node>, assignment: Assignment) -> Result<NodeConversion, String> {
+    let Some(engines) = node.engines() else { return Ok(NodeConversion::Finished) };
+    let target = assignment.target;
+    let mut unconverted = node.groups.all();
+    unconverted.retain(|group| node.engine_of(group) != target);
+    // Space is checked before the target changes, so that a node that cannot convert keeps using a single engine.
+    if !unconverted.is_empty() {
+        check_disk_space(node, target, unconverted.iter().map(|group| replica_bytes(node, group)))?;
     }
-    let (turning, keeper) = (Arc::clone(&engines), Arc::clone(node.dir.keeper()));
-    blocking(move || turning.set_target(turn.engine, &keeper)).await?.map_err(|error| error.to_string())?;
+    set_target(node, Arc::clone(&engines), target).await?;
     node.share_engine_cache(&node.map.get());
-    left.retain(|group| group.state.damage.get().is_none() && !node.registry.is_damaged(group.replica));
-    // Each replica that leaves sled makes room for a larger one.
-    if let Some(group) = left.into_iter().min_by_key(|group| size(node, group)) {
-        return convert(node, turn, engines, group).await.map(|()| false);
+    unconverted
+        .retain(|group| group.state.damage.get().is_none() && !node.registry.is_damaged(group.replica));
+    // The smallest goes first, because each replica that leaves sled frees disk space for a larger one.
+    if let Some(smallest) = unconverted.into_iter().min_by_key(|group| replica_bytes(node, group)) {
+        convert_replica(node, assignment, engines, smallest).await?;
+        return Ok(NodeConversion::Unfinished);
     }
-    // A snapshot that is arriving becomes a replica's space, and is converted then.
-    match engines.spaces_outside(turn.engine).first() {
+    // Spaces may be left that no healthy replica runs on. An arriving snapshot, for example, can be converted only
+    // once it has become its replica's space.
+    match engines.spaces_outside(target).first() {
         Some(space) if node.registry.is_damaged(space.replica) => {
             Err(format!("replica {} is damaged, and must be replaced first", space.replica))
         }
         Some(space) => Err(format!("replica {} is being opened, replaced or removed", space.replica)),
-        None => Ok(true),
+        None => Ok(NodeConversion::Finished),
     }
 }
 
-fn size(node: &Node, group: &Group) -> u64 {
+async fn set_target(node: &Node, engines: Arc<ConvertibleEngine>, target: EngineKind) -> Result<(), String> {
+    let keeper = Arc::clone(node.dir.keeper());
+    let result = blocking(move || engines.set_target(target, &keeper)).await?;
+    result.map_err(|error| error.to_string())
+}
+
+/// The estimated size of a replica. A replica of the meta group counts as empty.
+fn replica_bytes(node: &Node, group: &Group) -> u64 {
     group.group.shard().and_then(|shard| node.shard(shard)).as_ref().map_or(0, stored_bytes)
 }
 
 /// Fails unless replicas of these sizes can be converted without filling the disk.
-fn check_room(node: &Node, turn: Turn, sizes: impl Iterator<Item = u64>) -> Result<(), String> {
+fn check_disk_space(node: &Node, target: EngineKind, sizes: impl Iterator<Item = u64>) -> Result<(), String> {
     if node.disk_full.load(Ordering::Relaxed) {
         return Err("its disk is full, or has lost files".to_owned());
     }
     let free = crate::disk::free_bytes(node.dir.path()).map_err(|error| error.to_string())?;
-    shortage(turn.engine.to_wire(), sizes, free, reserve_on_sled(node)).map_or(Ok(()), Err)
+    shortage(target.to_wire(), sizes, free, reserve_on_sled(node)).map_or(Ok(()), Err)
 }
 
-/// Returns without an error also if the turn ends first, or the replica's space goes.
-async fn convert(
+/// Converts one replica. It gives up without an error if the node stops, the assignment ends or the space is dropped.
+async fn convert_replica(
     node: &Arc<Node>,
-    turn: Turn,
+    assignment: Assignment,
     engines: Arc<ConvertibleEngine>,
     group: Arc<Group>,
 ) -> Result<(), String> {
     let id = SpaceId { replica: group.replica, generation: group.state.space().number };
-    let (name, latch) = (group.group, group.state.damage.clone());
+    let group_id = group.group;
+    let latch = group.state.damage.clone();
+    // A copy can take long, and must not keep a replica alive that is removed meanwhile.
     drop(group);
-    let failed = |error: StoreError| format!("failed to convert {}: {error}", name.title());
-    let mut conversion =
-        blocking(move || SpaceConversion::begin(&engines, id, &latch)).await?.map_err(failed)?;
-    let mut result = Ok(());
-    while result.is_ok()
-        && !conversion.is_committed()
-        && !node.stop.is_cancelled()
-        && self::turn(node) == Some(turn)
-    {
+    let failed = |error: StoreError| format!("failed to convert {}: {error}", group_id.title());
+    let begun = blocking(move || SpaceConversion::begin(&engines, id, &latch)).await?;
+    let mut conversion = begun.map_err(failed)?;
+    let mut result: Result<(), String> = Ok(());
+    while result.is_ok() && !node.stop.is_cancelled() && current_assignment(node) == Some(assignment) {
         let started = Instant::now();
-        let stepped;
-        (conversion, stepped) = blocking(move || {
-            let stepped = burst(&mut conversion);
-            (conversion, stepped)
-        })
-        .await?;
+        let burst = blocking(move || run_burst(conversion)).await?;
+        conversion = burst.conversion;
         crash::reached(if conversion.is_committed() { "replica-converted" } else { "replica-converting" });
-        report(
-            node,
-            turn,
-            wire::ConversionReport { copied_bytes: conversion.copied_bytes(), ..Default::default() },
-        );
-        result = match stepped {
+        let copied_bytes = conversion.copied_bytes();
+        report(node, assignment, wire::ConversionReport { copied_bytes, ..Default::default() });
+        result = match burst.result {
             Err(error) if error.is_dropped() => break,
             Err(error) => Err(failed(error)),
             Ok(()) if conversion.is_committed() => break,
-            // The sizes were estimates, and other things take space too.
-            Ok(()) => check_room(node, turn, std::iter::empty()),
+            // The sizes were estimates and other files grow too, so the copy could still fill the disk.
+            Ok(()) => check_disk_space(node, assignment.target, std::iter::empty()),
         };
         node.groups.pacer().idle_after(started).await;
     }
     if conversion.is_committed() {
-        tracing::info!(group = %name, replica = %id.replica, engine = turn.engine.name(), "converted a replica");
+        let engine = assignment.target.name();
+        tracing::info!(group = %group_id, replica = %id.replica, engine, "converted a replica");
     }
+    // A failed conversion is ended too. Otherwise its copy would keep its disk space, and keep getting every batch.
     let ended = blocking(move || conversion.end()).await?;
-    result.and(ended.map_err(failed))
+    result?;
+    ended.map_err(failed)
 }
 
-fn burst(conversion: &mut SpaceConversion) -> Result<(), StoreError> {
+/// What a blocking thread hands back after a burst.
+struct BurstOutcome {
+    conversion: SpaceConversion,
+    result: Result<(), StoreError>,
+}
+
+/// Takes steps until [`BURST`] has passed, the conversion has committed or a step has failed.
+fn run_burst(mut conversion: SpaceConversion) -> BurstOutcome {
     let started = std::time::Instant::now();
-    while !conversion.is_committed() && started.elapsed() < BURST {
-        conversion.step()?;
+    let mut result = Ok(());
+    while result.is_ok() && !conversion.is_committed() && started.elapsed() < BURST {
+        result = conversion.step();
     }
-    Ok(())
+    BurstOutcome { conversion, result }
 }

@@ -38,7 +38,7 @@ struct Backing {
 #[derive(Debug, Default)]
 pub(super) struct WriteState {
     pub mirroring: Mirroring,
-    /// Why all batches are refused until the space is opened again. It is set when a commit has an unknown outcome.
+    /// Why this handle refuses all further batches. It is set when a commit has an unknown outcome.
     pub frozen: Option<String>,
 }
 
