@@ -138,7 +138,7 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
                 (set, conversion::obstacle(map, &observed, set.engine()))
             };
             // The catalog answers a call during a conversion.
-            match obstacle.filter(|_| catalog::engines::current(&catalog).is_none()) {
+            match obstacle.filter(|_| catalog::engines::active_conversion(&catalog).is_none()) {
                 Some(why) => return refused(Kind::Refused, why),
                 None => Change::SetEngine(set),
             }

@@ -72,7 +72,7 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
         Some(Change::Backup(change)) => backups::apply(catalog, change),
         Some(Change::Reshard(change)) => reshard::change(catalog, change),
         Some(Change::SetReplicas(set)) => replicas::set(catalog, set),
-        Some(Change::SetEngine(set)) => engines::set(catalog, set),
+        Some(Change::SetEngine(set)) => engines::start_conversion(catalog, set),
         Some(Change::ConvertNode(step)) => engines::convert_node(catalog, step),
         Some(Change::StartPurge(stamp_ms)) => purges::start(catalog, stamp_ms),
         Some(Change::PurgeSettled(operation)) => purges::settle(catalog, operation),

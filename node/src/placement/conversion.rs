@@ -8,7 +8,7 @@ use borough_proto::shard_count::stored_bytes;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::{self, NodeState, OperationState, StorageEngine};
 
-use super::catalog::engines::{current, left};
+use super::catalog::engines::{ActiveConversion, running_conversion, unconverted_nodes};
 use super::catalog::operations::is_open;
 use super::observe::Observed;
 
@@ -108,8 +108,8 @@ pub(crate) fn next(
     observed: &Observed,
     stamp_ms: u64,
 ) -> Option<Change> {
-    let (running, conversion) = current(catalog).filter(|(it, _)| it.state() == OperationState::Running)?;
-    let (operation, left) = (running.id, left(map, conversion).collect::<Vec<_>>());
+    let ActiveConversion { operation: running, conversion } = running_conversion(catalog)?;
+    let (operation, left) = (running.id, unconverted_nodes(map, conversion).collect::<Vec<_>>());
     if left.is_empty() {
         let bytes =
             conversion.converted.iter().map(|&node| bytes(observed, node, conversion.engine()).1).sum();
@@ -136,7 +136,8 @@ pub(super) fn describe(
 ) {
     let Some(conversion) = &operation.conversion else { return };
     let is_done = operation.state() == OperationState::Done;
-    let left: Vec<u64> = left(map, conversion).map(|info| info.id).filter(|_| !is_done).collect();
+    let left: Vec<u64> =
+        unconverted_nodes(map, conversion).map(|info| info.id).filter(|_| !is_done).collect();
     let (mut moves, mut bytes_done) = (Vec::new(), 0);
     for &node in conversion.converted.iter().chain(&left) {
         let (converted, bytes) = bytes(observed, node, conversion.engine());

@@ -16,7 +16,7 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
         let data = report.replicas.iter().filter(|replica| !replica.meta);
         conditions::of_node(&node, data.map(|replica| replica.bytes).sum())
     };
-    let is_converting = engines::current(facts.catalog).is_some();
+    let is_converting = engines::active_conversion(facts.catalog).is_some();
     let unfinished = facts.reports().filter(|_| !is_converting).filter_map(half_converted);
     facts.reports().flat_map(of_report).chain(unfinished).collect()
 }

@@ -1,13 +1,31 @@
-//! Changes of the storage engine. The map has the new engine from the start, and names the node that is converting.
+//! The catalog's record of a conversion, the operation that changes the cluster's storage engine.
+//!
+//! The map has the new engine from the start, so that nodes which join meanwhile use it. The conversion is *assigned*
+//! to one node at a time, and the map names that node. `placement::conversion` decides the steps that are applied here.
 
 use borough_proto::wire::{self, NodeState, OperationKind, OperationState, StorageEngine};
 
 use super::{changed, operations, refuse};
 
-/// The change that is running or paused.
-pub(crate) fn current(catalog: &wire::Catalog) -> Option<(&wire::Operation, &wire::Conversion)> {
+/// The value of [`wire::Conversion::node`] while the conversion is assigned to no node.
+const UNASSIGNED: u64 = 0;
+
+/// A conversion that is running or paused. There is at most one.
+pub(crate) struct ActiveConversion<'a> {
+    pub operation: &'a wire::Operation,
+    pub conversion: &'a wire::Conversion,
+}
+
+pub(crate) fn active_conversion(catalog: &wire::Catalog) -> Option<ActiveConversion<'_>> {
     let mut active = catalog.operations.iter().filter(|operation| is_active(operation));
-    active.find_map(|operation| Some((operation, operation.conversion.as_ref()?)))
+    active.find_map(|operation| {
+        Some(ActiveConversion { operation, conversion: operation.conversion.as_ref()? })
+    })
+}
+
+/// The active conversion, unless it is paused.
+pub(crate) fn running_conversion(catalog: &wire::Catalog) -> Option<ActiveConversion<'_>> {
+    active_conversion(catalog).filter(|active| active.operation.state() == OperationState::Running)
 }
 
 fn is_active(operation: &wire::Operation) -> bool {
@@ -15,7 +33,7 @@ fn is_active(operation: &wire::Operation) -> bool {
 }
 
 /// The nodes that have yet to convert, including those that have joined meanwhile.
-pub(crate) fn left<'a>(
+pub(crate) fn unconverted_nodes<'a>(
     map: &'a wire::ClusterMap,
     conversion: &'a wire::Conversion,
 ) -> impl Iterator<Item = &'a wire::NodeInfo> {
@@ -23,32 +41,42 @@ pub(crate) fn left<'a>(
     members.filter(|node| !conversion.converted.contains(&node.id))
 }
 
-pub(super) fn set(catalog: &mut wire::Catalog, set: wire::SetEngine) -> wire::CatalogReply {
+/// Whether `operation` is an active conversion that some node has yet to finish.
+pub(super) fn has_unconverted_nodes(catalog: &wire::Catalog, operation: u64) -> bool {
+    let Some(active) = active_conversion(catalog) else { return false };
+    let Some(map) = &catalog.map else { return false };
+    active.operation.id == operation && unconverted_nodes(map, active.conversion).next().is_some()
+}
+
+/// Starts a conversion. A repeated request is answered with the operation that the first one started.
+pub(super) fn start_conversion(catalog: &mut wire::Catalog, set: wire::SetEngine) -> wire::CatalogReply {
     let Some(recorded) = catalog.map.as_ref().map(|map| map.engine) else {
         return refuse("the cluster is not initialised");
     };
     if set.engine() == StorageEngine::Unspecified {
         return refuse("engine: must be sled or fjall");
     }
-    match current(catalog) {
-        Some((running, conversion)) if conversion.engine == set.engine => {
-            return wire::CatalogReply { operation: running.id, ..Default::default() };
+    if let Some(ActiveConversion { operation, conversion }) = active_conversion(catalog) {
+        if conversion.engine == set.engine {
+            return wire::CatalogReply { operation: operation.id, ..Default::default() };
         }
-        Some((running, conversion)) => {
-            return refuse(format!(
-                "operation {} is converting the cluster to {}; wait for it or cancel it",
-                running.id,
-                conversion.engine().name()
-            ));
-        }
-        None => {}
+        return refuse(format!(
+            "operation {} is converting the cluster to {}; wait for it or cancel it",
+            operation.id,
+            conversion.engine().name()
+        ));
     }
-    // Cancelling must leave an engine in the map. Without one, nodes pass on their own, which may be the new one by then.
+    // Cancelling restores `previous`, which must name an engine. If the map named none, a joining node would get the
+    // engine of the node that it joins through, and that node may have been converted by then.
     let previous = if recorded == i32::from(StorageEngine::Unspecified) { set.in_use } else { recorded };
     set_engine(catalog, set.engine);
-    let conversion = Some(wire::Conversion { engine: set.engine, previous, ..Default::default() });
-    let (kind, started_ms) = (OperationKind::Engine.into(), set.stamp_ms);
-    operations::add(catalog, wire::Operation { kind, conversion, started_ms, ..Default::default() })
+    let operation = wire::Operation {
+        kind: OperationKind::Engine.into(),
+        conversion: Some(wire::Conversion { engine: set.engine, previous, ..Default::default() }),
+        started_ms: set.stamp_ms,
+        ..Default::default()
+    };
+    operations::add(catalog, operation)
 }
 
 pub(super) fn set_engine(catalog: &mut wire::Catalog, engine: i32) {
@@ -58,32 +86,33 @@ pub(super) fn set_engine(catalog: &mut wire::Catalog, engine: i32) {
     }
 }
 
+/// Assigns the conversion to a node, or records that a node is done. A step that comes too late changes nothing.
 pub(super) fn convert_node(catalog: &mut wire::Catalog, step: wire::ConvertNode) -> wire::CatalogReply {
     let operation = catalog.operations.iter_mut().find(|it| it.id == step.operation && is_active(it));
-    let conversion = operation.and_then(|operation| operation.conversion.as_mut());
-    match conversion.filter(|conversion| !conversion.converted.contains(&step.node)) {
-        Some(conversion) if step.done => {
-            conversion.converted.push(step.node);
-            conversion.node = 0;
-        }
-        Some(conversion) => conversion.node = step.node,
-        None => return wire::CatalogReply::default(),
+    let Some(conversion) = operation.and_then(|operation| operation.conversion.as_mut()) else {
+        return wire::CatalogReply::default();
+    };
+    if conversion.converted.contains(&step.node) {
+        return wire::CatalogReply::default();
+    }
+    if step.done {
+        conversion.converted.push(step.node);
+        conversion.node = UNASSIGNED;
+    } else {
+        conversion.node = step.node;
     }
     changed()
 }
 
-/// Shows the turn in the map while its operation runs.
+/// Copies the assignment to the map, where nodes see it. A paused conversion shows none, which stops its node.
 pub(super) fn reconcile(catalog: &mut wire::Catalog) {
-    let turn = current(catalog)
-        .filter(|(operation, conversion)| {
-            operation.state() == OperationState::Running && conversion.node != 0
-        })
-        .map(|(operation, conversion)| wire::ConversionTurn {
-            operation: operation.id,
-            node: conversion.node,
-        });
-    if let Some(map) = catalog.map.as_mut().filter(|map| map.converting != turn) {
-        map.converting = turn;
+    let assigned = running_conversion(catalog).filter(|running| running.conversion.node != UNASSIGNED);
+    let assignment = assigned.map(|running| wire::ConversionTurn {
+        operation: running.operation.id,
+        node: running.conversion.node,
+    });
+    if let Some(map) = catalog.map.as_mut().filter(|map| map.converting != assignment) {
+        map.converting = assignment;
         map.epoch += 1;
     }
 }

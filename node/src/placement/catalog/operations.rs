@@ -334,11 +334,7 @@ pub(super) fn end(catalog: &mut wire::Catalog, end: &wire::EndOperation) -> wire
     let resharding = catalog.map.as_ref().is_some_and(|map| map.running_reshard().is_some());
     let is_outdated = catalog.map.as_ref().is_some_and(|map| super::indexes::is_outdated(map, end));
     // A node may have joined since the end was proposed.
-    let is_converting = super::engines::current(catalog).zip(catalog.map.as_ref()).is_some_and(
-        |((operation, conversion), map)| {
-            operation.id == end.operation && super::engines::left(map, conversion).next().is_some()
-        },
-    );
+    let is_converting = super::engines::has_unconverted_nodes(catalog, end.operation);
     let Some(operation) = operation_mut(catalog, end.operation) else { return wire::CatalogReply::default() };
     let is_purging = super::purges::is_unfinished(operation);
     if is_outdated || is_converting || is_purging || operation.moves.iter().any(is_unfinished) {
