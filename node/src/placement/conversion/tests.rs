@@ -67,12 +67,12 @@ impl Cluster {
         assert_eq!(reply.refused, "");
     }
 
-    /// Takes all steps that are due, and returns whose turn it is.
-    fn turn(&mut self) -> Option<u64> {
+    /// Takes all steps that are due, and returns the node that has the assignment.
+    fn assigned(&mut self) -> Option<u64> {
         while let Some(change) = next(&self.catalog, self.map(), &self.observed, 2) {
             assert!(self.apply(change).changed);
         }
-        self.map().converting.map(|turn| turn.node)
+        self.map().converting.map(|converting| converting.node)
     }
 
     fn status(&self) -> OperationStatus {
@@ -128,7 +128,7 @@ async fn idempotency_keys_count_for_the_room_and_the_progress() {
     });
     let refusal = obstacle(cluster.map(), &cluster.observed, Fjall).unwrap();
     assert!(refusal.starts_with("node 2") && refusal.contains("needs 4.06 GiB"), "{refusal}");
-    assert_eq!(bytes(&cluster.observed, 2, Fjall), (2 * GIB, 4 * GIB));
+    assert_eq!(node_bytes(&cluster.observed, 2, Fjall), NodeBytes { converted: 2 * GIB, total: 4 * GIB });
 }
 
 #[tokio::test(start_paused = true)]
@@ -138,17 +138,17 @@ async fn nodes_take_turns_also_if_they_fail_or_join_meanwhile() {
     assert_eq!((cluster.map().format, cluster.map().engine()), (format::V4, Fjall));
     assert_eq!(cluster.set(Fjall).operation, id);
     assert!(cluster.set(Sled).refused.contains("cancel it"));
-    assert_eq!(cluster.turn(), Some(1));
+    assert_eq!(cluster.assigned(), Some(1));
 
     cluster.observed.lose(NodeId(1));
-    assert_eq!((cluster.turn(), cluster.status().waits.as_deref()), (Some(1), Some("node 1 is silent")));
+    assert_eq!((cluster.assigned(), cluster.status().waits.as_deref()), (Some(1), Some("node 1 is silent")));
     cluster.report(1, Fjall, GIB, Some(id + 1));
-    assert_eq!(cluster.turn(), Some(1), "that report is of another operation");
+    assert_eq!(cluster.assigned(), Some(1), "that report is of another operation");
     cluster.observed.lose(NodeId(2));
     cluster.report(1, Fjall, GIB, Some(id));
-    assert_eq!((cluster.turn(), cluster.status().waits), (Some(3), None));
+    assert_eq!((cluster.assigned(), cluster.status().waits), (Some(3), None));
     cluster.report(3, Fjall, GIB, Some(id));
-    assert_eq!((cluster.turn(), cluster.status().waits.as_deref()), (None, Some("node 2 is silent")));
+    assert_eq!((cluster.assigned(), cluster.status().waits.as_deref()), (None, Some("node 2 is silent")));
     let shown = cluster.status();
     assert_eq!((shown.moves_done, shown.moves_total, shown.bytes_done), (2, 3, 6 * GIB));
 
@@ -157,27 +157,27 @@ async fn nodes_take_turns_also_if_they_fail_or_join_meanwhile() {
     cluster.apply(Change::Join(join(4)));
     assert!(!cluster.apply(end).changed);
     cluster.report(4, Fjall, GIB, Some(id));
-    assert_eq!(cluster.turn(), None);
+    assert_eq!(cluster.assigned(), None);
     let shown = cluster.status();
     assert_eq!((&*shown.kind, &*shown.state, shown.moves_done, shown.moves_total), ("engine", "done", 3, 3));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pause_ends_the_turn_and_cancelling_restores_the_engine() {
+async fn a_pause_ends_the_assignment_and_cancelling_restores_the_engine() {
     let mut cluster = Cluster::new();
     let id = cluster.set(Fjall).operation;
-    assert_eq!(cluster.turn(), Some(1));
+    assert_eq!(cluster.assigned(), Some(1));
     let epoch = cluster.map().epoch;
     cluster.control(id, Pause);
-    assert_eq!((cluster.turn(), cluster.map().epoch), (None, epoch + 1));
+    assert_eq!((cluster.assigned(), cluster.map().epoch), (None, epoch + 1));
     cluster.control(id, Resume);
-    assert_eq!(cluster.turn(), Some(1));
+    assert_eq!(cluster.assigned(), Some(1));
     cluster.control(id, Cancel);
-    assert_eq!((cluster.turn(), cluster.map().engine()), (None, Sled));
+    assert_eq!((cluster.assigned(), cluster.map().engine()), (None, Sled));
     assert_eq!(cluster.set(Sled).operation, id + 1);
     cluster.apply(Change::EndOperation(wire::EndOperation { operation: id, ..Default::default() }));
     assert_eq!(cluster.catalog.operations[0].state(), OperationState::Cancelled);
-    assert_eq!((cluster.turn(), cluster.map().engine()), (Some(1), Sled));
+    assert_eq!((cluster.assigned(), cluster.map().engine()), (Some(1), Sled));
 }
 
 #[tokio::test(start_paused = true)]
