@@ -1,7 +1,11 @@
-//! A space in either layout, and its move from the shared database to a tree of its own while it stays in use.
+//! A fjall space in either layout, and its move from the shared database to a tree of its own while it stays in use.
 //!
-//! The tree is filled page by page, and every batch is applied to both meanwhile. Writes wait only while a page is
-//! inserted, and for the last flush and the switch. A move that a crash interrupts starts again.
+//! 1. A new tree, the *copy*, is filled page by page. Every batch is *mirrored* meanwhile: it is applied to both.
+//! 2. The copy is made durable and renamed to the space's tree. This is the commit.
+//! 3. The space is discarded from the shared database.
+//!
+//! Writes wait only while a page is inserted, and for the last flush and the commit. A move that a crash interrupts
+//! before the commit starts again. `store::convert` moves spaces between engines in a similar way.
 
 use std::collections::HashSet;
 use std::ops::Bound;
@@ -17,23 +21,25 @@ use super::pool::Workers;
 use super::tree::{Tree, page};
 use crate::store::{Batch, KeyRange, Scan, Space, SpaceId, StoreError};
 
-/// The least time before a failed move is tried again, and that in times of the attempt.
+/// A failed move is tried again after [`PAUSE_TIMES`] as long as it took, but no sooner than this.
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 const PAUSE_TIMES: u32 = 10;
 
 pub(super) struct FjallSpace {
     id: SpaceId,
-    /// Where the space was when it was opened.
-    first: Arc<dyn Space>,
+    /// Where the space was when it was opened: the shared database, or its own tree.
+    opened: Arc<dyn Space>,
+    /// The space's own tree. Once this is set, all calls go to the tree.
     tree: OnceLock<Arc<Tree>>,
-    /// Held while a batch is applied to the shared database.
-    moving: Mutex<Option<Move>>,
+    /// Set during a move, unless a batch has failed. The lock is held while a batch is applied to the shared database.
+    mirror: Mutex<Option<TreeMirror>>,
+    /// No move of this space begins before this time.
     paused_until: Mutex<Option<Instant>>,
     /// The space may outlive its engine.
     _workers: Arc<Workers>,
 }
 
-struct Move {
+struct TreeMirror {
     copy: Arc<Tree>,
     /// The keys that were written since the reading of the current page began. The copy has their newest values.
     written: HashSet<Bytes>,
@@ -46,9 +52,15 @@ impl fmt::Debug for FjallSpace {
 }
 
 impl FjallSpace {
-    pub fn shared(id: SpaceId, first: Arc<dyn Space>, workers: &Arc<Workers>) -> Self {
-        let (moving, paused_until) = (Mutex::default(), Mutex::default());
-        Self { id, first, tree: OnceLock::new(), moving, paused_until, _workers: Arc::clone(workers) }
+    pub fn shared(id: SpaceId, opened: Arc<dyn Space>, workers: &Arc<Workers>) -> Self {
+        Self {
+            id,
+            opened,
+            tree: OnceLock::new(),
+            mirror: Mutex::default(),
+            paused_until: Mutex::default(),
+            _workers: Arc::clone(workers),
+        }
     }
 
     pub fn own(tree: Arc<Tree>, workers: &Arc<Workers>) -> Self {
@@ -66,18 +78,21 @@ impl FjallSpace {
         if let Some(tree) = self.tree() {
             return call(&**tree);
         }
-        match (call(&*self.first), self.tree()) {
+        match (call(&*self.opened), self.tree()) {
             (Err(error), Some(tree)) if error.is_dropped() => call(&**tree),
             (result, _) => result,
         }
     }
 
-    /// Runs `work` while no batch is applied.
+    /// Runs `work` while no batch is applied. Fails instead if the copy has missed a batch.
     fn between_batches(
         &self,
-        work: impl FnOnce(&mut Move) -> Result<(), StoreError>,
+        work: impl FnOnce(&mut TreeMirror) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        self.moving.lock().as_mut().map_or_else(|| Err(self.not_moved("the copy missed a write")), work)
+        match self.mirror.lock().as_mut() {
+            Some(mirror) => work(mirror),
+            None => Err(self.not_moved("the copy missed a write")),
+        }
     }
 
     fn not_moved(&self, detail: &str) -> StoreError {
@@ -88,14 +103,15 @@ impl FjallSpace {
         let mut after = Bound::Unbounded;
         while room() > 0 {
             let started = Instant::now();
-            let mut page = page(&*self.first, &mut after)?;
+            let mut page = page(&*self.opened, &mut after)?;
             if page.changes.is_empty() {
                 return Ok(());
             }
-            self.between_batches(|moving| {
-                let written = std::mem::take(&mut moving.written);
+            self.between_batches(|mirror| {
+                // The page may have outdated values for these keys, which must not overwrite the mirrored ones.
+                let written = std::mem::take(&mut mirror.written);
                 page.changes.retain(|(key, _)| !written.contains(key));
-                moving.copy.insert(&page)
+                mirror.copy.insert(&page)
             })?;
             // This leaves half of the time to requests.
             thread::sleep(started.elapsed());
@@ -123,37 +139,48 @@ impl Space for FjallSpace {
         if let Some(tree) = self.tree() {
             return tree.scan(rest, reverse);
         }
-        let (mut found, mut has_moved) = (self.first.scan(rest.clone(), reverse), false);
+        let mut scan = self.opened.scan(rest.clone(), reverse);
+        let mut is_in_tree = false;
         Box::new(std::iter::from_fn(move || {
-            let mut item = found.next()?;
-            if !has_moved
+            let mut item = scan.next()?;
+            // A move drops the space from the shared database. The scan then resumes in the tree.
+            if !is_in_tree
                 && item.as_ref().is_err_and(StoreError::is_dropped)
                 && let Some(tree) = self.tree()
             {
-                (found, has_moved) = (tree.scan(rest.clone(), reverse), true);
-                item = found.next()?;
+                scan = tree.scan(rest.clone(), reverse);
+                is_in_tree = true;
+                item = scan.next()?;
             }
             if let Ok((key, _)) = &item {
-                *(if reverse { &mut rest.1 } else { &mut rest.0 }) = Bound::Excluded(key.clone());
+                let (low, high) = &mut rest;
+                let start = if reverse { high } else { low };
+                *start = Bound::Excluded(key.clone());
             }
             Some(item)
         }))
     }
 
     fn apply(&self, batch: Batch) -> Result<(), StoreError> {
-        let mut moving = self.moving.lock();
+        // The tree is looked up under the lock, or a move could commit just before the batch reaches the shared database.
+        let mut mirror = self.mirror.lock();
         if let Some(tree) = self.tree() {
-            drop(moving);
+            drop(mirror);
             return tree.apply(batch);
         }
-        if let Some(Move { copy, written }) = moving.as_mut() {
+        if let Some(TreeMirror { copy, written }) = mirror.as_mut() {
             written.extend(batch.changes.iter().map(|(key, _)| key.clone()));
             if let Err(error) = copy.insert(&batch) {
                 log!(WARN, space = %self.id, %error, "failed to write the copy of a replica");
-                *moving = None;
+                *mirror = None;
             }
         }
-        self.first.apply(batch).inspect_err(|_| *moving = None)
+        let applied = self.opened.apply(batch);
+        if applied.is_err() {
+            // The copy has a batch that the shared database may lack, so the move must not commit.
+            *mirror = None;
+        }
+        applied
     }
 
     fn flush(&self) -> Result<(), StoreError> {
@@ -162,8 +189,8 @@ impl Space for FjallSpace {
 }
 
 impl FjallEngine {
-    /// Moves an open space out of the shared database, if the disk has `room` for its copy. They go in the order of
-    /// their keys, so that the tables which neighbours share are dropped too.
+    /// Moves an open space out of the shared database, if the disk has `room` for its copy. Spaces move in the order
+    /// of their keys, so that the tables which neighbouring spaces share are dropped too.
     pub(super) fn move_one(&self, room: &dyn Fn() -> u64) -> Result<(), StoreError> {
         let is_due = |space: &Arc<FjallSpace>| {
             space.tree().is_none() && space.paused_until.lock().is_none_or(|until| until <= Instant::now())
@@ -176,25 +203,32 @@ impl FjallEngine {
         let moved = if bytes < room() {
             self.move_out(&space, room)
         } else {
-            Err(space
-                .not_moved(&format!("the copy needs {} MiB of free disk space", bytes.div_ceil(1 << 20))))
+            let detail = format!("the copy needs {} MiB of free disk space", bytes.div_ceil(1 << 20));
+            Err(space.not_moved(&detail))
         };
-        *space.paused_until.lock() = Some(Instant::now() + (started.elapsed() * PAUSE_TIMES).max(PAUSE_MIN));
+        let pause = (started.elapsed() * PAUSE_TIMES).max(PAUSE_MIN);
+        *space.paused_until.lock() = Some(Instant::now() + pause);
         moved
     }
 
     fn move_out(&self, space: &Arc<FjallSpace>, room: &dyn Fn() -> u64) -> Result<(), StoreError> {
         let copy = Tree::new_copy(space.id, &self.workers.pool)?;
-        *space.moving.lock() = Some(Move { copy: Arc::clone(&copy), written: HashSet::new() });
-        let moved = space.fill(room).and_then(|()| self.switch(space, &copy));
-        *space.moving.lock() = None;
-        if space.tree().is_none() { moved.and(copy.remove_copy()) } else { moved }
+        *space.mirror.lock() = Some(TreeMirror { copy: Arc::clone(&copy), written: HashSet::new() });
+        let moved = space.fill(room).and_then(|()| self.commit_move(space, &copy));
+        *space.mirror.lock() = None;
+        // Even after an error, the copy must stay if it has become the space's tree.
+        if space.tree().is_some() {
+            return moved;
+        }
+        let removed = copy.remove_copy();
+        moved.and(removed)
     }
 
-    fn switch(&self, space: &Arc<FjallSpace>, copy: &Arc<Tree>) -> Result<(), StoreError> {
-        // Writes must wait neither for a compaction nor for a long flush.
+    fn commit_move(&self, space: &Arc<FjallSpace>, copy: &Arc<Tree>) -> Result<(), StoreError> {
+        // The wait for a compaction and the long flush come before batches are held up, or writes would stall on them.
         let compacting = copy.compacting.lock();
         copy.finish_copy()?;
+        // The slot keeps the space from being dropped during the commit, which would bring its files back.
         let slot = self.slots.enter(space.id);
         if !slot.open().is_some_and(|open| Arc::ptr_eq(&open, space)) {
             return Err(StoreError::Dropped { operation: "move", space: space.id.to_string() });
