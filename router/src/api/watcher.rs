@@ -118,8 +118,8 @@ impl Watcher {
         for (range, tail) in &mut self.tails {
             let (after, tail) = (self.feed.cursor.positions.lowest(*range), tail.borrow());
             failure = failure.or_else(|| tail.failure.clone());
-            if let Some(window) = tail.window.as_ref().filter(|window| window.from <= after) {
-                self.feed.take_window(batch, *range, window)?;
+            if let Some(buffer) = tail.buffer.as_ref().filter(|buffer| buffer.from <= after) {
+                self.feed.take_buffered(batch, *range, buffer)?;
             }
         }
         caught_up.and(failure.map_or(Ok(()), |failure| Err(failure.into())))
@@ -137,10 +137,10 @@ impl Watcher {
     fn behind(&mut self) -> Vec<HashRange> {
         let ranges = self.tails.iter_mut().filter_map(|(range, tail)| {
             let (after, tail) = (self.feed.cursor.positions.lowest(*range), tail.borrow_and_update());
-            let window = tail.window.as_ref().filter(|_| tail.failure.is_none())?;
+            let buffer = tail.buffer.as_ref().filter(|_| tail.failure.is_none())?;
             // Only the shard's leader can tell whether such a position exists.
-            let is_in_future = after > window.through && window.read_at > self.positioned;
-            (after < window.from || is_in_future).then_some(*range)
+            let is_in_future = after > buffer.through && buffer.read_at > self.positioned;
+            (after < buffer.from || is_in_future).then_some(*range)
         });
         ranges.collect()
     }

@@ -17,7 +17,7 @@ use borough_proto::{ClusterMap, CollectionId};
 use super::batch::Batch;
 use super::cursor::Cursor;
 use super::expired;
-use super::tail::Window;
+use super::tail::ChangeBuffer;
 use crate::auth::{Caller, Ids, Principal, Right};
 use crate::http::refusal::Refusal;
 
@@ -78,22 +78,22 @@ pub struct Feed {
 }
 
 impl Feed {
-    /// Takes from a window that reaches back to the cursor.
-    pub fn take_window(
+    /// Takes from a buffer that reaches back to the cursor.
+    pub fn take_buffered(
         &mut self,
         batch: &mut Batch,
         range: HashRange,
-        window: &Window,
+        buffer: &ChangeBuffer,
     ) -> Result<(), Refusal> {
         let after = self.cursor.positions.lowest(range);
-        if after >= window.through {
+        if after >= buffer.through {
             return Ok(());
         }
         let records =
-            window.records.range(window.records.partition_point(|record| record.position <= after)..);
+            buffer.records.range(buffer.records.partition_point(|record| record.position <= after)..);
         self.take(
             batch,
-            Run { range, records, through: window.through, started: &window.started, shared: true },
+            Run { range, records, through: buffer.through, started: &buffer.started, shared: true },
         )
     }
 

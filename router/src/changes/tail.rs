@@ -28,7 +28,7 @@ pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
 type Key = (Option<u32>, HashRange);
 
 /// Every record after `from`, up to and including `through`.
-pub struct Window {
+pub struct ChangeBuffer {
     pub from: u64,
     pub through: u64,
     pub records: VecDeque<ChangeRecord>,
@@ -42,7 +42,7 @@ pub struct Window {
 #[derive(Default)]
 pub struct Tail {
     /// `None` until the first read, and after the tail has lost its position.
-    pub window: Option<Window>,
+    pub buffer: Option<ChangeBuffer>,
     /// Why the latest read failed.
     pub failure: Option<ForwardError>,
 }
@@ -92,7 +92,7 @@ impl Tails {
                 tail.send_if_modified(|tail| {
                     match error {
                         ChangesError::Failed(failure) => tail.failure = Some(failure),
-                        // Watchers are behind the next window, and learn the cause from their own reads.
+                        // Watchers are behind the next buffer, and learn the cause from their own reads.
                         ChangesError::Expired { .. } | ChangesError::NotRecorded => *tail = Tail::default(),
                     }
                     false
@@ -112,10 +112,10 @@ async fn extend(
 ) -> Result<(), ChangesError> {
     let filter = ChangeFilter { collection, ..ChangeFilter::default() };
     let now = Instant::now();
-    let through = tail.borrow().window.as_ref().map(|window| window.through);
+    let through = tail.borrow().buffer.as_ref().map(|buffer| buffer.through);
     let Some(through) = through else {
         let from = nodes.change_bounds(range, &filter, now + READ_TIMEOUT).await?.current.lowest(range);
-        tail.send_replace(Tail { window: Some(Window::new(from, now)), failure: None });
+        tail.send_replace(Tail { buffer: Some(ChangeBuffer::new(from, now)), failure: None });
         return Ok(());
     };
     let query = ChangeQuery { filter, wait: WAIT, ..ChangeQuery::default() };
@@ -127,16 +127,16 @@ async fn extend(
     }
     tail.send_if_modified(|tail| {
         let wakes = tail.failure.take().is_some() || !page.records.is_empty();
-        if let Some(window) = &mut tail.window {
-            window.read_at = now;
-            window.append(page, bytes_max);
+        if let Some(buffer) = &mut tail.buffer {
+            buffer.read_at = now;
+            buffer.append(page, bytes_max);
         }
         wakes
     });
     Ok(())
 }
 
-impl Window {
+impl ChangeBuffer {
     fn new(from: u64, read_at: Instant) -> Self {
         Self { from, through: from, records: VecDeque::new(), started: BTreeMap::new(), read_at, bytes: 0 }
     }
@@ -151,12 +151,7 @@ impl Window {
         }
         for mut record in page.records {
             if record.kind() == ChangeKind::Erasure {
-                // Watchers that are further behind read what the shard has left of them.
-                let is_copy = |kept: &ChangeRecord| {
-                    kept.id == record.id && (kept.after.is_some() || kept.before.is_some())
-                };
-                let count = self.records.iter().rposition(is_copy).map_or(0, |last| last + 1);
-                self.drop_oldest(count);
+                self.drop_erased(&record.id);
             }
             // A slice would keep the whole receive buffer alive.
             for image in record.after.iter_mut().chain(&mut record.before) {
@@ -167,6 +162,16 @@ impl Window {
         }
         self.through = self.through.max(page.position);
         self.started.extend(page.started);
+    }
+
+    /// Drops the records that have a document of the erased `id`, which watchers would otherwise still receive. A buffer
+    /// must have no gaps, so all older records go too. Watchers that need those read the redacted ones from the shard.
+    fn drop_erased(&mut self, id: &str) {
+        let has_document =
+            |record: &ChangeRecord| record.id == id && (record.after.is_some() || record.before.is_some());
+        if let Some(last) = self.records.iter().rposition(has_document) {
+            self.drop_oldest(last + 1);
+        }
     }
 
     fn drop_oldest(&mut self, count: usize) {
@@ -186,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_erasure_takes_the_documents_of_its_id_out_of_a_window() {
+    fn an_erasure_takes_the_documents_of_its_id_out_of_a_buffer() {
         let record = |position, id: &str, kind: ChangeKind| ChangeRecord {
             position,
             id: id.to_owned(),
@@ -200,26 +205,26 @@ mod tests {
             record(3, "a", ChangeKind::Deleted),
             record(4, "a", ChangeKind::Erasure),
         ];
-        let (mut window, started) = (Window::new(0, Instant::now()), BTreeMap::new());
+        let (mut buffer, started) = (ChangeBuffer::new(0, Instant::now()), BTreeMap::new());
         let page =
             ChangePage { range: HashRange::ALL, records, position: 4, more: false, oldest: 0, started };
-        window.append(page, usize::MAX);
-        assert_eq!((window.from, window.records.len()), (1, 3));
+        buffer.append(page, usize::MAX);
+        assert_eq!((buffer.from, buffer.records.len()), (1, 3));
     }
 
     #[test]
-    fn a_window_stays_within_its_budget_and_claims_only_what_it_holds() {
-        let mut window = Window::new(0, Instant::now());
+    fn a_buffer_stays_within_its_budget_and_claims_only_what_it_holds() {
+        let mut buffer = ChangeBuffer::new(0, Instant::now());
         for position in 1..=1000 {
             let records =
                 vec![ChangeRecord { position, after: Some(vec![0; 1000].into()), ..Default::default() }];
             let started = BTreeMap::new();
-            window.append(
+            buffer.append(
                 ChangePage { range: HashRange::ALL, records, position, more: false, oldest: 0, started },
                 10_000,
             );
-            assert!(window.records.iter().map(|record| record.position).eq(window.from + 1..=position));
-            assert!((1..=11).contains(&window.records.len()));
+            assert!(buffer.records.iter().map(|record| record.position).eq(buffer.from + 1..=position));
+            assert!((1..=11).contains(&buffer.records.len()));
         }
     }
 }
