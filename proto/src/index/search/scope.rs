@@ -219,7 +219,9 @@ impl<'a> Scope<'a> {
         }
         let fingerprint =
             xxh3_64_with_seed(&select.encode_to_vec(), xxh3_64_with_seed(&scan.encode_to_vec(), 0));
-        // These have the ranks of a scan, and so its tokens. The reader gives each shard its own ids.
+        // A read by ids returns documents in the order of a scan, so each can continue from the other's page token. The
+        // choice of ids is added after the fingerprint is computed, because a different fingerprint would refuse that
+        // token. The choice has no values yet: the reader fills in the ids of each shard (`exchange/reader/walk.rs`).
         if ids.is_some() {
             select.choices.push(wire::Choice { rank: Some(0), ..Default::default() });
         }
