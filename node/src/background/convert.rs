@@ -1,7 +1,7 @@
 //! Converts this node's replicas to the cluster's storage engine, one replica at a time.
 //!
 //! The meta leader assigns a conversion to one node at a time (`placement::conversion`), and the cluster map announces
-//! that [`Assignment`]. This task works only while the map names this node, and reports its progress to the meta leader.
+//! that [`Assignment`]. This task works only while the map names this node, and reports its progress.
 //!
 //! The task stores nothing. The engines know which replicas are left, and an interrupted copy is discarded.
 //!
@@ -117,7 +117,7 @@ async fn convert_next(node: &Arc<Node>, assignment: Assignment) -> Result<NodeCo
     let target = assignment.target;
     let mut unconverted = node.groups.all();
     unconverted.retain(|group| node.engine_of(group) != target);
-    // Space is checked before the target changes, so that a node that cannot convert keeps using a single engine.
+    // The disk is checked before the target changes, so that a node that cannot convert does not open a second engine.
     if !unconverted.is_empty() {
         check_disk_space(node, target, unconverted.iter().map(|group| replica_bytes(node, group)))?;
     }

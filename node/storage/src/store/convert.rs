@@ -334,8 +334,9 @@ impl Engine for ConvertibleEngine {
             *state.owners.entry(id).or_insert(target)
         };
         let inner = self.engine(owner)?.open_space(id)?;
-        // An incomplete copy must not serve as the space. It gets here if its original was lost, or if the engine has
-        // lost the commit. A failed read is ignored, because other damage is reported where the data is read.
+        // An incomplete copy must not serve as the space. A start chooses such a copy if the original is gone, and
+        // the copy was never committed or its engine has lost the commit. A failed read is ignored here, because
+        // other damage is reported where the data is read.
         if open::is_converted(&self.dir) && matches!(inner.get(UNFINISHED), Ok(Some(_))) {
             let detail = "only a part of it was copied from the other engine".to_owned();
             return Err(StoreError::Damaged { space: id.to_string(), detail });

@@ -162,7 +162,7 @@ impl Space for FjallSpace {
     }
 
     fn apply(&self, batch: Batch) -> Result<(), StoreError> {
-        // The tree is looked up under the lock, or a move could commit just before the batch reaches the shared database.
+        // The tree is looked up under the lock. Otherwise a move could commit in between, and lose this batch.
         let mut mirror = self.mirror.lock();
         if let Some(tree) = self.tree() {
             drop(mirror);
