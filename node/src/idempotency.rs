@@ -29,8 +29,8 @@ pub struct Budget {
     explicit: Option<u64>,
     bytes_max: u64,
     used: u64,
-    /// Each counts as often as its factor.
-    shards: u64,
+    /// The equal shares into which `bytes_max` is divided: the sum of the shards' limit factors.
+    shares: u64,
 }
 
 impl Budget {
@@ -38,25 +38,25 @@ impl Budget {
         let (map, shards, limits) = (node.map.get(), node.shards.load(), &node.config.limits);
         // The copies that a split or merge makes must not push out their originals.
         let serving = shards.iter().filter(|(id, _)| map.is_in_service(**id));
-        let (shards, used) = serving.fold((0, 0), |(count, used), (_, shard)| {
-            (count + shard.machine.factor(), used + shard.machine.header().idempotency_bytes)
+        let (shares, used) = serving.fold((0, 0), |(shares, used), (_, shard)| {
+            (shares + shard.machine.limit_factor(), used + shard.machine.header().idempotency_bytes)
         });
         let spare = node.disk_free_bytes.load(Relaxed).saturating_sub(node.groups.reserve.bytes());
         Self {
             explicit: Some(limits.idempotency_bytes_max).filter(|&bytes| bytes != 0),
             bytes_max: spare.saturating_add(used) / DISK_PARTS,
             used,
-            shards,
+            shares,
         }
     }
 
-    /// A shard has `factor` even shares, and whatever the others leave unused.
-    pub fn limits(&self, header: &Header, factor: u64) -> KeyLimits {
+    /// A shard may use `limit_factor` shares of the budget, or all that the other shards leave unused if that is more.
+    pub fn limits(&self, header: &Header, limit_factor: u64) -> KeyLimits {
         let others = self.used.saturating_sub(header.idempotency_bytes);
-        let share = (self.bytes_max / self.shards.max(1)).max(SHARD_BYTES_MIN);
-        let room = self.bytes_max.saturating_sub(others).max(share.saturating_mul(factor));
+        let share = (self.bytes_max / self.shares.max(1)).max(SHARD_BYTES_MIN);
+        let room = self.bytes_max.saturating_sub(others).max(share.saturating_mul(limit_factor));
         match self.explicit {
-            Some(bytes_max) => KeyLimits::evicting(bytes_max.saturating_mul(factor)),
+            Some(bytes_max) => KeyLimits::evicting(bytes_max.saturating_mul(limit_factor)),
             None if !Feature::ProtectedKeys.is_in(header.format) => KeyLimits::evicting(room),
             None => KeyLimits::protecting(room),
         }
@@ -118,8 +118,8 @@ pub fn report(node: &Node) -> IdempotencyKeys {
     report.refusing = led.iter().any(|shard| shard.machine.key_share.lock().is_some());
     report.bytes = budget.used;
     report.bytes_max = match budget.explicit {
-        Some(bytes_max) => bytes_max.saturating_mul(budget.shards),
-        None => budget.bytes_max.max(SHARD_BYTES_MIN * budget.shards),
+        Some(bytes_max) => bytes_max.saturating_mul(budget.shares),
+        None => budget.bytes_max.max(SHARD_BYTES_MIN * budget.shares),
     };
     report.explicit_limit = budget.explicit.is_some();
     report
@@ -150,7 +150,7 @@ mod tests {
         const GIB: u64 = 1 << 30;
         let limits = |explicit, bytes_max, used, own, format| {
             let header = Header { idempotency_bytes: own, format, ..Header::default() };
-            Budget { explicit, bytes_max, used, shards: 8 }.limits(&header, 1)
+            Budget { explicit, bytes_max, used, shares: 8 }.limits(&header, 1)
         };
         assert_eq!(limits(None, 8 * GIB, 5 * GIB, 3 * GIB, 3), KeyLimits::protecting(6 * GIB));
         assert_eq!(limits(None, 8 * GIB, 9 * GIB, 0, 3), KeyLimits::protecting(GIB));
@@ -160,7 +160,7 @@ mod tests {
 
         let of_half = |explicit| {
             let header = Header { format: 4, ..Header::default() };
-            Budget { explicit, bytes_max: 8 * GIB, used: 9 * GIB, shards: 8 }.limits(&header, 4)
+            Budget { explicit, bytes_max: 8 * GIB, used: 9 * GIB, shares: 8 }.limits(&header, 4)
         };
         assert_eq!(of_half(None), KeyLimits::protecting(4 * GIB));
         assert_eq!(of_half(Some(1 << 16)), KeyLimits::evicting(4 << 16));

@@ -48,7 +48,7 @@ pub const COLLECTIONS_MAX: usize = 10_000;
 pub const TTL_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// Most shards of a cluster.
 pub const SHARDS_MAX: u32 = 16_384;
-/// In a cluster that started small, a shard with all hashes has this many times the limits per shard.
+/// The largest limit factor: in a cluster that started small, the limits of the only shard are multiplied by this.
 pub const LIMIT_FACTOR_MAX: u32 = 8;
 /// Most replicas of a shard.
 pub const REPLICAS_MAX: u32 = 7;

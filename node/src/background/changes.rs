@@ -44,7 +44,8 @@ async fn follow_settings(node: &Arc<Node>) {
         let map = node.map.get();
         let settings = map.change_settings();
         let lacks_settings = |machine: &ShardMachine| machine.rules.load().version < settings.version;
-        // In a cluster that started small, these limits carry the factor of all others.
+        // The limits on change records carry the limit factor, so in a cluster that started small even a shard
+        // without change records needs them.
         let has_limits = |machine: &ShardMachine| machine.header().has_changes || map.wire().started_small();
         let mut outdated = Vec::new();
         for Leader { shard, .. } in

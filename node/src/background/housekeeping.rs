@@ -42,7 +42,7 @@ pub async fn run(node: Arc<Node>) -> Result<(), String> {
         }
         let (led, budget) = (to_sweep(&node).await, Budget::of(&node));
         let limits = SweepLimits::new(u64::MAX);
-        sweep_each(led, &node.map.get(), limits, |it| budget.limits(&it.header(), it.factor())).await;
+        sweep_each(led, &node.map.get(), limits, |it| budget.limits(&it.header(), it.limit_factor())).await;
         node.groups.learn_latency();
         node.disk_trend
             .lock()

@@ -20,7 +20,7 @@ use super::catalog::reshard::{is_reshard, obstacle};
 use super::observe::{Health, Observed};
 use super::plan::bytes_of;
 use crate::config::PlacementConfig;
-use crate::shard::limits::width_factor;
+use crate::shard::limits::limit_factor_min;
 
 pub use excess::enough_shards;
 
@@ -233,7 +233,7 @@ pub(crate) fn due_under<'a>(
     };
     let hot = hot_rate(map.shards.iter().map(load).sum(), rules.nodes);
     // A wide shard has more than the average node's load just because it is wide.
-    let is_wide = |info: &wire::ShardInfo| width_factor(map, info) > 1;
+    let is_wide = |info: &wire::ShardInfo| limit_factor_min(map, info) > 1;
     let saturated =
         candidates().filter(|info| is_wide(info) && saturation::is_saturated(map, observed, info));
     saturated

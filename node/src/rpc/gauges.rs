@@ -160,8 +160,12 @@ fn limits(node: &Node) {
     let (limits, proposed) = (&node.config.limits, node.proposed_bytes.load(Relaxed));
     gauge!("borough_proposed_bytes").set(proposed as f64);
     let requests = limits.requests_max.saturating_sub(node.requests.available_permits());
-    let changes =
-        node.shards.load().values().map(|it| it.machine.header().changes_bytes / it.machine.factor()).max();
+    let changes = node
+        .shards
+        .load()
+        .values()
+        .map(|it| it.machine.header().changes_bytes / it.machine.limit_factor())
+        .max();
     let keys = crate::idempotency::report(node);
     gauge!("borough_idempotency_window_seconds").set(keys.window_seconds as f64);
     gauge!("borough_idempotency_bytes").set(keys.bytes as f64);

@@ -11,7 +11,7 @@ use super::Shard;
 use crate::config::LimitsConfig;
 
 /// The factor that a shard has for its range alone. It is 1 unless the cluster started small.
-pub(crate) fn width_factor(map: &wire::ClusterMap, shard: &wire::ShardInfo) -> u32 {
+pub(crate) fn limit_factor_min(map: &wire::ClusterMap, shard: &wire::ShardInfo) -> u32 {
     if !map.started_small() {
         return 1;
     }
@@ -44,7 +44,7 @@ impl Shard {
             return Some(limits.changes());
         }
         let info = map.shard(self.group.group.shard()?).filter(|_| !is_closed)?;
-        let least = width_factor(map.wire(), info);
+        let least = limit_factor_min(map.wire(), info);
         let lower = (least..current).find(|&factor| self.fits(limits, factor.into()));
         Some(scaled(limits, lower.unwrap_or(current.max(least))))
     }
@@ -64,7 +64,7 @@ impl Shard {
 
     /// The room for all its backlogs together.
     pub(crate) fn backlogs_bytes_max(&self, limits: &LimitsConfig) -> u64 {
-        limits.changes_held_bytes_max.saturating_mul(self.machine.factor())
+        limits.changes_held_bytes_max.saturating_mul(self.machine.limit_factor())
     }
 }
 
@@ -101,7 +101,7 @@ mod tests {
             ..Default::default()
         };
         apply(&alone, wire::Command { change_task: Some(Box::new(task)), ..Default::default() }).await;
-        assert_eq!(alone.shard.machine.factor(), 8);
+        assert_eq!(alone.shard.machine.limit_factor(), 8);
         alone
     }
 
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn the_factor_counts_eighths_and_is_at_least_one() {
-        let factor = |map: ClusterMap| width_factor(map.wire(), map.shards().last().unwrap());
+        let factor = |map: ClusterMap| limit_factor_min(map.wire(), map.shards().last().unwrap());
         assert_eq!([1, 2, 3, 4, 8, 16].map(|shards| factor(map(shards, true))), [8, 4, 3, 2, 1, 1]);
         assert_eq!(factor(map(1, false)), 1);
     }

@@ -67,7 +67,7 @@ pub struct ShardMachine {
     pub keys_evicted_ms: AtomicU64,
     pub reads: AtomicU64,
     pub writes: AtomicU64,
-    /// The CPU time that applying has taken while the shard's factor was above 1.
+    /// The CPU time that applying has taken while the shard's limit factor was above 1.
     pub(crate) apply_cpu_ns: AtomicU64,
     /// The log index of the last entry that a write barrier holds back. Set before its effects are visible.
     pub last_write: AtomicU64,
@@ -114,9 +114,9 @@ impl ShardMachine {
         time_ms.min(self.next_time_ms.load(Ordering::Acquire))
     }
 
-    /// What the limits per shard are multiplied by; see [`super::limits`].
-    pub(crate) fn factor(&self) -> u64 {
-        self.rules.load().factor().into()
+    /// The number by which the shard's limits are multiplied; see [`super::limits`].
+    pub(crate) fn limit_factor(&self) -> u64 {
+        self.rules.load().limit_factor().into()
     }
 
     /// The bytes that a collection has here, as far as it is measured.
@@ -184,7 +184,7 @@ impl ShardMachine {
 
 impl Machine for ShardMachine {
     fn limit_factor(&self) -> u64 {
-        self.factor()
+        ShardMachine::limit_factor(self)
     }
 
     fn data_bytes(&self) -> u64 {
@@ -239,7 +239,8 @@ impl ShardMachine {
         effort_max: usize,
         position: &mut dyn FnMut(usize) -> (Bytes, Bytes),
     ) -> Result<Vec<Reply>, StoreError> {
-        let (before, cpu_before) = (self.header(), (self.factor() > 1).then(thread_cpu_time));
+        let before = self.header();
+        let cpu_before = (self.limit_factor() > 1).then(thread_cpu_time);
         // Whatever fails from here on, nothing of it is taken for what the space holds.
         let memory = std::mem::take(&mut *self.memory.lock());
         let mut apply = state::resume(space, before, memory);

@@ -275,7 +275,7 @@ impl Drop for ProposedBytes<'_> {
 /// Refuses a new session beyond the limit, because apply cannot refuse an entry (I8).
 fn admit_session(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
     let Some(session) = &command.session else { return Ok(()) };
-    let sessions_max = state::SESSIONS_MAX * shard.machine.factor();
+    let sessions_max = state::SESSIONS_MAX * shard.machine.limit_factor();
     if shard.machine.header().sessions < sessions_max {
         return Ok(());
     }

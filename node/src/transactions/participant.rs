@@ -16,7 +16,7 @@ use crate::state::txn::{self, LockSet, in_state, locks_of};
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Waiting ends this long before the deadline, so that the sender still hears that nothing was applied.
 const REPLY_MARGIN: Duration = Duration::from_millis(50);
-/// Locked documents above which a shard refuses prepares (I8), times its factor.
+/// Locked documents above which a shard refuses prepares (I8), times the shard's limit factor.
 const LOCKS_MAX: u64 = 16_384;
 /// Locks that one entry resolves. Each takes one of the entry's 65,536 positions for change records.
 const RESOLVED_LOCKS_MAX: usize = 32_768;
@@ -162,7 +162,8 @@ pub fn answer_for_gone(steps: &wire::Steps) -> wire::CommandReply {
 
 fn answer_from_memory(host: &impl Host, unit: &wire::Unit) -> Result<Option<wire::UnitReply>, Fault> {
     let locks = &host.machine().locks;
-    let (table, locks_max) = (locks.table(), LOCKS_MAX * host.machine().factor());
+    let table = locks.table();
+    let locks_max = LOCKS_MAX * host.machine().limit_factor();
     match unit.step.as_ref().and_then(|step| step.txn.zip(step.kind.as_ref())) {
         Some((_, Kind::Prepare(_))) if table.lock_count() as u64 >= locks_max => Err(Fault::new(
             FaultCode::Busy,

@@ -42,8 +42,8 @@ use super::apply::subtract;
 use super::{Apply, View, changes, damaged, keys};
 use crate::store::{KeyRange, StoreError};
 
-/// Only this many of a queue's oldest entries can be leased, times the shard's factor. It also bounds the work of one
-/// log entry.
+/// Only this many of a queue's oldest entries can be leased, times the shard's limit factor. It also bounds the work
+/// of one log entry.
 const WINDOW: usize = 1000;
 
 /// The second byte of a key.
@@ -122,7 +122,7 @@ pub struct Queue {
     unreadable_times: u64,
     #[prost(uint64, tag = "461")]
     unreadable_at_ms: u64,
-    /// How many times [`WINDOW`] can be leased beyond the first. It follows the shard's factor. Format 4.
+    /// How many times [`WINDOW`] can be leased beyond the first. It follows the shard's limit factor. Format 4.
     #[prost(uint32, tag = "683")]
     extra_windows: u32,
 }
@@ -453,7 +453,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         queue.version = self.entry;
         // A lease outside the window would not hold back the other events of its id.
         let kept = if queue.delivered > 0 { queue.extra_windows } else { 0 };
-        queue.extra_windows = kept.max(self.rules.factor() - 1);
+        queue.extra_windows = kept.max(self.rules.limit_factor() - 1);
         self.header.has_tables = true;
         self.overlay.put(key(QUEUE, queue.info.id, 0, 0), queue.encode_to_vec().into());
         Arc::make_mut(&mut self.queues).0.insert(queue.info.id, Arc::new(queue));

@@ -4,7 +4,7 @@ use borough_proto::{NodeId, ShardId, wire};
 
 use super::{Observed, bytes_of, copy_bytes, disk_per_byte, is_on_fjall};
 use crate::config::LimitsConfig;
-use crate::shard::limits::width_factor;
+use crate::shard::limits::limit_factor_min;
 
 /// About what one write adds: the keys of its document and its idempotency record, and those that expire meanwhile.
 const BYTES_PER_WRITE: u64 = 200;
@@ -35,8 +35,8 @@ impl<'a> Journal<'a> {
         };
         let rooms = sources.iter().flat_map(|info| &info.replicas).map(|replica| room(replica).unwrap_or(0));
         let bytes = sources.iter().map(|info| bytes_of(ShardId(info.id), observed)).sum::<u64>();
-        let factors = sources.iter().map(|info| u64::from(width_factor(map, info))).sum::<u64>();
-        let wanted = bytes.max(limits.changes_held_bytes_max.saturating_mul(factors));
+        let limit_factors = sources.iter().map(|info| u64::from(limit_factor_min(map, info))).sum::<u64>();
+        let wanted = bytes.max(limits.changes_held_bytes_max.saturating_mul(limit_factors));
         let each = rooms.fold(wanted, u64::min) / sources.len().max(1) as u64;
         let bytes_max = each.max(limits.changes_held_bytes_max);
         Self { sources, bytes_max, written_before: written(observed, sources) }

@@ -171,7 +171,7 @@ fn join(sources: &[Arc<Rules>]) -> Rules {
     let mut joined = Rules {
         version: sources.iter().map(|rules| rules.version).min().unwrap_or(0),
         all: sources.iter().filter_map(|rules| rules.all).reduce(Rule::join),
-        // The first of those with the largest factor.
+        // The first source with the largest limit factor gives the limits. `max_by_key` returns the last of equals.
         limits: sources.iter().rev().filter_map(|rules| rules.limits).max_by_key(|limits| limits.factor),
         ..Rules::default()
     };

@@ -59,9 +59,9 @@ impl Rules {
         self.collections.is_empty() && self.all.is_none()
     }
 
-    /// What the shard's limits are multiplied by. It is 1 unless the cluster started small.
+    /// The number by which the shard's limits are multiplied. It is 1 unless the cluster started small.
     #[doc(hidden)]
-    pub fn factor(&self) -> u32 {
+    pub fn limit_factor(&self) -> u32 {
         self.limits.map_or(1, |limits| limits.factor.clamp(1, borough_proto::limits::LIMIT_FACTOR_MAX))
     }
 

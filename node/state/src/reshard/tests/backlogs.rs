@@ -138,7 +138,11 @@ fn a_wide_shard_leases_more_events_and_its_halves_keep_those_leases() {
     assert_eq!(leased, [1000, 1000, 0]);
 
     let (_, low) = &mut reshard(vec![(HashRange::ALL, wide)], &[LOW, HIGH])[0];
-    assert_eq!(Rules::load(&low.view, &low.header()).unwrap().factor(), 2, "until its leader lowers it");
+    assert_eq!(
+        Rules::load(&low.view, &low.header()).unwrap().limit_factor(),
+        2,
+        "until its leader lowers it"
+    );
     with_factor(low, 1);
     low.op(1, put(&id_in(LOW), "{}"));
     assert_eq!(peek(&low.view, &queue(low), &pull, 1).unwrap().leased, 2000);
