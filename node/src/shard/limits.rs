@@ -1,68 +1,132 @@
-//! Limits per shard in a cluster that started small.
+//! Scales the limits per shard in a cluster that started small.
 //!
-//! Each is multiplied by the shard's **factor**: the eighths of the hash space that it covers, so that one shard has
-//! the room of the eight that it stands for. The leader puts the factor into the log with the limits on change records,
-//! and all other limits read it from there (I5). A split hands it down, and it falls only as far as the shard's data fits.
+//! The limits per shard suit a cluster of eight shards. A cluster that started small keeps the same data in fewer
+//! shards, where those limits would refuse writes and drop change records sooner. This module uses these terms:
+//!
+//! - A **standard shard** covers one eighth of the hash space. A **wide shard** covers more.
+//! - A shard's **limit factor** is the number, from 1 to 8, by which its limits are multiplied. The limit factor is at
+//!   least the number of standard shards that the shard's range covers: 8 for the only shard, and 4 for each of two.
+//!
+//! The leader proposes the limit factor as a field of [`wire::ChangeLimits`]. Every other limit uses the applied value,
+//! not the cluster map, because replicas with different maps must still apply the log alike (I5).
+//!
+//! Both halves of a split inherit the limit factor, and one half may hold nearly all of the data. A leader therefore
+//! lowers the limit factor only as far as its shard's data still fits, and further as the data shrinks. Otherwise a
+//! split would trim change records, evict idempotency keys or drop the events of a subscription.
+
+use std::sync::Arc;
 
 use borough_proto::limits::LIMIT_FACTOR_MAX;
 use borough_proto::{ClusterMap, wire};
 
 use super::Shard;
 use crate::config::LimitsConfig;
+use crate::state::subscriptions::Queues;
 
-/// The factor that a shard has for its range alone. It is 1 unless the cluster started small.
+/// The number of hashes in a standard shard.
+const STANDARD_SHARD_HASHES: u64 = u64::MAX / LIMIT_FACTOR_MAX as u64 + 1;
+
+/// The lowest limit factor that `shard` may have: the number of standard shards that its range covers, rounded up. It
+/// is 1 unless the cluster started small.
 pub(crate) fn limit_factor_min(map: &wire::ClusterMap, shard: &wire::ShardInfo) -> u32 {
     if !map.started_small() {
         return 1;
     }
-    let parts_after_first =
-        shard.last.saturating_sub(shard.first) / (u64::MAX / u64::from(LIMIT_FACTOR_MAX) + 1);
-    u32::try_from(parts_after_first + 1).unwrap_or(LIMIT_FACTOR_MAX)
+    // The range has `last - first + 1` hashes, which would overflow for the only shard. Adding the 1 after the division
+    // avoids that, and rounds up.
+    let standard_shards = shard.last.saturating_sub(shard.first) / STANDARD_SHARD_HASHES + 1;
+    u32::try_from(standard_shards).unwrap_or(LIMIT_FACTOR_MAX)
 }
 
-fn scaled(limits: &LimitsConfig, factor: u32) -> wire::ChangeLimits {
-    let (base, times) = (limits.changes(), u64::from(factor));
+/// The configured limits on change records, multiplied by `limit_factor`.
+fn scaled_change_limits(limits: &LimitsConfig, limit_factor: u32) -> wire::ChangeLimits {
+    assert!(
+        (1..=LIMIT_FACTOR_MAX).contains(&limit_factor),
+        "the limit factor {limit_factor} is out of range"
+    );
+    let configured = limits.changes();
     wire::ChangeLimits {
-        bytes_max: base.bytes_max.saturating_mul(times),
-        held_bytes_max: base.held_bytes_max.saturating_mul(times),
-        factor,
+        bytes_max: configured.bytes_max.saturating_mul(limit_factor.into()),
+        held_bytes_max: configured.held_bytes_max.saturating_mul(limit_factor.into()),
+        factor: limit_factor,
+    }
+}
+
+/// The data of a shard that a lower limit factor could destroy.
+struct Usage {
+    /// The bytes of change records, including those in the reserves of collections.
+    changes_bytes: u64,
+    idempotency_bytes: u64,
+    /// The backlogs of the subscriptions.
+    queues: Arc<Queues>,
+}
+
+impl Usage {
+    fn of(shard: &Shard) -> Self {
+        let header = shard.machine.header();
+        let queues = shard.machine.queues.borrow().clone();
+        let reserved_bytes = shard.machine.rules.load().reserved_bytes();
+        Self {
+            changes_bytes: header.changes_bytes.saturating_add(reserved_bytes),
+            idempotency_bytes: header.idempotency_bytes,
+            queues,
+        }
+    }
+
+    /// Whether the shard would keep all of this data with `limit_factor`.
+    fn fits(&self, limits: &LimitsConfig, limit_factor: u32) -> bool {
+        let scaled = |bytes: u64| bytes.saturating_mul(limit_factor.into());
+        let changes_fit = self.changes_bytes <= scaled(limits.changes_bytes_max);
+        // Without this setting, idempotency keys have no limit per shard. They share the budget of their node.
+        let keys_fit = limits.idempotency_bytes_max == 0
+            || self.idempotency_bytes <= scaled(limits.idempotency_bytes_max);
+        let backlogs_bytes_max = scaled(limits.changes_held_bytes_max);
+        let backlogs_fit =
+            self.queues.all().all(|queue| queue.bytes < self.queues.bytes_max(queue, backlogs_bytes_max));
+        changes_fit && keys_fit && backlogs_fit
     }
 }
 
 impl Shard {
-    /// The limits that its leader should propose. `None` keeps the current ones, while this node cannot tell.
+    /// The limits on change records, with the limit factor, that the shard's leader should propose.
+    ///
+    /// Returns `None` if the shard should keep its limits, because its range is uncertain: this node's map lacks the
+    /// shard, or a split or merge has closed it.
     pub(crate) fn change_limits(
         &self,
         map: &ClusterMap,
         limits: &LimitsConfig,
     ) -> Option<wire::ChangeLimits> {
-        // Apply publishes the header last, so the rest is at least as new.
+        // Read the header first. Apply publishes the header last, so a shard that a split has just filled and opened
+        // is never judged by the limit factor and the backlogs that it had while it was empty.
         let is_closed = self.machine.header().is_closed();
-        let current =
-            self.machine.rules.load().limits.map_or(0, |limits| limits.factor.min(LIMIT_FACTOR_MAX));
-        if current == 0 && !map.wire().started_small() {
+        let applied = self.applied_limit_factor();
+        // A node whose map is outdated must not take an applied limit factor away.
+        if applied.is_none() && !map.wire().started_small() {
             return Some(limits.changes());
         }
-        let info = map.shard(self.group.group.shard()?).filter(|_| !is_closed)?;
-        let least = limit_factor_min(map.wire(), info);
-        let lower = (least..current).find(|&factor| self.fits(limits, factor.into()));
-        Some(scaled(limits, lower.unwrap_or(current.max(least))))
+        if is_closed {
+            return None;
+        }
+        let info = map.shard(self.group.group.shard()?)?;
+        let minimum = limit_factor_min(map.wire(), info);
+        let limit_factor = match applied {
+            Some(applied) if applied > minimum => {
+                let usage = Usage::of(self);
+                (minimum..applied).find(|&lower| usage.fits(limits, lower)).unwrap_or(applied)
+            }
+            Some(_) | None => minimum,
+        };
+        Some(scaled_change_limits(limits, limit_factor))
     }
 
-    /// Whether nothing that the shard holds would be trimmed, evicted or dropped with this factor.
-    fn fits(&self, limits: &LimitsConfig, factor: u64) -> bool {
-        let (header, queues) = (self.machine.header(), self.machine.queues.borrow().clone());
-        let changes_bytes = header.changes_bytes.saturating_add(self.machine.rules.load().reserved_bytes());
-        let backlogs_max = limits.changes_held_bytes_max.saturating_mul(factor);
-        // Without a setting, keys share the room of their node.
-        let keys_fit = limits.idempotency_bytes_max == 0
-            || header.idempotency_bytes <= limits.idempotency_bytes_max.saturating_mul(factor);
-        keys_fit
-            && changes_bytes <= limits.changes_bytes_max.saturating_mul(factor)
-            && queues.all().all(|queue| queue.bytes < queues.bytes_max(queue, backlogs_max))
+    /// The limit factor that the shard has applied. The log has none, written as 0, unless the cluster started small.
+    fn applied_limit_factor(&self) -> Option<u32> {
+        let limits = self.machine.rules.load().limits?;
+        (limits.factor > 0).then_some(limits.factor.min(LIMIT_FACTOR_MAX))
     }
 
-    /// The room for all its backlogs together.
+    /// The limit on the backlogs of all the shard's subscriptions together.
     pub(crate) fn backlogs_bytes_max(&self, limits: &LimitsConfig) -> u64 {
         limits.changes_held_bytes_max.saturating_mul(self.machine.limit_factor())
     }
@@ -105,13 +169,13 @@ mod tests {
         alone
     }
 
-    /// The factor that it would get as one of eight shards.
+    /// The limit factor that the shard would get as one of eight.
     fn narrowed(alone: &Alone, limits: &LimitsConfig) -> u32 {
         alone.shard.change_limits(&map(8, true), limits).unwrap().factor
     }
 
     #[test]
-    fn the_factor_counts_eighths_and_is_at_least_one() {
+    fn the_lowest_limit_factor_counts_standard_shards_and_is_at_least_one() {
         let factor = |map: ClusterMap| limit_factor_min(map.wire(), map.shards().last().unwrap());
         assert_eq!([1, 2, 3, 4, 8, 16].map(|shards| factor(map(shards, true))), [8, 4, 3, 2, 1, 1]);
         assert_eq!(factor(map(1, false)), 1);
@@ -135,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_factor_falls_only_as_far_as_records_and_backlogs_fit() {
+    async fn the_limit_factor_falls_only_as_far_as_records_and_backlogs_fit() {
         let limits = LimitsConfig::default();
         let alone = whole(&limits, true).await;
         let kinds = borough_proto::subscription::TYPES.map(|(_, kind)| kind.into()).into();
@@ -149,7 +213,7 @@ mod tests {
 
         let records = |changes_bytes_max| narrowed(&alone, &LimitsConfig { changes_bytes_max, ..limits });
         assert_eq!([200_000, 40_000, 1000].map(records), [1, 3, 8]);
-        // A lone subscription has half of the room.
+        // A lone subscription may use half of the limit.
         let backlog =
             |changes_held_bytes_max| narrowed(&alone, &LimitsConfig { changes_held_bytes_max, ..limits });
         assert_eq!([400_000, 80_000, 1000].map(backlog), [1, 3, 8]);
@@ -157,7 +221,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_factor_falls_only_as_far_as_idempotency_keys_fit() {
+    async fn the_limit_factor_falls_only_as_far_as_idempotency_keys_fit() {
         let limits = LimitsConfig::default();
         let alone = whole(&limits, false).await;
         let idempotency = Some(wire::Idempotency { key: "k".to_owned(), ..Default::default() });
