@@ -431,10 +431,10 @@ fn relocates(step: &wire::Move) -> bool {
 /// appeared. Nothing is replanned while an operation is paused.
 fn replanning_saves_moves(catalog: &wire::Catalog, observed: &Observed, missing: &[wire::Move]) -> bool {
     let waits = |step: &wire::Move| step.step() == MoveStep::Pending && relocates(step);
-    let waiting = unfinished(catalog).values().filter(|step| waits(step)).count();
+    let waiting: Vec<&wire::Move> = unfinished(catalog).into_values().filter(|step| waits(step)).collect();
     let mut open =
         catalog.operations.iter().filter(|operation| is_open(operation) && operation.purge.is_none());
-    if waiting == 0 || !open.all(|operation| operation.state() == OperationState::Running) {
+    if waiting.is_empty() || !open.all(|operation| operation.state() == OperationState::Running) {
         return false;
     }
     let mut replan = catalog.clone();
@@ -443,9 +443,18 @@ fn replanning_saves_moves(catalog: &wire::Catalog, observed: &Observed, missing:
     {
         step.step = MoveStep::Dropped.into();
     }
+    let replanned = all_missing(&replan, observed, Silent::Closed).moves;
+    // With several zones, a plan does not always have the fewest moves. So the plan that follows the waiting moves can
+    // be longer than the rest of the plan that they came from. Replanning would then cancel them and record them again
+    // for ever, and none would begin.
+    let route = |step: &wire::Move| (step.group, step.from, step.to);
+    let routes: BTreeSet<_> = replanned.iter().map(route).collect();
+    if waiting.iter().all(|&step| routes.contains(&route(step))) {
+        return false;
+    }
     let of_shards =
         |moves: &[wire::Move]| moves.iter().filter(|step| step.group != GroupId::META.get()).count();
-    of_shards(&all_missing(&replan, observed, Silent::Closed).moves) < waiting + of_shards(missing)
+    of_shards(&replanned) < waiting.len() + of_shards(missing)
 }
 
 /// Operations whose moves have all ended and that have nothing else to wait for.
