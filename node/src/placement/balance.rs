@@ -9,11 +9,9 @@
 //! Replicas are planned in two steps. First, each group's replicas are divided evenly among the zones. Where
 //! that leaves a choice, as with three replicas in two zones, the choice balances the nodes. Second, each
 //! zone spreads its replicas over its own nodes. The result is as even as possible and needs close to the
-//! fewest moves and bytes. Unless the cluster is too large, `min_cost` then finds the exact minimum. Leaders
-//! are spread last, over the replicas that exist after the moves.
+//! fewest moves and bytes. Leaders are spread last, over the replicas that exist after the moves.
 
 mod flow;
-mod min_cost;
 #[cfg(test)]
 mod tests;
 
@@ -23,7 +21,6 @@ use std::collections::BTreeMap;
 use borough_proto::{GroupId, NodeId};
 
 use flow::Solver;
-use min_cost::Placed;
 
 /// What the planner knows of the cluster. Ids of nodes and of groups are unique.
 #[derive(Debug, Clone, PartialEq)]
@@ -118,10 +115,11 @@ pub struct Transfer {
 /// 4. The fewest moves.
 /// 5. The fewest bytes.
 ///
-/// The last two are exact if groups times nodes is below about a million and only a few moves can be saved.
-/// Otherwise each zone is filled separately, and small groups move before large ones. Surplus replicas are
-/// removed from leaving nodes first and closed nodes second, even if another choice would save a move,
-/// because a silent node is the least reliable.
+/// The moves are the fewest unless a group has a choice of zones. That choice is made before the choice of nodes,
+/// and can cost a few more moves. The bytes are not always the fewest, but small groups move before large ones.
+///
+/// Surplus replicas are removed from leaving nodes first and closed nodes second, even if another choice would
+/// save a move, because a silent node is the least reliable.
 pub fn plan(cluster: &Cluster) -> Plan {
     plan_in(cluster, &[])
 }
@@ -181,7 +179,7 @@ pub(crate) fn spread_leaders_in(
 ///   hold above their share.
 ///
 /// The even share is total / nodes, rounded down or up. With named zones it is computed per zone, from the
-/// zone totals that [`plan`] chooses. Without named zones the plan is always optimal and meets this bound,
+/// zone totals that [`plan`] chooses. Without named zones the plan has the fewest moves and meets this bound,
 /// except in two cases that each cost one more move:
 /// - a replica must move, but the nodes below their share already hold its group or are needed for other such
 ///   replicas;
@@ -661,29 +659,7 @@ impl Map {
 
     /// The open nodes that finally hold each group.
     fn targets(&self, needs: &[Need]) -> Vec<Vec<usize>> {
-        let targets = self.over_nodes(needs, &self.over_zones(needs));
-        self.cheapest(needs, targets)
-    }
-
-    /// Improves `targets` to the cheapest placement with the same number of nodes per group.
-    fn cheapest(&self, needs: &[Need], targets: Vec<Vec<usize>>) -> Vec<Vec<usize>> {
-        // Renumber the open nodes and their zones consecutively.
-        let open: Vec<usize> = self.zones.iter().flat_map(|zone| &zone.open).copied().collect();
-        let zones: Vec<usize> = (0..self.zones.len()).filter(|zone| self.capacity(*zone, &[]) > 0).collect();
-        let number = |at: &usize| open.iter().position(|node| node == at);
-        let number_zone = |at: &usize| zones.binary_search(&self.zone_of(*at)).ok();
-        let zone_of: Vec<usize> = open.iter().filter_map(number_zone).collect();
-        let placed = needs.iter().zip(&targets).map(|(need, targets)| Placed {
-            size: need.group.bytes,
-            start: need.open.iter().filter_map(number).collect(),
-            here: targets.iter().filter_map(number).collect(),
-            kept: need.keep.iter().filter_map(number_zone).collect(),
-            pinned: need.pinned.iter().filter_map(|zone| zones.binary_search(zone).ok()).collect(),
-        });
-        let mut placed: Vec<Placed> = placed.collect();
-        min_cost::minimize(&mut placed, &zone_of);
-        let node = |number: usize| open.get(number).copied();
-        placed.into_iter().map(|group| group.here.into_iter().filter_map(node).collect()).collect()
+        self.over_nodes(needs, &self.over_zones(needs))
     }
 
     /// Pairs one group's source and target nodes into moves, within a zone if possible, and gives each an

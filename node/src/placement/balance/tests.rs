@@ -167,11 +167,18 @@ const NEW: i128 = 1 << 20;
 const STEP: i128 = 1 << 40;
 const ZONE: i128 = 1 << 80;
 
-/// What a plan costs: zones (sum over groups of 1+2+..), nodes (sum of 1+2+..), new replicas, their bytes.
-type Cost = (i128, i128, i128, i128);
+/// What a plan costs: zones (sum over groups of 1+2+..), nodes (sum of 1+2+..), new replicas.
+type Cost = (i128, i128, i128);
 
-/// What an optimal plan costs.
-fn best_replicas(cluster: &Cluster) -> Cost {
+/// The group's replicas on the open nodes of a zone.
+fn open_in_zone(cluster: &Cluster, group: &Group, name: &str) -> usize {
+    let counts = |id: &&NodeId| standing(cluster, **id) == Standing::Open && zone(cluster, **id) == name;
+    group.replicas.iter().filter(counts).count()
+}
+
+/// What an optimal plan costs. With `same_zones_as`, only plans count that give each group as many replicas in each
+/// zone as it has there.
+fn best_replicas(cluster: &Cluster, same_zones_as: Option<&Cluster>) -> Cost {
     let mut flow = Flow::default();
     let (source, sink) = (0, 1);
     let open = of_standing(cluster, Standing::Open);
@@ -189,19 +196,20 @@ fn best_replicas(cluster: &Cluster) -> Cost {
         flow.edge(source, base, (wanted - closed) as i64, 0);
         all += (wanted - closed) as i64;
         for (z, name) in names.iter().enumerate() {
-            for unit in 1..=open.len() as i128 {
+            let most = same_zones_as.map_or(open.len(), |other| open_in_zone(other, &other.groups[g], name));
+            for unit in 1..=most as i128 {
                 let cost = if names.len() > 1 { unit * ZONE } else { 0 };
                 flow.edge(base, base + 1 + z, 1, cost);
             }
             for (at, id) in open.iter().enumerate().filter(|(_, id)| zone(cluster, **id) == *name) {
-                let new = if group.replicas.contains(id) { 0 } else { NEW + i128::from(group.bytes) };
+                let new = if group.replicas.contains(id) { 0 } else { NEW };
                 flow.edge(base + 1 + z, node_at(at), 1, new);
             }
         }
     }
     let (amount, cost) = flow.run(source, sink);
     assert_eq!(amount, all);
-    (cost / ZONE, cost % ZONE / STEP, cost % STEP / NEW, cost % NEW)
+    (cost / ZONE, cost % ZONE / STEP, cost % STEP / NEW)
 }
 
 fn triangle(count: usize) -> i128 {
@@ -214,16 +222,13 @@ fn cost_of(before: &Cluster, after: &Cluster) -> Cost {
     let mut zone_cost = 0;
     for group in &after.groups {
         for name in names.iter().filter(|_| names.len() > 1) {
-            let here = group.replicas.iter().filter(|id| open.contains(id) && zone(before, **id) == *name);
-            zone_cost += triangle(here.count());
+            zone_cost += triangle(open_in_zone(after, group, name));
         }
     }
     let new = before.groups.iter().zip(&after.groups).map(|(old, new)| {
-        let new = new.replicas.iter().filter(|id| open.contains(id) && !old.replicas.contains(id));
-        (new.count() as i128, i128::from(old.bytes))
+        new.replicas.iter().filter(|id| open.contains(id) && !old.replicas.contains(id)).count() as i128
     });
-    let (new, bytes) = new.fold((0, 0), |all, (new, bytes)| (all.0 + new, all.1 + new * bytes));
-    (zone_cost, open.iter().map(|id| triangle(replicas_on(after, *id))).sum(), new, bytes)
+    (zone_cost, open.iter().map(|id| triangle(replicas_on(after, *id))).sum(), new.sum())
 }
 
 /// Groups whose leader the planner places, with the open nodes that may lead.
@@ -358,15 +363,14 @@ proptest! {
     }
 
     #[test]
-    fn without_zones_the_moves_and_their_bytes_are_the_fewest(cluster in clusters(0..1, 1)) {
+    fn without_zones_the_moves_are_the_fewest(cluster in clusters(0..1, 1)) {
         let (plan, after) = planned(&cluster);
         prop_assert!(node_range(&after) <= 1);
-        let best = best_replicas(&cluster);
+        let best = best_replicas(&cluster, None);
         let dropped = plan.moves.iter().filter(|m| m.to.is_none()).count();
         prop_assert_eq!(cost_of(&cluster, &after), best);
         let bound = moves_lower_bound(&cluster);
         prop_assert_eq!(plan.moves.len() - dropped, best.2 as usize);
-        prop_assert_eq!(plan.moves.iter().map(|m| i128::from(m.bytes)).sum::<i128>(), best.3);
         prop_assert!(bound <= plan.moves.len());
         // The bound can be missed only if a group must place or drop a replica.
         let placed = cluster.groups.iter().any(|group| {
@@ -394,11 +398,13 @@ proptest! {
         prop_assert_eq!(plan.moves.len(), moves_lower_bound(&cluster));
     }
 
+    /// Zones are chosen before nodes, so another choice of zones may need fewer moves. It is never more even.
     #[test]
-    fn with_zones_too_no_plan_is_cheaper(cluster in clusters(2..5, 0)) {
+    fn with_zones_no_plan_is_more_even_or_fills_the_same_zones_with_fewer_moves(cluster in clusters(2..5, 0)) {
         let (plan, after) = planned(&cluster);
-        let (cost, best) = (cost_of(&cluster, &after), best_replicas(&cluster));
-        prop_assert_eq!(cost, best);
+        let (cost, best) = (cost_of(&cluster, &after), best_replicas(&cluster, None));
+        prop_assert_eq!((cost.0, cost.1), (best.0, best.1));
+        prop_assert_eq!(cost, best_replicas(&cluster, Some(&after)));
         prop_assert!(moves_lower_bound(&cluster) <= plan.moves.len());
     }
 

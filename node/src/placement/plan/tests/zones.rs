@@ -1,4 +1,4 @@
-//! `placement.leader-zones`.
+//! Zones and `placement.leader-zones`.
 
 use super::*;
 
@@ -154,4 +154,19 @@ fn replicas_return_to_three_zones_after_a_long_outage() {
             }
         }
     }
+}
+
+/// Here the plan that follows each shard's first move is longer than the rest of the first plan.
+#[test]
+fn a_repair_is_not_replanned_for_ever_when_shards_have_a_choice_of_zones() {
+    let mut catalog = zoned(&["a", "b", "a", "b", "a"]);
+    let placement = [[1, 3, 4], [1, 3, 4], [2, 3, 5], [1, 2, 5], [3, 4, 5], [2, 3, 5]];
+    for (info, nodes) in catalog.map.as_mut().unwrap().shards.iter_mut().zip(placement) {
+        for (replica, node) in info.replicas.iter_mut().zip(nodes) {
+            replica.node = node;
+        }
+    }
+    run(&mut catalog, &[1, 2, 3, 4]);
+    assert_eq!(counts(&catalog)[&5], 0);
+    assert!(catalog.operations.iter().all(|operation| !is_open(operation)));
 }
