@@ -27,7 +27,15 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// For others to take over what the node with the full disk leads. Where all are full a refusal costs next to nothing.
 const RETRY_AFTER_DISK_FULL: Duration = Duration::from_secs(2);
 /// The detail of a deadline that passed without any fault or broken connection.
-pub(super) const NO_RESPONSE: &str = "no replica of the shard responded";
+const NO_RESPONSE: &str = "no replica of the shard responded";
+
+impl ForwardError {
+    /// Whether the deadline passed without any fault or broken connection. The type is released and cannot gain a
+    /// field, so the constant that this file writes into `detail` serves as the code.
+    pub(super) fn is_plain_timeout(&self) -> bool {
+        self.why == Why::Unavailable && self.detail == NO_RESPONSE
+    }
+}
 
 /// The attempts of one request.
 pub(super) struct Tries<'a> {

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::exchange::tries::NO_RESPONSE;
-use crate::exchange::{ForwardError, Why};
+use crate::exchange::ForwardError;
 use crate::index::Invalid;
 use crate::index::search::Selection;
 use crate::problem::{FullProblem, ProblemKind};
@@ -48,8 +47,7 @@ impl Pace {
 
     /// The problem, if a round failed only because available shards were still reading. Otherwise `error`.
     pub fn explain(&self, error: ForwardError, selection: &Selection) -> Result<FullProblem, ForwardError> {
-        let timed_out = error.why == Why::Unavailable && error.detail == NO_RESPONSE;
-        if self.was_available && timed_out && Instant::now() >= self.deadline {
+        if self.was_available && error.is_plain_timeout() && Instant::now() >= self.deadline {
             return Ok(too_slow(selection));
         }
         Err(error)
@@ -87,6 +85,7 @@ mod tests {
 
     use super::*;
     use crate::exchange::Answer;
+    use crate::exchange::Why;
     use crate::exchange::reader::{ReadContext, Reader};
     use crate::exchange::scripted::{Act, Cluster};
     use crate::index::aggregate::Aggregate;
