@@ -21,7 +21,7 @@ use crate::catalog::Catalog;
 use crate::changes::Watches;
 use crate::cluster_calls::ClusterCalls;
 use crate::config::Config;
-use crate::fair::window::Window;
+use crate::fair::window::InFlightWindow;
 use crate::fair::{Holdings, Offered, OfferedToNodes};
 use crate::http::answer::{LEADER, NODE, SHARD};
 use crate::http::refusal::Refusal;
@@ -59,7 +59,7 @@ pub struct App {
     pub admission: Admission,
     pub offered: Offered,
     pub offered_to_nodes: OfferedToNodes,
-    pub window: Window,
+    pub window: InFlightWindow,
     pub shared_reads: SharedReads<Answer<ReadReply>>,
     pub refreshes: Refreshes,
     pub pulls: Pulls,
@@ -91,7 +91,7 @@ impl App {
             requests: Holdings::default(),
             offered: Offered::new(tokio::time::Instant::now()),
             offered_to_nodes: OfferedToNodes::default(),
-            window: Window::new(config.limits.queue_delay_max, parked_max),
+            window: InFlightWindow::new(config.limits.queue_delay_max, parked_max),
             watches: Watches::new(&config.limits),
             log: RequestLog::new(config.log_slow_after),
             capacity,

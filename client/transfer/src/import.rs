@@ -41,7 +41,7 @@ use progress::Progress;
 use read::{Findings, Resemblance};
 use report::Report;
 pub use rows::counted;
-use rows::{Status, Window};
+use rows::{RowWindow, Status};
 use schema::Schema;
 
 /// Time for one request, including the client's own retries.
@@ -162,7 +162,7 @@ async fn resume(client: &Client, args: &ImportArgs, cluster: &str) -> Result<Pro
 
 async fn preview(
     args: &ImportArgs,
-    mut windows: mpsc::Receiver<Window>,
+    mut windows: mpsc::Receiver<RowWindow>,
     report: &mut Report<'_>,
 ) -> Result<()> {
     let mut shown = Vec::new();

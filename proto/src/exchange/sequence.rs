@@ -14,18 +14,18 @@ use crate::wire;
 /// The session of one sender: a random id, and the writes under way per shard.
 pub struct Sessions {
     id: u64,
-    windows: Mutex<HashMap<ShardId, Window>>,
+    shards: Mutex<HashMap<ShardId, ShardSequences>>,
 }
 
 #[derive(Default)]
-struct Window {
+struct ShardSequences {
     /// The last sequence given out; they count from 1.
     last: u64,
     /// Those that may still be sent, or sent again.
     open: BTreeSet<u64>,
 }
 
-impl Window {
+impl ShardSequences {
     fn acknowledged(&self) -> u64 {
         self.open.first().map_or(self.last, |oldest| oldest - 1)
     }
@@ -33,18 +33,18 @@ impl Window {
 
 impl Default for Sessions {
     fn default() -> Self {
-        Self { id: rand::random(), windows: Mutex::default() }
+        Self { id: rand::random(), shards: Mutex::default() }
     }
 }
 
 impl Sessions {
     /// Starts a write to `shard`: its sequence stays open until the ticket is dropped.
     pub fn begin(&self, shard: ShardId) -> Ticket<'_> {
-        let mut windows = self.windows.lock();
-        let window = windows.entry(shard).or_default();
-        window.last += 1;
-        window.open.insert(window.last);
-        Ticket { sessions: self, shard, sequence: window.last }
+        let mut shards = self.shards.lock();
+        let sequences = shards.entry(shard).or_default();
+        sequences.last += 1;
+        sequences.open.insert(sequences.last);
+        Ticket { sessions: self, shard, sequence: sequences.last }
     }
 }
 
@@ -58,8 +58,8 @@ pub struct Ticket<'a> {
 impl Ticket<'_> {
     /// What the next attempt carries: always the same sequence, with the watermark of now.
     pub fn session(&self) -> wire::Session {
-        let windows = self.sessions.windows.lock();
-        let acknowledged = windows.get(&self.shard).map_or(0, Window::acknowledged);
+        let shards = self.sessions.shards.lock();
+        let acknowledged = shards.get(&self.shard).map_or(0, ShardSequences::acknowledged);
         assert!(
             acknowledged < self.sequence,
             "watermark {acknowledged} passes open sequence {}",
@@ -71,8 +71,8 @@ impl Ticket<'_> {
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        if let Some(window) = self.sessions.windows.lock().get_mut(&self.shard) {
-            window.open.remove(&self.sequence);
+        if let Some(sequences) = self.sessions.shards.lock().get_mut(&self.shard) {
+            sequences.open.remove(&self.sequence);
         }
     }
 }

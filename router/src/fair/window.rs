@@ -36,7 +36,7 @@ const LINGER: Duration = Duration::from_secs(150);
 const SWEEP_EVERY: Duration = Duration::from_millis(10);
 
 /// The window of one router.
-pub struct Window {
+pub struct InFlightWindow {
     is_enabled: bool,
     created: Instant,
     /// Counted from `created`.
@@ -51,7 +51,7 @@ pub struct Window {
     has_parked: Notify,
 }
 
-impl Window {
+impl InFlightWindow {
     /// A zero `delay_max` keeps it off.
     pub fn new(delay_max: Duration, parked_max: usize) -> Self {
         Self {
@@ -112,7 +112,7 @@ impl Window {
 
 /// One request's part in the window. Dropping it leaves, whether the request is parked or forwarded.
 pub struct Ticket<'a> {
-    window: &'a Window,
+    window: &'a InFlightWindow,
     client: Client,
     /// 0 while it is outside.
     weight: AtomicUsize,

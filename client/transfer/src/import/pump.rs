@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::report::Report;
-use super::rows::{Destination, Document, Status, Window};
+use super::rows::{Destination, Document, RowWindow, Status};
 use super::send::Sender;
 use super::unique::Order;
 use super::{collections, requests, schema};
@@ -35,7 +35,7 @@ const RACE_WARNING: &str = "warning: if rows share a unique value, the one that 
 pub async fn run(
     client: &Client,
     args: &ImportArgs,
-    windows: mpsc::Receiver<Window>,
+    windows: mpsc::Receiver<RowWindow>,
     report: &mut Report<'_>,
     stop: CancellationToken,
 ) -> Result<()> {
@@ -52,7 +52,7 @@ pub async fn run(
 async fn pump(
     client: &Client,
     args: &ImportArgs,
-    mut windows: mpsc::Receiver<Window>,
+    mut windows: mpsc::Receiver<RowWindow>,
     report: &mut Report<'_>,
     stop: &CancellationToken,
 ) -> Result<()> {
@@ -79,7 +79,7 @@ async fn pump(
         }
         tokio::select! {
             window = windows.recv(), if failure.is_none() && !input_ended && queue.wants_window() => {
-                let Some(Window { destination, documents, settled }) = window else {
+                let Some(RowWindow { destination, documents, settled }) = window else {
                     input_ended = true;
                     continue;
                 };

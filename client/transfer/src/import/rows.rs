@@ -79,7 +79,7 @@ pub struct Destination {
 
 /// Consecutive rows for one collection. No key appears twice.
 #[derive(Debug, Default)]
-pub struct Window {
+pub struct RowWindow {
     /// `None` if the window is no reason to create the collection.
     pub destination: Option<Arc<Destination>>,
     pub documents: Vec<Document>,

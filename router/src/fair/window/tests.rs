@@ -30,12 +30,12 @@ impl Sent<'_> {
     }
 }
 
-fn send(window: &Window, client: Client, weight: usize) -> Sent<'_> {
+fn send(window: &InFlightWindow, client: Client, weight: usize) -> Sent<'_> {
     let ticket = window.ticket(client);
     Sent { turn: ticket.enter(weight), ticket }
 }
 
-fn send_many(window: &Window, client: Client, count: usize) -> Vec<Sent<'_>> {
+fn send_many(window: &InFlightWindow, client: Client, count: usize) -> Vec<Sent<'_>> {
     (0..count).map(|_| send(window, client, 1)).collect()
 }
 
@@ -44,14 +44,14 @@ fn forwarded(sent: &mut [Sent<'_>]) -> usize {
 }
 
 /// An empty window of the smallest size that a light client has turned on.
-fn turned_on(parked_max: usize) -> Window {
-    let window = Window::new(DELAY_MAX, parked_max);
+fn turned_on(parked_max: usize) -> InFlightWindow {
+    let window = InFlightWindow::new(DELAY_MAX, parked_max);
     drop((send(&window, HEAVY, LOAD_MIN), send(&window, LIGHT, 1)));
     assert_eq!(window.size(), Some(SIZE_MIN));
     window
 }
 
-fn assert_empty(window: &Window) {
+fn assert_empty(window: &InFlightWindow) {
     assert!(window.queue.lock().is_empty());
     assert_eq!([window.total.load(Relaxed), window.clients.load(Relaxed), window.holdings.of(HEAVY)], [0; 3]);
 }
@@ -59,7 +59,7 @@ fn assert_empty(window: &Window) {
 #[tokio::test(start_paused = true)]
 async fn nothing_is_parked_without_a_light_client_beside_a_load() {
     let stays_off = |delay_max, clients: &[Client]| {
-        let window = Window::new(delay_max, 10_000);
+        let window = InFlightWindow::new(delay_max, 10_000);
         let mut sent: Vec<_> = clients.iter().map(|&client| send(&window, client, 1)).collect();
         forwarded(&mut sent) == clients.len() && window.size().is_none()
     };

@@ -17,7 +17,7 @@ use super::{Findings, fields};
 use crate::cli::ImportArgs;
 use crate::export::format::{NamedIndex, Quotas, Rules};
 use crate::import::progress::RowSet;
-use crate::import::rows::{Body, Destination, Document, Item, Place, Status, Window, counted};
+use crate::import::rows::{Body, Destination, Document, Item, Place, RowWindow, Status, counted};
 
 /// Requests per window: enough that each request covers a narrow range of hashes, and so few shards.
 const WINDOW_REQUESTS: usize = 512;
@@ -30,7 +30,7 @@ pub struct Sink {
     args: ImportArgs,
     /// Rows that an earlier run finished.
     done: RowSet,
-    sender: mpsc::Sender<Window>,
+    sender: mpsc::Sender<RowWindow>,
     note: Box<dyn Fn(&str) + Send>,
     destination: Arc<Destination>,
     rows: u64,
@@ -41,7 +41,7 @@ pub struct Sink {
     ids: Option<Ids>,
     wrappers: Wrappers,
     pub(super) age_max: Duration,
-    window: Window,
+    window: RowWindow,
     keys: HashSet<u64>,
     bytes: usize,
     opened: Instant,
@@ -54,7 +54,7 @@ impl Sink {
     pub fn new(
         args: &ImportArgs,
         done: RowSet,
-        sender: mpsc::Sender<Window>,
+        sender: mpsc::Sender<RowWindow>,
         note: impl Fn(&str) + Send + 'static,
     ) -> Self {
         let name = args.collection().unwrap_or_default().to_owned();
@@ -79,7 +79,7 @@ impl Sink {
             ids: args.generate_ids.as_deref().map(Ids::new),
             wrappers: Wrappers::new(args),
             age_max: WINDOW_AGE_MAX,
-            window: Window::default(),
+            window: RowWindow::default(),
             keys: HashSet::new(),
             bytes: 0,
             opened: Instant::now(),

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::import::progress::RowSet;
-use crate::import::rows::{Body, Status, Window};
+use crate::import::rows::{Body, RowWindow, Status};
 
 mod values;
 
@@ -25,7 +25,7 @@ pub fn arguments(line: &str) -> ImportArgs {
     args
 }
 
-fn run(input: impl Read + 'static, flags: &str, age_max: Duration) -> (Vec<Window>, Result<()>) {
+fn run(input: impl Read + 'static, flags: &str, age_max: Duration) -> (Vec<RowWindow>, Result<()>) {
     let args = arguments(&format!("c - {flags}"));
     let (sender, mut receiver) = mpsc::channel(1000);
     let mut sink = Sink::new(&args, RowSet::default(), sender, |_| {});
@@ -34,7 +34,7 @@ fn run(input: impl Read + 'static, flags: &str, age_max: Duration) -> (Vec<Windo
     (std::iter::from_fn(|| receiver.try_recv().ok()).collect(), result)
 }
 
-pub fn windows(input: impl AsRef<[u8]>, flags: &str) -> Vec<Window> {
+pub fn windows(input: impl AsRef<[u8]>, flags: &str) -> Vec<RowWindow> {
     let (windows, result) = run(Cursor::new(input.as_ref().to_vec()), flags, Duration::MAX);
     result.unwrap();
     windows
@@ -373,7 +373,7 @@ fn a_full_export_that_is_cut_anywhere_or_lacks_a_line_fails() {
 #[test]
 fn a_window_ends_at_a_repeated_key_or_when_input_is_slow() {
     let sizes =
-        |windows: Vec<Window>| windows.iter().map(|window| window.documents.len()).collect::<Vec<_>>();
+        |windows: Vec<RowWindow>| windows.iter().map(|window| window.documents.len()).collect::<Vec<_>>();
     assert_eq!(sizes(windows("id\n1\n2\n1\n3\n4", "")), [2, 3]);
     assert_eq!(sizes(run(b"id\n1\n2\n3\n4\n5".as_slice(), "--batch 2", Duration::ZERO).0), [2, 2, 1]);
 }

@@ -18,7 +18,7 @@ const BOUNDS: Bounds = Bounds { configurations_max: 100_000, memory_max_bytes: 6
 /// Calls that no order explains, near the time up to which an order was found, in stretches of these sizes. `ops` is in the
 /// order of starts.
 pub fn without_order(ops: &[Op], time: u64, sizes: &[usize]) -> Option<Vec<Op>> {
-    Some(Window::near(ops, time, sizes)?.reduced())
+    Some(HistoryWindow::near(ops, time, sizes)?.reduced())
 }
 
 /// Calls that take more of the steps `needed`, whose outcomes are unknown, than there are. `times` is when an order had need of
@@ -26,28 +26,28 @@ pub fn without_order(ops: &[Op], time: u64, sizes: &[usize]) -> Option<Vec<Op>> 
 pub fn without_enough(ops: &[Op], needed: Step, times: &[u64], sizes: &[usize]) -> Option<Vec<Op>> {
     let (needed, others): (Vec<Op>, Vec<Op>) =
         ops.iter().partition(|op| op.end.is_none() && op.step == needed);
-    let mut windows: Vec<Window> = Vec::new();
+    let mut windows: Vec<HistoryWindow> = Vec::new();
     for &time in times {
         let after = windows.last().map_or(0, |last| last.to);
-        let window = Window::near(&others, time, sizes)
+        let window = HistoryWindow::near(&others, time, sizes)
             .filter(|window| window.from.is_some_and(|from| from >= after) || windows.is_empty());
         windows.extend(window);
         let there_are = needed.iter().filter(|op| windows.last().is_some_and(|last| op.start <= last.to));
         if windows.len() > there_are.count() {
-            return Some(windows.into_iter().flat_map(Window::reduced).chain(needed).collect());
+            return Some(windows.into_iter().flat_map(HistoryWindow::reduced).chain(needed).collect());
         }
     }
     None
 }
 
 /// Calls of a stretch that have no order.
-struct Window {
+struct HistoryWindow {
     from: Option<u64>,
     to: u64,
     part: Vec<Op>,
 }
 
-impl Window {
+impl HistoryWindow {
     fn near(ops: &[Op], time: u64, sizes: &[usize]) -> Option<Self> {
         let at = ops.partition_point(|op| op.start <= time);
         let mut windows = sizes.iter().map(|&size| {
