@@ -10,6 +10,9 @@
 pub mod add;
 #[doc(hidden)]
 pub mod age;
+#[cfg(any(feature = "exchange", feature = "http-client"))]
+#[doc(hidden)]
+pub mod backoff;
 pub mod budget;
 pub mod change;
 pub mod cluster_map;
