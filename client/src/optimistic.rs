@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use borough_proto::backoff::Backoff;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::TransactionOp;
 use serde::Serialize;
@@ -19,8 +20,7 @@ use crate::transaction::{DocumentKey, operation_on};
 use crate::transport::{Call, Key};
 use crate::update::Edit;
 
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+const PAUSES: Backoff = Backoff { first: Duration::from_millis(5), max: Duration::from_millis(200) };
 /// An attempt with less time would only turn a known outcome into an unknown one.
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
 
@@ -232,7 +232,8 @@ where
     F: Future<Output = Result<R, E>>,
     E: From<Error>,
 {
-    let (until, mut pause) = (Instant::now() + deadline, PAUSE_MIN);
+    let until = Instant::now() + deadline;
+    let mut retries = 0;
     loop {
         let entries = Arc::new(Mutex::new(Some(Entries::new())));
         let transaction = Transaction { core: core.clone(), until, entries };
@@ -253,11 +254,11 @@ where
         } else {
             Box::pin(transaction.hidden_conflict(versions)).await?.ok_or(error)?
         };
+        let pause = PAUSES.pause(retries);
         if Instant::now() + pause + ATTEMPT_MIN >= until {
             return Err(conflict.into());
         }
-        let jittered = pause.mul_f32(rand::random_range(0.5..1.0));
-        tokio::time::sleep(jittered).await;
-        pause = PAUSE_MAX.min(pause * 2);
+        tokio::time::sleep(pause).await;
+        retries += 1;
     }
 }

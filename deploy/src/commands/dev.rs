@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use borough_proto::backoff::Backoff;
 use borough_proto::conditions::slow_link_flags;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
@@ -31,8 +32,7 @@ const DEFAULT_DELAY_MAX: Duration = Duration::from_millis(165);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// A child that lived this long starts again without a pause.
 const SETTLED: Duration = Duration::from_secs(30);
-const PAUSE_MIN: Duration = Duration::from_millis(200);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const RESTART_PAUSES: Backoff = Backoff { first: Duration::from_millis(200), max: Duration::from_secs(10) };
 
 /// Runs the cluster until a signal.
 ///
@@ -277,12 +277,13 @@ fn title(server: &Server) -> String {
 struct Supervisor {
     /// When the server was last started, or is next due to start.
     start_at: Instant,
-    pause: Duration,
+    /// The exits and failed starts since the server last ran for [`SETTLED`].
+    failures: u32,
 }
 
 impl Supervisor {
     fn new() -> Self {
-        Self { start_at: Instant::now(), pause: PAUSE_MIN }
+        Self { start_at: Instant::now(), failures: 0 }
     }
 
     async fn check(&mut self, server: &mut Server, restart: bool) -> Result<()> {
@@ -309,10 +310,10 @@ impl Supervisor {
 
     fn back_off(&mut self) {
         if self.start_at.elapsed() > SETTLED {
-            self.pause = PAUSE_MIN;
+            self.failures = 0;
         }
-        self.start_at = Instant::now() + self.pause;
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        self.start_at = Instant::now() + RESTART_PAUSES.pause(self.failures);
+        self.failures = self.failures.saturating_add(1);
     }
 }
 

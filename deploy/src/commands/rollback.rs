@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::Result;
+use borough_proto::backoff::Backoff;
 use borough_proto::diagnostics::Diagnostics;
 use borough_proto::exchange::channel::cluster_client;
 use borough_proto::http_api::ClusterStatus;
@@ -25,9 +26,8 @@ use crate::exit::warn;
 /// A cluster that does not answer in time is the command's to report.
 const ASK_MAX: Duration = Duration::from_secs(5);
 const MAP_POLL: Duration = Duration::from_millis(50);
-/// The pause between looks while a command runs. It doubles up to `PAUSE_MAX`.
-const PAUSE_FIRST: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The pauses between checks of the cluster's format while a command runs.
+const PAUSES: Backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(60) };
 
 pub fn warn_of_rise(from: u32, to: u32) {
     if to > from {
@@ -103,8 +103,10 @@ impl Cluster {
         let Some(mut known) = self.format().await.filter(|&known| known < format::CURRENT) else {
             return work.await;
         };
-        let (mut work, mut pause) = (pin!(work), PAUSE_FIRST);
+        let mut work = pin!(work);
+        let mut checks = 0;
         loop {
+            let pause = PAUSES.pause(checks);
             let later = async {
                 sleep(pause).await;
                 self.format().await
@@ -118,8 +120,9 @@ impl Cluster {
             match done {
                 Some(done) => return done,
                 None if found >= format::CURRENT => return work.await,
-                None => (known, pause) = (found, PAUSE_MAX.min(pause * 2)),
+                None => known = found,
             }
+            checks += 1;
         }
     }
 

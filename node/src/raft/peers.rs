@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use borough_proto::backoff::Backoff;
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
 use borough_proto::exchange::fence::{FencedChannel, Headers};
 use borough_proto::exchange::mux::{CallError, Limits, Mux, Protocol, Requests};
@@ -20,7 +21,6 @@ use borough_proto::wire::resharder_client::ResharderClient;
 use borough_proto::wire::traffic_client::TrafficClient;
 use borough_proto::{NodeId, wire};
 use parking_lot::Mutex;
-use rand::RngExt;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -31,8 +31,7 @@ use super::round_trips::RoundTrips;
 /// If a peer has unanswered calls and sends nothing for this long, its stream is closed and all those calls
 /// fail.
 pub const STALL: Duration = Duration::from_secs(5);
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_millis(300);
+const PAUSES: Backoff = Backoff { first: Duration::from_millis(20), max: Duration::from_millis(300) };
 
 /// The stream protocol for Raft, which packs many frames into each message.
 #[derive(Debug)]
@@ -103,7 +102,8 @@ pub struct Peer {
 }
 
 struct Retry {
-    pause: Duration,
+    /// The attempts to connect since a stream last stayed up.
+    attempts: u32,
     not_before: Instant,
 }
 
@@ -142,7 +142,7 @@ impl Peers {
             Arc::new(Peer {
                 node,
                 mux: ArcSwapOption::empty(),
-                retry: Mutex::new(Retry { pause: PAUSE_MIN, not_before: Instant::now() }),
+                retry: Mutex::new(Retry { attempts: 0, not_before: Instant::now() }),
             })
         }))
     }
@@ -276,9 +276,8 @@ impl Peers {
             return Err(PeerError::Away(node));
         }
         // Back off further with each attempt until a stream stays up.
-        let jitter = rand::rng().random_range(0.5..1.0);
-        retry.not_before = now + retry.pause.mul_f64(jitter);
-        retry.pause = (retry.pause * 2).min(PAUSE_MAX);
+        retry.not_before = now + PAUSES.pause(retry.attempts);
+        retry.attempts = retry.attempts.saturating_add(1);
         let channel = self.channel(node)?;
         let limits = Limits { stall: STALL, ..Limits::default() };
         let (mux, run) = Mux::new(limits, |requests: Requests<RaftProtocol>| async move {
@@ -299,7 +298,7 @@ impl Peers {
             }
             if started.elapsed() > Duration::from_secs(1) {
                 let mut retry = peer.retry.lock();
-                *retry = Retry { pause: PAUSE_MIN, not_before: Instant::now() };
+                *retry = Retry { attempts: 0, not_before: Instant::now() };
             }
         });
         Ok(mux)

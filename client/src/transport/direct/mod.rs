@@ -13,11 +13,13 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use borough_proto::backoff::Backoff;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::exchange::admission::sheds;
 use borough_proto::exchange::channel::ChannelSettings;
 use borough_proto::exchange::pool::{Caller, PoolSettings};
 use borough_proto::exchange::{Answer, ForwardError, ForwardSettings, Forwarder};
+use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::problem::FullProblem;
 use borough_proto::tls::{ClusterTls, ClusterTlsConfig, Credentials, Role};
 use borough_proto::write::create::{self, Create};
@@ -35,8 +37,8 @@ use crate::error::{Error, Result};
 
 /// How long a call waits for the map to name a collection that was perhaps made just now.
 const NEW_COLLECTION: Duration = Duration::from_secs(1);
-/// The first pause of a call that admission control holds back.
-const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
+/// The pauses of a call that admission control holds back. Only the call's deadline limits them.
+const OVERLOAD_PAUSES: Backoff = Backoff { first: Duration::from_millis(100), max: DEADLINE_MAX };
 
 /// The nodes. The forwarder starts with the first call, within the caller's runtime.
 pub(crate) struct Direct {
@@ -112,14 +114,15 @@ impl Direct {
             let detail = format!("timed out waiting for the cluster map from {}", self.seeds.join(", "));
             return Err(Error::refused(&call.operation, ProblemType::Unavailable, detail));
         }
-        let mut pause = OVERLOAD_PAUSE;
+        let mut pauses = 0;
         while sheds(forwarder.shed_percent(id, call.max_stale.is_some())) {
+            let pause = OVERLOAD_PAUSES.pause(pauses);
             if Instant::now() + pause * 2 >= until {
                 let detail = "overloaded: requests wait longer than limits.queue-delay-max on a node";
                 return Err(Error::refused(&call.operation, ProblemType::Overloaded, detail));
             }
-            tokio::time::sleep(pause.mul_f32(rand::random_range(0.5..1.0))).await;
-            pause *= 2;
+            tokio::time::sleep(pause).await;
+            pauses += 1;
         }
         Ok(Way { call, forwarder, map: forwarder.watch().map(), until })
     }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use borough_client::{Client, Error, ItemKey, Json, ProblemKind};
+use borough_proto::backoff::Backoff;
 use borough_proto::http_api::Record;
 
 use super::compare::compare;
@@ -21,8 +22,7 @@ pub const STALL_MAX: Duration = Duration::from_secs(120);
 const STALL_QUIET: Duration = Duration::from_secs(3);
 /// Time for a new collection to become known everywhere.
 const CREATED_MAX: Duration = Duration::from_secs(5);
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const PAUSES: Backoff = Backoff { first: Duration::from_millis(50), max: Duration::from_secs(2) };
 const PRECONDITION_REQUIRED: Option<u16> = Some(428);
 
 /// Shared by all batches, because they usually stall together.
@@ -100,7 +100,9 @@ impl<'a> Sender<'a> {
     }
 
     async fn complete(&self, action: Action, tasks: &mut [Task<'_>]) -> Result<()> {
-        let (mut pause, mut progressed, mut batch) = (PAUSE_MIN, Instant::now(), tasks.len());
+        let mut batch = tasks.len();
+        let mut progressed = Instant::now();
+        let mut pauses = 0;
         loop {
             let mut pending: Vec<_> =
                 tasks.iter_mut().filter(|task| task.status.is_none()).take(batch).collect();
@@ -128,7 +130,8 @@ impl<'a> Sender<'a> {
                 fault = self.settle(task, result).or(fault);
             }
             if pending.iter().any(|task| task.status.is_some()) {
-                (pause, progressed) = (PAUSE_MIN, Instant::now());
+                progressed = Instant::now();
+                pauses = 0;
             }
             let Some(fault) = fault else { continue };
             if is_collection_full(&fault) {
@@ -144,8 +147,8 @@ impl<'a> Sender<'a> {
                 // On a terminal, erase the progress bar. It is drawn again on the next line.
                 say(&format!("{}{notice}", if stderr().is_terminal() { "\r\x1b[2K" } else { "" }));
             }
-            tokio::time::sleep(fault.retry_after().unwrap_or_default().max(pause)).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            tokio::time::sleep(fault.retry_after().unwrap_or_default().max(PAUSES.pause(pauses))).await;
+            pauses += 1;
         }
     }
 
