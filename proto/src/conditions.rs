@@ -42,7 +42,7 @@ macro_rules! kinds {
     };
 }
 
-// Each kind has a row in docs/operate/monitoring.md.
+// Each kind needs an entry in jepsen-tests/tests/clusters/manual/generated/conditions.toml, for the manual.
 kinds! {
     NO_QUORUM "no_quorum" "status";
 

@@ -32,7 +32,7 @@ struct Setting {
     key: String,
     variable: String,
     default: Value,
-    /// Markdown, with links relative to `docs/`.
+    /// Markdown, with links relative to `docs/reference/`.
     description: String,
 }
 
@@ -108,13 +108,12 @@ fn sample_file(service: &str, settings: &[Setting]) -> Result<String> {
     Ok(out)
 }
 
-/// Turns a link from the configuration page, `[text](../guide/page.md)`, into `text (docs/guide/page.md)`.
+/// Turns a link in a description, `[text](../guide/page.md)`, into `text (docs/guide/page.md)`.
 fn without_links(markdown: &str) -> String {
     let Some((before, after)) = markdown.split_once("](") else { return markdown.to_owned() };
     let (start, text) = before.rsplit_once('[').unwrap_or(("", before));
     let (page, after) = match after.strip_prefix("../") {
         Some(after) => ("", after),
-        None if after.starts_with('#') => ("reference/configuration.md", after),
         None => ("reference/", after),
     };
     format!("{start}{text} (docs/{page}{}", without_links(after))

@@ -146,7 +146,7 @@ fn every_variable_in_the_manual_is_known() {
     }
     let mut names = BTreeSet::new();
     collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs"), &mut names);
-    assert!(names.contains("BOROUGH_BIN"));
+    assert!(names.contains("BOROUGH_TOKEN"));
     let environment = names.into_iter().map(|name| (name.into(), "1".into())).collect();
     assert_eq!(unread_variables(&Sources { environment, ..Sources::default() }), [""; 0]);
 }
@@ -376,25 +376,13 @@ fn the_example_files_show_every_setting_with_its_default() {
 }
 
 #[test]
-fn the_samples_and_the_manual_match_the_generated_reference() {
-    matches_reference::<Config>();
-    matches_reference::<borough_router::Config>();
-}
-
-fn matches_reference<T: Settings>() {
-    let read =
-        |path: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
-    let render = |format| reference::render::<T>(format).unwrap();
-    for setting in serde_json::from_str::<Vec<serde_json::Value>>(&render(reference::Format::Json)).unwrap() {
-        assert_ne!(setting["description"], "", "add {} to descriptions.toml", setting["key"]);
+fn every_setting_has_a_description() {
+    let json = reference::Format::Json;
+    for text in [reference::render::<Config>(json), reference::render::<borough_router::Config>(json)] {
+        for setting in serde_json::from_str::<Vec<serde_json::Value>>(&text.unwrap()).unwrap() {
+            assert_ne!(setting["description"], "", "add {} to descriptions.toml", setting["key"]);
+        }
     }
-    let hint = "run deploy/config/update";
-    assert!(read(&format!("config/{}.toml", T::SERVICE)) == render(reference::Format::Toml), "{hint}");
-    assert!(
-        read("../docs/reference/configuration.md")
-            .contains(&format!("\n{}\n", render(reference::Format::Md))),
-        "{hint}"
-    );
 }
 
 /// `set` is the one setting that has no default and is set in the file.

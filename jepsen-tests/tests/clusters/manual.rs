@@ -1,6 +1,7 @@
-//! Checks the manual against the product: runs its examples and compares its reference tables with
+//! Checks the manual against the product: runs its examples and generates its reference tables from
 //! the code. `docs/internals/testing.md` describes how to write an example.
 
+mod generated;
 mod page;
 mod reference;
 mod shell;
@@ -9,7 +10,16 @@ use borough::cli::Cli;
 use clap::Parser as _;
 use clap::error::ErrorKind;
 
-use page::{pages, root};
+use page::{pages, read, root};
+
+/// Fails unless the manual lists every metric of a scraped `/metrics` page.
+pub fn ensure_metrics_are_documented(scraped: &str) -> anyhow::Result<()> {
+    let manual = read("docs/reference/generated/metrics.md")?;
+    for name in scraped.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
+        anyhow::ensure!(manual.contains(&format!("`{name}`")), "{name} is not documented");
+    }
+    Ok(())
+}
 
 #[tokio::test]
 async fn examples_run_and_print_what_the_manual_shows() -> anyhow::Result<()> {
@@ -88,17 +98,44 @@ fn links_and_source_paths_exist() -> anyhow::Result<()> {
 }
 
 #[test]
-fn the_readme_is_short_and_links_every_guide() -> anyhow::Result<()> {
-    let readme = std::fs::read_to_string(root()?.join("README.md"))?;
-    assert!(readme.split_whitespace().count() < 1000);
-    let index = std::fs::read_to_string(root()?.join("docs/README.md"))?;
+fn the_table_of_contents_links_every_page() -> anyhow::Result<()> {
+    let contents = read("docs/SUMMARY.md")?;
+    let mut failures = Vec::new();
     for page in pages()? {
-        let Some(name) = page.name.strip_prefix("docs/").filter(|name| *name != "README.md") else {
-            continue;
-        };
-        assert!(index.contains(&format!("]({name})")), "docs/README.md does not link {name}");
-        let linked = readme.contains(&format!("]({})", page.name));
-        assert!(linked || name.starts_with("internals/"), "README.md does not link {name}");
+        let Some(name) = page.name.strip_prefix("docs/") else { continue };
+        if name != "SUMMARY.md" && !contents.contains(&format!("]({name})")) {
+            failures.push(format!("docs/SUMMARY.md does not link {name}"));
+        }
+    }
+    report(&failures)
+}
+
+#[test]
+fn the_pages_stay_within_their_word_limits() -> anyhow::Result<()> {
+    let pages = pages()?;
+    let words = |counts: fn(&str) -> bool| -> usize {
+        pages.iter().filter(|page| counts(&page.name)).map(|page| page.words).sum()
+    };
+    let readme = words(|name| name == "README.md");
+    assert!(readme < 1000, "README.md has {readme} words");
+    let manual = words(|name| name.starts_with("docs/") && !name.starts_with("docs/reference/generated/"));
+    assert!(manual <= 62_000, "docs/ has {manual} words outside generated/");
+    let others = words(|name| !name.starts_with("docs/"));
+    assert!(others <= 16_500, "the Markdown files outside docs/ have {others} words");
+    Ok(())
+}
+
+/// A page in an unlisted folder would escape every check. A source archive has no Git index to compare with.
+#[test]
+fn every_tracked_page_is_checked() -> anyhow::Result<()> {
+    let root = root()?;
+    if !root.join(".git").exists() {
+        return Ok(());
+    }
+    let tracked = std::process::Command::new("git").args(["ls-files", "*.md"]).current_dir(&root).output()?;
+    let pages = pages()?;
+    for name in String::from_utf8(tracked.stdout)?.lines().filter(|name| root.join(name).exists()) {
+        assert!(pages.iter().any(|page| page.name == name), "add the folder of {name} to manual/page.rs");
     }
     Ok(())
 }

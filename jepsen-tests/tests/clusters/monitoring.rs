@@ -53,28 +53,15 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
 }
 
 #[test]
-fn the_manual_the_dashboard_and_the_alerts_match_the_metrics_table() -> Result<()> {
-    let (manual, runbooks) =
-        (read("docs/operate/monitoring.md")?, read("docs/operate/incidents.md")?.to_lowercase());
+fn the_dashboard_and_the_alerts_match_the_metrics_table_and_the_runbooks() -> Result<()> {
+    let runbooks = read("docs/operate/incidents.md")?.to_lowercase();
     let (dashboard, rules) =
         (read("deploy/monitoring/borough.json")?, read("deploy/monitoring/alerts.yaml")?);
-    for metric in ALL {
-        let kind = format!("{:?}", metric.kind).to_lowercase();
-        let row = format!("| `{}` | {kind} | {} | {} |", metric.name, metric.labels.join(", "), metric.help);
-        ensure!(manual.contains(&row), "docs/operate/monitoring.md lacks the row\n{row}");
-    }
-    for kind in borough_proto::conditions::Kind::ALL {
-        ensure!(
-            manual.contains(&format!("| [`{}`](", kind.name)),
-            "docs/operate/monitoring.md lacks {kind:?}"
-        );
-    }
     let (table, shown) = (ALL.iter().map(|metric| metric.name).collect(), metric_names(&dashboard));
     check_eq!(shown.symmetric_difference(&table).next(), None, "only in the dashboard or only in the table");
     check_eq!(metric_names(&rules).difference(&table).next(), None, "unknown metric in an alert");
     for rule in rules.split("- alert: ").skip(1) {
         let name = rule.lines().next().unwrap_or_default();
-        ensure!(manual.contains(&format!("[{name}]")), "docs/operate/monitoring.md lacks the alert {name}");
         let anchor = rule.split_once("incidents.md#").context("no runbook")?.1.trim().trim_end_matches('\'');
         ensure!(runbooks.contains(&format!("# {}\n", anchor.replace('-', " "))), "{name} has no runbook");
     }

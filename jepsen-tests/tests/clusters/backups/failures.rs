@@ -84,12 +84,7 @@ pub async fn vanished(cluster: &Cluster) -> Result<()> {
     let url = log.lines().find_map(|line| line.strip_prefix("metrics: ")?.strip_suffix("/metrics"));
     let page = String::from_utf8(Http::new(url.context("no URL")?)?.get("/metrics").expect(200).await?.body)?;
     ensure!(page.contains("\nborough_backup_full_total 1\n") && !page.contains("failures_total 0"), "{page}");
-    for name in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
-        ensure!(
-            include_str!("../../../../docs/operate/backup.md").contains(name),
-            "{name} is not documented"
-        );
-    }
+    crate::manual::ensure_metrics_are_documented(&page)?;
     ensure!(worker.terminate(HEAL_LIMIT).await?.success());
     shell.ok("restore --from @ --collection users --as survivors").await?;
     shell.ok("get survivors meanwhile").await.map(drop)

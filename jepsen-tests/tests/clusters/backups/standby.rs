@@ -271,12 +271,7 @@ async fn late_cuts_gaps_and_damage() -> Result<()> {
     let metrics = Http::new(url.context("no URL")?)?;
     let lag = async || {
         let page = String::from_utf8(metrics.get("/metrics").expect(200).await?.body)?;
-        for name in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
-            ensure!(
-                include_str!("../../../../docs/operate/standby.md").contains(name),
-                "{name} is not documented"
-            );
-        }
+        crate::manual::ensure_metrics_are_documented(&page)?;
         let value = page.lines().find_map(|line| line.strip_prefix("borough_standby_lag_seconds "));
         anyhow::Ok(value.context("no lag")?.parse::<f64>()?)
     };

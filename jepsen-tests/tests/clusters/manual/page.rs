@@ -22,12 +22,19 @@ pub struct Page {
     pub path: PathBuf,
     pub examples: Vec<Example>,
     pub toml_blocks: Vec<String>,
+    /// As `wc -w` counts them.
+    pub words: usize,
     /// Everything outside code blocks.
     prose: String,
 }
 
 pub fn root() -> Result<PathBuf> {
     Ok(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?)
+}
+
+/// Reads a file by its path in the repository.
+pub fn read(name: &str) -> Result<String> {
+    fs::read_to_string(root()?.join(name)).with_context(|| format!("cannot read {name}"))
 }
 
 pub fn pages() -> Result<Vec<Page>> {
@@ -38,6 +45,7 @@ pub fn pages() -> Result<Vec<Page>> {
         "docs",
         "docs/guide",
         "docs/reference",
+        "docs/reference/generated",
         "docs/operate",
         "docs/internals",
         "client",
@@ -46,6 +54,7 @@ pub fn pages() -> Result<Vec<Page>> {
         "benches",
         "jepsen-tests",
         "jepsen-tests/clients",
+        "jepsen-tests/data/jsonplaceholder",
     ] {
         for entry in fs::read_dir(root.join(folder))? {
             let path = entry?.path();
@@ -61,7 +70,7 @@ pub fn pages() -> Result<Vec<Page>> {
 
 impl Page {
     fn parse(text: &str) -> Result<Self> {
-        let mut page = Self::default();
+        let mut page = Self { words: text.split_whitespace().count(), ..Self::default() };
         let mut lines = text.lines();
         let mut previous = "";
         while let Some(line) = lines.next() {
