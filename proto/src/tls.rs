@@ -1,6 +1,8 @@
 //! TLS for nodes, routers and direct clients.
 //!
 //! Within a cluster a certificate proves a [`Role`], not an address, so nodes can move without new certificates.
+//!
+//! The validity of a certificate is judged by this machine's own clock, not by the time that the nodes agree on.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

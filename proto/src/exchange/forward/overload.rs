@@ -17,6 +17,8 @@ use crate::exchange::tries::Tries;
 use crate::id::{NodeId, ShardId};
 use crate::wire::{self, data_request::Op};
 
+/// The share of stale and session reads that may be repeated on a second replica. Without this budget, hedging
+/// would double the load on nodes that are slow because they are busy.
 const HEDGED_PERCENT: u64 = 5;
 /// A replica in the caller's zone gets at least this long, so that only trouble sends its reads to another zone.
 const LOCAL_HEDGE_DELAY_MIN: Duration = Duration::from_millis(50);
