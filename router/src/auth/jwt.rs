@@ -87,6 +87,7 @@ impl Issuers {
         public: &[Grant],
     ) -> Result<Arc<Principal>, Denied> {
         let jwt = Jwt::parse(token).filter(|_| !self.issuers.is_empty()).ok_or_else(Denied::unknown)?;
+        // The headers `jku` and `x5u` are ignored, because keys come only from the issuer's configuration.
         if jwt.header.get("crit").is_some() {
             return Err(Denied::new(
                 Reason::Malformed,
