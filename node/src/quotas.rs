@@ -7,6 +7,9 @@
 //! the leader's node lacks some shards, the collection can also pass it by what those shards accept between
 //! reports. Without a meta leader, a node keeps the last sizes that it was told, and a restarted node knows
 //! only its own replicas. Even then, a shard refuses growth once it holds `maxBytes` by itself.
+//!
+//! Shards do not get fixed parts of a quota, because a busy partition would then be refused while its
+//! collection still has room.
 
 use std::collections::{BTreeMap, BTreeSet};
 

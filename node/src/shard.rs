@@ -1,4 +1,7 @@
 //! A shard's documents on this node, and the reads over them. Knows no network.
+//!
+//! Apply does not read old values from the cache. That would help only while the data fits in memory, and a
+//! wrong cache entry would make replicas differ (I5).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -3,6 +3,9 @@
 //! A voter keeps its [`Promise`] where every vote and campaign passes, on the way into the log. So nothing depends on
 //! why Raft wants to vote. The leader's [`Lease`] begins before the promises and is shorter, which allows for clocks
 //! whose rates differ by 10 %. "Leader leases" in `docs/internals/protocols.md` has the proof.
+//!
+//! A lease is not stored in the log, because each renewal would cost an fsync, even in a shard that is only
+//! read.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Ends transactions: delivers outcomes, and recovers those whose coordinator is gone. No timeout decides an outcome.
+//!
+//! A resolve is not delayed to share the next prepare's log entry. That showed no gain, and made follower
+//! reads and change feeds lag.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -2,6 +2,9 @@
 //!
 //! Each passes the checks and the read barrier of a request of its own (I6, I7). One that fails them or takes long is
 //! left out, so that the caller asks it separately and learns why.
+//!
+//! A node does not answer a linearizable query from its follower replicas. Each leader would still have to
+//! name its applied index, and under writes a follower is rarely at exactly that index.
 
 use std::time::Duration;
 

@@ -3,6 +3,8 @@
 //! Without a minimum age the oldest records are evicted. With one, room is made in this order: stored documents down to
 //! a small allowance, records past the minimum age, and the remaining documents. If that is not enough, the leader
 //! refuses new keys of the callers that hold the most.
+//!
+//! Evicting recent keys instead would let one caller make another caller's retry apply twice.
 
 use std::ops::Bound;
 use std::time::Duration;

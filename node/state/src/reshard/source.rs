@@ -3,6 +3,9 @@
 //! One cursor runs through the stored records and then through the journal, whose keys sort after theirs. A journal
 //! entry only names a key, and a page carries that key's current value. So once the cursor has reached the seal, the
 //! target has read every record after its last change.
+//!
+//! The copy follows a journal instead of the change records, so that one mechanism carries documents,
+//! claims, idempotency records and backlogs.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
