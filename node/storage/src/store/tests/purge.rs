@@ -1,5 +1,7 @@
 //! What a purge leaves in the engines' files, and when it rewrites nothing.
 
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::*;
@@ -156,6 +158,40 @@ fn a_scan_that_keeps_old_tables_puts_off_a_purge() {
     assert!(fixture.engine().purge(id(1, 0), 0, &Arc::new(Pace::new(|_| None))).is_err());
     assert!(scan.map(Result::unwrap).count() >= 79, "the scan goes on");
     assert!(purge(&fixture).unwrap());
+    assert_purged(&fixture);
+}
+
+#[test]
+fn a_cancelled_purge_abandons_its_rewrite_and_leaves_no_copy() {
+    fn files(path: &Path) -> BTreeSet<PathBuf> {
+        if path.is_dir() {
+            entries(path).flat_map(|it| files(&it)).collect()
+        } else {
+            [path.to_owned()].into()
+        }
+    }
+    let mut fixture = Fixture::new(Kind::Disk(EngineKind::Fjall));
+    let space = fixture.space();
+    fill(&*space);
+    erase(&*space);
+    for n in 0..40 {
+        space.apply(batch([put(format!("{n}-kept"), noise(n, 50_000))])).unwrap();
+    }
+    space.flush().unwrap();
+    let tables = |fixture: &Fixture| {
+        let mut all = files(fixture.dir.path());
+        all.retain(|file| file.parent().unwrap().ends_with("tables"));
+        all
+    };
+    let before = tables(&fixture);
+    assert!(fixture.engine().purge(id(1, 0), 0, &Arc::new(Pace::new(|_| None))).is_err());
+    assert!(!before.is_empty());
+    assert_eq!(tables(&fixture), before);
+
+    space.apply(batch([put("0-kept", "the tree still takes writes")])).unwrap();
+    assert!(purge(&fixture).unwrap());
+    drop(space);
+    fixture.reopen();
     assert_purged(&fixture);
 }
 

@@ -11,11 +11,10 @@ use arc_swap::ArcSwapOption;
 use lsm_tree::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor, Verdict};
 use lsm_tree::compaction::{Leveled, PullDown};
 use lsm_tree::file::TABLES_FOLDER;
-use lsm_tree::{AbstractTree, AnyTree};
+use lsm_tree::{AbstractTree, AnyTree, TableId};
 
 use super::purge::PurgePacer;
 use super::{NEWEST, Open, Tree};
-use crate::keeper::entries;
 use crate::store::fjall::shrink::{self, Shrinkable};
 use crate::store::fjall::tables::{self, Replacement};
 use crate::store::fjall::{Fault, manifest};
@@ -39,7 +38,7 @@ const TOMBSTONES_MIN: u64 = 1_000;
 const TOMBSTONES_ONE_OF: u64 = 4;
 /// That must write at most this much for each.
 const BYTES_PER_TOMBSTONE: u64 = 1 << 10;
-/// A purge stops resting once so many flushed memtables wait for it, before that would slow writes.
+/// A purge hurries once so many flushed memtables wait for it, before that would slow writes.
 const RUNS_PACED_MAX: usize = 16;
 
 /// Lets a tree stop or slow down its running compactions. `lsm-tree` calls it as a filter for every entry.
@@ -74,6 +73,12 @@ impl CompactionFilter for CompactionControl {
     }
 }
 
+/// Whether a compaction has ended early without harming its tree: the disk was full, or its purge was cancelled.
+fn is_abandoned(error: &StoreError) -> bool {
+    let StoreError::Io { source, .. } = error else { return false };
+    matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::Interrupted)
+}
+
 fn table_bytes(tree_bytes: u64) -> u64 {
     (tree_bytes / 32).clamp(TABLE_BYTES_MIN, TABLE_BYTES_MAX)
 }
@@ -97,8 +102,10 @@ impl Tree {
 
     /// Delays a writer in proportion to what it wrote, while compactions are behind.
     pub(super) fn slow_down(&self, bytes: u64, runs: usize) {
-        if runs > RUNS_PACED_MAX {
-            self.control.pacer.store(None);
+        if runs > RUNS_PACED_MAX
+            && let Some(pacer) = self.control.pacer.load().as_deref()
+        {
+            pacer.hurry();
         }
         if runs > RUNS_MAX && self.damage.get().is_none() {
             thread::sleep(
@@ -194,15 +201,17 @@ impl Tree {
         is_damage
     }
 
-    /// Deletes what a compaction wrote before the disk was full. Returns false if the table list may name some of it.
-    fn remove_unlisted(&self) -> bool {
+    /// Deletes the tables that an abandoned compaction wrote, whose ids begin at `first_new`. An older unlisted table is
+    /// in use by a scan, and a purge must still find it. Returns false if the table list may name a new table.
+    fn remove_unlisted(&self, first_new: TableId) -> bool {
         let _flushing = self.flushing.lock();
         let removed = self.read("compact", |open| {
             if !manifest::is_at(open.dir(), open.tree.current_version().id()) {
                 return Ok(false);
             }
             let listed = tables::listed(&open.tree);
-            for path in entries(&open.dir().join(TABLES_FOLDER)) {
+            for id in first_new..open.tree.next_table_id() {
+                let path = open.dir().join(TABLES_FOLDER).join(id.to_string());
                 if listed.iter().all(|(listed, _)| *listed != path) {
                     // Otherwise it is deleted at the next opening.
                     let _ = fs::remove_file(path);
@@ -224,12 +233,11 @@ impl Shrinkable for Tree {
         if let Some(error) = dropped().or_else(|| self.damage()).or_else(|| self.failure("compact")) {
             return Err(error);
         }
+        let first_new = self.read("compact", |open| Ok(open.tree.next_table_id()))?;
         self.read("compact", |open| work(&open.tree)).map_err(|error| {
-            let is_full =
-                matches!(&error, StoreError::Io { source, .. } if source.kind() == ErrorKind::StorageFull);
             if let Some(dropped) = dropped() {
                 dropped
-            } else if self.note_damage(&error) || (is_full && self.remove_unlisted()) {
+            } else if self.note_damage(&error) || (is_abandoned(&error) && self.remove_unlisted(first_new)) {
                 error
             } else {
                 self.fail(error)

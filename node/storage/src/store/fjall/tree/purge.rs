@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
@@ -21,6 +21,8 @@ use crate::store::{OldFiles, Pace, Space as _, StoreError};
 /// How long a purge waits for the scans that keep replaced tables.
 const SCANS_TIMEOUT: Duration = Duration::from_secs(30);
 const SCANS_POLL: Duration = Duration::from_millis(2);
+/// A hurried purge rests once for so many bytes, because only a rest tells it of a cancellation.
+const HURRIED_PIECE_BYTES: u64 = 64 << 20;
 
 /// Spreads the writes and syncs of a purge's compaction over time.
 pub(super) struct PurgePacer {
@@ -29,19 +31,32 @@ pub(super) struct PurgePacer {
     /// The tree's counter of table ids. A table's file is named after its id.
     next_table: SequenceNumberCounter,
     unsynced_bytes: AtomicU64,
+    is_hurried: AtomicBool,
 }
 
 impl PurgePacer {
     /// Call it for each entry, with the entry's size. It syncs the new table in small pieces. `lsm-tree` would sync only
     /// whole tables, which delays the log's syncs, and it syncs the last table while it keeps readers out.
+    ///
+    /// A cancelled purge fails with `Interrupted` at the end of its piece, which abandons the compaction.
     pub fn before_write(&self, bytes: usize) -> io::Result<()> {
-        if self.unsynced_bytes.fetch_add(bytes as u64, Relaxed) >= PIECE_BYTES {
+        let is_hurried = self.is_hurried.load(Relaxed);
+        let piece_bytes = if is_hurried { HURRIED_PIECE_BYTES } else { PIECE_BYTES };
+        if self.unsynced_bytes.fetch_add(bytes as u64, Relaxed) >= piece_bytes {
             self.unsynced_bytes.store(0, Relaxed);
             self.sync_newest_table()?;
+            if !self.pace.step() {
+                return Err(io::Error::new(io::ErrorKind::Interrupted, "the purge was paused or cancelled"));
+            }
+        } else if !is_hurried {
+            self.pace.step();
         }
-        // A cancelled purge finishes its compaction without further rests, because an error would fail the whole tree.
-        self.pace.step();
         Ok(())
+    }
+
+    /// Makes the rest of the compaction run at nearly full speed.
+    pub fn hurry(&self) {
+        self.is_hurried.store(true, Relaxed);
     }
 
     /// After a flush, the newest table is the flush's until the compaction begins its next table. Syncing the wrong table
@@ -90,6 +105,7 @@ impl Tree {
             tables_dir: tables_dir.to_owned(),
             next_table,
             unsynced_bytes: AtomicU64::new(0),
+            is_hurried: AtomicBool::new(false),
         };
         self.control.pacer.store(Some(Arc::new(pacer)));
         let merged = self.merge_all();
