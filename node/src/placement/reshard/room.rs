@@ -3,7 +3,7 @@
 use borough_proto::shard_count::room_to_grow;
 use borough_proto::{NodeId, ShardId, wire};
 
-use super::{Observed, bytes_of, copy_bytes, is_open, is_reshard, rules};
+use super::{Observed, bytes_of, copy_bytes, disk_per_byte, is_open, is_reshard, rules};
 use crate::config::PlacementConfig;
 
 /// The warning of an early split begins once less than this many copies fit.
@@ -37,18 +37,29 @@ pub(super) fn least(
     let rooms = nodes.into_iter().filter_map(|node| {
         let report = observed.latest(NodeId(node))?;
         let copy_bytes = copy_bytes(map, observed, report, shards.iter().copied());
-        Some(Room { node, free_bytes: report.disk_free_bytes, copy_bytes })
+        // A purge's rewrite holds up to one copy of the records, and gives that space back.
+        let borrowed_bytes =
+            if is_rewriting(map, report) { copy_bytes / disk_per_byte(map, report) } else { 0 };
+        Some(Room { node, free_bytes: report.disk_free_bytes.saturating_add(borrowed_bytes), copy_bytes })
     });
     rooms.min_by_key(|room| i128::from(room.free_bytes) - i128::from(room.copy_bytes))
+}
+
+/// Whether the node is working on its part of a purge. A purge that waits or is paused holds no copy, and can stay open
+/// for days while the disks fill.
+fn is_rewriting(map: &wire::ClusterMap, report: &wire::NodeReport) -> bool {
+    let has_task = map.purging.as_ref().is_some_and(|purging| purging.left.contains_key(&report.node));
+    has_task && report.purge.as_ref().is_some_and(|purge| purge.waits.is_empty())
 }
 
 /// Whether the disks hold copies that will be gone soon. Their free space is then no reason to split.
 pub(super) fn is_borrowed(catalog: &wire::Catalog, map: &wire::ClusterMap) -> bool {
     let mut open = catalog.operations.iter().filter(|operation| is_open(operation));
+    let is_converting = |operation: &wire::Operation| {
+        operation.conversion.is_some() && operation.state() == wire::OperationState::Running
+    };
     !map.finished_reshards().is_empty()
-        || open.any(|operation| {
-            is_reshard(operation) || operation.purge.is_some() || operation.conversion.is_some()
-        })
+        || open.any(|operation| is_reshard(operation) || is_converting(operation))
 }
 
 /// A shard that will split before it has `bytes_max`, or cannot split at all.

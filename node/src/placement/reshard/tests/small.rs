@@ -133,6 +133,27 @@ fn a_large_shard_warns_and_then_splits_while_its_copy_fits() {
 }
 
 #[test]
+fn a_purge_hides_a_lack_of_room_only_by_the_copy_that_it_is_writing() {
+    let (mut cluster, settings) = (small(3), settings(Some(4000)));
+    let (purge, state) = (Some(Default::default()), OperationState::Running.into());
+    cluster.0.operations.push(wire::Operation { purge, state, ..Default::default() });
+    let purging = wire::Purging { left: [(2, 1)].into(), settled: true, ..Default::default() };
+    cluster.0.map.as_mut().unwrap().purging = Some(purging);
+    let splits_and_warns = |cluster: &Cluster, waits: &str, disk_free_bytes| {
+        let mut observed = cluster.observed(|_| (1000, 0.0));
+        let purge = Some(wire::PurgeReport { waits: waits.to_owned(), ..Default::default() });
+        observed.report(wire::NodeReport { node: 2, disk_free_bytes, purge, ..Default::default() });
+        let splits = due_under(&cluster.0, &observed, &settings, 2, |_| false).is_some();
+        (splits, room::shortage(&cluster.0, &observed, &settings).is_some())
+    };
+    let while_rewriting = [3000, 2999, 1999].map(|free| splits_and_warns(&cluster, "", free));
+    assert_eq!(while_rewriting, [(false, false), (false, true), (true, true)]);
+    assert_eq!(splits_and_warns(&cluster, "a transaction is not resolved", 2999), (true, true));
+    cluster.0.map.as_mut().unwrap().purging = None;
+    assert_eq!(splits_and_warns(&cluster, "", 2999), (true, true), "the purge is paused");
+}
+
+#[test]
 fn no_merge_is_advised_that_full_disks_would_undo() {
     let mut cluster = small(3);
     split(&mut cluster, 0);
