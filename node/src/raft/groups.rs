@@ -384,7 +384,8 @@ impl Groups {
             }
             let keep_bytes = self.log_bytes_max(&group) / keep_divisor;
             let (state, spare) = (&group.state, self.reserve.spare_bytes());
-            let lag_bytes_max = super::large::lag_bytes_max(state.data_bytes(), state.limit_factor(), spare);
+            let lag_bytes_max =
+                super::large::lag_bytes_max(state.data_bytes(), state.log_grows_fast(), spare);
             let flushing =
                 tokio::time::timeout(FLUSH_TIMEOUT, group.compact_sparing(keep_bytes, lag_bytes_max));
             match flushing.await {

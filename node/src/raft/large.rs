@@ -23,10 +23,10 @@ pub(super) fn overlay_factor(
     wanted.min(affordable).max(1)
 }
 
-/// How much log a leader keeps for a follower that is away. A wide shard gets most of its cluster's writes, so a few
-/// seconds of a restart would otherwise cost a copy of all data.
-pub(super) fn lag_bytes_max(data_bytes: u64, limit_factor: u64, spare_disk_bytes: u64) -> u64 {
-    if limit_factor > 1 { (data_bytes / LAG_SHARD_PARTS).min(spare_disk_bytes / LAG_DISK_PARTS) } else { 0 }
+/// How much log a leader keeps for a follower that is away. If the log `grows_fast`, a few seconds of a restart would
+/// otherwise cost a copy of all data.
+pub(super) fn lag_bytes_max(data_bytes: u64, grows_fast: bool, spare_disk_bytes: u64) -> u64 {
+    if grows_fast { (data_bytes / LAG_SHARD_PARTS).min(spare_disk_bytes / LAG_DISK_PARTS) } else { 0 }
 }
 
 #[cfg(test)]
@@ -43,8 +43,8 @@ mod tests {
     }
 
     #[test]
-    fn only_a_wide_shard_keeps_more_log_and_never_fills_the_disk() {
-        assert_eq!([100 * GIB, GIB, 0].map(|spare| lag_bytes_max(16 * GIB, 8, spare)), [GIB, GIB / 4, 0]);
-        assert_eq!(lag_bytes_max(16 * GIB, 1, 100 * GIB), 0);
+    fn only_a_fast_growing_log_is_kept_longer_and_never_fills_the_disk() {
+        assert_eq!([100 * GIB, GIB, 0].map(|spare| lag_bytes_max(16 * GIB, true, spare)), [GIB, GIB / 4, 0]);
+        assert_eq!(lag_bytes_max(16 * GIB, false, 100 * GIB), 0);
     }
 }

@@ -97,6 +97,12 @@ pub trait Machine: Send + Sync + 'static {
         1
     }
 
+    /// Whether a follower that is away for seconds would fall behind the usual log.
+    #[doc(hidden)]
+    fn log_grows_fast(&self) -> bool {
+        false
+    }
+
     /// About the size of its data, which the duration of a snapshot's transfer follows.
     fn data_bytes(&self) -> u64 {
         0
@@ -272,6 +278,11 @@ impl ReplicaState {
     /// See [`Machine::limit_factor`].
     pub(super) fn limit_factor(&self) -> u64 {
         self.machine.limit_factor()
+    }
+
+    /// See [`Machine::log_grows_fast`].
+    pub(super) fn log_grows_fast(&self) -> bool {
+        self.machine.log_grows_fast()
     }
 
     /// See [`Machine::data_bytes`].

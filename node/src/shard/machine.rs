@@ -23,6 +23,7 @@ use crate::raft::{Machine, Reply};
 use crate::state::changes::Rules;
 use crate::state::dedup::retention::TrimmedKeys;
 use crate::state::index::Indexes;
+use crate::state::reshard::Phase;
 use crate::state::size::Sizes;
 use crate::state::subscriptions::Queues;
 use crate::state::txn::Table;
@@ -185,6 +186,11 @@ impl ShardMachine {
 impl Machine for ShardMachine {
     fn limit_factor(&self) -> u64 {
         ShardMachine::limit_factor(self)
+    }
+
+    /// A wide shard gets most of its cluster's writes, and the target of a split or merge gets a whole copy.
+    fn log_grows_fast(&self) -> bool {
+        ShardMachine::limit_factor(self) > 1 || self.header().phase() == Phase::Filling
     }
 
     fn data_bytes(&self) -> u64 {

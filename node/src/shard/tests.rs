@@ -211,3 +211,15 @@ async fn small_entries_that_name_a_large_document_are_not_batched() {
     }
     alone.end().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_target_of_a_split_keeps_its_log_for_a_follower_that_is_away() {
+    let alone = Alone::start(Duration::from_millis(1)).await;
+    let grows_fast = || crate::raft::Machine::log_grows_fast(&*alone.shard.machine);
+    assert!(!grows_fast());
+    let task = wire::ReshardTask { id: 1, task: Some(wire::reshard_task::Task::Create(Default::default())) };
+    let create = wire::Command { reshard_task: Some(Box::new(task)), ..Default::default() };
+    alone.shard.group.propose(proposal(&create)).await.unwrap();
+    assert!(grows_fast());
+    alone.end().await;
+}
