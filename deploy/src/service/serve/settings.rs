@@ -34,10 +34,7 @@ pub(super) fn load(args: &ServeArgs, dir: &Directory, state: &State) -> Result<N
     }
     let node = &mut loaded.node;
     node.take_identity = args.take_identity;
-    // It would override a limit that the operator has chosen.
-    if node.placement.split_bytes == PlacementConfig::default().split_bytes {
-        node.placement.first_split_bytes.get_or_insert(FIRST_SPLIT_BYTES);
-    }
+    node.placement.first_split_bytes = first_split_bytes(&node.placement);
     node.admin_listen_may_move = !given.contains_key("admin-listen");
     node.listen_may_move = state.address.is_none() && !given.contains_key("listen");
     if let Some(address) = state.address.as_ref().filter(|_| !given.contains_key("advertise")) {
@@ -55,6 +52,13 @@ pub(super) fn load(args: &ServeArgs, dir: &Directory, state: &State) -> Result<N
         loaded.advertise = Advertise::Url(url);
     }
     Ok(loaded)
+}
+
+/// An operator who lowers `split-bytes` wants smaller shards. One who raises it must not get an earlier first split.
+fn first_split_bytes(placement: &PlacementConfig) -> Option<u64> {
+    let is_lowered = placement.split_bytes < PlacementConfig::default().split_bytes;
+    let own_choice = (!is_lowered).then_some(FIRST_SPLIT_BYTES.max(placement.split_bytes));
+    placement.first_split_bytes.or(own_choice)
 }
 
 /// The URL of the API, if the machine has an address.
@@ -168,4 +172,23 @@ fn faults(
         refuse(is_name && !is_reachable(listen) && !given.contains_key(key), key, &what);
     }
     faults
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_higher_limit_for_shards_never_brings_the_first_split_forward() {
+        let first_gib = |split_gib: u64, chosen| {
+            let placement = PlacementConfig {
+                split_bytes: split_gib << 30,
+                first_split_bytes: chosen,
+                ..Default::default()
+            };
+            first_split_bytes(&placement).map(|bytes| bytes >> 30)
+        };
+        assert_eq!([1, 4, 8, 32].map(|gib| first_gib(gib, None)), [None, Some(16), Some(16), Some(32)]);
+        assert_eq!(first_gib(8, Some(2 << 30)), Some(2));
+    }
 }
