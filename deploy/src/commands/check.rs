@@ -24,8 +24,8 @@ mod indexes;
 
 /// For a node to tell where its replicas stand.
 const LIST_LIMIT: Duration = Duration::from_secs(5);
-/// For a node to hash one replica: it reads all of it.
-const HASH_LIMIT: Duration = Duration::from_secs(600);
+/// For a node to read one whole replica, which allows 16 GiB at 5 MB/s. Probes notice a dead node much sooner.
+const HASH_LIMIT: Duration = Duration::from_secs(3600);
 /// Between two questions about a replica that stood elsewhere than its peers, or a node that was busy.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 /// Interval between liveness probes while a node is hashing.
