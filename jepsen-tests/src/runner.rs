@@ -23,6 +23,7 @@ use crate::workload::{CHANGES_BYTES_MAX, Site, Workload, combined};
 use crate::{indexes, replicas};
 
 mod backups;
+mod cache;
 mod clock;
 mod judge;
 mod matrix;
@@ -128,7 +129,14 @@ async fn run_in(plan: &Plan, dir: &Path, seen: &mut Seen) -> Result<(), Failure>
         sites.push(site.await.context("prepare the workload").map_err(harness)?);
     }
     let director = Director::new(recorder.clone(), plan.other_binary(), plan.interrupts_transactions());
-    let lived = live(plan, &mut cluster, &sites, &director).await;
+    let pressure =
+        OptionFuture::from(cache::overflows(plan).then(|| Box::pin(cache::Pressure::prepare(&cluster))));
+    let pressure = pressure.await.transpose().context("fill the caches").map_err(harness)?;
+    let exceeded = OptionFuture::from(pressure.as_ref().map(|pressure| Box::pin(pressure.until_exceeded())));
+    let lived = tokio::select! {
+        lived = Box::pin(live(plan, &mut cluster, &sites, &director)) => lived,
+        Some(error) = exceeded => Err(Failure::Violation(error)),
+    };
     is_broken_on_purpose(plan, dir).map_err(harness)?;
     seen.faults = director.injected();
     seen.missed = director.failures();
@@ -222,6 +230,9 @@ fn options(plan: &Plan, dir: &Path) -> Options {
     }
     if plan.lease_reads {
         env.push((LEASE_READS.to_owned(), "true".to_owned()));
+    }
+    if cache::overflows(plan) {
+        env.push(("BOROUGH_CACHE_BYTES".to_owned(), cache::BYTES_MAX.to_string()));
     }
     env.extend(plan.defect.iter().map(|defect| ("JEPSEN_DEFECT".to_owned(), defect.clone())));
     let reshapes = plan.workload == Workload::Combined;

@@ -236,6 +236,7 @@ impl Cluster {
             {
                 ended.push((id, end));
             }
+            host.check_cache()?;
         }
         for (id, end) in ended {
             self.take_end(id, end)?;

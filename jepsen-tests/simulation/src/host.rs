@@ -185,6 +185,15 @@ impl Host {
         matches!(self.process, Process::Running(_))
     }
 
+    /// Fails if the node's cache is above its limit. Only a node that vouches can be asked.
+    pub fn check_cache(&self) -> anyhow::Result<()> {
+        let bytes = vouchers::node_on(self.id).and_then(|node| node.cache_bytes());
+        if let Some((bytes, limit)) = bytes.zip(self.config.cache_bytes) {
+            anyhow::ensure!(bytes <= limit, "the cache of host {} has {bytes} bytes of {limit}", self.id);
+        }
+        Ok(())
+    }
+
     /// Runs its process until `until_ns`; how it ended, if it did.
     pub fn step(&mut self, until_ns: u64) -> Option<End> {
         let Process::Running(running) = &mut self.process else { return None };

@@ -31,10 +31,14 @@ pub fn register(host: HostId) -> Arc<InProcess> {
     node
 }
 
+/// The registered node that runs on `host`.
+pub fn node_on(host: HostId) -> Option<Arc<InProcess>> {
+    NODES.lock().get(&host).and_then(Weak::upgrade)
+}
+
 /// `request`, as a router on `host` would send it now.
 pub fn vouched(host: HostId, mut request: wire::DataRequest) -> wire::DataRequest {
-    let node = NODES.lock().get(&host).and_then(Weak::upgrade);
-    if let Some(node) = node {
+    if let Some(node) = node_on(host) {
         node.vouch(&mut request);
     }
     request

@@ -79,6 +79,12 @@ impl InProcess {
         self.open.get().map(|open| open.node.map.get())
     }
 
+    /// The bytes in the node's document cache, once it is open.
+    #[doc(hidden)]
+    pub fn cache_bytes(&self) -> Option<u64> {
+        self.open.get().map(|open| open.node.cache.bytes())
+    }
+
     /// The reason that `seed` gave for not admitting the node at the last attempt.
     pub fn not_admitted_by(&self, seed: &str) -> Option<String> {
         self.open.get()?.node.map.reports.not_admitted.lock().get(seed).cloned()
