@@ -147,8 +147,8 @@ impl<'a> Worker<'a> {
         match Box::pin(self.add_cut(&chain)).await {
             Err(error) if is_lost(&error) => Err(hinted(
                 "the cluster dropped changes made during the full backup",
-                "run it again; unless a restore ended meanwhile, first raise limits.changes-held-bytes-max or share \
-                 the work with --part",
+                "run it again; unless a restore ended meanwhile, first raise limits.changes-held-bytes-max or, \
+                 if the cluster has several shards, share the work with --part",
             )),
             result => result,
         }
