@@ -26,7 +26,11 @@ use crate::{Apply, Header, View, dedup, keys};
 
 /// A page ends with the record that exceeds this size. Skipped records count for a fraction of their size.
 const PAGE_BYTES: usize = 64 << 10;
-/// Larger, because the copy of the journal has to outrun the writes.
+/// A shard that is well above the usual limit of 4 GiB has larger pages. Each page waits for several round trips and an
+/// fsync, so with small pages the copy of 16 GiB would take over an hour at any transfer rate.
+const LARGE_SHARD_BYTES: u64 = 5 << 30;
+const LARGE_SHARD_PAGE_BYTES: usize = 512 << 10;
+/// Larger than usual, because the copy of the journal has to outrun the writes.
 const JOURNAL_PAGE_BYTES: usize = 256 << 10;
 const SKIPPED_PER_PAGE_BYTE: usize = 8;
 /// Journal entries that one abort removes. All replicas must agree on it.
@@ -121,6 +125,11 @@ impl Reader {
         Ok((page.copy, caught_up))
     }
 
+    /// Small pages hold up the writes behind them less.
+    fn page_bytes(&self) -> usize {
+        if self.header.document_bytes > LARGE_SHARD_BYTES { LARGE_SHARD_PAGE_BYTES } else { PAGE_BYTES }
+    }
+
     fn wants(&self, key: &[u8]) -> bool {
         match owner_of(key) {
             Some(Owner::Hash(hash)) => self.wanted.contains(hash),
@@ -155,7 +164,7 @@ impl Page<'_> {
             'seek: while self.copy.next.first().is_none_or(|&reached| reached <= kind) {
                 let from = self.copy.next.clone().max(Bytes::copy_from_slice(&[kind]));
                 for stored in view.scan((Bound::Excluded(from), keys::after_prefix(&[kind])), false) {
-                    if self.bytes >= PAGE_BYTES {
+                    if self.bytes >= self.reader.page_bytes() {
                         return Ok(false);
                     }
                     let (key, value) = stored?;

@@ -405,3 +405,16 @@ fn a_target_keeps_closed_what_its_sources_have_closed() {
     switch(&mut sources, &mut targets);
     assert_eq!(closed_ids(&targets[0].1), [4, 6, 7]);
 }
+
+#[test]
+fn only_a_shard_above_the_usual_limit_is_copied_in_large_pages() {
+    let (mut shard, body) = (Shard::default(), format!(r#"{{"a":"{}"}}"#, "a".repeat(10_000)));
+    (0..100).for_each(|id| drop(shard.op(1, put(&id.to_string(), &body))));
+    let records_in_a_page = |gib: u64| {
+        let header = Header { document_bytes: gib << 30, ..shard.header() };
+        let reader =
+            source::Reader { own: HashRange::ALL, wanted: HashRange::ALL, header, applied: shard.index };
+        reader.page(&shard.view, Bytes::new()).unwrap().0.records.len()
+    };
+    assert_eq!([4, 16].map(records_in_a_page), [7, 53]);
+}
