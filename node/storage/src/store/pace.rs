@@ -43,6 +43,11 @@ impl Pace {
         *burst = Burst { started: Instant::now(), length: next.unwrap_or_default() };
         next.is_some()
     }
+
+    /// Like [`Self::step`], but takes only the shortest rest, however long the purge has worked.
+    pub(super) fn step_hurriedly(&self) -> bool {
+        (self.rest)(Duration::ZERO).is_some()
+    }
 }
 
 /// Keeps files open that are about to be deleted. Otherwise whoever deletes or closes one last frees all its blocks at

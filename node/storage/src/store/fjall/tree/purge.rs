@@ -45,7 +45,8 @@ impl PurgePacer {
         if self.unsynced_bytes.fetch_add(bytes as u64, Relaxed) >= piece_bytes {
             self.unsynced_bytes.store(0, Relaxed);
             self.sync_newest_table()?;
-            if !self.pace.step() {
+            let may_go_on = if is_hurried { self.pace.step_hurriedly() } else { self.pace.step() };
+            if !may_go_on {
                 return Err(io::Error::new(io::ErrorKind::Interrupted, "the purge was paused or cancelled"));
             }
         } else if !is_hurried {
