@@ -3,7 +3,7 @@
 use borough_proto::shard_count::room_to_grow;
 use borough_proto::{NodeId, ShardId, wire};
 
-use super::{Observed, bytes_of, copy_bytes, disk_per_byte, is_open, is_reshard, rules};
+use super::{Observed, bytes_of, copy_bytes, disk_per_byte, is_on_fjall, is_open, is_reshard, rules};
 use crate::config::PlacementConfig;
 
 /// The warning of an early split begins once less than this many copies fit.
@@ -37,9 +37,10 @@ pub(super) fn least(
     let rooms = nodes.into_iter().filter_map(|node| {
         let report = observed.latest(NodeId(node))?;
         let copy_bytes = copy_bytes(map, observed, report, shards.iter().copied());
-        // A purge's rewrite holds up to one copy of the records, and gives that space back.
-        let borrowed_bytes =
-            if is_rewriting(map, report) { copy_bytes / disk_per_byte(map, report) } else { 0 };
+        // A purge gives the space of its rewrite back. On fjall, the rewrite needs no room for compactions.
+        let rewrite_bytes =
+            if is_on_fjall(map, report) { copy_bytes / disk_per_byte(map, report) } else { copy_bytes };
+        let borrowed_bytes = if is_rewriting(map, report) { rewrite_bytes } else { 0 };
         Some(Room { node, free_bytes: report.disk_free_bytes.saturating_add(borrowed_bytes), copy_bytes })
     });
     rooms.min_by_key(|room| i128::from(room.free_bytes) - i128::from(room.copy_bytes))
