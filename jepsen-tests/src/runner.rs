@@ -311,6 +311,8 @@ async fn live(
     let backups = backups.transpose().map_err(Failure::Harness)?;
     let combined = sites.iter().find(|site| site.workload == Workload::Combined);
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+    // A cache above its limit ends the run by dropping this future.
+    let _stop_callers = stop.clone().drop_guard();
     for (number, site) in (0..plan.callers).zip(sites.iter().cycle()) {
         tasks.spawn(call(Arc::clone(site), number, plan.pause(), stop.clone()));
     }
