@@ -2,6 +2,7 @@
  * `borough-client/node`: a `fetch` that takes less CPU and can trust a private CA.
  *
  * A client's requests go straight to sockets. They go through `node:http` where a program depends on that module.
+ * No library is light enough: a bare GET through undici's `dispatch` took 1.6 to 1.9 times the CPU of node-postgres.
  */
 
 import { channel } from "node:diagnostics_channel";
