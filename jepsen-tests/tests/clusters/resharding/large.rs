@@ -63,7 +63,11 @@ async fn the_only_shard_stays_until_its_copy_would_soon_not_fit() -> Result<()> 
 
     leave_free(12 * MB)?;
     until(HEAL_LIMIT, "an early split", || async {
-        check_eq!(shards(&http).await?.len(), 2);
+        let shards = cluster.status().await?.shards;
+        check_eq!(shards.len(), 2);
+        // The merge below is judged by the reported sizes, and the latest report may be from the middle of the copy.
+        let bytes: u64 = shards.iter().map(|shard| shard.bytes).sum();
+        ensure!(bytes >= 5 * MB, "only {bytes} bytes are reported");
         Ok(())
     })
     .await?;
