@@ -22,7 +22,8 @@ has_passed() {
 record() {
   local folder
   if folder=$(records); then rm -f "$folder/$1"; fi
-  "${@:2}"
+  # In a subshell, because a part may set BINARY to its own build, which must not count as a replacement.
+  ("${@:2}")
   # The work tree may have changed while the part ran.
   if [ -n "$folder" ] && [ "$folder" = "$(records)" ]; then
     mkdir -p "$folder"
