@@ -158,6 +158,12 @@ impl Disks {
             }
             Cut::Done(_) => return Ok(false),
         }
+        // A lying disk is one flush behind, whatever the file. Otherwise every full segment of the log would look damaged.
+        for durable in shadow.files.values_mut() {
+            if let Some(late) = durable.late.take() {
+                durable.content = late;
+            }
+        }
         let about = fs::metadata(descriptor)?;
         if about.is_dir() {
             let listed = names(descriptor)?;
@@ -167,10 +173,7 @@ impl Disks {
         }
         let file = File::open(descriptor)?;
         match shadow.files.get_mut(&about.ino()) {
-            Some(durable) if self.lies && data_only => {
-                let before = durable.late.replace(fs::read(descriptor)?);
-                durable.content = before.unwrap_or_else(|| std::mem::take(&mut durable.content));
-            }
+            Some(durable) if self.lies && data_only => durable.late = Some(fs::read(descriptor)?),
             // The same memory again: this is most of what a simulation does.
             Some(durable) => {
                 durable.content.resize(usize::try_from(about.len()).unwrap_or(usize::MAX), 0);
@@ -210,6 +213,8 @@ impl Shadow {
             for (name, inode) in kept.into_iter().flatten() {
                 let path = directory.join(name);
                 let content = match self.files.get(inode) {
+                    // A node would notice a torn flush and refuse to start, before anybody could miss a write.
+                    Some(durable) if durable.late.is_some() => durable.content.clone(),
                     Some(durable) => torn(&durable.content, &content(&durable.file)?, share, rng),
                     None if current.get(name) == Some(inode) && path.is_file() => {
                         torn(&[], &fs::read(&path)?, share, rng)

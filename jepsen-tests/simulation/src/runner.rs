@@ -41,6 +41,9 @@ pub struct Options {
     /// Plays scripted faults that test a lease or a vouch, instead of random ones.
     #[arg(long, value_enum, conflicts_with_all = ["lease_reads", "vouch"])]
     scene: Option<Scene>,
+    /// Cuts the power of all hosts at once, several times, instead of causing random faults.
+    #[arg(long, conflicts_with_all = ["lease_reads", "vouch", "scene"])]
+    blackouts: bool,
     /// Tells the outcome of each seed as a line of JSON.
     #[arg(long)]
     json: bool,
@@ -53,6 +56,7 @@ impl Options {
             (self.lying_disks, "--lying-disks"),
             (self.lease_reads, "--lease-reads"),
             (self.vouch, "--vouch"),
+            (self.blackouts, "--blackouts"),
         ];
         let switches = switches.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned());
         let scene = self.scene.and_then(|scene| scene.to_possible_value());
@@ -62,6 +66,7 @@ impl Options {
     fn schedule(&self, seed: u64) -> Schedule {
         match self.scene {
             Some(scene) => Schedule::of_scene(seed, scene),
+            None if self.blackouts => Schedule::of_blackouts(seed),
             None => Schedule::of(seed).with_reads(self.lease_reads, self.vouch),
         }
     }

@@ -190,6 +190,28 @@ impl Schedule {
         }
     }
 
+    /// Three hosts under load that all lose power at once, again and again. Only their disks can keep a write then.
+    pub fn of_blackouts(seed: u64) -> Self {
+        let (hosts, blackouts, every_ns) = (3, 8, 4 * SECOND_NS);
+        let mut faults = Vec::new();
+        for at in (1..=blackouts).map(|number| number * every_ns) {
+            faults.extend((1..=hosts).map(|host| (at, Fault::CutPower(host, 0))));
+            faults.extend((1..=hosts).map(|host| (at + TICK_NS, Fault::Start(host))));
+        }
+        Self {
+            load: Load { seed, shards: 2, replicas: 3, callers: 4, hosts, vouches: false },
+            first_hosts: hosts,
+            // An engine that was flushed just before a blackout would be ahead of its log, and its node would not start.
+            purge_after_bytes: 16 << 20,
+            engine_buffer_bytes: 16 << 20,
+            distances_ms: vec![0; hosts + 1],
+            faults,
+            end_ns: blackouts * every_ns + SECOND_NS,
+            outage: outage(seed, hosts),
+            ..Self::of(seed)
+        }
+    }
+
     /// Splits and merges, some of which are cancelled.
     fn resharding(&mut self, rng: &mut StdRng) {
         self.keep_replaced_ms = 500 << rng.random_range(0..=6);

@@ -101,23 +101,21 @@ fn a_schedule_that_cannot_be_run_is_no_violation_and_no_success() {
 }
 
 mod long {
-    use super::run;
+    use super::{json, run};
 
-    /// What a seed leads to changes with every change of what is simulated, and most lies end a node before anybody misses a write.
-    /// So seeds are tried until one shows it, as about one of sixteen does.
+    /// Random faults seldom show this, because other replicas still have the write.
     #[test]
-    #[ignore = "run by .ci/full: up to 128 schedules"]
+    #[ignore = "run by .ci/full"]
     fn disks_that_acknowledge_before_they_have_written_are_found_out() {
-        let mut told = Vec::new();
-        for first in (28..156).step_by(8) {
-            let outcomes = run(&format!("{first}..{}", first + 7), &["--lying-disks"]);
-            let violations = outcomes.values().flat_map(|outcome| outcome["violations"].as_array().unwrap());
-            told.extend(violations.map(|violation| violation.as_str().unwrap().to_owned()));
-            // Not only logs that cannot be: also acknowledged writes that are gone.
-            if told.iter().any(|told| told.starts_with("lost")) {
+        assert_eq!(run("1", &["--blackouts"])[&1]["violations"], json!([]));
+        let mut violations = Vec::new();
+        for seed in 1..=16 {
+            let outcome = &run(&seed.to_string(), &["--blackouts", "--lying-disks"])[&seed];
+            violations.extend(outcome["violations"].as_array().unwrap().clone());
+            if violations.iter().any(|violation| violation.as_str().unwrap().starts_with("lost")) {
                 return;
             }
         }
-        panic!("no acknowledged write was missed: {told:#?}");
+        panic!("no acknowledged write was missed: {violations:#?}");
     }
 }
