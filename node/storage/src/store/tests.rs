@@ -483,12 +483,11 @@ fn scan_meets_every_untouched_key_while_others_change(fixture: Fixture) {
     let space = fixture.space();
     let stable: Vec<Bytes> = (0..500).map(|n| bytes(format!("{n:04}-stable"))).collect();
     space.apply(batch(stable.iter().map(|key| put(key, "s")))).unwrap();
-    let stop = AtomicBool::new(false);
     thread::scope(|scope| {
-        let _stop = StopOnDrop(&stop);
+        // The scan paces the writer. An unpaced writer piles up old versions, which make each scan slower than the last.
+        let (request_write, requests) = std::sync::mpsc::sync_channel(1);
         scope.spawn(|| {
-            let mut round = 0_u32;
-            while !stop.load(Ordering::Relaxed) {
+            for (round, ()) in requests.into_iter().enumerate() {
                 let keys = (0..60).map(|n| format!("{:04}-{}", (round * 37 + n * 8) % 500, n % 3));
                 let changes: Vec<_> = if round.is_multiple_of(2) {
                     keys.map(|key| put(key, "x")).collect()
@@ -496,11 +495,19 @@ fn scan_meets_every_untouched_key_while_others_change(fixture: Fixture) {
                     keys.map(removal).collect()
                 };
                 space.apply(batch(changes)).unwrap();
-                round += 1;
+                if round.is_multiple_of(25) {
+                    space.flush().unwrap();
+                }
             }
         });
         for reverse in [false, true].into_iter().cycle().take(30) {
-            let mut found: Vec<Bytes> = space.scan(ALL, reverse).map(|item| item.unwrap().0).collect();
+            let mut found = Vec::new();
+            for item in space.scan(ALL, reverse) {
+                found.push(item.unwrap().0);
+                if found.len().is_multiple_of(50) {
+                    request_write.send(()).unwrap();
+                }
+            }
             if reverse {
                 found.reverse();
             }
