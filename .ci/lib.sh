@@ -116,7 +116,7 @@ workspace=(--workspace --all-features --locked)
 # List no more than it takes to keep `.ci/run` within 55 minutes.
 deferred=(
   placement::balance::tests:: placement::plan::tests:: checker::linearizable::
-  scan_meets_every_untouched_key_while_others_change the_worst_cases_have_bounded_work_and_memory slow::costly::
+  the_worst_cases_have_bounded_work_and_memory slow::costly::
   slow::{bounded_disk,damage,full_disks,full_follower,future_cuts,growth,identity,locality,lost_quorum}::
   slow::{operator_faults,preload,relay,replica_count,serve_faults,slow_links,slow_start,time_repair}::
   slow::clocks::
