@@ -137,7 +137,7 @@ impl Registry {
     /// [`DataDirError`] when it cannot be written.
     pub fn record_format(&self, dir: &DataDir, format: u32) -> Result<(), DataDirError> {
         self.change(dir, |held| {
-            for held in held.values_mut().filter(|_| format > 1) {
+            for held in held.values_mut().filter(|_| format > borough_proto::format::FIRST) {
                 held.needs_version_with_data_format = Some(format);
             }
         })
@@ -145,7 +145,8 @@ impl Registry {
 
     /// The format that a version must support to open the directory.
     pub(crate) fn format(&self) -> u32 {
-        self.held.lock().values().filter_map(|held| held.needs_version_with_data_format).max().unwrap_or(1)
+        let recorded = self.held.lock().values().filter_map(|held| held.needs_version_with_data_format).max();
+        recorded.unwrap_or(borough_proto::format::FIRST)
     }
 
     pub fn standing(&self, replica: ReplicaId) -> Standing {

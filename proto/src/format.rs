@@ -19,6 +19,8 @@ pub(crate) use feature::GAINS;
 
 /// The newest format that this build supports.
 pub const CURRENT: u32 = V5;
+/// The format of release 0.1, which is assumed wherever no format is recorded.
+pub const FIRST: u32 = 1;
 /// The format of release 0.2.
 pub const V2: u32 = 2;
 /// The format of release 0.3.
@@ -30,13 +32,13 @@ pub const V5: u32 = 5;
 
 /// The format of the cluster with this map.
 pub fn of(map: &ClusterMap) -> u32 {
-    map.wire().format.max(1)
+    map.wire().format.max(FIRST)
 }
 
 /// The newest format of a node that registered as `VERSION+fFORMAT.RUN`.
 pub fn supported_by(version: &str) -> u32 {
     let format = || version.split_once("+f")?.1.split_once('.')?.0.parse().ok();
-    format().unwrap_or(1)
+    format().unwrap_or(FIRST)
 }
 
 /// Checks that every node supports [`V2`].

@@ -157,7 +157,7 @@ async fn ask_node(addr: &str, cert_dir: Option<&Path>) -> Result<u32> {
     loop {
         let found = map(&mut node).await?;
         if found.epoch >= epoch {
-            return Ok(found.format.max(1));
+            return Ok(found.format.max(borough_proto::format::FIRST));
         }
         sleep(MAP_POLL).await;
     }
