@@ -43,7 +43,7 @@ pub async fn write(client: &Client, name: &str, args: &ExportArgs, out: &mut Out
     }
     if let Some((last, others)) = pages.omitted().await.split_last() {
         let list = if others.is_empty() { last.clone() } else { format!("{} and {last}", others.join(", ")) };
-        warnings.push(format!("warning: this export omits {list}; use --full for a complete export"));
+        warnings.push(format!("warning: this export omits {list}; use --full to include that"));
     }
     Ok(warnings)
 }
