@@ -2,14 +2,23 @@
 
 import json
 import os
+import re
+import shutil
 import tempfile
 import unittest
+from pathlib import Path
 
 import yaml
 
 from commands import REPOSITORY, run
 
 K8S = REPOSITORY / "deploy/k8s"
+
+
+def example(page: str) -> str:
+    """The only YAML example on that page of the manual."""
+    (block,) = re.findall(r"(?ms)^```yaml\n(.*?)^```", (REPOSITORY / "docs/operate" / page).read_text())
+    return str(block)
 
 
 class Manifests(unittest.TestCase):
@@ -39,3 +48,19 @@ class Manifests(unittest.TestCase):
     def test_base_equals_the_single_file(self) -> None:
         base = run("kubectl", "kustomize", K8S / "base")
         self.assertCountEqual(yaml.safe_load_all(base), yaml.safe_load_all((K8S / "borough.yaml").read_text()))
+
+    def test_the_manuals_example_adds_nodes(self) -> None:
+        with tempfile.TemporaryDirectory() as folder:
+            overlay = shutil.copytree(K8S, Path(folder, "k8s")) / "overlays/tls"
+            with (overlay / "kustomization.yaml").open("a") as file:
+                file.write(example("installation.md"))
+            objects = yaml.safe_load_all(run("kubectl", "kustomize", overlay))
+        self.assertEqual([item["spec"]["replicas"] for item in objects if item["kind"] == "StatefulSet"], [5])
+
+    def test_the_manuals_mesh_annotations_name_the_ports_of_the_nodes(self) -> None:
+        objects = yaml.safe_load_all(run("kubectl", "kustomize", K8S / "base"))
+        (nodes,) = (item for item in objects if item["kind"] == "StatefulSet")
+        (container,) = nodes["spec"]["template"]["spec"]["containers"]
+        ports = {port["name"]: str(port["containerPort"]) for port in container["ports"]}
+        for name, listed in yaml.safe_load(example("proxies.md"))["annotations"].items():
+            self.assertEqual(listed, ",".join(ports.values()) if "inbound" in name.lower() else ports["grpc"], name)
