@@ -9,7 +9,7 @@ import http.server
 import json
 import os
 import queue
-import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -19,6 +19,7 @@ import threading
 from pathlib import Path
 
 from cluster import call, dev, environment, router
+from page import SUFFIXES, blocks, installation
 
 HERE = Path(__file__).resolve().parent
 REPOSITORY = HERE.parents[1]
@@ -80,14 +81,21 @@ with Cluster() as cluster:
 PAGE = """<!doctype html>
 <script type="importmap">{"imports": {"borough-client": "/node_modules/borough-client/dist/index.js"}}</script>
 <script type="module">
-  const report = (body) => fetch("/", { method: "POST", body });
+  const report = (body) => fetch(location.origin, { method: "POST", body });
   try {
     const { Borough } = await import("borough-client");
     const users = new Borough({ url: location.hash.slice(1), timeoutMs: 60000 }).collection("users");
     const { etag } = await users.put("42", { name: "Ada", large: 2n ** 63n + 1n });
     await users.patch("42", { city: "London" }, { ifMatch: etag });
     const { data } = await users.get("42");
-    report(`${data.name} ${data.city} ${data.large} ${await users.get("43")}`);
+    // The guide's example names no host.
+    document.head.append(Object.assign(document.createElement("base"), { href: location.hash.slice(1) }));
+    const created = await new Promise((show, fail) => {
+      WATCH_EXAMPLE
+      feed.onopen = () => users.put("44", { name: "Grace" }).catch(fail);
+      feed.onerror = () => fail(new Error("the watch failed"));
+    });
+    report(`${data.name} ${data.city} ${data.large} ${await users.get("43")} ${created.subject}`);
   } catch (error) {
     report(error.stack);
   }
@@ -109,8 +117,8 @@ def require(what: str, actual: object, expected: object) -> None:
 
 
 def readme_block(language: str) -> str:
-    (block,) = re.findall(rf"(?ms)^```{language}\n(.*?)^```", (REPOSITORY / "README.md").read_text())
-    return str(block)
+    (block,) = blocks(REPOSITORY / "README.md", language)
+    return block
 
 
 def require_first_write(what: str, output: str) -> None:
@@ -202,6 +210,21 @@ def check_python(what: str, app: Path, requirements: list[str | Path], env: dict
     require("the Python packages' versions", client, server)
 
 
+def check_tutorial(work: Path, borough: Path) -> None:
+    """Installs each client with the tutorial's commands, and starts a program with the `run` that they define."""
+    work.mkdir()
+    with dev(borough, work / "data", options=["--nodes", "1", "--shards", "1"]) as url:
+        for language, suffix in SUFFIXES.items():
+            app = work / language
+            app.mkdir()
+            (app / f"first{suffix}").write_text(readme_block(language))
+            lines = [command.line for command in installation(REPOSITORY / "docs/guide/tutorial.md", language)]
+            script = "\n".join([*lines, "run first"]).replace("~/borough", shlex.quote(str(REPOSITORY)))
+            env = environment(BOROUGH_ROUTER=url, PYTHONPATH="")
+            output = run("bash", "-ec", script, cwd=app, env=env)
+            require(f"the tutorial's installation for {language}", output.splitlines()[-1], "Ada")
+
+
 def check_rust(program: Path, borough: Path, directory: Path) -> None:
     source = "".join((HERE / "drivers/first_write.rs").read_text().split())
     require("the README's Rust is in first_write.rs", "".join(readme_block("rust").split()) in source, True)
@@ -223,7 +246,8 @@ def check_browser(app: Path, chromium: str) -> None:
         def log_message(self, format: str, *arguments: object) -> None:
             pass
 
-    (app / "index.html").write_text(PAGE)
+    (watch,) = blocks(REPOSITORY / "docs/guide/changes.md", "js")
+    (app / "index.html").write_text(PAGE.replace("WATCH_EXAMPLE", watch))
     borough, data = app / "node_modules/.bin/borough", app / "data"
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), functools.partial(Site, directory=str(app))) as site:
         threading.Thread(target=site.serve_forever, daemon=True).start()
@@ -238,6 +262,7 @@ def check_browser(app: Path, chromium: str) -> None:
         ]
         cors = ["--set", f'cors.origins=["{origin}"]']
         with dev(borough, data, options=["--nodes", "1", "--shards", "1"]), router(borough, data, cors) as url:
+            run(borough, "collection", "changes", "users", "after", env=environment(BOROUGH_ROUTER=url))
             command = [chromium, *flags, f"{origin}/#{url}"]
             with subprocess.Popen(command, stderr=subprocess.DEVNULL, start_new_session=True) as browser:
                 try:
@@ -245,7 +270,7 @@ def check_browser(app: Path, chromium: str) -> None:
                 finally:
                     os.killpg(browser.pid, signal.SIGKILL)
         site.shutdown()
-    require("TypeScript, in Chromium", report, f"Ada London {2**63 + 1} null")
+    require("TypeScript, in Chromium", report, f"Ada London {2**63 + 1} null 44")
 
 
 def main() -> None:
@@ -265,6 +290,7 @@ def main() -> None:
         check_python("the wheels", work / "wheels", [*packages.glob("*.whl")], env)
         from_git = f"git+{REPOSITORY.as_uri()}#subdirectory=client/python"
         check_python("the last commit's Git URL", work / "git", [from_git, *packages.glob("borough_server*.whl")], env)
+        check_tutorial(work / "tutorial", options.borough.resolve())
         if options.rust:
             check_rust(options.rust.resolve(), options.borough.resolve(), work / "rust")
         if options.chromium:

@@ -14,6 +14,7 @@ PART = re.compile(
 )
 COMMAND = re.compile(r"^\$ (.*<<'EOF'\n(?:.*\n)*?EOF$|(?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
 TUTORIAL_REASON = "guide.py runs this page"
+INSTALLATION_REASON = "installed.py tests the installation"
 
 
 @dataclass
@@ -47,6 +48,17 @@ def commands(block: str) -> list[Command]:
     return [Command(line, output or None) for line, output in COMMAND.findall(block)]
 
 
+def blocks(path: Path, language: str) -> list[str]:
+    return [part["text"] for part in PART.finditer(path.read_text()) if part["language"] == language]
+
+
+def installation(path: Path, language: str) -> list[Command]:
+    """The tutorial's commands that install the client for this language. The last of them defines `run`."""
+    texts = [part["text"] for part in PART.finditer(path.read_text()) if part["reason"] == INSTALLATION_REASON]
+    (text,) = (text for text in texts if f'"$1{SUFFIXES[language]}"' in text)
+    return commands(text)
+
+
 def guide_page(path: Path, language: str) -> Example:
     parts = list(PART.finditer(path.read_text()))
     setup: list[Command] = []
@@ -64,16 +76,12 @@ def guide_page(path: Path, language: str) -> Example:
 
 
 def tutorial(path: Path, language: str) -> Example:
-    example = Example(path.stem, language, {}, [])
+    example = Example(path.stem, language, {}, installation(path, language)[-1:])
     for part in PART.finditer(path.read_text()):
         if part["language"] == language:
             example.files[part["text"].split()[1]] = part["text"]
         elif part["language"] == "console" and part["reason"] == TUTORIAL_REASON:
             example.commands += commands(part["text"])
-        elif part["language"] == "console":
-            # Of the installation, only the definition of `run` for this language applies.
-            definition = re.compile(rf"run\(\) .*{re.escape(SUFFIXES[language])}")
-            example.commands += [command for command in commands(part["text"]) if definition.match(command.line)]
     for name in example.files:
         if not any(command.line.startswith(f"run {Path(name).stem}") for command in example.commands):
             raise ValueError(f"{path.name} never runs {name}")
