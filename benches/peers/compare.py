@@ -14,9 +14,10 @@ Each store keeps three copies on loopback, below TMPDIR, and acknowledges a writ
   best            `borough dev --start-small --embedded-router` on fjall, with leader leases and no automatic splits
   best-8-shards   the same with 8 shards
 
-All stores run at once and take turns. Requests choose uniformly among the users, wallets and authors. They all go to
-one router, which is the leader's if one node leads every shard. A load whose name starts with `lone-` uses two
-connections. `long-put` runs for minutes, so that checkpoints and compactions count.
+All stores run at once and take turns, once their work on the loaded data has ended. Requests choose uniformly among
+the users, wallets and authors. They all go to one router, which is the leader's if one node leads every shard. A load
+whose name starts with `lone-` uses two connections. `long-put` runs for minutes, so that checkpoints and compactions
+count.
 
 wrk corrects latencies for the requests that a waiting connection could not send, and this script corrects pgbench's
 log in the same way. The range of a ratio compares each round with the same round of the first peer.
@@ -108,7 +109,7 @@ def store_of(peer: str, binary: str) -> Store:
 
 def arguments() -> argparse.Namespace:
     parser = rounds.parser(__doc__, list(LOADS), seconds=5)
-    parser.set_defaults(loads=None, rounds=3, warm_up=1)
+    parser.set_defaults(loads=None, rounds=3, warm_up=1, rest=1800)
     add = parser.add_argument
     add("--peers", nargs="+", metavar="NAME[,BINARY][,SETTING=VALUE]", help=f"{', '.join(PEERS)}; ratios to the first")
     add("--connections", type=number(int, LONE_CONNECTIONS, 90), default=64)

@@ -13,6 +13,8 @@ from typing import Any, Self, TypeVar
 TICK = os.sysconf("SC_CLK_TCK")
 STOP_SECONDS = 20
 POLL_SECONDS = 0.05
+# An idle cluster takes a few percent of a core, and a compaction half a core or more.
+IDLE_CORES, IDLE_SECONDS = 0.25, 2
 
 T = TypeVar("T")
 
@@ -184,6 +186,17 @@ class Servers:
         members = again
         self.known |= set(members)
         return sum(members.values()) / TICK
+
+    def rest(self, seconds_max: float) -> float:
+        """Waits until the servers are idle, or for about `seconds_max`. Returns how long they were busy."""
+        start, busy = time.monotonic(), 0.0
+        while busy < seconds_max:
+            before = self.cpu_seconds()
+            time.sleep(IDLE_SECONDS)
+            if self.cpu_seconds() - before < IDLE_CORES * IDLE_SECONDS:
+                break
+            busy = time.monotonic() - start
+        return busy
 
     def stop(self) -> None:
         """Asks each, the last started first, then kills what is left of them and of their children."""

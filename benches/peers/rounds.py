@@ -58,6 +58,8 @@ def parser(description: str | None, loads: Sequence[str], seconds: float) -> arg
     parser.add_argument("--rounds", type=number(int, 1, 100), default=5)
     parser.add_argument("--seconds", type=duration, default=seconds, help="of each measurement")
     parser.add_argument("--warm-up", type=duration, default=2, help="seconds before each")
+    rest = "the most seconds to wait for compactions after loading; with 0, they run during the measurements"
+    parser.add_argument("--rest", type=number(int, 0, 86400), default=0, help=rest)
     parser.add_argument("--json", metavar="FILE", help="write all samples")
     return parser
 
@@ -100,6 +102,8 @@ def run(options: argparse.Namespace, entries: Mapping[str, Entry], told: dict[st
             start = time.monotonic()
             entry.peer.start(running[name], entry.data)
             loaded = f"loaded in {time.monotonic() - start:.0f} s, then {megabytes(directory):,} MB with all logs"
+            if busy := running[name].rest(options.rest):
+                loaded += f", and busy for {'at least ' * (busy >= options.rest)}{busy:.0f} s more"
             told["peers"][name] = f"{entry.peer.version()}; {loaded}"
             print(f"{name}: {told['peers'][name]}", file=sys.stderr)
         for load, turn, name in turns(options, entries):

@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
+from unittest import mock
 
 sys.dont_write_bytecode = True
 
@@ -143,6 +144,14 @@ class Processes(unittest.TestCase):
             known = set(servers.known)
             servers.stop()
             until(lambda: not any(runs(one) for one in known if stat(one[0])))
+
+    def test_a_rest_lasts_while_a_server_works_but_no_longer_than_its_limit(self) -> None:
+        with tempfile.TemporaryDirectory() as directory, Servers(directory) as servers:
+            servers.start("idle", ["sleep", "600"])
+            self.assertEqual(servers.rest(600), 0)
+            # A real process may get too little of a busy machine to count as working.
+            with mock.patch.object(servers, "cpu_seconds", time.monotonic):
+                self.assertGreaterEqual(servers.rest(1), 1)
 
     def test_a_server_that_ends_is_told_with_what_it_said(self) -> None:
         with tempfile.TemporaryDirectory() as directory, Servers(directory) as servers:
