@@ -2,6 +2,8 @@
 
 use borough_client::{Client, Error};
 
+use super::format::Quotas;
+
 /// The options and indexes that a plain export of `name` omits, as phrases. "Any" marks what could not be checked.
 pub async fn settings(client: &Client, name: &str) -> Vec<String> {
     let found = match client.admin().describe_collection(name).await {
@@ -13,6 +15,9 @@ pub async fn settings(client: &Client, name: &str) -> Vec<String> {
     let mut omitted = Vec::new();
     if found.base.sort_key || found.base.default_ttl.is_some() || found.base.require_preconditions {
         omitted.push("the collection's options".to_owned());
+    }
+    if !Quotas::of(&found).is_empty() {
+        omitted.push("the collection's quotas".to_owned());
     }
     if !found.rules.is_empty() {
         omitted.push("the collection's rules".to_owned());
@@ -37,7 +42,7 @@ pub async fn settings(client: &Client, name: &str) -> Vec<String> {
 pub async fn subscriptions(client: &Client, collection: Option<&str>) -> Option<String> {
     let found = match client.admin().subscriptions().await {
         Ok(found) => found,
-        // Only a plain export gets this far, and it has warned that it is no backup.
+        // Only a plain export gets this far, and it has already warned that it may omit settings.
         Err(error) if matches!(error, Error::Forbidden(_)) || is_unknown_route(&error) => return None,
         Err(error) => return Some(format!("warning: this export omits any subscriptions ({error})")),
     };
@@ -88,6 +93,17 @@ mod tests {
         let client = serve(Router::new(), ProblemType::Forbidden).await;
         assert_eq!(settings(&client, "c").await, ["any collection options", "any indexes"]);
         assert_eq!(subscriptions(&client, Some("c")).await, None);
+    }
+
+    #[tokio::test]
+    async fn either_quota_is_reported() {
+        for quota in ["maxBytes", "maxPartitionBytes"] {
+            let collection = json!({"name": "c", "sortKey": false, "requirePreconditions": false, quota: 1});
+            let routes =
+                Router::new().route("/admin/v1/collections/c", get(move || async move { Json(collection) }));
+            let client = serve(routes, ProblemType::Forbidden).await;
+            assert_eq!(settings(&client, "c").await, ["the collection's quotas", "any indexes"], "{quota}");
+        }
     }
 
     #[tokio::test]
