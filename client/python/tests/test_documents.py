@@ -117,6 +117,12 @@ def test_dots_are_keys_in_batches_and_transactions(db: borough.Client, docs: Doc
     assert [doc.data for doc in docs.batch_get([".", ".."])] == [{"id": ".", "owner": id}, {"id": "..", "owner": id}]
 
 
+@pytest.mark.parametrize(("name", "rule"), [("Users", "a-z"), ("partitions", "reserved"), ("a" * 65, "at most 64")])
+def test_an_invalid_collection_name_is_explained(db: borough.Client, name: str, rule: str) -> None:
+    with pytest.raises(borough.InvalidRequest, match=rule):
+        db.collection(name).get("1")
+
+
 def test_a_partition_is_no_document(db: borough.Client, id: str) -> None:
     with pytest.raises(borough.InvalidRequest, match="sorted"):
         db.collection("items").get(id)

@@ -91,8 +91,11 @@ pub(crate) fn check_collection(operation: &str, name: &str) -> Result<()> {
     if http_api::valid_collection_name(name) {
         return Ok(());
     }
-    let detail =
-        format!("{name:?} is not a valid collection name; use a-z, 0-9, _ and -, starting with a letter");
+    let detail = format!(
+        "{name:?} is not a valid collection name; use a-z, 0-9, _ and -, starting with a letter, at most {} \
+         characters, and not the reserved name \"partitions\"",
+        limits::COLLECTION_NAME_BYTES_MAX
+    );
     Err(Error::refused(operation, ProblemType::BadRequest, detail))
 }
 

@@ -153,7 +153,10 @@ async fn what_could_not_be_sent_as_meant_is_not_sent() {
         let error = client.collection("users").put(id, &ann()).await.unwrap_err();
         assert!(matches!(error, Error::Invalid(_)), "{id}: {error:?}");
     }
-    assert!(matches!(client.raw("Users/../x").get("1").await, Err(Error::Invalid(_))));
+    for (name, rule) in [("Users/../x", "a-z"), ("partitions", "reserved"), (&"a".repeat(65), "at most 64")] {
+        let error = client.raw(name).get("1").await.unwrap_err();
+        assert!(matches!(error, Error::Invalid(_)) && error.to_string().contains(rule), "{error:?}");
+    }
     assert!(matches!(
         client.raw("users").batch_get((0..101).map(|id| id.to_string())).await,
         Err(Error::Invalid(_))

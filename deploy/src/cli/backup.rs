@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use borough_backup::Part;
 use borough_proto::http_api::valid_collection_name;
+use borough_proto::limits::COLLECTION_NAME_BYTES_MAX;
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::time::{duration, instant};
@@ -272,7 +273,12 @@ fn pin(text: &str) -> Result<String, &'static str> {
     is_sha256.then(|| text.to_owned()).ok_or("expected 64 hexadecimal digits")
 }
 
-fn collection_name(text: &str) -> Result<String, &'static str> {
+fn collection_name(text: &str) -> Result<String, String> {
     let name = valid_collection_name(text).then(|| text.to_owned());
-    name.ok_or("expected a collection name: a lowercase letter, then lowercase letters, digits, - and _")
+    name.ok_or_else(|| {
+        format!(
+            "expected a collection name: a lowercase letter, then lowercase letters, digits, - and _, at most \
+             {COLLECTION_NAME_BYTES_MAX} characters, and not the reserved name \"partitions\""
+        )
+    })
 }

@@ -71,13 +71,13 @@ impl Plan {
         let mut tables = BTreeSet::new();
         for (name, mapping) in &plan.collections {
             ensure!(
+                !["partitions", Self::PROGRESS, &plan.sequences()].contains(&name.as_str()),
+                "the name {name} is reserved"
+            );
+            ensure!(
                 valid_collection_name(name) && subscription::valid_name(&plan.subscription(name)),
                 "collection {name:?}: the name must match [a-z][a-z0-9_-]* and have at most {} bytes",
                 collection_bytes_max(&plan.name)
-            );
-            ensure!(
-                ![Self::PROGRESS, &plan.sequences()].contains(&name.as_str()),
-                "the name {name} is reserved"
             );
             ensure!(tables.insert(&mapping.table), "{} is listed twice", mapping.table);
             ensure!(
@@ -145,6 +145,7 @@ pub(super) fn collection_bytes_max(migration: &str) -> usize {
 }
 
 pub(super) fn check_name(name: &str) -> Result<()> {
+    ensure!(name != "partitions", "the name {name} is reserved");
     let valid = valid_collection_name(name) && !name.contains('-') && name.len() <= NAME_BYTES_MAX;
     ensure!(valid, "a migration's name must match [a-z][a-z0-9_]* and have at most {NAME_BYTES_MAX} bytes");
     Ok(())

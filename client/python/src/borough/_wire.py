@@ -32,7 +32,10 @@ _TIME = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d+))?Z")
 
 def collection_name(name: str) -> str:
     if not isinstance(name, str) or not _COLLECTION.fullmatch(name) or name == "partitions":
-        raise InvalidRequest(f"{name!r} is not a valid collection name; use a-z, 0-9, _ and -, starting with a letter")
+        raise InvalidRequest(
+            f"{name!r} is not a valid collection name; use a-z, 0-9, _ and -, starting with a letter, "
+            'at most 64 characters, and not the reserved name "partitions"'
+        )
     return name
 
 
