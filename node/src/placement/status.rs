@@ -74,7 +74,9 @@ fn node_status(info: &wire::NodeInfo, observed: &Observed, replicas: u32, leader
         (wire::NodeState::Draining, Health::Up) => "draining",
         (_, health) => health.name(),
     };
-    let data = report.replicas.iter().filter(|replica| !replica.meta);
+    // The last report of a removed node may list replicas that other nodes hold by now.
+    let is_removed = info.state() == wire::NodeState::Removed;
+    let data = report.replicas.iter().filter(|replica| !replica.meta && !is_removed);
     NodeStatus {
         id: info.id,
         addr: info.addr.clone(),
@@ -138,5 +140,24 @@ fn shard_status(info: &wire::ShardInfo, target: usize, observed: &Observed) -> S
         applied_index: report.applied_index,
         reads_per_second: report.reads_per_second,
         writes_per_second: report.writes_per_second,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_removed_node_is_shown_without_its_last_reported_data() {
+        let mut observed = Observed::new(Duration::from_secs(5), Duration::from_secs(60));
+        let replicas = vec![wire::ReplicaReport { keys: 7, bytes: 700, ..Default::default() }];
+        observed.report(wire::NodeReport { node: 1, replicas, ..Default::default() });
+        for (state, expected) in [(wire::NodeState::Draining, (7, 700)), (wire::NodeState::Removed, (0, 0))] {
+            let info = wire::NodeInfo { id: 1, state: state.into(), ..Default::default() };
+            let status = node_status(&info, &observed, 0, 0);
+            assert_eq!((status.keys, status.bytes), expected, "{state:?}");
+        }
     }
 }
