@@ -348,7 +348,7 @@ impl Cache {
 pub(crate) struct Sweep<'a> {
     cache: &'a Cache,
     read: Iter<'a, Key, Record, Weigh, DefaultHashBuilder, Release>,
-    warm_from: Option<u64>,
+    warm_from: Option<usize>,
 }
 
 impl Sweep<'_> {

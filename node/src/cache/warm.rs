@@ -5,7 +5,7 @@
 //!
 //! Followers keep these documents too, because they serve reads and take over after a crash.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -16,9 +16,9 @@ use parking_lot::{Mutex, MutexGuard};
 use super::{Lookup, weight};
 use crate::store::snapshot::Instance;
 
-/// Each part has its own lock, and an equal range of the hashes.
-const PARTS: u64 = 16;
-const PART_WIDTH: u64 = u64::MAX / PARTS + 1;
+/// Each part has its own lock, and is small enough to be resized or swept without delaying readers.
+const PART_BYTES: u64 = 512 << 10;
+const PARTS_MAX: u64 = 1 << 14;
 /// The inverse share of the cache that stays free, so that writes and misses do not take turns to fill its last bytes.
 const SPARE_PARTS: u64 = 64;
 /// The inverse share of the cache that one document may take.
@@ -53,16 +53,20 @@ impl Entry {
     }
 }
 
-#[derive(Default)]
-struct Part {
-    /// By the hash of the key. Unlike a hash table, a tree frees its memory as the entries leave.
-    entries: BTreeMap<u64, Entry>,
-    bytes: u64,
+/// Not random, so that a simulation evicts the same entries when it is replayed.
+type FixedHasher = BuildHasherDefault<DefaultHasher>;
+/// By the hash of the key. Entries are boxed so that empty slots take little memory.
+type Part = HashMap<u64, Box<Entry>, FixedHasher>;
+
+/// Frees slots once two thirds are empty, because the cache counts only a fixed overhead for each entry.
+fn shrink(part: &mut Part) {
+    part.shrink_to(part.len() + part.len() / 4);
 }
 
 pub(super) struct Warm {
     parts: Vec<Mutex<Part>>,
     entries: AtomicU64,
+    bytes: AtomicU64,
     bytes_max: u64,
     /// Of the whole cache. Other entries count from just before they are inserted.
     used_bytes: AtomicU64,
@@ -71,14 +75,15 @@ pub(super) struct Warm {
 }
 
 fn hash(key: &Lookup<'_>) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::new().hash_one(key)
+    FixedHasher::new().hash_one(key)
 }
 
 impl Warm {
     pub(super) fn new(bytes_max: u64) -> Self {
         Self {
-            parts: (0..PARTS).map(|_| Mutex::default()).collect(),
+            parts: (0..(bytes_max / PART_BYTES).clamp(1, PARTS_MAX)).map(|_| Mutex::default()).collect(),
             entries: AtomicU64::new(0),
+            bytes: AtomicU64::new(0),
             bytes_max,
             used_bytes: AtomicU64::new(0),
             evictions: AtomicU64::new(0),
@@ -87,7 +92,8 @@ impl Warm {
     }
 
     fn part(&self, hash: u64) -> MutexGuard<'_, Part> {
-        let part = usize::try_from(hash / PART_WIDTH).ok().and_then(|index| self.parts.get(index));
+        let part =
+            usize::try_from(hash % self.parts.len() as u64).ok().and_then(|index| self.parts.get(index));
         part.unwrap_or_else(|| unreachable!("no part has the hash {hash}")).lock()
     }
 
@@ -98,23 +104,24 @@ impl Warm {
 
     pub(super) fn get(&self, key: &Lookup<'_>) -> Option<Bytes> {
         let (part, hash) = self.find(key)?;
-        part.entries.get(&hash).filter(|entry| entry.is(key)).map(|entry| entry.record.clone())
+        part.get(&hash).filter(|entry| entry.is(key)).map(|entry| entry.record.clone())
     }
 
     pub(super) fn take(&self, key: &Lookup<'_>) -> Option<Bytes> {
         let (mut part, hash) = self.find(key)?;
-        part.entries.get(&hash).filter(|entry| entry.is(key))?;
+        part.get(&hash).filter(|entry| entry.is(key))?;
         self.remove(&mut part, hash)
     }
 
     fn remove(&self, part: &mut Part, hash: u64) -> Option<Bytes> {
-        let entry = part.entries.remove(&hash)?;
-        self.note_removed(part, &entry);
+        let entry = part.remove(&hash)?;
+        shrink(part);
+        self.note_removed(&entry);
         Some(entry.record)
     }
 
-    fn note_removed(&self, part: &mut Part, entry: &Entry) {
-        part.bytes -= entry.weight();
+    fn note_removed(&self, entry: &Entry) {
+        self.bytes.fetch_sub(entry.weight(), Relaxed);
         self.entries.fetch_sub(1, Relaxed);
         self.release(entry.weight());
     }
@@ -133,10 +140,10 @@ impl Warm {
         }
         let (hash, entry) = (hash(key), Entry { space: key.space, document: key.document.into(), record });
         let mut part = self.part(hash);
-        part.bytes += bytes;
+        self.bytes.fetch_add(bytes, Relaxed);
         self.entries.fetch_add(1, Relaxed);
-        if let Some(earlier) = part.entries.insert(hash, entry) {
-            self.note_removed(&mut part, &earlier);
+        if let Some(earlier) = part.insert(hash, Box::new(entry)) {
+            self.note_removed(&earlier);
         }
     }
 
@@ -145,9 +152,9 @@ impl Warm {
         self.used_bytes.fetch_add(bytes, Relaxed);
         while self.used_bytes.load(Relaxed) > self.bytes_max && self.entries() > 0 {
             self.has_overflowed.store(true, Relaxed);
-            let mut part = self.part(self.evictions.fetch_add(1, Relaxed).wrapping_mul(PART_WIDTH));
-            if let Some((_, entry)) = part.entries.pop_first() {
-                self.note_removed(&mut part, &entry);
+            let mut part = self.part(self.evictions.fetch_add(1, Relaxed));
+            if let Some(&hash) = part.keys().next() {
+                self.remove(&mut part, hash);
             }
         }
     }
@@ -168,18 +175,22 @@ impl Warm {
         Room::Regained
     }
 
-    /// Looks at up to `count` entries from the hash `first` on, and removes those of other `spaces`. Returns where to go on.
-    pub(super) fn retain(&self, spaces: &[Instance], first: u64, count: usize) -> Option<u64> {
-        let mut part = self.part(first);
-        let seen = part.entries.range(first..).take(count).map(|(&hash, entry)| (hash, entry.space));
-        let seen: Vec<_> = seen.collect();
-        for &(hash, space) in &seen {
-            if !spaces.contains(&space) {
-                self.remove(&mut part, hash);
+    /// Removes the entries of other `spaces`, from the part `first` on, until it has seen `count` entries. Returns where
+    /// to go on.
+    pub(super) fn retain(&self, spaces: &[Instance], first: usize, count: usize) -> Option<usize> {
+        let mut seen = 0;
+        for (index, part) in self.parts.iter().enumerate().skip(first) {
+            if seen >= count {
+                return Some(index);
             }
+            let mut part = part.lock();
+            seen += part.len();
+            for (_, entry) in part.extract_if(|_, entry| !spaces.contains(&entry.space)) {
+                self.note_removed(&entry);
+            }
+            shrink(&mut part);
         }
-        let last = seen.last().filter(|_| seen.len() == count);
-        last.map_or(first | (PART_WIDTH - 1), |&(hash, _)| hash).checked_add(1)
+        None
     }
 
     pub(super) fn bytes_max(&self) -> u64 {
@@ -187,7 +198,7 @@ impl Warm {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.parts.iter().map(|part| part.lock().bytes).sum()
+        self.bytes.load(Relaxed)
     }
 
     pub(super) fn entries(&self) -> u64 {
@@ -197,5 +208,45 @@ impl Warm {
     #[cfg(test)]
     pub(super) fn used_bytes(&self) -> u64 {
         self.used_bytes.load(Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_are_freed_however_entries_leave() {
+        const BYTES: u64 = 8 * PART_BYTES;
+        let (warm, kept, swept) = (Warm::new(BYTES), Instance::next(), Instance::next());
+        let check = |entries: u64| {
+            let slots: usize = warm.parts.iter().map(|part| part.lock().capacity()).sum();
+            assert_eq!((warm.entries(), warm.bytes()), (entries, entries * weight(&[0; 4], None)));
+            assert!(slots as u64 <= 3 * entries, "{slots} slots for {entries} entries");
+        };
+        for number in 0..20_000_u32 {
+            let space = if number < 4000 { kept } else { swept };
+            warm.put(&Lookup { space, document: &number.to_be_bytes() }, Bytes::new());
+        }
+        check(20_000);
+        let steps = std::iter::successors(Some(0), |&first| warm.retain(&[kept], first, 1000));
+        assert_eq!(steps.count(), 8);
+        check(4000);
+        for number in 500..4000_u32 {
+            warm.take(&Lookup { space: kept, document: &number.to_be_bytes() }).unwrap();
+        }
+        check(500);
+        warm.reserve(BYTES);
+        check(0);
+    }
+
+    #[test]
+    fn the_smallest_and_largest_limits_work() {
+        let key = Lookup { space: Instance::next(), document: b"a" };
+        for (bytes_max, expected) in [(0, None), (u64::MAX, Some(Bytes::new()))] {
+            let warm = Warm::new(bytes_max);
+            warm.put(&key, Bytes::new());
+            assert_eq!(warm.get(&key), expected);
+        }
     }
 }
