@@ -43,16 +43,19 @@ impl Eviction {
     pub(super) fn new(cache_bytes: u64) -> Self {
         // sled counts a page's size in its log. Pages of small values take a third more in memory.
         let bound = usize::try_from(cache_bytes).unwrap_or(usize::MAX / 2) / 4 * 3;
-        // sled is configured with half of the limit, and evicts down to that. A whole limit's worth of pages
-        // enters during one rotation through the trees. On average half of those are cached, which makes up
-        // the other half.
+        // A whole limit's worth of pages enters during one rotation through the trees. On average, at most half
+        // of those are cached beyond the capacity.
         let step = (bound / TREES).max(1);
         Self { bound, step, used: AtomicUsize::new(0), trees: OnceLock::new() }
     }
 
     /// The cache capacity to configure in sled, which is what it keeps when it evicts.
+    ///
+    /// This is more than the half that the rotation leaves, because sled rounds each page up to a power of two and
+    /// also counts its overwritten values. With values of 100 bytes or more, the pages then stay within
+    /// `cache_bytes`. Smaller ones, such as index rows, can take 1.7 times that.
     pub(super) fn capacity(&self) -> u64 {
-        self.bound as u64 / 2
+        self.bound as u64 / 6 * 5
     }
 
     /// Creates the trees if the live bytes of a database of `disk_bytes` may exceed its cache.

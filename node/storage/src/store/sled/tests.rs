@@ -26,6 +26,27 @@ fn an_overwrite_writes_only_the_chunks_that_differ() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn data_of_a_quarter_of_the_cache_stays_cached_while_it_is_overwritten() {
+    const VALUES: u64 = 25_000;
+    const BATCH: u64 = 200;
+    let file_reads = || {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        counters.lines().find_map(|line| line.strip_prefix("syscr: ")).unwrap().parse::<u64>().unwrap()
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let engine = SledEngine::open(dir.path(), 32 << 20, 1).unwrap();
+    let space = engine.open_space(id(1, 0)).unwrap();
+    let before = file_reads();
+    for first in (0..2 * VALUES / BATCH).map(|number| number * BATCH) {
+        let change = |number| put(noise(number % VALUES, 16), noise(number, 320));
+        space.apply(batch((first..first + BATCH).map(change))).unwrap();
+    }
+    let reads = file_reads() - before;
+    assert!(reads < VALUES / 10, "{reads} reads of the file");
+}
+
+#[test]
 fn the_lock_of_an_open_database_is_seen_without_creating_a_file() {
     let dir = tempfile::tempdir().unwrap();
     assert!(!is_locked(dir.path()) && !dir.path().join("db").exists());
