@@ -1,4 +1,4 @@
-//! Keeps sled's page cache within its limit.
+//! Keeps sled's page cache near its limit.
 //!
 //! sled divides its cache into 256 shards by page number, and evicts from a shard only after 64 accesses to
 //! it. With one database per replica that is too slow: each could exceed its limit by 16,384 pages of up to
@@ -25,10 +25,13 @@ const VALUES_PER_PAGE: usize = 12;
 const PAGES_PER_TREE_MIN: usize = 4;
 /// The approximate ratio of a database's size on disk to its live bytes.
 const DISK_RATIO: u64 = 3;
+/// Pages of tiny values, such as index rows, take almost four times the memory that sled counts. This keeps what
+/// the extra capacity can cost to 30 MiB for each database, however large its cache is.
+const EXTRA_CAPACITY_MAX: usize = 8 << 20;
 
 #[derive(Debug)]
 pub(super) struct Eviction {
-    /// The cache's limit, in page bytes as sled counts them.
+    /// The cache's limit, in bytes of serialized pages.
     bound: usize,
     /// How many page bytes may enter the cache before the next tree is read.
     step: usize,
@@ -41,21 +44,20 @@ pub(super) struct Eviction {
 impl Eviction {
     /// Sets up eviction for a database whose cache may use `cache_bytes` of memory.
     pub(super) fn new(cache_bytes: u64) -> Self {
-        // sled counts a page's size in its log. Pages of small values take a third more in memory.
+        // Pages of typical documents take a third more in memory than in sled's log.
         let bound = usize::try_from(cache_bytes).unwrap_or(usize::MAX / 2) / 4 * 3;
-        // A whole limit's worth of pages enters during one rotation through the trees. On average, at most half
-        // of those are cached beyond the capacity.
+        // sled evicts down to about half of the limit. A whole limit's worth of pages enters during one rotation
+        // through the trees. On average half of those are cached, which makes up the other half.
         let step = (bound / TREES).max(1);
         Self { bound, step, used: AtomicUsize::new(0), trees: OnceLock::new() }
     }
 
     /// The cache capacity to configure in sled, which is what it keeps when it evicts.
     ///
-    /// This is more than the half that the rotation leaves, because sled rounds each page up to a power of two and
-    /// also counts its overwritten values. With values of 100 bytes or more, the pages then stay within
-    /// `cache_bytes`. Smaller ones, such as index rows, can take 1.7 times that.
+    /// sled rounds each page up to a power of two and also counts its overwritten values, so it needs extra
+    /// capacity to fill its half of the limit.
     pub(super) fn capacity(&self) -> u64 {
-        self.bound as u64 / 6 * 5
+        (self.bound / 2 + (self.bound / 3).min(EXTRA_CAPACITY_MAX)) as u64
     }
 
     /// Creates the trees if the live bytes of a database of `disk_bytes` may exceed its cache.
