@@ -26,7 +26,7 @@ const PAGES_PER_TREE_MIN: usize = 4;
 /// The approximate ratio of a database's size on disk to its live bytes.
 const DISK_RATIO: u64 = 3;
 /// Pages of tiny values, such as index rows, take almost four times the memory that sled counts. This keeps what
-/// the extra capacity can cost to 30 MiB for each database, however large its cache is.
+/// the extra capacity can cost to about 40 MiB for each database, however large its cache is.
 const EXTRA_CAPACITY_MAX: usize = 8 << 20;
 
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl Eviction {
         Self { bound, step, used: AtomicUsize::new(0), trees: OnceLock::new() }
     }
 
-    /// The cache capacity to configure in sled, which is what it keeps when it evicts.
+    /// The cache capacity to configure in sled, which is what it keeps when it evicts, by its own count.
     ///
     /// sled rounds each page up to a power of two and also counts its overwritten values, so it needs extra
     /// capacity to fill its half of the limit.

@@ -47,7 +47,7 @@ fn data_of_a_quarter_of_the_cache_stays_cached_while_it_is_overwritten() {
 }
 
 #[test]
-fn a_large_cache_gets_no_more_extra_capacity_than_a_small_one() {
+fn extra_capacity_stops_at_8_mib() {
     let extra = |cache_bytes: u64| Eviction::new(cache_bytes).capacity() - cache_bytes / 8 * 3;
     assert_eq!([4 << 20, 32 << 20, 1 << 30].map(extra), [1 << 20, 8 << 20, 8 << 20]);
 }
