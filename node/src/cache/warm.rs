@@ -18,6 +18,7 @@ use crate::store::snapshot::Instance;
 
 /// Each part has its own lock, and is small enough to be resized or swept without delaying readers.
 const PART_BYTES: u64 = 512 << 10;
+/// Parts are allocated at the start, so a huge `cache-bytes` must not create millions of them.
 const PARTS_MAX: u64 = 1 << 14;
 /// The inverse share of the cache that stays free, so that writes and misses do not take turns to fill its last bytes.
 const SPARE_PARTS: u64 = 64;
@@ -58,7 +59,8 @@ type FixedHasher = BuildHasherDefault<DefaultHasher>;
 /// By the hash of the key. Entries are boxed so that empty slots take little memory.
 type Part = HashMap<u64, Box<Entry>, FixedHasher>;
 
-/// Frees slots once two thirds are empty, because the cache counts only a fixed overhead for each entry.
+/// Frees empty slots, because the cache counts only a fixed overhead for each entry. The spare quarter keeps a table
+/// from shrinking right after it has grown.
 fn shrink(part: &mut Part) {
     part.shrink_to(part.len() + part.len() / 4);
 }

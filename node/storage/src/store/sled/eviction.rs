@@ -25,8 +25,8 @@ const VALUES_PER_PAGE: usize = 12;
 const PAGES_PER_TREE_MIN: usize = 4;
 /// The approximate ratio of a database's size on disk to its live bytes.
 const DISK_RATIO: u64 = 3;
-/// Pages of tiny values, such as index rows, take almost four times the memory that sled counts. This keeps what
-/// the extra capacity can cost to about 40 MiB for each database, however large its cache is.
+/// Limits what [`Eviction::capacity`] adds. Pages of tiny values, such as index rows, take several times the memory
+/// that sled counts, so this much can already cost a database about 40 MiB.
 const EXTRA_CAPACITY_MAX: usize = 8 << 20;
 
 #[derive(Debug)]
