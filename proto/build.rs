@@ -34,6 +34,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".borough.v1.Op.action.update")
         .boxed(".borough.v1.Op.action.delete_all")
         .boxed(".borough.v1.Op.options")
+        .boxed(".borough.v1.OpReply.hint")
         .boxed(".borough.v1.IndexScan.select")
         .boxed(".borough.v1.IndexScanReply.groups")
         .boxed(".borough.v1.Unit.step")

@@ -18,7 +18,7 @@ pub use feature::Feature;
 pub(crate) use feature::GAINS;
 
 /// The newest format that this build supports.
-pub const CURRENT: u32 = V5;
+pub const CURRENT: u32 = V6;
 /// The format of release 0.1, which is assumed wherever no format is recorded.
 pub const FIRST: u32 = 1;
 /// The format of release 0.2.
@@ -29,6 +29,8 @@ pub const V3: u32 = 3;
 pub const V4: u32 = 4;
 /// The format of release 0.5.
 pub const V5: u32 = 5;
+/// The format of release 0.6.
+pub const V6: u32 = 6;
 
 /// The format of the cluster with this map.
 pub fn of(map: &ClusterMap) -> u32 {
@@ -78,6 +80,12 @@ pub fn target(wanted: u32) -> u32 {
 #[doc(hidden)]
 pub fn fallback(wanted: u32) -> Option<u32> {
     (wanted >= V4).then(|| wanted.min(CURRENT) - 1)
+}
+
+/// What a new rule or index records as `defined_in`, in a cluster with this `format`. It is the last format that changed
+/// the meaning of definitions, so that a backup needs no newer cluster than its definitions do.
+pub(crate) fn of_new_definitions(format: u32) -> u32 {
+    if Feature::VersionedDefinitions.is_in(format) { V5 } else { 0 }
 }
 
 /// The value of [`wire::Command::format`] in a cluster with this map.

@@ -14,6 +14,7 @@ pub mod age;
 #[doc(hidden)]
 pub mod backoff;
 pub mod budget;
+pub mod build_info;
 pub mod change;
 pub mod cluster_map;
 pub mod conditions;
@@ -26,6 +27,7 @@ pub mod etags;
 #[cfg(feature = "exchange")]
 pub mod exchange;
 pub mod format;
+mod hint;
 pub mod http_api;
 #[cfg(feature = "http-client")]
 pub mod http_client;

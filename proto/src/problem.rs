@@ -160,7 +160,7 @@ impl FullProblem {
     pub fn of_reply(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Self> {
         let problem = Self::of_status(reply, map, added)?;
         let advice = match reply.status() {
-            _ if !reply.misread.is_empty() => Some(reply.misread.clone()),
+            _ if !reply.misread.is_empty() => reply.misread_advice(),
             OpStatus::NotANumber | OpStatus::NotAnArray | OpStatus::NoSuchPlace => {
                 problem.field.as_deref().and_then(path::guess)
             }

@@ -124,9 +124,8 @@ async fn the_future_time_of_an_earlier_release_is_found_and_repaired() -> Result
     put(http, "/v1/users/before?ttl=1s", &json!({})).await?;
     // The format rises only once every node has reported its version.
     until(HEAL_LIMIT, "the repair", || operator.ok(REPAIR)).await?;
-    for check in ["time", "data format"] {
-        operator.passes(check).await?;
-    }
+    operator.passes("time").await?;
+    operator.finds("the cluster has data format 5").await?;
     put(http, "/v1/users/after?ttl=1s", &json!({})).await?;
     expires(http, "/v1/users/before").await?;
     expires(http, "/v1/users/after").await?;

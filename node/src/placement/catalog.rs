@@ -36,6 +36,8 @@ const FIRST_REPLICA_MAX: u64 = u64::MAX / 2;
 
 /// Applies `command`. An unknown command from a newer version changes nothing.
 pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire::CatalogReply {
+    #[cfg(test)]
+    crate::state::tests::recording::note_catalog_entry(catalog, &command);
     if let Some(refusal) = catalog.map.as_mut().and_then(|map| format::raise(map, &command)) {
         if let Some(Change::RaiseFormat(to)) = command.change
             && let Some(lower) = borough_proto::format::fallback(to)

@@ -112,7 +112,7 @@ pub fn status(
 /// Why the operation is making no progress, if it is not.
 fn wait_reason(catalog: &wire::Catalog, operation: &wire::Operation, observed: &Observed) -> Option<String> {
     if !is_open(operation) {
-        return Some(operation.reason.clone()).filter(|reason| !reason.is_empty());
+        return operation.explanation();
     }
     match operation.state() {
         OperationState::Cancelling => return Some("it is being cancelled".to_owned()),

@@ -163,6 +163,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// If `index` is not above the previous one, or a bug breaks an invariant.
     pub fn apply(&mut self, index: u64, command: &wire::Command) -> Result<wire::CommandReply, StoreError> {
         assert!(!self.loaded || index > self.entry, "entry {index} is applied after entry {}", self.entry);
+        #[cfg(any(test, feature = "testing"))]
+        crate::tests::recording::note_shard_entry(self.overlay.view, index, command);
         let before = self.header;
         let reply = self.apply_entry(index, command)?;
         self.check_invariants(&before, command);

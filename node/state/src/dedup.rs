@@ -175,6 +175,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 if !self.header.has(Feature::Erasure) {
                     (op.owner_hash, record.erasures) = (0, 0);
                 }
+                if !self.header.has(Feature::CodedHints) {
+                    // Replicas of release 0.5 would drop it (I5).
+                    op.hint = None;
+                }
             }
             if !self.header.has(Feature::ProtectedKeys) {
                 // Older replicas drop the fields that they do not know (I5).

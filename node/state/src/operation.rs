@@ -263,10 +263,8 @@ fn unmet<'a>(
         let condition = op.options.as_ref()?.condition.as_ref()?;
         let holds = live.map_or(Ok(creates), |live| update::holds(condition, op, live.flags, lookup, format));
         let version = live.map_or(0, |live| live.version);
-        (holds != Ok(true)).then(|| wire::OpReply {
-            version,
-            misread: holds.err().unwrap_or_default(),
-            ..status(OpStatus::ConditionFailed)
+        (holds != Ok(true)).then(|| {
+            wire::OpReply { version, ..status(OpStatus::ConditionFailed) }.with_misread(holds.err(), format)
         })
     })
 }

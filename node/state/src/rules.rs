@@ -17,10 +17,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
             Source { id: &op.id, sort: op.sort.as_deref(), flags: record.flags, body: &record.body };
         let share = self.budget.for_write(record.body.len(), false);
         let failed = rules.failed_within(document, &share.work);
-        let refusal = failed.map(|(rule, misread)| wire::OpReply {
-            rule: rule.to_owned(),
-            misread: misread.unwrap_or_default(),
-            ..status(OpStatus::BadValue)
+        let refusal = failed.map(|(rule, misread)| {
+            wire::OpReply { rule: rule.to_owned(), ..status(OpStatus::BadValue) }
+                .with_misread(misread, self.header.format)
         });
         self.budget.settle(&share).or(refusal)
     }

@@ -23,7 +23,7 @@ pub(super) fn holds<'a>(
     flags: u32,
     live: &Lookup<'a, '_>,
     format: u32,
-) -> Result<bool, String> {
+) -> Result<bool, wire::Hint> {
     let document = Source { id: &op.id, sort: op.sort.as_deref(), flags, body: live.body() };
     let parsed = live.work().parse(condition).then(|| Expression::parse(condition).ok()).flatten();
     parsed.map_or(Ok(false), |expression| expression.test_write(document, live, format))
@@ -37,7 +37,7 @@ pub(super) fn misread<'p>(
 ) -> Option<wire::OpReply> {
     let mut paths = (0..).zip(paths).filter(|_| Feature::PathChecks.is_in(format));
     let (field, misread) = paths.find_map(|(field, path)| Some((field, path::misread(before, path)?)))?;
-    Some(wire::OpReply { field, misread, ..status(OpStatus::NoSuchPlace) })
+    Some(wire::OpReply { field, ..status(OpStatus::NoSuchPlace) }.with_misread(Some(misread), format))
 }
 
 /// The document after `update`, or the refusal that names the field.

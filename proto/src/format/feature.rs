@@ -1,6 +1,6 @@
 //! What each data format adds. Other code asks for a [`Feature`], so that only this module knows the numbers.
 
-use super::{V2, V3, V4, V5, check_nodes_for};
+use super::{V2, V3, V4, V5, V6, check_nodes_for};
 use crate::{ClusterMap, wire};
 
 /// A capability, or a change of behaviour, that starts with some data format.
@@ -141,6 +141,8 @@ pub enum Feature {
     SummedHashes,
     /// A shard's time can be set back, and the jobs that it made due too early wait again.
     TimeRepair,
+    /// Apply stores an explanation as a code and its arguments, instead of a sentence.
+    CodedHints,
 }
 
 impl Feature {
@@ -206,6 +208,7 @@ impl Feature {
             | Self::SingleUseInvitations
             | Self::ForcedRemoval
             | Self::TimeRepair => V5,
+            Self::CodedHints => V6,
         }
     }
 
@@ -245,7 +248,7 @@ impl ClusterMap {
 }
 
 /// The fixes that a cluster lacks below each format. Features that raise the format by themselves are not listed.
-pub(crate) const GAINS: [(u32, &[&str]); 3] = [
+pub(crate) const GAINS: [(u32, &[&str]); 4] = [
     (
         V3,
         &[
@@ -278,4 +281,5 @@ pub(crate) const GAINS: [(u32, &[&str]); 3] = [
             "Go's numeric zone names and `İ` in `if`, jobs, and new indexes and rules",
         ],
     ),
+    (V6, &["storing the advice in refused writes as codes, so that newer releases can improve its wording"]),
 ];

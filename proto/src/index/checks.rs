@@ -77,7 +77,7 @@ impl PathCheck {
                 (PathUse::Elements, None) => self.advice = arrays::explain_single(path),
                 _ => self.is_present = true,
             }
-        } else if let Some(advice) = path::misread(document, path) {
+        } else if let Some(advice) = path::misread(document, path).and_then(|hint| hint.words()) {
             (self.advice, self.is_certain) = (advice, true);
         } else if !self.is_present && self.advice.is_empty() {
             let in_sum = || (self.used() == PathUse::Sum).then(|| mistakes::in_sum(document, path)).flatten();

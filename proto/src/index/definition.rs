@@ -23,7 +23,7 @@ impl wire::IndexInfo {
         if Feature::VersionedDefinitions.is_in(format)
             && (has_doubtful || literal_paths || index.is_extended())
         {
-            Self { defined_in: format, literal_paths, ..index }
+            Self { defined_in: crate::format::of_new_definitions(format), literal_paths, ..index }
         } else {
             index
         }

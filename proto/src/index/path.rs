@@ -1,7 +1,7 @@
 //! Field paths such as `address.city`, and finding them in JSON text without decoding it.
 
 mod lookup;
-pub(super) mod mistakes;
+pub(crate) mod mistakes;
 mod outline;
 mod steps;
 
@@ -17,8 +17,8 @@ pub use self::lookup::{Lookup, Reached};
 #[doc(hidden)]
 pub use self::mistakes::{doubt_field, guess, has_subscript, misread};
 pub(super) use self::outline::Outline;
-pub(crate) use self::steps::parsable;
 pub use self::steps::{Step, canonical, extended_len, has_each, is_extended, steps};
+pub(crate) use self::steps::{dotted, parsable};
 use super::Invalid;
 use crate::limits::FIELD_PATH_BYTES_MAX;
 use crate::work::{SIBLING, Work};

@@ -34,7 +34,7 @@ fn holds<'a>(
     (condition, defined_in): (&str, u32),
     document: Source<'a>,
     lookup: &Lookup<'a, '_>,
-) -> Result<bool, String> {
+) -> Result<bool, wire::Hint> {
     let test = |parsed: &Option<Expression>| {
         // Release 0.4 drops `defined_in` when it sends a definition again, so the text may prove a later format.
         let format = |parsed: &Expression| defined_in.max(parsed.format()).max(Feature::Rules.format());
@@ -198,7 +198,7 @@ impl wire::Rules {
     /// Gives the rules the meaning of the cluster's `format`, except those that `current` already has.
     #[doc(hidden)]
     pub fn define_in(&mut self, format: u32, current: Option<&Self>) {
-        let for_new_rules = if Feature::VersionedDefinitions.is_in(format) { format } else { 0 };
+        let for_new_rules = crate::format::of_new_definitions(format);
         let defined_in = |(name, condition): (&String, &String)| {
             let mut kept = current.into_iter().flat_map(Self::definitions);
             let kept = kept.find(|&(own, (text, _))| own == name && text == condition);
@@ -215,7 +215,7 @@ impl wire::Rules {
 
     /// The same, as part of `work`. It also explains a path, if that is the cause.
     #[doc(hidden)]
-    pub fn failed_within(&self, document: Source<'_>, work: &Work) -> Option<(&str, Option<String>)> {
+    pub fn failed_within(&self, document: Source<'_>, work: &Work) -> Option<(&str, Option<wire::Hint>)> {
         let lookup = Lookup::new(document.body, work);
         let mut results = self.definitions().map(|(name, rule)| (name, holds(rule, document, &lookup)));
         results.find(|(_, result)| *result != Ok(true)).map(|(name, result)| (name, result.err()))

@@ -92,8 +92,8 @@ impl<'a> Named<'a> {
             OpStatus::Deleted => return Ok(204),
             OpStatus::Skipped => return Ok(404),
             OpStatus::NotFound => self.not_found(),
-            OpStatus::ConditionFailed if !reply.misread.is_empty() => {
-                Invalid::new("if", &reply.misread).into()
+            OpStatus::ConditionFailed if let Some(advice) = reply.misread_advice() => {
+                Invalid::new("if", advice).into()
             }
             OpStatus::ConditionFailed => {
                 let detail = format!("the condition is false for {}", self.name());

@@ -207,11 +207,11 @@ pub(crate) fn test_read(
     };
     let misread = match document.map_or(Ok(op.if_exists), test) {
         Ok(true) => return Ok(()),
-        other => other.err().unwrap_or_default(),
+        other => other.err(),
     };
     let version = document.map_or(0, |found| found.version);
-    let reply =
-        wire::OpReply { status: OpStatus::ConditionFailed.into(), version, misread, ..Default::default() };
+    let reply = wire::OpReply { status: OpStatus::ConditionFailed.into(), version, ..Default::default() }
+        .with_misread(misread, format::CURRENT);
     let named = Named::new(&op.collection, op.id.as_deref().unwrap_or_default(), op.sort.as_deref());
     named.status(&reply, map).map(drop).map_err(|mut refused| {
         refused.problem.op = u32::try_from(position).ok();

@@ -30,11 +30,11 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     let shape = Shape { writers_per_shard: 1, pace: Duration::from_millis(40), ..Shape::default() };
     let load = Load::start(old, cluster.ids_by_shard("load", 4).await?, shape);
     let created_with = data_format(new).await?;
-    ensure!(matches!(created_with.as_u64(), Some(1..=4)), "{created_with}");
+    ensure!(matches!(created_with.as_u64(), Some(1..=5)), "{created_with}");
 
     // All nodes are old, including the meta leader.
     let lacks_format_3 = created_with.as_u64() < Some(3);
-    borough(new, "cluster upgrade", 1, "is too old for data format 5").await?;
+    borough(new, "cluster upgrade", 1, "is too old for data format 6").await?;
     if lacks_format_3 {
         borough(old, "cluster upgrade", 1, "is too old for this command").await?;
         borough(old, "cluster set-replicas 3", 1, "is too old for this command").await?;
@@ -77,10 +77,10 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     until(LIMIT, "the doctor's advice", || borough(new, "doctor", 0, "run `borough cluster upgrade`"))
         .await?;
 
-    let raised = format!("from {created_with} to 5; nodes can no longer be rolled back");
+    let raised = format!("from {created_with} to 6; nodes can no longer be rolled back");
     let printed = until(LIMIT, "the upgrade", || borough(new, "cluster upgrade", 0, &raised)).await?;
     ensure!(printed.contains("warning: the data format rose"), "{printed}");
-    ensure!(!borough(new, "cluster upgrade", 0, "already 5").await?.contains("warning"));
+    ensure!(!borough(new, "cluster upgrade", 0, "already 6").await?.contains("warning"));
     borough(new, "cluster set-replicas 3 --wait", 0, "(replicas) done").await?;
     borough(old, "cluster status", 0, "replicas").await?;
     let advice = until(LIMIT, "a healthy cluster", || borough(new, "doctor", 0, "data format")).await?;

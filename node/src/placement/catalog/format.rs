@@ -194,7 +194,8 @@ mod tests {
 
     #[test]
     fn a_rise_among_older_nodes_does_what_they_do() {
-        for (to, supported) in [(4, 2), (4, 3), (4, 4), (4, 5), (5, 2), (5, 3), (5, 4), (5, 5)] {
+        let wanted = format::V4..=format::CURRENT;
+        for (to, supported) in wanted.flat_map(|to| (2..=format::CURRENT).map(move |own| (to, own))) {
             let expected = u32::min(to, supported);
             let version = format!("0.{supported}.0+f{supported}.run");
             let nodes = vec![wire::NodeInfo { version, ..Default::default() }];

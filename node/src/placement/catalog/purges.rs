@@ -93,7 +93,10 @@ pub(super) fn reconcile(catalog: &mut wire::Catalog) {
     if let Some(operation) = operations.iter_mut().find(|operation| is_active(operation)) {
         if let Some(purge) = operation.purge.as_mut().filter(|purge| purge.settled) {
             assign_tasks_for_new_replicas(purge, map, *next_replica);
-            drop_tasks_of_removed_nodes(purge, map, &mut operation.reason);
+            for node in drop_tasks_of_removed_nodes(purge, map) {
+                // Its disk may still hold deleted data, which the operator must know.
+                operation.add_hint(wire::Hint::node_not_purged(node), map.format);
+            }
         }
         purging = announcement(operation);
     }
@@ -129,15 +132,8 @@ fn assign_tasks_for_new_replicas(purge: &mut wire::Purge, map: &wire::ClusterMap
     purge.next_replica = next_replica;
 }
 
-/// A removed node will never finish, and its disk may still hold deleted data. `reason` tells the operator so.
-fn drop_tasks_of_removed_nodes(purge: &mut wire::Purge, map: &wire::ClusterMap, reason: &mut String) {
-    for node in map.nodes.iter().filter(|node| node.state() == NodeState::Removed) {
-        if purge.left.remove(&node.id).is_none() {
-            continue;
-        }
-        if !reason.is_empty() {
-            reason.push_str("; ");
-        }
-        reason.push_str(&format!("node {} was removed before it had finished, so wipe its disk", node.id));
-    }
+/// A removed node will never finish. Returns the nodes whose tasks it has dropped.
+fn drop_tasks_of_removed_nodes(purge: &mut wire::Purge, map: &wire::ClusterMap) -> Vec<u64> {
+    let removed = map.nodes.iter().filter(|node| node.state() == NodeState::Removed);
+    removed.map(|node| node.id).filter(|node| purge.left.remove(node).is_some()).collect()
 }

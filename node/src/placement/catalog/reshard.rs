@@ -179,7 +179,7 @@ pub(super) fn reconcile(catalog: &mut wire::Catalog) {
     };
     if !map.restores.is_empty() {
         operation.set_state(OperationState::Cancelling);
-        operation.reason = "a restore began; start it again afterwards".to_owned();
+        operation.add_hint(wire::Hint::restore_began(), map.format);
     }
     take_running(map, |_| operation.state() == OperationState::Cancelling);
 }

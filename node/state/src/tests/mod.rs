@@ -6,6 +6,8 @@
 #[cfg(test)]
 mod bounds;
 #[cfg(test)]
+mod hints;
+#[cfg(test)]
 mod install;
 #[cfg(test)]
 mod model;
@@ -13,6 +15,7 @@ mod model;
 mod properties;
 #[cfg(test)]
 mod reads;
+pub mod recording;
 #[cfg(test)]
 mod rules;
 #[cfg(test)]

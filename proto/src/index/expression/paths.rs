@@ -4,11 +4,11 @@ use super::{Expression, Node, Source, Test};
 use crate::format::Feature;
 use crate::index::arrays::is_has;
 use crate::index::filter::Operator;
-use crate::index::path::mistakes::{self, Meant};
+use crate::index::path::mistakes;
 use crate::index::path::{self, Found, Lookup, PerPath};
 use crate::index::search::looks_like_time;
 use crate::index::value::Value;
-use crate::wire::{PathCheck, PathUse};
+use crate::wire::{Hint, PathCheck, PathUse};
 
 impl Expression {
     /// Those that were written without a leading dot.
@@ -26,12 +26,12 @@ impl Expression {
         document: Source<'a>,
         lookup: &Lookup<'a, '_>,
         format: u32,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, Hint> {
         self.check_subscripts(lookup, format)?;
         Ok(self.matches_in(document, lookup, format))
     }
 
-    fn check_subscripts(&self, lookup: &Lookup<'_, '_>, format: u32) -> Result<(), String> {
+    fn check_subscripts(&self, lookup: &Lookup<'_, '_>, format: u32) -> Result<(), Hint> {
         let mut checked = self.plain_paths().filter(|_| Feature::PathChecks.is_in(format));
         checked.find_map(|path| path::misread(lookup, path)).map_or(Ok(()), Err)
     }
@@ -46,7 +46,7 @@ impl Expression {
         document: Source<'a>,
         lookup: &Lookup<'a, '_>,
         format: u32,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, Hint> {
         self.check_subscripts(lookup, format)?;
         let paths: PerPath<&str> = self.fields.iter().map(|field| field.path.as_str()).collect();
         let found = lookup.find_all(&paths);
@@ -58,11 +58,11 @@ impl Expression {
             }
             match mistakes::through_array(lookup, &field.path) {
                 // `author.name != "a" AND NOT .author[].name:"a"` allows for both shapes.
-                Some((Meant::Path(meant), _)) if paths.contains(&meant.as_str()) => {}
-                Some((meant, true)) => return Err(meant.explain(&field.path)),
+                Some((meant, _)) if paths.contains(&meant.as_str()) => {}
+                Some((meant, true)) => return Err(Hint::misread_path(&field.path, meant)),
                 Some((meant, false)) => {
                     doubted.push(position);
-                    advice.get_or_insert_with(|| meant.explain(&field.path));
+                    advice.get_or_insert_with(|| Hint::misread_path(&field.path, meant));
                 }
                 None => {}
             }
@@ -179,7 +179,9 @@ mod tests {
             assert_eq!(test(format::V4), Ok(old), "{text}");
             match new {
                 Ok(holds) => assert_eq!(test(format::V5), Ok(holds), "{text}"),
-                Err(spelling) => assert!(test(format::V5).unwrap_err().contains(spelling), "{text}"),
+                Err(spelling) => {
+                    assert!(test(format::V5).unwrap_err().words().unwrap().contains(spelling), "{text}")
+                }
             }
         }
     }

@@ -1,10 +1,12 @@
 //! Recognises plain paths that were meant as something else, such as `items[0].qty`, `a->>'b'` or `price * qty`.
 //!
 //! Any of them can also be a member's name, so a document decides. Apply calls [`misread`], [`respelled`],
-//! [`through_array`] and [`has_columns`], which are therefore part of data format 5.
+//! [`through_array`] and [`has_columns`], whose results are therefore part of data format 5. The advice is not, and may
+//! be reworded.
 
 use super::steps::dotted;
 use super::{Found, Lookup, Step, canonical, has_each, is_extended, parsable, steps};
+use crate::wire::Hint;
 
 /// A longer path or expression is compared with the document only this far, which bounds the work.
 const PARTS_MAX: usize = 6;
@@ -30,7 +32,7 @@ pub(crate) enum Meant {
 
 impl Meant {
     fn of(steps: &[Step<'_>]) -> Self {
-        Self::Path(canonical(&dotted(steps)).into_owned())
+        Self::Path(spelling(steps))
     }
 
     fn advice(&self) -> String {
@@ -64,6 +66,10 @@ impl Meant {
             "{path:?} is taken as plain member names; {advice}. If you do mean those names, write {literal}"
         )
     }
+}
+
+fn spelling(steps: &[Step<'_>]) -> String {
+    canonical(&dotted(steps)).into_owned()
 }
 
 /// Whether `path` has more than names of letters and digits, joined by dots, or is another database's name for `id`
@@ -110,10 +116,10 @@ pub fn has_subscript(path: &str) -> bool {
     !is_extended(path) && path.contains('[') && path.split('.').any(|name| subscripted(name).is_some())
 }
 
-/// Explains a path with a subscript, if the document has the array or object before that and no member of the whole
+/// The hint for a path with a subscript, if the document has the array or object before that and no member of the whole
 /// name.
 #[doc(hidden)]
-pub fn misread(document: &Lookup<'_, '_>, path: &str) -> Option<String> {
+pub fn misread(document: &Lookup<'_, '_>, path: &str) -> Option<Hint> {
     if !has_subscript(path) {
         return None;
     }
@@ -122,7 +128,7 @@ pub fn misread(document: &Lookup<'_, '_>, path: &str) -> Option<String> {
     let Some(Step::Member(name)) = missing.first() else { return None };
     let (parent, bracket) = subscripted(name)?;
     let container = first(document, &[found, &[Step::Member(parent.into())]].concat())?;
-    container.starts_with(bracket).then(|| Meant::of(&fitted(document, path)).explain(path))
+    container.starts_with(bracket).then(|| Hint::misread_path(path, spelling(&fitted(document, path))))
 }
 
 /// The path at which the document has a value, if it has one where another database would look for `path`.
@@ -137,11 +143,12 @@ pub(crate) fn respelled(document: &Lookup<'_, '_>, path: &str) -> Option<Meant> 
 
 /// What a plain path such as `items.qty` was meant as, if it ends at an array that has such a value, and whether its
 /// next name is a position.
-pub(crate) fn through_array(document: &Lookup<'_, '_>, path: &str) -> Option<(Meant, bool)> {
+pub(crate) fn through_array(document: &Lookup<'_, '_>, path: &str) -> Option<(String, bool)> {
     let own = steps(path);
     let reached = document.reach(path, &own).filter(|reached| reached.json.starts_with('['))?;
     let Step::Member(name) = own.get(reached.taken)? else { return None };
-    Some((respelled(document, path)?, name.parse::<u32>().is_ok()))
+    let Meant::Path(meant) = respelled(document, path)? else { return None };
+    Some((meant, name.parse::<u32>().is_ok()))
 }
 
 /// The fields inside an index field that is written as in SQL, such as `lower(email)`, `$.email` or `org,email`, and
@@ -165,7 +172,7 @@ fn columns(path: &str) -> Option<(Vec<&str>, Meant)> {
     }
     let field = |name: &&str| {
         let steps = foreign_steps(name);
-        matches!(steps.first(), Some(Step::Member(_))).then(|| canonical(&dotted(&steps)).into_owned())
+        matches!(steps.first(), Some(Step::Member(_))).then(|| spelling(&steps))
     };
     let fields: Vec<_> = names.iter().map(field).collect::<Option<_>>()?;
     let meant = if computes { Meant::Expression } else { Meant::Fields(fields, ignores_case) };
@@ -252,7 +259,7 @@ pub(crate) fn explain_object(document: &Lookup<'_, '_>, path: &str) -> Option<St
     let parent = steps(path);
     let inside = |name: &str| {
         let own = [parent.as_slice(), &[Step::Member(name.into())]].concat();
-        format!("{} = VALUE", parsable(&canonical(&dotted(&own))))
+        format!("{} = VALUE", parsable(&spelling(&own)))
     };
     let names = document.names(&parent).take(PARTS_MAX).filter(|name| name.len() <= NAME_BYTES_MAX);
     let all: Vec<_> = names.map(inside).collect();
@@ -420,7 +427,8 @@ mod tests {
             ("a[b]", None),
             (r#".["items[0]"]"#, None),
         ] {
-            let explained = misread(&Lookup::new(ORDER, &Work::unlimited()), path);
+            let explained =
+                misread(&Lookup::new(ORDER, &Work::unlimited()), path).and_then(|hint| hint.words());
             assert_eq!(explained.is_some(), meant.is_some(), "{path}: {explained:?}");
             assert!(explained.unwrap_or_default().contains(meant.unwrap_or_default()), "{path}");
         }

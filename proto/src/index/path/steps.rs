@@ -81,7 +81,7 @@ pub(crate) fn parsable(path: &str) -> Cow<'_, str> {
 }
 
 /// The spelling with a leading dot.
-pub(super) fn dotted(steps: &[Step<'_>]) -> String {
+pub(crate) fn dotted(steps: &[Step<'_>]) -> String {
     let text: String = steps.iter().map(spelled).collect();
     if is_extended(&text) { text } else { format!(".{text}") }
 }
