@@ -3,12 +3,6 @@
 
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 
-# Settings that make a build from scratch cheaper. `run` and `full` must agree on them to share one build.
-# Set CARGO_INCREMENTAL=1 while editing.
-use_ci_build_settings() {
-  export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} CARGO_PROFILE_DEV_CODEGEN_UNITS=1
-}
-
 # need COMMAND:PACKAGE...: installs the Debian package of each command that is missing.
 need() {
   local tool missing=()
@@ -145,7 +139,7 @@ run_tests() {
 # build_targets TARGET...: also builds the programs and the fault injection library, which a test would otherwise compile
 # while others run.
 build_targets() {
-  cargo build "${workspace[@]}" --lib --bins "$@" --timings
+  cargo build "${workspace[@]}" --profile test --lib --bins "$@" --timings
 }
 
 build_tests() {

@@ -2,9 +2,9 @@
 # The parts of `.ci/full` that test the console, the packages and the deployment files.
 
 prepare_binary() {
-  if [ -z "${BINARY:-}" ]; then prepare_tests; fi
+  if [ -z "${BINARY:-}" ]; then build_tests; fi
   BINARY=$(realpath "${BINARY:-$CARGO_TARGET_DIR/debug/borough}")
-  export BINARY
+  export BINARY PACKAGE_TEST_HOOKS=1
 }
 
 unittest=(python3 -B -m unittest discover --verbose --start-directory deploy/package/tests)
@@ -44,7 +44,7 @@ part_cargo-install() {
   work=$(mktemp -d)
   trap 'rm -rf "$work"' EXIT
   git clone --quiet . "$work/clone"
-  (cd "$work" && CARGO_TARGET_DIR=$work/target cargo install --git "file://$work/clone" --locked --features otlp,s3,kafka,postgres --root . borough)
+  (cd "$work" && CARGO_TARGET_DIR=$work/target cargo install --git "file://$work/clone" --locked --root . borough)
   BINARY=$work/bin/borough on_test_machines -k test_bare_binary
 }
 

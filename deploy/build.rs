@@ -1,4 +1,4 @@
-//! Finds the commit for `borough_build_info`: `GIT_COMMIT`, or in release builds the checkout's.
+//! Tells the binary its optimization level and its commit: `GIT_COMMIT`, or in release builds the checkout's.
 //! Warns when a release build does not get the compiler profile.
 //! Cargo does not notice a change of the compiler wrapper, so run `cargo clean --release` after one.
 //! `cargo install --git` ignores `.cargo/config.toml`, so its build never gets the profile.
@@ -10,10 +10,12 @@ fn main() {
     println!("cargo:rerun-if-env-changed=GIT_COMMIT");
     let commit = env::var("GIT_COMMIT").ok().filter(|commit| !commit.is_empty()).or_else(checked_out);
     println!("cargo:rustc-env=BUILD_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
+    let level = env::var("OPT_LEVEL").unwrap_or_default();
+    println!("cargo:rustc-env=BUILD_OPT_LEVEL={level}");
     if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
         let compiler = env::var_os("RUSTC").and_then(|rustc| Command::new(rustc).arg("-V").output().ok());
         let version = String::from_utf8_lossy(compiler.as_ref().map_or(&[], |output| &output.stdout));
-        let [wrapper, level] = ["RUSTC_WRAPPER", "OPT_LEVEL"].map(|name| env::var(name).unwrap_or_default());
+        let wrapper = env::var("RUSTC_WRAPPER").unwrap_or_default();
         if let Some(cause) = why_profile_is_lost(version.trim(), &wrapper, &level) {
             println!(
                 "cargo:warning=built without profile-guided optimisation, so requests need more CPU: {cause}"

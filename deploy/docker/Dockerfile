@@ -16,7 +16,7 @@ ARG GIT_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi && \
-    cargo build --release --locked -p borough --features otlp,s3,kafka,postgres && cp target/release/borough /borough && mkdir /data
+    cargo build --release --locked -p borough && cp target/release/borough /borough && mkdir /data
 
 FROM gcr.io/distroless/cc-debian13:nonroot
 ARG GIT_COMMIT

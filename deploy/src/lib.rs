@@ -4,11 +4,13 @@
 
 use std::process::ExitCode;
 
+use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser};
 use futures::FutureExt as _;
 use futures::TryFutureExt as _;
 use futures::future::LocalBoxFuture;
 
+mod build_info;
 pub mod cli;
 mod commands;
 pub mod exit;
@@ -37,7 +39,13 @@ use service::{open_files, reload, serve, telemetry};
 /// Parses the command line, runs the command and answers the exit code.
 pub fn run() -> ExitCode {
     // Wrong usage ends here, with exit code 2.
-    let cli = Cli::try_parse().unwrap_or_else(|error| without_passwords(cli::help::improve(error)).exit());
+    let cli = Cli::try_parse().unwrap_or_else(|error| {
+        // Programs read the version from standard output, so that has nothing else.
+        if let Some(warning) = build_info::warning().filter(|_| error.kind() == ErrorKind::DisplayVersion) {
+            eprintln!("warning: {warning}");
+        }
+        without_passwords(cli::help::improve(error)).exit()
+    });
     match start(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
@@ -63,6 +71,9 @@ fn start(cli: Cli) -> Result<(), Failure> {
         _ => logging::COMMAND,
     };
     logging::init(&cli.log, filter)?;
+    if is_service {
+        build_info::announce();
+    }
     open_files::raise_limit();
     let handles_signals = is_service
         || matches!(
@@ -197,7 +208,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Migrate(command) => failing(commands::migrate::run(command)),
         #[cfg(not(feature = "postgres"))]
         Command::Migrate(_) => {
-            Err(Failure::Usage("migrate needs a build with `--features postgres`".to_owned()))
+            Err(Failure::Usage(borough_proto::build_info::missing_feature("PostgreSQL support", "postgres")))
         }
         Command::Backup(command) => failing(backup::run(command)),
         Command::Restore(args) => failing(backup::restore(args)),

@@ -48,6 +48,30 @@ fn wrong_usage_exits_with_2_and_help_with_0() {
 }
 
 #[test]
+fn the_version_and_the_first_log_line_reveal_a_build_for_tests() {
+    let version = borough(&["--version"], &[]);
+    assert_eq!(String::from_utf8_lossy(&version.stdout), format!("borough {}\n", env!("CARGO_PKG_VERSION")));
+    let log = stderr(&borough(&["router", "--set", "nosuch=1"], &[("BOROUGH_LOG", "info")]));
+    let first_line = log.lines().next().unwrap();
+    assert!(first_line.contains(env!("CARGO_PKG_VERSION")), "{log}");
+    for text in [&stderr(&version), first_line] {
+        assert_eq!(text.contains("unoptimized"), cfg!(debug_assertions), "{text}");
+        assert_eq!(text.contains("test hooks"), borough_node::HAS_TEST_HOOKS, "{text}");
+    }
+}
+
+#[cfg(feature = "defects")]
+#[test]
+fn the_packages_refuse_test_hooks() {
+    let out = tempfile::tempdir().unwrap();
+    let mut build = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/package/build"));
+    build.arg(env!("CARGO_BIN_EXE_borough")).arg(out.path()).arg("archive").env_remove("PACKAGE_TEST_HOOKS");
+    let output = build.output().unwrap();
+    assert!(!output.status.success() && stderr(&output).contains("--all-features"), "{}", stderr(&output));
+    assert_eq!(out.path().read_dir().unwrap().count(), 0);
+}
+
+#[test]
 fn a_router_that_does_not_answer_is_a_failure_with_1() {
     // Port 1 of this machine: nobody listens there.
     let output = borough(&["get", "users", "1", "--router", "http://127.0.0.1:1"], &[]);

@@ -172,7 +172,7 @@ fn has(file: &Path, marks: &[&str]) -> anyhow::Result<bool> {
 fn build(profile_dir: &Path, command: &[&str]) -> anyhow::Result<()> {
     let target_dir = profile_dir.parent().context("target directory")?;
     let profile = match profile_dir.file_name().and_then(|name| name.to_str()) {
-        Some("debug") | None => "dev",
+        Some("debug") | None => "test",
         Some(name) => name,
     };
     let mut cargo = Command::new(env!("CARGO"));

@@ -49,3 +49,7 @@ pub use lifecycle::{InProcess, exit_on_panic_outside, run_beside, run_in_beside,
 pub use lifecycle::{RunError, exit_on_panic, run, run_in};
 #[doc(hidden)]
 pub use opening::Progress;
+
+/// Whether this build has code with which tests make a node crash or break its guarantees.
+#[doc(hidden)]
+pub const HAS_TEST_HOOKS: bool = borough_storage::fault::IS_BUILT_IN || cfg!(feature = "reordering");

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::build_info::Build;
 use crate::http_api::EmbeddedRouter;
 
 /// The most keys that a node or router reports as hot.
@@ -75,6 +76,10 @@ pub struct QueryShape {
 #[non_exhaustive]
 pub struct Diagnostics {
     pub router_version: String,
+    /// Routers before release 0.6 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Build, required = false))]
+    pub router_build: Option<Build>,
     /// The cluster's data format. Routers before release 0.3 do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = u32, required = false))]
@@ -141,6 +146,10 @@ pub struct NodeDiagnostics {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = EmbeddedRouter, required = false))]
     pub router: Option<EmbeddedRouter>,
+    /// Nodes before release 0.6 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Build, required = false))]
+    pub build: Option<Build>,
 }
 
 impl NodeDiagnostics {

@@ -139,6 +139,7 @@ impl Report {
                 processes::clocks_ahead(&mut report, found, now_ms);
                 report.take(&mut raised, "clocks");
             }
+            processes::builds(&mut report, found);
             processes::routers(&mut report, &found.nodes);
             processes::tls(&mut report, found, now_ms);
         }

@@ -140,7 +140,7 @@ pub const ALL: &[Metric] = table! {
 
     Both Gauge "borough_queue_delay_seconds" [] "Recent mean latency above the latency under light load";
     Both Gauge "borough_admitted_ratio" [] "Fraction of new requests admitted while the queue is long";
-    Both Gauge "borough_build_info" [version commit] "Always 1; the labels identify the build";
+    Both Gauge "borough_build_info" [version commit unoptimized test_hooks] "Always 1; the labels identify the build. In production, `unoptimized` and `test_hooks` should be `false`";
     Both Gauge "borough_exposed" [] "1 while other machines can reach the process without TLS";
     Both Gauge "borough_tls_certificate_expiry_timestamp_seconds" [use] "Unix time at which a certificate expires";
     Both Counter "borough_tls_reload_failures_total" [] "Failed attempts to reload certificates";

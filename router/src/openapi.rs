@@ -17,7 +17,6 @@ use utoipa::openapi::schema::{OneOfBuilder, SchemaType, Type};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{ObjectBuilder, Ref, RefOr, Schema};
 use utoipa::{Modify, OpenApi, PartialSchema as _};
-use utoipa_swagger_ui::SwaggerUi;
 
 use self::headers::Headers;
 use crate::app::App;
@@ -39,9 +38,24 @@ mod watch;
 
 /// Serves the description and its reader.
 pub fn router() -> Router<Arc<App>> {
-    let pages: Router<Arc<App>> =
-        SwaggerUi::new("/docs").external_url_unchecked("/openapi.json", description()).into();
-    pages.layer(from_fn(as_every_answer))
+    pages().layer(from_fn(as_every_answer))
+}
+
+#[cfg(feature = "api-docs")]
+fn pages() -> Router<Arc<App>> {
+    utoipa_swagger_ui::SwaggerUi::new("/docs").external_url_unchecked("/openapi.json", description()).into()
+}
+
+#[cfg(not(feature = "api-docs"))]
+fn pages() -> Router<Arc<App>> {
+    use axum::routing::get;
+
+    let missing = borough_proto::build_info::missing_feature("interactive API reference", "api-docs");
+    let notice = get(format!("The API is described at /openapi.json, but {missing}.\n"));
+    Router::new()
+        .route("/openapi.json", get(axum::Json(description())))
+        .route("/docs", notice.clone())
+        .route("/docs/", notice)
 }
 
 /// Makes those of these answers problems that are refusals, as all others are.

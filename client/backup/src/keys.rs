@@ -1,4 +1,4 @@
-//! Key files, and encryption in the age format with its post-quantum keys (ML-KEM-768 and X25519).
+//! Key files, and the keys with which one command encrypts and decrypts backups.
 //!
 //! No message quotes a key file, because any line of it may be a secret.
 
@@ -8,17 +8,18 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use age::pq::{Identity, Recipient};
-use age::secrecy::ExposeSecret as _;
-use age::{Decryptor, Encryptor};
 use anyhow::{Context as _, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ring::hmac;
 use serde::Serialize;
 
+use self::cipher::{Identity, Recipient};
 use crate::format::{Damage, sha256};
 use crate::hinted::hinted;
+
+#[cfg_attr(not(feature = "encryption"), path = "keys/no_cipher.rs")]
+mod cipher;
 
 /// Ends the name of an encrypted file.
 pub(crate) const SUFFIX: &str = ".age";
@@ -66,18 +67,10 @@ impl Keys {
     }
 
     fn add(&mut self, line: &str) -> Result<()> {
-        let public = if let Ok(private) = line.parse::<Identity>() {
-            let public = private.to_public();
+        let (public, private) = cipher::parse(line)?;
+        if let Some(private) = private {
             self.private.insert(fingerprint(&public), private);
-            public
-        } else if let Ok(public) = line.parse::<Recipient>() {
-            public
-        } else {
-            bail!(
-                "expected a whole post-quantum age key, which starts with age1pq1 or AGE-SECRET-KEY-PQ-1\nhint: create \
-                 one with `borough backup keygen` or `age-keygen -pq`"
-            );
-        };
+        }
         self.public.insert(fingerprint(&public), public);
         ensure!(self.public.len() <= KEYS_MAX, "more than {KEYS_MAX} keys were given");
         Ok(())
@@ -128,20 +121,12 @@ impl Keys {
     }
 
     pub fn encrypt(&self, plain: &[u8]) -> Result<Vec<u8>> {
-        let recipients = self.public.values().map(|key| key as &dyn age::Recipient);
-        let mut writer = Encryptor::with_recipients(recipients)?.wrap_output(Vec::new())?;
-        writer.write_all(plain)?;
-        Ok(writer.finish()?)
+        cipher::encrypt(self.public.values(), plain)
     }
 
     pub fn decrypt(&self, file: &str, bytes: &[u8]) -> Result<Vec<u8>, Damage> {
-        let identities = self.private.values().map(|key| key as &dyn age::Identity);
-        let reader = Decryptor::new_buffered(bytes).and_then(|decryptor| decryptor.decrypt(identities));
-        let mut plain = Vec::new();
-        match reader.ok().and_then(|mut reader| reader.read_to_end(&mut plain).ok()) {
-            Some(_) => Ok(plain),
-            None => Err(Damage::new(file, "damaged: the key of its chain does not decrypt it")),
-        }
+        cipher::decrypt(self.private.values(), bytes)
+            .ok_or_else(|| Damage::new(file, "damaged: the key of its chain does not decrypt it"))
     }
 }
 
@@ -162,11 +147,10 @@ pub struct GeneratedKey {
 
 /// Durably writes a new private key to `file`, and its public key to `FILE.pub`. Fails if either exists.
 pub fn generate_key(file: &Path) -> Result<GeneratedKey> {
-    let private = Identity::generate();
-    let (public, secret) = (private.to_public(), private.to_string());
+    let (public, secret) = cipher::generate()?;
     let (fingerprint, public_key_file) = (fingerprint(&public), file.with_added_extension("pub"));
     let comment = format!("# fingerprint: {fingerprint}");
-    create(file, 0o600, &format!("{comment}\n{}\n", secret.expose_secret()))?;
+    create(file, 0o600, &format!("{comment}\n{secret}\n"))?;
     create(&public_key_file, 0o644, &format!("{comment}\n{public}\n"))
         .inspect_err(|_| drop(fs::remove_file(file)))?;
     Ok(GeneratedKey { fingerprint, private_key_file: file.to_owned(), public_key_file })

@@ -127,7 +127,7 @@ impl Storage {
 
     #[cfg(not(feature = "s3"))]
     fn bucket(_: &str, _: &StorageOptions) -> Result<Self> {
-        bail!("this build has no S3 support; use a release package, or build with `--features s3`")
+        bail!(borough_proto::build_info::missing_feature("S3 support", "s3"))
     }
 
     /// The same for every spelling of one location.

@@ -91,8 +91,7 @@ impl Sinks {
         }
         #[cfg(not(feature = "postgres"))]
         if let Some(table) = config.tables.postgres.first() {
-            let cause =
-                "this build has no PostgreSQL support; use a release, or build with `--features postgres`";
+            let cause = borough_proto::build_info::missing_feature("PostgreSQL support", "postgres");
             return Err(config.error(table.url.span(), cause));
         }
         Ok(Self {
@@ -230,7 +229,7 @@ impl Destination {
 
     #[cfg(not(feature = "kafka"))]
     fn kafka(config: &Config, table: &config::Kafka) -> Result<Self> {
-        let cause = "this build has no Kafka support; use a release, or build with `--features kafka`";
+        let cause = borough_proto::build_info::missing_feature("Kafka support", "kafka");
         Err(config.error(table.brokers.span(), cause))
     }
 

@@ -14,6 +14,7 @@ use borough_proto::tls::NOT_YET_VALID;
 use borough_router::SettingsSource;
 
 use super::{embedded, follow, reload};
+use crate::build_info;
 use crate::cli::ServeArgs;
 use crate::exit::{Failure, print};
 use crate::settings::{NodeSettings, UNRESOLVED};
@@ -70,6 +71,10 @@ pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
     let (state, invitation) = intent::decide(&args, &dir, recorded.clone(), invitation)?;
     let loaded = settings::load(&args, &dir, &state).map_err(|failure| restartable(failure, &state))?;
     check_ports(&loaded, &state)?;
+    // Without an address, only this machine can reach it, as when somebody tries Borough.
+    if let Some(warning) = build_info::warning().filter(|_| state.address.is_some()) {
+        tracing::warn!("{warning}");
+    }
 
     let lock = lock.map_or_else(|| dir.create(), Ok)?;
     if recorded.is_none() {

@@ -1,4 +1,4 @@
-//! Sets up a service's build metric and its trace export.
+//! Sets up a service's trace export.
 
 use crate::exit::Failure;
 
@@ -10,7 +10,6 @@ mod otlp;
 /// # Errors
 /// That of `service`.
 pub async fn run(name: &str, service: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    borough_proto::metrics::recorder::set_build(env!("CARGO_PKG_VERSION"), env!("BUILD_COMMIT"));
     #[cfg(feature = "otlp")]
     match otlp::Exporter::from_environment(name) {
         Ok(Some(exporter)) => return exporter.run_beside(service).await,
@@ -20,7 +19,8 @@ pub async fn run(name: &str, service: impl Future<Output = Result<(), Failure>>)
     }
     #[cfg(not(feature = "otlp"))]
     if std::env::var_os("OTEL_EXPORTER_OTLP_ENDPOINT").is_some() {
-        tracing::warn!(target: "borough::telemetry", "tracing is off: {name} was built without `--features otlp`");
+        let cause = borough_proto::build_info::missing_feature("OpenTelemetry support", "otlp");
+        tracing::warn!(target: "borough::telemetry", "tracing is off in {name}: {cause}");
     }
     service.await
 }

@@ -221,6 +221,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
 pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
     let mut report = NodeDiagnostics::default();
     report.id = node.node_id().get();
+    report.build = borough_proto::metrics::recorder::build();
     report.engine = node.engine_kind().name().to_owned();
     report.engine_cache_bytes = node.config.effective_engine_cache_bytes();
     report.disk_full = node.disk_full.load(Ordering::Relaxed);

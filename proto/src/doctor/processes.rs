@@ -1,9 +1,10 @@
-//! The checks that need a router: its connections, the versions, clocks, certificates and tokens.
+//! The checks that need a router: its connections, the versions, builds, clocks, certificates and tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Level::{Error, Warning};
 use super::Report;
+use crate::build_info::PRODUCTION_BUILD;
 use crate::diagnostics::{Diagnostics, NodeDiagnostics};
 use crate::format;
 use crate::http_api::{NodeStatus, TIME_AHEAD_MS_MAX, TokenList, parse_time};
@@ -62,6 +63,26 @@ fn data_format(report: &mut Report, found: Option<u32>) {
     let problem = format!("{state}; {}", Vec::from_iter(missing).join("; "));
     let fix = "upgrade all nodes, routers and backup jobs, then run `borough cluster upgrade`; after that nodes cannot be rolled back";
     report.add(Warning, problem, fix);
+}
+
+/// Processes of older releases do not report their builds. If none does, there is no such check.
+pub(super) fn builds(report: &mut Report, found: &Diagnostics) {
+    let nodes = found.nodes.iter().map(|node| (format!("node {}", node.id), node.build));
+    let mut names_by_flaws = BTreeMap::<_, Vec<String>>::new();
+    for (name, build) in nodes.chain([("the router".to_owned(), found.router_build)]) {
+        if let Some(build) = build {
+            names_by_flaws.entry(build.flaws()).or_default().push(name);
+        }
+    }
+    if !names_by_flaws.is_empty() {
+        report.check("builds");
+    }
+    for (flaws, names) in names_by_flaws {
+        if let Some(flaws) = flaws {
+            let problem = format!("the build of {} {flaws}, so it is unfit for production", names.join(", "));
+            report.add(Warning, problem, PRODUCTION_BUILD);
+        }
+    }
 }
 
 pub(super) fn clocks(report: &mut Report, nodes: &[NodeDiagnostics]) {

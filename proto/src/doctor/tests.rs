@@ -24,7 +24,7 @@ fn healthy() -> Value {
     json!({
         "status": status,
         "required": true,
-        "found": {"routerVersion": "", "routerClockMs": DAY_MS, "dataFormat": 5, "routerTls": tls, "nodes": [node], "unreachable": []},
+        "found": {"routerVersion": "", "routerClockMs": DAY_MS, "dataFormat": crate::format::CURRENT, "routerTls": tls, "nodes": [node], "unreachable": []},
         "expires": "2030-01-01T00:00:00Z",
     })
 }
@@ -56,6 +56,30 @@ fn the_checks_of_an_older_cluster_keep_their_names_and_order() {
          retries, clocks, exposure, certificates, tokens"
     );
     assert!(checks(&new).starts_with(&checks(&old)) && checks(&new).contains(&"backups".to_owned()));
+}
+
+#[test]
+fn a_build_that_is_unfit_for_production_is_named() {
+    let build =
+        |unoptimized: bool, test_hooks: bool| json!({"unoptimized": unoptimized, "testHooks": test_hooks});
+    let findings = |node: Value, router: Value| -> Vec<(Level, String)> {
+        let mut cluster = healthy();
+        cluster["found"]["nodes"][0]["build"] = node;
+        cluster["found"]["routerBuild"] = router;
+        let all = Report::of_cluster(&evidence(&cluster), DAY_MS).findings.into_iter();
+        all.filter(|found| found.check == "builds").map(|found| (found.level, found.problem)).collect()
+    };
+    let warning = |start: &str| (Level::Warning, format!("{start}, so it is unfit for production"));
+    assert_eq!(findings(Value::Null, Value::Null), []);
+    assert_eq!(findings(build(false, false), Value::Null), [(Level::Ok, String::new())]);
+    assert_eq!(
+        findings(build(false, true), build(false, false)),
+        [warning("the build of node 1 has test hooks")]
+    );
+    assert_eq!(
+        findings(build(true, false), build(true, false)),
+        [warning("the build of node 1, the router is unoptimized")]
+    );
 }
 
 #[test]

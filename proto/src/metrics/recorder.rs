@@ -10,6 +10,7 @@ use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
 use nix::sys::time::TimeValLike as _;
 
 use super::{ALL, Kind, Process};
+use crate::build_info::Build;
 use crate::diagnostics::{Certificate, Exposure};
 use crate::{ClusterMap, NodeId, wire};
 
@@ -19,6 +20,7 @@ const BUCKETS: &[f64] =
 const CPU: &str = "process_cpu_seconds_total";
 
 static HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
+static BUILD: OnceLock<Build> = OnceLock::new();
 static SERVE_ADDRESS: OnceLock<String> = OnceLock::new();
 
 /// Installs the recorder unless there is one. Metric handles created before this call record nothing.
@@ -42,7 +44,27 @@ pub fn install() {
 /// Publishes the binary's version.
 pub fn set_build(version: &'static str, commit: &'static str) {
     install();
-    gauge!("borough_build_info", "version" => version, "commit" => commit).set(1);
+    let Build { unoptimized, test_hooks } = build().unwrap_or_default();
+    gauge!(
+        "borough_build_info",
+        "version" => version,
+        "commit" => commit,
+        "unoptimized" => unoptimized.to_string(),
+        "test_hooks" => test_hooks.to_string(),
+    )
+    .set(1);
+}
+
+/// Records what kind of build the process is. Call it before [`set_build`].
+#[doc(hidden)]
+pub fn note_build(build: Build) {
+    BUILD.get_or_init(|| build);
+}
+
+/// `None` in a program that embeds a node or a router.
+#[doc(hidden)]
+pub fn build() -> Option<Build> {
+    BUILD.get().copied()
 }
 
 /// Keeps folding samples into histogram buckets, so that they do not accumulate between scrapes.

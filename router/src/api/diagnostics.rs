@@ -95,6 +95,7 @@ pub(super) async fn collect(call: &Call<'_>) -> Result<Diagnostics, Refusal> {
     let (nodes, unreachable) = ask_all(call, diagnose).await?;
     let mut report = Diagnostics::default();
     report.router_version = env!("CARGO_PKG_VERSION").to_owned();
+    report.router_build = recorder::build();
     report.data_format = Some(format::of(&*call.map().await?));
     report.router_tls = recorder::exposure();
     report.router_clock_ms = Some(borough_proto::token::now_ms());

@@ -175,15 +175,19 @@ async fn of_several_certificates_those_in_use_are_kept() -> Result<()> {
 }
 
 #[tokio::test]
-async fn doctor_does_not_warn_about_the_tokens_that_serve_chose() -> Result<()> {
+async fn doctor_warns_about_a_build_for_tests_but_not_about_the_tokens_that_serve_chose() -> Result<()> {
     let site = Site::new()?;
     let mut open = site.serve("open", "--port 0 --set listen=@9:7070").await?;
     let url = open.line("ready: ", LIMIT).await?;
     let said = site.ok(&format!("doctor --router {url}")).await?;
     ensure!(!said.contains("not required"), "{said}");
-    let _first = site.first().await?;
+    let first = site.first().await?;
     site.ok("token create shop --right read").await?;
     let said = site.ok("doctor").await?;
+    // The binary under test has test hooks, which matter once other machines can reach it.
+    let warns =
+        |log: String| log.lines().any(|line| line.contains("WARN") && line.contains("has test hooks"));
+    ensure!(warns(first.stderr()) && !warns(open.stderr()) && said.contains("has test hooks"), "{said}");
     ensure!(said.contains(r#"after a leak: "shop""#) && !said.contains(r#""admin""#), "{said}");
     Ok(())
 }

@@ -2,3 +2,7 @@
 
 pub mod crash;
 pub mod defect;
+
+/// Whether this build has any of them.
+#[doc(hidden)]
+pub const IS_BUILT_IN: bool = cfg!(any(feature = "crash-points", feature = "defects"));
