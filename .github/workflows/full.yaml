@@ -15,9 +15,9 @@ jobs:
       parts: ${{ steps.list.outputs.parts }}
     steps:
       - uses: actions/checkout@v5
-      # GitHub's runners lack cgroup v1.
+      # GitHub's runners lack cgroup v1, and promise only 14 GB of disk. A part that needs more says so in the list.
       - id: list
-        run: echo "parts=$(.ci/full --list | awk '$2 ~ /^[0-9]+$/ && !/cgroup v1/ { print $1 }' | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
+        run: echo "parts=$(.ci/full --list | awk '$2 ~ /^[0-9]+$/ && !/cgroup v1|GB of disk/ { print $1 }' | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
 
   part:
     needs: list

@@ -18,10 +18,10 @@ jobs:
       - uses: actions/checkout@v5
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - uses: Swatinem/rust-cache@v2
-      - run: cargo build --locked --features otlp,s3,kafka,postgres
+      - run: cargo build --locked
       # The cluster tests and the simulation need Linux.
       - run: >
-          cargo test --locked --lib --no-fail-fast --features borough/otlp,borough/s3,borough/kafka
+          cargo test --locked --lib --no-fail-fast
           -p borough -p borough-proto -p borough-node -p borough-state -p borough-storage -p borough-router -p borough-client -p borough-backup -p borough-sink -p borough-transfer
       - name: Write and read a document
         run: |

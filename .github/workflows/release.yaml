@@ -28,7 +28,7 @@ jobs:
       JEMALLOC_SYS_WITH_LG_PAGE: ${{ matrix.page-bits }}
     steps:
       - uses: actions/checkout@v5
-      - run: cargo build --release --locked --features otlp,s3,kafka,postgres
+      - run: cargo build --release --locked
       - name: Check that the tag matches the version
         run: test "$(target/release/borough --version)" = "borough ${GITHUB_REF_NAME#v}"
       - run: .ci/first-command target/release/borough dev
@@ -63,8 +63,22 @@ jobs:
       GH_TOKEN: ${{ github.token }}
     steps:
       - uses: actions/checkout@v5
-      - run: docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
       - run: docker buildx create --use
+      - run: >
+          docker buildx build --file deploy/docker/Dockerfile --load
+          --build-arg "GIT_COMMIT=$GITHUB_SHA" --tag borough:candidate .
+      - name: Start the image, and write and read a document
+        run: |
+          test "$(docker run --rm borough:candidate --version 2>&1)" = "borough ${GITHUB_REF_NAME#v}"
+          docker run --detach --name borough --network host borough:candidate serve
+          trap 'docker logs borough' EXIT
+          url=http://127.0.0.1:8080/v1/users/1
+          curl --fail --retry 30 --retry-delay 2 --retry-all-errors -X PUT "$url" --json '{"name":"Ada"}'
+          curl --fail "$url" | grep Ada
+          docker exec borough borough doctor --quick
+          docker stop borough
+      - run: docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+      # This takes the layers that were just tested from the builder's cache. `--load` cannot keep an SBOM.
       - run: >
           docker buildx build --file deploy/docker/Dockerfile --sbom=true --push
           --build-arg "GIT_COMMIT=$GITHUB_SHA"
