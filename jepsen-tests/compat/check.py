@@ -14,11 +14,14 @@ from pathlib import Path
 
 import interface
 import programs
+import serve
 import stored_data
 
 HERE = Path(__file__).resolve().parent
 RUST_ONLY = ("0.1", "0.2")
-WITHOUT_CONVERSIONS = (*RUST_ONLY, "0.3")
+WITHOUT_SERVE = (*RUST_ONLY, "0.3", "0.4")
+# Release 0.5 stores a conversion as 0.4 does.
+WITHOUT_CONVERSIONS = (*RUST_ONLY, "0.3", "0.5")
 # A check spends much of its time waiting for its cluster.
 CHECKS_AT_ONCE = 3
 
@@ -38,6 +41,8 @@ def checks(borough: Path, binaries: Path, releases: list[str]) -> Iterator[tuple
         conversions = () if release in WITHOUT_CONVERSIONS else stored_data.CONVERSIONS
         for archive in ("sled", "fjall", *conversions):
             yield f"release {release}, data in {archive}", stored_data.faults(borough, folder, archive)
+        if release not in WITHOUT_SERVE:
+            yield f"release {release}, serve cluster", serve.faults(borough, folder)
         program = binaries / f"client-{release.replace('.', '-')}"
         yield f"release {release}, Rust program", programs.rust(borough, program)
         if release not in RUST_ONLY:

@@ -8,11 +8,12 @@ import subprocess
 import tarfile
 import tempfile
 import time
+import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from cluster import call, dev, environment
+from cluster import OPENER, call, dev, environment
 from programs import run
 
 CONVERSIONS = ("sled-to-fjall", "fjall-to-sled")
@@ -125,15 +126,19 @@ def backlogs(url: str, expected: Any) -> Iterator[str]:
             yield f"{name} has {backlog} instead of {len(want['due'])} events and {want['waiting']} waiting"
 
 
-def replay(url: str, requests: list[Any]) -> Iterator[str]:
+def replay(url: str, requests: list[Any], opener: urllib.request.OpenerDirector = OPENER) -> Iterator[str]:
     """Compares only the recorded fields and headers, because a new version may add others."""
     for request in requests:
         want = request["want"]
         # The data was written in the year 2100, and a purge's time is not believed while it lies in the future.
         want["body"].pop("erasedThrough", None)
-        response = call(url + request["path"], request["method"], request["send"], request["headers"])
+        response = call(url + request["path"], request["method"], request["send"], request["headers"], opener)
         found = {"status": response.status, "body": {key: response.json().get(key) for key in want["body"]}}
         if "headers" in want:
             found["headers"] = {name: response.headers.get(name) for name in want["headers"]}
+        # A refusal may be reworded, but must keep the spelling that it advised.
+        if "advice" in want:
+            detail = response.json().get("detail", "")
+            found["advice"] = want["advice"] if want["advice"] in detail else detail
         if found != want:
             yield f"{request['method']} {request['path']}: {found!s:.200} instead of {want!s:.200}"
