@@ -23,14 +23,14 @@ pub async fn features_work_through_an_upgrade_and_a_rollback(released: Option<Pa
     let load = Load::start(old, cluster.ids_by_shard("load", 2).await?, shape);
     let nodes = cluster.members(LIMIT).await?;
     let created_with = data_format(new).await?;
-    ensure!(matches!(created_with.as_u64(), Some(3 | 4)), "{created_with}");
+    ensure!(matches!(created_with.as_u64(), Some(3..=5)), "{created_with}");
     for (phase, binary) in [("upgrade", None), ("rollback", released)] {
         for &node in &nodes {
             switch(&mut cluster, &load, node, binary.clone()).await?;
             for (age, http, other) in [("old", old, new), ("new", new, old)] {
                 let name = format!("{phase}-{node}-{age}");
                 use_features(http, other, &name).await.context(name.clone())?;
-                if created_with == 4 {
+                if created_with.as_u64() >= Some(4) {
                     use_format_4(http, other, &format!("{name}-4")).await.context(name)?;
                 }
             }
