@@ -1,0 +1,117 @@
+//! Records the logs of this build's data format, from the entries that the unit tests apply.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use borough_proto::{format, wire};
+use bytes::Bytes;
+use prost::Message;
+
+use crate::kinds::Kinds;
+use crate::log::{self, Applied, Entry, Log, Logs, Outcome};
+
+/// A test's first logs are kept even if they have nothing new, because tests differ in more than their kinds of commands.
+const LOGS_PER_TEST: usize = 2;
+/// A larger log is kept only for something new, so that the replay stays quick.
+const SMALL_LOG_BYTES: usize = 32 << 10;
+const SESSION: u64 = 0x5e55_1011;
+
+/// One entry that a test has applied, as `node/state/src/tests/recording.rs` writes it.
+#[derive(Message)]
+struct Noted {
+    #[prost(string, tag = "1")]
+    test: String,
+    #[prost(uint64, tag = "2")]
+    shard: u64,
+    #[prost(uint64, tag = "3")]
+    index: u64,
+    #[prost(bytes = "bytes", tag = "4")]
+    command: Bytes,
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    catalog: Option<Bytes>,
+}
+
+/// Sorts the noted entries into logs. Tests also edit catalogs directly, so each entry of one is a log of its own.
+fn noted_logs(mut notes: Bytes) -> Vec<Log> {
+    let mut logs: Vec<Log> = Vec::new();
+    let mut positions = BTreeMap::new();
+    while !notes.is_empty() {
+        let Noted { test, shard, index, command, catalog } =
+            Noted::decode_length_delimited(&mut notes).unwrap();
+        let entry = Entry { index, command, hash: 0 };
+        let continues = |&position: &usize| {
+            catalog.is_none() && logs[position].entries.last().is_some_and(|last| last.index < index)
+        };
+        match positions.get(&(test.clone(), shard)).copied().filter(continues) {
+            Some(position) => logs[position].entries.push(entry),
+            None => {
+                positions.insert((test.clone(), shard), logs.len());
+                logs.push(Log { name: test, catalog, entries: vec![entry] });
+            }
+        }
+    }
+    logs
+}
+
+/// Gives every command of a shard a session, so that its reply is stored, and is part of the hash.
+fn with_sessions(mut log: Log) -> Log {
+    for (sequence, entry) in (1..).zip(&mut log.entries).filter(|_| log.catalog.is_none()) {
+        let mut command = wire::Command::decode(entry.command.clone()).unwrap();
+        command.session.get_or_insert(wire::Session { id: SESSION, sequence, acknowledged: sequence - 1 });
+        entry.command = command.encode_to_vec().into();
+    }
+    log
+}
+
+/// What makes a log worth keeping: its kinds of commands and refusals, and the texts that apply has chosen.
+fn traits(applied: &[Applied]) -> BTreeSet<String> {
+    let mut kinds = Kinds::default();
+    let mut texts = BTreeSet::new();
+    for Applied { outcome, .. } in applied {
+        kinds.add(outcome);
+        match outcome {
+            Outcome::Shard(_, reply) => {
+                texts.extend(reply.units.iter().flat_map(|unit| &unit.ops).map(|op| op.misread.clone()));
+            }
+            Outcome::Meta(_, reply, catalog) => {
+                let refusal: String =
+                    reply.refused.chars().filter(char::is_ascii_lowercase).take(40).collect();
+                let last = catalog.operations.last().map(|operation| (operation.kind, operation.state));
+                texts.insert(format!("{:?} {} {refusal} {last:?}", kinds.seen, reply.changed));
+                texts.extend(catalog.operations.iter().map(|operation| operation.reason.clone()));
+            }
+        }
+    }
+    texts.into_iter().chain(kinds.seen).collect()
+}
+
+#[test]
+#[ignore = "run by jepsen-tests/compat/logs/record"]
+fn record_the_logs_of_this_format() {
+    let notes = std::fs::read(std::env::var_os("JEPSEN_ENTRIES").unwrap()).unwrap();
+    let mut noted = noted_logs(notes.into());
+    // A large log then stays only if no smaller one has its traits.
+    noted.sort_by_key(|log| log.encoded_len() > SMALL_LOG_BYTES);
+    let mut known = BTreeSet::new();
+    let mut counts = BTreeMap::<String, usize>::new();
+    let mut logs = Vec::new();
+    for log in noted {
+        let mut log = with_sessions(log).in_format(format::CURRENT);
+        // Some tests prepare their shard by writing to it directly, so that their entries make no sense without that.
+        let Ok(applied) = catch_unwind(AssertUnwindSafe(|| log.apply())) else { continue };
+        let traits = traits(&applied);
+        let count = counts.entry(log.name.clone()).or_default();
+        if !traits.is_subset(&known) || (*count < LOGS_PER_TEST && log.encoded_len() <= SMALL_LOG_BYTES) {
+            *count += 1;
+            known.extend(traits);
+            log.entries.iter_mut().zip(applied).for_each(|(entry, applied)| entry.hash = applied.hash);
+            logs.push(log);
+        }
+    }
+    assert!(!logs.is_empty(), "the unit tests have noted no entries");
+    let file = std::fs::File::create(log::path(format::CURRENT)).unwrap();
+    let mut compressed = flate2::write::GzEncoder::new(file, flate2::Compression::best());
+    compressed.write_all(&Logs { logs }.encode_to_vec()).unwrap();
+    compressed.finish().unwrap();
+}
