@@ -52,8 +52,8 @@ impl wire::OpReply {
         if !Feature::CodedHints.is_in(format) {
             return Self { misread: frozen::words(&hint), ..self };
         }
-        // Routers and direct clients of release 0.5 choose the error's type by whether `misread` is empty.
-        let misread = hint.arguments.last().cloned().unwrap_or_default();
+        // Routers and direct clients of release 0.5 choose the error's type by whether `misread` is empty, and show it.
+        let misread = hint.arguments.first().cloned().unwrap_or_default();
         Self { misread, hint: Some(Box::new(hint)), ..self }
     }
 
@@ -99,7 +99,7 @@ mod tests {
             let reply = wire::OpReply::default().with_misread(Some(hint.clone()), format);
             assert!(reply.misread_advice().unwrap().contains("write it as in .items[0].qty"), "{reply:?}");
             assert_eq!(reply.hint.is_some(), format == V6);
-            assert_eq!(reply.misread == ".items[0].qty", format == V6);
+            assert_eq!(reply.misread == "items[0].qty", format == V6);
         }
         assert_eq!(wire::OpReply::default().with_misread(None, V6).misread_advice(), None);
     }

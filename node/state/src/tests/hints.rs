@@ -43,7 +43,8 @@ fn format_5_stores_a_sentence_and_format_6_a_code() {
             assert_eq!(reply.status(), status, "{op:?}");
             assert_eq!(stores(&shard, "is taken as plain member names"), format == V5, "{op:?}");
             assert_eq!(reply.hint.is_some(), format == V6, "{op:?}");
-            assert!(format == V5 || reply.misread.contains(meant), "{reply:?}");
+            assert!(reply.hint.iter().all(|hint| hint.arguments[1].contains(meant)), "{reply:?}");
+            assert!(!reply.misread.is_empty(), "routers of release 0.5 need it: {reply:?}");
         }
     }
 }
