@@ -236,7 +236,7 @@ pub enum ClusterCommand {
     /// Requests continue meanwhile. The cluster needs at least that many nodes. 3 replicas survive the loss of one
     /// node, and 5 the loss of two. Cancelling the operation returns to the previous number.
     ///
-    /// This raises the data format to 3, like `borough cluster upgrade`.
+    /// This raises the data format to at least 3, after which nodes cannot be rolled back to 0.2.
     #[command(after_help = "Example:\n  borough cluster set-replicas 5 --wait")]
     SetReplicas(SetReplicasArgs),
     /// Convert every node to another storage engine
@@ -260,7 +260,7 @@ pub enum ClusterCommand {
     /// Correct the clocks first. The command says what it will do to TTLs, jobs and idempotency keys, and asks before it
     /// starts. Requests continue meanwhile, and no expired document returns.
     ///
-    /// This raises the data format to 5, like `borough cluster upgrade`.
+    /// This raises the data format to at least 5, after which nodes cannot be rolled back to 0.4.
     #[command(after_help = "Example:\n  borough cluster repair-time --wait")]
     RepairTime(RepairTimeArgs),
     /// Pause an operation. Moves in progress finish; no new ones start

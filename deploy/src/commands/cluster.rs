@@ -7,6 +7,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 pub use borough_launch::init::channel;
 use borough_launch::init::{INIT_TIMEOUT, admin_token, start_small};
 use borough_proto::exchange::channel::cluster_client;
+use borough_proto::format::CURRENT;
 use borough_proto::http_api::{FormatUpgrade, StorageEngine, valid_bearer_token};
 use borough_proto::secret::Secret;
 use borough_proto::wire::cluster_client::ClusterClient;
@@ -18,7 +19,7 @@ use tonic::transport::Channel;
 
 use crate::cli::{InitArgs, Target};
 use crate::commands::operations::{admin, of_newer_route};
-use crate::exit::{print, say};
+use crate::exit::{print, say, warn};
 use crate::local_cluster::SHARDS;
 
 /// The default of `--replicas`.
@@ -68,6 +69,12 @@ pub async fn upgrade(target: Target) -> Result<()> {
     let FormatUpgrade { previous_format, format, .. } =
         of_newer_route(admin(&target)?.upgrade_cluster().await)?;
     crate::commands::rollback::warn_of_rise(previous_format, format);
+    if format < CURRENT {
+        warn(&format!(
+            "this router is of an older release, and cannot raise the data format to {CURRENT}; upgrade it, and run \
+             this command again"
+        ));
+    }
     let done = if previous_format == format {
         format!("the data format is already {format}")
     } else {

@@ -40,6 +40,12 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
         borough(old, "cluster set-replicas 3", 1, "is too old for this command").await?;
         borough(new, "cluster set-replicas 3", 1, "is too old for data format 3").await?;
     }
+    if !lacks_format_3 {
+        until(LIMIT, "the old router's answer", || {
+            borough(old, "cluster upgrade", 0, "cannot raise the data")
+        })
+        .await?;
+    }
     for router in [old, new] {
         until(LIMIT, "a healthy cluster", || borough(router, "doctor", 0, "warning")).await?;
     }
