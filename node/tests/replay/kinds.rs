@@ -40,7 +40,12 @@ impl Kinds {
                 self.add_command(command);
                 self.add_reply(reply);
             }
-            Outcome::Meta(command, ..) => self.add_catalog_command(command),
+            Outcome::Meta(command, reply, _) => {
+                self.add_catalog_command(command);
+                self.note("refused", !reply.refused.is_empty());
+                self.note("outdated_node", reply.outdated_node);
+                self.note("too_early", reply.too_early);
+            }
         }
     }
 
