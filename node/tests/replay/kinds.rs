@@ -43,7 +43,6 @@ impl Kinds {
             Outcome::Meta(command, reply, _) => {
                 self.add_catalog_command(command);
                 self.note("refused", !reply.refused.is_empty());
-                self.note("outdated_node", reply.outdated_node);
                 self.note("too_early", reply.too_early);
             }
         }

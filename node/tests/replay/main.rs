@@ -9,6 +9,7 @@
 mod kinds;
 mod log;
 mod record;
+mod written;
 
 use std::collections::BTreeSet;
 
@@ -46,7 +47,7 @@ fn every_entry_stores_the_bytes_that_its_release_stored() {
     let missing = kinds.missing();
     assert!(
         missing.is_empty(),
-        "no log has {missing:?}; add a unit test, and run jepsen-tests/compat/logs/record"
+        "no log has {missing:?}; add a unit test or an entry in written.rs, and run jepsen-tests/compat/logs/record"
     );
 }
 

@@ -10,6 +10,7 @@ use prost::Message;
 
 use crate::kinds::Kinds;
 use crate::log::{self, Applied, Entry, Log, Logs, Outcome};
+use crate::written;
 
 /// A test's first logs are kept even if they have nothing new, because tests differ in more than their kinds of commands.
 const LOGS_PER_TEST: usize = 2;
@@ -96,7 +97,7 @@ fn record_the_logs_of_this_format() {
     let mut known = BTreeSet::new();
     let mut counts = BTreeMap::<String, usize>::new();
     let mut logs = Vec::new();
-    for log in noted {
+    for log in written::logs().into_iter().chain(noted) {
         let mut log = with_sessions(log).in_format(format::CURRENT);
         // Some tests prepare their shard by writing to it directly, so that their entries make no sense without that.
         let Ok(applied) = catch_unwind(AssertUnwindSafe(|| log.apply())) else { continue };
