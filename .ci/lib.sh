@@ -107,13 +107,14 @@ readme_command() {
 workspace=(--workspace --all-features --locked)
 
 # The slowest tests of subjects that rarely change, as filters. `.ci/run` skips them, and `.ci/full slow` runs them.
-# List no more than it takes to keep `.ci/run` within 55 minutes.
+# List no more than it takes to keep `.ci/run` well within 70 minutes.
 deferred=(
   placement::balance::tests:: placement::plan::tests:: checker::linearizable::
   the_worst_cases_have_bounded_work_and_memory slow::costly::
   slow::{bounded_disk,damage,full_disks,full_follower,future_cuts,growth,identity,locality,lost_quorum}::
   slow::{operator_faults,preload,relay,replica_count,serve_faults,slow_links,slow_start,time_repair}::
-  slow::clocks::
+  slow::{clocks,defects,readiness}:: slow::embedded::flood:: slow::moves::settings::
+  slow::{moves::moves_survive,remedies::for_several_nodes}
   slow::resharding::shrinking::{a_cluster_replaces,an_interrupted}
   slow::erasure::logs::
   slow::{remedies::for_one_node,resharding::large::a_follower,rollback_warnings::so_does,tenants::tenants_cannot}
@@ -127,6 +128,8 @@ deferred=(
 deferred_tests() {
   local status=0
   run_tests --tests --no-fail-fast -- --test-threads 3 "${deferred[@]}" || status=$?
+  # Checked alone, the released programs get the client's default features, as an application does.
+  cargo check --locked -p borough-compat || status=$?
   test_with_postgres "not slow"
   return "$status"
 }
