@@ -15,8 +15,10 @@ use std::collections::BTreeSet;
 
 use borough_proto::format;
 use borough_proto::wire::hint::Code;
+use bytes::Bytes;
 use kinds::Kinds;
-use log::{Log, Outcome};
+use log::{Applied, Log, Outcome};
+use prost::Message as _;
 
 /// The newest format may have no logs until it is released.
 fn recorded_formats() -> impl Iterator<Item = u32> {
@@ -69,12 +71,20 @@ fn phrases(bytes: &[u8]) -> impl Iterator<Item = String> {
     })
 }
 
+/// The subject of an unconfirmed change, such as `index email of users`, is a key that routers of every release look up.
+/// It can therefore never be reworded, which the hashes enforce.
+fn stored_without_keys(applied: Applied) -> Vec<Bytes> {
+    let Outcome::Meta(_, _, mut catalog) = applied.outcome else { return applied.stored };
+    catalog.map.iter_mut().for_each(|map| map.unconfirmed.clear());
+    vec![catalog.encode_to_vec().into()]
+}
+
 /// The first phrase that apply stores although the log does not have it.
 fn own_words(log: &Log) -> Option<String> {
     let given: Vec<_> = log.catalog.iter().chain(log.entries.iter().map(|entry| &entry.command)).collect();
     let is_given =
         |phrase: &String| given.iter().any(|bytes| String::from_utf8_lossy(bytes).contains(phrase));
-    let stored: Vec<_> = log.apply().into_iter().flat_map(|applied| applied.stored).collect();
+    let stored: Vec<_> = log.apply().into_iter().flat_map(stored_without_keys).collect();
     let phrases: BTreeSet<String> = stored.iter().flat_map(|value| phrases(value)).collect();
     phrases.into_iter().find(|phrase| !is_given(phrase))
 }
