@@ -72,7 +72,7 @@ pub async fn upgrade(target: Target) -> Result<()> {
     if format < CURRENT {
         warn(&format!(
             "this router is of an older release, and cannot raise the data format to {CURRENT}; upgrade it, and run \
-             this command again"
+             this command again. Until then, nodes can still be rolled back to release 0.{format}"
         ));
     }
     let done = if previous_format == format {
