@@ -2,23 +2,25 @@
 //!
 //! Nothing is read ahead and no read outlives its batch, so a consumer that stalls holds up nothing at the nodes.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::exchange::changes::{ChangeBounds, ChangeQuery, ChangesError};
+use borough_proto::exchange::cluster_time;
 use borough_proto::positions::HashRange;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use http::request::Parts;
 use rand::seq::SliceRandom as _;
-use tokio::sync::watch;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::app::App;
 use crate::changes::batch::Batch;
 use crate::changes::feed::{Feed, Run};
 use crate::changes::refusal;
-use crate::changes::tail::{RETRY_PAUSE, Tail};
+use crate::changes::tail::{Listener, RETRY_PAUSE};
 use crate::fair::Slot;
 use crate::http::refusal::Refusal;
 
@@ -26,8 +28,10 @@ mod open;
 
 pub use open::Subject;
 
-/// How often rights are checked again, besides whenever the map changes.
+/// No event is delivered on rights that are older than this, or than the map.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// The longest sleep of a watcher that has caught up. Only then does it notice reloaded settings and keys.
+const IDLE_PAUSE: Duration = Duration::from_secs(10);
 /// Shards that one watcher reads at a time.
 const PARALLEL_MAX: usize = 8;
 
@@ -39,8 +43,10 @@ pub struct Watcher {
     feed: Feed,
     /// For `from=oldest`: what was retained when the watch began.
     history: Option<ChangeBounds>,
-    /// The watched range of each shard, with its tail. Empty until the watcher first waits.
-    tails: Vec<(HashRange, watch::Receiver<Tail>)>,
+    /// One for the watched range of each shard. Empty until the watcher first waits.
+    tails: Vec<Listener>,
+    /// Notified by the tails.
+    wake: Arc<Notify>,
     /// When the watcher last got positions from somewhere other than its tails.
     positioned: Instant,
     checked: Instant,
@@ -79,31 +85,45 @@ impl Watcher {
         until: Instant,
         deadline: Instant,
     ) -> Result<(), Refusal> {
+        let mut epochs = self.app.forwarder.watch().epochs();
         loop {
             let result =
                 self.step(batch, deadline.min(Instant::now() + self.app.config.request_timeout)).await;
             let is_fatal = result.as_ref().is_err_and(|refusal| !is_temporary(refusal));
             if is_fatal || !batch.is_empty() || Instant::now() >= until || self.slot.ended.is_cancelled() {
-                return result;
+                return result.map(drop);
             }
-            let pause = if result.is_ok() { CHECK_EVERY } else { RETRY_PAUSE };
-            let mut changes: FuturesUnordered<_> =
-                self.tails.iter_mut().map(|(_, tail)| tail.changed()).collect();
+            let pause = result.unwrap_or(RETRY_PAUSE).min(self.rights_left());
+            let next_check = self.checked + CHECK_EVERY;
+            // A burst of new maps must not wake every watcher for each of them.
+            let new_map = async {
+                let _ = epochs.changed().await;
+                sleep_until(next_check).await;
+            };
             tokio::select! {
-                Some(Ok(())) = changes.next() => {}
+                () = self.wake.notified() => {}
+                () = new_map => {}
                 () = sleep_until(until.min(Instant::now() + pause)) => {}
                 () = self.slot.ended.cancelled() => {}
             }
         }
     }
 
-    async fn step(&mut self, batch: &mut Batch, deadline: Instant) -> Result<(), Refusal> {
+    /// The time until the caller's token expires, but long enough for the next step to check it.
+    fn rights_left(&self) -> Duration {
+        let expires_ms = self.feed.scope.principal.as_ref().and_then(|principal| principal.expires_ms);
+        let left_ms = expires_ms.unwrap_or(u64::MAX).saturating_sub(cluster_time::now_ms());
+        Duration::from_millis(left_ms).max(CHECK_EVERY)
+    }
+
+    /// Returns how long the watcher may sleep, unless a tail wakes it.
+    async fn step(&mut self, batch: &mut Batch, deadline: Instant) -> Result<Duration, Refusal> {
         let epoch = self.app.forwarder.watch().topology().map().epoch();
         if epoch != self.feed.scope.map.epoch() || self.checked.elapsed() >= CHECK_EVERY {
             Box::pin(self.check()).await?;
         }
         if self.feed.cursor.snapshot.is_some() {
-            return self.read(batch, deadline).await;
+            return self.read(batch, deadline).await.map(|()| RETRY_PAUSE);
         }
         if self.tails.is_empty() {
             self.subscribe();
@@ -114,33 +134,44 @@ impl Watcher {
         // No shard is always last in line for a full batch.
         let turn = rand::random_range(0..=self.tails.len());
         self.tails.rotate_left(turn);
-        let mut failure = None;
-        for (range, tail) in &mut self.tails {
-            let (after, tail) = (self.feed.cursor.positions.lowest(*range), tail.borrow());
+        let (mut failure, mut pause) = (None, IDLE_PAUSE);
+        for listener in &self.tails {
+            let (range, tail) = (listener.range(), listener.look(&mut self.feed.cursor.positions));
+            let after = self.feed.cursor.positions.lowest(range);
             failure = failure.or_else(|| tail.failure.clone());
             if let Some(buffer) = tail.buffer.as_ref().filter(|buffer| buffer.from <= after) {
-                self.feed.take_buffered(batch, *range, buffer)?;
+                self.feed.take_buffered(batch, range, buffer)?;
             }
+            pause = pause.min(match listener.leave(tail, &self.feed.cursor.positions) {
+                // The rest of a unit may have no record that would wake this watcher.
+                Some(Ordering::Less) => RETRY_PAUSE,
+                Some(Ordering::Equal) => IDLE_PAUSE,
+                // The position may turn out to be in the future, or the tail may fail.
+                Some(Ordering::Greater) | None => CHECK_EVERY,
+            });
         }
-        caught_up.and(failure.map_or(Ok(()), |failure| Err(failure.into())))
+        caught_up.and(failure.map_or(Ok(pause), |failure| Err(failure.into())))
     }
 
     fn subscribe(&mut self) {
         let (scope, watches) = (&self.feed.scope, &self.app.watches);
+        let (wake, nodes) = (&self.wake, &self.app.forwarder);
         self.tails.extend(scope.map.shards().iter().map(HashRange::of_shard).filter_map(|shard| {
             let (range, key) = (scope.range.intersect(shard)?, (scope.filter.collection, shard));
-            Some((range, watches.tails.subscribe(key, &self.app.forwarder, &watches.stop)))
+            Some(watches.tails.subscribe(key, range, wake, nodes, &watches.stop))
         }));
     }
 
-    /// The available ranges that their tails cannot serve. Any later change of a tail wakes the watcher.
+    /// The available ranges that their tails cannot serve.
     fn behind(&mut self) -> Vec<HashRange> {
-        let ranges = self.tails.iter_mut().filter_map(|(range, tail)| {
-            let (after, tail) = (self.feed.cursor.positions.lowest(*range), tail.borrow_and_update());
+        let (positions, positioned) = (&mut self.feed.cursor.positions, self.positioned);
+        let ranges = self.tails.iter().filter_map(|listener| {
+            let (range, tail) = (listener.range(), listener.look(positions));
+            let after = positions.lowest(range);
             let buffer = tail.buffer.as_ref().filter(|_| tail.failure.is_none())?;
             // Only the shard's leader can tell whether such a position exists.
-            let is_in_future = after > buffer.through && buffer.read_at > self.positioned;
-            (after < buffer.from || is_in_future).then_some(*range)
+            let is_in_future = after > buffer.through && buffer.read_at > positioned;
+            (after < buffer.from || is_in_future).then_some(range)
         });
         ranges.collect()
     }

@@ -10,10 +10,15 @@ use borough_proto::positions::{HashRange, Positions};
 use borough_proto::wire::{ChangeFilter, ChangeKind, ChangeRecord};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+mod listener;
+
+pub use listener::Listener;
+use listener::SharedTail;
 
 /// Shared equally among the tails. Each also keeps its latest page.
 const BUFFERED_BYTES_MAX: usize = 32 << 20;
@@ -50,34 +55,36 @@ pub struct Tail {
 #[derive(Default)]
 pub struct Tails {
     /// Each with the time of its latest use.
-    running: Mutex<HashMap<Key, (watch::Sender<Tail>, Instant)>>,
+    running: Mutex<HashMap<Key, (Arc<SharedTail>, Instant)>>,
     tasks: TaskTracker,
 }
 
 impl Tails {
-    /// Joins a tail, starting it if necessary.
+    /// Joins a tail, starting it if necessary. `wake` is notified of whatever concerns `range`.
     pub fn subscribe(
         self: &Arc<Self>,
         key: Key,
+        range: HashRange,
+        wake: &Arc<Notify>,
         nodes: &Arc<Forwarder>,
         stop: &CancellationToken,
-    ) -> watch::Receiver<Tail> {
+    ) -> Listener {
         let mut running = self.running.lock();
         let (tail, used) = running.entry(key).or_insert_with(|| {
-            let tail = watch::Sender::default();
-            let task = Box::pin(Arc::clone(self).run(key, Arc::clone(nodes), tail.clone()));
+            let tail = Arc::new(SharedTail::default());
+            let task = Box::pin(Arc::clone(self).run(key, Arc::clone(nodes), Arc::clone(&tail)));
             self.tasks.spawn(stop.clone().run_until_cancelled_owned(task));
             (tail, Instant::now())
         });
         *used = Instant::now();
-        tail.subscribe()
+        tail.listen(range, wake)
     }
 
     /// The bytes that a tail may buffer. Removes it and returns `None` if it is no longer used.
     fn budget(&self, key: Key) -> Option<usize> {
         let mut running = self.running.lock();
         let (tail, used) = running.get_mut(&key)?;
-        if !tail.is_closed() {
+        if tail.has_listeners() {
             *used = Instant::now();
         } else if used.elapsed() > LINGER {
             running.remove(&key);
@@ -86,36 +93,33 @@ impl Tails {
         Some(BUFFERED_BYTES_MAX / running.len())
     }
 
-    async fn run(self: Arc<Self>, key: Key, nodes: Arc<Forwarder>, tail: watch::Sender<Tail>) {
+    async fn run(self: Arc<Self>, key: Key, nodes: Arc<Forwarder>, shared: Arc<SharedTail>) {
         while let Some(bytes_max) = self.budget(key) {
-            if let Err(error) = extend(&tail, key, &nodes, bytes_max).await {
-                tail.send_if_modified(|tail| {
-                    match error {
-                        ChangesError::Failed(failure) => tail.failure = Some(failure),
-                        // Watchers are behind the next buffer, and learn the cause from their own reads.
-                        ChangesError::Expired { .. } | ChangesError::NotRecorded => *tail = Tail::default(),
-                    }
-                    false
-                });
+            if let Err(error) = extend(&shared, key, &nodes, bytes_max).await {
+                match error {
+                    ChangesError::Failed(failure) => shared.tail.write().failure = Some(failure),
+                    // Watchers are behind the next buffer, and learn the cause from their own reads.
+                    ChangesError::Expired { .. } | ChangesError::NotRecorded => shared.restart(None),
+                }
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
     }
 }
 
-/// Reads one page, and wakes the watchers if it has something for them.
+/// Reads one page.
 async fn extend(
-    tail: &watch::Sender<Tail>,
+    shared: &SharedTail,
     (collection, range): Key,
     nodes: &Forwarder,
     bytes_max: usize,
 ) -> Result<(), ChangesError> {
     let filter = ChangeFilter { collection, ..ChangeFilter::default() };
     let now = Instant::now();
-    let through = tail.borrow().buffer.as_ref().map(|buffer| buffer.through);
+    let through = shared.tail.read().buffer.as_ref().map(|buffer| buffer.through);
     let Some(through) = through else {
         let from = nodes.change_bounds(range, &filter, now + READ_TIMEOUT).await?.current.lowest(range);
-        tail.send_replace(Tail { buffer: Some(ChangeBuffer::new(from, now)), failure: None });
+        shared.restart(Some(ChangeBuffer::new(from, now)));
         return Ok(());
     };
     let query = ChangeQuery { filter, wait: WAIT, ..ChangeQuery::default() };
@@ -125,14 +129,7 @@ async fn extend(
         // The shard was split. Watchers move to the tails of its parts.
         return Err(ChangesError::Expired { oldest_ms: 0 });
     }
-    tail.send_if_modified(|tail| {
-        let wakes = tail.failure.take().is_some() || !page.records.is_empty();
-        if let Some(buffer) = &mut tail.buffer {
-            buffer.read_at = now;
-            buffer.append(page, bytes_max);
-        }
-        wakes
-    });
+    shared.append(page, now, bytes_max);
     Ok(())
 }
 

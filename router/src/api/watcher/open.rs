@@ -76,6 +76,7 @@ impl Watcher {
             fingerprint,
             feed: Feed { scope: Scope { filter, range, images, principal: None, map }, cursor },
             tails: Vec::new(),
+            wake: Arc::default(),
             history: None,
             positioned: call.arrived,
             checked: call.arrived,
@@ -138,7 +139,10 @@ impl Watcher {
         let target = Target::parse(self.head.uri.path())?;
         scope.principal = self.app.authorize(&self.head, Some(&Spec::of(&target, &self.head.method))).await?;
         if map.epoch() != scope.map.epoch() {
-            self.tails.clear();
+            // Only the old listeners know how far there was nothing for this watcher.
+            for listener in self.tails.drain(..) {
+                drop(listener.look(&mut self.feed.cursor.positions));
+            }
         }
         (scope.map, self.checked) = (map, Instant::now());
         if let Subject::Collection(name) = &self.subject
