@@ -20,6 +20,7 @@ mod index_scan;
 pub(crate) mod limits;
 pub mod locks;
 mod machine;
+mod peek;
 mod row_cache;
 pub mod sweep;
 #[cfg(test)]

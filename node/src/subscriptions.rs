@@ -213,10 +213,8 @@ impl Subscription<'_> {
         let locks = &self.leader.machine().locks;
         let locked =
             if locks.in_use() { LockedJobs::new(&locks.table(), &queue) } else { LockedJobs::default() };
-        self.read(move |space| {
-            state::peek_unlocked(space, &queue, &pull, now_ms, &locked).map(|found| (queue, found))
-        })
-        .await
+        let (machine, id) = (Arc::clone(&self.leader.shard.machine), self.id);
+        self.read(move |space| machine.peek(space, id, &pull, now_ms, &locked)).await
     }
 
     async fn move_dead_letters(

@@ -28,7 +28,7 @@ use crate::state::size::Sizes;
 use crate::state::subscriptions::Queues;
 use crate::state::txn::Table;
 use crate::state::{self, Emptied, Header, Memory};
-use crate::store::snapshot::VersionedSpace;
+use crate::store::snapshot::{Instance, VersionedSpace};
 use crate::store::{Space, StoreError};
 
 /// The state machine of one shard replica.
@@ -38,8 +38,9 @@ pub struct ShardMachine {
     header: Mutex<Header>,
     /// The shard's time after the last batch. Unlike the header, it is set before that batch's effects are visible.
     next_time_ms: AtomicU64,
-    /// As the last batch has left it. Of the space that was loaded last.
-    memory: Mutex<Memory>,
+    /// As the last batch has left it. Whoever holds it finds `loaded_space`, its contents and `queues` in the same state.
+    pub(super) memory: Mutex<Memory>,
+    pub(super) loaded_space: Mutex<Option<Instance>>,
     pub indexes: ArcSwap<Indexes>,
     /// Read-locked by each step of an index build, which reads documents' keys and then logs them.
     pub(crate) index_steps: tokio::sync::RwLock<()>,
@@ -82,6 +83,7 @@ impl ShardMachine {
             header: Mutex::default(),
             next_time_ms: AtomicU64::new(u64::MAX),
             memory: Mutex::default(),
+            loaded_space: Mutex::default(),
             indexes: ArcSwap::default(),
             rows: RwLock::default(),
             row_cache: RowCache::default(),
@@ -201,7 +203,9 @@ impl Machine for ShardMachine {
         let header = state::load_header(space)?;
         let (indexes, table) =
             if header.has_tables { (Indexes::load(space)?, Table::load(space)?) } else { Default::default() };
-        *self.memory.lock() = Memory::default();
+        let mut memory = self.memory.lock();
+        *memory = Memory::default();
+        *self.loaded_space.lock() = Some(space.instance());
         self.rules.store(Rules::load(space, &header)?);
         self.queues.send_replace(Arc::new(if header.has_tables {
             Queues::load(space)?
@@ -248,8 +252,8 @@ impl ShardMachine {
         let before = self.header();
         let cpu_before = (self.limit_factor() > 1).then(thread_cpu_time);
         // Whatever fails from here on, nothing of it is taken for what the space holds.
-        let memory = std::mem::take(&mut *self.memory.lock());
-        let mut apply = state::resume(space, before, memory);
+        let mut memory = self.memory.lock();
+        let mut apply = state::resume(space, before, std::mem::take(&mut *memory));
         let (mut replies, mut effort) = (Vec::with_capacity(commands.len()), 0);
         for (index, bytes) in commands {
             if effort + apply.written_bytes() > effort_max {
@@ -295,7 +299,8 @@ impl ShardMachine {
         self.publish_sizes(&applied.memory);
         let TrimmedKeys { evicted_ms, bodies_dropped } = applied.memory.trimmed_keys;
         self.expired.fetch_add(applied.memory.expired, Ordering::Relaxed);
-        *self.memory.lock() = applied.memory;
+        *memory = applied.memory;
+        drop(memory);
         self.writes.fetch_add(replies.len() as u64, Ordering::Relaxed);
         for (key, record) in applied.touched {
             if defect::has(Defect::StaleCache) {

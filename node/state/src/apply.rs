@@ -21,7 +21,7 @@ use super::quota::Quotas;
 use super::reshard::Phase;
 use super::sessions::{Lookup, Sessions};
 use super::size::Sizes;
-use super::subscriptions::Queues;
+use super::subscriptions::{Queues, Windows};
 use super::txn::{self, Event, Table};
 use super::{Header, View, keys};
 use crate::fault::defect::{self, Defect};
@@ -51,6 +51,7 @@ pub struct Apply<'v, V: View + ?Sized> {
     pub(super) events: Vec<Event>,
     pub(super) rules: Arc<Rules>,
     pub(super) queues: Arc<Queues>,
+    pub(super) windows: Windows,
     /// The cross-shard transaction that the current unit commits, for its change records.
     pub(super) transaction: Option<u64>,
     /// The log index of the current entry, and the position of the current unit's first operation in it.
@@ -69,6 +70,7 @@ pub struct Memory {
     sizes: Sizes,
     /// `None` until the first entry is applied.
     tables: Option<Tables>,
+    pub(super) windows: Windows,
     /// The log index of the last entry applied.
     entry: u64,
     /// By the last batch.
@@ -144,6 +146,7 @@ pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> App
         transactions,
         events: Vec::new(),
         queues,
+        windows: memory.windows,
         rules,
         transaction: None,
         entry: memory.entry,
@@ -283,6 +286,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             indexes,
             transactions,
             queues,
+            windows,
             rules,
             events,
             entry,
@@ -297,6 +301,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             sessions: sessions.into_cache(),
             sizes,
             tables: loaded.then_some((indexes, transactions, queues, rules)),
+            windows,
             entry,
             trimmed_keys,
             expired,

@@ -20,6 +20,7 @@ mod select;
 #[cfg(test)]
 mod tests;
 pub(crate) mod time_repair;
+mod window;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -37,6 +38,7 @@ pub use delivery::LockedJobs;
 #[doc(hidden)]
 pub use select::peek_unlocked;
 pub use select::{Selection, peek};
+pub(crate) use window::Windows;
 
 use super::apply::subtract;
 use super::{Apply, View, changes, damaged, keys};
@@ -197,7 +199,11 @@ impl Queue {
 
     fn decode_entry(&self, bytes: Bytes) -> Result<Entry, StoreError> {
         let entry = Entry::decode(bytes).map_err(|error| damaged("subscription entry", &error))?;
-        Ok(if entry.lease < self.seek_position { entry.undelivered() } else { entry })
+        Ok(self.since_seek(entry))
+    }
+
+    fn since_seek(&self, entry: Entry) -> Entry {
+        if entry.lease < self.seek_position { entry.undelivered() } else { entry }
     }
 }
 
@@ -459,10 +465,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Arc::make_mut(&mut self.queues).0.insert(queue.info.id, Arc::new(queue));
     }
 
-    fn oldest_entries(&self, queue: &Queue, limit: usize) -> Result<Vec<Entry>, StoreError> {
-        self.overlay.first(queue.range(), limit, |_, stored| queue.decode_entry(stored))
-    }
-
     fn find_entry(&self, queue: &Queue, event: u64, hash: u64) -> Result<Option<Entry>, StoreError> {
         self.overlay
             .get(&key(ENTRY, queue.info.id, event, hash))?
@@ -470,7 +472,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
             .transpose()
     }
 
+    /// Only this and [`Self::take_entry`] may change an entry, because they keep the windows in step.
     fn store_entry(&mut self, queue: &Queue, entry: &Entry) {
+        debug_assert!(!self.overlay.in_unit, "entry {} changes a window inside a unit", self.entry);
+        self.windows.after_store(queue, entry);
         self.overlay.put(key(ENTRY, queue.info.id, entry.event, entry.hash), entry.encode_to_vec().into());
     }
 
@@ -486,6 +491,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Undoes [`Self::add_entry`].
     fn take_entry(&mut self, queue: &mut Queue, entry: &Entry) -> Result<(), StoreError> {
         queue.uncount(entry);
+        self.windows.after_removal(queue, entry);
         self.overlay.remove(key(ENTRY, queue.info.id, entry.event, entry.hash));
         if entry.listed {
             self.overlay.remove(entry.time_key(queue.info.id));

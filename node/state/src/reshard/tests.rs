@@ -53,8 +53,7 @@ fn subscription(seek_revision: u64) -> wire::Command {
 
 /// A shard with an index, a subscription, and change records up to `bytes_max`.
 fn source(first_entry: u64, bytes_max: u64) -> Shard {
-    let mut shard = Shard::default();
-    shard.index = first_entry;
+    let mut shard = Shard { index: first_entry, ..Shard::default() };
     let index_task = wire::IndexTask { task: Some(wire::index_task::Task::Define(index())) };
     shard.apply(wire::Command { index_task: Some(Box::new(index_task)), ..Default::default() });
     let collections = [1, 2].map(|id| (id, Images::After.into())).into();

@@ -206,6 +206,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         } else {
             self.overlay.remove(key(QUEUE, queue.info.id, 0, 0));
             Arc::make_mut(&mut self.queues).0.remove(&queue.info.id);
+            self.windows.forget(queue.info.id);
         }
         Ok(())
     }
@@ -217,7 +218,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         unwanted: impl Fn(&Queue, &Entry) -> bool,
     ) -> Result<usize, StoreError> {
         let mut removed = 0;
-        for entry in self.oldest_entries(queue, WINDOW)? {
+        let entries = self.overlay.first(queue.range(), WINDOW, |_, stored| queue.decode_entry(stored))?;
+        for entry in entries {
             queue.first = entry.event;
             if !unwanted(queue, &entry) {
                 break;

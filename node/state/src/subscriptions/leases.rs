@@ -24,7 +24,10 @@ const CHECKED_BYTES_MAX: u64 = PAGE_BYTES_MAX as u64;
 impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn pull(&mut self, mut queue: Queue, pull: &wire::Pull) -> Result<LeaseOutcome, StoreError> {
         let (now_ms, locked) = (self.header.time_ms, self.locked_jobs(&queue));
-        let selection = select(&queue, pull, now_ms, &locked, |limit| self.oldest_entries(&queue, limit))?;
+        let (window, overlay) = (self.windows.of(&queue), &self.overlay);
+        let selection = select(window, &queue, pull, now_ms, &locked, |range, limit| {
+            overlay.first(range, limit, |_, stored| queue.decode_entry(stored))
+        })?;
         let mut outcome =
             LeaseOutcome { until_ms: now_ms.saturating_add(pull.lease_ms), ..Default::default() };
         let mut read_bytes = 0;
@@ -96,8 +99,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if failed.is_empty() {
             return Ok(());
         }
-        for entry in self.oldest_entries(queue, queue.window())? {
-            if entry.lease != 0 && entry.until_ms <= self.header.time_ms && failed.contains(&entry.hash) {
+        let (window, overlay) = (self.windows.of(queue), &self.overlay);
+        window.load(queue, 0, |range, limit| {
+            overlay.first(range, limit, |_, stored| queue.decode_entry(stored))
+        })?;
+        for entry in window.entries_of(failed) {
+            if entry.lease != 0 && entry.until_ms <= self.header.time_ms {
                 queue.delivered = queue.delivered.saturating_sub(1);
                 self.store_entry(queue, &Entry { retry_ms: entry.retry_ms, ..entry.undelivered() });
             }

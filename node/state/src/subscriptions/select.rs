@@ -1,14 +1,15 @@
 //! Chooses the events of a pull. The leader runs this before a pull is proposed, and apply runs it again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use borough_proto::limits::{PAGE_BYTES_MAX, RETRY_DELAY_MAX};
 use borough_proto::wire;
 
+use super::window::{SEARCH_STEP, Sleep, Window};
 use super::{Entry, LockedJobs, Queue, oldest_listed_ms};
-use crate::View;
 use crate::fault::defect::{self, Defect};
-use crate::store::StoreError;
+use crate::store::{KeyRange, StoreError};
+use crate::{Memory, View};
 
 /// Dead letters in one log entry.
 const DEAD_LETTERS_MAX: usize = 100;
@@ -42,64 +43,82 @@ pub fn peek<V: View + ?Sized>(
     pull: &wire::Pull,
     now_ms: u64,
 ) -> Result<Selection, StoreError> {
-    peek_unlocked(view, queue, pull, now_ms, &LockedJobs::default())
+    peek_unlocked(&mut Memory::default(), view, queue, pull, now_ms, &LockedJobs::default())
 }
 
 /// The same without the `locked` jobs. Only the pull itself reads documents, so it may find that some have expired.
+///
+/// Apply will rely on what this adds to `memory`, so `memory`, `view` and `queue` must all be as one batch has left them.
 pub fn peek_unlocked<V: View + ?Sized>(
+    memory: &mut Memory,
     view: &V,
     queue: &Queue,
     pull: &wire::Pull,
     now_ms: u64,
     locked: &LockedJobs,
 ) -> Result<Selection, StoreError> {
-    let found = select(queue, pull, now_ms, locked, |limit| {
-        view.scan(queue.range(), false).take(limit).map(|stored| queue.decode_entry(stored?.1)).collect()
+    let found = select(memory.windows.of(queue), queue, pull, now_ms, locked, |range, limit| {
+        view.scan(range, false).take(limit).map(|stored| queue.decode_entry(stored?.1)).collect()
     })?;
     let oldest_ms = found.oldest_ms.into_iter().chain(oldest_listed_ms(view, queue)?).min();
     Ok(Selection { oldest_ms, ..found })
 }
 
-/// Reads the whole window only if its start lacks a lease or enough ready events.
+/// Reads only entries that `window` lacks, and only until it has all leases and enough ready events.
 pub(super) fn select(
+    window: &mut Window,
     queue: &Queue,
     pull: &wire::Pull,
     now_ms: u64,
     locked: &LockedJobs,
-    oldest: impl Fn(usize) -> Result<Vec<Entry>, StoreError>,
+    read: impl Fn(KeyRange, usize) -> Result<Vec<Entry>, StoreError>,
 ) -> Result<Selection, StoreError> {
-    let window = queue.window();
-    let limit = (queue.delivered as usize).saturating_add(pull.max as usize).clamp(1, window);
-    let entries = oldest(limit)?;
-    let selection = select_among(&entries, queue, pull, now_ms, locked);
-    let has_all_leases = entries.iter().filter(|entry| entry.lease != 0).count() as u64 >= queue.delivered;
-    if entries.len() < limit || limit == window || (has_all_leases && selection.fills(pull)) {
-        return Ok(selection);
+    let now_ms = if defect::has(Defect::ForgetLease) { now_ms.saturating_add(500) } else { now_ms };
+    window.wake_until(now_ms);
+    let mut count = (queue.delivered as usize).saturating_add(pull.max as usize).max(1);
+    let mut step = SEARCH_STEP;
+    loop {
+        let has_more = window.load(queue, count, &read)?;
+        let Some(oldest) = window.oldest() else { return Ok(Selection::default()) };
+        let (first, oldest_ms) = (oldest.event, Some(oldest.stamp_ms));
+        if queue.is_seeking() || queue.removed {
+            return Ok(Selection { first, oldest_ms, ..Selection::default() });
+        }
+        let (mut selection, sleeps) = select_among(&window.awake(), queue, pull, now_ms, locked);
+        if let Some(sleep) = window.sleep() {
+            selection.leased += sleep.leased;
+            selection.retry_at(sleep.until_ms);
+        }
+        for (hash, sleep) in sleeps {
+            window.put_to_sleep(hash, sleep);
+        }
+        if !has_more || selection.fills(pull) {
+            return Ok(Selection { first, oldest_ms, ..selection });
+        }
+        count = window.loaded() + step;
+        step *= 2;
     }
-    Ok(select_among(&oldest(window)?, queue, pull, now_ms, locked))
 }
 
 /// An id is delivered only while none of its events is leased. Only its oldest event can fail an attempt, because
 /// workers do not get to the others.
-fn select_among(
+///
+/// Also returns the hashes of the ids that give a pull nothing until some time, unless their entries change.
+pub(super) fn select_among(
     entries: &[Entry],
     queue: &Queue,
     pull: &wire::Pull,
     now_ms: u64,
     locked: &LockedJobs,
-) -> Selection {
-    let Some(oldest) = entries.first() else { return Selection::default() };
-    let mut selection =
-        Selection { first: oldest.event, oldest_ms: Some(oldest.stamp_ms), ..Selection::default() };
-    if queue.is_seeking() || queue.removed {
-        return selection;
-    }
-    let now_ms = if defect::has(Defect::ForgetLease) { now_ms.saturating_add(500) } else { now_ms };
+) -> (Selection, BTreeMap<u64, Sleep>) {
+    let (mut selection, mut sleeps) = (Selection::default(), BTreeMap::<u64, Sleep>::new());
     let (mut blocked, mut started, mut exhausted_bytes) = (BTreeSet::new(), BTreeSet::new(), 0);
     for entry in entries.iter().filter(|entry| entry.until_ms > now_ms) {
         blocked.insert(entry.hash);
         selection.leased += 1;
         selection.retry_at(entry.until_ms);
+        let sleep = sleeps.entry(entry.hash).or_insert(Sleep { until_ms: u64::MAX, leased: 0 });
+        *sleep = Sleep { until_ms: sleep.until_ms.min(entry.until_ms), leased: sleep.leased + 1 };
     }
     for entry in entries {
         if entry.cancelled {
@@ -109,7 +128,8 @@ fn select_among(
         if blocked.contains(&entry.hash) {
             continue;
         }
-        let has_failed = started.insert(entry.hash) && entry.attempts > 0;
+        let is_oldest = started.insert(entry.hash);
+        let has_failed = is_oldest && entry.attempts > 0;
         let backoff = || entry.until_ms.saturating_add(retry_delay_ms(queue, entry.attempts));
         let due_ms = entry.retry_ms.unwrap_or_else(backoff);
         if locked.contains(entry) {
@@ -125,13 +145,20 @@ fn select_among(
         } else if (has_failed || entry.retry_ms.is_some()) && due_ms > now_ms {
             blocked.insert(entry.hash);
             selection.retry_at(due_ms);
+            if is_oldest {
+                sleeps.insert(entry.hash, Sleep { until_ms: due_ms, leased: 0 });
+            }
         } else if !selection.fills(pull) && queue.missing == 0 {
             let attempts = if has_failed { entry.attempts.saturating_add(1) } else { 1 };
             selection.ready_bytes += entry.bytes;
             selection.ready.push(Entry { attempts, ..*entry });
         }
     }
-    selection
+    // Every peek must find these until they are removed.
+    for lease in &selection.cancelled {
+        sleeps.remove(&lease.hash);
+    }
+    (selection, sleeps)
 }
 
 fn retry_delay_ms(queue: &Queue, failures: u32) -> u64 {

@@ -2,6 +2,7 @@
 
 mod backups;
 mod jobs;
+mod window;
 
 use borough_proto::format;
 use borough_proto::key::hash_id;
@@ -243,6 +244,7 @@ impl World {
             _ => self.seek(None, false),
         }
         self.check();
+        self.check_window(n);
     }
 
     fn check(&self) {

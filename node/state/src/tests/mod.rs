@@ -117,14 +117,14 @@ pub fn numbered(log: &[wire::Command]) -> Vec<(u64, wire::Command)> {
 pub struct Shard {
     pub view: MemoryView,
     pub index: u64,
-    sessions: Memory,
+    pub memory: Memory,
 }
 
 impl Shard {
     pub fn apply(&mut self, command: wire::Command) -> wire::CommandReply {
         self.index += 1;
         let write = |batch| self.view.write(batch);
-        apply_next(&self.view, &write, &mut self.sessions, &[(self.index, command)]).remove(0)
+        apply_next(&self.view, &write, &mut self.memory, &[(self.index, command)]).remove(0)
     }
 
     /// Applies one unit of one operation at `stamp_ms`.

@@ -142,6 +142,7 @@ impl World {
             _ => self.seek_to(self.now_ms.saturating_sub(u64::from(n))),
         }
         self.check_jobs();
+        self.check_window(n);
     }
 
     fn seek_to(&mut self, time_ms: u64) {
@@ -322,7 +323,8 @@ fn a_job_waits_for_the_transaction_that_writes_its_document() {
         ]);
         assert_eq!(world.work_at(100), ["checked"]);
         let locked = LockedJobs::new(&crate::txn::Table::load(&world.shard.view).unwrap(), &world.queue());
-        let found = peek_unlocked(&world.shard.view, &world.queue(), &pull(10), 100, &locked).unwrap();
+        let (queue, memory) = (world.queue(), &mut world.shard.memory);
+        let found = peek_unlocked(memory, &world.shard.view, &queue, &pull(10), 100, &locked).unwrap();
         assert!(found.ready.is_empty() && found.retry_at_ms.is_some(), "{found:?}");
         world.resolve(entry, commit);
         if commit {

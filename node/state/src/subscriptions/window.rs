@@ -1,0 +1,211 @@
+//! Keeps the start of each queue in memory, so that a pull reads no entry that is leased or waits for a retry.
+//!
+//! A [`Window`] holds every entry of its queue up to some place, and apply tells it of each change. An id is **asleep**
+//! while it can give a pull nothing. It wakes at a known time, or when one of its entries changes.
+//!
+//! None of this is stored. A pull gets the same events however much is loaded or asleep, so replicas with different
+//! windows still agree (I5).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use super::{ENTRY, Entry, Queue, key};
+use crate::store::{KeyRange, StoreError};
+
+/// Besides the one in use, a shard keeps entries for this many full windows (I8). An entry takes about 300 bytes.
+const OTHER_WINDOWS_MAX: usize = 15;
+/// The fewest entries that a search reads at a time.
+pub(super) const SEARCH_STEP: usize = 32;
+
+/// An entry's event number and hash, which is the order of the queue.
+type Place = (u64, u64);
+
+/// The windows of a shard, by subscription.
+#[derive(Debug, Default)]
+pub(crate) struct Windows(BTreeMap<u64, Window>);
+
+impl Windows {
+    pub(super) fn of(&mut self, queue: &Queue) -> &mut Window {
+        let mut room = queue.window().saturating_mul(OTHER_WINDOWS_MAX);
+        for (_, other) in self.0.iter_mut().filter(|(id, _)| **id != queue.info.id) {
+            match room.checked_sub(other.loaded()) {
+                Some(left) => room = left,
+                None => other.unload(),
+            }
+        }
+        let window = self.0.entry(queue.info.id).or_default();
+        // A new definition can change the retry delays, and a seek ends all leases.
+        if window.revision != queue.info.revision || window.loaded() > queue.window() {
+            *window = Window { revision: queue.info.revision, ..Window::default() };
+        }
+        window
+    }
+
+    pub(super) fn after_store(&mut self, queue: &Queue, entry: &Entry) {
+        let Some(window) = self.0.get_mut(&queue.info.id) else { return };
+        if Some(place_of(entry)) <= window.through {
+            window.wake(entry.hash);
+            window.insert(queue.since_seek(*entry));
+            if window.loaded() > queue.window() {
+                window.unload();
+            }
+        }
+    }
+
+    pub(super) fn after_removal(&mut self, queue: &Queue, entry: &Entry) {
+        if let Some(window) = self.0.get_mut(&queue.info.id) {
+            window.remove(place_of(entry));
+        }
+    }
+
+    pub(super) fn forget(&mut self, subscription: u64) {
+        self.0.remove(&subscription);
+    }
+}
+
+/// Why an id is asleep.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sleep {
+    /// When the first of its leases, or its retry delay, ends.
+    pub until_ms: u64,
+    pub leased: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Window {
+    /// Of the queue's definition.
+    revision: u64,
+    /// `entries` has all of the queue's entries up to this place.
+    through: Option<Place>,
+    entries: BTreeMap<Place, Entry>,
+    /// The hash and the event number of each.
+    by_id: BTreeSet<(u64, u64)>,
+    /// How many of them have been leased.
+    delivered: u64,
+    /// Those whose ids are not asleep.
+    awake: BTreeSet<Place>,
+    /// By hash.
+    asleep: BTreeMap<u64, Sleep>,
+    /// The time and the hash of each sleep.
+    alarms: BTreeSet<(u64, u64)>,
+    /// The sum over `asleep`.
+    leased: u64,
+}
+
+fn place_of(entry: &Entry) -> Place {
+    (entry.event, entry.hash)
+}
+
+fn places_of_id(by_id: &BTreeSet<(u64, u64)>, hash: u64) -> impl Iterator<Item = Place> {
+    by_id.range((hash, 0_u64)..=(hash, u64::MAX)).map(|&(hash, event)| (event, hash))
+}
+
+impl Window {
+    pub fn loaded(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub fn oldest(&self) -> Option<Entry> {
+        self.entries.values().next().copied()
+    }
+
+    /// The entries of the ids that are not asleep, in order.
+    pub fn awake(&self) -> Vec<Entry> {
+        self.awake.iter().filter_map(|place| self.entries.get(place)).copied().collect()
+    }
+
+    /// The entries of these ids, in order.
+    pub fn entries_of(&self, hashes: &BTreeSet<u64>) -> Vec<Entry> {
+        let places: BTreeSet<Place> =
+            hashes.iter().flat_map(|&hash| places_of_id(&self.by_id, hash)).collect();
+        places.iter().filter_map(|place| self.entries.get(place)).copied().collect()
+    }
+
+    /// All sleeps as one.
+    pub fn sleep(&self) -> Option<Sleep> {
+        self.alarms.first().map(|&(until_ms, _)| Sleep { until_ms, leased: self.leased })
+    }
+
+    /// Reads on until it has `count` entries and all that have been leased, but never beyond those that can be leased.
+    /// Returns whether there may be more of those. `read` returns the first entries of a range.
+    pub fn load(
+        &mut self,
+        queue: &Queue,
+        count: usize,
+        read: impl Fn(KeyRange, usize) -> Result<Vec<Entry>, StoreError>,
+    ) -> Result<bool, StoreError> {
+        loop {
+            let room = queue.window().saturating_sub(self.loaded());
+            let leases = queue.delivered.saturating_sub(self.delivered) as usize;
+            let for_leases = if leases == 0 { 0 } else { leases.max(SEARCH_STEP) };
+            let limit = count.saturating_sub(self.loaded()).max(for_leases).min(room);
+            if limit == 0 {
+                return Ok(room > 0);
+            }
+            let mut range = queue.range();
+            if let Some((event, hash)) = self.through.filter(|&(event, _)| event >= queue.first) {
+                range.0 = Bound::Excluded(key(ENTRY, queue.info.id, event, hash));
+            }
+            let expected = self.loaded() + limit;
+            for entry in read(range, limit)? {
+                // Any other entry just waits behind the earlier ones of its id.
+                if entry.until_ms != 0 || entry.cancelled {
+                    self.wake(entry.hash);
+                }
+                self.insert(entry);
+                self.through = Some(place_of(&entry));
+            }
+            if self.loaded() < expected {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// The id must be awake.
+    pub fn put_to_sleep(&mut self, hash: u64, sleep: Sleep) {
+        for place in places_of_id(&self.by_id, hash) {
+            self.awake.remove(&place);
+        }
+        self.asleep.insert(hash, sleep);
+        self.alarms.insert((sleep.until_ms, hash));
+        self.leased += sleep.leased;
+    }
+
+    pub fn wake_until(&mut self, now_ms: u64) {
+        while let Some((_, hash)) = self.alarms.first().copied().filter(|&(until_ms, _)| until_ms <= now_ms) {
+            self.wake(hash);
+        }
+    }
+
+    fn wake(&mut self, hash: u64) {
+        if let Some(sleep) = self.asleep.remove(&hash) {
+            self.alarms.remove(&(sleep.until_ms, hash));
+            self.leased -= sleep.leased;
+            self.awake.extend(places_of_id(&self.by_id, hash));
+        }
+    }
+
+    fn insert(&mut self, entry: Entry) {
+        self.delivered += u64::from(entry.lease != 0);
+        if let Some(old) = self.entries.insert(place_of(&entry), entry) {
+            self.delivered -= u64::from(old.lease != 0);
+        }
+        self.by_id.insert((entry.hash, entry.event));
+        if !self.asleep.contains_key(&entry.hash) {
+            self.awake.insert(place_of(&entry));
+        }
+    }
+
+    fn remove(&mut self, place: Place) {
+        if let Some(old) = self.entries.remove(&place) {
+            self.delivered -= u64::from(old.lease != 0);
+            self.by_id.remove(&(old.hash, old.event));
+            self.awake.remove(&place);
+            self.wake(old.hash);
+        }
+    }
+
+    fn unload(&mut self) {
+        *self = Self { revision: self.revision, ..Self::default() };
+    }
+}
