@@ -84,6 +84,7 @@ kinds! {
     QUOTA_NEAR "quota_near" "quotas";
 
     JOB_TIMES_UNREADABLE "job_times_unreadable" "jobs";
+    JOBS_HELD_BACK "jobs_held_back" "jobs";
 
     KEYS_REFUSED "keys_refused" "retries";
     KEYS_EVICTED "keys_evicted" "retries";

@@ -155,6 +155,10 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         wire::ReplicaReport {
             sizes: machine.filter(|_| tells_sizes).map(|machine| quotas::sizes(machine, &limited)),
             unreadable_times: machine.map(|machine| unreadable_times(machine)).unwrap_or_default(),
+            held_back_jobs: machine
+                .filter(|_| view.is_leader)
+                .map(|machine| machine.held_back_jobs())
+                .unwrap_or_default(),
             engine: node.engine_of(&group).to_wire().into(),
             scrub_index,
             scrub_hash,

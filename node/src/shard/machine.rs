@@ -41,6 +41,8 @@ pub struct ShardMachine {
     /// As the last batch has left it. Whoever holds it finds `loaded_space`, its contents and `queues` in the same state.
     pub(super) memory: Mutex<Memory>,
     pub(super) loaded_space: Mutex<Option<Instance>>,
+    /// Since when each subscription has been [stalled](Memory::is_stalled). Reports must not wait for `memory`.
+    pub(super) stalls: Mutex<BTreeMap<u64, tokio::time::Instant>>,
     pub indexes: ArcSwap<Indexes>,
     /// Read-locked by each step of an index build, which reads documents' keys and then logs them.
     pub(crate) index_steps: tokio::sync::RwLock<()>,
@@ -84,6 +86,7 @@ impl ShardMachine {
             next_time_ms: AtomicU64::new(u64::MAX),
             memory: Mutex::default(),
             loaded_space: Mutex::default(),
+            stalls: Mutex::default(),
             indexes: ArcSwap::default(),
             rows: RwLock::default(),
             row_cache: RowCache::default(),
@@ -206,6 +209,7 @@ impl Machine for ShardMachine {
         let mut memory = self.memory.lock();
         *memory = Memory::default();
         *self.loaded_space.lock() = Some(space.instance());
+        self.stalls.lock().clear();
         self.rules.store(Rules::load(space, &header)?);
         self.queues.send_replace(Arc::new(if header.has_tables {
             Queues::load(space)?
@@ -300,6 +304,7 @@ impl ShardMachine {
         let TrimmedKeys { evicted_ms, bodies_dropped } = applied.memory.trimmed_keys;
         self.expired.fetch_add(applied.memory.expired, Ordering::Relaxed);
         *memory = applied.memory;
+        self.stalls.lock().retain(|&subscription, _| memory.is_stalled(subscription));
         drop(memory);
         self.writes.fetch_add(replies.len() as u64, Ordering::Relaxed);
         for (key, record) in applied.touched {

@@ -98,6 +98,12 @@ impl Memory {
         self.tables.as_ref().map(|(_, _, queues, _)| queues)
     }
 
+    /// Whether a peek found all of the subscription's oldest events leased or waiting, and none of them has left since.
+    #[doc(hidden)]
+    pub fn is_stalled(&self, subscription: u64) -> bool {
+        self.windows.is_stalled(subscription)
+    }
+
     pub fn rules(&self) -> Option<&Arc<Rules>> {
         self.tables.as_ref().map(|(.., rules)| rules)
     }

@@ -144,6 +144,12 @@ impl Queue {
         WINDOW.saturating_mul((self.extra_windows as usize).saturating_add(1))
     }
 
+    /// How many events cannot be leased until older ones have left.
+    #[doc(hidden)]
+    pub fn held_back(&self) -> u64 {
+        self.events.saturating_sub(self.window() as u64)
+    }
+
     fn range(&self) -> KeyRange {
         (
             Bound::Included(key(ENTRY, self.info.id, self.first, 0)),

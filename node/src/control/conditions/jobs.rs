@@ -1,4 +1,5 @@
-//! Subscriptions whose jobs were due at once, because their `notBefore` field held something other than a time.
+//! Subscriptions whose jobs were due at once, because their `notBefore` field held something other than a time, and
+//! those whose oldest jobs hold back all others.
 
 use std::collections::BTreeMap;
 
@@ -31,4 +32,33 @@ fn unreadable(info: &wire::SubscriptionInfo, count: u64) -> Option<Condition> {
          the warning ends a day after the last such job, or with `borough subscription seek {name}`, which keeps the backlog"
     );
     Some(Kind::JOB_TIMES_UNREADABLE.warning(format!("subscription {name}"), message, remedy))
+}
+
+pub(super) fn held_back(facts: &Facts<'_>) -> Vec<Condition> {
+    let mut counts = BTreeMap::<u64, u64>::new();
+    for shard in &facts.map.shards {
+        let replicas = facts.observed.replicas(ShardId(shard.id)).map(|(_, replica)| replica);
+        let leader = replicas.filter(|replica| replica.leader).max_by_key(|replica| replica.term);
+        for (&id, &count) in leader.into_iter().flat_map(|replica| &replica.held_back_jobs) {
+            let total = counts.entry(id).or_default();
+            *total = total.saturating_add(count);
+        }
+    }
+    facts
+        .map
+        .subscriptions
+        .iter()
+        .filter_map(|info| Some(stalled(&info.name, *counts.get(&info.id)?)))
+        .collect()
+}
+
+fn stalled(name: &str, count: u64) -> Condition {
+    let (jobs, are) = if count == 1 { ("job", "is") } else { ("jobs", "are") };
+    let message = format!(
+        "{count} {jobs} of subscription {name} {are} not delivered, because the oldest jobs of a shard are all leased \
+         or wait for a retry, and none of them finishes"
+    );
+    let remedy = "find out why the workers do not acknowledge the oldest jobs; to take jobs that keep failing out of the \
+                  queue, give the subscription dead letters";
+    Kind::JOBS_HELD_BACK.warning(format!("subscription {name}"), message, remedy)
 }

@@ -64,6 +64,7 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     indexes::suspect_paths,
 
     jobs::conditions,
+    jobs::held_back,
 
     nodes::conditions,
     nodes::starting,

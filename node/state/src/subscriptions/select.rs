@@ -57,9 +57,14 @@ pub fn peek_unlocked<V: View + ?Sized>(
     now_ms: u64,
     locked: &LockedJobs,
 ) -> Result<Selection, StoreError> {
-    let found = select(memory.windows.of(queue), queue, pull, now_ms, locked, |range, limit| {
+    let window = memory.windows.of(queue);
+    let found = select(window, queue, pull, now_ms, locked, |range, limit| {
         view.scan(range, false).take(limit).map(|stored| queue.decode_entry(stored?.1)).collect()
     })?;
+    let is_open = !queue.is_seeking() && !queue.removed && queue.missing == 0;
+    if is_open && pull.max > 0 && found.ready.is_empty() && queue.held_back() > 0 {
+        window.stall();
+    }
     let oldest_ms = found.oldest_ms.into_iter().chain(oldest_listed_ms(view, queue)?).min();
     Ok(Selection { oldest_ms, ..found })
 }

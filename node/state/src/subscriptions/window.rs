@@ -58,6 +58,10 @@ impl Windows {
         }
     }
 
+    pub(crate) fn is_stalled(&self, subscription: u64) -> bool {
+        self.0.get(&subscription).is_some_and(|window| window.stalled_through.is_some())
+    }
+
     pub(super) fn forget(&mut self, subscription: u64) {
         self.0.remove(&subscription);
     }
@@ -90,6 +94,8 @@ pub(super) struct Window {
     alarms: BTreeSet<(u64, u64)>,
     /// The sum over `asleep`.
     leased: u64,
+    /// The entries up to this place have left a pull with nothing, and none of them has been removed since.
+    stalled_through: Option<Place>,
 }
 
 fn place_of(entry: &Entry) -> Place {
@@ -161,6 +167,11 @@ impl Window {
         }
     }
 
+    /// Notes that it is full, and gave a pull nothing.
+    pub fn stall(&mut self) {
+        self.stalled_through = self.through;
+    }
+
     /// The id must be awake.
     pub fn put_to_sleep(&mut self, hash: u64, sleep: Sleep) {
         for place in places_of_id(&self.by_id, hash) {
@@ -197,6 +208,7 @@ impl Window {
     }
 
     fn remove(&mut self, place: Place) {
+        self.stalled_through.take_if(|through| place <= *through);
         if let Some(old) = self.entries.remove(&place) {
             self.delivered -= u64::from(old.lease != 0);
             self.by_id.remove(&(old.hash, old.event));
@@ -206,6 +218,6 @@ impl Window {
     }
 
     fn unload(&mut self) {
-        *self = Self { revision: self.revision, ..Self::default() };
+        *self = Self { revision: self.revision, stalled_through: self.stalled_through, ..Self::default() };
     }
 }

@@ -132,3 +132,25 @@ fn a_new_retry_delay_applies_to_the_jobs_that_already_wait() {
     world.run(Task::Define(info));
     assert_eq!(world.run(Task::Pull(pull(100))).leases.len(), 100);
 }
+
+#[test]
+fn a_queue_is_stalled_from_a_pull_that_its_oldest_jobs_block_until_one_of_them_leaves() {
+    let mut world = World::with_backlog(10);
+    let is_stalled_after_peek = |world: &mut World, max: u32| {
+        world.peek_at(max, world.now_ms);
+        world.shard.memory.is_stalled(ID)
+    };
+    let leases = world.run(Task::Pull(pull(1000))).leases;
+    assert!(!is_stalled_after_peek(&mut world, 1), "no job is held back");
+    world.write(vec![put("a", "{}"), put("b", "{}")]);
+    assert!(!is_stalled_after_peek(&mut world, 0), "no worker has asked");
+    assert!(is_stalled_after_peek(&mut world, 1));
+    assert_eq!(world.queue().held_back(), 2);
+
+    world.give_back(&leases[1..], None);
+    world.now_ms += RETRY_DELAY_MS;
+    assert!(is_stalled_after_peek(&mut world, 1), "retries let no later job in");
+    world.acknowledge(&leases[..1]);
+    assert!(!world.shard.memory.is_stalled(ID));
+    assert!(!is_stalled_after_peek(&mut world, 1));
+}
