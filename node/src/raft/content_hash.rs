@@ -4,8 +4,8 @@
 //! replica, so callers must limit how often they do it. It uses the same scan as snapshots and does not block
 //! writes.
 //!
-//! There are two hashes. The ordered one, which every release knows, fails once writes ahead of its scan fill the
-//! overlay. The summed one adds up a hash of each record. It corrects the sum for such writes at every step, and so keeps
+//! There are two hashes. The ordered one, which every release knows, keeps all that is overwritten ahead of its
+//! scan. The summed one adds up a hash of each record. It corrects the sum for such writes at every step, and so keeps
 //! nothing of them.
 //!
 //! Hashes are computed on demand. A hash that apply kept current would miss changes made outside apply, which
@@ -45,8 +45,8 @@ impl ReplicaState {
     /// cancellation.
     ///
     /// # Errors
-    /// [`ContentHashError`]. [`StoreError::ScanOverrun`] means that concurrent writes replaced more data than
-    /// the scan could keep, so a retry under less load may succeed.
+    /// [`ContentHashError`]. [`StoreError::ScanOverrun`] means that the data which concurrent writes replaced could
+    /// not be kept on disk.
     pub fn content_hash(&self, wanted: impl Fn() -> bool) -> Result<ContentHash, ContentHashError> {
         let mut hashing = self.begin_hash(false);
         while hashing.step()?.is_some() {

@@ -39,7 +39,7 @@ pub(super) const IDLE_AFTER: Duration = Duration::from_secs(10);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most entries in one append message, which also has a size limit.
 const APPEND_ENTRIES_MAX: u64 = 1024;
-/// How many overwritten bytes a snapshot scan may keep before it fails. A large shard gets a multiple.
+/// How many overwritten bytes a scan keeps in memory. The rest goes to disk.
 const OVERLAY_BYTES_MAX: u64 = 64 << 20;
 /// The first byte of the note, the metadata in a replica's log that names its group.
 const NOTE_VERSION: u8 = 1;

@@ -5,7 +5,7 @@
 //! of its space and installs it at the end.
 //!
 //! When a write overwrites a key that the scan has not reached, the old value is sent early instead of kept in
-//! memory. The receiver accepts keys in any order, so a large replica can be sent under heavy writes.
+//! memory. The receiver accepts keys in any order, so the scan rarely has to spill to disk.
 
 use std::collections::HashMap;
 use std::collections::VecDeque;
@@ -98,8 +98,6 @@ pub struct SnapshotSender {
 
 struct Transfer {
     scan: Arc<Mutex<PointInTime>>,
-    /// How many times the usual limit the scan's overlay has.
-    overlay_factor: f64,
     header: wire::SnapshotHeader,
     /// Chunks sent and not acknowledged, with their sequence.
     unacknowledged: VecDeque<(u64, Sent)>,
@@ -120,7 +118,7 @@ enum Sent {
 }
 
 /// The bytes to charge for a chunk while the pacer runs at `share` of its rate. The discount grows as writes
-/// fill the scan's overlay (`filled`, from 0 to 1), because a slow transfer would let it overflow.
+/// fill the scan's overlay (`filled`, from 0 to 1), because a slow transfer would let it spill to disk.
 fn charged_bytes(bytes: usize, share: f64, filled: f64) -> usize {
     #[expect(
         clippy::cast_possible_truncation,
@@ -169,7 +167,6 @@ impl SnapshotSender {
         };
         let mut transfer = Transfer {
             scan: Arc::new(Mutex::new(scan)),
-            overlay_factor: state.overlay_factor() as f64,
             header,
             unacknowledged: VecDeque::new(),
             acknowledged: 0,
@@ -223,8 +220,7 @@ impl SnapshotSender {
                 let data = transfer.next_chunk(sequence).await?;
                 ended = data.is_none();
                 let data = data.unwrap_or_default();
-                // A larger overlay is only for what the full rate cannot avoid.
-                let filled = (transfer.scan.lock().filled() * transfer.overlay_factor).min(1.0);
+                let filled = transfer.scan.lock().filled();
                 self.pacer.wait(charged_bytes(data.len(), self.pacer.share(), filled)).await;
                 let sent = u64::try_from(data.len()).unwrap_or(u64::MAX);
                 bytes += sent;

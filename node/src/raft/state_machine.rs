@@ -4,6 +4,7 @@
 //! A Raft snapshot here is just a flush of the engine, which allows the log up to it to be purged (I2). A
 //! peer receives a point-in-time scan taken at the time of sending.
 
+mod spill;
 mod witness;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -23,6 +24,7 @@ use prost::Message;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use self::spill::SpillSpace;
 use self::witness::Witness;
 use super::content_hash::Scrub;
 use super::drains::Drains;
@@ -168,10 +170,10 @@ pub struct ReplicaState {
     held: Mutex<HashMap<u64, (u64, Option<Instant>)>>,
     /// The key of the next entry in `held`.
     next_hold: AtomicU64,
-    /// Generation that the next incoming snapshot is staged in.
-    next_generation: AtomicU64,
+    /// The generation of the next incoming snapshot or spill.
+    next_generation: Arc<AtomicU64>,
     /// The staged generations that were given up since the last one was installed.
-    unstaged: Mutex<Vec<u64>>,
+    unstaged: Arc<Mutex<Vec<u64>>>,
     /// Bytes of a snapshot that have arrived and are not installed yet.
     pub staged_bytes: AtomicU64,
     /// On the leader: no quorum is replying, so it sends nothing that would keep the others from electing a
@@ -253,8 +255,8 @@ impl ReplicaState {
             drains,
             held: Mutex::default(),
             next_hold: AtomicU64::new(0),
-            next_generation: AtomicU64::new(generation + 1),
-            unstaged: Mutex::default(),
+            next_generation: Arc::new(AtomicU64::new(generation + 1)),
+            unstaged: Arc::default(),
             staged_bytes: AtomicU64::new(0),
             deaf: watch::Sender::new(false),
             notices: Notices::default(),
@@ -288,15 +290,6 @@ impl ReplicaState {
     /// See [`Machine::data_bytes`].
     pub(super) fn data_bytes(&self) -> u64 {
         self.machine.data_bytes()
-    }
-
-    /// What the limit on a scan's overlay is multiplied by.
-    pub(super) fn overlay_factor(&self) -> u64 {
-        super::large::overlay_factor(
-            self.data_bytes(),
-            self.overlay_bytes_max,
-            crate::config::memory::available,
-        )
     }
 
     /// The replica's log.
@@ -396,13 +389,13 @@ impl ReplicaState {
     }
 
     /// Starts a point-in-time scan of the applied state, and returns it with its position. Writes continue
-    /// meanwhile.
+    /// meanwhile, at any rate.
     pub fn begin_scan(&self) -> (PointInTime, SnapshotMeta) {
         // A snapshot of a witness would replace an intact copy with an empty one (I17).
         assert!(!self.is_witness(), "{} is a witness, and has no data to scan", self.id);
-        let overlay_bytes_max = self.overlay_bytes_max.saturating_mul(self.overlay_factor());
+        let spill = Arc::new(SpillSpace::of(self));
         let position = self.position.lock();
-        let scan = self.space.load().space.begin_scan(overlay_bytes_max);
+        let scan = self.space.load().space.begin_spilling_scan(self.overlay_bytes_max, spill);
         (scan, SnapshotMeta { last_log_id: position.applied, last_membership: position.membership.clone() })
     }
 

@@ -14,7 +14,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Reads the whole shard as of one moment.
 ///
 /// # Errors
-/// When a shard does not answer, or writes outrun the scan.
+/// When a shard does not answer, or the scan fails.
 pub async fn check(leader: &Leader) -> Result<ShardIndexCheck, Fault> {
     let indexes = leader.machine().indexes.load_full();
     let mut more = !indexes.is_empty();

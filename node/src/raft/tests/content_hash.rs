@@ -150,12 +150,13 @@ fn hash_at_marker(format: u32, meanwhile: impl Fn(&ReplicaState, u32)) -> Result
             ended => break ended.map(|_| hashing.finish()),
         }
     };
+    assert_eq!(engine.spaces().unwrap().len(), 1, "the spill is left");
     wal.close();
     hashed
 }
 
 #[test]
-fn from_format_4_steady_writes_cannot_outrun_the_hash_at_a_marker() {
+fn writes_cannot_outrun_the_hash_at_a_marker() {
     // Overwrites, deletes and inserts on both sides of the scan, some keys again and again.
     let churn = |state: &ReplicaState, step: u32| {
         for number in (0..100_u32).map(|n| (n * 397 + step * 46) % 4_100).chain([3_998, 3_999]) {
@@ -167,10 +168,13 @@ fn from_format_4_steady_writes_cannot_outrun_the_hash_at_a_marker() {
             );
         }
     };
+    // Each of these replaces more than the overlay holds.
+    let bursts = |state: &ReplicaState, step: u32| (0..5).for_each(|part| churn(state, step * 5 + part));
     let at_rest = hash_at_marker(format::V4, |_, _| {}).unwrap();
     assert_eq!(hash_at_marker(format::V4, churn).unwrap(), at_rest);
-    assert!(matches!(hash_at_marker(format::V3, churn), Err(StoreError::ScanOverrun { .. })));
+    assert_eq!(hash_at_marker(format::V4, bursts).unwrap(), at_rest);
     let ordered = hash_at_marker(format::V3, |_, _| {}).unwrap();
+    assert_eq!(hash_at_marker(format::V3, churn).unwrap(), ordered);
     assert_eq!(ContentHash { hash: at_rest.hash.clone(), ..ordered }, at_rest);
 }
 

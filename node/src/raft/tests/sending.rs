@@ -15,6 +15,7 @@ use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 use wire::raft_server::{Raft, RaftServer};
 
+use super::growth::until;
 use super::*;
 use crate::raft::Peers;
 use crate::raft::peers::AddressBook;
@@ -115,11 +116,22 @@ impl AddressBook for At {
 
 #[test]
 fn a_snapshot_is_sent_while_writes_exceed_the_overlay() {
+    assert!(!spills_while_sending(None, SMALL_OVERLAY_BYTES), "overwritten values are sent early");
+}
+
+#[test]
+fn a_snapshot_is_sent_although_not_even_the_written_keys_fit_in_the_overlay() {
+    for kind in [None, Some(EngineKind::Sled), Some(EngineKind::Fjall)] {
+        assert!(spills_while_sending(kind, 10_000), "{kind:?}");
+    }
+}
+
+/// Checks what arrives, and returns whether the scan has used the disk.
+fn spills_while_sending(kind: Option<EngineKind>, overlay_bytes: u64) -> bool {
     runtime().block_on(async {
         let dir = tempfile::tempdir().unwrap();
-        let wal = open_wal(dir.path());
-        let state =
-            open_replica_with_overlay(1, &engine(None, dir.path()), &wal, SMALL_OVERLAY_BYTES).unwrap();
+        let (engine, wal) = (engine(kind, &dir.path().join("engine")), open_wal(&dir.path().join("log")));
+        let state = open_replica_with_overlay(1, &engine, &wal, overlay_bytes).unwrap();
         write(&state, 0..DOCUMENTS, 1);
         let expected: BTreeMap<_, _> = bytes_of(&state).into_iter().collect();
         let staged = Arc::<Mutex<Staged>>::default();
@@ -142,6 +154,9 @@ fn a_snapshot_is_sent_while_writes_exceed_the_overlay() {
             staged.pairs.len(),
             expected.len()
         );
+        let is_removed = async || engine.spaces().is_ok_and(|spaces| spaces.len() == 1);
+        until("the spill is removed", is_removed).await;
         wal.close();
-    });
+        state.has_abandoned(1)
+    })
 }

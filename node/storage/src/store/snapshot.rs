@@ -4,11 +4,15 @@
 //! scan's *overlay* before changing it, unless the reader has acknowledged the key. The reader reads the live
 //! space first and the overlay second, so the overlay corrects any value that was too new.
 //!
-//! The overlay is bounded (I8). A scan that outgrows it fails, and writes never wait for the reader. A reader
-//! that does not need key order can take values out early, leaving only their keys until the scan passes
-//! them. A reader that can correct its result for changes takes the keys out too.
+//! The overlay's memory is bounded (I8), and writes never wait for the reader. Apply writes what does not fit to the
+//! scan's *spill*, a space of its own, and a scan without one fails. A key is saved in only one of the two, and never
+//! leaves the spill.
+//!
+//! A reader that does not need key order can take values out of the memory early, leaving only their keys until the
+//! scan passes them. A reader that can correct its result for changes takes the keys out too.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -48,6 +52,16 @@ impl Instance {
     }
 }
 
+/// The disk space for the old values that do not fit in a scan's memory. It is dropped with the scan.
+#[doc(hidden)]
+pub trait Spill: Send + Sync + Debug {
+    /// Creates an empty space. It is called at most once, by the apply that first needs it.
+    ///
+    /// # Errors
+    /// [`StoreError`] of the engine. It fails the scan, but not the apply.
+    fn open(&self) -> Result<Arc<dyn Space>, StoreError>;
+}
+
 #[derive(Debug)]
 struct Shared {
     space: Arc<dyn Space>,
@@ -73,6 +87,9 @@ struct Overlay {
     value_bytes: u64,
     limit_bytes: u64,
     overrun: bool,
+    /// The space of `spill` once it is in use. Its values come from [`encode_spilled`].
+    spilled: Option<Arc<dyn Space>>,
+    spill: Option<Arc<dyn Spill>>,
 }
 
 impl VersionedSpace {
@@ -109,12 +126,22 @@ impl VersionedSpace {
             value_bytes: 0,
             limit_bytes: overlay_bytes_max,
             overrun: false,
+            spilled: None,
+            spill: None,
         }));
         let mut scans = self.shared.scans.lock();
         scans.push(Arc::clone(&overlay));
         self.shared.active.store(scans.len(), Ordering::Release);
         drop(scans);
         PointInTime { shared: Arc::clone(&self.shared), overlay, position: None, ended: false }
+    }
+
+    /// Like [`Self::begin_scan`], but the values beyond `overlay_bytes_max` go to `spill`, so no writes can outrun it.
+    #[doc(hidden)]
+    pub fn begin_spilling_scan(&self, overlay_bytes_max: u64, spill: Arc<dyn Spill>) -> PointInTime {
+        let scan = self.begin_scan(overlay_bytes_max);
+        scan.overlay.lock().spill = Some(spill);
+        scan
     }
 }
 
@@ -162,11 +189,44 @@ impl Shared {
                     Some(value) => value,
                     none => none.insert(self.space.get(key)?),
                 };
-                overlay.lock().save(key, value);
+                if let Err(error) = save(overlay, key, value.as_ref()) {
+                    log!(WARN, %error, "failed to keep overwritten data on disk for a scan");
+                    overlay.lock().give_up();
+                }
             }
         }
         Ok(())
     }
+}
+
+/// Saves an old value in memory, or else in the spill. The overlay is not locked while the spill is used.
+fn save(overlay: &Mutex<Overlay>, key: &Bytes, value: Option<&Bytes>) -> Result<(), StoreError> {
+    let spilled = overlay.lock().spilled.clone();
+    if let Some(space) = &spilled
+        && space.get(key)?.is_some()
+    {
+        return Ok(());
+    }
+    let Some(spill) = overlay.lock().save(key, value) else { return Ok(()) };
+    let space = spilled.map_or_else(|| spill.open(), Ok)?;
+    overlay.lock().spilled = Some(Arc::clone(&space));
+    // A copy, because the key may be a slice of a much larger buffer.
+    space.apply(Batch { changes: vec![(Bytes::copy_from_slice(key), Some(encode_spilled(value)))] })?;
+    // Nothing drains it in the background.
+    if space.drain_due() { space.drain().map(drop) } else { Ok(()) }
+}
+
+/// A first byte says whether the key existed.
+fn encode_spilled(value: Option<&Bytes>) -> Bytes {
+    let mut stored = vec![u8::from(value.is_some())];
+    if let Some(value) = value {
+        stored.extend_from_slice(value);
+    }
+    Bytes::from(stored)
+}
+
+fn decode_spilled(stored: &Bytes) -> Option<Bytes> {
+    (stored.first() == Some(&1)).then(|| stored.slice(1..))
 }
 
 impl Overlay {
@@ -177,19 +237,29 @@ impl Overlay {
             && !self.taken.contains(key)
     }
 
-    fn save(&mut self, key: &Bytes, value: &Option<Bytes>) {
+    /// Returns the spill if the value has to go there.
+    fn save(&mut self, key: &Bytes, value: Option<&Bytes>) -> Option<Arc<dyn Spill>> {
         if !self.wants(key) {
-            return;
+            return None;
         }
-        self.bytes += entry_bytes(key, value.as_ref());
-        self.value_bytes += value_bytes(value.as_ref());
-        self.before.insert(key.clone(), value.clone());
-        if self.bytes > self.limit_bytes {
-            self.overrun = true;
-            self.before.clear();
-            self.taken.clear();
-            (self.bytes, self.value_bytes) = (0, 0);
+        let bytes = self.bytes + entry_bytes(key, value);
+        if bytes <= self.limit_bytes {
+            self.bytes = bytes;
+            self.value_bytes += value_bytes(value);
+            self.before.insert(key.clone(), value.cloned());
+            return None;
         }
+        if self.spill.is_none() {
+            self.give_up();
+        }
+        self.spill.clone()
+    }
+
+    fn give_up(&mut self) {
+        self.overrun = true;
+        self.before.clear();
+        self.taken.clear();
+        (self.bytes, self.value_bytes) = (0, 0);
     }
 
     fn acknowledge(&mut self, until: Bytes) {
@@ -258,7 +328,7 @@ impl PointInTime {
     pub fn next_chunk(&mut self, max_bytes: usize) -> Result<Option<Vec<(Bytes, Bytes)>>, StoreError> {
         while !self.ended {
             let low = self.position.clone().map_or(Bound::Unbounded, Bound::Excluded);
-            let (live, high) = self.read_live(low.clone(), max_bytes)?;
+            let (live, high) = self.read_live(&low, max_bytes)?;
             let chunk = self.with_old_values(live, (low, high.clone()), max_bytes)?;
             match (chunk.cut, high) {
                 (true, _) => self.position = chunk.items.last().map(|(key, _)| key.clone()),
@@ -291,7 +361,7 @@ impl PointInTime {
 
     /// Empties the overlay, so that the rest of the scan and [`get`](Self::get) see the space as it is now. Returns the
     /// unread keys that this may change, with the values that the scan would have seen. Blocks. Do not combine it with
-    /// [`take_replaced`](Self::take_replaced) or [`resume_from`](Self::resume_from).
+    /// [`take_replaced`](Self::take_replaced) or [`resume_from`](Self::resume_from). Spilled keys keep their old values.
     ///
     /// # Errors
     /// [`StoreError::ScanOverrun`] when the overlay was too small.
@@ -309,7 +379,7 @@ impl PointInTime {
         Ok(changed)
     }
 
-    /// How full the overlay is, from 0 to 1. Beyond 1 the scan fails.
+    /// How full the overlay is, from 0 to 1. Beyond 1 the scan spills or fails.
     pub fn filled(&self) -> f64 {
         let overlay = self.overlay.lock();
         overlay.bytes as f64 / overlay.limit_bytes.max(1) as f64
@@ -328,7 +398,13 @@ impl PointInTime {
         {
             return Err(no_longer_available("get"));
         }
-        Ok(overlay.before.get(key).cloned().unwrap_or(live))
+        let (old, spilled) = (overlay.before.get(key).cloned(), overlay.spilled.clone());
+        drop(overlay);
+        match (old, spilled) {
+            (Some(old), _) => Ok(old),
+            (None, Some(space)) => Ok(space.get(key)?.map_or(live, |stored| decode_spilled(&stored))),
+            (None, None) => Ok(live),
+        }
     }
 
     /// Resumes after `after_key`, or from the start if it is `None`. For a reader that lost earlier chunks.
@@ -357,22 +433,23 @@ impl PointInTime {
         }
     }
 
-    /// Reads live items after `low`. Also returns the upper bound of the range that they cover.
-    fn read_live(&self, low: Bound<Bytes>, max_bytes: usize) -> Result<(Items, Bound<Bytes>), StoreError> {
-        let (mut items, mut bytes) = (Vec::new(), 0);
-        for item in self.shared.space.scan((low, Bound::Unbounded), false) {
-            let (key, value) = item?;
-            bytes += key.len() + value.len();
-            items.push((key, value));
-            if bytes >= max_bytes {
-                break;
-            }
+    /// Reads live items after `low`, corrected by the spill. Also returns the upper bound of the range that they cover.
+    fn read_live(&self, low: &Bound<Bytes>, max_bytes: usize) -> Result<(Items, Bound<Bytes>), StoreError> {
+        let (live, high) = read(&*self.shared.space, (low.clone(), Bound::Unbounded), max_bytes)?;
+        // In this order, the spill has every key whose live value was too new, unless the memory has it.
+        let Some(space) = self.overlay.lock().spilled.clone() else { return Ok((live, high)) };
+        let (spilled, high) = read(&*space, (low.clone(), high), max_bytes)?;
+        let mut items = BTreeMap::from_iter(live);
+        if let Bound::Included(last) = &high {
+            items.retain(|key, _| *key <= *last);
         }
-        let high = match items.last() {
-            Some((last, _)) if bytes >= max_bytes => Bound::Included(last.clone()),
-            _ => Bound::Unbounded,
-        };
-        Ok((items, high))
+        for (key, stored) in spilled {
+            match decode_spilled(&stored) {
+                Some(old) => items.insert(key, old),
+                None => items.remove(&key),
+            };
+        }
+        Ok((items.into_iter().collect(), high))
     }
 
     /// Replaces the items in `live` with the overlay's old values for `range`.
@@ -396,6 +473,21 @@ impl PointInTime {
         }
         Ok(chunk)
     }
+}
+
+/// Reads about `max_bytes` from the start of `range`. Also returns the upper bound of the part that they cover.
+fn read(space: &dyn Space, range: KeyRange, max_bytes: usize) -> Result<(Items, Bound<Bytes>), StoreError> {
+    let (mut items, mut bytes) = (Items::new(), 0);
+    for item in space.scan(range.clone(), false) {
+        let (key, value) = item?;
+        bytes += key.len() + value.len();
+        let last = (bytes >= max_bytes).then(|| key.clone());
+        items.push((key, value));
+        if let Some(last) = last {
+            return Ok((items, Bound::Included(last)));
+        }
+    }
+    Ok((items, range.1))
 }
 
 struct Chunk {

@@ -14,6 +14,18 @@ fn space() -> VersionedSpace {
     VersionedSpace::new(MemoryEngine::new().open_space(id).unwrap())
 }
 
+/// A spill in memory, or one that cannot be opened.
+#[derive(Debug)]
+struct TestSpill {
+    opens: bool,
+}
+
+impl Spill for TestSpill {
+    fn open(&self) -> Result<Arc<dyn Space>, StoreError> {
+        if self.opens { Ok(Arc::clone(space().space())) } else { Err(no_longer_available("open")) }
+    }
+}
+
 fn key(n: u32) -> Bytes {
     format!("{n:05}").into()
 }
@@ -86,6 +98,15 @@ fn taken_keys_are_freed_once_the_scan_passes_them() {
     assert_eq!(scan.filled(), 0.0);
 }
 
+#[test]
+fn a_spill_that_fails_ends_the_scan_but_no_write() {
+    let space = space();
+    let mut scan = space.begin_spilling_scan(0, Arc::new(TestSpill { opens: false }));
+    put(&space, 0..10, &Bytes::from_static(b"new"));
+    assert_eq!(content(&space).len(), 10);
+    assert!(matches!(scan.next_chunk(1), Err(StoreError::ScanOverrun { .. })));
+}
+
 #[derive(Debug, Clone)]
 enum Step {
     /// Keys, with the lengths of their new values.
@@ -143,11 +164,12 @@ proptest! {
     fn scanned_and_taken_values_equal_a_copy(
         before in proptest::collection::btree_set(0..60_u32, 0..60),
         steps in proptest::collection::vec(step(), 1..60),
+        overlay_bytes in prop_oneof![0..2_000_u64, Just(1_u64 << 20)],
     ) {
         let space = space();
         put(&space, before, &Bytes::from_static(&[7; 20]));
         let expected = content(&space);
-        let mut scan = space.begin_scan(1 << 20);
+        let mut scan = space.begin_spilling_scan(overlay_bytes, Arc::new(TestSpill { opens: true }));
         let mut reader = Reader::default();
         for step in steps {
             match step {
