@@ -351,6 +351,16 @@ impl Group {
             .collect()
     }
 
+    /// Goes on keeping the log for the replicas that are catching up after a snapshot.
+    pub(super) fn renew_holds(&self) {
+        self.state.renew_holds(|replica| {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let matched = metrics.replication.as_ref()?.get(&replica).copied().flatten()?;
+            Some((matched.index, metrics.last_log_index?))
+        });
+    }
+
     /// Flushes the engine and purges the flushed log entries, keeping about the last `keep_bytes`.
     ///
     /// # Errors

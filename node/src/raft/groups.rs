@@ -373,6 +373,7 @@ impl Groups {
 
     pub(super) async fn compact_as_of(&self, now: Instant, has_room: &impl Fn() -> bool) {
         for group in self.all() {
+            group.renew_holds();
             // Do not advance Raft's snapshot during a transfer. On a full disk, the transfer restarts instead.
             let held = group.state.purgeable() != u64::MAX;
             if held && has_room() {

@@ -201,7 +201,7 @@ impl Network {
         // Check that the peer is up first. An unreachable one must not take another's turn or hold the log,
         // which would grow for as long as the peer is down.
         self.peers.hear(self.node).await?;
-        let mut hold = LogHold::new(&self.state, flushed);
+        let mut hold = LogHold::new(&self.state, flushed, self.to);
         if self.state.flushed_index() > flushed {
             return Err(SendError::Outdated);
         }
@@ -226,8 +226,8 @@ impl Network {
     }
 }
 
-/// Keeps the log entries that a replica needs after its snapshot, until the transfer fails or shortly after
-/// the snapshot is installed.
+/// Keeps the log entries that a replica needs after its snapshot, until the transfer fails or the replica has
+/// caught up.
 struct LogHold {
     state: Arc<ReplicaState>,
     hold: u64,
@@ -235,8 +235,8 @@ struct LogHold {
 }
 
 impl LogHold {
-    fn new(state: &Arc<ReplicaState>, index: u64) -> Self {
-        Self { state: Arc::clone(state), hold: state.hold_log(index), installed: false }
+    fn new(state: &Arc<ReplicaState>, index: u64, to: ReplicaId) -> Self {
+        Self { state: Arc::clone(state), hold: state.hold_log_for(index, Some(to)), installed: false }
     }
 }
 

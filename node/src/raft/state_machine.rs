@@ -4,6 +4,7 @@
 //! A Raft snapshot here is just a flush of the engine, which allows the log up to it to be purged (I2). A
 //! peer receives a point-in-time scan taken at the time of sending.
 
+mod holds;
 mod spill;
 mod witness;
 
@@ -11,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use borough_proto::{GroupId, ReplicaId, wire};
@@ -24,6 +25,7 @@ use prost::Message;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use self::holds::Hold;
 use self::spill::SpillSpace;
 use self::witness::Witness;
 use super::content_hash::Scrub;
@@ -46,8 +48,6 @@ use crate::wal::GroupLog;
 pub(super) const RAFT_PREFIX: &[u8] = b"r/";
 /// Key of the applied position.
 pub(super) const APPLIED_KEY: &[u8] = b"r/applied";
-/// How long the log is kept for a replica that has just installed a snapshot.
-const CATCH_UP_GRACE: Duration = Duration::from_secs(10);
 /// How long a snapshot installation waits for the replaced space to be deleted.
 const DROP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most entries in one engine batch.
@@ -165,9 +165,8 @@ pub struct ReplicaState {
     draining: Mutex<Option<JoinHandle<()>>>,
     /// Schedules the drains of all replicas on the node.
     drains: Arc<Drains>,
-    /// Holds on the log for snapshot transfers. Each has the index of Raft's snapshot, after which entries
-    /// must be kept, and an expiry time once the snapshot is installed.
-    held: Mutex<HashMap<u64, (u64, Option<Instant>)>>,
+    /// Holds on the log for snapshot transfers.
+    held: Mutex<HashMap<u64, Hold>>,
     /// The key of the next entry in `held`.
     next_hold: AtomicU64,
     /// The generation of the next incoming snapshot or spill.
@@ -297,41 +296,9 @@ impl ReplicaState {
         &self.log
     }
 
-    /// Keeps the log after `index` until [`Self::release_log`], while a snapshot at that index is sent.
-    /// Otherwise the log could be purged during the transfer, and each following snapshot would be outdated
-    /// on arrival too.
-    pub fn hold_log(&self, index: u64) -> u64 {
-        let hold = self.next_hold.fetch_add(1, Ordering::Relaxed);
-        self.held.lock().insert(hold, (index, None));
-        hold
-    }
-
-    /// Ends the transfer that took `hold`. If the snapshot was `installed`, the log is kept a little longer
-    /// so that the receiver can catch up.
-    pub fn release_log(&self, hold: u64, installed: bool) {
-        let mut held = self.held.lock();
-        if !installed {
-            held.remove(&hold);
-        } else if let Some((_, until)) = held.get_mut(&hold) {
-            *until = Some(Instant::now() + CATCH_UP_GRACE);
-        }
-    }
-
     /// The index up to which the engine is known to be durable, which is the index of Raft's own snapshot.
     pub fn flushed_index(&self) -> u64 {
         self.flushed.lock().as_ref().and_then(|meta| meta.last_log_id).map_or(0, |last| last.index)
-    }
-
-    /// Releases all holds on the log, even those of running transfers.
-    pub fn release_all(&self) {
-        self.held.lock().clear();
-    }
-
-    /// The last index that snapshot transfers allow to be purged.
-    pub fn purgeable(&self) -> u64 {
-        let mut held = self.held.lock();
-        held.retain(|_, (_, until)| until.is_none_or(|until| Instant::now() < until));
-        held.values().map(|(index, _)| *index).min().unwrap_or(u64::MAX)
     }
 
     /// Records that the log up to `index` is sent to the new replica `to` at the snapshot rate.
