@@ -52,6 +52,7 @@ kinds! {
     SHARDS_UNAVAILABLE "shards_unavailable" "shards";
     SHARDS_UNDER_REPLICATED "shards_under_replicated" "shards";
     SHARDS_EXCESS "shards_excess" "shards";
+    COPY_RESTARTED "copy_restarted" "shards";
 
     REPLICA_DAMAGED "replica_damaged" "integrity";
     REPAIR_BLOCKED "repair_blocked" "integrity";

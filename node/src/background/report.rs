@@ -162,6 +162,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
             engine: node.engine_of(&group).to_wire().into(),
             scrub_index,
             scrub_hash,
+            copy_restarts: group.state.copy_restarts().unwrap_or(0),
             shard: group.group.shard().map_or(0, |shard| shard.get()),
             replica: group.replica.get(),
             leader: view.is_leader,

@@ -514,6 +514,7 @@ impl SnapshotReceiver {
             discard(&group.state, old).await;
         }
         group.state.staged_bytes.store(0, Ordering::Relaxed);
+        group.state.begin_copy(last_index);
         let state = Arc::clone(&group.state);
         let staged = crate::blocking::run(move || state.stage()).await;
         let (generation, space) =

@@ -175,6 +175,8 @@ pub struct ReplicaState {
     unstaged: Arc<Mutex<Vec<u64>>>,
     /// Bytes of a snapshot that have arrived and are not installed yet.
     pub staged_bytes: AtomicU64,
+    /// The last index of the latest snapshot that began to arrive, and how often the copy had started again by then.
+    copy: Mutex<Option<(u64, u32)>>,
     /// On the leader: no quorum is replying, so it sends nothing that would keep the others from electing a
     /// leader.
     pub deaf: watch::Sender<bool>,
@@ -257,6 +259,7 @@ impl ReplicaState {
             next_generation: Arc::new(AtomicU64::new(generation + 1)),
             unstaged: Arc::default(),
             staged_bytes: AtomicU64::new(0),
+            copy: Mutex::new(None),
             deaf: watch::Sender::new(false),
             notices: Notices::default(),
             promise,
@@ -375,6 +378,19 @@ impl ReplicaState {
         let id = SpaceId { replica: self.id, generation };
         self.engine.drop_space(id)?;
         Ok((generation, self.engine.open_space(id)?))
+    }
+
+    /// Records that a snapshot up to `last_index` begins to arrive.
+    pub(super) fn begin_copy(&self, last_index: u64) {
+        let restarts = self.copy_restarts().map_or(0, |restarts| restarts.saturating_add(1));
+        *self.copy.lock() = Some((last_index, restarts));
+    }
+
+    /// While this replica is being copied by snapshots, how often that has started again. A new replica is complete only
+    /// once it votes.
+    pub(crate) fn copy_restarts(&self) -> Option<u32> {
+        let (last_index, restarts) = (*self.copy.lock())?;
+        (self.applied() < last_index || !self.is_voter(self.id)).then_some(restarts)
     }
 
     /// Deletes a staged space.
@@ -699,6 +715,22 @@ mod tests {
         alone.node.groups.remove(state.id).await.unwrap();
         let entry = Entry { log_id: log_id(9, state.applied() + 1), payload: EntryPayload::Blank };
         state.apply(vec![(entry, None)]).await.unwrap();
+        alone.end().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_copy_counts_as_restarted_until_the_replica_has_its_data() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let state = &alone.shard.group.state;
+        assert_eq!(state.copy_restarts(), None);
+        for restarts in [0, 1, 2] {
+            state.begin_copy(state.applied() + 1);
+            assert_eq!(state.copy_restarts(), Some(restarts));
+        }
+        alone.write(1, vec![crate::state::tests::put("id", "{}")]).await;
+        assert_eq!(state.copy_restarts(), None);
+        state.begin_copy(state.applied() + 1);
+        assert_eq!(state.copy_restarts(), Some(0));
         alone.end().await;
     }
 }
