@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use borough_proto::shard_count;
 use borough_proto::wire::DiskLevel;
 
 use super::shrink::Shrinker;
@@ -18,8 +19,6 @@ use crate::store::Engine as _;
 
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 const COMPACT_EVERY: Duration = Duration::from_millis(100);
-/// What the engine stores for a document besides its key and body.
-const RECORD_EXTRA_BYTES: u64 = 100;
 
 /// Expires documents in the shards this node leads, and checks the disk and the Raft groups.
 ///
@@ -153,13 +152,10 @@ pub async fn compact(node: Arc<Node>) {
     }
 }
 
-/// About what a shard's records take, without its index rows.
+/// About what all of a shard's records take.
 pub(super) fn stored_bytes(shard: &Shard) -> u64 {
     let header = shard.machine.header();
-    header.document_bytes
-        + header.documents * RECORD_EXTRA_BYTES
-        + header.idempotency_bytes
-        + header.changes_bytes
+    shard_count::stored_bytes(header.document_bytes, header.documents) + shard.machine.other_bytes()
 }
 
 /// The disk's reserve while the node uses sled, as it does throughout a conversion in either direction.

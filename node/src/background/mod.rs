@@ -19,6 +19,7 @@ pub mod recovery;
 pub mod report;
 pub(crate) mod scrub;
 mod shrink;
+pub(crate) mod sizes;
 mod strain;
 pub mod subscriptions;
 pub(crate) mod time_repair;

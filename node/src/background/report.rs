@@ -176,6 +176,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
                 0 => group.state.staged_bytes.load(Ordering::Relaxed),
                 bytes => bytes,
             },
+            other_bytes: machine.map_or(0, |machine| machine.other_bytes()),
             reads_per_second,
             writes_per_second,
             voters: view.voters.iter().map(|replica| replica.get()).collect(),

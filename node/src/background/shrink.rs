@@ -11,10 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use borough_proto::ReplicaId;
+use borough_proto::{ReplicaId, shard_count};
 use tokio::time::Instant;
 
-use super::housekeeping::stored_bytes;
 use crate::node::Node;
 use crate::registry::Standing;
 use crate::shard::Shard;
@@ -84,7 +83,7 @@ impl Shrinker {
         due.retain(|shard| {
             let peak_bytes = saved.get(&shard.group.replica.get()).copied().unwrap_or(0);
             let seen = self.seen.entry(shard.group.replica).or_insert(Seen { peak_bytes, ..Seen::default() });
-            seen.is_due(stored_bytes(shard), shard.group.state.applied(), full, urgent)
+            seen.is_due(counted_bytes(shard), shard.group.state.applied(), full, urgent)
         });
         self.save_peaks(node).await;
         let (reserve, free) = (&node.groups.reserve, node.disk_free_bytes.load(Ordering::Relaxed));
@@ -159,6 +158,14 @@ impl Shrinker {
             tracing::debug!(%error, "failed to record the largest sizes of the replicas");
         }
     }
+}
+
+/// The part of a shard that is known at once. What is measured later would look like a deletion after each start.
+fn counted_bytes(shard: &Shard) -> u64 {
+    let header = shard.machine.header();
+    shard_count::stored_bytes(header.document_bytes, header.documents)
+        + header.idempotency_bytes
+        + header.changes_bytes
 }
 
 fn read_peaks(dir: &Path) -> HashMap<u64, u64> {

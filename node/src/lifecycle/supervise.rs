@@ -71,6 +71,7 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         ("time repair", crate::background::time_repair::run(shared()).map(Ok).boxed()),
         ("open files", crate::background::open_files::run(shared()).map(Ok).boxed()),
         ("cache warming", crate::background::warm::run(shared()).map(Ok).boxed()),
+        ("sizes", crate::background::sizes::run(shared()).map(Ok).boxed()),
         ("scrub", scrub::run(shared()).map(Ok).boxed()),
         ("log compaction", housekeeping::compact(shared()).map(Ok).boxed()),
         ("space reclamation", housekeeping::reclaim(shared()).map(Ok).boxed()),

@@ -24,7 +24,7 @@ struct ReplicaSize {
     engine: StorageEngine,
     /// The bytes of documents and idempotency keys, in which progress is shown.
     data_bytes: u64,
-    /// `data_bytes` plus the overhead of each document's record, from which the need for disk space is estimated.
+    /// All that it stores, with the overhead of each document's record, from which the need for disk space is estimated.
     stored_bytes: u64,
 }
 
@@ -39,7 +39,8 @@ fn replica_sizes(report: &wire::NodeReport) -> impl Iterator<Item = ReplicaSize>
         ReplicaSize {
             engine: replica.engine(),
             data_bytes: replica.bytes.saturating_add(key_bytes),
-            stored_bytes: stored_bytes(replica.bytes, replica.keys).saturating_add(key_bytes),
+            stored_bytes: stored_bytes(replica.bytes, replica.keys)
+                .saturating_add(key_bytes.max(replica.other_bytes)),
         }
     })
 }

@@ -52,6 +52,11 @@ fn term((_, replica): &(NodeId, &wire::ReplicaReport)) -> u64 {
     replica.term
 }
 
+/// All that a replica stores. Releases before 0.6 report only its documents.
+pub(crate) fn size_of_replica(replica: &wire::ReplicaReport) -> u64 {
+    replica.bytes.saturating_add(replica.other_bytes)
+}
+
 fn silence(node: NodeId, time: Duration) -> wire::Silence {
     wire::Silence { node: node.get(), ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX) }
 }
@@ -456,6 +461,12 @@ impl Observed {
         self.disk_space.has_room(node)
     }
 
+    /// The free space below which the node of `report` refuses new data, as far as that is known.
+    pub(crate) fn reserve_bytes(&self, report: &wire::NodeReport) -> u64 {
+        let uses_sled = report.replicas.iter().any(|replica| replica.engine() == wire::StorageEngine::Sled);
+        self.disk_space.free_bytes_min.max(if uses_sled { report.disk_reserve_bytes } else { 0 })
+    }
+
     /// Whether the node refuses new data because its disk is full.
     pub fn is_full(&self, node: NodeId) -> bool {
         self.latest(node).is_some_and(|report| self.disk_space.is_full(report))
@@ -543,6 +554,11 @@ impl Observed {
     pub fn replicas(&self, shard: ShardId) -> impl Iterator<Item = (NodeId, &wire::ReplicaReport)> {
         let nodes = self.by_shard.get(&shard.get()).into_iter().flatten();
         nodes.filter_map(|(&node, &place)| Some((node, self.reports.get(&node)?.1.replicas.get(place)?)))
+    }
+
+    /// What `shard` stores besides its documents. A replica that has just opened has not measured all of that.
+    pub(crate) fn other_bytes(&self, shard: ShardId) -> u64 {
+        self.replicas(shard).map(|(_, replica)| replica.other_bytes).max().unwrap_or(0)
     }
 
     /// Each node's inputs to placement, other than the catalog.

@@ -7,7 +7,7 @@ use borough_proto::wire::{self, MoveStep, OperationKind, OperationState};
 use borough_proto::{GroupId, NodeId};
 
 use super::catalog::operations::{holds_replicas, is_open, is_unfinished};
-use super::observe::Observed;
+use super::observe::{Observed, size_of_replica};
 use super::plan;
 use crate::raft::Wait;
 
@@ -51,7 +51,11 @@ pub fn status(
             let report = observed.latest(NodeId(step.to));
             let replica =
                 report.and_then(|report| report.replicas.iter().find(|it| it.replica == step.learner));
-            replica.map_or(0, |replica| replica.bytes.min(step.bytes))
+            // The move's bytes are those of the documents, but the copy has all records.
+            let other_bytes = GroupId(step.group).shard().map_or(0, |shard| observed.other_bytes(shard));
+            let all = step.bytes.saturating_add(other_bytes).max(1);
+            let copied = replica.map_or(0, size_of_replica).min(all);
+            u64::try_from(u128::from(step.bytes) * u128::from(copied) / u128::from(all)).unwrap_or(step.bytes)
         }
         _ => 0,
     };
@@ -256,6 +260,20 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn a_move_is_done_only_once_all_records_have_arrived() {
+        let mut observed = Observed::new(Duration::from_secs(3), Duration::from_secs(60));
+        for (node, bytes, other_bytes) in [(1, 100, 900), (2, 500, 0)] {
+            let replicas =
+                vec![wire::ReplicaReport { replica: node, bytes, other_bytes, ..Default::default() }];
+            observed.report(wire::NodeReport { node, replicas, ..Default::default() });
+        }
+        let step = MoveStep::Copying.into();
+        let moves = vec![wire::Move { group: 1, to: 2, learner: 2, bytes: 100, step, ..Default::default() }];
+        let operation = wire::Operation { moves, ..Default::default() };
+        assert_eq!(status(&wire::Catalog::default(), &operation, &observed, false).bytes_done, 50);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_move_to_a_silent_node_reports_the_silence_and_not_its_lag() {

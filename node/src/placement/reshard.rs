@@ -62,7 +62,8 @@ pub fn start(
             return Err(format!("node {id}, which has a replica of shard {}, is not up", shard.id));
         }
         let fits = |report: &wire::NodeReport| {
-            report.disk_free_bytes >= copy_bytes(map, observed, report, sources.iter().copied())
+            let spare_bytes = report.disk_free_bytes.saturating_sub(observed.reserve_bytes(report));
+            spare_bytes >= copy_bytes(map, observed, report, sources.iter().copied())
         };
         if !observed.has_room(node) || !observed.latest(node).is_some_and(fits) {
             return Err(format!("node {id} lacks the disk space for a second copy of the shard"));
@@ -102,6 +103,7 @@ fn copy_bytes<'a>(
         let (bytes, documents) =
             (bytes_of(shard, observed), observed.replicas(shard).map(|(_, it)| it.keys).max());
         shard_count::copy_bytes(bytes, documents.unwrap_or(0), is_on_fjall(map, report))
+            .saturating_add(observed.other_bytes(shard).saturating_mul(disk_per_byte(map, report)))
     };
     sources.into_iter().map(of_shard).fold(0, u64::saturating_add)
 }

@@ -58,6 +58,8 @@ pub struct ShardMachine {
     pub counted: Mutex<BTreeSet<u32>>,
     /// The bytes of each collection that has any.
     sizes: Mutex<BTreeMap<u32, u64>>,
+    /// The last result of [`state::size::Uncounted`], or 0 before the first.
+    pub(crate) uncounted_bytes: AtomicU64,
     pub locks: Locks,
     /// Which changes are recorded.
     pub rules: ArcSwap<Rules>,
@@ -95,6 +97,7 @@ impl ShardMachine {
             sweep_target: Mutex::default(),
             counted: Mutex::default(),
             sizes: Mutex::default(),
+            uncounted_bytes: AtomicU64::new(0),
             index_steps: tokio::sync::RwLock::default(),
             locks: Locks::default(),
             rules: ArcSwap::default(),
@@ -128,6 +131,12 @@ impl ShardMachine {
     /// The bytes that a collection has here, as far as it is measured.
     pub(crate) fn size(&self, collection: u32) -> u64 {
         self.sizes.lock().get(&collection).copied().unwrap_or(0)
+    }
+
+    /// About what the shard stores besides its documents.
+    pub(crate) fn other_bytes(&self) -> u64 {
+        let Header { idempotency_bytes, changes_bytes, journal_bytes, .. } = self.header();
+        idempotency_bytes + changes_bytes + journal_bytes + self.uncounted_bytes.load(Ordering::Relaxed)
     }
 
     fn publish_sizes(&self, memory: &Memory) {
@@ -199,7 +208,7 @@ impl Machine for ShardMachine {
     }
 
     fn data_bytes(&self) -> u64 {
-        self.header().document_bytes
+        self.header().document_bytes + self.other_bytes()
     }
 
     fn load(&self, space: &VersionedSpace) -> Result<(), StoreError> {

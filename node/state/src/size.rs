@@ -27,6 +27,53 @@ pub(super) const PARTITIONS_STEP_BYTES: u64 = 8 << 20;
 /// Reading a document costs as much as this many of its bytes.
 const READ_OVERHEAD_BYTES: u64 = 1 << 10;
 
+/// The kinds of lasting records whose bytes the [`Header`] does not count, in key order.
+const UNCOUNTED: [u8; 7] = [
+    keys::RESERVED_CHANGE,
+    keys::PARTITION_SIZE,
+    keys::RELEASED,
+    keys::SUBSCRIPTION,
+    keys::ROW,
+    keys::VIOLATION,
+    keys::EXPIRY,
+];
+const UNCOUNTED_STEP_BYTES: u64 = 256 << 10;
+
+/// Adds up the records that the [`Header`] does not count, such as index rows and backlogs. Writes go on meanwhile, so
+/// the sum is an estimate, which apply must not use (I5).
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Uncounted {
+    /// Of the keys and values so far.
+    pub bytes: u64,
+    after: Bytes,
+}
+
+impl Uncounted {
+    /// Reads the next records, and returns whether they were the last.
+    ///
+    /// # Errors
+    /// [`StoreError`] of the engine.
+    pub fn step<V: View + ?Sized>(&mut self, view: &V) -> Result<bool, StoreError> {
+        let until = self.bytes + UNCOUNTED_STEP_BYTES;
+        for kind in UNCOUNTED {
+            if self.after.first().is_some_and(|&reached| reached > kind) {
+                continue;
+            }
+            let from = self.after.clone().max(Bytes::copy_from_slice(&[kind]));
+            for entry in view.scan((Bound::Excluded(from), keys::after_prefix(&[kind])), false) {
+                let (key, value) = entry?;
+                self.bytes += bytes_u64(key.len() + value.len());
+                if self.bytes >= until {
+                    self.after = key;
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+}
+
 /// What a collection has in a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct Usage {

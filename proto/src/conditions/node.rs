@@ -6,11 +6,11 @@ use crate::limits::IDEMPOTENCY_RETENTION;
 
 const ADD_ROOM: &str = "grow the volume, or add a node with `borough node --join ADDR`";
 const CONVERT: &str = "run `borough cluster set-engine fjall`";
-/// The most documents, in bytes, that a node holds comfortably on sled. Its start reads what was written since the last
+/// The most data, in bytes, that a node holds comfortably on sled. Its start reads what was written since the last
 /// one, which takes 10 s to a minute at this size. Much more would outlast `raft.down-after`.
 const SLED_BYTES_MAX: u64 = 5 << 30;
 
-/// `held_bytes` is the size of the documents in the node's replicas.
+/// `held_bytes` is the size of the node's replicas.
 pub fn of_node(node: &NodeDiagnostics, held_bytes: u64) -> Vec<Condition> {
     let keys = node.idempotency.as_ref().and_then(|found| keys(node.id, found));
     let (size, cache) = (engine_size(node, held_bytes), engine_cache(node, held_bytes));

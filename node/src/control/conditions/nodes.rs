@@ -7,6 +7,7 @@ use borough_proto::{NodeId, wire};
 
 use super::Facts;
 use crate::placement::catalog::engines;
+use crate::placement::observe::size_of_replica;
 
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let of_report = |report: &wire::NodeReport| {
@@ -14,7 +15,7 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
         let mut node: NodeDiagnostics = serde_json::from_str(&report.diagnostics).unwrap_or_default();
         (node.id, node.disk_full) = (report.node, report.disk_full);
         let data = report.replicas.iter().filter(|replica| !replica.meta);
-        conditions::of_node(&node, data.map(|replica| replica.bytes).sum())
+        conditions::of_node(&node, data.map(size_of_replica).fold(0, u64::saturating_add))
     };
     let is_converting = engines::active_conversion(facts.catalog).is_some();
     let unfinished = facts.reports().filter(|_| !is_converting).filter_map(half_converted);

@@ -34,8 +34,10 @@ pub(super) fn lacks_room(facts: &Facts<'_>) -> Vec<Condition> {
         let [bytes, bytes_max, free, copy, wanted] =
             [bytes, bytes_max, room.free_bytes, room.copy_bytes, wanted_bytes].map(text::bytes);
         let (node, grow) = (room.node, format!("grow the volumes until each has {wanted} free"));
-        let cause = format!("node {node} has {free} free, and the copy needs {copy}");
-        let (message, remedy) = if room.free_bytes < room.copy_bytes {
+        let reserve = text::bytes(room.reserve_bytes);
+        let cause =
+            format!("node {node} has {free} free, and the copy needs {copy} above the reserve of {reserve}");
+        let (message, remedy) = if room.spare_bytes() < room.copy_bytes {
             (
                 format!("shard {shard} has {bytes} and cannot split, not even for a new node: {cause}"),
                 format!("{grow}, or replace the nodes with larger ones; a purge needs room for a copy too"),

@@ -7,10 +7,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use borough_proto::diagnostics::NodeDiagnostics;
-use borough_proto::{NodeId, wire};
+use borough_proto::{NodeId, shard_count, wire};
 use tokio::time::Instant;
 
+use super::size_of_replica;
 use crate::placement::plan::MOVES_PER_NODE_MAX;
+
+/// A new replica on sled takes about this many times its data.
+const SLED_PER_BYTE: u64 = 2;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct DiskSpace {
@@ -28,12 +32,18 @@ struct Shortage {
     free_bytes_when_full: u64,
 }
 
+/// The disk space that a new copy of `replica` takes.
+fn arriving_bytes(replica: &wire::ReplicaReport) -> u64 {
+    let per_byte = if replica.engine() == wire::StorageEngine::Sled { SLED_PER_BYTE } else { 1 };
+    shard_count::stored_bytes(size_of_replica(replica), replica.keys).saturating_mul(per_byte)
+}
+
 impl DiskSpace {
     /// Updates the state from the latest reports of the nodes that are up.
     pub(super) fn update(&mut self, now: Instant, reports: &[&wire::NodeReport]) {
         let replicas = reports.iter().flat_map(|report| &report.replicas);
         let led = replicas.filter(|replica| replica.leader && !replica.meta);
-        let mut sizes: Vec<u64> = led.map(|replica| replica.bytes).collect();
+        let mut sizes: Vec<u64> = led.map(arriving_bytes).collect();
         sizes.sort_unstable_by_key(|bytes| Reverse(*bytes));
         // In the worst case the largest replicas arrive at the same time.
         let arriving =
@@ -94,6 +104,28 @@ mod tests {
     use borough_proto::diagnostics::LostFiles;
 
     use super::*;
+
+    #[test]
+    fn a_node_needs_room_for_all_that_a_replica_stores() {
+        use wire::StorageEngine::{Fjall, Sled};
+        let has_room = |engine: wire::StorageEngine, disk_free_bytes| {
+            let engine = engine.into();
+            let replica = wire::ReplicaReport {
+                leader: true,
+                bytes: 10,
+                other_bytes: 990,
+                engine,
+                ..Default::default()
+            };
+            let report =
+                wire::NodeReport { node: 1, disk_free_bytes, replicas: vec![replica], ..Default::default() };
+            let mut space = DiskSpace::default();
+            space.update(Instant::now(), &[&report]);
+            space.has_room(NodeId(1))
+        };
+        assert_eq!([999, 1000].map(|free| has_room(Fjall, free)), [false, true]);
+        assert_eq!([1999, 2000].map(|free| has_room(Sled, free)), [false, true]);
+    }
 
     #[test]
     fn a_node_has_room_again_once_it_has_restored_its_files() {

@@ -34,7 +34,8 @@ impl<'a> Journal<'a> {
             Some(spare / 2 / disk_per_byte(map, report))
         };
         let rooms = sources.iter().flat_map(|info| &info.replicas).map(|replica| room(replica).unwrap_or(0));
-        let bytes = sources.iter().map(|info| bytes_of(ShardId(info.id), observed)).sum::<u64>();
+        let size = |shard| bytes_of(shard, observed).saturating_add(observed.other_bytes(shard));
+        let bytes = sources.iter().map(|info| size(ShardId(info.id))).fold(0, u64::saturating_add);
         let limit_factors = sources.iter().map(|info| u64::from(limit_factor_min(map, info))).sum::<u64>();
         let wanted = bytes.max(limits.changes_held_bytes_max.saturating_mul(limit_factors));
         let each = rooms.fold(wanted, u64::min) / sources.len().max(1) as u64;

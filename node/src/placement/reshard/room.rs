@@ -15,12 +15,18 @@ pub(crate) struct Room {
     pub node: u64,
     pub free_bytes: u64,
     pub copy_bytes: u64,
+    /// The part of the free space that no copy may use.
+    pub reserve_bytes: u64,
 }
 
 impl Room {
     /// Whether a shard of this many times the size would not split early.
     pub(super) fn allows(self, times: u64) -> bool {
-        self.free_bytes >= room_to_grow(self.copy_bytes.saturating_mul(times))
+        self.spare_bytes() >= room_to_grow(self.copy_bytes.saturating_mul(times))
+    }
+
+    pub(crate) fn spare_bytes(self) -> u64 {
+        self.free_bytes.saturating_sub(self.reserve_bytes)
     }
 }
 
@@ -41,9 +47,10 @@ pub(super) fn least(
         let rewrite_bytes =
             if is_on_fjall(map, report) { copy_bytes / disk_per_byte(map, report) } else { copy_bytes };
         let borrowed_bytes = if is_rewriting(map, report) { rewrite_bytes } else { 0 };
-        Some(Room { node, free_bytes: report.disk_free_bytes.saturating_add(borrowed_bytes), copy_bytes })
+        let free_bytes = report.disk_free_bytes.saturating_add(borrowed_bytes);
+        Some(Room { node, free_bytes, copy_bytes, reserve_bytes: observed.reserve_bytes(report) })
     });
-    rooms.min_by_key(|room| i128::from(room.free_bytes) - i128::from(room.copy_bytes))
+    rooms.min_by_key(|room| i128::from(room.spare_bytes()) - i128::from(room.copy_bytes))
 }
 
 /// Whether the node is working on its part of a purge. A purge that waits or is paused holds no copy, and can stay open
@@ -85,7 +92,10 @@ pub(crate) fn shortage(
     let shortages = map.shards.iter().filter_map(|info| {
         let bytes = Some(bytes_of(ShardId(info.id), observed)).filter(|&bytes| bytes > usual)?;
         let room = least(map, observed, &[info])?;
-        let last_copy = u128::from(room.copy_bytes) * u128::from(bytes_max.max(bytes)) / u128::from(bytes);
+        // Only the documents are expected to grow.
+        let other_bytes = u128::from(observed.other_bytes(ShardId(info.id)));
+        let last_copy = u128::from(room.copy_bytes) * (u128::from(bytes_max.max(bytes)) + other_bytes)
+            / (u128::from(bytes) + other_bytes);
         let last_copy = u64::try_from(last_copy).unwrap_or(u64::MAX);
         let wanted_bytes = room_to_grow(last_copy).saturating_add(last_copy - room.copy_bytes);
         let warning_bytes = if bytes > bytes_max {
@@ -93,12 +103,12 @@ pub(crate) fn shortage(
         } else {
             wanted_bytes.min(room.copy_bytes.saturating_mul(WARNING_COPIES))
         };
-        (room.free_bytes < warning_bytes).then_some(Shortage {
+        (room.spare_bytes() < warning_bytes).then_some(Shortage {
             shard: info.id,
             bytes,
             bytes_max,
             room,
-            wanted_bytes,
+            wanted_bytes: wanted_bytes.saturating_add(room.reserve_bytes),
         })
     });
     shortages.max_by_key(|shortage| shortage.bytes)

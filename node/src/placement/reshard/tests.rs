@@ -134,6 +134,17 @@ fn a_copy_needs_the_disk_space_of_its_engine() {
 }
 
 #[test]
+fn a_copy_needs_room_for_all_records_and_leaves_the_reserve() {
+    let map = map_at(format::V4, 1);
+    let fits = |gib: u64| {
+        let mut report = large_shard(StorageEngine::Fjall, gib * GIB);
+        (report.replicas[0].other_bytes, report.replicas[0].keys) = (10 * GIB, 0);
+        start(&map, &observing(report).with_disk_free_bytes_min(GIB), &map.shards[0], false).is_ok()
+    };
+    assert_eq!([28, 29].map(fits), [false, true]);
+}
+
+#[test]
 fn a_journal_may_grow_with_its_shard_as_far_as_the_disk_allows() {
     use StorageEngine::{Fjall, Sled};
     let limits = LimitsConfig { disk_free_bytes_min: GIB, ..LimitsConfig::default() };

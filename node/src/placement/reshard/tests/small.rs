@@ -133,6 +133,20 @@ fn a_large_shard_warns_and_then_splits_while_its_copy_fits() {
 }
 
 #[test]
+fn other_records_need_room_but_split_no_small_database() {
+    let (cluster, settings) = (small(3), settings(Some(4000)));
+    let splits = |bytes, disk_free_bytes| {
+        let mut observed = cluster.observed(|_| (bytes, 0.0));
+        let engine = StorageEngine::Fjall.into();
+        let replicas = vec![wire::ReplicaReport { other_bytes: 9000, engine, ..Default::default() }];
+        observed.report(wire::NodeReport { node: 2, disk_free_bytes, replicas, ..Default::default() });
+        due_under(&cluster.0, &observed, &settings, 2, |_| false).is_some()
+    };
+    assert_eq!([30_000, 29_999].map(|free| splits(1000, free)), [false, true]);
+    assert_eq!([GIB, 0].map(|free| splits(250, free)), [false, false]);
+}
+
+#[test]
 fn a_purge_hides_a_lack_of_room_only_by_the_copy_that_it_is_writing() {
     let (mut cluster, settings) = (small(3), settings(Some(4000)));
     let (purge, state) = (Some(Default::default()), OperationState::Running.into());
