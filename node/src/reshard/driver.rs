@@ -26,7 +26,7 @@ use crate::node::Node;
 use crate::placement::catalog::operations::is_open;
 use crate::placement::catalog::reshard::unconfirmed_deletion;
 use crate::placement::reshard::journal::Journal;
-use crate::placement::reshard::{check_replicas, is_lost};
+use crate::placement::reshard::{check_replicas, is_lost, room};
 use crate::state::reshard::source::is_in_journal;
 
 const RETRY: Duration = Duration::from_millis(20);
@@ -128,6 +128,7 @@ impl Driver<'_> {
             for stream in &mut *streams {
                 loop {
                     while self.is_paused() {
+                        self.check_disks()?;
                         sleep(PAUSED_POLL).await;
                     }
                     let started = Instant::now();
@@ -259,6 +260,7 @@ impl Driver<'_> {
         let mut failed = false;
         loop {
             self.check_redundancy()?;
+            self.check_disks()?;
             match call(self.node, request(shard, wanted.clone())).await {
                 Err(fault) if fault.code() == FaultCode::Invalid => return Err(fault.detail),
                 Err(fault) => {
@@ -294,6 +296,12 @@ impl Driver<'_> {
             Err(_) if self.node.catalog.catalog().operations.iter().any(changes_count) => Ok(()),
             checked => checked,
         }
+    }
+
+    /// Waiting would keep the copy, and with it the disk full.
+    fn check_disks(&self) -> Result<()> {
+        let map = self.node.map.get();
+        room::check_disks(map.wire(), &self.node.observed.lock(), &self.reshard.targets)
     }
 
     /// Nothing repairs a target, and its nodes cannot be drained while it waits.
@@ -339,6 +347,23 @@ mod tests {
             driver.pace(started, 0, &journal).await;
             assert_eq!(started.elapsed() >= step * 2, idles, "after {applied_index} entries");
         }
+        alone.end().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_copy_does_not_wait_for_a_full_disk() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let replicas = vec![wire::ReplicaInfo { node: 1, ..Default::default() }];
+        let targets = vec![wire::ShardInfo { id: 1, replicas, ..Default::default() }];
+        let reshard = wire::Reshard { targets, ..Default::default() };
+        alone.node.observed.lock().report(wire::NodeReport {
+            node: 1,
+            disk_full: true,
+            ..Default::default()
+        });
+        let driver = Driver { node: &alone.node, reshard: &reshard };
+        let called = timeout(SWITCH_MAX, Box::pin(driver.call(1, Call::Inspect(true)))).await;
+        assert!(called.unwrap().unwrap_err().contains("the disk of node 1"));
         alone.end().await;
     }
 }

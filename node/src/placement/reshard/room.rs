@@ -5,6 +5,7 @@ use borough_proto::{NodeId, ShardId, wire};
 
 use super::{Observed, bytes_of, copy_bytes, disk_per_byte, is_on_fjall, is_open, is_reshard, rules};
 use crate::config::PlacementConfig;
+use crate::placement::observe::size_of_replica;
 
 /// The warning of an early split begins once less than this many copies fit.
 const WARNING_COPIES: u64 = 2;
@@ -68,6 +69,34 @@ pub(super) fn is_borrowed(catalog: &wire::Catalog, map: &wire::ClusterMap) -> bo
     };
     !map.finished_reshards().is_empty()
         || open.any(|operation| is_reshard(operation) || is_converting(operation))
+}
+
+/// Fails if the copy in `targets` has to be given up: it has filled a disk, or a target has no quorum without a full one.
+/// A minority of disks that are full for other reasons would gain nothing by that.
+pub(crate) fn check_disks(
+    map: &wire::ClusterMap,
+    observed: &Observed,
+    targets: &[wire::ShardInfo],
+) -> Result<(), String> {
+    let is_copy =
+        |replica: &&wire::ReplicaReport| !replica.meta && targets.iter().any(|info| info.id == replica.shard);
+    let is_filled_by_copy = |report: &wire::NodeReport| {
+        let copied = report.replicas.iter().filter(is_copy).map(size_of_replica).fold(0, u64::saturating_add);
+        let lacking = observed.reserve_bytes(report).saturating_sub(report.disk_free_bytes);
+        (1..=copied.saturating_mul(disk_per_byte(map, report))).contains(&lacking)
+    };
+    for info in targets {
+        let nodes = info.replicas.iter().map(|replica| NodeId(replica.node));
+        let full: Vec<_> = nodes.filter(|&node| observed.is_up(node) && observed.is_full(node)).collect();
+        let lacks_quorum = full.len() * 2 >= info.replicas.len();
+        for report in full.into_iter().filter_map(|node| observed.latest(node)) {
+            if lacks_quorum || is_filled_by_copy(report) {
+                let node = report.node;
+                return Err(format!("the disk of node {node} became full; grow its volume, and try again"));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// A shard that will split before it has `bytes_max`, or cannot split at all.

@@ -167,6 +167,24 @@ fn a_journal_may_grow_with_its_shard_as_far_as_the_disk_allows() {
 }
 
 #[test]
+fn a_copy_is_given_up_if_it_has_filled_a_disk_or_cannot_go_on() {
+    let replicas = (1..=3).map(|node| wire::ReplicaInfo { node, ..Default::default() }).collect();
+    let (map, targets) = (map_at(format::V4, 1), [wire::ShardInfo { id: 7, replicas, ..Default::default() }]);
+    let goes_on = |copied: u64, free: [u64; 3]| {
+        let mut observed = observing(wire::NodeReport::default()).with_disk_free_bytes_min(1000);
+        for (node, disk_free_bytes) in (1..).zip(free) {
+            let replicas = vec![wire::ReplicaReport { shard: 7, other_bytes: copied, ..Default::default() }];
+            observed.report(wire::NodeReport { node, disk_free_bytes, replicas, ..Default::default() });
+        }
+        room::check_disks(&map, &observed, &targets).is_ok()
+    };
+    assert!(goes_on(500, [1000, 1000, 1000]));
+    assert!(!goes_on(500, [1000, 1000, 900]));
+    assert!(goes_on(10, [1000, 1000, 900]), "that disk would be full without the copy");
+    assert!(!goes_on(10, [1000, 900, 900]));
+}
+
+#[test]
 fn many_writes_or_an_import_fill_a_journal() {
     let map = map_at(format::V4, 1);
     let after = |entries: u64, added: u64| {
