@@ -15,6 +15,8 @@ use borough_proto::wire::reshard_change::Start;
 use borough_proto::wire::{self, NodeState, OperationState, ReplicaRole, StorageEngine};
 use borough_proto::{NodeId, ShardId};
 
+use super::builds::blocking;
+use super::catalog::indexes::is_open_build;
 use super::catalog::operations::is_open;
 use super::catalog::reshard::{is_reshard, obstacle};
 use super::observe::{Health, Observed};
@@ -161,10 +163,16 @@ fn rules(map: &wire::ClusterMap, settings: &PlacementConfig) -> SplitRules {
 /// Whether the cluster is healthy and has nothing else to do.
 fn is_steady(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Observed) -> bool {
     let mut members = map.nodes.iter().filter(|node| node.state() == NodeState::Member);
+    // Such a build waits for an operator. The new shards start it again.
+    let is_held_build = |operation: &wire::Operation| {
+        is_open_build(operation)
+            && (operation.state() == OperationState::Paused || blocking(map, observed, operation.index) > 0)
+    };
     // Conversions and purges move no replicas, and can take days.
     let mut open = catalog.operations.iter().filter(|operation| is_open(operation));
-    open.all(|operation| operation.conversion.is_some() || operation.purge.is_some())
-        && members.all(|node| observed.is_up(NodeId(node.id)))
+    open.all(|operation| {
+        operation.conversion.is_some() || operation.purge.is_some() || is_held_build(operation)
+    }) && members.all(|node| observed.is_up(NodeId(node.id)))
 }
 
 /// The requests a second above which a shard is hot, if the cluster gets `total`.

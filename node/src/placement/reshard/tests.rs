@@ -291,6 +291,22 @@ fn a_conversion_holds_up_no_split() {
 }
 
 #[test]
+fn a_blocked_or_paused_index_build_holds_up_no_split() {
+    let mut cluster = Cluster::new(1, 1);
+    let (kind, state) = (wire::OperationKind::Index.into(), OperationState::Running.into());
+    cluster.0.operations.push(wire::Operation { kind, state, index: 9, ..Default::default() });
+    let splits = |cluster: &Cluster, violations| {
+        let indexes = vec![wire::IndexProgress { index: 9, violations, ..Default::default() }];
+        let replicas = vec![wire::ReplicaReport { bytes: 2 * SPLIT_BYTES, indexes, ..Default::default() }];
+        let observed = observing(wire::NodeReport { node: 1, replicas, ..Default::default() });
+        due(&cluster.0, &observed, SPLIT_BYTES, 0, |_| false).is_some()
+    };
+    assert_eq!([0, 1].map(|violations| splits(&cluster, violations)), [false, true]);
+    cluster.0.operations.last_mut().unwrap().set_state(OperationState::Paused);
+    assert!(splits(&cluster, 0));
+}
+
+#[test]
 fn a_failed_split_is_not_repeated_at_once() {
     let (mut cluster, large) = (Cluster::new(1, 1), |_| (2 * SPLIT_BYTES, 0.0));
     let split = cluster.start(0, false).unwrap();
