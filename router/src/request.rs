@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody as _};
 use axum::response::Response;
 use borough_proto::error::ProblemType;
-use borough_proto::exchange::trace::Span;
+use borough_proto::exchange::{self, trace::Span};
 use futures::FutureExt as _;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request};
@@ -141,7 +141,7 @@ async fn answer(
     }
     let change = audit::Change::begin(head, caller);
     let result = match spec.methods.check(&head.method) {
-        Ok(()) => dispatch(&call, target, body)
+        Ok(()) => exchange::caller::scope(client.0, dispatch(&call, target, body))
             .await
             .map_err(|refusal| body::excuse_delay(refusal, call.idle_time(), call.deadline - arrived)),
         Err(refusal) => Err(refusal),

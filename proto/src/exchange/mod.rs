@@ -7,6 +7,8 @@
 pub mod admission;
 pub mod backoff;
 pub mod backup;
+#[doc(hidden)]
+pub mod caller;
 pub mod changes;
 pub mod channel;
 #[doc(hidden)]

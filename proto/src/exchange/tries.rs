@@ -157,6 +157,7 @@ impl<'a> Tries<'a> {
             unreachable,
             trace: bytes::Bytes::new(),
             vouches: Vec::new(),
+            caller: super::caller::current(),
         };
         match self.attempts {
             0 => self.forwarder.retries.budget.deposit(),

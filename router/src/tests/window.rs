@@ -98,3 +98,16 @@ async fn an_upload_takes_its_place_only_once_it_has_arrived() {
     drop(place);
     assert!(uploads.await.iter().all(|reply| reply.status == 201));
 }
+
+#[tokio::test]
+async fn the_nodes_can_tell_the_writes_of_different_clients_apart() {
+    let mut config = Config::default();
+    config.rate_limit.trust_forwarded = true;
+    let (world, mut callers) = (World::with(config).await, Vec::new());
+    for address in ["192.0.2.1", "192.0.2.2", "192.0.2.1"] {
+        let headers = [("borough-timeout-ms", "60000"), ("x-forwarded-for", address)];
+        assert!(world.send("PUT", "/v1/users/a", &headers, "{}").await.status < 300);
+        callers.push(world.node.store.lock().requests.last().unwrap().caller);
+    }
+    assert!(callers[0] != callers[1] && callers[0] == callers[2], "{callers:?}");
+}

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use borough_proto::exchange::caller;
 use borough_proto::wire::{self, FaultCode};
 use borough_proto::{ClusterMap, ShardId};
 use tokio::time::{Instant, timeout_at};
@@ -68,12 +69,13 @@ async fn forward(
     deadline: Instant,
 ) -> Served {
     let (epoch, shard) = (replaced.1.epoch, node.shard(ShardId(request.shard)));
+    let caller = request.caller;
     let forwarding = async {
         let op =
             request.op.ok_or_else(|| wire::Fault::new(FaultCode::Invalid, "the request has no operation"))?;
         Forward::new(node, replaced, deadline)?.serve(op).await
     };
-    match Box::pin(forwarding).await {
+    match Box::pin(caller::scope(caller, forwarding)).await {
         Ok((answer, successors)) => {
             metrics::counter!(super::FORWARDED).increment(1);
             // A replica that has applied the seal forwards too.

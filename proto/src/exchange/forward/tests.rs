@@ -70,6 +70,17 @@ async fn a_hint_is_followed_and_remembered() {
 }
 
 #[tokio::test]
+async fn a_request_names_the_caller_of_its_scope() {
+    use crate::exchange::caller;
+    let cluster = Cluster::start(1, |_, _| written()).await;
+    caller::scope(7, cluster.forwarder.write(SHARD, units(), within(60_000))).await.unwrap();
+    cluster.forwarder.write(SHARD, units(), within(60_000)).await.unwrap();
+    let mut callers: Vec<u64> = cluster.seen.lock().iter().map(|(_, request)| request.caller).collect();
+    callers.dedup();
+    assert_eq!(callers, [7, caller::UNNAMED]);
+}
+
+#[tokio::test]
 async fn a_refused_write_is_not_retried_when_no_time_is_left_for_the_reply() {
     let cluster = Cluster::start(3, |_, _| fault(Fault::not_leader(None))).await;
     cluster.forwarder.write(SHARD, units(), within(2000)).await.unwrap_err();
