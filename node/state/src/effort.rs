@@ -1,10 +1,13 @@
 //! Estimates the [effort](borough_proto::work::effort) of an entry before it is applied, so that the node can keep a
 //! costly one off its async runtime. This has no effect on the state.
 
+use std::collections::BTreeMap;
+
 use borough_proto::wire::{self, op::Action, step::Kind};
 use borough_proto::work::effort::{INLINE_EFFORT_MAX, comparisons_of, effort_of};
 use borough_proto::{limits, update};
 
+use super::index::Indexes;
 use super::{Apply, View, keys};
 
 /// The estimate for an entry whose documents are not known in advance.
@@ -20,10 +23,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if has_task || !self.loaded {
             return HIGH;
         }
-        self.effort_of_units(&command.units, |collection| {
-            let rules = command.rules.get(&collection).into_iter().flat_map(|rules| &rules.conditions);
-            rules.map(|condition| comparisons_of(condition)).sum()
-        })
+        self.effort_of_units(&command.units, &command.rules)
     }
 
     /// The bytes that this batch has written so far, including those that it has replaced or rolled back.
@@ -35,7 +35,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn effort_of_units(
         &mut self,
         units: &[wire::Unit],
-        rule_passes: impl Fn(u32) -> usize,
+        rules: &BTreeMap<u32, wire::Rules>,
     ) -> usize {
         self.overlay.forget_read_ahead();
         let mut effort = 0;
@@ -52,13 +52,37 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 if effort > INLINE_EFFORT_MAX {
                     return effort;
                 }
-                effort += self.effort_of_op(op, if op.stores() { rule_passes(op.collection) } else { 0 });
+                effort += self.effort_of_op(op, rules.get(&op.collection));
             }
         }
         effort
     }
 
-    fn effort_of_op(&mut self, op: &wire::Op, rule_passes: usize) -> usize {
+    fn effort_of_op(&mut self, op: &wire::Op, rules: Option<&wire::Rules>) -> usize {
+        let OpEffort { fixed, stored_passes, .. } = OpEffort::of(op, &self.indexes, rules);
+        if stored_passes == 0 || !super::operation::is_well_formed(&op.id, op.sort.as_deref()) {
+            return fixed;
+        }
+        let key = keys::document_key(op.collection, &op.id, op.sort.as_deref());
+        fixed + stored_passes * self.overlay.read_ahead(key)
+    }
+}
+
+/// The effort of one operation, as far as it is known without its stored document.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct OpEffort {
+    /// The bytes of JSON that it brings.
+    pub sent: usize,
+    /// The effort if there is no document.
+    pub fixed: usize,
+    /// How often it may read the stored document.
+    pub stored_passes: usize,
+}
+
+impl OpEffort {
+    /// `rules` are those of the operation's collection.
+    pub fn of(op: &wire::Op, indexes: &Indexes, rules: Option<&wire::Rules>) -> Self {
         let (sent, own_passes) = match &op.action {
             Some(Action::Put(put)) => (put.document.len(), 0),
             Some(Action::Merge(merge)) => (merge.patch.len(), 2),
@@ -67,23 +91,24 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 let arrays = if changes.arrays.is_empty() { 0 } else { ARRAY_PASSES };
                 (update::payload_bytes(changes), 2 + arrays + changes.add.len() + changes.set.len())
             }
-            Some(Action::DeleteAll(_)) => return HIGH,
+            Some(Action::DeleteAll(_)) => return Self { fixed: HIGH, ..Self::default() },
             Some(Action::Delete(_) | Action::Check(_) | Action::Reindex(_)) | None => (0, 0),
         };
-        let indexes = self.indexes.of(op.collection).map(|index| {
+        let indexes = indexes.of(op.collection).map(|index| {
             let fields = index.info.fields.iter().map(|field| if field.array { ARRAY_PASSES } else { 1 });
             fields.sum::<usize>() + comparisons_of(&index.info.condition)
         });
         let passes =
             own_passes + indexes.sum::<usize>() + usize::from(op.returns_document() || op.has_return());
+        let rules = rules.filter(|_| op.stores()).into_iter().flat_map(|rules| &rules.conditions);
+        let rule_passes: usize = rules.map(|condition| comparisons_of(condition)).sum();
         let condition =
             op.options.as_ref().and_then(|options| options.condition.as_deref()).unwrap_or_default();
-        let is_read = passes > 0 || !condition.is_empty();
-        let stored = if is_read && super::operation::is_well_formed(&op.id, op.sort.as_deref()) {
-            self.overlay.read_ahead(keys::document_key(op.collection, &op.id, op.sort.as_deref()))
-        } else {
-            0
-        };
-        effort_of(condition, stored) + (stored + sent) * (passes + rule_passes)
+        let read_passes = passes + comparisons_of(condition);
+        Self {
+            sent,
+            fixed: effort_of(condition, 0) + sent * (passes + rule_passes),
+            stored_passes: if read_passes > 0 { read_passes + rule_passes } else { 0 },
+        }
     }
 }

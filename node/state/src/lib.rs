@@ -92,6 +92,8 @@ pub use apply::{Applied, Apply, Memory, begin, resume};
 #[doc(hidden)]
 pub use delete_all::locked_for;
 #[doc(hidden)]
+pub use effort::OpEffort;
+#[doc(hidden)]
 pub use emptied::Emptied;
 #[doc(hidden)]
 pub use expire::sweep_due_keeping;

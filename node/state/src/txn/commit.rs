@@ -1,5 +1,6 @@
 //! The steps in the coordinator's shard: rehearse, commit, inquire and forget.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use borough_proto::wire::step_reply::State;
@@ -38,7 +39,7 @@ impl<'a, V: View + ?Sized> Rehearsal<'a, V> {
     pub fn new(view: &'a V, header: Header, indexes: Arc<Indexes>, unit: &'a wire::Unit) -> Self {
         let mut apply = begin(view, header);
         apply.indexes = indexes;
-        let effort = apply.effort_of_units(std::slice::from_ref(unit), |_| 0);
+        let effort = apply.effort_of_units(std::slice::from_ref(unit), &BTreeMap::new());
         Self { apply, unit, effort }
     }
 
