@@ -16,6 +16,7 @@ use crate::state::{self, Visibility, stored_key};
 use crate::store::{Space, StoreError};
 
 mod changes;
+pub(crate) mod cost;
 mod index_scan;
 pub(crate) mod limits;
 pub mod locks;
@@ -25,6 +26,7 @@ mod row_cache;
 pub mod sweep;
 #[cfg(test)]
 pub mod tests;
+pub(crate) mod unapplied;
 mod warm;
 
 pub(crate) use index_scan::Member;

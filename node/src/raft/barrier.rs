@@ -32,12 +32,12 @@ struct State {
 }
 
 impl WriteBarrier {
-    pub(super) fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
     }
 
     /// Waits for one attempt only, so that back-to-back cuts cannot starve a write.
-    pub(super) async fn opened(&self) {
+    pub(crate) async fn opened(&self) {
         let opened = self.state.lock().opened.clone();
         opened.cancelled().await;
     }

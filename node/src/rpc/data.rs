@@ -445,6 +445,7 @@ async fn serve_here(
     };
     let known = |collection: u32| knows(map, collection);
     let shortcuts = Shortcuts { vouches: &request.vouches, lease: allows_lease(request.op.as_ref()) };
+    let caller = request.caller;
     let result = match request.op {
         Some(Op::Read(read)) => {
             if read.keys.iter().all(|key| known(key.collection)) {
@@ -464,7 +465,7 @@ async fn serve_here(
             if units(&write).flat_map(|unit| &unit.ops).all(|op| knows_all(map, op)) {
                 let command = write.command.unwrap_or_default();
                 // Boxed, or every read's future would be as large as a write's.
-                Box::pin(serve_write(node, map, shard, command, deadline)).await
+                Box::pin(serve_write(node, map, shard, caller, command, deadline)).await
             } else {
                 Err(unknown_collection())
             }
@@ -476,8 +477,10 @@ async fn serve_here(
             Box::pin(serve_index_scan(node, map, &shard, scan, shortcuts, deadline)).await
         }
         Some(Op::IndexScan(_)) => Err(unknown_collection()),
-        Some(Op::Subscription(call)) => Box::pin(serve_subscription(node, shard, call, deadline)).await,
-        Some(Op::Steps(steps)) => Box::pin(serve_steps(node, shard, steps, deadline)).await,
+        Some(Op::Subscription(call)) => {
+            Box::pin(serve_subscription(node, shard, caller, call, deadline)).await
+        }
+        Some(Op::Steps(steps)) => Box::pin(serve_steps(node, shard, caller, steps, deadline)).await,
         None => Err(Fault::new(FaultCode::Invalid, "the request has no operation")),
     };
     match result {

@@ -14,8 +14,10 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::Clock;
+use super::cost::Estimator;
 use super::locks::Locks;
 use super::row_cache::RowCache;
+use super::unapplied::Unapplied;
 use crate::cache::Cache;
 use crate::clock::thread_cpu_time;
 use crate::fault::defect::{self, Defect};
@@ -61,6 +63,8 @@ pub struct ShardMachine {
     /// The last result of [`state::size::Uncounted`], or 0 before the first.
     pub(crate) uncounted_bytes: AtomicU64,
     pub locks: Locks,
+    pub(super) estimator: Arc<Estimator>,
+    pub(crate) unapplied: Arc<Unapplied>,
     /// Which changes are recorded.
     pub rules: ArcSwap<Rules>,
     /// Published after the batch that changed them.
@@ -100,6 +104,8 @@ impl ShardMachine {
             uncounted_bytes: AtomicU64::new(0),
             index_steps: tokio::sync::RwLock::default(),
             locks: Locks::default(),
+            estimator: Arc::default(),
+            unapplied: Arc::default(),
             rules: ArcSwap::default(),
             queues: watch::Sender::default(),
             quiet_until: Mutex::default(),

@@ -3,22 +3,32 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use borough_proto::exchange::{ForwardError, Why};
+use borough_proto::exchange::{ForwardError, Why, caller};
 use borough_proto::format::Feature;
-use borough_proto::wire::{self, Fault, FaultCode, Outcome};
+use borough_proto::wire::{self, Fault, FaultCode, Outcome, step::Kind};
 use borough_proto::{ClusterMap, CollectionId, ShardId};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::{Entry, Host, participant, reserve, shard_of, unreadable};
 use crate::clock::now_ms;
 use crate::node::Node;
 use crate::raft::{Generation, ProposeError, Reply, proposal};
+use crate::shard::cost::Estimate;
+use crate::shard::unapplied::Charge;
 use crate::shard::{CLOSED, Shard, ShardMachine, sealed};
 use crate::state;
 
+#[cfg(test)]
+mod tests;
+
 /// Bytes of a command beyond its documents, for the bound on proposed bytes.
 const COMMAND_OVERHEAD_BYTES: u64 = 256;
+/// One attempt's longest wait for room. It ends before the sender suspects this node, so the outcome stays known.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
+/// A sender resends a contended write if it has this much time left.
+const RESEND_TIME: Duration = Duration::from_millis(300);
 
 /// A replica that led its shard when this was made.
 #[derive(Clone)]
@@ -26,6 +36,8 @@ pub struct Leader {
     node: Arc<Node>,
     id: ShardId,
     pub shard: Shard,
+    /// Who is charged for its entries.
+    caller: u64,
 }
 
 impl Leader {
@@ -40,7 +52,12 @@ impl Leader {
             .group
             .shard()
             .ok_or_else(|| Fault::new(FaultCode::Internal, "the meta group is not a shard"))?;
-        Ok(Self { node: Arc::clone(node), id, shard })
+        Ok(Self { node: Arc::clone(node), id, shard, caller: caller::NODE })
+    }
+
+    /// Makes its entries, and its steps in other shards, the work of `caller` instead of the node's own.
+    pub(crate) fn on_behalf_of(self, caller: u64) -> Self {
+        Self { caller, ..self }
     }
 
     /// The open shards that the node leads and that `wanted` selects, in order.
@@ -48,8 +65,14 @@ impl Leader {
         let (map, shards) = (node.map.get(), node.shards.load());
         let led = shards.iter().filter(|(_, shard)| wanted(&shard.machine) && shard.group.is_leader());
         let led = led.filter(|(id, shard)| map.is_in_service(**id) && !shard.machine.header().is_closed());
-        let mut leaders: Vec<_> =
-            led.map(|(&id, shard)| Self { node: Arc::clone(node), id, shard: shard.clone() }).collect();
+        let mut leaders: Vec<_> = led
+            .map(|(&id, shard)| Self {
+                node: Arc::clone(node),
+                id,
+                shard: shard.clone(),
+                caller: caller::NODE,
+            })
+            .collect();
         leaders.sort_by_key(Self::id);
         leaders
     }
@@ -123,6 +146,46 @@ impl Leader {
         admit_session(&self.shard, command)?;
         admit_outcome(&self.shard, command)
     }
+
+    /// Waits until the caller and the shard have room for more unapplied work. The result holds that room.
+    async fn take_room(
+        &self,
+        command: &wire::Command,
+        deadline: Instant,
+    ) -> Result<Option<(Estimate, Charge)>, Fault> {
+        if self.caller == caller::NODE {
+            return Ok(None);
+        }
+        let map = self.map();
+        let estimated = timeout_at(deadline, self.shard.estimate(&map, command)).await;
+        let Some(estimate) = estimated.map_err(|_| late().with_outcome(Outcome::NotApplied))? else {
+            return Ok(None);
+        };
+        let mut charge = self.shard.machine.unapplied.charge(self.caller, estimate.cost);
+        if !charge.is_admitted() {
+            // As with locks, the sender keeps trying after `Contended`. An unnamed one may be too old to know that code.
+            let (resends, now) = (self.caller != caller::UNNAMED, Instant::now());
+            // A write that is logged just before its deadline would end as unknown.
+            let half = deadline.saturating_duration_since(now) / 2;
+            // A refused commit would be planned and prepared again, while a resend only waits for it.
+            let wait = if resends && !commits(command) { half.min(ROOM_WAIT_MAX) } else { half };
+            if timeout_at(now + wait, charge.admitted()).await.is_err() {
+                let has_time = Instant::now() + RESEND_TIME < deadline;
+                let code = if resends && has_time { FaultCode::Contended } else { FaultCode::Busy };
+                return Err(Fault::new(code, "too much work waits to be applied in the shard"));
+            }
+        }
+        Ok(Some((estimate, charge)))
+    }
+}
+
+fn late() -> Fault {
+    Fault::new(FaultCode::DeadlineExceeded, "the deadline passed")
+}
+
+fn commits(command: &wire::Command) -> bool {
+    let mut steps = command.units.iter().filter_map(|unit| unit.step.as_deref());
+    steps.any(|step| matches!(step.kind, Some(Kind::Commit(_))))
 }
 
 /// The fault code for the failure of another shard.
@@ -167,6 +230,8 @@ impl Host for Leader {
     }
 
     async fn propose(&self, command: &mut wire::Command, deadline: Instant) -> Result<Entry, Fault> {
+        // First, so that the checks and the stamp are not outdated by the wait.
+        let room = self.take_room(command, deadline).await?;
         let urgent = state::txn::releases_locks(command);
         if !urgent {
             self.admit(command)?;
@@ -190,13 +255,28 @@ impl Host for Leader {
                 "too many bytes of writes in flight (limits.proposed-bytes-max)",
             ));
         }
-        let late = || Fault::new(FaultCode::DeadlineExceeded, "the deadline passed");
+        let group = Arc::clone(&self.shard.group);
+        // Here and not in the proposal, which outlives its deadline.
+        if !urgent && group.barrier.is_closed() {
+            let _ = Box::pin(timeout_at(deadline, group.barrier.opened())).await;
+        }
         if Instant::now() >= deadline {
             return Err(late().with_outcome(Outcome::NotApplied));
         }
-        match tokio::time::timeout_at(deadline, self.shard.group.propose_with(proposal, urgent)).await {
-            // The entry was proposed, so its outcome is unknown (I9).
-            Err(_) => Err(late()),
+        let mut applying = Box::pin(async move {
+            let _held = (proposed, room);
+            group.propose_with(proposal, true).await
+        });
+        let applied = timeout_at(deadline, applying.as_mut()).await;
+        match applied {
+            Err(_) => {
+                // The entry stays in the log, so it stays charged until it is applied or lost (I8).
+                self.spawn(async move {
+                    let _ = applying.await;
+                });
+                // Its outcome is unknown (I9).
+                Err(late())
+            }
             Ok(Ok((_, Reply::Shard(reply)))) if reply.sealed => Err(self.ignored(command)),
             Ok(Ok((index, Reply::Shard(reply)))) => Ok((reply, index)),
             Ok(Ok((_, Reply::None | Reply::Catalog(_) | Reply::Undecodable))) => {
@@ -212,6 +292,7 @@ impl Host for Leader {
             return Ok((participant::answer_for_gone(&steps), 0));
         }
         if let Some(local) = self.node.shard(shard).and_then(|shard| Self::new(&self.node, shard).ok()) {
+            let local = local.on_behalf_of(self.caller);
             match participant::serve(&local, steps.clone(), deadline).await {
                 Err(fault)
                     if matches!(
@@ -221,7 +302,7 @@ impl Host for Leader {
                 result => return result,
             }
         }
-        let answer = self.node.forwarder().steps(shard, steps, deadline).await;
+        let answer = caller::scope(self.caller, self.node.forwarder().steps(shard, steps, deadline)).await;
         answer.map(|answer| (answer.body, answer.index)).map_err(|error| self.remote_fault(error))
     }
 
@@ -241,7 +322,7 @@ impl Host for Leader {
         units: Vec<wire::Unit>,
         deadline: Instant,
     ) -> Result<wire::CommandReply, Fault> {
-        let answer = self.node.forwarder().write(shard, units, deadline).await;
+        let answer = caller::scope(self.caller, self.node.forwarder().write(shard, units, deadline)).await;
         answer.map(|answer| answer.body).map_err(|error| self.remote_fault(error))
     }
 
@@ -251,22 +332,22 @@ impl Host for Leader {
 }
 
 /// Counts a proposal's bytes as in flight until it is dropped (I8).
-struct ProposedBytes<'a> {
-    node: &'a Node,
+struct ProposedBytes {
+    node: Arc<Node>,
     bytes: u64,
 }
 
-impl<'a> ProposedBytes<'a> {
-    fn take(node: &'a Node, bytes: u64) -> Option<Self> {
+impl ProposedBytes {
+    fn take(node: &Arc<Node>, bytes: u64) -> Option<Self> {
         let before = node.proposed_bytes.fetch_add(bytes, Ordering::AcqRel);
-        let taken = Self { node, bytes };
+        let taken = Self { node: Arc::clone(node), bytes };
         // A command above the limit is admitted if it is the only one.
         let fits = before == 0 || before + bytes <= node.config.limits.proposed_bytes_max;
         fits.then_some(taken)
     }
 }
 
-impl Drop for ProposedBytes<'_> {
+impl Drop for ProposedBytes {
     fn drop(&mut self) {
         let before = self.node.proposed_bytes.fetch_sub(self.bytes, Ordering::AcqRel);
         assert!(before >= self.bytes, "{} of {before} proposed bytes are released", self.bytes);

@@ -401,7 +401,7 @@ async fn written(alone: &Alone, shard: &Shard, ops: Vec<wire::Op>) -> Result<Vec
     let units = ops.into_iter().map(|op| unit(vec![op])).collect();
     let command = wire::Command { units, ..Default::default() };
     let deadline = Instant::now() + Duration::from_secs(60);
-    match serve_write(&alone.node, &alone.node.map.get(), shard.clone(), command, deadline).await {
+    match serve_write(&alone.node, &alone.node.map.get(), shard.clone(), 0, command, deadline).await {
         Ok((Answer::Write(reply), _)) => Ok(reply.units.into_iter().flat_map(|unit| unit.ops).collect()),
         Ok((other, _)) => panic!("no write: {other:?}"),
         Err(fault) => Err(fault.code()),

@@ -23,6 +23,7 @@ pub(super) async fn serve_write(
     node: &Arc<Node>,
     map: &ClusterMap,
     shard: Shard,
+    caller: u64,
     mut command: wire::Command,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
@@ -32,7 +33,7 @@ pub(super) async fn serve_write(
         |detail| Fault::new(FaultCode::DeadlineExceeded, detail).with_outcome(wire::Outcome::NotApplied);
     checked.map_err(|error| late(error.detail))?.map_err(|detail| Fault::new(FaultCode::Invalid, detail))?;
     // Check leadership first, because a follower's reasons to refuse need not apply to the leader.
-    let leader = Leader::new(node, shard)?;
+    let leader = Leader::new(node, shard)?.on_behalf_of(caller);
     // See `format::guard`.
     if command.map_epoch > map.epoch() {
         return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
@@ -85,6 +86,7 @@ fn choose_collections(map: &ClusterMap, all: &mut wire::DeleteAll) -> Result<(),
 pub(super) async fn serve_subscription(
     node: &Arc<Node>,
     shard: Shard,
+    caller: u64,
     call: wire::SubscriptionCall,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
@@ -92,7 +94,7 @@ pub(super) async fn serve_subscription(
     if matches!(call.call, Some(Call::Peek(_) | Call::Redrive(_))) {
         super::barrier(&node.map.get(), &shard, None, Shortcuts::NONE, deadline).await?;
     }
-    let leader = &Leader::new(node, shard)?;
+    let leader = &Leader::new(node, shard)?.on_behalf_of(caller);
     let id = call.subscription;
     let reply = Subscription { node, leader, id, deadline }.serve(call).await?;
     // No subscription has id 0: `unconfirmed::ask_leaders` wants the shard to go by the map that it has by now.
@@ -109,10 +111,11 @@ pub(super) async fn serve_subscription(
 pub(super) async fn serve_steps(
     node: &Arc<Node>,
     shard: Shard,
+    caller: u64,
     steps: wire::Steps,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
-    let (leader, map) = (Leader::new(node, shard)?, node.map.get());
+    let (leader, map) = (Leader::new(node, shard)?.on_behalf_of(caller), node.map.get());
     // Only the coordinator has checked that the collections exist. One that is newer than this map may have rules.
     if steps.units.iter().flat_map(|unit| &unit.ops).any(|op| op.collection >= map.wire().next_collection) {
         return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
@@ -136,6 +139,7 @@ pub(in crate::rpc) async fn raise_format(node: &Arc<Node>, to: u32, deadline: In
 mod tests {
     use std::time::Duration;
 
+    use borough_proto::exchange::caller::UNNAMED;
     use borough_proto::http_api::DeleteAllRequest;
     use borough_proto::wire::OpStatus;
     use borough_proto::wire::index_task::Task;
@@ -189,7 +193,8 @@ mod tests {
         let covers_deleted = async |map: Arc<ClusterMap>| {
             assert!(alone.node.map.offer(Arc::clone(&map)));
             let (shard, deadline) = (alone.shard.clone(), background_deadline());
-            let served = Box::pin(serve_write(&alone.node, &map, shard, sent.clone(), deadline)).await;
+            let served =
+                Box::pin(serve_write(&alone.node, &map, shard, UNNAMED, sent.clone(), deadline)).await;
             let is_closed = alone.shard.machine.indexes.load().closed().contains(2);
             served.map(|_| is_closed).map_err(|fault| fault.code())
         };
@@ -223,7 +228,7 @@ mod tests {
         assert!(refuses_a_number().await);
 
         let ask = wire::SubscriptionCall { revision: 1, call: Some(Call::Peek(0)), ..Default::default() };
-        Box::pin(serve_subscription(&alone.node, alone.shard.clone(), ask, background_deadline()))
+        Box::pin(serve_subscription(&alone.node, alone.shard.clone(), UNNAMED, ask, background_deadline()))
             .await
             .unwrap();
         assert!(!refuses_a_number().await);

@@ -1,0 +1,223 @@
+//! Estimates the **cost** of applying a caller's entry, before it is logged. A unit is roughly a nanosecond if the JSON
+//! is dense. Only the leader uses it, so the prices may change between releases.
+//!
+//! A small entry can name large documents, so their sizes are looked up, in the cache or else in the engine. That would
+//! slow an import down. Operations that cost little more than one reading of the document are therefore sampled.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use borough_proto::limits::{DOCUMENT_BYTES_MAX, PULL_EVENTS_MAX};
+use borough_proto::wire::{self, op::Action, subscription_task::Task};
+use borough_proto::{ClusterMap, CollectionId};
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::Shard;
+use super::unapplied::SHARD_MAX;
+use crate::state::index::Indexes;
+use crate::state::{OpEffort, document_key};
+use crate::store::Space as _;
+
+/// For each of an entry's [`items`].
+const ITEM: usize = 2 << 10;
+/// For each byte that is sent. At this price, one caller cannot fill the default `limits.proposed-bytes-max` from one
+/// shard.
+const SENT_BYTE: usize = 10;
+/// For each unit of [effort](borough_proto::work::effort).
+const EFFORT: usize = 8;
+/// For each byte of a document that a condition tests, which may decode every element of an array.
+const TESTED_BYTE: usize = 40;
+/// One in this many sampled operations has its document looked up, which then counts this often.
+const SAMPLED: u64 = 16;
+/// 2^64 divided by the golden ratio. Its multiples spread the samples evenly, without a period and without randomness.
+const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
+/// An entry that sends this much for a document counts as growing it.
+const GROWTH_BYTES_MIN: usize = 4 << 10;
+
+/// What a replica keeps between estimates.
+#[derive(Default)]
+pub(super) struct Estimator {
+    items: AtomicU64,
+    /// How many unapplied entries send so many bytes for a document. Without it, the entries right behind a large put
+    /// would be priced by the small document that it replaces.
+    growth: Mutex<BTreeMap<(Bytes, usize), usize>>,
+}
+
+/// What an entry does with one document.
+#[derive(Default)]
+struct Use {
+    sent: usize,
+    /// The cost of each byte of the document.
+    byte_price: usize,
+}
+
+/// An entry's cost. Keep it until the entry is applied, because later estimates count what it adds to its documents.
+pub(crate) struct Estimate {
+    pub cost: usize,
+    estimator: Arc<Estimator>,
+    growth: Vec<(Bytes, usize)>,
+}
+
+impl Drop for Estimate {
+    fn drop(&mut self) {
+        for key in self.growth.drain(..) {
+            let mut growth = self.estimator.growth.lock();
+            if let Some(entries) = growth.remove(&key).filter(|&entries| entries > 1) {
+                growth.insert(key, entries - 1);
+            }
+        }
+    }
+}
+
+/// The operations, claims and events in which a caller's work comes.
+fn items(command: &wire::Command) -> usize {
+    let events = match command.subscription_task.as_ref().and_then(|task| task.task.as_ref()) {
+        Some(Task::Pull(pull)) => (pull.max as usize).clamp(1, PULL_EVENTS_MAX),
+        Some(Task::Update(update)) => update.leases.len(),
+        _ => 0,
+    };
+    let claims = |unit: &wire::Unit| unit.step.as_ref().map_or(0, |step| step.claims.len());
+    events + command.units.iter().map(|unit| unit.ops.len() + claims(unit)).sum::<usize>()
+}
+
+impl Estimator {
+    /// The cost without the documents, and the documents that add to it or grow.
+    fn survey(
+        &self,
+        map: &ClusterMap,
+        indexes: &Indexes,
+        command: &wire::Command,
+        items: usize,
+    ) -> (usize, BTreeMap<Bytes, Use>) {
+        let (mut cost, mut documents) = (items * ITEM, BTreeMap::<Bytes, Use>::new());
+        let first = self.items.fetch_add(items as u64, Relaxed);
+        for (number, op) in (first..).zip(command.units.iter().flat_map(|unit| &unit.ops)) {
+            let rules =
+                map.collection_by_id(CollectionId(op.collection)).and_then(|info| info.rules.as_ref());
+            let effort = OpEffort::of(op, indexes, rules);
+            cost = cost.saturating_add(effort.sent * SENT_BYTE + effort.fixed.saturating_mul(EFFORT));
+            let tests = op.options.as_ref().is_some_and(|options| options.condition.is_some());
+            let edits = matches!(op.action, Some(Action::Merge(_) | Action::Add(_) | Action::Update(_)));
+            let weight = if tests || edits {
+                1
+            } else if number.wrapping_mul(SPREAD) < u64::MAX / SAMPLED {
+                SAMPLED as usize
+            } else {
+                0
+            };
+            if weight > 0 || effort.sent >= GROWTH_BYTES_MIN {
+                let used =
+                    documents.entry(document_key(op.collection, &op.id, op.sort.as_deref())).or_default();
+                used.sent += effort.sent;
+                used.byte_price +=
+                    weight * (1 + effort.stored_passes * EFFORT + usize::from(tests) * TESTED_BYTE);
+            }
+        }
+        (cost, documents)
+    }
+
+    /// The most that one unapplied entry sends for a document. Their sum would throttle a document that many callers
+    /// overwrite.
+    fn growth_of(&self, key: &Bytes) -> usize {
+        let growth = self.growth.lock();
+        if growth.is_empty() {
+            return 0;
+        }
+        let largest = growth.range((key.clone(), 0)..=(key.clone(), usize::MAX)).next_back();
+        largest.map_or(0, |((_, bytes), _)| *bytes)
+    }
+}
+
+impl Shard {
+    /// `None` if the entry has no work of a caller, as when it resolves a transaction.
+    pub(crate) async fn estimate(&self, map: &ClusterMap, command: &wire::Command) -> Option<Estimate> {
+        let (estimator, items) = (&self.machine.estimator, items(command));
+        if items == 0 {
+            return None;
+        }
+        let (cost, documents) = estimator.survey(map, &self.machine.indexes.load(), command, items);
+        let mut estimate = Estimate { cost, estimator: Arc::clone(estimator), growth: Vec::new() };
+        for (key, used) in &documents {
+            if used.sent >= GROWTH_BYTES_MIN {
+                *estimator.growth.lock().entry((key.clone(), used.sent)).or_default() += 1;
+                estimate.growth.push((key.clone(), used.sent));
+            }
+        }
+        for (key, used) in documents {
+            if used.byte_price > 0 && estimate.cost < SHARD_MAX {
+                // In this order, so that an entry that is applied meanwhile is not missed.
+                let growth = estimator.growth_of(&key);
+                let bytes = (growth + self.stored_bytes(key).await).min(DOCUMENT_BYTES_MAX);
+                estimate.cost = estimate.cost.saturating_add(bytes.saturating_mul(used.byte_price));
+            }
+        }
+        Some(estimate)
+    }
+
+    /// It fills no cache, because writes must not evict what is read. An error is left for apply to meet.
+    async fn stored_bytes(&self, key: Bytes) -> usize {
+        let (cache, storage) = (&self.machine.cache, self.group.state.space());
+        if let Some(cached) = cache.look_up(storage.space.instance(), &key) {
+            return cached.map_or(0, |record| record.len());
+        }
+        match cache.loads.run(move || storage.space.get(&key)).await {
+            Ok(Ok(Some(record))) => record.len(),
+            Ok(Ok(None) | Err(_)) | Err(_) => 0,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::shard::tests::Alone;
+    use crate::shard::unapplied::CHEAP_MAX;
+    use crate::state::tests::{command, delete, merge, put, unit};
+
+    const LARGE_BYTES: usize = 500_000;
+
+    fn large() -> wire::Op {
+        put("large", &format!(r#"{{"text":"{}"}}"#, "x".repeat(LARGE_BYTES)))
+    }
+
+    async fn estimate(alone: &Alone, ops: Vec<wire::Op>) -> Estimate {
+        let (map, command) = (alone.node.map.get(), command(0, vec![unit(ops)]));
+        alone.shard.estimate(&map, &command).await.unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_entry_costs_by_the_documents_that_it_names_cached_or_not() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        alone.write(1, vec![large(), put("small", "{}")]).await;
+        assert!(estimate(&alone, vec![merge("small", "{}"); 100]).await.cost <= CHEAP_MAX);
+        assert!(estimate(&alone, vec![put("small", "{}"); 100]).await.cost <= CHEAP_MAX);
+        let cached = estimate(&alone, vec![merge("large", "{}")]).await.cost;
+        assert!(cached > 2 * EFFORT * LARGE_BYTES, "{cached}");
+
+        {
+            let mut sweep = alone.node.cache.sweep();
+            while sweep.keep_only(&[]) {}
+        }
+        assert_eq!(estimate(&alone, vec![merge("large", "{}")]).await.cost, cached);
+        assert_eq!(alone.node.cache.entries(), 0);
+        let sampled = estimate(&alone, vec![delete("large"); 100]).await.cost;
+        assert!((50..200).contains(&(sampled / LARGE_BYTES)), "{sampled}");
+        alone.end().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_document_counts_as_large_while_its_put_is_unapplied() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let (first, second) = (estimate(&alone, vec![large()]).await, estimate(&alone, vec![large()]).await);
+        drop(first);
+        assert!(estimate(&alone, vec![merge("large", "{}")]).await.cost > CHEAP_MAX);
+        assert!(estimate(&alone, vec![merge("other", "{}")]).await.cost <= CHEAP_MAX);
+        drop(second);
+        assert!(estimate(&alone, vec![merge("large", "{}")]).await.cost <= CHEAP_MAX);
+        alone.end().await;
+    }
+}
