@@ -53,6 +53,7 @@ kinds! {
     SHARDS_UNDER_REPLICATED "shards_under_replicated" "shards";
     SHARDS_EXCESS "shards_excess" "shards";
     COPY_RESTARTED "copy_restarted" "shards";
+    SHARDS_BEHIND "shards_behind" "shards";
 
     REPLICA_DAMAGED "replica_damaged" "integrity";
     REPAIR_BLOCKED "repair_blocked" "integrity";

@@ -1,5 +1,7 @@
 //! JSON types of `GET /admin/v1/hot-keys`, `GET /admin/v1/query-shapes` and `GET /admin/v1/diagnostics`.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::build_info::Build;
@@ -7,6 +9,9 @@ use crate::http_api::EmbeddedRouter;
 
 /// The most keys that a node or router reports as hot.
 pub const HOT_KEYS_MAX: usize = 64;
+/// A replica is behind if a committed entry waits this long to be applied.
+#[doc(hidden)]
+pub const APPLY_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The most used keys of the last 10 to 20 seconds.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -126,6 +131,10 @@ pub struct NodeDiagnostics {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "openapi", schema(required = false))]
     pub round_trips: Vec<RoundTrip>,
+    /// Up to 16 shards whose committed writes wait more than 10 seconds to be applied on it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(required = false))]
+    pub shards_behind: Vec<u32>,
     /// Present while files of its data directory are lost, and for an hour after it has restored them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = LostFiles, required = false))]

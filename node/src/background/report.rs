@@ -22,6 +22,7 @@ use crate::{clock, quotas, state};
 
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 const ZONES_REPORTED_MAX: usize = 16;
+const SHARDS_BEHIND_REPORTED_MAX: usize = 16;
 /// As in the alert `ClockWrong`.
 const CLOCK_OFFSET_SECONDS_MAX: i64 = 5;
 
@@ -241,6 +242,9 @@ pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
     let offset = clock::offset_seconds().round() as i64;
     report.ignored_clock_offset_seconds = (offset.abs() > CLOCK_OFFSET_SECONDS_MAX).then_some(offset);
     report.round_trips = slowest_links(node);
+    let behind = node.groups.all().into_iter().filter(|group| group.is_far_behind());
+    report.shards_behind = behind.filter_map(|group| Some(group.group.shard()?.get())).collect();
+    report.shards_behind.truncate(SHARDS_BEHIND_REPORTED_MAX);
     report.router = node.map.reports.router.get().cloned();
     if let Some(router) = &mut report.router {
         router.node = report.id;

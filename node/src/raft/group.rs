@@ -60,6 +60,7 @@ pub struct Group {
     check_quorum: Mutex<CheckQuorum<InstantOf<TypeConfig>>>,
     /// Held by `reconfigure`, so that one membership change runs at a time.
     reconfiguring: tokio::sync::Mutex<()>,
+    apply_delay: Mutex<health::ApplyDelay>,
 }
 
 /// Why a command was not applied here.
@@ -118,6 +119,7 @@ impl Group {
             contact: Contact::new(Instant::now()),
             check_quorum: Mutex::default(),
             reconfiguring: tokio::sync::Mutex::default(),
+            apply_delay: Mutex::default(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The conditions that follow from what one node reports about itself: its files, scrub, engine, disk, links, clock and idempotency keys.
 
 use super::{Condition, Kind, text};
-use crate::diagnostics::{IdempotencyKeys, NodeDiagnostics, OpenFiles};
+use crate::diagnostics::{APPLY_DELAY_MAX, IdempotencyKeys, NodeDiagnostics, OpenFiles};
 use crate::limits::IDEMPOTENCY_RETENTION;
 
 const ADD_ROOM: &str = "grow the volume, or add a node with `borough node --join ADDR`";
@@ -16,7 +16,19 @@ pub fn of_node(node: &NodeDiagnostics, held_bytes: u64) -> Vec<Condition> {
     let (size, cache) = (engine_size(node, held_bytes), engine_cache(node, held_bytes));
     let found =
         [files(node), scrub(node), open_files(node), size, cache, disk(node), link(node), clock(node), keys];
-    found.into_iter().flatten().collect()
+    found.into_iter().flatten().chain(behind(node)).collect()
+}
+
+fn behind(node: &NodeDiagnostics) -> Option<Condition> {
+    (!node.shards_behind.is_empty()).then(|| {
+        let shards: Vec<String> = node.shards_behind.iter().map(|shard| format!("shard {shard}")).collect();
+        let (id, shards, delay) = (node.id, shards.join(", "), text::duration(APPLY_DELAY_MAX.as_secs()));
+        let message = format!(
+            "node {id} takes more than {delay} to apply the writes of {shards}, so requests to it can time out"
+        );
+        let remedy = "check the node's CPU and disk, and look for costly writes with `borough cluster hot`";
+        Kind::SHARDS_BEHIND.warning(format!("node {id}"), message, remedy)
+    })
 }
 
 fn scrub(node: &NodeDiagnostics) -> Option<Condition> {

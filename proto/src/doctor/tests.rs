@@ -101,6 +101,13 @@ fn embedded_routers_are_listed_and_need_urls_of_their_own() {
 }
 
 #[test]
+fn a_node_that_applies_too_slowly_is_a_warning() {
+    let mut cluster = healthy();
+    cluster["found"]["nodes"][0]["shardsBehind"] = json!([0, 3]);
+    assert_eq!(problems(&evidence(&cluster)), [("shards".to_owned(), Warning)]);
+}
+
+#[test]
 fn a_large_sled_node_is_told_to_convert() {
     let fixes = |engine: &str, gib: u64| -> Vec<String> {
         let mut cluster = healthy();
