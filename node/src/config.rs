@@ -327,6 +327,13 @@ impl Config {
         self.engine_cache_bytes.unwrap_or_else(|| memory::cache_bytes(memory::available()))
     }
 
+    /// The memory that the defaults of the memory budget and the write buffers are made for.
+    #[doc(hidden)]
+    pub fn planned_memory_bytes(&self) -> u64 {
+        let larger_cache = self.effective_cache_bytes().max(self.effective_engine_cache_bytes());
+        memory::planned(memory::available(), larger_cache)
+    }
+
     /// The address that others are told, as far as it is known before binding.
     pub fn own_address(&self) -> String {
         if self.advertise.is_empty() { self.listen.to_string() } else { self.advertise.clone() }

@@ -25,6 +25,13 @@ pub(super) fn cache_bytes(available: Option<u64>) -> u64 {
     })
 }
 
+/// The available memory, or that of the machine whose default `cache_bytes` is, if that is less. An operator who lowers
+/// both caches shares the machine with other services, so the other defaults must shrink too.
+pub(super) fn planned(available: Option<u64>, cache_bytes: u64) -> u64 {
+    let parts = if cache_bytes < STANDARD_CACHE_BYTES { 8 } else { 16 };
+    cache_bytes.saturating_mul(parts).min(available.unwrap_or(u64::MAX))
+}
+
 /// `root` is the root of the file system. Missing files and values such as `max` set no limit.
 fn available_under(root: &Path) -> Option<u64> {
     let read = |path: &str| read_to_string(root.join(path)).unwrap_or_default();
@@ -76,6 +83,16 @@ mod tests {
         "proc/self/mountinfo",
         "22 1 8:1 / / rw - ext4 /dev/sda1 rw\n30 22 0:26 / /cg rw shared:4 - cgroup2 cgroup2 rw,nsdelegate\n",
     );
+
+    #[test]
+    fn small_caches_plan_for_a_small_machine() {
+        for machine in [512 * MIB, 1024 * MIB, 3072 * MIB, 65_536 * MIB] {
+            assert_eq!(planned(Some(machine), cache_bytes(Some(machine))), machine);
+            assert_eq!(planned(Some(machine), machine / 2), machine);
+        }
+        assert_eq!(planned(Some(65_536 * MIB), 128 * MIB), 1024 * MIB);
+        assert_eq!(planned(None, cache_bytes(None)), 4096 * MIB);
+    }
 
     fn available_with(files: &[(&str, &str)]) -> Option<u64> {
         let root = tempfile::tempdir().unwrap();
