@@ -86,7 +86,6 @@ pub async fn watch(node: Arc<Node>) {
         }
         let map = node.map.get();
         let newer = node.newer_map.send_replace(None);
-        told.mark_unchanged();
         // The meta group's members know first; any other node will do.
         let mut members: Vec<u64> =
             map.meta().iter().flat_map(|meta| &meta.replicas).map(|replica| replica.node).collect();
@@ -98,11 +97,15 @@ pub async fn watch(node: Arc<Node>) {
         // The seeds may name this node too.
         let own = node.advertised.get().map(|own| own.addr.clone());
         for address in addresses.filter(|address| Some(address) != own.as_ref()).collect::<Vec<_>>() {
+            // Every report repeats the name. On a slow link, starting again each time would never fetch a map.
+            let is_another = |named: &Option<NodeId>| {
+                named.is_some_and(|named| node.peers.address(named).is_ok_and(|other| other != address))
+            };
             tokio::select! {
                 () = node.stop.cancelled() => return,
                 () = follow(&node, &address) => {}
                 () = tokio::time::sleep(FOLLOW_MAX) => {}
-                _ = told.changed() => break,
+                () = async { drop(told.wait_for(is_another).await) } => break,
             }
         }
     }

@@ -80,13 +80,26 @@ fn a_node_whose_map_source_is_stale_asks_others() {
         assert!(current.node.map.offer(map(4, addresses)));
         until("changes are followed", async || node.node.map.get().epoch() == 4).await;
 
+        // As on a link that is slower than the reports, the node is named again before it can respond.
+        let reminded = map_source(1, &[], &tasks, &stop).await;
+        assert!(reminded.node.map.offer(map(1, addresses)));
+        let reporter = Arc::clone(&reminded.node);
+        tasks.spawn(stop.clone().run_until_cancelled_owned(async move {
+            while reporter.map.get().epoch() < 4 {
+                reporter.newer_map.send_replace(Some(NodeId(3)));
+                tokio::task::yield_now().await;
+            }
+        }));
+        tasks.spawn(map_sync::watch(Arc::clone(&reminded.node)));
+        until("the named node is heard out", async || reminded.node.map.get().epoch() == 4).await;
+
         stop.cancel();
-        for told in [&node, &behind, &current] {
+        for told in [&node, &behind, &current, &reminded] {
             told.node.stop.cancel();
         }
         tasks.close();
         tasks.wait().await;
-        for told in [&node, &behind, &current] {
+        for told in [&node, &behind, &current, &reminded] {
             told.node.tasks.close();
             told.node.tasks.wait().await;
             told.node.wal.close();
