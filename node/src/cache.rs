@@ -25,6 +25,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quick_cache::sync::{Cache as Inner, GuardResult, Iter, PlaceholderGuard};
 use quick_cache::{DefaultHashBuilder, Equivalent, Lifecycle, Weighter};
+use tokio::sync::Semaphore;
 
 pub(crate) use self::warm::Room;
 use self::warm::Warm;
@@ -111,6 +112,8 @@ pub struct Cache {
     pub loads: Arc<Adaptive>,
     /// Where queries that scan read it.
     pub(crate) scans: Arc<Scans>,
+    /// Turns for the pages of listings. A page is read to its end even if its caller has gone, and taken its memory along.
+    pub(crate) pages: Arc<Semaphore>,
     hits: AtomicU64,
     misses: AtomicU64,
 }
@@ -132,6 +135,7 @@ impl Cache {
             warm,
             loads: Adaptive::new(SLOW_LOAD, LOAD_THREADS),
             scans: Scans::new(),
+            pages: Arc::new(Semaphore::new(2 * std::thread::available_parallelism().map_or(1, usize::from))),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
         }

@@ -65,6 +65,10 @@ pub struct Config {
     /// Bound of the engine's own page cache, over all shards, in bytes. Unset: sized from the available memory.
     #[garde(range(min = 8 << 20))]
     pub engine_cache_bytes: Option<u64>,
+    /// The memory that requests and replies may reserve, including those of an embedded router. Unset: sized from the
+    /// available memory.
+    #[garde(range(min = 64 << 20))]
+    pub memory_budget_bytes: Option<u64>,
     /// The age of the newest backup above which the cluster warns. Zero: it does not expect backups.
     #[serde(with = "humantime_serde")]
     #[garde(skip)]
@@ -235,6 +239,7 @@ impl Default for Config {
             cpu_affinity: String::new(),
             cache_bytes: None,
             engine_cache_bytes: None,
+            memory_budget_bytes: None,
             backup_age_max: Duration::from_secs(48 * 3600),
             standby_lag_max: Duration::from_secs(60),
             scrub_period: Duration::from_secs(24 * 3600),
@@ -332,6 +337,13 @@ impl Config {
     pub fn planned_memory_bytes(&self) -> u64 {
         let larger_cache = self.effective_cache_bytes().max(self.effective_engine_cache_bytes());
         memory::planned(memory::available(), larger_cache)
+    }
+
+    /// `memory-budget-bytes`, with `auto` resolved.
+    pub(crate) fn effective_memory_budget_bytes(&self) -> usize {
+        let bytes =
+            self.memory_budget_bytes.unwrap_or_else(|| memory::budget_bytes(self.planned_memory_bytes()));
+        usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
     /// The address that others are told, as far as it is known before binding.

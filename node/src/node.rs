@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use borough_proto::exchange::fence::{Lineage, Run};
+use borough_proto::exchange::memory::{Amount, Budget};
 use borough_proto::exchange::pool::PoolSettings;
 use borough_proto::exchange::{ForwardSettings, Forwarder};
 use borough_proto::format::Feature;
@@ -110,6 +111,17 @@ impl Node {
     pub(crate) fn answered(&self, write: bool, took: std::time::Duration) {
         self.groups.answered(write, took);
         self.cache.scans.note_other_request();
+    }
+
+    /// What the router in this process leaves of the memory budget.
+    pub(crate) fn memory(&self) -> &Arc<Budget> {
+        self.traffic.memory.get_or_init(|| {
+            let router = self.traffic.router_memory.get().map_or(0, |budget| budget.max().memory);
+            Budget::new(Amount {
+                memory: self.config.effective_memory_budget_bytes() - router,
+                ..Amount::UNLIMITED
+            })
+        })
     }
 
     pub fn node_id(&self) -> NodeId {

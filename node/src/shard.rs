@@ -106,11 +106,13 @@ struct Found {
     now_ms: u64,
     /// Of the documents that were left out because they have expired; 0 when there is none.
     newest_deadline: u64,
+    /// Of the documents among the items.
+    bytes: usize,
 }
 
 impl Found {
     fn new(keys: usize, now_ms: u64) -> Self {
-        Self { items: Vec::with_capacity(keys), now_ms, newest_deadline: 0 }
+        Self { items: Vec::with_capacity(keys), now_ms, newest_deadline: 0, bytes: 0 }
     }
 
     /// What the cache answered under `stored`.
@@ -128,6 +130,7 @@ impl Found {
                     false
                 }
             });
+        self.bytes += document.as_ref().map_or(0, |document| document.body.len());
         self.items.push(wire::ReadItem { document, cache_hit });
         Ok(())
     }
@@ -159,17 +162,19 @@ impl Shard {
         now_ms: u64,
         clock: Clock,
     ) -> Result<(Vec<wire::ReadItem>, u64), ShardReadError> {
-        self.read_with(keys, now_ms, Wait::ForOutcomes(clock)).await
+        self.read_with(keys, now_ms, Wait::ForOutcomes(clock), usize::MAX).await
     }
 
+    /// It leaves out the keys after the document that passes `bytes_max`.
     pub(crate) async fn read_with(
         &self,
         keys: &[wire::DocumentKey],
         now_ms: u64,
         wait: Wait,
+        bytes_max: usize,
     ) -> Result<(Vec<wire::ReadItem>, u64), ShardReadError> {
         let holders = |table: &Table| holders_of(table, keys);
-        let items = self.read_committed(now_ms, wait, holders, || self.find(keys, now_ms)).await?;
+        let items = self.read_committed(now_ms, wait, holders, || self.find(keys, now_ms, bytes_max)).await?;
         self.finish_read(keys, items).await
     }
 
@@ -187,6 +192,7 @@ impl Shard {
         &self,
         keys: &[wire::DocumentKey],
         now_ms: u64,
+        bytes_max: usize,
     ) -> Result<(Vec<wire::ReadItem>, u64), ShardReadError> {
         let mut found = Found::new(keys.len(), now_ms);
         let space = self.group.state.space();
@@ -200,6 +206,9 @@ impl Shard {
             };
             let record = self.machine.cache.get_or_load(instance, stored.clone(), load).await?;
             found.add(&stored, record)?;
+            if found.bytes > bytes_max {
+                break;
+            }
         }
         Ok((found.items, found.newest_deadline))
     }
@@ -209,6 +218,16 @@ impl Shard {
     /// # Errors
     /// [`StoreError`] of the engine.
     pub fn read_now(&self, keys: &[wire::DocumentKey], now_ms: u64) -> Result<ReadNow, StoreError> {
+        self.read_now_within(keys, now_ms, usize::MAX)
+    }
+
+    /// It leaves out the keys after the document that passes `bytes_max`.
+    pub(crate) fn read_now_within(
+        &self,
+        keys: &[wire::DocumentKey],
+        now_ms: u64,
+        bytes_max: usize,
+    ) -> Result<ReadNow, StoreError> {
         let header @ state::Header { time_ms, .. } = self.machine.header();
         if header.is_closed() || !self.machine.locks.holders(|table| holders_of(table, keys)).is_empty() {
             return Ok(ReadNow::Waits);
@@ -222,6 +241,9 @@ impl Shard {
             let record = self.machine.cache.get_or_load_now(instance, stored.clone(), load)?;
             let Some(record) = record else { return Ok(ReadNow::Waits) };
             found.add(&stored, record)?;
+            if found.bytes > bytes_max {
+                break;
+            }
         }
         if found.newest_deadline > self.machine.expired_until_ms(time_ms) {
             return Ok(ReadNow::Waits);
@@ -271,7 +293,12 @@ impl Shard {
     async fn page(&self, scan: &Arc<wire::Scan>, now_ms: u64) -> Result<(state::Page, u64), ShardReadError> {
         let (space, scan) = (self.group.state.space(), Arc::clone(scan));
         // A page is up to a thousand documents: not on a thread that serves others.
-        let scanning = crate::blocking::run(move || state::page(&space.space, &scan, now_ms)).await;
+        let turn = Arc::clone(&self.machine.cache.pages).acquire_owned().await;
+        let scanning = crate::blocking::run(move || {
+            let _turn = turn;
+            state::page(&space.space, &scan, now_ms)
+        })
+        .await;
         let page = scanning??;
         let newest_deadline = page.newest_deadline;
         Ok((page, newest_deadline))

@@ -76,6 +76,7 @@ impl wire::Fault {
             outcome: outcome.into(),
             leader_node: 0,
             retry_after_ms: 0,
+            needs_bytes: 0,
         }
     }
 

@@ -105,6 +105,8 @@ pub const ALL: &[Metric] = table! {
     Node Histogram "borough_log_flush_duration_seconds" [] "Duration of the write-ahead log's fsync";
     Node Counter "borough_log_written_bytes_total" [] "Bytes written to the write-ahead log";
     Node Gauge "borough_limit_used_ratio" [limit] "Fraction of a limit in use";
+    Node Gauge "borough_memory_budget_bytes" [] "Memory for requests and replies, including that of an embedded router";
+    Node Gauge "borough_memory_reserved_bytes" [] "The part of that budget that is reserved";
     Node Gauge "borough_proposed_bytes" [] "Size of writes proposed but not yet applied";
     Node Gauge "borough_disk_free_bytes" [] "Free space on the data volume";
     Node Gauge "borough_disk_full" [] "1 while the node rejects writes for lack of space";

@@ -9,6 +9,7 @@ use borough_proto::ShardId;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::admission::{Admission, Delayed};
 use borough_proto::exchange::local::LocalNode;
+use borough_proto::exchange::memory::{self, Amount, Budget, Limit};
 use borough_proto::exchange::{Answer, Forwarder};
 use borough_proto::metrics::{Process, recorder};
 use borough_proto::wire::ReadReply;
@@ -25,7 +26,6 @@ use crate::fair::window::InFlightWindow;
 use crate::fair::{Holdings, Offered, OfferedToNodes};
 use crate::http::answer::{LEADER, NODE, SHARD};
 use crate::http::refusal::Refusal;
-use crate::http::room::Room;
 use crate::metrics::Metrics;
 use crate::pulls::Pulls;
 use crate::rate::ClientLimit;
@@ -36,8 +36,8 @@ use crate::shared_reads::SharedReads;
 
 mod access;
 
-/// An answer of this size is with the system at once, however slowly it is read.
-const SMALL_ANSWER_BYTES_MAX: usize = 16 << 10;
+/// The memory budget of a router by itself, where the machine's memory is unknown.
+const MEMORY_BYTES_DEFAULT: usize = 1 << 30;
 
 /// What all requests share.
 pub struct App {
@@ -52,8 +52,7 @@ pub struct App {
     pub watches: Watches,
     pub security: Security,
     pub limit: ArcSwapOption<ClientLimit>,
-    pub bodies: Room,
-    pub answers: Arc<Room>,
+    pub memory: Arc<Budget>,
     /// The requests that each client has in flight.
     pub requests: Holdings,
     pub admission: Admission,
@@ -77,8 +76,15 @@ impl App {
             Arc::new(ClusterCalls::new(Arc::clone(&forwarder), config.nodes.clone(), security.channel));
         let limit = ArcSwapOption::from_pointee(ClientLimit::new(&config.rate_limit));
         let local = forwarder.pool().local();
-        let bodies = Room::new(config.limits.body_bytes_max, 0);
-        let answers = Arc::new(Room::new(config.limits.answer_bytes_max, SMALL_ANSWER_BYTES_MAX));
+        // The other half is for connections, and for what the allocator keeps.
+        let budget = config.memory_budget_bytes.or(memory::available().map(|bytes| bytes / 2));
+        let limits = Amount {
+            memory: budget.and_then(|bytes| bytes.try_into().ok()).unwrap_or(MEMORY_BYTES_DEFAULT),
+            bodies: config.limits.body_bytes_max,
+            replies: config.limits.answer_bytes_max,
+            events: config.limits.answer_bytes_max,
+        };
+        let memory = local.map_or_else(|| Budget::new(limits), |node| node.router_budget(limits));
         let capacity = Capacity::of_process(config.limits.connections_max, local.is_some());
         // Each parked request holds a connection, and light clients must still find one.
         let parked_max = config.limits.requests_max.min(capacity.connections) / 2;
@@ -103,8 +109,7 @@ impl App {
             metrics: Metrics::new(Reason::ALL.iter().map(|reason| reason.name())),
             security,
             limit,
-            bodies,
-            answers,
+            memory,
             shared_reads: SharedReads::default(),
             refreshes: Refreshes::default(),
             pulls: Pulls::default(),
@@ -204,10 +209,11 @@ impl App {
         for (limit, ratio) in [
             ("requests", self.in_flight() as f64 / self.config.limits.requests_max as f64),
             ("connections", 1.0 - free as f64 / self.capacity.connections as f64),
-            ("bodies", self.bodies.used_ratio()),
-            ("answers", self.answers.used_ratio()),
+            ("memory", self.memory.used_ratio(Limit::Memory)),
+            ("bodies", self.memory.used_ratio(Limit::Bodies)),
+            ("answers", self.memory.used_ratio(Limit::Replies)),
             ("watches", self.watches.used_ratio()),
-            ("events", self.watches.unsent.used_ratio()),
+            ("events", self.memory.used_ratio(Limit::Events)),
         ] {
             metrics::gauge!("borough_router_limit_used_ratio", "limit" => limit).set(ratio);
         }

@@ -12,7 +12,6 @@ use tokio_util::sync::CancellationToken;
 use crate::config::LimitsConfig;
 use crate::fair::{Client, Slot, Slots};
 use crate::http::refusal::Refusal;
-use crate::http::room::Room;
 
 pub mod batch;
 pub mod cursor;
@@ -27,8 +26,6 @@ const READS_MAX: usize = 256;
 pub struct Watches {
     /// Cancelled at shutdown, to end streams, long polls and tails.
     pub stop: CancellationToken,
-    /// Batches that are waiting to be sent. Separate from other responses, so slow consumers cannot crowd those out.
-    pub unsent: Arc<Room>,
     pub tails: Arc<tail::Tails>,
     pub reads: Semaphore,
     slots: Arc<Slots>,
@@ -38,7 +35,6 @@ impl Watches {
     pub fn new(limits: &LimitsConfig) -> Self {
         Self {
             stop: CancellationToken::new(),
-            unsent: Arc::new(Room::new(limits.answer_bytes_max, batch::UNCOUNTED_BYTES_MAX)),
             tails: Arc::default(),
             reads: Semaphore::new(READS_MAX),
             slots: Slots::new(limits.watches_max),

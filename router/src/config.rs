@@ -50,6 +50,9 @@ pub struct Config {
     /// The processors that its threads stay on, such as `0-3,8` (Linux); empty: all that the system gives.
     #[garde(skip)]
     pub cpu_affinity: String,
+    /// The memory that requests and responses may reserve. Unset: half of the available memory.
+    #[garde(range(min = 64 << 20))]
+    pub memory_budget_bytes: Option<u64>,
     /// Deadline of a request that names none itself.
     #[serde(with = "humantime_serde")]
     #[garde(custom(at_least::<10>))]
@@ -164,8 +167,7 @@ pub struct LimitsConfig {
     #[serde(with = "humantime_serde")]
     #[garde(custom(at_least::<1000>))]
     pub connection_stall_max: Duration,
-    /// Bytes of the bodies of requests in flight; more are refused with 503. A router takes two to three times as much memory for
-    /// them, as what it sends to nodes is a copy.
+    /// Bytes of the bodies of requests in flight; more are refused with 503.
     #[garde(range(min = BATCH_BYTES_MAX))]
     pub body_bytes_max: usize,
     /// Bytes of answers that are being put together or sent; more are refused with 503. What is read slowly counts until it is
@@ -194,6 +196,7 @@ impl Default for Config {
             threads: 0,
             batch_scheduling: true,
             cpu_affinity: String::new(),
+            memory_budget_bytes: None,
             request_timeout: Duration::from_secs(10),
             attempt_timeout: Duration::from_secs(2),
             log_slow_after: Duration::from_secs(1),

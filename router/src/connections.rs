@@ -99,12 +99,16 @@ async fn serve_one(
         if waits(&request) {
             request.extensions_mut().insert(hangup.clone());
         }
-        let entry = entry.clone();
+        let (entry, hangup) = (entry.clone(), hangup.clone());
         async move {
             if lacks_tls {
                 return Ok(Box::pin(entry.refuse_plain(request.map(Body::new))).await);
             }
-            Ok::<_, Infallible>(entry.answer(request.map(Body::new), overflow).await)
+            let mut response = entry.answer(request.map(Body::new), overflow).await;
+            if let Some(holder) = response.extensions_mut().remove() {
+                hangup.when_wanted(holder);
+            }
+            Ok::<_, Infallible>(response)
         }
     });
     let mut served = std::pin::pin!(http.serve_connection(TokioIo::new(connection), service));

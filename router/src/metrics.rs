@@ -115,9 +115,18 @@ impl Metrics {
                 counter!(REQUESTS, "route" => route.name(), "status" => status).increment(0);
             }
         }
-        for reason in
-            ["share", "window", "requests", "connections", "bodies", "answers", "rate", "node", "watches"]
-        {
+        for reason in [
+            "share",
+            "window",
+            "requests",
+            "connections",
+            "memory",
+            "bodies",
+            "answers",
+            "rate",
+            "node",
+            "watches",
+        ] {
             counter!(REFUSALS, "reason" => reason).increment(0);
         }
         for reader in ["tail", "watcher"] {

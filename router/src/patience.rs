@@ -1,5 +1,5 @@
 //! A TCP stream whose peer must take what is sent to it: one that takes nothing for too long loses the connection, and with it
-//! the answer that waits (I8).
+//! the answer that waits (I8). While other requests lack the memory of that answer, a second is too long.
 
 use std::future::Future as _;
 use std::io;
@@ -8,49 +8,84 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use borough_proto::exchange::memory::Budget;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep};
+
+/// How often a transfer that does not move on is asked for its memory.
+pub const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// In the extensions of a response that holds memory.
+#[derive(Clone)]
+pub struct Holder {
+    budget: Arc<Budget>,
+    caller: u64,
+}
+
+impl Holder {
+    pub fn new(budget: &Arc<Budget>, caller: u64) -> Self {
+        Self { budget: Arc::clone(budget), caller }
+    }
+}
+
+struct Shared {
+    tcp: TcpStream,
+    /// Of the last response that held memory. A later one waits behind it.
+    holder: Option<Holder>,
+}
 
 /// Lets a long poll notice that its client has gone. hyper does not read while a request is served.
 #[derive(Clone)]
-pub struct Hangup(Weak<Mutex<TcpStream>>);
+pub struct Hangup(Weak<Mutex<Shared>>);
 
 impl Hangup {
     /// Returns when the peer closes its side or sends more, which is how a TLS close looks. Use it only on the
     /// connection's task, after the body was read.
     pub async fn wait(&self) {
         std::future::poll_fn(|cx| {
-            let Some(tcp) = self.0.upgrade() else { return Poll::Ready(()) };
-            tcp.lock().poll_peek(cx, &mut ReadBuf::new(&mut [0])).map(drop)
+            let Some(shared) = self.0.upgrade() else { return Poll::Ready(()) };
+            shared.lock().tcp.poll_peek(cx, &mut ReadBuf::new(&mut [0])).map(drop)
         })
         .await;
+    }
+
+    /// Hangs up on a peer that does not read, once the memory of `holder` is wanted.
+    pub fn when_wanted(&self, holder: Holder) {
+        if let Some(shared) = self.0.upgrade() {
+            shared.lock().holder = Some(holder);
+        }
     }
 }
 
 pub struct PatientStream {
     /// Shared only with [`Hangup`], so never contended.
-    tcp: Arc<Mutex<TcpStream>>,
+    shared: Arc<Mutex<Shared>>,
     stall_max: Duration,
-    /// Runs while a write waits for the peer.
-    stalled: Option<Pin<Box<Sleep>>>,
+    stalled: Option<Stall>,
+}
+
+/// A write waits for the peer.
+struct Stall {
+    end: Instant,
+    next_check: Pin<Box<Sleep>>,
 }
 
 impl PatientStream {
     pub fn new(tcp: TcpStream, stall_max: Duration) -> Self {
-        Self { tcp: Arc::new(Mutex::new(tcp)), stall_max, stalled: None }
+        Self { shared: Arc::new(Mutex::new(Shared { tcp, holder: None })), stall_max, stalled: None }
     }
 
     pub fn hangup(&self) -> Hangup {
-        Hangup(Arc::downgrade(&self.tcp))
+        Hangup(Arc::downgrade(&self.shared))
     }
 
     /// The next byte, without consuming it; 0 at the end of the stream.
     pub async fn peek(&self) -> io::Result<u8> {
         let mut byte = 0;
         std::future::poll_fn(|cx| {
-            self.tcp.lock().poll_peek(cx, &mut ReadBuf::new(std::slice::from_mut(&mut byte)))
+            self.shared.lock().tcp.poll_peek(cx, &mut ReadBuf::new(std::slice::from_mut(&mut byte)))
         })
         .await?;
         Ok(byte)
@@ -62,22 +97,30 @@ impl PatientStream {
             self.stalled = None;
             return written;
         }
-        let stall_max = self.stall_max;
-        let stalled = self.stalled.get_or_insert_with(|| Box::pin(tokio::time::sleep(stall_max)));
-        ready!(stalled.as_mut().poll(cx));
-        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+        let Stall { end, next_check } = self.stalled.get_or_insert_with(|| Stall {
+            end: Instant::now() + self.stall_max,
+            next_check: Box::pin(tokio::time::sleep(self.stall_max.min(CHECK_EVERY))),
+        });
+        loop {
+            ready!(next_check.as_mut().poll(cx));
+            let is_wanted = |holder: &Holder| holder.budget.is_wanted_from(holder.caller);
+            if Instant::now() >= *end || self.shared.lock().holder.as_ref().is_some_and(is_wanted) {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+            next_check.as_mut().reset((Instant::now() + CHECK_EVERY).min(*end));
+        }
     }
 }
 
 impl AsyncRead for PatientStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.tcp.lock()).poll_read(cx, buf)
+        Pin::new(&mut self.shared.lock().tcp).poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for PatientStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut *self.tcp.lock()).poll_write(cx, buf);
+        let written = Pin::new(&mut self.shared.lock().tcp).poll_write(cx, buf);
         self.in_time(cx, written)
     }
 
@@ -86,20 +129,20 @@ impl AsyncWrite for PatientStream {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut *self.tcp.lock()).poll_write_vectored(cx, bufs);
+        let written = Pin::new(&mut self.shared.lock().tcp).poll_write_vectored(cx, bufs);
         self.in_time(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.tcp.lock().is_write_vectored()
+        self.shared.lock().tcp.is_write_vectored()
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.tcp.lock()).poll_flush(cx)
+        Pin::new(&mut self.shared.lock().tcp).poll_flush(cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.tcp.lock()).poll_shutdown(cx)
+        Pin::new(&mut self.shared.lock().tcp).poll_shutdown(cx)
     }
 }
 
@@ -107,7 +150,6 @@ impl AsyncWrite for PatientStream {
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
-    use tokio::time::Instant;
 
     use super::*;
 

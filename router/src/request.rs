@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody as _};
 use axum::response::Response;
 use borough_proto::error::ProblemType;
+use borough_proto::exchange::memory::{self, Rule};
 use borough_proto::exchange::{self, trace::Span};
 use futures::FutureExt as _;
 use http::request::Parts;
@@ -23,6 +24,7 @@ use crate::auth::Caller;
 use crate::http::answer::{SHARD, plain, without_body};
 use crate::http::body;
 use crate::http::headers::explain_weak_tag;
+use crate::http::memory::{count_refusal, pass_on};
 use crate::http::path::Target;
 use crate::http::refusal::Refusal;
 use crate::listener::Peer;
@@ -141,11 +143,20 @@ async fn answer(
     }
     let change = audit::Change::begin(head, caller);
     let result = match spec.methods.check(&head.method) {
-        Ok(()) => exchange::caller::scope(client.0, dispatch(&call, target, body))
-            .await
-            .map_err(|refusal| body::excuse_delay(refusal, call.idle_time(), call.deadline - arrived)),
+        Ok(()) => exchange::caller::scope(
+            client.0,
+            memory::scope(Arc::clone(&call.memory), dispatch(&call, target, body)),
+        )
+        .await
+        .map_err(|refusal| body::excuse_delay(refusal, call.idle_time(), call.deadline - arrived)),
         Err(refusal) => Err(refusal),
     };
+    // What is written is told, whether there is room or not.
+    let rule = if reads(&head.method) { Rule::Growth } else { Rule::Always };
+    let result = result.and_then(|response| pass_on(&call.memory, response, rule));
+    if let Some(limit) = call.memory.shortage().filter(|_| result.is_err()) {
+        count_refusal(limit);
+    }
     overload::record(&call, spec.label, &result);
     if let Some(change) = change {
         change.end(&result);

@@ -58,6 +58,7 @@ pub(super) async fn run(
     open_files::check_node_limit();
     let progress = Progress::default();
     let local: &'static InProcess = Box::leak(Box::new(InProcess::new(progress.clone())));
+    local.share_memory(&node);
     let (tls, (bound, is_bound)) = (router.tls.clone(), oneshot::channel());
     let on_bound = move |addr, handle| drop(bound.send((addr, handle)));
     let routing = borough_router::run_embedded(router, local, source, shutdown.clone(), on_bound);

@@ -15,8 +15,15 @@ use super::{
 const SECTION: &str = "router";
 pub(super) const PREFIX: &str = "router.";
 /// A router's settings that the node decides for both.
-const OF_THE_NODE: [&str; 6] =
-    ["nodes", "zone", "outbound-address", "batch-scheduling", "cpu-affinity", "cluster-tls"];
+const OF_THE_NODE: [&str; 7] = [
+    "nodes",
+    "zone",
+    "outbound-address",
+    "batch-scheduling",
+    "cpu-affinity",
+    "memory-budget-bytes",
+    "cluster-tls",
+];
 /// With less memory than this, the router's default limits shrink in proportion.
 const AMPLE_MEMORY_BYTES: u64 = 4 << 30;
 

@@ -15,6 +15,7 @@ use borough_proto::exchange::DataProtocol;
 use borough_proto::exchange::channel::ByteStream;
 use borough_proto::exchange::fence::Run;
 use borough_proto::exchange::local::{LocalNode, OWN_ADDRESS, Replies, only_reads};
+use borough_proto::exchange::memory::{Amount, Budget};
 use borough_proto::exchange::mux::{CallError, Requests};
 use borough_proto::http_api::EmbeddedRouter;
 use borough_proto::tls::{Role, Stream};
@@ -28,12 +29,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::server::grpc;
+use crate::config::Config;
 use crate::control::{bootstrap, meta_leader};
 use crate::node::Node;
 use crate::opening::Progress;
 use crate::rpc::admin;
 use crate::rpc::authorize::{Peer, Trust};
-use crate::rpc::data::{DataService, vouch};
+use crate::rpc::data::{DataService, Origin, vouch};
 
 /// Connections that wait to be accepted (I8).
 const BACKLOG: usize = 4096;
@@ -45,6 +47,9 @@ const NOT_RUNNING: &str = "the node in this process is not running";
 pub struct InProcess {
     pub(super) progress: Progress,
     router: OnceLock<EmbeddedRouter>,
+    /// The memory budget of the whole process, and the router's part of it.
+    memory_bytes: OnceLock<usize>,
+    pub(super) router_memory: OnceLock<Arc<Budget>>,
     open: OnceLock<Open>,
 }
 
@@ -59,7 +64,18 @@ struct Open {
 impl InProcess {
     /// `progress` follows the node's start.
     pub fn new(progress: Progress) -> Self {
-        Self { progress, router: OnceLock::new(), open: OnceLock::new() }
+        Self {
+            progress,
+            router: OnceLock::new(),
+            memory_bytes: OnceLock::new(),
+            router_memory: OnceLock::new(),
+            open: OnceLock::new(),
+        }
+    }
+
+    /// Gives the router a part of the node's memory budget. Call it before the router starts.
+    pub fn share_memory(&self, config: &Config) {
+        self.memory_bytes.get_or_init(|| config.effective_memory_budget_bytes());
     }
 
     /// Sets what the node tells others about the router. Call it before the node starts.
@@ -180,7 +196,7 @@ impl LocalNode for InProcess {
     fn exchange(&self, requests: Requests<DataProtocol>) -> Result<Replies, Status> {
         let open = self.running().ok_or_else(|| Status::unavailable(NOT_RUNNING))?;
         let _inside = open.runtime.enter();
-        Ok(open.data.answer_stream(requests.map(Ok).boxed()))
+        Ok(open.data.answer_stream(requests.map(Ok).boxed(), Origin::ThisProcess))
     }
 
     fn read(&self, request: wire::DataRequest) -> BoxFuture<'_, Result<wire::DataReply, CallError>> {
@@ -195,6 +211,12 @@ impl LocalNode for InProcess {
 
     fn shed_percent(&self) -> u32 {
         self.open.get().map_or(0, |open| open.node.traffic.shed_percent())
+    }
+
+    /// Two thirds, because it covers the node's work on the router's requests, and holds responses for slow clients.
+    fn router_budget(&self, limits: Amount) -> Arc<Budget> {
+        let Some(bytes) = self.memory_bytes.get() else { return Budget::new(limits) };
+        Arc::clone(self.router_memory.get_or_init(|| Budget::new(Amount { memory: bytes / 3 * 2, ..limits })))
     }
 }
 

@@ -102,6 +102,7 @@ pub(super) async fn recover(
         available_memory_bytes = memory::available(),
         cache_bytes = config.effective_cache_bytes(),
         engine_cache_bytes = config.effective_engine_cache_bytes(),
+        memory_budget_bytes = config.effective_memory_budget_bytes(),
         "cache sizes"
     );
     let registry = Registry::open(&dir)?;

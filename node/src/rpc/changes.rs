@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::exchange::memory::page_bytes;
 use borough_proto::format::Feature;
 use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::wire::changes_reply::Result as Reply;
@@ -10,6 +11,7 @@ use borough_proto::wire::changes_request::Call;
 use borough_proto::wire::hold_change::Action;
 use borough_proto::wire::{self, Fault, FaultCode, HashRange};
 use borough_proto::{NodeId, ShardId};
+use prost::Message as _;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
@@ -91,8 +93,13 @@ impl ChangesService {
             }
             applied.changed().await.map_err(|_| elsewhere())?;
         }
+        let asked_bytes =
+            if let Some(Call::Read(read)) = &request.call { page_bytes(read.limit_bytes) } else { 0 };
+        let credit = request.reply_bytes_max.unwrap_or(u64::MAX);
         let (collection, outcome) = match request.call {
-            Some(Call::Read(read)) => {
+            Some(Call::Read(mut read)) => {
+                // Half, so that the last record seldom passes the credit. A short page loses nothing.
+                read.limit_bytes = read.limit_bytes.min(u32::try_from(credit / 2).unwrap_or(u32::MAX));
                 let wait = Duration::from_millis(read.wait_ms.into());
                 let query = Query::new(range, read).map_err(invalid)?;
                 (query.filter.collection, shard.poll_changes(query, wait, &self.scans, deadline).await)
@@ -106,6 +113,9 @@ impl ChangesService {
         // The scan of a replica that is being removed may have ended early.
         self.replica(range).filter(|now| Arc::ptr_eq(&now.group, &shard.group)).ok_or_else(elsewhere)?;
         match outcome.map_err(read_failed)? {
+            Ok(page) if page.encoded_len() as u64 > credit => {
+                Err(Fault::needs_credit(page.encoded_len() + asked_bytes))
+            }
             Ok(page) => Ok(Reply::Page(page)),
             Err(_) if collection.is_some_and(|id| self.node.map.get().is_deleted(id)) => {
                 Err(Fault::new(FaultCode::UnknownCollection, "the collection was deleted"))

@@ -12,12 +12,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use borough_proto::exchange::local::Replies;
+use borough_proto::exchange::memory::Reservation;
 use borough_proto::exchange::turn::others_first;
 use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::{ClusterMap, CollectionId, ShardId, wire};
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{Stream, StreamExt, TryFutureExt as _, TryStreamExt as _};
-use prost::Message;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
@@ -32,21 +32,25 @@ use crate::fault::reorder;
 use crate::node::Node;
 use crate::raft::{ReadError, Shortcuts};
 use crate::shard::{Clock, Shard, ShardReadError, Wait};
-use crate::state::index::Selector;
 use crate::transactions::unreadable;
 
 mod merge;
+mod read;
 mod read_batch;
 mod relay;
 mod reshard;
+mod room;
 #[cfg(test)]
 mod tests;
 mod track;
 pub(crate) mod vouch;
 mod write;
 
+use read::Reading;
 use read_batch::{Detached, ReadBatch};
 use relay::Relay;
+pub(crate) use room::Origin;
+use room::{Outgoing, Room};
 use track::Tracked;
 pub(super) use write::raise_format;
 use write::{serve_steps, serve_subscription, serve_write};
@@ -83,10 +87,10 @@ impl DataService {
     }
 
     /// Serves one caller's stream, in tasks of the current runtime.
-    pub(crate) fn answer_stream(&self, requests: Incoming) -> Replies {
+    pub(crate) fn answer_stream(&self, requests: Incoming, origin: Origin) -> Replies {
         let node = &self.node;
         let (sender, receiver) = mpsc::channel(REPLIES_QUEUED_MAX);
-        node.tasks.spawn(receive(Arc::clone(node), Arc::clone(&self.relay), requests, sender));
+        node.tasks.spawn(receive(Arc::clone(node), Arc::clone(&self.relay), requests, sender, origin));
         let (traffic, reports) = (Arc::clone(&node.traffic), Arc::clone(&node.map.reports));
         let router = reports.router.get().filter(|_| !reports.router_drains.load(Ordering::Relaxed));
         let router_url = router.and_then(|router| router.url.clone());
@@ -105,8 +109,9 @@ impl DataService {
     pub(crate) async fn answer_one(&self, request: wire::DataRequest) -> wire::DataReply {
         let mut tracked = Tracked::new(&self.node, std::slice::from_ref(&request));
         let reordering = reorder::Stream::default();
-        let (reply, _permit) =
-            serve_unbatched(&self.node, &self.relay, Work::New(request), &reordering).await;
+        let work = Work::New(request, Origin::ThisProcess);
+        let (Outgoing { reply, .. }, _permit) =
+            serve_unbatched(&self.node, &self.relay, work, &reordering).await;
         tracked.answered(std::iter::once(&reply));
         reply
     }
@@ -123,43 +128,52 @@ impl wire::data_server::Data for DataService {
         let may_vouch = request.extensions().get::<Arc<Peer>>().is_none_or(|peer| peer.may_vouch());
         let requests = request.into_inner();
         let requests = if may_vouch { requests.boxed() } else { requests.map_ok(vouch::discard).boxed() };
-        Ok(Response::new(self.answer_stream(requests)))
+        Ok(Response::new(self.answer_stream(requests, Origin::Network)))
     }
 }
 
 /// Packs the ready replies into messages of limited size. An oversized message would end the stream for all requests.
-fn packed(receiver: mpsc::Receiver<wire::DataReply>) -> impl Stream<Item = Vec<wire::DataReply>> {
-    futures::stream::unfold(
-        (receiver, None),
-        |(mut receiver, leftover): (mpsc::Receiver<wire::DataReply>, _)| async move {
-            let first = match leftover {
-                Some(reply) => reply,
-                None => {
-                    let first = receiver.recv().await?;
-                    others_first().await;
-                    first
-                }
-            };
-            let mut bytes = first.encoded_len();
-            let mut replies = vec![first];
-            while replies.len() < REPLIES_PACKED_MAX {
-                let Ok(next) = receiver.try_recv() else { break };
-                bytes += next.encoded_len();
-                if bytes > REPLIES_PACKED_BYTES_MAX {
-                    return Some((replies, (receiver, Some(next))));
-                }
-                replies.push(next);
+fn packed(receiver: mpsc::Receiver<Outgoing>) -> impl Stream<Item = Vec<wire::DataReply>> {
+    let packer = Packer { receiver, leftover: None, sending: Vec::new() };
+    futures::stream::unfold(packer, |mut packer| async move { Some((packer.next().await?, packer)) })
+}
+
+struct Packer {
+    receiver: mpsc::Receiver<Outgoing>,
+    leftover: Option<Outgoing>,
+    /// The memory of the last message. The connection asks for the next one when it has sent that.
+    sending: Vec<Reservation>,
+}
+
+impl Packer {
+    async fn next(&mut self) -> Option<Vec<wire::DataReply>> {
+        self.sending.clear();
+        if self.leftover.is_none() {
+            self.leftover = Some(self.receiver.recv().await?);
+            others_first().await;
+        }
+        let (mut replies, mut bytes) = (Vec::new(), 0);
+        while replies.len() < REPLIES_PACKED_MAX
+            && let Some(next) = self.leftover.take().or_else(|| self.receiver.try_recv().ok())
+        {
+            bytes += next.bytes;
+            if bytes > REPLIES_PACKED_BYTES_MAX && !replies.is_empty() {
+                self.leftover = Some(next);
+                break;
             }
-            Some((replies, (receiver, None)))
-        },
-    )
+            replies.push(next.reply);
+            self.sending.extend(next.memory);
+        }
+        Some(replies)
+    }
 }
 
 async fn receive(
     node: Arc<Node>,
     relay: Arc<Relay>,
     mut requests: Incoming,
-    replies: mpsc::Sender<wire::DataReply>,
+    replies: mpsc::Sender<Outgoing>,
+    origin: Origin,
 ) {
     let messages = Arc::new(Semaphore::new(MESSAGES_MAX));
     let reordering = Arc::new(reorder::Stream::default());
@@ -178,32 +192,33 @@ async fn receive(
         let tracked = Tracked::new(&node, &message.requests);
         // One task per message instead of per request, so that requests that arrive together are answered together.
         node.tasks.spawn(async move {
-            answer_all(&batch_node, &relay, message.requests, &replies, &reordering, tracked).await;
+            answer_all(&batch_node, &relay, message.requests, origin, &replies, &reordering, tracked).await;
             drop(message_permit);
         });
     }
 }
 
 /// A reply, with the permit that its request holds until the reply is queued.
-type Completed<'a> = (wire::DataReply, Option<SemaphorePermit<'a>>);
+type Completed<'a> = (Outgoing, Option<SemaphorePermit<'a>>);
 
 /// Answers the requests of one message, each when it is ready.
 async fn answer_all(
     node: &Arc<Node>,
     relay: &Relay,
     requests: Vec<wire::DataRequest>,
-    replies: &mpsc::Sender<wire::DataReply>,
+    origin: Origin,
+    replies: &mpsc::Sender<Outgoing>,
     reordering: &reorder::Stream,
     mut tracked: Tracked,
 ) {
-    let mut batch = ReadBatch::new(node);
+    let mut batch = ReadBatch::new(node, origin);
     let mut unbatched = FuturesUnordered::new();
     let in_order = reordering.in_order();
     for request in requests {
         // Requests that a test reorders are not batched.
         let separate = if in_order { batch.take(request) } else { Some(request) };
         if let Some(request) = separate {
-            unbatched.push(serve_unbatched(node, relay, Work::New(request), reordering));
+            unbatched.push(serve_unbatched(node, relay, Work::New(request, origin), reordering));
         }
     }
     loop {
@@ -231,7 +246,7 @@ async fn answer_all(
         if ready.is_empty() {
             return;
         }
-        tracked.answered(ready.iter().map(|(reply, _)| reply));
+        tracked.answered(ready.iter().map(|(outgoing, _)| &outgoing.reply));
         let full = ready.len() >= READY_MAX;
         // If the caller is gone, the other requests still run, because their writes were accepted.
         if let Ok(slots) = replies.reserve_many(ready.len()).await {
@@ -262,7 +277,7 @@ fn take_ready<'a>(
 /// A request that is served by its own future.
 #[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for every write")]
 enum Work<'a> {
-    New(wire::DataRequest),
+    New(wire::DataRequest, Origin),
     Detached(Detached<'a>),
 }
 
@@ -273,8 +288,8 @@ async fn serve_unbatched<'a>(
     work: Work<'a>,
     reordering: &reorder::Stream,
 ) -> Completed<'a> {
-    let request = match work {
-        Work::New(request) => request,
+    let (mut room, request) = match work {
+        Work::New(request, origin) => (Room::new(node, &request, origin), request),
         Work::Detached(detached) => return Box::pin(detached.answer(node)).await,
     };
     reordering.delay_request().await;
@@ -286,14 +301,16 @@ async fn serve_unbatched<'a>(
     let reply = if permit.is_none() && !is_step {
         let busy = Fault::new(FaultCode::Busy, "too many requests in flight (limits.requests-max)");
         Served::fault(busy).into_reply(node, call)
+    } else if let Err(busy) = room.receive(&request) {
+        Served::fault(busy).into_reply(node, call)
     } else if let Some(target) = relay::Target::of(node, &request) {
         let relayed = Box::pin(relay.send(node, target, request)).await;
         relayed.unwrap_or_else(|fault| Served::fault(fault).into_reply(node, call))
     } else {
-        serve(node, request).await.into_reply(node, call)
+        serve(node, request, &mut room).await.into_reply(node, call)
     };
     reordering.delay_reply().await;
-    (reply, permit)
+    (room.send(reply), permit)
 }
 
 struct Served {
@@ -422,20 +439,21 @@ fn knows_all(map: &ClusterMap, op: &wire::Op) -> bool {
     knows(map, op.collection) || (op.deletes_all() && op.collection == 0)
 }
 
-async fn serve(node: &Arc<Node>, request: wire::DataRequest) -> Served {
+async fn serve(node: &Arc<Node>, request: wire::DataRequest, room: &mut Room<'_>) -> Served {
     let arrived = Instant::now();
     let deadline = deadline(&request, arrived);
     let map = node.map.get();
     if reshard::involves(&map, request.shard) {
-        return Box::pin(reshard::serve(node, request, arrived, deadline)).await;
+        return Box::pin(reshard::serve(node, request, room, arrived, deadline)).await;
     }
-    serve_here(node, &map, request, arrived, deadline).await
+    serve_here(node, &map, request, room, arrived, deadline).await
 }
 
 async fn serve_here(
     node: &Arc<Node>,
     map: &ClusterMap,
     request: wire::DataRequest,
+    room: &mut Room<'_>,
     arrived: Instant,
     deadline: Instant,
 ) -> Served {
@@ -445,18 +463,18 @@ async fn serve_here(
     };
     let known = |collection: u32| knows(map, collection);
     let shortcuts = Shortcuts { vouches: &request.vouches, lease: allows_lease(request.op.as_ref()) };
-    let caller = request.caller;
+    let (caller, reading) = (request.caller, Reading { map, shard: &shard, shortcuts, deadline });
     let result = match request.op {
         Some(Op::Read(read)) => {
             if read.keys.iter().all(|key| known(key.collection)) {
-                serve_read(map, &shard, read, shortcuts, deadline).await
+                reading.read(read, room).await
             } else {
                 Err(unknown_collection())
             }
         }
         Some(Op::Scan(scan)) => {
             if known(scan.collection) {
-                Box::pin(serve_scan(map, &shard, scan, shortcuts, deadline)).await
+                Box::pin(reading.scan(scan, room)).await
             } else {
                 Err(unknown_collection())
             }
@@ -465,7 +483,7 @@ async fn serve_here(
             if units(&write).flat_map(|unit| &unit.ops).all(|op| knows_all(map, op)) {
                 let command = write.command.unwrap_or_default();
                 // Boxed, or every read's future would be as large as a write's.
-                Box::pin(serve_write(node, map, shard, caller, command, deadline)).await
+                Box::pin(serve_write(node, map, shard, room, command, deadline)).await
             } else {
                 Err(unknown_collection())
             }
@@ -474,12 +492,10 @@ async fn serve_here(
             Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"))
         }
         Some(Op::IndexScan(scan)) if known(scan.collection) && (scan.index == 0 || known(scan.index)) => {
-            Box::pin(serve_index_scan(node, map, &shard, scan, shortcuts, deadline)).await
+            Box::pin(reading.index_scan(node, scan, room)).await
         }
         Some(Op::IndexScan(_)) => Err(unknown_collection()),
-        Some(Op::Subscription(call)) => {
-            Box::pin(serve_subscription(node, shard, caller, call, deadline)).await
-        }
+        Some(Op::Subscription(call)) => Box::pin(serve_subscription(node, shard, room, call, deadline)).await,
         Some(Op::Steps(steps)) => Box::pin(serve_steps(node, shard, caller, steps, deadline)).await,
         None => Err(Fault::new(FaultCode::Invalid, "the request has no operation")),
     };
@@ -602,71 +618,4 @@ pub(super) fn read_failed(error: ShardReadError) -> Fault {
 /// The time for a read. It is never before the shard's time, so a document that an entry saw expire stays expired.
 fn read_time(shard: &Shard) -> u64 {
     now_ms().max(shard.machine.header().time_ms)
-}
-
-async fn serve_read(
-    map: &ClusterMap,
-    shard: &Shard,
-    read: wire::Read,
-    shortcuts: Shortcuts<'_>,
-    deadline: Instant,
-) -> Result<(Answer, u64), Fault> {
-    let wait = barrier(map, shard, read.freshness, shortcuts, deadline).await?;
-    let reading = shard.read_with(&read.keys, read_time(shard), wait);
-    let (items, index) = with_deadline(deadline, reading).await?.map_err(read_failed)?;
-    Ok((Answer::Read(wire::ReadReply { items }), index))
-}
-
-async fn serve_scan(
-    map: &ClusterMap,
-    shard: &Shard,
-    scan: wire::Scan,
-    shortcuts: Shortcuts<'_>,
-    deadline: Instant,
-) -> Result<(Answer, u64), Fault> {
-    let wait = barrier(map, shard, scan.freshness, shortcuts, deadline).await?;
-    let scanning = shard.scan_with(scan, read_time(shard), wait);
-    let (items, more, index) = with_deadline(deadline, scanning).await?.map_err(read_failed)?;
-    Ok((Answer::Scan(wire::ScanReply { items, more }), index))
-}
-
-async fn serve_index_scan(
-    node: &Node,
-    map: &ClusterMap,
-    shard: &Shard,
-    mut scan: wire::IndexScan,
-    shortcuts: Shortcuts<'_>,
-    deadline: Instant,
-) -> Result<(Answer, u64), Fault> {
-    // The caller does not see these options in its map, and has planned the wrong range.
-    if let Some(index) = map.index(scan.index).filter(|index| !index.has_plain_fields())
-        && scan.select.is_none()
-        && scan.ranges.is_empty()
-    {
-        let detail = format!(
-            "index {} has an array or descending field; upgrade this router or client to query it",
-            index.name
-        );
-        return Err(Fault::new(FaultCode::OutdatedNode, detail));
-    }
-    let (others, freshness) = (std::mem::take(&mut scan.others), scan.freshness);
-    let selector = match scan.select.take() {
-        Some(select) => Selector::new(scan, *select)
-            .map_err(|invalid| Fault::new(FaultCode::Invalid, invalid.to_string()))?,
-        None if scan.index != 0 && !scan.count => Selector::of_range(scan),
-        None => {
-            let wait = barrier(map, shard, freshness, shortcuts, deadline).await?;
-            let counting = shard.index_scan_with(&scan, read_time(shard), wait);
-            let (reply, index) = with_deadline(deadline, counting).await?.map_err(read_failed)?;
-            return Ok((Answer::IndexScan(reply), index));
-        }
-    };
-    let selector = Arc::new(selector);
-    // Together, so that their confirmations share a message.
-    let members = async { Ok(merge::members(node, map, &selector, others, shortcuts, deadline).await) };
-    let (wait, members) =
-        futures::future::try_join(barrier(map, shard, freshness, shortcuts, deadline), members).await?;
-    let selecting = shard.select_with(&selector, read_time(shard), wait, &members);
-    let (reply, index) = with_deadline(deadline, selecting).await?.map_err(read_failed)?;
-    Ok((Answer::IndexScan(reply), index))
 }

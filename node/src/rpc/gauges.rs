@@ -159,6 +159,11 @@ fn storage(node: &Node) {
 fn limits(node: &Node) {
     let (limits, proposed) = (&node.config.limits, node.proposed_bytes.load(Relaxed));
     gauge!("borough_proposed_bytes").set(proposed as f64);
+    let budgets = || std::iter::once(node.memory()).chain(node.traffic.router_memory.get());
+    let reserved: usize = budgets().map(|budget| budget.reserved().memory).sum();
+    let budget: usize = budgets().map(|budget| budget.max().memory).sum();
+    gauge!("borough_memory_reserved_bytes").set(reserved as f64);
+    gauge!("borough_memory_budget_bytes").set(budget as f64);
     let requests = limits.requests_max.saturating_sub(node.requests.available_permits());
     let changes = node
         .shards

@@ -8,16 +8,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use borough_proto::limits::{DOCUMENT_BYTES_MAX, PULL_EVENTS_MAX};
+use borough_proto::exchange::memory::shown_ops;
+use borough_proto::limits::{DOCUMENT_BYTES_MAX, LOCKED_READ_BYTES_MAX, PULL_EVENTS_MAX, RETURNED_BYTES_MAX};
 use borough_proto::wire::{self, op::Action, subscription_task::Task};
-use borough_proto::{ClusterMap, CollectionId};
+use borough_proto::{ClusterMap, CollectionId, ShardId};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use prost::Message as _;
 
 use super::Shard;
 use super::unapplied::SHARD_MAX;
 use crate::state::index::Indexes;
-use crate::state::{OpEffort, document_key};
+use crate::state::{OpEffort, document_key, idempotency_key};
 use crate::store::Space as _;
 
 /// For each of an entry's [`items`].
@@ -156,16 +158,38 @@ impl Shard {
         Some(estimate)
     }
 
+    /// Estimates the bytes of the documents in the reply to `command`.
+    pub(crate) async fn reply_bytes(&self, map: &ClusterMap, command: &wire::Command) -> usize {
+        if shown_ops(command).next().is_none() {
+            return 0;
+        }
+        let (own, sent, mut bytes) = (self.group.group.shard(), command.encoded_len(), 0);
+        let is_locked_read = shown_ops(command).any(wire::Op::returns_document);
+        let bytes_max = if is_locked_read { LOCKED_READ_BYTES_MAX } else { RETURNED_BYTES_MAX };
+        for op in shown_ops(command) {
+            let mut document = DOCUMENT_BYTES_MAX;
+            if bytes < bytes_max && map.shard_of_id(&op.id).map(|info| ShardId(info.id)) == own {
+                let key = document_key(op.collection, &op.id, op.sort.as_deref());
+                let growth = self.machine.estimator.growth_of(&key) + if op.stores() { sent } else { 0 };
+                document = document.min(growth + self.stored_bytes(key).await);
+            }
+            bytes += document;
+        }
+        // A repeat gets the first response, whatever has become of its documents.
+        for key in command.units.iter().filter_map(|unit| unit.idempotency.as_ref()) {
+            bytes = bytes.max(self.stored_bytes(idempotency_key(&key.key, key.position)).await);
+        }
+        bytes.min(bytes_max)
+    }
+
     /// It fills no cache, because writes must not evict what is read. An error is left for apply to meet.
     async fn stored_bytes(&self, key: Bytes) -> usize {
         let (cache, storage) = (&self.machine.cache, self.group.state.space());
         if let Some(cached) = cache.look_up(storage.space.instance(), &key) {
             return cached.map_or(0, |record| record.len());
         }
-        match cache.loads.run(move || storage.space.get(&key)).await {
-            Ok(Ok(Some(record))) => record.len(),
-            Ok(Ok(None) | Err(_)) | Err(_) => 0,
-        }
+        let load = move || storage.space.get(&key).ok().flatten().map_or(0, |record| record.len());
+        cache.loads.run(load).await.unwrap_or(0)
     }
 }
 

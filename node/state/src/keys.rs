@@ -178,7 +178,7 @@ pub(super) fn parse_expiry(key: &Bytes) -> Option<(u64, Bytes)> {
 }
 
 /// Record of a caller's key. The position comes last and has a fixed width, so keys of any bytes stay distinct.
-pub(super) fn idempotency(key: &str, position: u32) -> Bytes {
+pub fn idempotency(key: &str, position: u32) -> Bytes {
     let mut bytes = BytesMut::with_capacity(5 + key.len());
     bytes.put_u8(IDEMPOTENCY);
     bytes.put_slice(key.as_bytes());

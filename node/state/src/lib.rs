@@ -98,6 +98,8 @@ pub use emptied::Emptied;
 #[doc(hidden)]
 pub use expire::sweep_due_keeping;
 pub use expire::{SweepLimits, Swept, collections_held, sweep_due};
+#[doc(hidden)]
+pub use keys::idempotency as idempotency_key;
 pub use keys::{collection_range, document_key, is_memory_of_requests, parse_key, stored_key};
 pub use operation::{refused_at, status};
 #[doc(hidden)]

@@ -7,6 +7,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 
 use super::leader::{Failure, call_leader};
+use super::memory::{Credit, PAGE_EXCESS_BYTES, Rule, page_bytes};
 use super::{ForwardError, Forwarder, Why};
 use crate::error::Outcome;
 use crate::format::Feature;
@@ -102,7 +103,8 @@ impl Forwarder {
                     wait_ms: millis(wait_until.saturating_duration_since(Instant::now()).min(POLL_MAX)),
                 })
             };
-            let (served, page) = Box::pin(self.call_changes(range, &read, deadline)).await?;
+            let expected = page_bytes(query.limit_bytes) + PAGE_EXCESS_BYTES;
+            let (served, page) = Box::pin(self.call_changes(range, &read, expected, deadline)).await?;
             let wire::ChangesPage { records, position, more, oldest, .. } = page;
             range = served;
             started.extend(page.started);
@@ -192,7 +194,8 @@ impl Forwarder {
             parts.push(range);
         }
         while !parts.is_empty() {
-            let calls: Vec<_> = parts.iter().map(|&part| self.call_changes(part, call, deadline)).collect();
+            let calls: Vec<_> =
+                parts.iter().map(|&part| self.call_changes(part, call, 0, deadline)).collect();
             let served: Pages = futures::stream::iter(calls).buffered(PARALLEL_MAX).try_collect().await?;
             let unfinished = parts.iter().zip(&served).filter(|(part, (done, _))| done.last < part.last);
             parts = unfinished.map(|(part, (done, _))| HashRange { first: done.last + 1, ..*part }).collect();
@@ -206,22 +209,37 @@ impl Forwarder {
         &self,
         range: HashRange,
         call: &(dyn Fn(HashRange) -> Call + Sync),
+        expected_bytes: usize,
         deadline: Instant,
     ) -> Result<(HashRange, wire::ChangesPage), ChangesError> {
-        let (mut node, mut attempts) = (None, 0);
-        let attempt = |to| {
-            (node, attempts) = (Some(to), attempts + 1);
-            self.attempt_changes(to, range, call, deadline)
-        };
-        let nodes = |round| self.candidates(Some(range.first), round);
-        let fault = match call_leader(deadline, nodes, attempt).await {
-            Ok((range, Reply::Page(page))) => {
-                let last = page.last.unwrap_or(u64::MAX).clamp(range.first, range.last);
-                return Ok((HashRange { last, ..range }, page));
+        let (mut node, mut attempts, mut credit) = (None, 0, Credit::of_task());
+        let fault = loop {
+            let reply_bytes_max = credit.offer(|| expected_bytes);
+            let attempt = |to| {
+                (node, attempts) = (Some(to), attempts + 1);
+                self.attempt_changes(to, range, call, reply_bytes_max, deadline)
+            };
+            let nodes = |round| self.candidates(Some(range.first), round);
+            let reserved = match call_leader(deadline, nodes, attempt).await {
+                Ok((range, Reply::Page(page))) => match credit.settle(&page, Rule::Growth) {
+                    Ok(()) => {
+                        let last = page.last.unwrap_or(u64::MAX).clamp(range.first, range.last);
+                        return Ok((HashRange { last, ..range }, page));
+                    }
+                    refused => refused,
+                },
+                Ok((_, Reply::Expired(gone))) => {
+                    return Err(ChangesError::Expired { oldest_ms: gone.oldest_ms });
+                }
+                Ok((_, Reply::NotRecorded(_))) => return Err(ChangesError::NotRecorded),
+                Ok((_, Reply::Fault(fault))) if fault.needs_bytes > 0 => {
+                    credit.raise(fault.needs_bytes, deadline).await
+                }
+                Ok((_, Reply::Fault(fault))) | Err(fault) => break fault,
+            };
+            if let Err(limit) = reserved {
+                break Fault::new(FaultCode::Busy, limit.to_string());
             }
-            Ok((_, Reply::Expired(gone))) => return Err(ChangesError::Expired { oldest_ms: gone.oldest_ms }),
-            Ok((_, Reply::NotRecorded(_))) => return Err(ChangesError::NotRecorded),
-            Ok((_, Reply::Fault(fault))) | Err(fault) => fault,
         };
         Err(ChangesError::Failed(ForwardError {
             shard: ShardId(self.watch.map().shard_of_hash(range.first).map_or(0, |info| info.id)),
@@ -240,6 +258,7 @@ impl Forwarder {
         node: NodeId,
         range: HashRange,
         call: &(dyn Fn(HashRange) -> Call + Sync),
+        reply_bytes_max: Option<u64>,
         deadline: Instant,
     ) -> Result<(HashRange, Reply), Failure> {
         let (map, unknown) = (self.watch.map(), || Failure::NoReply("not in the cluster map".to_owned()));
@@ -258,6 +277,7 @@ impl Forwarder {
             // The node gives up first, so that its reason arrives.
             timeout_ms: millis(timeout.saturating_sub(self.attempt.min(timeout) / 10)),
             call: Some(call),
+            reply_bytes_max,
         };
         let mut client = self.pool.changes_client(node).ok_or_else(unknown)?;
         let reply = tokio::time::timeout(timeout, client.call(request)).await??.into_inner();
@@ -265,7 +285,9 @@ impl Forwarder {
             self.watch.topology().set_leader(ShardId(info.id), NodeId(reply.leader_node));
         }
         match reply.result.ok_or_else(|| Failure::NoReply("the reply is empty".to_owned()))? {
-            Reply::Fault(fault) if matches!(why(&fault), Why::Unavailable | Why::Overloaded) => {
+            Reply::Fault(fault)
+                if fault.needs_bytes == 0 && matches!(why(&fault), Why::Unavailable | Why::Overloaded) =>
+            {
                 Err(Failure::Refused(fault))
             }
             reply => Ok((range, reply)),

@@ -5,6 +5,7 @@
 //! a write must go on when its caller gives up. Everything else is gRPC over a pipe in memory.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::{fmt, io};
 
 use futures::future::BoxFuture;
@@ -13,6 +14,7 @@ use tonic::Status;
 
 use super::DataProtocol;
 use super::channel::{ByteStream, ChannelSettings, Connect};
+use super::memory::{Amount, Budget};
 use super::mux::{CallError, Requests};
 use crate::cluster_map::ClusterMap;
 use crate::id::NodeId;
@@ -54,6 +56,11 @@ pub trait LocalNode: Send + Sync + 'static {
 
     /// The percentage of new requests that it wants refused.
     fn shed_percent(&self) -> u32;
+
+    /// The router's part of the process's memory budget, with the router's other `limits`.
+    fn router_budget(&self, limits: Amount) -> Arc<Budget> {
+        Budget::new(limits)
+    }
 }
 
 /// Whether `request` is one for [`LocalNode::read`].

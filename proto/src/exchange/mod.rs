@@ -21,6 +21,8 @@ pub mod forward;
 pub mod leader;
 #[doc(hidden)]
 pub mod local;
+#[doc(hidden)]
+pub mod memory;
 pub mod mux;
 pub mod pool;
 pub mod reader;

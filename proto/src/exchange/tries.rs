@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::backoff::Backoff;
 use super::forward::{Answer, ForwardError, Forwarder, Why};
+use super::memory::{self, Credit, Limit, Rule};
 use super::mux::CallError;
 use super::pool::fault_of;
 use super::route::Route;
@@ -53,6 +54,8 @@ pub(super) struct Tries<'a> {
     refused_by: Option<NodeId>,
     pauses: u32,
     refusals: u32,
+    /// Attempts that only asked for more credit.
+    raises: u32,
     /// It has waited for a lock. Such retries stop by themselves, in time to report that cause.
     contended: bool,
     /// What a fault of this round asked for.
@@ -64,6 +67,7 @@ pub(super) struct Tries<'a> {
     unreachable: Vec<u64>,
     /// What the last attempt met.
     last: String,
+    credit: Credit,
 }
 
 /// One attempt: a request for one node, to be answered by then.
@@ -87,12 +91,14 @@ impl<'a> Tries<'a> {
             refused_by: None,
             pauses: 0,
             refusals: 0,
+            raises: 0,
             contended: false,
             pause_min: Duration::ZERO,
             left: 0,
             full: Vec::new(),
             unreachable: Vec::new(),
             last: String::new(),
+            credit: Credit::of_task(),
         }
     }
 
@@ -148,18 +154,20 @@ impl<'a> Tries<'a> {
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1);
         // A read that any replica may answer needs no relay.
         let unreachable = if self.route.anyone() { Vec::new() } else { self.unreachable.clone() };
+        let op = op();
         let request = wire::DataRequest {
             call: 0,
             shard: self.shard.get(),
             epoch,
             timeout_ms,
-            op: Some(op()),
+            reply_bytes_max: self.credit.offer(|| memory::expected_bytes(&op)),
+            op: Some(op),
             unreachable,
             trace: bytes::Bytes::new(),
             vouches: Vec::new(),
             caller: super::caller::current(),
         };
-        match self.attempts {
+        match self.attempts - self.raises {
             0 => self.forwarder.retries.budget.deposit(),
             _ => self.forwarder.retries.sent.increment(1),
         }
@@ -182,6 +190,16 @@ impl<'a> Tries<'a> {
         node: NodeId,
         answer: Result<wire::DataReply, CallError>,
     ) -> Result<Option<wire::DataReply>, ForwardError> {
+        if let Ok(wire::DataReply { result: Some(data_reply::Result::Fault(fault)), .. }) = &answer
+            && fault.needs_bytes > 0
+        {
+            // A shard that was sealed meanwhile may have applied it.
+            self.tainted |= self.writes && fault.outcome() != wire::Outcome::NotApplied;
+            let raised = Box::pin(self.credit.raise(fault.needs_bytes, self.deadline)).await;
+            self.route.prefer(Some(node));
+            self.raises += 1;
+            return raised.map(|()| None).map_err(|limit| self.no_room(limit));
+        }
         if let Some(fault) = fault_of(&answer) {
             self.forwarder.pool.health(node, |health| health.count_fault(fault));
         }
@@ -194,11 +212,26 @@ impl<'a> Tries<'a> {
                 Box::pin(self.fault(node, fault)).await?;
                 Ok(None)
             }
-            Ok(reply) => Ok(Some(reply)),
+            Ok(reply) => self.receive(reply).map(Some),
             Err(error) => {
                 Box::pin(self.failed(node, error)).await?;
                 Ok(None)
             }
+        }
+    }
+
+    /// Counts the memory of a reply that is no fault. What is written is told, whether there is room or not.
+    pub(super) fn receive(&mut self, reply: wire::DataReply) -> Result<wire::DataReply, ForwardError> {
+        let rule = if self.writes { Rule::Always } else { Rule::Growth };
+        self.credit.settle(&reply, rule).map(|()| reply).map_err(|limit| self.no_room(limit))
+    }
+
+    /// It has no attempts, because no node has refused it.
+    fn no_room(&self, limit: Limit) -> ForwardError {
+        ForwardError {
+            retry_after: Some(RETRY_AFTER),
+            attempts: 0,
+            ..self.error(Why::Overloaded, &limit.to_string())
         }
     }
 
@@ -424,7 +457,7 @@ impl<'a> Tries<'a> {
         successors: Vec<wire::Participant>,
     ) -> Answer<T> {
         let node = NodeId(node);
-        if self.attempts > 1 {
+        if self.attempts - self.raises > 1 {
             self.forwarder.retries.won.increment(1);
         }
         if self.refusals > 0 {

@@ -116,10 +116,11 @@ async fn read(call: &Call<'_>, keys: &[Wanted<'_>], query: &Query) -> Result<Res
         }
         None => Vec::new(),
     };
-    let gathered = call.gathered();
-    let came =
-        |reply: &wire::ReadReply| gathered.add(reply.items.iter().filter_map(|item| item.document.as_ref()));
-    let answers = call.app.forwarder.read_as_they_come(&asked, of, came, call.deadline).await?;
+    let answers = call.app.forwarder.read_many(&asked, of, call.deadline).await;
+    // That is no fault of single keys.
+    if let Some(limit) = call.memory.shortage() {
+        return Err(limit.into());
+    }
     let mut trace = call.trace();
     let mut got: Vec<Got> = keys.iter().map(|_| Got::Absent).collect();
     for (&(_, positions), answer) in parts.iter().zip(answers) {
@@ -156,7 +157,7 @@ async fn read(call: &Call<'_>, keys: &[Wanted<'_>], query: &Query) -> Result<Res
     for (wanted, got) in keys.iter().zip(got) {
         items.push(|out| put_item(out, wanted.collection, &wanted.key, got, query));
     }
-    let mut response = json(StatusCode::OK, gathered.hold(items.finish(None)));
+    let mut response = json(StatusCode::OK, items.finish(None));
     trace.write(response.headers_mut());
     Ok(response)
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use axum::body::Body;
 use borough_proto::ClusterMap;
 use borough_proto::error::ProblemType;
+use borough_proto::exchange::memory::Allowance;
 use borough_proto::http_api::{Elements, headers as names, valid_collection_name};
 use borough_proto::idempotency::Key;
 use borough_proto::session::Session;
@@ -24,11 +25,10 @@ use crate::app::App;
 use crate::auth::{Caller, Ids, Right};
 use crate::fair::Client;
 use crate::fair::window::{Ticket, Turn};
-use crate::http::answer::{Gathered, Trace};
+use crate::http::answer::Trace;
 use crate::http::body;
 use crate::http::headers::{self, CacheControl};
 use crate::http::refusal::Refusal;
-use crate::http::room::{Room, Taken};
 
 /// The memory of a short string, counted for the copies that nodes make too.
 const LISTED_VALUE_BYTES: usize = 64;
@@ -46,7 +46,7 @@ pub struct Call<'a> {
     pub deadline: Instant,
     session: Option<Session>,
     cache: CacheControl,
-    body: Taken<&'a Room>,
+    pub memory: Arc<Allowance>,
     /// Time spent in [`Self::idle`] or parked.
     idle_us: AtomicU64,
 }
@@ -64,7 +64,6 @@ impl<'a> Call<'a> {
         let timeout = headers::timeout(&head.headers, app.config.request_timeout)?;
         let session = headers::session(&head.headers)?;
         let cache = CacheControl::read(&head.headers)?;
-        let body = Taken::nothing(&app.bodies, client);
         Ok(Self {
             app,
             head,
@@ -75,7 +74,7 @@ impl<'a> Call<'a> {
             deadline: arrived + timeout,
             session,
             cache,
-            body,
+            memory: Allowance::new(&app.memory, client.0),
             idle_us: 0.into(),
         })
     }
@@ -134,9 +133,9 @@ impl<'a> Call<'a> {
         (now - self.arrived).saturating_sub(self.idle_time())
     }
 
-    /// How long it has waited for its body, for the catalog or for a place in the window.
+    /// How long it has waited for its body, for the catalog, for a place in the window or for memory.
     pub fn idle_time(&self) -> Duration {
-        Duration::from_micros(self.idle_us.load(Relaxed))
+        Duration::from_micros(self.idle_us.load(Relaxed)) + self.memory.waited()
     }
 
     /// Whether the caller may use `right` on a document that the body names.
@@ -197,11 +196,6 @@ impl<'a> Call<'a> {
         (max_stale_ms.is_some() || min_index.is_some()).then_some(Freshness { max_stale_ms, min_index })
     }
 
-    /// Room for the documents of the answer.
-    pub fn gathered(&self) -> Gathered {
-        Gathered::nothing(&self.app.answers, self.client)
-    }
-
     /// What the answer will tell of the nodes that took part.
     pub fn trace(&self) -> Trace {
         let mut session = Session::of(self.app.forwarder.watch().topology().map().cluster_id());
@@ -231,7 +225,7 @@ impl<'a> Call<'a> {
     /// # Errors
     /// 413, 400, 503.
     pub async fn untyped_body(&self, body: &mut Body, bytes_max: usize) -> Result<Bytes, Refusal> {
-        self.idle(body::read(&self.head.headers, body, bytes_max, &self.body, self.deadline)).await
+        self.idle(body::read(&self.head.headers, body, bytes_max, &self.memory, self.deadline)).await
     }
 
     /// Takes room for the lists of updates. A value can have two bytes in the body, but is a string of its own from here
@@ -241,11 +235,7 @@ impl<'a> Call<'a> {
     /// 503.
     pub fn hold_lists<'l>(&self, lists: impl IntoIterator<Item = &'l Elements>) -> Result<(), Refusal> {
         let values: usize = lists.into_iter().flat_map(Elements::values).map(Vec::len).sum();
-        if values == 0 || self.body.more_up_to_most(values * LISTED_VALUE_BYTES) {
-            Ok(())
-        } else {
-            Err(body::no_room())
-        }
+        Ok(self.memory.add(values * LISTED_VALUE_BYTES)?)
     }
 
     /// The caller's `Idempotency-Key`.

@@ -11,7 +11,7 @@ use http::{HeaderValue, StatusCode};
 use super::call::{Call, shard_of};
 use super::list::OF_PARTITION;
 use super::refresh;
-use crate::http::answer::{empty, hold, json, put_cache_status, put_etag, put_expires};
+use crate::http::answer::{empty, json, put_cache_status, put_etag, put_expires};
 use crate::http::headers::Conditions;
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
@@ -52,7 +52,7 @@ pub async fn get(
     let item = answer.body.items.pop().unwrap_or_default();
     let named = Named::new(&info.name, id, sort);
     let due = query.refresh_ahead_ms.and_then(|ms| refresh::due(info.id, item.document.as_ref()?, ms));
-    let mut shown = show(call, item.document, &query, &conditions, named);
+    let mut shown = show(item.document, &query, &conditions, named);
     if let (Some(fingerprint), Ok(response)) = (due, &mut shown)
         && Box::pin(refresh::claim(call, &answer, fingerprint)).await
     {
@@ -83,7 +83,6 @@ fn no_partition(info: &CollectionInfo, refusal: Refusal) -> Refusal {
 }
 
 fn show(
-    call: &Call<'_>,
     document: Option<wire::Document>,
     query: &Query,
     conditions: &Conditions,
@@ -100,16 +99,9 @@ fn show(
     let mut response = if conditions.not_modified(document.version) {
         empty(StatusCode::NOT_MODIFIED)
     } else if query.stored {
-        json(StatusCode::OK, hold(&call.app.answers, call.client, document.body)?)
+        json(StatusCode::OK, document.body)
     } else {
-        json(
-            StatusCode::OK,
-            hold(
-                &call.app.answers,
-                call.client,
-                present(named.id, named.sort, document.flags, &document.body),
-            )?,
-        )
+        json(StatusCode::OK, present(named.id, named.sort, document.flags, &document.body))
     };
     put_etag(response.headers_mut(), document.version);
     put_expires(response.headers_mut(), document.expires_ms);

@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::call::{Call, shard_of};
 use super::page_token::Place;
-use crate::http::answer::{Gathered, Items, Trace, json, put_json};
+use crate::http::answer::{Items, Trace, json, put_json};
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 
@@ -63,11 +63,10 @@ pub async fn collection(call: &Call<'_>, info: &CollectionInfo) -> Result<Respon
     }
     let fingerprint = fingerprint(&[b"collection", &info.id.to_le_bytes()]);
     let place = place(&query, fingerprint)?;
-    let gathered = call.gathered();
-    let mut walk = Walk { call, info, gathered: &gathered, page: Page::new(call.trace(), &query), place };
+    let mut walk = Walk { call, info, page: Page::new(call.trace(), &query), place };
     let finished = walk.run().await?;
     let next = (!finished).then(|| walk.place.encode(fingerprint));
-    Ok(walk.page.respond(gathered, next.as_deref()))
+    Ok(walk.page.respond(next.as_deref()))
 }
 
 /// A page of one partition of a sorted collection.
@@ -106,8 +105,7 @@ pub async fn partition(call: &Call<'_>, info: &CollectionInfo, id: &str) -> Resu
         hashes: None,
         allow_lease: true,
     };
-    let gathered = call.gathered();
-    let answer = scan_into(&gathered, call, shard, scan).await?;
+    let answer = call.app.forwarder.scan(shard, scan, call.deadline).await?;
     let mut page = Page::new(call.trace(), &query);
     page.trace.note(&answer);
     let last = answer.body.items.last().map(|item| (item.id.clone(), item.sort.clone()));
@@ -116,19 +114,7 @@ pub async fn partition(call: &Call<'_>, info: &CollectionInfo, id: &str) -> Resu
     }
     let next =
         last.filter(|_| answer.body.more).map(|last| Place { hash: 0, last: Some(last) }.encode(fingerprint));
-    Ok(page.respond(gathered, next.as_deref()))
-}
-
-/// Documents of one shard, if there is room for them.
-async fn scan_into(
-    gathered: &Gathered,
-    call: &Call<'_>,
-    shard: ShardId,
-    scan: wire::Scan,
-) -> Result<Answer<wire::ScanReply>, Refusal> {
-    let answer = call.app.forwarder.scan(shard, scan, call.deadline).await?;
-    gathered.add(answer.body.items.iter())?;
-    Ok(answer)
+    Ok(page.respond(next.as_deref()))
 }
 
 fn place(query: &Query, fingerprint: u64) -> Result<Place, Refusal> {
@@ -201,9 +187,9 @@ impl Page {
         self.left == 0 || self.bytes_left == 0
     }
 
-    pub(super) fn respond(self, gathered: Gathered, next: Option<&str>) -> Response {
+    pub(super) fn respond(self, next: Option<&str>) -> Response {
         let body = self.items.finish_with(next, |out| super::search::put_warnings(out, &self.warnings));
-        let mut response = json(StatusCode::OK, gathered.hold(body));
+        let mut response = json(StatusCode::OK, body);
         self.trace.write(response.headers_mut());
         response
     }
@@ -213,7 +199,6 @@ impl Page {
 struct Walk<'a> {
     call: &'a Call<'a>,
     info: &'a CollectionInfo,
-    gathered: &'a Gathered,
     page: Page,
     place: Place,
 }
@@ -232,9 +217,9 @@ impl Walk<'_> {
             let map = self.call.map().await?;
             let stops = stops(&map, self.place.hash, at_once);
             at_once = (at_once * 2).min(SHARDS_AT_ONCE_MAX);
-            let (call, gathered) = (self.call, self.gathered);
+            let call = self.call;
             let scans = stops.iter().enumerate().map(|(nth, stop)| (stop.shard, self.scan(stop, nth == 0)));
-            let scans = scans.map(|(shard, scan)| scan_into(gathered, call, shard, scan));
+            let scans = scans.map(|(shard, scan)| call.app.forwarder.scan(shard, scan, call.deadline));
             let mut answers: FuturesOrdered<_> = scans.collect();
             for stop in &stops {
                 let Some(answer) = answers.next().await else { break };

@@ -12,7 +12,7 @@ use http::StatusCode;
 
 use super::call::Call;
 use super::list::Page;
-use crate::http::answer::{Gathered, Trace, json_value};
+use crate::http::answer::{Trace, json_value};
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 
@@ -20,7 +20,6 @@ use crate::http::refusal::Refusal;
 pub struct Reading<'a> {
     call: &'a Call<'a>,
     pub trace: Trace,
-    pub gathered: Gathered,
     /// Rows that the nodes have read for it.
     pub rows_read: u64,
 }
@@ -43,16 +42,12 @@ impl ReadContext for Reading<'_> {
     }
 
     fn reserve_bytes(&self, bytes: usize) -> bool {
-        self.gathered.reserve(bytes).is_ok()
-    }
-
-    fn reserve(&self, document: &wire::Document) -> bool {
-        self.gathered.add(std::iter::once(document)).is_ok()
+        self.call.memory.add(bytes).is_ok()
     }
 }
 
 pub fn reader<'a>(call: &'a Call<'a>, map: &'a ClusterMap) -> Reader<'a, Reading<'a>> {
-    let context = Reading { call, trace: call.trace(), gathered: call.gathered(), rows_read: 0 };
+    let context = Reading { call, trace: call.trace(), rows_read: 0 };
     Reader { forwarder: &call.app.forwarder, map, deadline: call.deadline, context }
 }
 
@@ -90,7 +85,7 @@ pub async fn page(
     for document in found.documents {
         page.push(document);
     }
-    Ok(page.respond(reader.context.gathered, found.next_page_token.as_deref()))
+    Ok(page.respond(found.next_page_token.as_deref()))
 }
 
 /// `GET /v1/{collection}:count`.

@@ -51,7 +51,7 @@ pub async fn query(
     let selected = reader.select(&selection).await;
     record(call, search.shape(&info.name, &selection), reader.context.rows_read);
     let selected = selected.map_err(|error| planner.explain(error))??;
-    let mut response = json(StatusCode::OK, reader.context.gathered.hold(page(&selected, explain)));
+    let mut response = json(StatusCode::OK, page(&selected, explain));
     reader.context.trace.write(response.headers_mut());
     Ok(response)
 }
@@ -77,7 +77,7 @@ pub async fn aggregate(
     record(call, aggregate.shape(&info.name, &plan), reader.context.rows_read);
     let reply = reply.map_err(|error| planner.explain(error))??;
     let text = Bytes::from(serde_json::to_vec(&reply).unwrap_or_default());
-    let mut response = json(StatusCode::OK, reader.context.gathered.hold(text));
+    let mut response = json(StatusCode::OK, text);
     reader.context.trace.write(response.headers_mut());
     Ok(response)
 }

@@ -40,7 +40,7 @@ pub async fn read(
         let got = document.map_or(Got::Absent, Got::Document);
         items.push(|out| put_item(out, &op.collection, key, got, &Query::default()));
     }
-    let mut response = json(StatusCode::OK, reader.context.gathered.hold(items.finish(None)));
+    let mut response = json(StatusCode::OK, items.finish(None));
     reader.context.trace.write(response.headers_mut());
     Ok(response)
 }

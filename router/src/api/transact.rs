@@ -56,7 +56,7 @@ pub async fn transact(
     trace.note_write(&answer);
     let replies = answer.body.units.pop().unwrap_or_default().ops;
     let items = transaction.conclude(&call.app.forwarder.watch().map(), &replies);
-    let mut result = items.map(|items| committed(call, &items)).map_err(Refusal::from);
+    let mut result = items.map(|items| committed(&items)).map_err(Refusal::from);
     trace.write(match &mut result {
         Ok(response) => response.headers_mut(),
         Err(refusal) => refusal.headers_mut(),
@@ -64,8 +64,8 @@ pub async fn transact(
     result
 }
 
-fn committed(call: &Call<'_>, items: &[Item]) -> Response {
-    let mut response = json(StatusCode::OK, call.app.answers.hold(call.client, render(items)));
+fn committed(items: &[Item]) -> Response {
+    let mut response = json(StatusCode::OK, render(items));
     if items.iter().any(|item| item.document.as_ref().is_some_and(|document| document.is_empty())) {
         response.headers_mut().insert(BODY, HeaderValue::from_static("dropped"));
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
+use borough_proto::exchange::memory::{self, Allowance};
 use borough_proto::http_api::headers;
 use borough_proto::limits::PAGE_SIZE_MAX;
 use bytes::Bytes;
@@ -22,7 +23,7 @@ use crate::changes::batch::{Batch, Format};
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 use crate::http::watch_query::Start;
-use crate::patience::Hangup;
+use crate::patience::{Hangup, Holder};
 
 /// Renews an idle stream's token, and keeps proxies from closing it.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(10);
@@ -38,7 +39,7 @@ pub async fn watch(call: &Call<'_>, subject: Subject) -> Result<Response, Refusa
     let token = last_event.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned()).or(query.page_token);
     let mut watcher = Box::pin(Watcher::open(call, subject, query.watch, token.as_deref())).await?;
     let format = Format::accepted(&call.head.headers);
-    let mut batch = Batch::new(format, query.page_size, &call.app.watches.unsent, call.client);
+    let mut batch = Batch::new(format, query.page_size, &call.app.memory, call.client);
     let before = watcher.token();
     let result = if format == Format::Page && call.head.method == Method::GET && !query.watch.wait.is_zero() {
         long_poll(call, &mut watcher, &mut batch, query.watch.wait).await
@@ -61,6 +62,7 @@ pub async fn watch(call: &Call<'_>, subject: Subject) -> Result<Response, Refusa
     let first = batch.finish(&after)?;
     let body = if format == Format::Page { first.into() } else { streamed(call, watcher, format, first) };
     let mut response = Response::new(body);
+    response.extensions_mut().insert(Holder::new(&call.app.memory, call.client.0));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(format.media_type()));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -115,9 +117,11 @@ async fn next_batch(app: &App, watcher: &mut Watcher, format: Format) -> Result<
     if watcher.slot.ended.is_cancelled() {
         return Err(app.watches.too_many());
     }
-    let mut batch = Batch::new(format, PAGE_SIZE_MAX, &app.watches.unsent, watcher.slot.client);
+    let mut batch = Batch::new(format, PAGE_SIZE_MAX, &app.memory, watcher.slot.client);
     let until = Instant::now() + CHECKPOINT_EVERY;
-    match watcher.wait(&mut batch, until, until + app.config.request_timeout).await {
+    let allowance = Allowance::new(&app.memory, watcher.slot.client.0);
+    match memory::scope(allowance, watcher.wait(&mut batch, until, until + app.config.request_timeout)).await
+    {
         Err(refusal) if !is_temporary(&refusal) => Err(refusal),
         _ => batch.finish(&watcher.token()),
     }

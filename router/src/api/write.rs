@@ -163,8 +163,6 @@ fn respond(call: &Call<'_>, sent: Sent, named: Named<'_>) -> Result<Response, Re
             None if status == 204 || hidden || dropped => None,
             None => Some(present(named.id, named.sort, reply.flags, &reply.document)),
         };
-        // It is done, so it is told, whether there is room or not.
-        let document = document.map(|document| call.app.answers.hold(call.client, document));
         let mut response = done(status, document, &reply, named);
         if dropped {
             response.headers_mut().insert(BODY, HeaderValue::from_static("dropped"));

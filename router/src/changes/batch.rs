@@ -2,21 +2,21 @@
 
 use std::sync::Arc;
 
-use borough_proto::error::ProblemType;
+use borough_proto::exchange::memory::{Amount, Budget, Limit, Rule};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::HeaderMap;
 use http::header::ACCEPT;
 
 use crate::fair::Client;
 use crate::http::answer::put_json;
+use crate::http::memory::{count_refusal, held};
 use crate::http::refusal::Refusal;
-use crate::http::room::Room;
 
 const BYTES_MAX: usize = 1 << 20;
 /// The batch size while slow consumers hold much of the memory for unsent batches.
 const SMALL_BYTES_MAX: usize = 8 << 10;
 /// Batches up to this size are sent even when that memory is used up.
-pub const UNCOUNTED_BYTES_MAX: usize = 32 << 10;
+const UNCOUNTED_BYTES_MAX: usize = 32 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
@@ -73,14 +73,14 @@ pub struct Batch {
     out: BytesMut,
     events: u32,
     events_max: u32,
-    room: Arc<Room>,
+    memory: Arc<Budget>,
     client: Client,
 }
 
 impl Batch {
-    pub fn new(format: Format, events_max: u32, room: &Arc<Room>, client: Client) -> Self {
+    pub fn new(format: Format, events_max: u32, memory: &Arc<Budget>, client: Client) -> Self {
         let out = BytesMut::from(if format == Format::Page { r#"{"items":["# } else { "" });
-        Self { format, out, events: 0, events_max, room: Arc::clone(room), client }
+        Self { format, out, events: 0, events_max, memory: Arc::clone(memory), client }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -88,7 +88,13 @@ impl Batch {
     }
 
     fn bytes_max(&self) -> usize {
-        if self.room.used_ratio() < 0.5 { BYTES_MAX } else { SMALL_BYTES_MAX }
+        // Events have a limit of their own, so that slow consumers cannot crowd other responses out.
+        let max = self.memory.max();
+        if self.memory.reserved().events < max.events.min(max.memory) / 2 {
+            BYTES_MAX
+        } else {
+            SMALL_BYTES_MAX
+        }
     }
 
     /// The events and bytes that still fit.
@@ -134,13 +140,13 @@ impl Batch {
             }
             Format::Ndjson => self.put(&["{", MEMBER, token, "\"}\n"]),
         }
-        if !self.room.has(self.client, self.out.len() as u64) {
-            crate::metrics::refused("watches");
-            let detail =
-                "too many events are waiting for slow consumers (limits.answer-bytes-max); resume later";
-            return Err(Refusal::new(ProblemType::Overloaded, detail));
-        }
-        Ok(self.room.hold(self.client, self.out.freeze()))
+        let (bytes, mut reservation) = (self.out.len(), self.memory.reservation(self.client.0));
+        let (events, rule) =
+            if bytes <= UNCOUNTED_BYTES_MAX { (0, Rule::Always) } else { (bytes, Rule::Growth) };
+        reservation
+            .resize(Amount { events, ..Amount::memory(bytes) }, rule)
+            .inspect_err(|_| count_refusal(Limit::Events))?;
+        Ok(held(self.out.freeze(), reservation))
     }
 
     fn put(&mut self, parts: &[&str]) {
@@ -167,7 +173,7 @@ mod tests {
 
     #[test]
     fn unsent_batches_are_bounded_and_never_block_small_events() {
-        let room = Arc::new(Room::new(4 << 20, UNCOUNTED_BYTES_MAX));
+        let room = Budget::new(Amount { events: 4 << 20, ..Amount::UNLIMITED });
         let fill = |event_bytes| {
             let mut batch = Batch::new(Format::Ndjson, 1000, &room, Client(1));
             while !batch.is_full() {

@@ -1,13 +1,10 @@
 //! Answers that are not problems: the headers that every one carries, and JSON put together without parsing.
 
 use std::fmt::Write as _;
-use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::document::etag;
-use borough_proto::error::ProblemType;
 use borough_proto::exchange::{Answer, ForwardError};
 use borough_proto::http_api::{format_time, headers as names};
 use borough_proto::session::Session;
@@ -15,10 +12,6 @@ use borough_proto::{NodeId, ShardId, wire};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, ETAG};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-
-use super::refusal::Refusal;
-use super::room::{Room, Taken};
-use crate::fair::Client;
 
 pub const SHARD: HeaderName = HeaderName::from_static(names::SHARD);
 pub const NODE: HeaderName = HeaderName::from_static(names::NODE);
@@ -149,46 +142,6 @@ pub fn put_expires(headers: &mut HeaderMap, expires_ms: Option<u64>) {
 pub fn put_cache_status(headers: &mut HeaderMap, hit: bool) {
     let status = if hit { "borough; hit" } else { "borough; fwd=miss" };
     headers.insert(CACHE_STATUS, HeaderValue::from_static(status));
-}
-
-/// What a read answers, with room for it until it is sent.
-///
-/// # Errors
-/// 503 when there is none.
-pub fn hold(room: &Arc<Room>, client: Client, answer: Bytes) -> Result<Bytes, Refusal> {
-    if room.has(client, answer.len() as u64) { Ok(room.hold(client, answer)) } else { Err(no_room()) }
-}
-
-fn no_room() -> Refusal {
-    crate::metrics::refused("answers");
-    let detail = "too much response data in flight (limits.answer-bytes-max)";
-    Refusal::new(ProblemType::Overloaded, detail).retry_after(Duration::from_secs(1))
-}
-
-/// Room for the documents of which an answer is put together.
-pub struct Gathered(Taken<Arc<Room>>);
-
-impl Gathered {
-    pub fn nothing(room: &Arc<Room>, client: Client) -> Self {
-        Self(Taken::nothing(Arc::clone(room), client))
-    }
-
-    /// # Errors
-    /// 503 when there is no room for these besides the others.
-    pub fn add<'a>(&self, documents: impl Iterator<Item = &'a wire::Document>) -> Result<(), Refusal> {
-        self.reserve(documents.map(|document| document.body.len()).sum())
-    }
-
-    /// # Errors
-    /// 503 when there is no room for this many more bytes.
-    pub fn reserve(&self, bytes: usize) -> Result<(), Refusal> {
-        if self.0.more(bytes) { Ok(()) } else { Err(no_room()) }
-    }
-
-    /// The answer that was made of them, which has room in their place until it is sent.
-    pub fn hold(self, answer: Bytes) -> Bytes {
-        self.0.hold(answer)
-    }
 }
 
 /// A response with a JSON body.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use borough_proto::error::ProblemType;
+use borough_proto::exchange::memory::{Allowance, Limit};
 use borough_proto::problem::ProblemKind;
 use bytes::{Bytes, BytesMut};
 use http::HeaderMap;
@@ -12,7 +13,7 @@ use http_body_util::BodyExt as _;
 use tokio::time::Instant;
 
 use super::refusal::Refusal;
-use super::room::{Room, Taken};
+use crate::patience::CHECK_EVERY;
 
 /// What is read of a body that is refused, so that its sender gets to read the answer on a connection that stays.
 const DRAIN_BYTES_MAX: usize = 8 << 20;
@@ -20,11 +21,13 @@ const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// An unread body up to this size is awaited briefly, because many clients send it just after the head.
 const SMALL_BYTES_MAX: u64 = 4096;
 const SMALL_WAIT_MAX: Duration = Duration::from_millis(100);
+/// While other requests lack its memory, an upload must bring this much in each check's time.
+const PROGRESS_BYTES_MIN: usize = 64 << 10;
 
 /// Why a body was not read to its end.
 enum Unread {
     TooLarge,
-    NoRoom,
+    NoRoom(Limit),
     BrokeOff,
 }
 
@@ -70,12 +73,6 @@ fn too_large(bytes_max: usize) -> Refusal {
     Refusal::new(ProblemType::TooLarge, format!("the body is larger than {bytes_max} bytes")).limit(bytes_max)
 }
 
-pub fn no_room() -> Refusal {
-    crate::metrics::refused("bodies");
-    let detail = "too much request data in flight (limits.body-bytes-max)";
-    Refusal::new(ProblemType::Overloaded, detail).retry_after(Duration::from_secs(1))
-}
-
 /// The network or a stalled router can be the cause. Released clients retry a 503, but not a 408.
 fn late(detail: &str) -> Refusal {
     Refusal::new(ProblemType::Unavailable, format!("{detail}; retry, or raise Borough-Timeout-Ms"))
@@ -98,54 +95,69 @@ pub async fn read(
     headers: &HeaderMap,
     body: &mut Body,
     bytes_max: usize,
-    taken: &Taken<&Room>,
+    memory: &Allowance,
     deadline: Instant,
 ) -> Result<Bytes, Refusal> {
     let announced = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
-    let refusal = match announced {
-        Some(bytes) if bytes > bytes_max as u64 => Some(too_large(bytes_max)),
-        Some(bytes) if !taken.has_room(bytes) => Some(no_room()),
-        Some(_) | None => None,
+    let announced = announced.map_or(0, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+    let reserved = if announced > bytes_max {
+        Err(too_large(bytes_max))
+    } else {
+        memory.expect_body(announced, deadline).await.map_err(Refusal::from)
     };
-    if let Some(refusal) = refusal {
+    if let Err(refusal) = reserved {
         discard(headers, body, deadline).await;
         return Err(refusal);
     }
-    let refusal = match tokio::time::timeout_at(deadline, collect(body, bytes_max, taken)).await {
+    let refusal = match tokio::time::timeout_at(deadline, collect(body, announced, bytes_max, memory)).await {
         Ok(Ok(collected)) => {
             *body = Body::empty();
             return Ok(collected);
         }
         Ok(Err(Unread::TooLarge)) => too_large(bytes_max),
-        Ok(Err(Unread::NoRoom)) => no_room(),
+        Ok(Err(Unread::NoRoom(limit))) => limit.into(),
         Ok(Err(Unread::BrokeOff)) => {
             return Err(Refusal::new(ProblemType::BadRequest, "the body is incomplete"));
         }
         Err(_) => return Err(late("the deadline passed while the router waited for the body")),
     };
+    memory.clear();
     drain(body, deadline).await;
     Err(refusal)
 }
 
-/// All data of the body, which takes room as it arrives: what is only announced takes none from others.
-async fn collect(body: &mut Body, bytes_max: usize, taken: &Taken<&Room>) -> Result<Bytes, Unread> {
+/// All data of the body.
+async fn collect(
+    body: &mut Body,
+    announced: usize,
+    bytes_max: usize,
+    memory: &Allowance,
+) -> Result<Bytes, Unread> {
     let (mut first, mut whole, mut count) = (Bytes::new(), BytesMut::new(), 0);
-    while let Some(frame) = body.frame().await {
+    let (mut next_check, mut checked) = (Instant::now() + CHECK_EVERY, 0);
+    loop {
+        let frame = tokio::time::timeout_at(next_check, body.frame()).await;
+        let Ok(frame) = frame else {
+            if count - checked < PROGRESS_BYTES_MIN && memory.is_wanted() {
+                return Err(Unread::NoRoom(Limit::Memory));
+            }
+            (next_check, checked) = (Instant::now() + CHECK_EVERY, count);
+            continue;
+        };
+        let Some(frame) = frame else { break };
         // Trailers are passed over.
         let Ok(data) = frame.map_err(|_| Unread::BrokeOff)?.into_data() else { continue };
         count += data.len();
         if count > bytes_max {
-            taken.give_back();
             return Err(Unread::TooLarge);
         }
-        if !taken.more(data.len()) {
-            return Err(Unread::NoRoom);
-        }
+        memory.receive_body(announced, count).map_err(Unread::NoRoom)?;
         // Most bodies come at once, and are not copied.
         if count == data.len() {
             first = data;
             continue;
         }
+        whole.reserve(announced.saturating_sub(whole.len()));
         whole.extend_from_slice(&std::mem::take(&mut first));
         whole.extend_from_slice(&data);
     }

@@ -158,7 +158,7 @@ impl From<Invalid> for Refusal {
 impl From<ForwardError> for Refusal {
     fn from(error: ForwardError) -> Self {
         let unknown = error.outcome == Outcome::Unknown;
-        if error.why == borough_proto::exchange::Why::Overloaded && !unknown {
+        if error.why == borough_proto::exchange::Why::Overloaded && !unknown && error.attempts > 0 {
             crate::metrics::refused("node");
         }
         let mut refusal = Self::new(error.kind(), error.detail).outcome(error.outcome);

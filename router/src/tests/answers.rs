@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use axum::body::Body;
+use borough_proto::exchange::memory::Amount;
 use http::{Request, Response};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -48,15 +49,15 @@ async fn answers_beyond_the_bound_of_all_together_are_refused_as_a_whole() {
     let batch =
         async |ids: &str| world.send("POST", "/v1/users:batchGet", &[], format!("{{\"ids\":[{ids}]}}")).await;
 
-    // By itself, one that is put together of too much.
-    refused(&batch(r#""a","b","c","small""#).await);
-    refused(&world.get("/v1/users").await);
-    assert_eq!(batch(r#""a","b""#).await.status, 200, "what was refused keeps no room");
+    // One that is larger than the limit runs alone.
+    assert_eq!(batch(r#""a","b","c","small""#).await.status, 200);
+    assert_eq!(world.get("/v1/users").await.status, 200);
 
     let held = [unread(&world, "/v1/users/a").await, unread(&world, "/v1/users/c").await];
     assert!(held.iter().all(|answer| answer.status() == 200), "{held:?}");
     refused(&world.get("/v1/users/b").await);
     refused(&batch(r#""b","small""#).await);
+    refused(&world.get("/v1/users").await);
     for path in ["/v1/users/small", "/v1/posts/nobody"] {
         assert_eq!(world.get(path).await.status, 200, "{path} is small");
     }
@@ -66,6 +67,7 @@ async fn answers_beyond_the_bound_of_all_together_are_refused_as_a_whole() {
 
     drop(held);
     assert_eq!(world.get("/v1/users/b").await.status, 200);
+    assert_eq!(world.app.memory.reserved(), Amount::default(), "what was refused keeps no room");
 }
 
 #[tokio::test]

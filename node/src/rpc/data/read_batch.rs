@@ -16,18 +16,20 @@ use tokio::sync::{SemaphorePermit, oneshot};
 use tokio::time::{Instant, Sleep};
 use wire::data_request::Op;
 
+use super::read::{bytes_of, documents};
 use super::{
-    Completed, READY_MAX, Served, admit, allows_lease, deadline, is_linearizable, knows, read_failed,
-    read_fault, read_time, read_timed_out, with_deadline,
+    Completed, Origin, READY_MAX, Room, Served, admit, allows_lease, deadline, is_linearizable, knows,
+    read_failed, read_fault, read_time, read_timed_out, with_deadline,
 };
 use crate::fault::defect::{self, Defect};
 use crate::node::Node;
 use crate::raft::Shortcuts;
-use crate::shard::{Clock, ReadNow, Shard};
+use crate::shard::{Clock, ReadNow, Shard, Wait};
 
 /// The reads of a message that wait for their groups.
 pub(super) struct ReadBatch<'a> {
     node: &'a Node,
+    origin: Origin,
     map: Arc<ClusterMap>,
     arrived: Instant,
     groups: Vec<PendingGroup<'a>>,
@@ -55,6 +57,13 @@ struct PendingRead<'a> {
     deadline: Instant,
     /// Counts it among the requests in flight (I8).
     permit: SemaphorePermit<'a>,
+    room: Room<'a>,
+}
+
+impl<'a> PendingRead<'a> {
+    fn complete(self, node: &Node, served: Served) -> Completed<'a> {
+        (self.room.send(served.into_reply(node, self.call)), Some(self.permit))
+    }
 }
 
 /// A read that has left the batch and continues on its own.
@@ -70,7 +79,7 @@ pub(super) struct Detached<'a> {
 enum Next {
     /// The confirmation failed, so heartbeats have to confirm the leader.
     Barrier,
-    /// Another reader's load, or the shard's time.
+    /// Another reader's load, the shard's time, or memory.
     Read,
     /// The documents were read, but must not be returned until all later reads would see them too.
     Visible(Vec<wire::ReadItem>),
@@ -78,8 +87,8 @@ enum Next {
 
 impl<'a> ReadBatch<'a> {
     /// Starts a batch for a message that has just arrived.
-    pub(super) fn new(node: &'a Node) -> Self {
-        Self { node, map: node.map.get(), arrived: Instant::now(), groups: Vec::new(), timer: None }
+    pub(super) fn new(node: &'a Node, origin: Origin) -> Self {
+        Self { node, origin, map: node.map.get(), arrived: Instant::now(), groups: Vec::new(), timer: None }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -119,9 +128,10 @@ impl<'a> ReadBatch<'a> {
             }
         };
         let Some(pending) = pending else { return Some(request) };
-        let deadline = deadline(&request, self.arrived);
+        let (deadline, room) =
+            (deadline(&request, self.arrived), Room::new(self.node, &request, self.origin));
         let wire::DataRequest { call, op: Some(Op::Read(read)), .. } = request else { return None };
-        pending.reads.push(PendingRead { call, read, deadline, permit });
+        pending.reads.push(PendingRead { call, read, deadline, permit, room });
         None
     }
 
@@ -177,7 +187,7 @@ impl<'a> ReadBatch<'a> {
             let late = pending.reads.extract_if(.., |waiting| waiting.deadline <= nearest).take(room);
             for waiting in late {
                 let served = Served { epoch: pending.epoch, ..Served::fault(read_timed_out()) };
-                ready.push((served.into_reply(self.node, waiting.call), Some(waiting.permit)));
+                ready.push(waiting.complete(self.node, served));
             }
         }
         self.groups.retain(|pending| !pending.reads.is_empty());
@@ -196,18 +206,24 @@ impl<'a> PendingGroup<'a> {
     ) {
         let now = read_time(&self.shard);
         while ready.len() + detached.len() < READY_MAX
-            && let Some(waiting) = self.reads.pop()
+            && let Some(mut waiting) = self.reads.pop()
         {
-            let read = leads.then(|| self.shard.read_now(&waiting.read.keys, now));
+            let read =
+                leads.then(|| self.shard.read_now_within(&waiting.read.keys, now, waiting.room.credit()));
             let next = match read {
+                Some(Ok(ReadNow::Done(items, _) | ReadNow::Found(items)))
+                    if items.len() < waiting.read.keys.len() || !waiting.room.fits(bytes_of(&items)) =>
+                {
+                    Next::Read
+                }
                 Some(Ok(ReadNow::Done(items, index))) => {
                     let served = Served::read(node, self.epoch, arrived, items, index);
-                    ready.push((served.into_reply(node, waiting.call), Some(waiting.permit)));
+                    ready.push(waiting.complete(node, served));
                     continue;
                 }
                 Some(Err(error)) => {
                     let served = Served { epoch: self.epoch, ..Served::fault(read_failed(error.into())) };
-                    ready.push((served.into_reply(node, waiting.call), Some(waiting.permit)));
+                    ready.push(waiting.complete(node, served));
                     continue;
                 }
                 Some(Ok(ReadNow::Found(items))) => Next::Visible(items),
@@ -221,28 +237,27 @@ impl<'a> PendingGroup<'a> {
 
 impl<'a> Detached<'a> {
     pub(super) async fn answer(self, node: &Node) -> Completed<'a> {
-        let Self { shard, epoch, arrived, waiting: PendingRead { call, read, deadline, permit }, next } =
-            self;
+        let Self { shard, epoch, arrived, mut waiting, next } = self;
+        let (keys, room, deadline) = (&waiting.read.keys, &mut waiting.room, waiting.deadline);
         let reading = async {
             if matches!(next, Next::Barrier) {
                 let asking = shard.group.read_index_by_heartbeat();
                 with_deadline(deadline, asking).await?.map_err(read_fault)?;
                 shard.group.count_confirmed(1);
             }
-            let read = async {
-                match next {
-                    Next::Visible(items) => shard.finish_read(&read.keys, items).await,
-                    Next::Barrier | Next::Read => {
-                        shard.read(&read.keys, read_time(&shard), Clock::Leader).await
-                    }
+            match next {
+                Next::Visible(items) => {
+                    with_deadline(deadline, shard.finish_read(keys, items)).await?.map_err(read_failed)
                 }
-            };
-            with_deadline(deadline, read).await?.map_err(read_failed)
+                Next::Barrier | Next::Read => {
+                    documents(&shard, keys, Wait::ForOutcomes(Clock::Leader), room, deadline).await
+                }
+            }
         };
         let served = match reading.await {
             Ok((items, index)) => Served::read(node, epoch, arrived, items, index),
             Err(fault) => Served { epoch, ..Served::fault(fault) },
         };
-        (served.into_reply(node, call), Some(permit))
+        waiting.complete(node, served)
     }
 }

@@ -7,7 +7,7 @@ use borough_proto::wire::{self, FaultCode};
 use borough_proto::{ClusterMap, ShardId};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Answer, Served, serve_here};
+use super::{Answer, Room, Served, serve_here};
 use crate::node::Node;
 use crate::reshard::forward::Forward;
 
@@ -21,6 +21,7 @@ pub(super) fn involves(map: &ClusterMap, shard: u32) -> bool {
 pub(super) async fn serve(
     node: &Arc<Node>,
     request: wire::DataRequest,
+    room: &mut Room<'_>,
     arrived: Instant,
     deadline: Instant,
 ) -> Served {
@@ -31,7 +32,7 @@ pub(super) async fn serve(
         if let Some(replaced) = map.replaced(id) {
             break forward(node, replaced, request, deadline).await;
         }
-        let served = Box::pin(serve_here(node, &map, request.clone(), arrived, deadline)).await;
+        let served = Box::pin(serve_here(node, &map, request.clone(), room, arrived, deadline)).await;
         let Answer::Fault(fault) = &served.answer else { return served };
         // A caller that addresses a target has seen the commit, and this node soon will.
         let Some(shard) = node.shard(id).filter(|_| fault.code() == FaultCode::Sealed || map.is_target(id))

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use borough_proto::exchange::costly::check_request;
+use borough_proto::limits::PAGE_BYTES_MAX;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::subscription_call::Call;
 use borough_proto::wire::{self, Fault, FaultCode, catalog_command::Change, data_reply::Result as Answer};
@@ -11,6 +12,7 @@ use borough_proto::{ClusterMap, format};
 use prost::Message as _;
 use tokio::time::Instant;
 
+use super::Room;
 use crate::control::meta_leader;
 use crate::node::Node;
 use crate::raft::Shortcuts;
@@ -23,7 +25,7 @@ pub(super) async fn serve_write(
     node: &Arc<Node>,
     map: &ClusterMap,
     shard: Shard,
-    caller: u64,
+    room: &mut Room<'_>,
     mut command: wire::Command,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
@@ -33,7 +35,7 @@ pub(super) async fn serve_write(
         |detail| Fault::new(FaultCode::DeadlineExceeded, detail).with_outcome(wire::Outcome::NotApplied);
     checked.map_err(|error| late(error.detail))?.map_err(|detail| Fault::new(FaultCode::Invalid, detail))?;
     // Check leadership first, because a follower's reasons to refuse need not apply to the leader.
-    let leader = Leader::new(node, shard)?.on_behalf_of(caller);
+    let leader = Leader::new(node, shard)?.on_behalf_of(room.caller);
     // See `format::guard`.
     if command.map_epoch > map.epoch() {
         return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
@@ -54,6 +56,7 @@ pub(super) async fn serve_write(
         return Ok((Answer::Write(reply), 0));
     }
     crate::idempotency::admit(map, &leader.shard, &mut command)?;
+    room.require(leader.shard.reply_bytes(map, &command).await, deadline).await?;
     let several = command.units.iter().map(|unit| unit.ops.len()).sum::<usize>() > 1;
     let erasure = erase::requested_by(&command);
     let (mut reply, mut index) = transactions::write(&leader, command, deadline).await?;
@@ -86,7 +89,7 @@ fn choose_collections(map: &ClusterMap, all: &mut wire::DeleteAll) -> Result<(),
 pub(super) async fn serve_subscription(
     node: &Arc<Node>,
     shard: Shard,
-    caller: u64,
+    room: &mut Room<'_>,
     call: wire::SubscriptionCall,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
@@ -94,7 +97,10 @@ pub(super) async fn serve_subscription(
     if matches!(call.call, Some(Call::Peek(_) | Call::Redrive(_))) {
         super::barrier(&node.map.get(), &shard, None, Shortcuts::NONE, deadline).await?;
     }
-    let leader = &Leader::new(node, shard)?.on_behalf_of(caller);
+    let leader = &Leader::new(node, shard)?.on_behalf_of(room.caller);
+    if let Some(Call::Pull(pull)) = &call.call {
+        room.require(pull.bytes_max.min(PAGE_BYTES_MAX.into()) as usize, deadline).await?;
+    }
     let id = call.subscription;
     let reply = Subscription { node, leader, id, deadline }.serve(call).await?;
     // No subscription has id 0: `unconfirmed::ask_leaders` wants the shard to go by the map that it has by now.
@@ -139,7 +145,6 @@ pub(in crate::rpc) async fn raise_format(node: &Arc<Node>, to: u32, deadline: In
 mod tests {
     use std::time::Duration;
 
-    use borough_proto::exchange::caller::UNNAMED;
     use borough_proto::http_api::DeleteAllRequest;
     use borough_proto::wire::OpStatus;
     use borough_proto::wire::index_task::Task;
@@ -193,8 +198,15 @@ mod tests {
         let covers_deleted = async |map: Arc<ClusterMap>| {
             assert!(alone.node.map.offer(Arc::clone(&map)));
             let (shard, deadline) = (alone.shard.clone(), background_deadline());
-            let served =
-                Box::pin(serve_write(&alone.node, &map, shard, UNNAMED, sent.clone(), deadline)).await;
+            let served = Box::pin(serve_write(
+                &alone.node,
+                &map,
+                shard,
+                &mut Room::unlimited(&alone.node),
+                sent.clone(),
+                deadline,
+            ))
+            .await;
             let is_closed = alone.shard.machine.indexes.load().closed().contains(2);
             served.map(|_| is_closed).map_err(|fault| fault.code())
         };
@@ -228,9 +240,15 @@ mod tests {
         assert!(refuses_a_number().await);
 
         let ask = wire::SubscriptionCall { revision: 1, call: Some(Call::Peek(0)), ..Default::default() };
-        Box::pin(serve_subscription(&alone.node, alone.shard.clone(), UNNAMED, ask, background_deadline()))
-            .await
-            .unwrap();
+        Box::pin(serve_subscription(
+            &alone.node,
+            alone.shard.clone(),
+            &mut Room::unlimited(&alone.node),
+            ask,
+            background_deadline(),
+        ))
+        .await
+        .unwrap();
         assert!(!refuses_a_number().await);
         alone.end().await;
     }

@@ -162,7 +162,9 @@ impl Forwarder {
                     let Some(first) = asked.get_mut(place).and_then(Option::take) else { continue };
                     let Asked { mut tries, node, keys, freshness } = first;
                     match said {
-                        Ok(reply) if !matches!(reply.result, Some(data_reply::Result::Fault(_))) => (place, answer(&mut tries, keys, reply)),
+                        Ok(reply) if !matches!(reply.result, Some(data_reply::Result::Fault(_))) => {
+                            (place, tries.receive(reply).and_then(|reply| answer(&mut tries, keys, reply)))
+                        }
                         said => {
                             others.push(Box::pin(async move {
                                 let read = || read(place, freshness);

@@ -7,6 +7,7 @@ use super::query::too_old;
 use super::{ForwardError, ReadContext, Reader, Why, failure};
 use crate::ShardId;
 use crate::error::ProblemType;
+use crate::exchange::memory::Limit;
 use crate::http_api::{AggregateItem, AggregateReply};
 use crate::index::Invalid;
 use crate::index::aggregate::{AggregatePlan, Groups};
@@ -88,8 +89,7 @@ impl<C: ReadContext> Reader<'_, C> {
 
     fn reserve_up_to(&self, reserved: &mut usize, bytes: usize) -> Result<(), ForwardError> {
         if bytes > *reserved && !self.context.reserve_bytes(bytes - *reserved) {
-            let detail = "too much response data in flight (limits.answer-bytes-max)";
-            return Err(failure(ShardId(0), Why::Overloaded, detail));
+            return Err(failure(ShardId(0), Why::Overloaded, &Limit::Memory.to_string()));
         }
         *reserved = bytes.max(*reserved);
         Ok(())

@@ -1,9 +1,11 @@
 //! Scatter-gather over the index rows of all shards: pages, counts and sizes.
 
 use super::{Answer, ForwardError, ReadContext, Reader, Why, failure};
+use crate::exchange::memory;
 use crate::format::Feature;
 use crate::http_api::Size;
 use crate::index::plan::Plan;
+use crate::limits::PAGE_BYTES_MAX;
 use crate::{NodeId, ShardId, wire};
 
 /// One page of a query.
@@ -102,6 +104,8 @@ impl<C: ReadContext> Reader<'_, C> {
         nodes: &[Option<NodeId>],
         is_strict: bool,
     ) -> Result<Vec<(ShardId, wire::IndexScanReply)>, ForwardError> {
+        // However many rounds a query takes, it keeps no more than it asks for in one.
+        memory::keep_at_most(2 * PAGE_BYTES_MAX as usize);
         let shards: Vec<_> = scans
             .iter()
             .map(|&(shard, _)| (shard, self.context.freshness(shard).filter(|_| !is_strict)))

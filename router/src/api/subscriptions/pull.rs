@@ -184,11 +184,9 @@ impl Pull<'_> {
             if shares.is_empty() {
                 break;
             }
-            let room = self.call.gathered();
-            room.reserve(shares.iter().map(|(_, pull)| pull.bytes_max as usize).sum())?;
             let replies = self.lease(shares).await?;
             if !replies.is_empty() {
-                return Ok(Some(json(StatusCode::OK, room.hold(self.render(&replies).freeze()))));
+                return Ok(Some(json(StatusCode::OK, self.render(&replies).freeze())));
             }
             *survey = self.survey().await?;
         }

@@ -1,0 +1,153 @@
+//! Serves reads, listings and queries within the memory of their replies.
+
+use std::sync::Arc;
+
+use borough_proto::ClusterMap;
+use borough_proto::exchange::memory::{
+    DOCUMENT_REPLY_BYTES, PAGE_EXCESS_BYTES, expected_of_query, page_bytes,
+};
+use borough_proto::limits::PAGE_SIZE_DEFAULT;
+use borough_proto::wire::{self, Fault, FaultCode, data_reply::Result as Answer};
+use prost::Message as _;
+use tokio::time::Instant;
+
+use super::room::{Attempt, Cut, Room};
+use super::{barrier, merge, read_failed, read_time, with_deadline};
+use crate::node::Node;
+use crate::raft::Shortcuts;
+use crate::shard::{Shard, Wait};
+use crate::state::index::Selector;
+
+/// The groups that a node collects for one reply to an aggregate. They cannot be cut to a lower limit.
+const GROUPS_BYTES: usize = 1 << 20;
+
+/// What every read needs before it may begin.
+pub(super) struct Reading<'a> {
+    pub map: &'a ClusterMap,
+    pub shard: &'a Shard,
+    pub shortcuts: Shortcuts<'a>,
+    pub deadline: Instant,
+}
+
+pub(super) fn bytes_of(items: &[wire::ReadItem]) -> usize {
+    items.iter().map(wire::ReadItem::encoded_len).sum()
+}
+
+/// The documents under `keys`, after the read's barrier.
+pub(super) async fn documents(
+    shard: &Shard,
+    keys: &[wire::DocumentKey],
+    wait: Wait,
+    room: &mut Room<'_>,
+    deadline: Instant,
+) -> Result<(Vec<wire::ReadItem>, u64), Fault> {
+    let read = |limit| async move {
+        let reading = shard.read_with(keys, read_time(shard), wait, limit);
+        let (items, index) = with_deadline(deadline, reading).await?.map_err(read_failed)?;
+        let cut = (items.len() < keys.len()).then_some(Cut { items: items.len(), wanted: keys.len() });
+        Ok(Attempt { bytes: bytes_of(&items), result: (items, index), cut })
+    };
+    room.fill(0, keys.len() * DOCUMENT_REPLY_BYTES, deadline, read).await
+}
+
+/// The `limit_bytes` of a page within `limit`, if that is lower than what was `asked` for.
+fn lowered(asked: u32, limit: usize) -> Option<u32> {
+    u32::try_from(limit).ok().filter(|_| limit < page_bytes(asked))
+}
+
+fn page_size(limit: u32) -> usize {
+    (if limit == 0 { PAGE_SIZE_DEFAULT } else { limit }) as usize
+}
+
+impl Reading<'_> {
+    async fn barrier(&self, freshness: Option<wire::Freshness>) -> Result<Wait, Fault> {
+        barrier(self.map, self.shard, freshness, self.shortcuts, self.deadline).await
+    }
+
+    pub async fn read(&self, read: wire::Read, room: &mut Room<'_>) -> Result<(Answer, u64), Fault> {
+        let wait = self.barrier(read.freshness).await?;
+        let (items, index) = documents(self.shard, &read.keys, wait, room, self.deadline).await?;
+        Ok((Answer::Read(wire::ReadReply { items }), index))
+    }
+
+    pub async fn scan(&self, scan: wire::Scan, room: &mut Room<'_>) -> Result<(Answer, u64), Fault> {
+        let (&Self { shard, deadline, .. }, scan) = (self, &scan);
+        let wait = self.barrier(scan.freshness).await?;
+        let read = |limit| async move {
+            let lowered = lowered(scan.limit_bytes, limit);
+            let within = wire::Scan { limit_bytes: lowered.unwrap_or(scan.limit_bytes), ..scan.clone() };
+            let scanning = shard.scan_with(within, read_time(shard), wait);
+            let (items, more, index) = with_deadline(deadline, scanning).await?.map_err(read_failed)?;
+            let cut = Cut { items: items.len(), wanted: page_size(scan.limit) };
+            let reply = wire::ScanReply { items, more };
+            let bytes = reply.encoded_len();
+            let cut = (lowered.is_some() && more && bytes > limit).then_some(cut);
+            Ok(Attempt { result: (Answer::Scan(reply), index), bytes, cut })
+        };
+        room.fill(0, page_bytes(scan.limit_bytes) + PAGE_EXCESS_BYTES, deadline, read).await
+    }
+
+    pub async fn index_scan(
+        &self,
+        node: &Node,
+        mut scan: wire::IndexScan,
+        room: &mut Room<'_>,
+    ) -> Result<(Answer, u64), Fault> {
+        let &Self { map, shard, deadline, .. } = self;
+        // The caller does not see these options in its map, and has planned the wrong range.
+        if let Some(index) = map.index(scan.index).filter(|index| !index.has_plain_fields())
+            && scan.select.is_none()
+            && scan.ranges.is_empty()
+        {
+            let detail = format!(
+                "index {} has an array or descending field; upgrade this router or client to query it",
+                index.name
+            );
+            return Err(Fault::new(FaultCode::OutdatedNode, detail));
+        }
+        if scan.select.is_none() && (scan.index == 0 || scan.count) {
+            let wait = self.barrier(scan.freshness).await?;
+            let counting = shard.index_scan_with(&scan, read_time(shard), wait);
+            let (reply, index) = with_deadline(deadline, counting).await?.map_err(read_failed)?;
+            return Ok((Answer::IndexScan(reply), index));
+        }
+        let aggregates = scan.select.as_ref().is_some_and(|select| select.aggregate.is_some());
+        let (least, expected) = (if aggregates { GROUPS_BYTES } else { 0 }, expected_of_query(&scan));
+        let others = std::mem::take(&mut scan.others);
+        room.fill(least, expected, deadline, |limit| self.select(node, scan.clone(), others.clone(), limit))
+            .await
+    }
+
+    async fn select(
+        &self,
+        node: &Node,
+        mut scan: wire::IndexScan,
+        others: Vec<wire::OtherShard>,
+        limit: usize,
+    ) -> Result<Attempt<(Answer, u64)>, Fault> {
+        let &Self { map, shard, shortcuts, deadline } = self;
+        let lowered = lowered(scan.limit_bytes, limit);
+        scan.limit_bytes = lowered.unwrap_or(scan.limit_bytes);
+        let sort = scan.select.as_ref().and_then(|select| select.sort.as_ref());
+        let wanted = page_size(sort.map_or(scan.limit, |sort| sort.limit));
+        let (before, freshness) = (sort.map(|sort| sort.before.clone().unwrap_or_default()), scan.freshness);
+        let selector = Arc::new(match scan.select.take() {
+            Some(select) => Selector::new(scan, *select)
+                .map_err(|invalid| Fault::new(FaultCode::Invalid, invalid.to_string()))?,
+            None => Selector::of_range(scan),
+        });
+        // Together, so that their confirmations share a message.
+        let members = async { Ok(merge::members(node, map, &selector, others, shortcuts, deadline).await) };
+        let (wait, members) = futures::future::try_join(self.barrier(freshness), members).await?;
+        let selecting = shard.select_with(&selector, read_time(shard), wait, &members);
+        let (reply, index) = with_deadline(deadline, selecting).await?.map_err(read_failed)?;
+        let (items, bytes) = (reply.items.len(), reply.encoded_len());
+        let is_short = match before {
+            // A sort drops rows until it is within its limit.
+            Some(before) => reply.cut != before && items < wanted,
+            None => bytes > limit && (reply.more || reply.resume.is_some()),
+        };
+        let cut = (lowered.is_some() && is_short).then_some(Cut { items, wanted });
+        Ok(Attempt { result: (Answer::IndexScan(reply), index), bytes, cut })
+    }
+}

@@ -1,0 +1,164 @@
+//! The memory for one data request and its reply (I8). [`borough_proto::exchange::memory`] explains credits.
+//!
+//! A read is tried within the memory that is at hand. If its result is larger, it stops early, drops what it has, and
+//! is repeated once that much is reserved: by this node, and before that by the caller.
+
+use borough_proto::exchange::memory::{Amount, Limit, Reservation, Rule, SMALL_BYTES_MAX, wait_until};
+use borough_proto::wire::{self, Fault, FaultCode, data_request::Op};
+use prost::Message as _;
+use tokio::time::Instant;
+
+use crate::node::Node;
+
+/// Who has sent a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    ThisProcess,
+    Network,
+}
+
+/// What one request may use.
+pub(super) struct Room<'a> {
+    node: &'a Node,
+    pub caller: u64,
+    /// The largest reply that the caller takes.
+    credit: usize,
+    /// The router in this process has reserved the request and its credit for both.
+    is_covered: bool,
+    request_bytes: usize,
+    reservation: Option<Reservation>,
+}
+
+/// A reply that holds its memory until it is sent.
+pub(super) struct Outgoing {
+    pub reply: wire::DataReply,
+    pub bytes: usize,
+    pub memory: Option<Reservation>,
+}
+
+/// The result of a read within a limit.
+pub(super) struct Attempt<T> {
+    pub result: T,
+    pub bytes: usize,
+    /// If the limit has ended it early: the items that it has, and those that were asked for.
+    pub cut: Option<Cut>,
+}
+
+pub(super) struct Cut {
+    pub items: usize,
+    pub wanted: usize,
+}
+
+fn refused(limit: Limit) -> Fault {
+    Fault::new(FaultCode::Busy, limit.to_string())
+}
+
+impl<'a> Room<'a> {
+    pub fn new(node: &'a Node, request: &wire::DataRequest, origin: Origin) -> Self {
+        let credit = request.reply_bytes_max.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        Self {
+            node,
+            caller: request.caller,
+            credit: credit.unwrap_or(usize::MAX).max(SMALL_BYTES_MAX),
+            is_covered: origin == Origin::ThisProcess && credit.is_some(),
+            request_bytes: 0,
+            reservation: None,
+        }
+    }
+
+    /// For a request that has neither a caller nor a credit.
+    #[cfg(test)]
+    pub fn unlimited(node: &'a Node) -> Self {
+        Self::new(node, &wire::DataRequest::default(), Origin::Network)
+    }
+
+    fn reservation(&mut self) -> &mut Reservation {
+        self.reservation.get_or_insert_with(|| self.node.memory().reservation(self.caller))
+    }
+
+    /// Counts a request that has arrived. It cannot wait, because it takes its memory already.
+    pub fn receive(&mut self, request: &wire::DataRequest) -> Result<(), Fault> {
+        let bytes = if self.is_covered { 0 } else { request.encoded_len() };
+        if bytes <= SMALL_BYTES_MAX {
+            return Ok(());
+        }
+        // The coordinator of a step has been admitted, and locks wait for it.
+        let rule = if matches!(request.op, Some(Op::Steps(_))) { Rule::Always } else { Rule::Growth };
+        self.reservation().resize(Amount::reply(bytes), rule).map_err(refused)?;
+        self.request_bytes = bytes;
+        Ok(())
+    }
+
+    /// The limit for a read that is tried without a reservation, and is dropped at once unless it [`fits`](Self::fits).
+    pub fn credit(&self) -> usize {
+        self.credit
+    }
+
+    /// Reserves memory for a reply of this size, if that needs no wait.
+    pub fn fits(&mut self, bytes: usize) -> bool {
+        let amount = Amount::reply(self.request_bytes + bytes);
+        bytes <= SMALL_BYTES_MAX
+            || (bytes <= self.credit
+                && (self.is_covered || self.reservation().resize(amount, Rule::Growth).is_ok()))
+    }
+
+    /// Reserves memory for a reply of this size.
+    pub async fn require(&mut self, bytes: usize, deadline: Instant) -> Result<(), Fault> {
+        if bytes > self.credit {
+            return Err(Fault::needs_credit(bytes));
+        }
+        if bytes <= SMALL_BYTES_MAX || self.is_covered || self.request_bytes > 0 {
+            return if self.fits(bytes) { Ok(()) } else { Err(refused(Limit::Memory)) };
+        }
+        self.reservation = None;
+        let reserving = self.node.memory().reserve(self.caller, Amount::reply(bytes), wait_until(deadline));
+        self.reservation = Some(Box::pin(reserving).await.map_err(refused)?);
+        Ok(())
+    }
+
+    /// Runs `read` with a limit on its bytes, until its result fits. It needs `least`, and hardly ever exceeds `expected`.
+    pub async fn fill<T, F>(
+        &mut self,
+        least: usize,
+        expected: usize,
+        deadline: Instant,
+        mut read: impl FnMut(usize) -> F,
+    ) -> Result<T, Fault>
+    where
+        F: Future<Output = Result<Attempt<T>, Fault>>,
+    {
+        let mut limit = self.credit;
+        if !self.is_covered {
+            let (held, wanted) = (Amount::reply(self.request_bytes), expected.min(self.credit));
+            limit = if wanted > SMALL_BYTES_MAX { self.reservation().spare(held, wanted) } else { 0 };
+            limit = limit.max(SMALL_BYTES_MAX);
+        }
+        let mut needs = least;
+        loop {
+            if needs > limit {
+                // A guess must not send a reply back that the credit may well cover.
+                let is_worth_trying = limit < self.credit && least <= self.credit;
+                limit = if is_worth_trying { needs.min(self.credit) } else { needs };
+                self.require(limit, deadline).await?;
+            }
+            let Attempt { result, bytes, cut } = read(limit).await?;
+            needs = match cut {
+                None if bytes <= limit => return Ok(result),
+                None => bytes,
+                Some(Cut { items, wanted }) => {
+                    let guess = (bytes / items.max(1)).saturating_mul(wanted);
+                    guess.saturating_add(guess / 4).max(2 * limit).min(expected).max(bytes).max(limit + 1)
+                }
+            };
+        }
+    }
+
+    /// Keeps as much as `reply` takes.
+    pub fn send(mut self, reply: wire::DataReply) -> Outgoing {
+        let bytes = reply.encoded_len();
+        if !self.is_covered && (bytes > SMALL_BYTES_MAX || self.reservation.is_some()) {
+            self.reservation().set(Amount::reply(bytes));
+        }
+        Outgoing { reply, bytes, memory: self.reservation.filter(Reservation::has_memory) }
+    }
+}

@@ -1,0 +1,471 @@
+//! Counts the reserved memory of a router or node, and divides it among callers.
+//!
+//! A reservation cannot be taken back, so each kind of request stops at its own level and leaves the rest to others:
+//!
+//! | Request | Its caller may hold | All callers may hold |
+//! |---|---|---|
+//! | A credit that may not be needed | | 1/8, or 1/4 if the credit is modest |
+//! | A new one, in its turn | 1/2 | 3/4 |
+//! | A small one, at once | 5/8 | 7/8 |
+//! | One that has started and needs more, at once | 1/2 while others wait | 7/8 |
+//! | A light caller's, at once | 1/16 | all |
+//!
+//! A request that is larger than 5/8 of the budget counts as that much. So it runs without another large one.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::ops::{Add, Sub};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+/// A body or a reply of this size is part of the cost of its connection, and needs no memory from the budget.
+pub const SMALL_BYTES_MAX: usize = 16 << 10;
+/// A body is held as it came, as it was parsed, on its way to a node, and in the response that repeats it.
+const BODY_COPIES: usize = 4;
+/// A reply is held as documents, and in the message or response that is made of them.
+const REPLY_COPIES: usize = 2;
+/// A credit that serves most pages, and that many requests can have at once.
+const MODEST_CREDIT_BYTES: usize = 256 << 10;
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// A refusal shows for this long that memory is wanted.
+const WANTED_FOR: Duration = Duration::from_secs(2);
+
+/// When a request stops waiting for memory. A write that started just before its deadline would end as unknown.
+pub fn wait_until(deadline: Instant) -> Instant {
+    let now = Instant::now();
+    now + (deadline.saturating_duration_since(now) / 2).min(WAIT_MAX)
+}
+
+/// The limit that leaves no room.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Limit {
+    #[error("too much data in flight for the server's memory; retry, or send fewer large requests at a time")]
+    Memory,
+    #[error("too much request data in flight (limits.body-bytes-max)")]
+    Bodies,
+    #[error("too much response data in flight (limits.answer-bytes-max)")]
+    Replies,
+    #[error("too many events are waiting for slow consumers (limits.answer-bytes-max); resume later")]
+    Events,
+}
+
+/// Bytes of memory, and the bytes of data that count against a router's other limits.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Amount {
+    pub memory: usize,
+    pub bodies: usize,
+    pub replies: usize,
+    pub events: usize,
+}
+
+fn unless_small(bytes: usize) -> usize {
+    if bytes <= SMALL_BYTES_MAX { 0 } else { bytes }
+}
+
+impl Amount {
+    pub const UNLIMITED: Self = Self::each(usize::MAX / 4);
+
+    const fn each(bytes: usize) -> Self {
+        Self { memory: bytes, bodies: bytes, replies: bytes, events: bytes }
+    }
+
+    pub const fn memory(memory: usize) -> Self {
+        Self { memory, ..Self::each(0) }
+    }
+
+    /// A body of which `received` bytes have arrived. What is only announced takes nothing of `limits.body-bytes-max`.
+    pub fn body(announced: usize, received: usize) -> Self {
+        Self { bodies: received, ..Self::memory(unless_small(announced.max(received)) * BODY_COPIES) }
+    }
+
+    /// Replies of nodes, until the response is made of them.
+    pub fn reply(bytes: usize) -> Self {
+        Self {
+            replies: unless_small(bytes),
+            ..Self::memory(unless_small(bytes).saturating_mul(REPLY_COPIES))
+        }
+    }
+
+    /// A response that waits for its client.
+    pub fn response(bytes: usize) -> Self {
+        Self { replies: unless_small(bytes), ..Self::memory(unless_small(bytes)) }
+    }
+
+    pub(super) fn parsed(bytes: usize) -> Self {
+        Self::memory(unless_small(bytes))
+    }
+
+    /// Credit that may not be needed.
+    pub(super) fn spare(bytes: usize) -> Self {
+        Self::memory(bytes.saturating_mul(REPLY_COPIES))
+    }
+
+    fn zip(self, other: Self, join: impl Fn(usize, usize) -> usize) -> Self {
+        Self {
+            memory: join(self.memory, other.memory),
+            bodies: join(self.bodies, other.bodies),
+            replies: join(self.replies, other.replies),
+            events: join(self.events, other.events),
+        }
+    }
+
+    pub fn of(self, limit: Limit) -> usize {
+        match limit {
+            Limit::Memory => self.memory,
+            Limit::Bodies => self.bodies,
+            Limit::Replies => self.replies,
+            Limit::Events => self.events,
+        }
+    }
+}
+
+impl Add for Amount {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        self.zip(other, usize::saturating_add)
+    }
+}
+
+impl Sub for Amount {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        self.zip(other, |held, released| {
+            assert!(held >= released, "{released} of {held} reserved bytes are released");
+            held - released
+        })
+    }
+}
+
+/// On what terms a reservation grows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rule {
+    /// The request has started. It cannot wait, so it is refused if there is no room.
+    Growth,
+    /// The memory is in use already, as for the response to a write that was applied.
+    Always,
+}
+
+#[derive(Clone, Copy)]
+enum Terms {
+    /// While the budget is used up to this many eighths.
+    Spare(usize),
+    New {
+        has_turn: bool,
+    },
+    Growth,
+}
+
+/// Why there is no room.
+#[derive(Clone, Copy)]
+struct Obstacle {
+    limit: Limit,
+    /// Other callers could still get some.
+    is_own_share: bool,
+}
+
+/// The memory of a router or a node.
+pub struct Budget {
+    max: Amount,
+    /// The most that one reservation counts.
+    largest: Amount,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    total: Amount,
+    /// Only those that hold something or wait.
+    callers: HashMap<u64, Caller>,
+    /// The callers that wait.
+    turns: VecDeque<u64>,
+    /// The caller whose turn it is waits for others to release memory.
+    is_blocked: bool,
+    /// The last refusal for lack of room for anybody.
+    refused_at: Option<Instant>,
+    last_number: u64,
+}
+
+#[derive(Default)]
+struct Caller {
+    held: Amount,
+    /// By their numbers, which is the order of their arrival.
+    waiting: BTreeMap<u64, Waiter>,
+    refused_at: Option<Instant>,
+}
+
+struct Waiter {
+    amount: Amount,
+    wake: oneshot::Sender<()>,
+}
+
+impl State {
+    fn replace(&mut self, caller: u64, old: Amount, new: Amount) {
+        self.total = self.total - old + new;
+        let own = self.callers.entry(caller).or_default();
+        own.held = own.held - old + new;
+        if own.held == Amount::default() && own.waiting.is_empty() {
+            self.callers.remove(&caller);
+        }
+    }
+
+    fn note_refusal(&mut self, caller: u64, obstacle: Obstacle) {
+        let now = Some(Instant::now());
+        match self.callers.get_mut(&caller).filter(|_| obstacle.is_own_share) {
+            Some(own) => own.refused_at = now,
+            None => self.refused_at = now,
+        }
+    }
+}
+
+impl Budget {
+    pub fn new(max: Amount) -> Arc<Self> {
+        let largest = Amount { memory: max.memory / 8 * 5, ..max.zip(max, |max, _| max - max / 4) };
+        Arc::new(Self { max, largest, state: Mutex::default() })
+    }
+
+    pub fn max(&self) -> Amount {
+        self.max
+    }
+
+    pub fn reserved(&self) -> Amount {
+        self.state.lock().total
+    }
+
+    /// The fraction of `limit` that is in use.
+    pub fn used_ratio(&self, limit: Limit) -> f64 {
+        self.reserved().of(limit) as f64 / self.max.of(limit) as f64
+    }
+
+    /// An empty reservation.
+    pub fn reservation(self: &Arc<Self>, caller: u64) -> Reservation {
+        Reservation { budget: Arc::clone(self), caller, counted: Amount::default() }
+    }
+
+    /// Waits for room, in turn with other callers. The request must hold no other memory, or requests could wait for
+    /// each other.
+    ///
+    /// # Errors
+    /// The limit that still leaves no room at `until`.
+    pub async fn reserve(
+        self: &Arc<Self>,
+        caller: u64,
+        amount: Amount,
+        until: Instant,
+    ) -> Result<Reservation, Limit> {
+        let amount = amount.zip(self.largest, usize::min);
+        let (wake, woken) = oneshot::channel();
+        let (obstacle, mut queued) = {
+            let mut state = self.state.lock();
+            let is_first = state.callers.get(&caller).is_none_or(|own| own.waiting.is_empty());
+            let terms = Terms::New { has_turn: is_first && !state.is_blocked };
+            let Err(obstacle) = self.check(&state, caller, Amount::default(), amount, terms) else {
+                state.replace(caller, Amount::default(), amount);
+                return Ok(Reservation { budget: Arc::clone(self), caller, counted: amount });
+            };
+            state.last_number += 1;
+            let number = state.last_number;
+            state.callers.entry(caller).or_default().waiting.insert(number, Waiter { amount, wake });
+            if is_first {
+                state.turns.push_back(caller);
+            }
+            self.admit_waiting(&mut state);
+            (obstacle, Queued { reservation: self.reservation(caller), number, amount })
+        };
+        if timeout_at(until, woken).await.is_err() {
+            self.state.lock().note_refusal(caller, obstacle);
+            return Err(obstacle.limit);
+        }
+        let counted = std::mem::take(&mut queued.amount);
+        Ok(Reservation { budget: Arc::clone(self), caller, counted })
+    }
+
+    /// Whether requests lack memory that `caller` holds. Its transfers that do not move on must then end.
+    pub fn is_wanted_from(&self, caller: u64) -> bool {
+        let state = self.state.lock();
+        let Some(own) = state.callers.get(&caller).filter(|own| own.held.memory > 0) else { return false };
+        let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < WANTED_FOR);
+        let is_above_mean = own.held.memory.saturating_mul(state.callers.len()) >= state.total.memory;
+        (!own.waiting.is_empty() && !state.is_blocked)
+            || is_recent(own.refused_at)
+            || (is_above_mean && (state.is_blocked || is_recent(state.refused_at)))
+    }
+
+    /// Whether a reservation of `caller` may change from `old` to `new`.
+    fn check(
+        &self,
+        state: &State,
+        caller: u64,
+        old: Amount,
+        new: Amount,
+        terms: Terms,
+    ) -> Result<(), Obstacle> {
+        let own = state.callers.get(&caller).map_or(Amount::default(), |own| own.held) - old + new;
+        let total = state.total - old + new;
+        for limit in [Limit::Bodies, Limit::Replies, Limit::Events] {
+            let (max, total) = (self.max.of(limit), total.of(limit));
+            // Light callers together may pass these limits by an eighth.
+            let is_light = own.of(limit) <= max / 16 && total.saturating_sub(max) <= max / 8;
+            if new.of(limit) > old.of(limit) && total > max && !is_light {
+                return Err(Obstacle { limit, is_own_share: false });
+            }
+        }
+        let eighth = self.max.memory / 8;
+        let is_light = own.memory <= eighth / 2 && total.memory <= self.max.memory;
+        let is_small = new.memory <= eighth / 16 && own.memory <= 5 * eighth;
+        let has_share = own.memory <= 4 * eighth || own.memory - new.memory <= eighth;
+        let fits = match terms {
+            _ if new.memory <= old.memory => true,
+            Terms::Spare(eighths) => {
+                state.turns.is_empty()
+                    && total.memory <= eighths * eighth
+                    && total.replies <= self.max.replies / 2
+            }
+            Terms::Growth => is_light || (total.memory <= 7 * eighth && (has_share || !state.is_blocked)),
+            Terms::New { has_turn } => {
+                is_light
+                    || (is_small && total.memory <= 7 * eighth)
+                    || (has_turn && has_share && total.memory <= 6 * eighth)
+            }
+        };
+        let is_own_share = matches!(terms, Terms::New { .. }) && !has_share;
+        if fits { Ok(()) } else { Err(Obstacle { limit: Limit::Memory, is_own_share }) }
+    }
+
+    /// Callers take turns, one request at a time. Only one that has its share is passed over, so that a large request
+    /// is not passed for ever.
+    fn admit_waiting(&self, state: &mut State) {
+        let mut position = 0;
+        state.is_blocked = false;
+        while let Some(&caller) = state.turns.get(position) {
+            let first = state.callers.get(&caller).and_then(|own| own.waiting.first_key_value());
+            let Some(amount) = first.map(|(_, waiter)| waiter.amount) else {
+                unreachable!("caller {caller} has a turn, but does not wait");
+            };
+            match self.check(state, caller, Amount::default(), amount, Terms::New { has_turn: true }) {
+                Err(Obstacle { is_own_share: true, .. }) => position += 1,
+                Err(Obstacle { is_own_share: false, .. }) => {
+                    state.is_blocked = true;
+                    return;
+                }
+                Ok(()) => {
+                    state.turns.remove(position);
+                    let waiting = &mut state.callers.entry(caller).or_default().waiting;
+                    // If it has just given up, its `Queued` releases the memory.
+                    let _ = waiting.pop_first().map(|(_, waiter)| waiter.wake.send(()));
+                    if !waiting.is_empty() {
+                        state.turns.push_back(caller);
+                    }
+                    state.replace(caller, Amount::default(), amount);
+                }
+            }
+        }
+    }
+}
+
+/// A place in the queue, and then the memory that it was given, until that is taken out.
+struct Queued {
+    reservation: Reservation,
+    number: u64,
+    amount: Amount,
+}
+
+impl Drop for Queued {
+    fn drop(&mut self) {
+        let Reservation { budget, caller, counted } = &mut self.reservation;
+        let mut state = budget.state.lock();
+        let own = state.callers.get_mut(caller);
+        let Some(is_last) =
+            own.and_then(|own| own.waiting.remove(&self.number).map(|_| own.waiting.is_empty()))
+        else {
+            *counted = self.amount;
+            return;
+        };
+        if is_last {
+            state.turns.retain(|other| other != caller);
+            state.replace(*caller, Amount::default(), Amount::default());
+        }
+        budget.admit_waiting(&mut state);
+    }
+}
+
+/// Memory that is reserved until this is dropped.
+pub struct Reservation {
+    budget: Arc<Budget>,
+    caller: u64,
+    counted: Amount,
+}
+
+impl Reservation {
+    pub fn has_memory(&self) -> bool {
+        self.counted.memory > 0
+    }
+
+    pub fn budget(&self) -> &Arc<Budget> {
+        &self.budget
+    }
+
+    pub fn caller(&self) -> u64 {
+        self.caller
+    }
+
+    /// Changes to `amount`. It can always shrink.
+    ///
+    /// # Errors
+    /// The limit that leaves no room. The reservation is then as it was.
+    pub fn resize(&mut self, amount: Amount, rule: Rule) -> Result<(), Limit> {
+        match rule {
+            Rule::Growth => self.change(amount, Some(Terms::Growth)),
+            Rule::Always => self.change(amount, None),
+        }
+    }
+
+    /// [`Self::resize`] by [`Rule::Always`].
+    pub fn set(&mut self, amount: Amount) {
+        let changed = self.change(amount, None);
+        debug_assert!(changed.is_ok(), "a change without terms was refused");
+    }
+
+    /// Takes credit for a reply of up to `expected` bytes besides `held`, as far as memory is plentiful. Returns the bytes.
+    pub fn spare(&mut self, held: Amount, expected: usize) -> usize {
+        for (bytes, eighths) in [(expected, 1), (expected.min(MODEST_CREDIT_BYTES), 2)] {
+            if bytes > SMALL_BYTES_MAX
+                && self.change(held + Amount::spare(bytes), Some(Terms::Spare(eighths))).is_ok()
+            {
+                return bytes;
+            }
+        }
+        0
+    }
+
+    fn change(&mut self, amount: Amount, terms: Option<Terms>) -> Result<(), Limit> {
+        let (budget, old) = (&*self.budget, self.counted);
+        let new = amount.zip(budget.largest, usize::min);
+        if new == old {
+            return Ok(());
+        }
+        let mut state = budget.state.lock();
+        if let Some(terms) = terms
+            && let Err(obstacle) = budget.check(&state, self.caller, old, new, terms)
+        {
+            if !matches!(terms, Terms::Spare(_)) {
+                state.note_refusal(self.caller, obstacle);
+            }
+            return Err(obstacle.limit);
+        }
+        state.replace(self.caller, old, new);
+        self.counted = new;
+        budget.admit_waiting(&mut state);
+        Ok(())
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.set(Amount::default());
+    }
+}
