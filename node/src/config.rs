@@ -11,6 +11,7 @@ use borough_storage::config::at_least;
 use garde::Validate;
 use serde::{Deserialize, Serialize};
 
+pub(crate) mod buffers;
 pub mod memory;
 
 pub use borough_storage::config::{EngineKind, LogConfig};

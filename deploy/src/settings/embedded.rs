@@ -120,9 +120,11 @@ fn load(
     let given: Vec<String> = of_router.iter().map(|leaf| leaf.key.clone()).collect();
     let node = combine::<borough_node::Config>(of_node, "", &mut faults);
     let router = combine::<borough_router::Config>(of_router, PREFIX, &mut faults);
-    let Some((node, mut router)) = node.zip(router).filter(|_| faults.is_empty()) else {
+    let Some((mut node, mut router)) = node.zip(router).filter(|_| faults.is_empty()) else {
         return Err(ConfigError { service: "node", faults });
     };
+    // A source may have set the whole section.
+    node.fit_buffers(|key| origins.keys().any(|given| key.starts_with(given.as_str())));
     follow(&mut router, &node, memory, |key| given.iter().any(|given| given == key));
     Ok((NodeSettings { node, router: is_on.then_some(router), advertise }, origins))
 }

@@ -296,6 +296,19 @@ fn explicit_cache_sizes_have_a_minimum() {
 }
 
 #[test]
+fn buffers_shrink_with_the_caches_unless_they_are_set() {
+    let flags = vec![
+        flag("data-dir", "/d"),
+        flag("cache-bytes", "32MiB"),
+        flag("engine-cache-bytes", "32MiB"),
+        flag("limits.proposed-bytes-max", "64MiB"),
+    ];
+    let node = load_node(&Sources { flags, ..Sources::default() }).unwrap().node;
+    assert_eq!(node.limits.proposed_bytes_max, Config::default().limits.proposed_bytes_max);
+    assert_eq!([node.log.cache_bytes, node.limits.engine_buffer_bytes_max], [4 << 20; 2]);
+}
+
+#[test]
 fn the_section_router_configures_an_embedded_router() {
     let (_dir, path) = file(
         "data-dir = '/d'\nzone = 'a'\nthreads = 2\n[router]\nconsole = false\nrequest-timeout = '3s'\n\

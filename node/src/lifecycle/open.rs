@@ -30,7 +30,7 @@ use crate::placement::catalog_machine::CatalogMachine;
 use crate::placement::observe::Observed;
 use crate::raft::{Groups, Peers};
 use crate::registry::{Registry, Standing};
-use crate::store::{self, BufferedEngine, Engine, move_aside, open_engine};
+use crate::store::{self, BufferedEngine, Engine, move_aside, open_sized_engine};
 use crate::traffic::Traffic;
 use crate::wal::{Options, Wal, WalError};
 
@@ -100,6 +100,7 @@ pub(super) async fn recover(
     let Checked { identity, lineage, stored, channel, tls, survey } = checked;
     tracing::info!(
         available_memory_bytes = memory::available(),
+        planned_memory_bytes = config.planned_memory_bytes(),
         cache_bytes = config.effective_cache_bytes(),
         engine_cache_bytes = config.effective_engine_cache_bytes(),
         memory_budget_bytes = config.effective_memory_budget_bytes(),
@@ -321,7 +322,8 @@ async fn recover_engine(
     let kind = choose_engine(config.engine_setting(), store::kind_in(&path), is_converted, map);
     let open = || {
         let (path, cache_bytes) = (path.clone(), config.effective_engine_cache_bytes());
-        blocking(move || open_engine(kind, &path, cache_bytes, SPACES_EXPECTED))
+        let sizes = config.buffers().fjall(config.cpus());
+        blocking(move || open_sized_engine(kind, &path, cache_bytes, SPACES_EXPECTED, sizes))
     };
     let opened = match open().await? {
         Err(error) if error.is_damage() => {

@@ -39,8 +39,6 @@ pub(super) const IDLE_AFTER: Duration = Duration::from_secs(10);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most entries in one append message, which also has a size limit.
 const APPEND_ENTRIES_MAX: u64 = 1024;
-/// How many overwritten bytes a scan keeps in memory. The rest goes to disk.
-const OVERLAY_BYTES_MAX: u64 = 64 << 20;
 /// The first byte of the note, the metadata in a replica's log that names its group.
 const NOTE_VERSION: u8 = 1;
 
@@ -94,6 +92,7 @@ pub struct Groups {
     sender: Arc<SnapshotSender>,
     settings: Arc<RaftSettings>,
     purge_after_bytes: u64,
+    overlay_bytes_max: u64,
     drains: Arc<Drains>,
     running: ArcSwap<Running>,
     /// Damaged replicas whose data is kept, each with its witness if that runs.
@@ -168,10 +167,8 @@ impl Groups {
             ),
             settings: Arc::new(settings),
             purge_after_bytes: config.log.purge_after_bytes,
-            drains: Arc::new(Drains::new(match config.threads {
-                0 => std::thread::available_parallelism().map_or(1, usize::from),
-                threads => threads,
-            })),
+            overlay_bytes_max: config.buffers().overlay_bytes_max(),
+            drains: Arc::new(Drains::new(config.cpus())),
             running: ArcSwap::default(),
             set_aside: Mutex::default(),
             growth: Mutex::default(),
@@ -262,10 +259,10 @@ impl Groups {
         let engine = Arc::clone(&self.engine);
         let opening = {
             let log = log.clone();
-            let drains = Arc::clone(&self.drains);
+            let (drains, overlay_bytes_max) = (Arc::clone(&self.drains), self.overlay_bytes_max);
             move || {
                 crate::fault::crash::reached("replica-opening");
-                ReplicaState::open(replica, group, engine, log, machine, OVERLAY_BYTES_MAX, drains)
+                ReplicaState::open(replica, group, engine, log, machine, overlay_bytes_max, drains)
             }
         };
         let state = crate::blocking::run(opening)

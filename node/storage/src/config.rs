@@ -65,6 +65,33 @@ impl Default for LogConfig {
     }
 }
 
+/// The sizes of fjall's write path, which follow the machine.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FjallSizes {
+    /// A memtable of this size is flushed. Most are flushed sooner, so that the log can be purged.
+    pub memtable_bytes: u64,
+    /// Above this total, the largest memtable is flushed.
+    pub memtables_bytes: u64,
+    /// Above this total, which includes those that are being flushed, writers wait.
+    pub held_bytes_max: u64,
+    /// Tables grow with their tree up to this size. Each takes a file descriptor.
+    pub table_bytes_max: u64,
+    /// As many others flush.
+    pub compaction_threads: usize,
+}
+
+impl FjallSizes {
+    /// For 2 to 4 GiB of memory.
+    pub const STANDARD: Self = Self {
+        memtable_bytes: 32 << 20,
+        memtables_bytes: 96 << 20,
+        held_bytes_max: 160 << 20,
+        table_bytes_max: 16 << 20,
+        compaction_threads: 2,
+    };
+}
+
 /// Validates a setting that is a duration.
 #[doc(hidden)]
 pub fn at_least<const MILLIS: u64>(duration: &Duration, (): &()) -> garde::Result {

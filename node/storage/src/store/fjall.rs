@@ -43,6 +43,7 @@ use super::files::{allocated_bytes, failed, parse_space, remove_dir, sync_dir};
 use super::purge::not_yet;
 use super::slots::Slots;
 use super::{Engine, Pace, Space, SpaceId, StoreError, Verification, unsynced};
+use crate::config::FjallSizes;
 use crate::keeper::{Keeper, Part, entries};
 
 /// Tells a tree's directory from a sled database, which may lie beside it.
@@ -72,6 +73,10 @@ impl FjallEngine {
     /// # Errors
     /// [`StoreError::Damaged`] if files that all spaces share are corrupt, in which case all are lost.
     pub fn open(parent: &Path, cache_bytes: u64) -> Result<Self, StoreError> {
+        Self::open_sized(parent, cache_bytes, FjallSizes::STANDARD)
+    }
+
+    pub(super) fn open_sized(parent: &Path, cache_bytes: u64, sizes: FjallSizes) -> Result<Self, StoreError> {
         let cache = BlockCache::new(cache_bytes);
         let shared = SharedEngine::open(parent, &cache)?;
         let copied = |path: PathBuf| parse_tree(path.file_name()?.to_str()?.strip_suffix(COMPLETE_SUFFIX)?);
@@ -89,7 +94,7 @@ impl FjallEngine {
             shared,
             shares: AtomicBool::new(trees.is_empty() && !in_database.is_empty()),
             slots: Slots::default(),
-            workers: Arc::new(Workers::new(parent, cache)),
+            workers: Arc::new(Workers::new(parent, cache, sizes)),
         })
     }
 

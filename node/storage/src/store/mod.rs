@@ -43,7 +43,7 @@ pub use self::convert::{ConvertibleEngine, SpaceConversion};
 pub use self::fjall::FjallEngine;
 pub use self::memory::MemoryEngine;
 #[doc(hidden)]
-pub use self::open::{CONVERTED, MARKER, is_converted, kind_in, mark_converted};
+pub use self::open::{CONVERTED, MARKER, is_converted, kind_in, mark_converted, open_sized_engine};
 pub use self::open::{is_new, open_engine};
 #[doc(hidden)]
 pub use self::pace::{OldFiles, Pace};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::convert::other;
 use super::files::{create_dir, failed, sync_dir};
 use super::{ConvertibleEngine, Engine, FjallEngine, SledEngine, StoreError, unsynced};
-use crate::config::EngineKind;
+use crate::config::{EngineKind, FjallSizes};
 use crate::keeper::Keeper;
 
 pub const MARKER: &str = "ENGINE";
@@ -30,6 +30,20 @@ pub fn open_engine(
     cache_bytes: u64,
     spaces_expected: usize,
 ) -> Result<Arc<dyn Engine>, StoreError> {
+    open_sized_engine(kind, dir, cache_bytes, spaces_expected, FjallSizes::STANDARD)
+}
+
+/// [`open_engine`], with other sizes for fjall than the standard ones.
+///
+/// # Errors
+/// As [`open_engine`].
+pub fn open_sized_engine(
+    kind: EngineKind,
+    dir: &Path,
+    cache_bytes: u64,
+    spaces_expected: usize,
+    sizes: FjallSizes,
+) -> Result<Arc<dyn Engine>, StoreError> {
     create_dir(dir)?;
     unsynced::rewrite_if_marked(dir)?;
     let root = read_name(dir, MARKER).filter(|_| is_converted(dir)).unwrap_or(kind);
@@ -43,7 +57,7 @@ pub fn open_engine(
         let open = || -> Result<Arc<dyn Engine>, StoreError> {
             Ok(match kind {
                 EngineKind::Sled => Arc::new(SledEngine::open(dir, cache_bytes, spaces_expected)?),
-                EngineKind::Fjall => Arc::new(FjallEngine::open(dir, cache_bytes)?),
+                EngineKind::Fjall => Arc::new(FjallEngine::open_sized(dir, cache_bytes, sizes)?),
             })
         };
         unsynced::mark_on_failure(dir, open())

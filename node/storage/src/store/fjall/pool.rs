@@ -10,18 +10,13 @@ use lsm_tree::Cache;
 use parking_lot::{Condvar, Mutex};
 
 use super::tree::Tree;
+use crate::config::FjallSizes;
 use crate::keeper::Keeper;
 use crate::store::StoreError;
 use crate::store::files::failed;
 
-/// A memtable of this size is flushed. Most are flushed sooner, so that the log can be purged.
-const MEMTABLE_BYTES: u64 = 32 << 20;
-/// Above this total, the largest memtable is flushed.
-const MEMTABLES_BYTES: u64 = 96 << 20;
-/// Above this total, which includes those that are being flushed, writers wait.
-pub(super) const HELD_BYTES_MAX: u64 = 160 << 20;
-/// Half of the threads flush, and half compact.
-const THREADS: usize = 4;
+/// Memtables exceed the standard sizes only while the free disk space would hold them all this many times.
+const LARGE_MEMTABLES_FIT: u64 = 8;
 /// Writes count as ended once nothing was flushed for this long.
 const WRITES_END_AFTER: Duration = Duration::from_secs(1);
 /// What compactions leave free besides the room for all memtables. A node needs that much to keep running.
@@ -54,6 +49,9 @@ pub(super) struct Pool {
     /// The engine's directory.
     pub dir: PathBuf,
     pub cache: BlockCache,
+    pub sizes: FjallSizes,
+    /// Whether the memtables have the standard sizes instead. The disk's reserve must hold their last flush.
+    lacks_disk: AtomicBool,
     /// The disk space that running compactions may still take.
     claimed_bytes: AtomicU64,
     /// Known from the first look for lost files on.
@@ -90,17 +88,20 @@ pub(super) struct Workers {
 }
 
 impl Workers {
-    pub fn new(dir: &Path, cache: BlockCache) -> Self {
+    pub fn new(dir: &Path, cache: BlockCache, sizes: FjallSizes) -> Self {
         let pool = Pool {
             dir: dir.to_owned(),
             cache,
+            sizes,
+            lacks_disk: AtomicBool::new(false),
             claimed_bytes: AtomicU64::new(0),
             keeper: OnceLock::new(),
             next_table_id: AtomicU64::new(0),
             held_bytes: AtomicU64::new(0),
             trees: Mutex::default(),
             flushed_at: Mutex::default(),
-            has_spare_cpu: thread::available_parallelism().is_ok_and(|cpus| cpus.get() > THREADS / 2),
+            has_spare_cpu: thread::available_parallelism()
+                .is_ok_and(|cpus| cpus.get() > sizes.compaction_threads),
             threads: Mutex::default(),
             events: Mutex::default(),
             woken: Condvar::new(),
@@ -119,11 +120,11 @@ impl Drop for Workers {
 
 impl Pool {
     pub fn add(self: &Arc<Self>, tree: &Arc<Tree>) -> Result<(), StoreError> {
-        let mut threads = self.threads.lock();
-        while *threads < THREADS {
-            if *threads < THREADS / 2 {
+        let (mut threads, half) = (self.threads.lock(), self.sizes.compaction_threads);
+        while *threads < 2 * half {
+            if *threads < half {
                 self.spawn("fjall-flush", Self::flush_one)?;
-            } else if *threads == THREADS / 2 || self.has_spare_cpu {
+            } else if *threads == half || self.has_spare_cpu {
                 self.spawn("fjall-compact", Self::compact_one)?;
             } else {
                 self.spawn("fjall-compact", Self::compact_for_writes)?;
@@ -177,11 +178,17 @@ impl Pool {
         *events
     }
 
+    /// The sizes that apply to memtables now.
+    pub fn memtable_sizes(&self) -> &FjallSizes {
+        if self.lacks_disk.load(Relaxed) { &FjallSizes::STANDARD } else { &self.sizes }
+    }
+
     /// Counts `bytes` that were added to the memtable of `tree`.
     pub fn hold(&self, tree: &Tree, bytes: u64) {
         let all = self.held_bytes.fetch_add(bytes, Relaxed) + bytes;
         let own = tree.active_bytes.fetch_add(bytes, Relaxed) + bytes;
-        if own >= MEMTABLE_BYTES || all >= MEMTABLES_BYTES {
+        let sizes = self.memtable_sizes();
+        if own >= sizes.memtable_bytes || all >= sizes.memtables_bytes {
             self.wake();
         }
     }
@@ -191,7 +198,9 @@ impl Pool {
     }
 
     pub fn wait_for_memory(&self) {
-        while self.held_bytes.load(Relaxed) > HELD_BYTES_MAX && !self.stopped.load(Relaxed) {
+        while self.held_bytes.load(Relaxed) > self.memtable_sizes().held_bytes_max
+            && !self.stopped.load(Relaxed)
+        {
             self.wake();
             thread::sleep(FLUSH_POLL);
         }
@@ -203,10 +212,15 @@ impl Pool {
 
     /// Returns whether there was work.
     fn flush_one(&self) -> bool {
+        let held_bytes_max = self.sizes.held_bytes_max;
+        if held_bytes_max > FjallSizes::STANDARD.held_bytes_max {
+            self.lacks_disk.store(self.free_bytes() / LARGE_MEMTABLES_FIT < held_bytes_max, Relaxed);
+        }
+        let sizes = self.memtable_sizes();
         let (trees, bytes) = (self.trees(), |tree: &&Arc<Tree>| tree.active_bytes.load(Relaxed));
         let all: u64 = trees.iter().map(|tree| bytes(&tree)).sum();
         let largest = trees.iter().max_by_key(bytes);
-        let due = largest.filter(|tree| all >= MEMTABLES_BYTES || bytes(tree) >= MEMTABLE_BYTES);
+        let due = largest.filter(|tree| all >= sizes.memtables_bytes || bytes(tree) >= sizes.memtable_bytes);
         let Some((tree, _flushing)) = due.and_then(|tree| Some((tree, tree.flushing.try_lock()?))) else {
             return false;
         };

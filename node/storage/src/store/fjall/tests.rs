@@ -16,6 +16,13 @@ fn open(dir: &Path) -> FjallEngine {
     FjallEngine::open(dir, 0).unwrap()
 }
 
+const SMALL: FjallSizes = FjallSizes {
+    memtable_bytes: 6 << 20,
+    memtables_bytes: 10 << 20,
+    held_bytes_max: 14 << 20,
+    ..FjallSizes::STANDARD
+};
+
 fn key(number: u64) -> String {
     format!("{number:05}")
 }
@@ -121,17 +128,28 @@ fn a_tree_that_is_mostly_tombstones_is_rewritten() {
 #[test]
 fn the_memtables_of_all_replicas_have_one_limit() {
     let dir = tempfile::tempdir().unwrap();
-    let (engine, value) = (open(dir.path()), noise(0, 1 << 20));
+    let (engine, value) = (FjallEngine::open_sized(dir.path(), 0, SMALL).unwrap(), noise(0, 1 << 20));
     // None reaches the size at which it would be flushed alone.
-    for number in 0..180 {
+    for number in 0..40 {
         let space = engine.open_space(id(1 + number % 10, 0)).unwrap();
         space.apply(batch([put(key(number), &value)])).unwrap();
         let held = engine.workers.pool.held_bytes.load(Ordering::Relaxed);
-        assert!(held < pool::HELD_BYTES_MAX + (2 << 20), "{held}");
+        assert!(held < SMALL.held_bytes_max + (2 << 20), "{held}");
     }
     assert!(engine.disk_bytes().unwrap() > 10 << 20);
     (1..=10).for_each(|replica| engine.drop_space(id(replica, 0)).unwrap());
     assert_eq!(engine.workers.pool.held_bytes.load(Ordering::Relaxed), 0);
+}
+
+#[test]
+fn memtables_that_the_disk_could_not_take_have_the_standard_size() {
+    let dir = tempfile::tempdir().unwrap();
+    let huge = 1 << 60;
+    let sizes = FjallSizes { memtable_bytes: huge, memtables_bytes: huge, held_bytes_max: huge, ..SMALL };
+    let engine = FjallEngine::open_sized(dir.path(), 0, sizes).unwrap();
+    let (space, value) = (engine.open_space(id(1, 0)).unwrap(), noise(0, 1 << 20));
+    (0..33).for_each(|number| space.apply(batch([put(key(number), &value)])).unwrap());
+    until("the memtable to be flushed", || tree(&engine, 1).table_bytes() > 0);
 }
 
 #[test]

@@ -15,6 +15,7 @@ use lsm_tree::{AbstractTree, AnyTree, TableId};
 
 use super::purge::PurgePacer;
 use super::{NEWEST, Open, Tree};
+use crate::config::FjallSizes;
 use crate::store::fjall::shrink::{self, Shrinkable};
 use crate::store::fjall::tables::{self, Replacement};
 use crate::store::fjall::{Fault, manifest};
@@ -23,11 +24,9 @@ use crate::store::{Space as _, StoreError};
 /// How many flushed memtables are merged at once. Hashed keys make each overlap nearly all other tables, so smaller
 /// merges would write more. The level that they are merged into holds as many tables.
 const MERGED: u8 = 8;
-/// Tables grow with their tree up to this size. Each takes a file descriptor.
-const TABLE_BYTES_MAX: u64 = 16 << 20;
 const TABLE_BYTES_MIN: u64 = 4 << 20;
-/// The most that a step rewrites besides the flushed memtables.
-const STEP_BYTES: u64 = 12 * TABLE_BYTES_MAX;
+/// The most tables that a step rewrites besides the flushed memtables.
+const STEP_TABLES: u64 = 12;
 /// Writes are slowed once so many flushed memtables wait, because a read checks the filter of each.
 const RUNS_MAX: usize = 24;
 /// The delay for each byte and each further memtable, and its limit for one batch.
@@ -79,18 +78,23 @@ fn is_abandoned(error: &StoreError) -> bool {
     matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::Interrupted)
 }
 
-fn table_bytes(tree_bytes: u64) -> u64 {
-    (tree_bytes / 32).clamp(TABLE_BYTES_MIN, TABLE_BYTES_MAX)
+fn table_bytes(tree_bytes: u64, sizes: &FjallSizes) -> u64 {
+    (tree_bytes / 32).min(sizes.table_bytes_max).max(TABLE_BYTES_MIN)
+}
+
+/// The size of the tables that a rewrite of the whole tree makes.
+fn rewritten_table_bytes(tree_bytes: u64, sizes: &FjallSizes) -> u64 {
+    table_bytes(tree_bytes, sizes).max(FjallSizes::STANDARD.table_bytes_max)
 }
 
 /// Sizes the upper levels by the last one, so that the values that they replace stay a small part of the tree.
-fn leveled(tree: &AnyTree) -> Leveled {
+fn leveled(tree: &AnyTree, sizes: &FjallSizes) -> Leveled {
     let last = tree.current_version().iter_levels().last().map_or(0, |level| level.size());
-    let times = last as f32 / (table_bytes(last) * u64::from(MERGED)) as f32;
+    let times = last as f32 / (table_bytes(last, sizes) * u64::from(MERGED)) as f32;
     let ratios = if times > 10.0 { vec![times.sqrt(), 100.0] } else { vec![10.0] };
     Leveled::default()
         .with_l0_threshold(MERGED)
-        .with_table_target_size(table_bytes(last))
+        .with_table_target_size(table_bytes(last, sizes))
         .with_level_ratio_policy(ratios)
 }
 
@@ -119,19 +123,21 @@ impl Tree {
         if self.damage.get().is_some() || self.failure("compact").is_some() {
             return Ok(());
         }
+        let sizes = &self.pool.sizes;
         let changed = self.with_tree(|tree| {
             let (before, bytes) = (tree.current_version().id(), tree.disk_space());
             let flushed_bytes = tree.current_version().l0().size();
-            let Some(_claim) = self.pool.try_claim(bytes.min(flushed_bytes + STEP_BYTES)) else {
+            let step_bytes = flushed_bytes + STEP_TABLES * rewritten_table_bytes(bytes, sizes);
+            let Some(_claim) = self.pool.try_claim(bytes.min(step_bytes)) else {
                 return Ok(false);
             };
-            let are_tiny = flushed_bytes < table_bytes(bytes).min(bytes / u64::from(MERGED));
+            let are_tiny = flushed_bytes < table_bytes(bytes, sizes).min(bytes / u64::from(MERGED));
             if are_tiny && tree.level_table_count(0) >= Some(MERGED.into()) {
                 // They are merged only with each other. The result would hide a table that is flushed meanwhile.
                 let _flushing = self.flushing.lock();
                 tree.compact(Arc::new(PullDown(0, 0)), NEWEST)?;
             } else {
-                tree.compact(Arc::new(leveled(tree)), NEWEST)?;
+                tree.compact(Arc::new(leveled(tree, sizes)), NEWEST)?;
             }
             Ok(tree.current_version().id() != before)
         })?;
@@ -161,7 +167,7 @@ impl Tree {
     pub(super) fn merge_all(&self) -> Result<(), StoreError> {
         self.with_tree(|tree| {
             let _claim = self.pool.claim(tree.disk_space());
-            Ok(tree.major_compact(TABLE_BYTES_MAX, NEWEST)?)
+            Ok(tree.major_compact(rewritten_table_bytes(tree.disk_space(), &self.pool.sizes), NEWEST)?)
         })?;
         self.request_compaction();
         Ok(())

@@ -1,0 +1,138 @@
+//! The sizes of the node's buffers, which follow the planned memory.
+//!
+//! From 2 to 4 GiB they have their standard sizes. With 1 GiB they take about a fifth of the memory together, and below
+//! that they shrink in proportion. Above 4 GiB only those grow that save compactions.
+
+use borough_storage::config::FjallSizes;
+
+use super::{Config, LimitsConfig, LogConfig};
+
+const MIB: u64 = 1 << 20;
+/// With less, the buffers would be too small for their settings, and for ordinary requests.
+const MEMORY_MIB_MIN: u64 = 256;
+const SMALL_MIB: u64 = 1024;
+const STANDARD_MIB_MIN: u64 = 2048;
+const STANDARD_MIB_MAX: u64 = 4096;
+/// Larger buffers would save little more, and a restart would replay more of the log.
+const MEMORY_MIB_MAX: u64 = 4 * STANDARD_MIB_MAX;
+/// Beyond the standard number, each thread for compactions needs this many CPUs.
+const CPUS_PER_COMPACTION: usize = 4;
+
+/// A planned memory, in MiB.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Buffers(u64);
+
+impl Buffers {
+    fn for_memory(bytes: u64) -> Self {
+        Self((bytes / MIB).clamp(MEMORY_MIB_MIN, MEMORY_MIB_MAX))
+    }
+
+    /// The size of something that is `small` with 1 GiB, and never above `standard`.
+    fn shrunk(self, small: u64, standard: u64) -> u64 {
+        if self.0 <= SMALL_MIB {
+            return small * self.0 / SMALL_MIB;
+        }
+        let above = self.0.min(STANDARD_MIB_MIN) - SMALL_MIB;
+        small + (standard - small) * above / (STANDARD_MIB_MIN - SMALL_MIB)
+    }
+
+    /// The size of something that is never below `standard`.
+    fn grown(self, standard: u64) -> u64 {
+        standard * self.0.max(STANDARD_MIB_MAX) / STANDARD_MIB_MAX
+    }
+
+    pub(crate) fn fjall(self, cpus: usize) -> FjallSizes {
+        let standard = FjallSizes::STANDARD;
+        let threads = self.grown(standard.compaction_threads as u64) as usize;
+        FjallSizes {
+            memtable_bytes: self.grown(self.shrunk(24 * MIB, standard.memtable_bytes)),
+            memtables_bytes: self.grown(self.shrunk(40 * MIB, standard.memtables_bytes)),
+            held_bytes_max: self.grown(self.shrunk(56 * MIB, standard.held_bytes_max)),
+            table_bytes_max: self.grown(standard.table_bytes_max),
+            compaction_threads: threads.min(cpus / CPUS_PER_COMPACTION).max(standard.compaction_threads),
+        }
+    }
+
+    /// How many overwritten bytes a scan keeps in memory. The rest goes to disk.
+    pub(crate) fn overlay_bytes_max(self) -> u64 {
+        self.shrunk(8 * MIB, 64 * MIB)
+    }
+}
+
+impl Config {
+    pub(crate) fn buffers(&self) -> Buffers {
+        Buffers::for_memory(self.planned_memory_bytes())
+    }
+
+    /// `threads`, with 0 resolved.
+    pub(crate) fn cpus(&self) -> usize {
+        match self.threads {
+            0 => std::thread::available_parallelism().map_or(1, usize::from),
+            threads => threads,
+        }
+    }
+
+    /// Fits the settings for buffers to the planned memory, except those whose dotted key `is_given`.
+    #[doc(hidden)]
+    pub fn fit_buffers(&mut self, is_given: impl Fn(&str) -> bool) {
+        self.fit_to(self.buffers(), is_given);
+    }
+
+    fn fit_to(&mut self, buffers: Buffers, is_given: impl Fn(&str) -> bool) {
+        let (log, limits) = (LogConfig::default(), LimitsConfig::default());
+        let fit = |key: &str, setting: &mut u64, bytes: u64| {
+            if !is_given(key) {
+                *setting = bytes;
+            }
+        };
+        fit("log.purge-after-bytes", &mut self.log.purge_after_bytes, buffers.grown(log.purge_after_bytes));
+        fit("log.cache-bytes", &mut self.log.cache_bytes, buffers.shrunk(16 * MIB, log.cache_bytes));
+        let proposed = buffers.shrunk(32 * MIB, limits.proposed_bytes_max);
+        fit("limits.proposed-bytes-max", &mut self.limits.proposed_bytes_max, proposed);
+        let buffered = buffers.shrunk(16 * MIB, limits.engine_buffer_bytes_max);
+        fit("limits.engine-buffer-bytes-max", &mut self.limits.engine_buffer_bytes_max, buffered);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use garde::Validate as _;
+
+    use super::*;
+
+    #[test]
+    fn the_settings_follow_the_memory_and_stay_valid() {
+        for (memory, expected) in [
+            (0, [8, 4, 8, 4]),
+            (512, [8, 8, 16, 8]),
+            (1024, [8, 16, 32, 16]),
+            (1536, [8, 40, 48, 40]),
+            (2048, [8, 64, 64, 64]),
+            (4096, [8, 64, 64, 64]),
+            (8192, [16, 64, 64, 64]),
+            (1 << 20, [32, 64, 64, 64]),
+        ] {
+            let mut config = Config { data_dir: "d".into(), ..Config::default() };
+            config.fit_to(Buffers::for_memory(memory * MIB), |_| false);
+            config.validate().unwrap();
+            let Config { log, limits, .. } = config;
+            let found = [
+                log.purge_after_bytes,
+                log.cache_bytes,
+                limits.proposed_bytes_max,
+                limits.engine_buffer_bytes_max,
+            ];
+            assert_eq!(found.map(|bytes| bytes / MIB), expected, "{memory} MiB");
+        }
+    }
+
+    #[test]
+    fn the_engine_follows_the_memory_and_the_cpus() {
+        let fjall = |memory: u64, cpus: usize| Buffers::for_memory(memory * MIB).fjall(cpus);
+        assert_eq!([fjall(2048, 1), fjall(4096, 64)], [FjallSizes::STANDARD; 2]);
+        assert_eq!([512, 1024, 65_536].map(|memory| fjall(memory, 2).held_bytes_max / MIB), [28, 56, 640]);
+        let large = fjall(65_536, 2);
+        assert_eq!([large.memtable_bytes, large.table_bytes_max], [128 * MIB, 64 * MIB]);
+        assert_eq!([2, 16, 64].map(|cpus| fjall(65_536, cpus).compaction_threads), [2, 4, 8]);
+    }
+}
