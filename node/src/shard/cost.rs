@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use borough_proto::exchange::memory::shown_ops;
-use borough_proto::limits::{DOCUMENT_BYTES_MAX, LOCKED_READ_BYTES_MAX, PULL_EVENTS_MAX, RETURNED_BYTES_MAX};
+use borough_proto::limits::{
+    BATCH_BYTES_MAX, DOCUMENT_BYTES_MAX, LOCKED_READ_BYTES_MAX, PULL_EVENTS_MAX, RETURNED_BYTES_MAX,
+};
 use borough_proto::wire::{self, op::Action, subscription_task::Task};
 use borough_proto::{ClusterMap, CollectionId, ShardId};
 use bytes::Bytes;
@@ -17,16 +19,16 @@ use parking_lot::Mutex;
 use prost::Message as _;
 
 use super::Shard;
-use super::unapplied::SHARD_MAX;
+use super::unapplied::{CALLER_MAX, SHARD_MAX};
+use crate::config::LimitsConfig;
 use crate::state::index::Indexes;
 use crate::state::{OpEffort, document_key, idempotency_key};
 use crate::store::Space as _;
 
 /// For each of an entry's [`items`].
 const ITEM: usize = 2 << 10;
-/// For each byte that is sent. At this price, one caller cannot fill the default `limits.proposed-bytes-max` from one
-/// shard.
-const SENT_BYTE: usize = 10;
+/// For each byte that is sent, unless [`sent_byte_price`] raises it.
+const SENT_BYTE_MIN: usize = 10;
 /// For each unit of [effort](borough_proto::work::effort).
 const EFFORT: usize = 8;
 /// For each byte of a document that a condition tests, which may decode every element of an array.
@@ -73,6 +75,13 @@ impl Drop for Estimate {
     }
 }
 
+/// At this price, one caller cannot fill `limits.proposed-bytes-max` from one shard, with both lanes and a largest request.
+fn sent_byte_price(limits: &LimitsConfig) -> usize {
+    let bytes_max = usize::try_from(limits.proposed_bytes_max).unwrap_or(usize::MAX);
+    let lane_bytes = (bytes_max.saturating_sub(BATCH_BYTES_MAX * 3 / 2) / 2).max(bytes_max / 8);
+    CALLER_MAX.div_ceil(lane_bytes.max(1)).max(SENT_BYTE_MIN)
+}
+
 /// The operations, claims and events in which a caller's work comes.
 fn items(command: &wire::Command) -> usize {
     let events = match command.subscription_task.as_ref().and_then(|task| task.task.as_ref()) {
@@ -92,6 +101,7 @@ impl Estimator {
         indexes: &Indexes,
         command: &wire::Command,
         items: usize,
+        sent_byte: usize,
     ) -> (usize, BTreeMap<Bytes, Use>) {
         let (mut cost, mut documents) = (items * ITEM, BTreeMap::<Bytes, Use>::new());
         let first = self.items.fetch_add(items as u64, Relaxed);
@@ -99,7 +109,7 @@ impl Estimator {
             let rules =
                 map.collection_by_id(CollectionId(op.collection)).and_then(|info| info.rules.as_ref());
             let effort = OpEffort::of(op, indexes, rules);
-            cost = cost.saturating_add(effort.sent * SENT_BYTE + effort.fixed.saturating_mul(EFFORT));
+            cost = cost.saturating_add(effort.sent * sent_byte + effort.fixed.saturating_mul(EFFORT));
             let tests = op.options.as_ref().is_some_and(|options| options.condition.is_some());
             let edits = matches!(op.action, Some(Action::Merge(_) | Action::Add(_) | Action::Update(_)));
             let weight = if tests || edits {
@@ -134,12 +144,18 @@ impl Estimator {
 
 impl Shard {
     /// `None` if the entry has no work of a caller, as when it resolves a transaction.
-    pub(crate) async fn estimate(&self, map: &ClusterMap, command: &wire::Command) -> Option<Estimate> {
+    pub(crate) async fn estimate(
+        &self,
+        map: &ClusterMap,
+        limits: &LimitsConfig,
+        command: &wire::Command,
+    ) -> Option<Estimate> {
         let (estimator, items) = (&self.machine.estimator, items(command));
         if items == 0 {
             return None;
         }
-        let (cost, documents) = estimator.survey(map, &self.machine.indexes.load(), command, items);
+        let (cost, documents) =
+            estimator.survey(map, &self.machine.indexes.load(), command, items, sent_byte_price(limits));
         let mut estimate = Estimate { cost, estimator: Arc::clone(estimator), growth: Vec::new() };
         for (key, used) in &documents {
             if used.sent >= GROWTH_BYTES_MIN {
@@ -210,7 +226,7 @@ mod tests {
 
     async fn estimate(alone: &Alone, ops: Vec<wire::Op>) -> Estimate {
         let (map, command) = (alone.node.map.get(), command(0, vec![unit(ops)]));
-        alone.shard.estimate(&map, &command).await.unwrap()
+        alone.shard.estimate(&map, &alone.node.config.limits, &command).await.unwrap()
     }
 
     #[tokio::test(start_paused = true)]
@@ -231,6 +247,16 @@ mod tests {
         let sampled = estimate(&alone, vec![delete("large"); 100]).await.cost;
         assert!((50..200).contains(&(sampled / LARGE_BYTES)), "{sampled}");
         alone.end().await;
+    }
+
+    #[test]
+    fn one_caller_leaves_room_among_the_proposed_bytes() {
+        assert_eq!(sent_byte_price(&LimitsConfig::default()), SENT_BYTE_MIN);
+        for proposed_bytes_max in [16 << 20, 32 << 20, 64 << 20] {
+            let price = sent_byte_price(&LimitsConfig { proposed_bytes_max, ..LimitsConfig::default() });
+            let bytes = (2 * CALLER_MAX + CHEAP_MAX) / price + BATCH_BYTES_MAX;
+            assert!((bytes as u64) < proposed_bytes_max, "{bytes} of {proposed_bytes_max}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 
 /// The cost that one caller may have in a lane. It is a few tenths of a second, and has room for an import on 400
 /// connections.
-const CALLER_MAX: usize = 256 << 20;
+pub(super) const CALLER_MAX: usize = 256 << 20;
 /// The same for all callers together.
 pub(super) const SHARD_MAX: usize = 2 * CALLER_MAX;
 /// The highest cost in the cheap lane.

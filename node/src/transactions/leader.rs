@@ -157,7 +157,8 @@ impl Leader {
             return Ok(None);
         }
         let map = self.map();
-        let estimated = timeout_at(deadline, self.shard.estimate(&map, command)).await;
+        let estimated =
+            timeout_at(deadline, self.shard.estimate(&map, &self.node.config.limits, command)).await;
         let Some(estimate) = estimated.map_err(|_| late().with_outcome(Outcome::NotApplied))? else {
             return Ok(None);
         };
