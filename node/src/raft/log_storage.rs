@@ -8,8 +8,9 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
+use futures::Stream;
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine};
-use openraft::{EntryPayload, LogState, RaftLogReader, RaftSnapshotBuilder};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader, RaftSnapshotBuilder};
 use tokio::sync::oneshot;
 
 use super::invariants::Positions;
@@ -20,6 +21,8 @@ use crate::wal::{Damage, Done, GroupLog, Record, VoteRecord, WalError};
 
 /// The size limit for the entries of one append message. A larger entry is sent alone.
 const APPEND_BYTES_MAX: u64 = 1 << 20;
+/// The same for the entries that are read at once to be applied.
+const PAGE_BYTES_MAX: u64 = 1 << 20;
 
 /// One replica's view of the shared log.
 #[derive(Clone)]
@@ -130,22 +133,68 @@ pub(super) fn durable() -> (Done, impl Future<Output = io::Result<()>>) {
     (done, outcome)
 }
 
+fn half_open(range: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(&index) => index,
+        Bound::Excluded(&index) => index.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(&index) => index.saturating_add(1),
+        Bound::Excluded(&index) => index,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end
+}
+
+/// The entries of a range, of which only one page is in memory.
+struct Pages {
+    storage: LogStorage,
+    unread: std::ops::Range<u64>,
+    page: std::vec::IntoIter<Entry>,
+}
+
+impl Iterator for Pages {
+    type Item = io::Result<Entry>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.page.as_slice().is_empty() {
+            match self.storage.read(self.unread.clone(), PAGE_BYTES_MAX) {
+                Ok(entries) => {
+                    self.unread.start = entries.last()?.log_id.index + 1;
+                    self.page = entries.into_iter();
+                }
+                Err(error) => {
+                    self.unread.start = self.unread.end;
+                    return Some(Err(error));
+                }
+            }
+        }
+        self.page.next().map(Ok)
+    }
+}
+
 impl RaftLogReader<TypeConfig> for LogStorage {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        let start = match range.start_bound() {
-            Bound::Included(&index) => index,
-            Bound::Excluded(&index) => index.saturating_add(1),
-            Bound::Unbounded => 0,
-        };
-        let end = match range.end_bound() {
-            Bound::Included(&index) => index.saturating_add(1),
-            Bound::Excluded(&index) => index,
-            Bound::Unbounded => u64::MAX,
-        };
-        self.read(start..end, u64::MAX)
+        self.read(half_open(&range), u64::MAX)
+    }
+
+    /// Reads the entries page by page as they are applied. A replica may be gigabytes behind (I8).
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        futures::stream::iter(Pages {
+            storage: self.clone(),
+            unread: half_open(&range),
+            page: Vec::new().into_iter(),
+        })
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

@@ -3,10 +3,10 @@
 use std::io;
 use std::sync::Arc;
 
-use futures::Stream;
+use futures::{Stream, StreamExt as _};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
-use openraft::{RaftSnapshotBuilder, StorageError};
+use openraft::{RaftLogReader as _, RaftSnapshotBuilder, StorageError};
 use tempfile::TempDir;
 
 use super::*;
@@ -101,6 +101,26 @@ impl StoreBuilder<TypeConfig, LogStorage, Sending, Guard> for Builder {
         let log = LogStorage::new(Arc::clone(&state));
         Ok((Guard { wal, _dir: dir }, log, Sending(StateMachine(state))))
     }
+}
+
+#[test]
+fn entries_are_read_only_as_they_are_applied() {
+    runtime().block_on(async {
+        let (_guard, mut storage, machine) = Builder(None).build().await.unwrap();
+        let log = machine.0.0.log();
+        // Each is a command that fills a page.
+        let record = |index| crate::wal::Record { index, term: 1, payload: vec![1_u8; 600_000].into() };
+        let (done, appended) = crate::raft::log_storage::durable();
+        log.append((1..=4).map(record).collect(), done);
+        appended.await.unwrap();
+        let entries = storage.entries_stream(1_u64..5).await;
+        let mut indexes = std::pin::pin!(entries.map(|entry| entry.unwrap().log_id.index));
+        assert_eq!(indexes.next().await, Some(1));
+        let (done, truncated) = crate::raft::log_storage::durable();
+        log.truncate_after(Some(3), done);
+        truncated.await.unwrap();
+        assert_eq!(indexes.collect::<Vec<u64>>().await, [2, 3]);
+    });
 }
 
 #[test]
