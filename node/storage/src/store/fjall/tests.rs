@@ -142,6 +142,19 @@ fn the_memtables_of_all_replicas_have_one_limit() {
 }
 
 #[test]
+fn a_batch_larger_than_a_memtable_does_not_join_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, value) = (FjallEngine::open_sized(dir.path(), 0, SMALL).unwrap(), noise(0, 1 << 20));
+    let (space, tree) = (engine.open_space(id(1, 0)).unwrap(), tree(&engine, 1));
+    // This keeps the pool's threads from flushing.
+    let _flushing = tree.flushing.lock();
+    for numbers in [0..5_u64, 5..20] {
+        space.apply(batch(numbers.map(|number| put(key(number), &value)))).unwrap();
+    }
+    assert_eq!(engine.workers.pool.held_bytes.load(Ordering::Relaxed) >> 20, 15);
+}
+
+#[test]
 fn memtables_that_the_disk_could_not_take_have_the_standard_size() {
     let dir = tempfile::tempdir().unwrap();
     let huge = 1 << 60;

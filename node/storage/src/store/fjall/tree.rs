@@ -225,6 +225,11 @@ impl Tree {
 
     /// [`Space::apply`], without restoring lost files.
     pub fn insert(&self, batch: &Batch) -> Result<(), StoreError> {
+        let sizes = batch.changes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
+        if sizes.sum::<usize>() as u64 >= self.pool.memtable_sizes().memtable_bytes {
+            // A batch cannot be divided, so it may exceed the limit on memtables. Alone it does so least.
+            self.write_memtable()?;
+        }
         self.pool.wait_for_memory();
         let writing = self.writing.lock();
         let (bytes, runs) = self.write("apply", |Open { tree, seqno, .. }| {
