@@ -369,7 +369,8 @@ impl Node {
                 self.groups.open(group, replica, machine).await
             }
             Some(shard) => {
-                let machine = ShardMachine::new(replica, Arc::clone(&self.cache));
+                let machine =
+                    ShardMachine::with_buffers(replica, Arc::clone(&self.cache), self.config.buffers());
                 let opened = self.groups.open(group, replica, Arc::clone(&machine) as _).await;
                 if let Ok(group) = &opened {
                     warm::send_before_transfers(group, shard, &self.traffic, &self.peers);

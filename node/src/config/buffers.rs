@@ -23,6 +23,8 @@ const CPUS_PER_COMPACTION: usize = 4;
 pub(crate) struct Buffers(u64);
 
 impl Buffers {
+    pub(crate) const STANDARD: Self = Self(STANDARD_MIB_MAX);
+
     fn for_memory(bytes: u64) -> Self {
         Self((bytes / MIB).clamp(MEMORY_MIB_MIN, MEMORY_MIB_MAX))
     }
@@ -56,6 +58,11 @@ impl Buffers {
     /// How many overwritten bytes a scan keeps in memory. The rest goes to disk.
     pub(crate) fn overlay_bytes_max(self) -> u64 {
         self.shrunk(8 * MIB, 64 * MIB)
+    }
+
+    /// How many full windows of queues a shard keeps besides the one in use.
+    pub(crate) fn other_windows(self) -> usize {
+        self.shrunk(3, 15) as usize
     }
 }
 

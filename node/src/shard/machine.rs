@@ -20,6 +20,7 @@ use super::row_cache::RowCache;
 use super::unapplied::Unapplied;
 use crate::cache::Cache;
 use crate::clock::thread_cpu_time;
+use crate::config::buffers::Buffers;
 use crate::fault::defect::{self, Defect};
 use crate::raft::{Machine, Reply};
 use crate::state::changes::Rules;
@@ -37,6 +38,7 @@ use crate::store::{Space, StoreError};
 pub struct ShardMachine {
     replica: ReplicaId,
     pub(super) cache: Arc<Cache>,
+    buffers: Buffers,
     header: Mutex<Header>,
     /// The shard's time after the last batch. Unlike the header, it is set before that batch's effects are visible.
     next_time_ms: AtomicU64,
@@ -85,9 +87,14 @@ pub struct ShardMachine {
 
 impl ShardMachine {
     pub fn new(replica: ReplicaId, cache: Arc<Cache>) -> Arc<Self> {
+        Self::with_buffers(replica, cache, Buffers::STANDARD)
+    }
+
+    pub(crate) fn with_buffers(replica: ReplicaId, cache: Arc<Cache>, buffers: Buffers) -> Arc<Self> {
         Arc::new(Self {
             replica,
             cache,
+            buffers,
             header: Mutex::default(),
             next_time_ms: AtomicU64::new(u64::MAX),
             memory: Mutex::default(),
@@ -222,7 +229,7 @@ impl Machine for ShardMachine {
         let (indexes, table) =
             if header.has_tables { (Indexes::load(space)?, Table::load(space)?) } else { Default::default() };
         let mut memory = self.memory.lock();
-        *memory = Memory::default();
+        *memory = Memory::with_other_windows(self.buffers.other_windows());
         *self.loaded_space.lock() = Some(space.instance());
         self.stalls.lock().clear();
         self.rules.store(Rules::load(space, &header)?);

@@ -84,6 +84,12 @@ pub struct Memory {
 type Tables = (Arc<Indexes>, Table, Arc<Queues>, Arc<Rules>);
 
 impl Memory {
+    /// One that keeps so many full windows of queues besides the one in use.
+    #[doc(hidden)]
+    pub fn with_other_windows(others_max: usize) -> Self {
+        Self { windows: Windows::new(others_max), ..Self::default() }
+    }
+
     /// The collections that the last batch has changed, with their sizes.
     #[doc(hidden)]
     pub fn resized(&self) -> impl Iterator<Item = (u32, u64)> {

@@ -12,28 +12,41 @@ use std::ops::Bound;
 use super::{ENTRY, Entry, Queue, key};
 use crate::store::{KeyRange, StoreError};
 
-/// Besides the one in use, a shard keeps entries for this many full windows (I8). An entry takes about 300 bytes.
-const OTHER_WINDOWS_MAX: usize = 15;
+const OTHER_WINDOWS_DEFAULT: usize = 15;
 /// The fewest entries that a search reads at a time.
 pub(super) const SEARCH_STEP: usize = 32;
 
 /// An entry's event number and hash, which is the order of the queue.
 type Place = (u64, u64);
 
-/// The windows of a shard, by subscription.
-#[derive(Debug, Default)]
-pub(crate) struct Windows(BTreeMap<u64, Window>);
+/// The windows of a shard.
+#[derive(Debug)]
+pub(crate) struct Windows {
+    by_subscription: BTreeMap<u64, Window>,
+    /// Besides the one in use, it keeps entries for this many full windows (I8). An entry takes about 300 bytes.
+    others_max: usize,
+}
+
+impl Default for Windows {
+    fn default() -> Self {
+        Self::new(OTHER_WINDOWS_DEFAULT)
+    }
+}
 
 impl Windows {
+    pub(crate) fn new(others_max: usize) -> Self {
+        Self { by_subscription: BTreeMap::new(), others_max }
+    }
+
     pub(super) fn of(&mut self, queue: &Queue) -> &mut Window {
-        let mut room = queue.window().saturating_mul(OTHER_WINDOWS_MAX);
-        for (_, other) in self.0.iter_mut().filter(|(id, _)| **id != queue.info.id) {
+        let mut room = queue.window().saturating_mul(self.others_max);
+        for (_, other) in self.by_subscription.iter_mut().filter(|(id, _)| **id != queue.info.id) {
             match room.checked_sub(other.loaded()) {
                 Some(left) => room = left,
                 None => other.unload(),
             }
         }
-        let window = self.0.entry(queue.info.id).or_default();
+        let window = self.by_subscription.entry(queue.info.id).or_default();
         // A new definition can change the retry delays, and a seek ends all leases.
         if window.revision != queue.info.revision || window.loaded() > queue.window() {
             *window = Window { revision: queue.info.revision, ..Window::default() };
@@ -42,7 +55,7 @@ impl Windows {
     }
 
     pub(super) fn after_store(&mut self, queue: &Queue, entry: &Entry) {
-        let Some(window) = self.0.get_mut(&queue.info.id) else { return };
+        let Some(window) = self.by_subscription.get_mut(&queue.info.id) else { return };
         if Some(place_of(entry)) <= window.through {
             window.wake(entry.hash);
             window.insert(queue.since_seek(*entry));
@@ -53,17 +66,17 @@ impl Windows {
     }
 
     pub(super) fn after_removal(&mut self, queue: &Queue, entry: &Entry) {
-        if let Some(window) = self.0.get_mut(&queue.info.id) {
+        if let Some(window) = self.by_subscription.get_mut(&queue.info.id) {
             window.remove(place_of(entry));
         }
     }
 
     pub(crate) fn is_stalled(&self, subscription: u64) -> bool {
-        self.0.get(&subscription).is_some_and(|window| window.stalled_through.is_some())
+        self.by_subscription.get(&subscription).is_some_and(|window| window.stalled_through.is_some())
     }
 
     pub(super) fn forget(&mut self, subscription: u64) {
-        self.0.remove(&subscription);
+        self.by_subscription.remove(&subscription);
     }
 }
 
