@@ -42,6 +42,7 @@ impl Spill for SpillSpace {
         let id = SpaceId { replica: self.replica, generation };
         tracing::info!(space = %id, "a scan now keeps overwritten data on disk");
         self.engine.drop_space(id)?;
+        self.engine.expect_spill(id);
         self.engine.open_space(id)
     }
 }

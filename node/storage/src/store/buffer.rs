@@ -154,6 +154,10 @@ impl Engine for BufferedEngine {
         self.inner.share_cache(shares);
     }
 
+    fn expect_spill(&self, id: SpaceId) {
+        self.inner.expect_spill(id);
+    }
+
     fn takes_long_batches(&self) -> bool {
         self.inner.takes_long_batches()
     }

@@ -501,6 +501,10 @@ impl Engine for ConvertibleEngine {
         self.engines().iter().for_each(|open| open.engine.share_cache(shares.clone()));
     }
 
+    fn expect_spill(&self, id: SpaceId) {
+        self.engines().iter().for_each(|open| open.engine.expect_spill(id));
+    }
+
     fn takes_long_batches(&self) -> bool {
         self.engines().iter().all(|open| open.engine.takes_long_batches() || !self.uses(open.kind))
     }

@@ -266,6 +266,10 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// their size.
     fn share_cache(&self, _shares: HashMap<ReplicaId, f64>) {}
 
+    /// Says that the space which is opened next under `id` is a scan's spill, so that it gets only a small cache of its own.
+    #[doc(hidden)]
+    fn expect_spill(&self, _id: SpaceId) {}
+
     /// Whether a batch of half a megabyte costs no more than the same changes in small batches.
     fn takes_long_batches(&self) -> bool {
         false

@@ -34,7 +34,7 @@ mod rewrite;
 mod tests;
 mod verify;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::ops::Bound;
@@ -64,6 +64,8 @@ use crate::keeper::{FixedFiles, Keeper};
 /// The largest value that is stored in one piece, and the size of a chunk. 17 of them stay below 128 KiB.
 const CHUNK_BYTES: usize = 6 << 10;
 const CACHE_BYTES_PER_SPACE_MIN: u64 = 1 << 20;
+/// A spill's cache comes on top of its replica's, and is one part in this many of that.
+const SPILL_CACHE_PARTS: u64 = 16;
 /// How long to wait for a closed database's lock, which sled's background threads release.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const PARTIAL_BATCH: &str =
@@ -83,6 +85,7 @@ pub struct SledEngine {
     cache_bytes: u64,
     spaces_expected: usize,
     shares: Mutex<HashMap<ReplicaId, f64>>,
+    spills: Mutex<HashSet<SpaceId>>,
     slots: Slots<SledSpace>,
     /// Spaces that have lost files and cannot be copied, with the reason.
     unreadable: Mutex<HashMap<SpaceId, String>>,
@@ -104,15 +107,17 @@ impl SledEngine {
             cache_bytes,
             spaces_expected,
             shares,
+            spills: Mutex::default(),
             slots,
             unreadable: Mutex::default(),
         })
     }
 
-    fn cache_bytes_of(&self, replica: ReplicaId) -> u64 {
-        let share = self.shares.lock().get(&replica).copied();
+    fn cache_bytes_of(&self, id: SpaceId) -> u64 {
+        let parts = if self.spills.lock().contains(&id) { SPILL_CACHE_PARTS } else { 1 };
+        let share = self.shares.lock().get(&id.replica).copied();
         let share = share.unwrap_or(1.0 / self.spaces_expected.max(1) as f64);
-        ((self.cache_bytes as f64 * share) as u64).max(CACHE_BYTES_PER_SPACE_MIN)
+        ((self.cache_bytes as f64 * share) as u64 / parts).max(CACHE_BYTES_PER_SPACE_MIN)
     }
 }
 
@@ -124,7 +129,7 @@ impl Engine for SledEngine {
         }
         let dir = self.dir.join(id.to_string());
         let opened = unsynced::rewrite_subdirectory_if_marked(&dir)
-            .and_then(|()| SledSpace::open(id, dir, self.cache_bytes_of(id.replica)));
+            .and_then(|()| SledSpace::open(id, dir, self.cache_bytes_of(id)));
         let space = Arc::new(unsynced::mark_on_failure(&self.dir, opened)?);
         slot.set(Arc::clone(&space));
         Ok(space)
@@ -141,6 +146,7 @@ impl Engine for SledEngine {
             *space.checkpoint.lock() = None;
         }
         self.unreadable.lock().remove(&id);
+        self.spills.lock().remove(&id);
         remove_dir(&self.dir, &id.to_string())
     }
 
@@ -186,6 +192,10 @@ impl Engine for SledEngine {
 
     fn share_cache(&self, shares: HashMap<ReplicaId, f64>) {
         *self.shares.lock() = shares;
+    }
+
+    fn expect_spill(&self, id: SpaceId) {
+        self.spills.lock().insert(id);
     }
 }
 

@@ -137,7 +137,7 @@ impl SledEngine {
         let attempt = || -> Result<bool, StoreError> {
             remove_dir(&self.dir, &copy_name)?;
             remove_dir(&self.dir, &old_name)?;
-            let cache_bytes = self.cache_bytes_of(space.id.replica);
+            let cache_bytes = self.cache_bytes_of(space.id);
             let copy = Arc::new(SledSpace::open(space.id, self.dir.join(&copy_name), cache_bytes)?);
             *space.rewrite.copy.lock() = Some(Arc::clone(&copy));
             if !space.fill(&copy, urgent, &has_room)? {
@@ -198,7 +198,7 @@ impl SledEngine {
         *open = None;
         rename(&space.dir, old, &self.dir)?;
         rename(&new, &space.dir, &self.dir)?;
-        let reopened = SledSpace::open(space.id, space.dir.clone(), self.cache_bytes_of(space.id.replica))?;
+        let reopened = SledSpace::open(space.id, space.dir.clone(), self.cache_bytes_of(space.id))?;
         (*open, *checkpoint) = (reopened.open.into_inner(), reopened.checkpoint.into_inner());
         *space.files.lock() = reopened.files.into_inner();
         *space.rewrite.copy.lock() = None;

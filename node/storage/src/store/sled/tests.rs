@@ -47,6 +47,16 @@ fn data_of_a_quarter_of_the_cache_stays_cached_while_it_is_overwritten() {
 }
 
 #[test]
+fn a_spill_gets_a_small_part_of_its_replicas_cache() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = SledEngine::open(dir.path(), 64 << 20, 1).unwrap();
+    engine.expect_spill(id(1, 1));
+    assert_eq!([0, 1].map(|generation| engine.cache_bytes_of(id(1, generation)) >> 20), [64, 4]);
+    engine.drop_space(id(1, 1)).unwrap();
+    assert!(engine.spills.lock().is_empty());
+}
+
+#[test]
 fn extra_capacity_stops_at_8_mib() {
     let extra = |cache_bytes: u64| Eviction::new(cache_bytes).capacity() - cache_bytes / 8 * 3;
     assert_eq!([4 << 20, 32 << 20, 1 << 30].map(extra), [1 << 20, 8 << 20, 8 << 20]);
