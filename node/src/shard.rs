@@ -26,6 +26,7 @@ mod row_cache;
 pub mod sweep;
 #[cfg(test)]
 pub mod tests;
+pub(crate) mod throttle;
 pub(crate) mod unapplied;
 mod warm;
 

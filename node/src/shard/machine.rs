@@ -17,6 +17,7 @@ use super::Clock;
 use super::cost::Estimator;
 use super::locks::Locks;
 use super::row_cache::RowCache;
+use super::throttle::Throttle;
 use super::unapplied::Unapplied;
 use crate::cache::Cache;
 use crate::clock::thread_cpu_time;
@@ -67,6 +68,7 @@ pub struct ShardMachine {
     pub locks: Locks,
     pub(super) estimator: Arc<Estimator>,
     pub(crate) unapplied: Arc<Unapplied>,
+    pub(crate) throttle: Throttle,
     /// Which changes are recorded.
     pub rules: ArcSwap<Rules>,
     /// Published after the batch that changed them.
@@ -113,6 +115,7 @@ impl ShardMachine {
             locks: Locks::default(),
             estimator: Arc::default(),
             unapplied: Arc::default(),
+            throttle: Throttle::default(),
             rules: ArcSwap::default(),
             queues: watch::Sender::default(),
             quiet_until: Mutex::default(),

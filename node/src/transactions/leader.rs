@@ -19,6 +19,7 @@ use crate::shard::cost::Estimate;
 use crate::shard::unapplied::Charge;
 use crate::shard::{CLOSED, Shard, ShardMachine, sealed};
 use crate::state;
+use crate::store::Space as _;
 
 #[cfg(test)]
 mod tests;
@@ -155,6 +156,12 @@ impl Leader {
     ) -> Result<Option<(Estimate, Charge)>, Fault> {
         if self.caller == caller::NODE {
             return Ok(None);
+        }
+        let debt = || self.shard.group.state.space().space.compaction_debt();
+        // An unnamed sender may not resend, so it waits only once.
+        if !self.shard.machine.throttle.admit(command, debt, deadline).await && self.caller != caller::UNNAMED
+        {
+            return Err(Fault::new(FaultCode::Contended, "bulk writes wait for the shard's compactions"));
         }
         let map = self.map();
         let estimated =

@@ -307,6 +307,10 @@ impl Space for BufferedSpace {
         self.layers.read().any_sealed()
     }
 
+    fn compaction_debt(&self) -> f64 {
+        self.inner.compaction_debt()
+    }
+
     fn drain(&self) -> Result<u64, StoreError> {
         let through = self.layers.read().newest_sealed();
         self.write_up_to(through)

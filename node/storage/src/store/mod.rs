@@ -145,6 +145,13 @@ pub trait Space: Send + Sync + fmt::Debug + 'static {
     fn drain(&self) -> Result<u64, StoreError> {
         Ok(0)
     }
+
+    /// The data that waits for compactions, in multiples of what they merge at a time. It stays near or below 1 while they
+    /// keep up, and is 0 if they have nothing to do or cannot run. Does not block.
+    #[doc(hidden)]
+    fn compaction_debt(&self) -> f64 {
+        0.0
+    }
 }
 
 /// A storage engine in a directory of its own.

@@ -174,6 +174,10 @@ impl Space for VersionedSpace {
     fn drain(&self) -> Result<u64, StoreError> {
         self.shared.space.drain()
     }
+
+    fn compaction_debt(&self) -> f64 {
+        self.shared.space.compaction_debt()
+    }
 }
 
 impl Shared {

@@ -65,4 +65,8 @@ impl Space for Watched {
     fn drain(&self) -> Result<u64, StoreError> {
         self.latch.watch(self.space.drain())
     }
+
+    fn compaction_debt(&self) -> f64 {
+        self.space.compaction_debt()
+    }
 }

@@ -160,6 +160,10 @@ impl Space for ConvertibleSpace {
     fn flush(&self) -> Result<(), StoreError> {
         self.on_latest(|space| space.flush())
     }
+
+    fn compaction_debt(&self) -> f64 {
+        self.inner().compaction_debt()
+    }
 }
 
 /// A scan that resumes in the latest backing when its own is replaced.

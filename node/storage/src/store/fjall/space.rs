@@ -186,6 +186,10 @@ impl Space for FjallSpace {
     fn flush(&self) -> Result<(), StoreError> {
         self.call(|space| space.flush())
     }
+
+    fn compaction_debt(&self) -> f64 {
+        self.tree().map_or(0.0, |tree| tree.compaction_debt())
+    }
 }
 
 impl FjallEngine {

@@ -111,6 +111,20 @@ fn writes_do_not_wait_for_a_compaction_and_small_flushes_do_not_rewrite_the_rest
 }
 
 #[test]
+fn debt_grows_while_compactions_are_held_up_and_ends_with_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Arc::new(open(dir.path()));
+    let buffered = crate::store::BufferedEngine::new(Arc::clone(&engine) as _, 1 << 20);
+    let (space, tree) = (buffered.open_space(id(1, 0)).unwrap(), tree(&engine, 1));
+    let compacting = tree.compacting.lock();
+    (0..16).for_each(|_| fill(&*space, 0..1, 1 << 20));
+    // The first level of a small tree holds 32 MiB.
+    assert!((0.49..0.52).contains(&space.compaction_debt()), "{}", space.compaction_debt());
+    drop(compacting);
+    until("the debt to end", || space.compaction_debt() == 0.0);
+}
+
+#[test]
 fn a_tree_that_is_mostly_tombstones_is_rewritten() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());

@@ -23,7 +23,7 @@ use lsm_tree::file::TABLES_FOLDER;
 use lsm_tree::{AbstractTree, AnyTree, Config, Guard as _, SeqNo, SequenceNumberCounter};
 use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
 
-use self::compact::CompactionControl;
+use self::compact::{CompactionControl, Debt};
 use self::copy::Files;
 pub(super) use self::copy::page;
 use super::pool::Pool;
@@ -50,6 +50,7 @@ pub(super) struct Tree {
     pub active_bytes: AtomicU64,
     /// Its place in the queue for compactions, or 0.
     pub due_since: AtomicU64,
+    debt: Mutex<Debt>,
     damage: OnceLock<String>,
     control: CompactionControl,
 }
@@ -131,6 +132,7 @@ impl Tree {
             writing: ReentrantMutex::new(()),
             active_bytes: AtomicU64::new(0),
             due_since: AtomicU64::new(0),
+            debt: Mutex::default(),
             damage: OnceLock::new(),
             control,
         });
@@ -262,6 +264,7 @@ impl Tree {
         self.pool.held_bytes.fetch_sub(bytes, Relaxed);
         if written?.is_some() {
             self.pool.note_flush();
+            self.measure_debt();
             self.request_compaction();
         }
         Ok(())
@@ -314,6 +317,10 @@ impl Space for Tree {
 
     fn flush(&self) -> Result<(), StoreError> {
         self.restoring(|| self.write_memtable())
+    }
+
+    fn compaction_debt(&self) -> f64 {
+        self.debt.lock().merges
     }
 }
 

@@ -87,18 +87,76 @@ fn rewritten_table_bytes(tree_bytes: u64, sizes: &FjallSizes) -> u64 {
     table_bytes(tree_bytes, sizes).max(FjallSizes::STANDARD.table_bytes_max)
 }
 
-/// Sizes the upper levels by the last one, so that the values that they replace stay a small part of the tree.
-fn leveled(tree: &AnyTree, sizes: &FjallSizes) -> Leveled {
-    let last = tree.current_version().iter_levels().last().map_or(0, |level| level.size());
-    let times = last as f32 / (table_bytes(last, sizes) * u64::from(MERGED)) as f32;
-    let ratios = if times > 10.0 { vec![times.sqrt(), 100.0] } else { vec![10.0] };
-    Leveled::default()
-        .with_l0_threshold(MERGED)
-        .with_table_target_size(table_bytes(last, sizes))
-        .with_level_ratio_policy(ratios)
+/// The sizes at which compactions aim to keep a tree's levels.
+struct Shape {
+    table_bytes: u64,
+    /// Of each level to the one above. The last one repeats.
+    ratios: Vec<f32>,
+}
+
+impl Shape {
+    /// Sizes the upper levels by the last one, so that the values that they replace stay a small part of the tree.
+    fn of(tree: &AnyTree, sizes: &FjallSizes) -> Self {
+        let last = tree.current_version().iter_levels().last().map_or(0, |level| level.size());
+        let table_bytes = table_bytes(last, sizes);
+        let times = last as f32 / (table_bytes * u64::from(MERGED)) as f32;
+        Self { table_bytes, ratios: if times > 10.0 { vec![times.sqrt(), 100.0] } else { vec![10.0] } }
+    }
+
+    fn leveled(self) -> Leveled {
+        Leveled::default()
+            .with_l0_threshold(MERGED)
+            .with_table_target_size(self.table_bytes)
+            .with_level_ratio_policy(self.ratios)
+    }
+
+    /// The aim for the level that flushed memtables are merged into.
+    fn first_level_bytes(&self) -> u64 {
+        self.table_bytes * u64::from(MERGED)
+    }
+
+    /// By how much the levels between the flushed memtables and the last one exceed their aims. As in `lsm-tree`, the
+    /// first that is not empty counts as the first.
+    fn excess_bytes(&self, level_bytes: &[u64]) -> u64 {
+        let (mut aim, mut excess) = (self.first_level_bytes(), 0);
+        for (depth, bytes) in level_bytes.iter().skip_while(|bytes| **bytes == 0).enumerate() {
+            excess += bytes.saturating_sub(aim);
+            let ratio = self.ratios.get(depth).or(self.ratios.last()).copied().unwrap_or(1.0);
+            aim = (aim as f32 * ratio) as u64;
+        }
+        excess
+    }
+}
+
+/// How far a tree's compactions are behind.
+#[derive(Default)]
+pub(super) struct Debt {
+    /// See [`crate::store::Space::compaction_debt`].
+    pub merges: f64,
+    /// The size of [`MERGED`] flushed memtables, when that many last waited.
+    merged_bytes: u64,
 }
 
 impl Tree {
+    /// Counts the flushed memtables, and what the lower levels hold too much. `lsm-tree` serves the level that is fullest
+    /// for its size, so under a long load they all grow to several times their aims before any write is delayed here.
+    pub(super) fn measure_debt(&self) {
+        // A closed tree has none.
+        let _ = self.read("measure", |Open { tree, .. }| {
+            let (version, shape) = (tree.current_version(), Shape::of(tree, &self.pool.sizes));
+            let mut level_bytes: Vec<u64> = version.iter_levels().skip(1).map(|level| level.size()).collect();
+            level_bytes.pop();
+            let (flushed_bytes, flushed) = (version.l0().size(), version.l0().table_count() as u64);
+            let mut debt = self.debt.lock();
+            if flushed >= u64::from(MERGED) {
+                debt.merged_bytes = flushed_bytes / flushed * u64::from(MERGED);
+            }
+            let waiting_bytes = flushed_bytes + shape.excess_bytes(&level_bytes);
+            debt.merges = waiting_bytes as f64 / debt.merged_bytes.max(shape.first_level_bytes()) as f64;
+            Ok(())
+        });
+    }
+
     pub(super) fn request_compaction(&self) {
         let _ = self.due_since.compare_exchange(0, self.pool.wake(), Relaxed, Relaxed);
         self.pool.wake();
@@ -120,11 +178,24 @@ impl Tree {
 
     /// Does the most urgent compaction, if any is due and the disk has room for it.
     pub fn compact_step(&self) -> Result<(), StoreError> {
+        let changed = self.compact_once();
+        if matches!(changed, Ok(true)) {
+            self.measure_debt();
+            self.request_compaction();
+        } else {
+            // Waiting would gain a writer nothing.
+            self.debt.lock().merges = 0.0;
+        }
+        changed.map(drop)
+    }
+
+    /// Returns whether the tree has changed.
+    fn compact_once(&self) -> Result<bool, StoreError> {
         if self.damage.get().is_some() || self.failure("compact").is_some() {
-            return Ok(());
+            return Ok(false);
         }
         let sizes = &self.pool.sizes;
-        let changed = self.with_tree(|tree| {
+        self.with_tree(|tree| {
             let (before, bytes) = (tree.current_version().id(), tree.disk_space());
             let flushed_bytes = tree.current_version().l0().size();
             let step_bytes = flushed_bytes + STEP_TABLES * rewritten_table_bytes(bytes, sizes);
@@ -137,14 +208,10 @@ impl Tree {
                 let _flushing = self.flushing.lock();
                 tree.compact(Arc::new(PullDown(0, 0)), NEWEST)?;
             } else {
-                tree.compact(Arc::new(leveled(tree, sizes)), NEWEST)?;
+                tree.compact(Arc::new(Shape::of(tree, sizes).leveled()), NEWEST)?;
             }
             Ok(tree.current_version().id() != before)
-        })?;
-        if changed {
-            self.request_compaction();
-        }
-        Ok(())
+        })
     }
 
     /// Whether tombstones slow down its scans enough to pay for a rewrite.
@@ -260,5 +327,18 @@ impl Shrinkable for Tree {
             return Err(self.refused("the tree has lost files, and would not open again"));
         }
         self.reopen(|| tables::list(&self.dir(), copies))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_level_owes_what_it_has_above_its_aim() {
+        let shape = Shape { table_bytes: 10, ratios: vec![5.0, 100.0] };
+        assert_eq!(shape.excess_bytes(&[0, 0, 80, 400, 40_000]), 0);
+        assert_eq!(shape.excess_bytes(&[0, 0, 0, 90, 700]), 310);
+        assert_eq!(shape.excess_bytes(&[0, 0, 10, 0, 40_001]), 1);
     }
 }
