@@ -7,6 +7,8 @@
 //! Cheap and costly entries have a **lane** each, with separate limits. So a small write waits for no queue of large ones,
 //! even among callers that share a name.
 //!
+//! A new leader has no charges for the entries that it inherits, so they count as filling the costly lane.
+//!
 //! Only apply is needed to end a charge, and apply waits for no lock. Waiting here therefore cannot deadlock.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -14,6 +16,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+
+use super::Shard;
 
 /// The cost that one caller may have in a lane. It is a few tenths of a second, and has room for an import on 400
 /// connections.
@@ -139,6 +143,25 @@ impl Unapplied {
         let number = state.last_number;
         let woken = state.lane(cost).enter(caller, number, cost);
         Charge { owner: Arc::clone(self), caller, number, cost, woken }
+    }
+}
+
+impl Shard {
+    /// Whether an entry of `cost` has to wait until those of earlier leaders are applied.
+    pub(crate) fn is_behind_inherited(&self, cost: usize) -> bool {
+        cost > CHEAP_MAX && self.is_inherited(self.group.state.applied() + 1)
+    }
+
+    pub(crate) async fn inherited_applied(&self) {
+        let mut applied = self.group.state.applied_index();
+        // The sender lives as long as the replica.
+        let _ = applied.wait_for(|&applied| !self.is_inherited(applied + 1)).await;
+    }
+
+    /// A leader's log ends with an entry of its own term.
+    fn is_inherited(&self, index: u64) -> bool {
+        let log = self.group.state.log();
+        log.term_of(index).zip(log.last()).is_some_and(|(term, (own_term, _))| term < own_term)
     }
 }
 

@@ -170,14 +170,21 @@ impl Leader {
             return Ok(None);
         };
         let mut charge = self.shard.machine.unapplied.charge(self.caller, estimate.cost);
-        if !charge.is_admitted() {
+        let inherits = self.shard.is_behind_inherited(estimate.cost);
+        if inherits || !charge.is_admitted() {
             // As with locks, the sender keeps trying after `Contended`. An unnamed one may be too old to know that code.
             let (resends, now) = (self.caller != caller::UNNAMED, Instant::now());
             // A write that is logged just before its deadline would end as unknown.
             let half = deadline.saturating_duration_since(now) / 2;
             // A refused commit would be planned and prepared again, while a resend only waits for it.
             let wait = if resends && !commits(command) { half.min(ROOM_WAIT_MAX) } else { half };
-            if timeout_at(now + wait, charge.admitted()).await.is_err() {
+            let admitted = async {
+                if inherits {
+                    self.shard.inherited_applied().await;
+                }
+                charge.admitted().await;
+            };
+            if timeout_at(now + wait, Box::pin(admitted)).await.is_err() {
                 let has_time = Instant::now() + RESEND_TIME < deadline;
                 let code = if resends && has_time { FaultCode::Contended } else { FaultCode::Busy };
                 return Err(Fault::new(code, "too much work waits to be applied in the shard"));

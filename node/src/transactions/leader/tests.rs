@@ -79,6 +79,20 @@ async fn resolves_and_the_nodes_own_writes_pass_a_full_shard() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_costly_writes_wait_for_the_entries_of_an_earlier_leader() {
+    let alone = start().await;
+    assert!(!alone.shard.is_behind_inherited(usize::MAX));
+    // Raft does not know of these, so they stay unapplied.
+    let log = alone.shard.group.state.log();
+    let (term, last) = log.last().unwrap();
+    let blank = |term, index| crate::wal::Record { term, index, payload: vec![0_u8].into() };
+    log.append(vec![blank(term, last + 1), blank(term + 1, last + 2)], Box::new(|_| {}));
+    assert_eq!(attempt(&alone, EVE, costly(), LONG).await, Err((FaultCode::Contended, Outcome::NotApplied)));
+    assert!(!alone.shard.is_behind_inherited(1));
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lost_proposal_gives_its_room_back() {
     let alone = start().await;
     attempt(&alone, EVE, costly(), SHORT).await.unwrap_err();
