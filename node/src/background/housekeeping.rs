@@ -179,11 +179,27 @@ pub(crate) fn check_disk(node: &Node) {
     reserve.free.store(free, Ordering::Relaxed);
     reserve.low.store(reserve.level(free) >= DiskLevel::Low, Ordering::Relaxed);
     let full = free < reserve.bytes();
+    if full {
+        blame_copies(node, reserve.bytes().saturating_sub(free));
+    }
     if !lacks_files && node.disk_full.swap(full, Ordering::Relaxed) != full {
         if full {
             tracing::error!(free, "disk is full: writes are refused; reads and deletions are served");
         } else {
             tracing::info!(free, "accepting writes again");
+        }
+    }
+}
+
+/// Marks the new replicas that take the `lacking_bytes` by which the disk is full, so that their moves are given up.
+/// The meta leader cannot tell by itself: a snapshot that is refused frees its space before the next report.
+fn blame_copies(node: &Node, lacking_bytes: u64) {
+    for shard in node.shards.load().values().filter(|shard| !shard.group.state.is_voter(shard.group.replica))
+    {
+        let copied = stored_bytes(shard).max(shard.group.state.staged_bytes.load(Ordering::Relaxed));
+        let per_byte = shard_count::disk_per_byte(node.engine_kind() == EngineKind::Fjall);
+        if copied.saturating_mul(per_byte) >= lacking_bytes {
+            shard.machine.copy_filled_disk.store(true, Ordering::Relaxed);
         }
     }
 }
@@ -194,6 +210,25 @@ mod tests {
     use crate::shard::tests::Alone;
     use crate::state::tests::put;
     use crate::store::MemoryEngine;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_disk_is_blamed_on_a_new_replica_only_if_its_copy_takes_the_space() {
+        use borough_proto::{GroupId, ReplicaId, ShardId};
+        const RESERVE_BYTES: u64 = 1 << 60;
+        let alone = Alone::on(Arc::new(MemoryEngine::new()), Duration::from_millis(1), |config| {
+            config.limits.disk_free_bytes_min = RESERVE_BYTES;
+        })
+        .await;
+        alone.node.open(GroupId(2), ReplicaId(2), None, 1).await.unwrap();
+        let shards = [alone.shard.clone(), alone.node.shard(ShardId(1)).unwrap()];
+        for (staged_bytes, is_blamed) in [(1000, false), (RESERVE_BYTES, true), (0, true)] {
+            shards.iter().for_each(|it| it.group.state.staged_bytes.store(staged_bytes, Ordering::Relaxed));
+            check_disk(&alone.node);
+            let blamed = shards.each_ref().map(|it| it.machine.copy_filled_disk.load(Ordering::Relaxed));
+            assert_eq!(blamed, [false, is_blamed], "{staged_bytes} bytes");
+        }
+        alone.end().await;
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_large_sled_shard_raises_the_reserve_until_its_copy_uses_it() {

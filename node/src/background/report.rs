@@ -163,6 +163,8 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
             engine: node.engine_of(&group).to_wire().into(),
             scrub_index,
             scrub_hash,
+            copy_filled_disk: !group.state.is_voter(group.replica)
+                && machine.is_some_and(|machine| machine.copy_filled_disk.load(Ordering::Relaxed)),
             copy_restarts: group.state.copy_restarts().unwrap_or(0),
             shard: group.group.shard().map_or(0, |shard| shard.get()),
             replica: group.replica.get(),

@@ -479,6 +479,12 @@ impl Observed {
         since.is_some_and(|since| self.now.saturating_duration_since(since) >= self.down_after)
     }
 
+    /// Whether the copy for a new replica has filled the node's disk.
+    pub(crate) fn has_filled_disk(&self, node: NodeId, replica: u64) -> bool {
+        let mut replicas = self.latest(node).into_iter().flat_map(|report| &report.replicas);
+        replicas.any(|it| it.replica == replica && it.copy_filled_disk)
+    }
+
     /// Whether the node's disk was full and has not had room for more replicas since, so it may soon be full
     /// again.
     pub fn was_full(&self, node: NodeId) -> bool {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use borough_proto::exchange::costly::in_place;
@@ -65,6 +65,8 @@ pub struct ShardMachine {
     sizes: Mutex<BTreeMap<u32, u64>>,
     /// The last result of [`state::size::Uncounted`], or 0 before the first.
     pub(crate) uncounted_bytes: AtomicU64,
+    /// Whether the disk was ever full because of this replica, while it did not vote.
+    pub(crate) copy_filled_disk: AtomicBool,
     pub locks: Locks,
     pub(super) estimator: Arc<Estimator>,
     pub(crate) unapplied: Arc<Unapplied>,
@@ -111,6 +113,7 @@ impl ShardMachine {
             counted: Mutex::default(),
             sizes: Mutex::default(),
             uncounted_bytes: AtomicU64::new(0),
+            copy_filled_disk: AtomicBool::new(false),
             index_steps: tokio::sync::RwLock::default(),
             locks: Locks::default(),
             estimator: Arc::default(),

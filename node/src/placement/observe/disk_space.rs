@@ -51,7 +51,7 @@ impl DiskSpace {
         let needed = arriving.saturating_add(self.free_bytes_min);
         for report in reports {
             let (node, free, full) = (NodeId(report.node), report.disk_free_bytes, self.is_full(report));
-            if free < needed || full {
+            if free < needed || full || report.replicas.iter().any(|replica| replica.copy_filled_disk) {
                 // Such a node only acts as if it were full, so its free space says nothing about its limit.
                 let lacks_files = serde_json::from_str::<NodeDiagnostics>(&report.diagnostics)
                     .is_ok_and(|node| node.lacks_files());

@@ -210,6 +210,7 @@ fn has_failed(step: &wire::Move, map: &wire::ClusterMap, observed: &Observed) ->
     lost(step.to, map, observed)
         || observed.has_lost(to, step.learner)
         || observed.is_damaged(to, step.learner)
+        || observed.has_filled_disk(to, step.learner)
         || observed.stays_full(to)
 }
 

@@ -143,6 +143,27 @@ async fn a_copy_to_a_node_that_stays_full_is_made_elsewhere() {
     assert!(all_voters(&catalog));
 }
 
+#[test]
+fn a_copy_that_has_filled_a_disk_is_given_up_at_once_and_made_elsewhere() {
+    let (mut catalog, shard, to) = replacing();
+    let (map, up, group) = (catalog.map.clone().unwrap(), [1, 3, 4, 5], GroupId::from(shard));
+    let learner = unfinished(&catalog)[&group.get()].learner;
+    let mut observed = seen_full(&catalog, &up, &[]);
+    let mut report = observed.latest(NodeId(to)).unwrap().clone();
+    report.replicas.iter_mut().for_each(|replica| replica.copy_filled_disk = replica.replica == learner);
+    observed.report(report);
+    // The refused snapshot has freed its space, so no report has shown a full disk.
+    say(&mut observed, &map, &up, |node| if node == to { FREE_MIN + 30 } else { PLENTY });
+    let is_back =
+        |step: &Step| matches!(step, Step::Move { act: Act::TakeBack, group: of, .. } if *of == group);
+    let back = decided(&catalog, &observed, ALL).into_iter().find(is_back).unwrap();
+    assert!(!observed.has_room(NodeId(to)));
+    commit(&mut catalog, recorded(back).unwrap());
+    run_full(&mut catalog, &up, &[to]);
+    assert!(groups(&catalog).flat_map(|info| &info.replicas).all(|replica| replica.id != learner));
+    assert_eq!(held(&catalog, 2), 0);
+}
+
 /// How many leaderships each node is to get now.
 fn heirs(catalog: &wire::Catalog, observed: &Observed, allowed: Allowed) -> BTreeMap<u64, usize> {
     let mut heirs = BTreeMap::new();
