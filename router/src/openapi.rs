@@ -159,6 +159,8 @@ impl Modify for AddedMembers {
             status.properties.insert("indexBuilds".to_owned(), names.into());
             let counts = ObjectBuilder::new().additional_properties(Some(u64::schema()));
             status.properties.insert("format4Definitions".to_owned(), counts.into());
+            let sizes = ObjectBuilder::new().additional_properties(Some(u64::schema()));
+            status.properties.insert("otherBytes".to_owned(), sizes.into());
         }
         if let Some(RefOr::T(Schema::Object(problem))) = schemas.get_mut("Problem") {
             problem.properties.insert("index".to_owned(), String::schema());

@@ -57,6 +57,9 @@ pub struct ClusterDetails {
     /// The meta leader's `placement.first-split-bytes`, if it has a value.
     #[serde(default, rename = "firstSplitBytes", skip_serializing_if = "Option::is_none")]
     pub first_split_bytes: Option<u64>,
+    /// By shard id, about what it stores besides its documents. Empty before release 0.6.
+    #[serde(default, rename = "otherBytes", skip_serializing_if = "BTreeMap::is_empty")]
+    pub other_bytes: BTreeMap<String, u64>,
 }
 
 impl ClusterDetails {

@@ -135,7 +135,11 @@ fn check(status: &ClusterDetails, to: usize) -> Result<()> {
 /// The disk space that a shard made of `group` needs.
 fn copy_bytes(status: &ClusterDetails, group: &[ShardStatus]) -> u64 {
     let on_fjall = status.engine.as_deref() == Some("fjall");
-    let each = group.iter().map(|shard| shard_count::copy_bytes(shard.bytes, shard.keys, on_fjall));
+    let each = group.iter().map(|shard| {
+        let other_bytes = status.other_bytes.get(&shard.id.to_string()).copied().unwrap_or(0);
+        shard_count::copy_bytes(shard.bytes, shard.keys, on_fjall)
+            .saturating_add(other_bytes.saturating_mul(shard_count::disk_per_byte(on_fjall)))
+    });
     each.fold(0, u64::saturating_add)
 }
 
@@ -193,5 +197,7 @@ mod tests {
         assert_eq!([1, 2].map(|to| check_disks(&status, to).is_ok()), [false, true]);
         status.engine = Some("fjall".to_owned());
         assert!(check_disks(&status, 1).is_ok());
+        status.other_bytes.insert("0".to_owned(), 1);
+        assert!(check_disks(&status, 1).is_err());
     }
 }

@@ -10,7 +10,7 @@ use borough_proto::conditions::{self, Condition};
 use borough_proto::diagnostics::NodeDiagnostics;
 use borough_proto::format::Feature;
 use borough_proto::http_api::{ClusterDetails, ClusterStatus, StandbyInfo, format_time};
-use borough_proto::{NodeId, wire};
+use borough_proto::{NodeId, ShardId, wire};
 
 use crate::clock::now_ms;
 use crate::config::Config;
@@ -138,6 +138,9 @@ fn document(catalog: &wire::Catalog, observed: &Observed, config: &Config, now_m
         let splits = reshard::is_automatic(map, config.placement.auto_split);
         details.split_bytes = Some(if splits { config.placement.split_bytes } else { 0 });
         details.first_split_bytes = config.placement.first_split_bytes;
+        let other_bytes =
+            |info: &wire::ShardInfo| (info.id.to_string(), observed.other_bytes(ShardId(info.id)));
+        details.other_bytes = map.shards.iter().map(other_bytes).filter(|(_, bytes)| *bytes > 0).collect();
         details.format4_definitions = map.format4_definitions();
         let facts = Facts { catalog, map, observed, status: &details.base, config, now_ms };
         details.engine = facts.engine().map(|engine| engine.name().to_owned());
