@@ -127,6 +127,33 @@ tests:
       - expr: count(ALERTS{alertname="Overloaded", severity="warning", alertstate="firing"})
         eval_time: 420s
         exp_samples: [{labels: '{}', value: 1}]
+  - name: Overloaded (shards_behind)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_conditions{kind="shards_behind"}', values: '1x200'}
+    alert_rule_test: [{eval_time: 4m, alertname: Overloaded, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="Overloaded", severity="warning", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: BacklogGrows (jobs_held_back)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_conditions{kind="jobs_held_back"}', values: '1x200'}
+    alert_rule_test: [{eval_time: 14m, alertname: BacklogGrows, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="BacklogGrows", severity="warning", alertstate="firing"})
+        eval_time: 16m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: OperationStuck (copy_restarted)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_conditions{kind="copy_restarted"}', values: '1x200'}
+    alert_rule_test: [{eval_time: 9m, alertname: OperationStuck, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="OperationStuck", severity="warning", alertstate="firing"})
+        eval_time: 11m
+        exp_samples: [{labels: '{}', value: 1}]
   - name: DamageFound (warning)
     interval: 30s
     input_series:

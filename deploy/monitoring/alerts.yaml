@@ -93,11 +93,13 @@ groups:
           summary: A node uses over three quarters of its limit on open files
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#too-many-open-files'
       - alert: Overloaded
-        expr: avg_over_time(borough_admitted_ratio[1m]) < 0.9 or rate(borough_router_refusals_total{reason="window"}[1m]) > 0
+        expr: |
+          avg_over_time(borough_admitted_ratio[1m]) < 0.9 or rate(borough_router_refusals_total{reason="window"}[1m]) > 0
+          or max(borough_cluster_conditions{kind="shards_behind"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Requests are being shed because of overload
+          summary: Requests are being shed because of overload, or a node is far behind in applying writes
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#overload'
       - alert: CollectionNearQuota
         expr: max(borough_cluster_quota_used_ratio) >= 0.9
@@ -111,6 +113,7 @@ groups:
         expr: |
           max(borough_subscription_backlog_age_seconds) > 900
           or sum(borough_subscription_backlog_events) > sum(borough_subscription_backlog_events offset 5m) + 1000
+          or max(borough_cluster_conditions{kind="jobs_held_back"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -153,11 +156,13 @@ groups:
           summary: More than 1% of a node's fsyncs take over 100 ms
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-slow-disk'
       - alert: OperationStuck
-        expr: max without (instance, pod) (borough_cluster_operation_age_seconds) > 21600
+        expr: |
+          max without (instance, pod) (borough_cluster_operation_age_seconds) > 21600
+          or max(borough_cluster_conditions{kind="copy_restarted"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: An operation has been running for more than six hours
+          summary: An operation has been running for more than six hours, or the copy of a replica had to start again
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-stuck-operation'
       - alert: ErasureOverdue
         expr: max(borough_cluster_conditions{kind="erasure_overdue"}) > 0
