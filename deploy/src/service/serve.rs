@@ -75,6 +75,9 @@ pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
     if let Some(warning) = build_info::warning().filter(|_| state.address.is_some()) {
         tracing::warn!("{warning}");
     }
+    if let Some(warning) = loaded.node.memory_warning() {
+        tracing::warn!("{warning}");
+    }
 
     let lock = lock.map_or_else(|| dir.create(), Ok)?;
     if recorded.is_none() {

@@ -5,7 +5,7 @@
 
 use borough_storage::config::FjallSizes;
 
-use super::{Config, LimitsConfig, LogConfig};
+use super::{Config, LimitsConfig, LogConfig, memory};
 
 const MIB: u64 = 1 << 20;
 /// With less, the buffers would be too small for their settings, and for ordinary requests.
@@ -17,6 +17,8 @@ const STANDARD_MIB_MAX: u64 = 4096;
 const MEMORY_MIB_MAX: u64 = 4 * STANDARD_MIB_MAX;
 /// Beyond the standard number, each thread for compactions needs this many CPUs.
 const CPUS_PER_COMPACTION: usize = 4;
+/// The program, its connections, Raft's copies of entries, snapshots in flight and the queues' windows.
+const PROCESS_BYTES: u64 = 150 * MIB;
 
 /// A planned memory, in MiB.
 #[derive(Debug, Clone, Copy)]
@@ -79,6 +81,38 @@ impl Config {
         }
     }
 
+    /// The memory that the process may take under load, by the estimate in the manual's page on sizing.
+    fn peak_memory_bytes(&self) -> u64 {
+        let (buffers, limits) = (self.buffers(), &self.limits);
+        let caches = self.effective_cache_bytes().saturating_add(self.effective_engine_cache_bytes() / 4 * 5);
+        let engine = buffers.fjall(self.cpus()).held_bytes_max / 4 * 5 + 3 * buffers.overlay_bytes_max();
+        let writes = [self.log.cache_bytes, limits.proposed_bytes_max, limits.engine_buffer_bytes_max];
+        let others = [caches, engine, self.effective_memory_budget_bytes() as u64, PROCESS_BYTES];
+        writes.into_iter().chain(others).fold(0, u64::saturating_add)
+    }
+
+    /// Says what to do if the machine is too small for these settings.
+    #[doc(hidden)]
+    pub fn memory_warning(&self) -> Option<String> {
+        self.warning_for(memory::available()?)
+    }
+
+    fn warning_for(&self, available: u64) -> Option<String> {
+        let peak = self.peak_memory_bytes();
+        let remedy = if available < SMALL_MIB * MIB / 2 {
+            "give it at least 1 GiB"
+        } else {
+            "add memory, or lower cache-bytes, engine-cache-bytes and memory-budget-bytes"
+        };
+        (peak > available).then(|| {
+            format!(
+                "this machine or container has {} MiB of memory, but Borough may need {} MiB under load; {remedy}",
+                available / MIB,
+                peak / MIB
+            )
+        })
+    }
+
     /// Fits the settings for buffers to the planned memory, except those whose dotted key `is_given`.
     #[doc(hidden)]
     pub fn fit_buffers(&mut self, is_given: impl Fn(&str) -> bool) {
@@ -131,6 +165,19 @@ mod tests {
             ];
             assert_eq!(found.map(|bytes| bytes / MIB), expected, "{memory} MiB");
         }
+    }
+
+    #[test]
+    fn only_a_machine_that_is_too_small_for_its_settings_gets_a_warning() {
+        let warning = |memory: u64, cache: u64| {
+            let cache = Some(cache * MIB);
+            let mut config = Config { cache_bytes: cache, engine_cache_bytes: cache, ..Config::default() };
+            config.fit_buffers(|_| false);
+            config.warning_for(memory * MIB)
+        };
+        assert_eq!(warning(960, 120), None);
+        assert!(warning(256, 32).unwrap().ends_with("at least 1 GiB"));
+        assert!(warning(1024, 512).unwrap().contains("lower cache-bytes"));
     }
 
     #[test]
