@@ -1,31 +1,31 @@
-//! Paces a node's background work: replica moves, splits and merges, index builds, backups and purges.
+//! Paces a node's background work: replica moves, splits and merges, index builds, backups, restores and purges.
 //!
 //! The byte rate covers snapshots, the log entries that existed when a replica was added, and the documents
 //! that a split or merge copies. Later writes are sent at once, or the copy might never catch up.
 //!
-//! All of it runs at one **share** of its full speed. The share halves while a timer fires late (the CPUs are saturated)
-//! or requests take much longer than usual, and grows back in steps, as in LEDBAT (RFC 6817). It scales the byte rate of
-//! copies between nodes, and the idle time between steps of work.
+//! All of it runs at one **share** of its full speed. The share halves while requests take much longer than usual, and
+//! grows back in steps, as in LEDBAT (RFC 6817). Nothing else lowers it: busy CPUs matter only if requests feel them.
+//! It scales the byte rate of copies between nodes, the length of steps of work, and the idle time between them.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+mod latency;
+mod step;
+
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A timer that fires this late means that the CPUs are saturated.
-const LATE: Duration = Duration::from_millis(5);
-/// Requests are slow if they take this many times as long as usual, and at least [`SLOWED_MICROS_MIN`] longer.
-const SLOWED_TIMES: u64 = 2;
-const SLOWED_MICROS_MIN: u64 = 1000;
+use self::latency::{Latency, Verdict};
+pub(crate) use self::step::StepSize;
+
 /// How often the share is adjusted during background work.
 const WINDOW: Duration = Duration::from_millis(100);
-/// Fewer requests in a window are ignored.
-const SAMPLES_MIN: u64 = 5;
-/// The inverse weight of a new sample in the usual latency.
-const LEARN_PARTS: u64 = 4;
 /// After this long without background work the node is at rest.
 const REST: Duration = Duration::from_secs(2);
+/// After a request, more are expected for this long.
+const EXPECTED_FOR: Duration = Duration::from_secs(1);
+/// The highest share while it is not known whether requests suffer.
+const SHARE_UNSURE: f64 = 0.5;
 /// The lowest share, so that all work ends.
 const SHARE_MIN: f64 = 1.0 / 16.0;
 /// What the share regains in a window without slow requests.
@@ -33,14 +33,19 @@ const SHARE_STEP: f64 = 1.0 / 16.0;
 /// The size of one piece of a log, as a time at the current rate and as a minimum.
 const PIECE: Duration = Duration::from_millis(125);
 const PIECE_BYTES_MIN: usize = 8 << 10;
-/// Every wait takes at least one tick of the timer, to see whether that is late.
-const TICK: Duration = Duration::from_millis(1);
+/// A sender that falls behind the rate by no more than this, as after a late timer, may make up for it.
+const CATCH_UP_MAX: Duration = Duration::from_millis(50);
+/// How long a step should take without requests, and with them at the full share. They may have to wait for it.
+const STEP: Duration = Duration::from_millis(25);
+const SHORT_STEP: Duration = Duration::from_millis(5);
 /// The idle time after a step is at most this many times the step's own.
 const IDLE_TIMES_MAX: f64 = 4.0;
 /// Followers apply a step, and engines write it, after the leader has replied.
 pub(crate) const IDLE_MIN: Duration = Duration::from_millis(3);
 /// A longer step has waited for something other than the node's load.
 const IDLE_MAX: Duration = Duration::from_millis(200);
+/// The idle times of concurrent steps add up to this at most, which is well within the time limit of a call.
+const IDLE_SUM_MAX: Duration = Duration::from_secs(2);
 /// How long a purge works between two rests.
 const BURST: Duration = Duration::from_millis(10);
 /// The same on a node with requests. It then rests at least this many times as long as it has worked.
@@ -52,6 +57,7 @@ pub(crate) struct Pacer {
     gives_way: bool,
     reads: Latency,
     writes: Latency,
+    queries: Latency,
     state: Mutex<State>,
 }
 
@@ -63,42 +69,27 @@ struct State {
     idle_until: Instant,
     rest_from: Instant,
     window_from: Instant,
-    /// Whether a timer was late in this window.
-    late: bool,
+    /// Until when more requests are expected.
+    requests_until: Instant,
 }
 
-/// The latency of one kind of request, in microseconds.
-#[derive(Default)]
-struct Latency {
-    sum: AtomicU64,
-    count: AtomicU64,
-    /// At rest, or 0 until that is known.
-    usual: AtomicU64,
+/// How much room requests leave for background work.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Allowance {
+    /// From a sixteenth to 1.
+    pub share: f64,
+    pub has_requests: bool,
 }
 
-impl Latency {
-    fn note(&self, took: Duration) {
-        self.sum.fetch_add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX >> 20), Ordering::Relaxed);
-        self.count.fetch_add(1, Ordering::Relaxed);
+impl Allowance {
+    /// How long the next step should take.
+    pub(crate) fn step(self) -> Duration {
+        if self.has_requests { SHORT_STEP.mul_f64(self.share) } else { STEP }
     }
 
-    /// The mean since the last call, if there were enough requests.
-    fn take_mean(&self) -> Option<u64> {
-        let (count, sum) = (self.count.swap(0, Ordering::Relaxed), self.sum.swap(0, Ordering::Relaxed));
-        (count >= SAMPLES_MIN).then(|| sum / count)
-    }
-
-    fn learn(&self) {
-        let Some(mean) = self.take_mean() else { return };
-        let usual = self.usual.load(Ordering::Relaxed);
-        let learned = if usual == 0 { mean } else { usual - usual / LEARN_PARTS + mean / LEARN_PARTS };
-        self.usual.store(learned, Ordering::Relaxed);
-    }
-
-    fn slowed(&self) -> bool {
-        let usual = self.usual.load(Ordering::Relaxed);
-        let limit = (usual + SLOWED_MICROS_MIN).max(usual.saturating_mul(SLOWED_TIMES));
-        self.take_mean().is_some_and(|mean| usual > 0 && mean > limit)
+    /// The share as other nodes are told it.
+    pub(crate) fn percent(self) -> u32 {
+        (self.share * 100.0) as u32
     }
 }
 
@@ -112,13 +103,14 @@ impl Pacer {
             idle_until: now,
             rest_from: now,
             window_from: now,
-            late: false,
+            requests_until: now,
         };
         Self {
             bytes_per_second: bytes_per_second.max(1) as f64,
             gives_way,
             reads: Latency::default(),
             writes: Latency::default(),
+            queries: Latency::default(),
             state: Mutex::new(state),
         }
     }
@@ -127,24 +119,83 @@ impl Pacer {
         if write { self.writes.note(took) } else { self.reads.note(took) }
     }
 
+    /// Records a query or a listing.
+    pub(crate) fn answered_query(&self, took: Duration) {
+        self.queries.note(took);
+    }
+
+    fn latencies(&self) -> [&Latency; 3] {
+        [&self.reads, &self.writes, &self.queries]
+    }
+
+    /// Returns whether the node has requests.
+    fn collect(&self, state: &mut State) -> bool {
+        if self.latencies().map(Latency::collect).contains(&true) {
+            state.requests_until = Instant::now() + EXPECTED_FOR;
+        }
+        Instant::now() < state.requests_until
+    }
+
     /// At rest, learns the usual latency and restores the full share. Call it about once a second.
     pub(crate) fn learn(&self) {
         let mut state = self.state.lock();
+        self.collect(&mut state);
         if Instant::now() >= state.rest_from {
             state.share = 1.0;
-            self.reads.learn();
-            self.writes.learn();
+            self.latencies().into_iter().for_each(Latency::learn);
         }
+    }
+
+    /// What this node allows now. Asking does not count as work.
+    pub(crate) fn allowance(&self) -> Allowance {
+        let mut state = self.state.lock();
+        let has_requests = self.collect(&mut state);
+        Allowance { share: state.share, has_requests }
+    }
+
+    /// Notes that background work runs on this node, and adjusts the share. Every wait does this too.
+    pub(crate) fn note_work(&self) -> Allowance {
+        self.note_work_until(Instant::now())
+    }
+
+    /// [`Self::note_work`] for work that also loads another node, which has told its own allowance.
+    pub(crate) fn note_work_with(&self, percent: u32, has_requests: bool) -> Allowance {
+        // Releases before 0.6 tell nothing.
+        let share = if percent == 0 { SHARE_UNSURE } else { f64::from(percent) / 100.0 };
+        let own = self.note_work();
+        Allowance {
+            share: if self.gives_way { own.share.min(share) } else { own.share },
+            has_requests: own.has_requests || has_requests,
+        }
+    }
+
+    fn note_work_until(&self, until: Instant) -> Allowance {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        let has_requests = self.collect(&mut state);
+        if now >= state.rest_from {
+            // Earlier requests say nothing about this work.
+            state.window_from = now;
+            self.latencies().into_iter().for_each(Latency::forget_recent);
+        }
+        state.rest_from = state.rest_from.max(until + REST);
+        if self.gives_way && now >= state.window_from + WINDOW {
+            state.window_from = now;
+            let [reads, writes, queries] = self.latencies().map(Latency::judge);
+            // A query's latency depends on its size, so a slow one proves little.
+            let verdict = reads.max(writes).max(queries.min(Verdict::Unsure));
+            state.share = if has_requests { adapted(state.share, verdict) } else { 1.0 };
+        }
+        Allowance { share: state.share, has_requests }
     }
 
     /// Waits until `bytes` may be sent.
     pub(crate) async fn wait(&self, bytes: usize) {
-        self.sleep_until(self.spend(bytes) + TICK).await;
+        self.sleep_until(self.spend(bytes)).await;
     }
 
     /// Like [`Self::wait`], but whatever the share, for work that would fail if it took much longer.
     pub(crate) async fn wait_at_full_rate(&self, bytes: usize) {
-        self.sleep_until(self.spend_at(1.0, bytes) + TICK).await;
+        self.sleep_until(self.spend_at(1.0, bytes)).await;
     }
 
     /// Charges `bytes` without waiting, which delays later ones. Returns when their turn begins.
@@ -153,18 +204,34 @@ impl Pacer {
     }
 
     fn spend_at(&self, share: f64, bytes: usize) -> Instant {
-        let mut state = self.state.lock();
-        let start = state.sent_at.max(Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        let start = if now > state.sent_at + CATCH_UP_MAX { now } else { state.sent_at };
         state.sent_at = start + Duration::from_secs_f64(bytes as f64 / (self.bytes_per_second * share));
         start
     }
 
-    /// Idles for as long as a step took, or longer at a lower share. The idle times of concurrent steps add up.
+    /// Idles after a step while requests suffer, and otherwise not at all. The idle times of concurrent steps add up.
     pub(crate) async fn idle_after(&self, started: Instant) {
+        self.idle_within(self.note_work(), started).await;
+    }
+
+    /// [`Self::idle_after`] for a given allowance.
+    pub(crate) async fn idle_within(&self, allowance: Allowance, started: Instant) {
+        if allowance.share < 1.0 {
+            self.idle(started, allowance.share.recip() - 1.0).await;
+        }
+    }
+
+    /// Idles after a step of work that has time: for as long as the step took, and longer while requests suffer.
+    pub(crate) async fn idle_after_chore(&self, started: Instant) {
+        self.idle(started, self.share().recip()).await;
+    }
+
+    async fn idle(&self, started: Instant, times: f64) {
         let due = {
-            let mut state = self.state.lock();
-            let idle = started.elapsed().mul_f64(state.share.recip().min(IDLE_TIMES_MAX));
-            state.idle_until = state.idle_until.max(Instant::now()) + idle.clamp(IDLE_MIN, IDLE_MAX);
+            let (mut state, now) = (self.state.lock(), Instant::now());
+            let idle = started.elapsed().mul_f64(times.min(IDLE_TIMES_MAX)).clamp(IDLE_MIN, IDLE_MAX);
+            state.idle_until = (state.idle_until.max(now) + idle).min(now + IDLE_SUM_MAX);
             state.idle_until
         };
         self.sleep_until(due).await;
@@ -174,7 +241,7 @@ impl Pacer {
     /// be both short and rare to stay out of the latency of writes.
     pub(crate) async fn rest_after(&self, worked: Duration, is_serving: bool) -> Duration {
         let now = Instant::now();
-        self.idle_after(now.checked_sub(worked).unwrap_or(now)).await;
+        self.idle_after_chore(now.checked_sub(worked).unwrap_or(now)).await;
         if !(is_serving && self.gives_way) {
             return BURST;
         }
@@ -184,24 +251,12 @@ impl Pacer {
     }
 
     async fn sleep_until(&self, due: Instant) {
-        {
-            let mut state = self.state.lock();
-            if Instant::now() >= state.rest_from {
-                // Earlier requests say nothing about this work.
-                state.window_from = Instant::now();
-                self.reads.take_mean();
-                self.writes.take_mean();
-            }
-            state.rest_from = state.rest_from.max(due + REST);
-        }
-        tokio::time::sleep_until(due).await;
-        let mut state = self.state.lock();
-        state.late |= due.elapsed() > LATE;
-        if self.gives_way && state.window_from.elapsed() >= WINDOW {
-            state.window_from = Instant::now();
-            // No short circuit: all three start a new window.
-            let slowed = self.reads.slowed() | self.writes.slowed() | std::mem::take(&mut state.late);
-            state.share = adapted(state.share, slowed);
+        self.note_work_until(due.max(Instant::now()));
+        if due > Instant::now() {
+            tokio::time::sleep_until(due).await;
+        } else {
+            // Even a timer that is due would wait for its next tick.
+            tokio::task::yield_now().await;
         }
     }
 
@@ -223,18 +278,43 @@ impl Pacer {
 }
 
 /// Additive increase, multiplicative decrease.
-fn adapted(share: f64, slowed: bool) -> f64 {
-    if slowed { (share / 2.0).max(SHARE_MIN) } else { (share + SHARE_STEP).min(1.0) }
+fn adapted(share: f64, verdict: Verdict) -> f64 {
+    match verdict {
+        Verdict::Fine => (share + SHARE_STEP).min(1.0),
+        Verdict::Unsure => (share + SHARE_STEP).min(SHARE_UNSURE),
+        Verdict::Slow => (share / 2.0).max(SHARE_MIN),
+    }
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
+    use super::latency::SAMPLES_MIN;
     use super::*;
+
+    const USUAL: Duration = Duration::from_millis(4);
+
+    /// Ten windows of work, each with some requests. Returns the share after them.
+    async fn work_beside(pace: &Pacer, request: impl Fn()) -> f64 {
+        pace.note_work();
+        for _ in 0..10 {
+            tokio::time::sleep(WINDOW).await;
+            (0..SAMPLES_MIN).for_each(|_| request());
+            pace.note_work();
+        }
+        pace.share()
+    }
+
+    /// Takes a pacer from rest to its lowest share.
+    pub(crate) async fn make_writes_suffer(pace: &Pacer) {
+        (0..SAMPLES_MIN).for_each(|_| pace.answered(true, USUAL));
+        pace.learn();
+        assert_eq!(work_beside(pace, || pace.answered(true, USUAL * 5)).await, SHARE_MIN);
+    }
 
     #[tokio::test]
     async fn all_transfers_together_keep_the_rate() {
-        let pace = Pacer::new(1_000_000, true);
         let started = Instant::now();
+        let pace = Pacer::new(1_000_000, true);
         let transfer = async || {
             for _ in 0..10 {
                 pace.wait(10_000).await;
@@ -276,68 +356,55 @@ mod tests {
         assert_eq!(started.elapsed().as_secs(), 17);
     }
 
-    /// Chunks, while something else takes the only thread for much longer than a timer may be late.
-    async fn crowded(pace: &Pacer) {
-        let other = async {
-            for _ in 0..40 {
-                std::thread::sleep(LATE * 3);
-                tokio::task::yield_now().await;
+    #[tokio::test(start_paused = true)]
+    async fn without_requests_late_timers_cost_neither_share_nor_rate() {
+        let (pace, started) = (Pacer::new(1_000_000, true), Instant::now());
+        for chunk in 0..1000 {
+            let step = Instant::now();
+            if chunk % 50 == 0 {
+                tokio::time::advance(Duration::from_millis(20)).await;
             }
-        };
-        let chunks = async {
-            for _ in 0..40 {
-                pace.wait(1).await;
-            }
-        };
-        tokio::join!(other, chunks);
+            pace.idle_after(step).await;
+            pace.wait(1000).await;
+        }
+        assert_eq!(pace.share(), 1.0);
+        assert!((999..1010).contains(&started.elapsed().as_millis()), "{:?}", started.elapsed());
+        assert_eq!(pace.allowance().step(), STEP);
     }
 
-    #[tokio::test]
-    async fn it_gives_way_when_the_processors_are_taken_unless_told_not_to() {
-        let (yielding, greedy) = (Pacer::new(u64::MAX, true), Pacer::new(u64::MAX, false));
-        crowded(&yielding).await;
-        crowded(&greedy).await;
-        assert!(yielding.share() < 0.5, "{}", yielding.share());
-        assert!((greedy.share() - 1.0).abs() < f64::EPSILON, "{}", greedy.share());
-    }
-
-    #[tokio::test]
-    async fn it_gives_way_when_requests_take_longer_than_is_usual() {
-        for write in [false, true] {
-            let pace = Pacer::new(u64::MAX, true);
-            for _ in 0..SAMPLES_MIN {
-                pace.answered(write, Duration::from_millis(4));
-            }
-            pace.learn();
-            let begun = Instant::now();
-            while pace.share() > 0.6 {
-                assert!(begun.elapsed() < WINDOW * 50, "write {write}: still at {}", pace.share());
-                pace.answered(write, Duration::from_millis(9));
-                pace.wait(1).await;
+    #[tokio::test(start_paused = true)]
+    async fn the_share_follows_the_latency_of_requests_unless_told_not_to() {
+        let read: fn(&Pacer, Duration) = |pace, took| pace.answered(false, took);
+        let write: fn(&Pacer, Duration) = |pace, took| pace.answered(true, took);
+        let query: fn(&Pacer, Duration) = Pacer::answered_query;
+        for (request, lowest) in [(read, SHARE_MIN), (write, SHARE_MIN), (query, SHARE_UNSURE)] {
+            let (pace, greedy) = (Pacer::new(1000, true), Pacer::new(1000, false));
+            assert_eq!(work_beside(&pace, || request(&pace, USUAL)).await, SHARE_UNSURE, "nothing is usual");
+            tokio::time::sleep(REST).await;
+            for (pace, lowest) in [(&pace, lowest), (&greedy, 1.0)] {
+                (0..SAMPLES_MIN).for_each(|_| request(pace, USUAL));
+                pace.learn();
+                assert_eq!(work_beside(pace, || request(pace, USUAL)).await, 1.0);
+                assert_eq!(work_beside(pace, || request(pace, USUAL * 5)).await, lowest);
+                assert!(pace.allowance().step() <= SHORT_STEP);
+                assert_eq!(work_beside(pace, || {}).await, 1.0, "the requests have ended");
             }
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn slow_requests_lengthen_the_idle_time_and_the_share_recovers_at_rest() {
+    async fn slow_requests_bring_idle_time_and_the_share_recovers_at_rest() {
         let (pace, step) = (Pacer::new(1000, true), Duration::from_millis(20));
-        let requests =
-            |millis| (0..SAMPLES_MIN).for_each(|_| pace.answered(true, Duration::from_millis(millis)));
         let idle_steps = async || {
             let started = Instant::now();
             tokio::time::sleep(step).await;
             tokio::join!(pace.idle_after(started), pace.idle_after(started));
             started.elapsed().as_millis() / step.as_millis() - 1
         };
-        requests(4);
-        pace.learn();
-        assert_eq!(idle_steps().await, 2, "concurrent steps idle one after the other");
-        while pace.share() > SHARE_MIN {
-            requests(9);
-            pace.idle_after(Instant::now()).await;
-        }
-        requests(9);
-        assert_eq!(idle_steps().await, 8);
+        assert_eq!(idle_steps().await, 0);
+        tokio::time::sleep(REST).await;
+        make_writes_suffer(&pace).await;
+        assert_eq!(idle_steps().await, 8, "concurrent steps idle one after the other");
         pace.spend(1000);
         let during_a_long_wait = async {
             tokio::time::sleep(REST * 2).await;
@@ -362,34 +429,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_usual_is_learned_at_rest_only() {
-        let taken = Latency::default();
-        let note = |millis, count| (0..count).for_each(|_| taken.note(Duration::from_millis(millis)));
-        note(100, SAMPLES_MIN);
-        assert!(!taken.slowed(), "nothing is usual yet");
-        note(2, SAMPLES_MIN);
-        taken.learn();
-        note(3, SAMPLES_MIN);
-        assert!(!taken.slowed());
-        note(5, SAMPLES_MIN);
-        assert!(taken.slowed());
-        note(5, SAMPLES_MIN - 1);
-        assert!(!taken.slowed(), "too few to say");
-        note(10, SAMPLES_MIN);
-        taken.learn();
-        assert_eq!(taken.usual.load(Ordering::Relaxed), 4000, "a quarter of the way from 2 ms to 10 ms");
-    }
-
-    #[test]
     fn it_gives_way_at_once_and_comes_back_slowly() {
         let mut share = 1.0;
         for _ in 0..10 {
-            share = adapted(share, true);
+            share = adapted(share, Verdict::Slow);
         }
         assert!((share - SHARE_MIN).abs() < f64::EPSILON, "{share}");
         let mut windows = 0;
         while share < 1.0 {
-            share = adapted(share, false);
+            share = adapted(share, Verdict::Fine);
             windows += 1;
         }
         assert_eq!(windows, 15);

@@ -191,7 +191,7 @@ async fn convert_replica(
             // The sizes were estimates and other files grow too, so the copy could still fill the disk.
             Ok(()) => check_disk_space(node, assignment.target, std::iter::empty()),
         };
-        node.groups.pacer().idle_after(started).await;
+        node.groups.pacer().idle_after_chore(started).await;
     }
     if conversion.is_committed() {
         let engine = assignment.target.name();

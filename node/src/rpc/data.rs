@@ -503,9 +503,13 @@ async fn serve_here(
         Ok((answer, index)) => {
             match &answer {
                 Answer::Read(_) => node.answered(false, arrived.elapsed()),
+                // An index build must not give way to its own steps.
+                Answer::Write(_) if caller == borough_proto::exchange::caller::NODE => {}
                 Answer::Write(_) => node.answered(true, arrived.elapsed()),
-                // A listing's latency depends on its size, so it says nothing about load.
-                Answer::Scan(_) | Answer::IndexScan(_) | Answer::Subscription(_) | Answer::Fault(_) => {}
+                Answer::Scan(_) | Answer::IndexScan(_) => {
+                    node.groups.pacer().answered_query(arrived.elapsed())
+                }
+                Answer::Subscription(_) | Answer::Fault(_) => {}
             }
             Served::new(answer, epoch, index)
         }

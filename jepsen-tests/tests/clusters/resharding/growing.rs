@@ -11,7 +11,7 @@ const DOCUMENTS: usize = 16;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_split_never_leaves_documents_with_fewer_replicas() -> Result<()> {
-    // On busy CPUs, copies that give way would get a sixteenth of this rate.
+    // Copies that give way might get a sixteenth of this rate.
     let env = env(&[(COPY_RATE, "65536"), ("BOROUGH_LIMITS__SNAPSHOTS_GIVE_WAY", "false")]);
     let options = Options { nodes: 1, shards: 1, env, ..Options::default() };
     let mut cluster = Cluster::start(options).await?;
