@@ -13,16 +13,17 @@ use borough_proto::wire::reshard_request::Call;
 use borough_proto::wire::reshard_task::Task;
 use borough_proto::wire::{self, FaultCode, HashRange, IndexState, OperationKind, OperationState};
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::{try_join, try_join_all};
 use prost::Message;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{QUIESCE_MAX, QUIESCE_MIN, call, catalog_change, record, request};
+use super::{PAGE_BYTES_MAX, QUIESCE_MAX, QUIESCE_MIN, call, catalog_change, record, request};
 use crate::control::admission::REPORTS_DUE;
 use crate::control::operate::hear_all;
 use crate::fault::defect::{self, Defect};
 use crate::fault::{crash, planted};
 use crate::node::Node;
+use crate::pace::{Allowance, StepSize};
 use crate::placement::catalog::operations::is_open;
 use crate::placement::catalog::reshard::unconfirmed_deletion;
 use crate::placement::reshard::journal::Journal;
@@ -31,6 +32,7 @@ use crate::state::reshard::source::is_in_journal;
 
 const RETRY: Duration = Duration::from_millis(20);
 const PAUSED_POLL: Duration = Duration::from_millis(200);
+const PAGE_BYTES_MIN: usize = 64 << 10;
 /// The sources are sealed once a round of copying finds one page for each target, or takes less than this.
 const LAST_ROUND_MAX: Duration = Duration::from_millis(100);
 /// If the switch takes longer, a shard has lost its quorum. Giving up lets the other sources serve again.
@@ -124,24 +126,9 @@ impl Driver<'_> {
     /// Copies until little is left. Stored records are paced, but the journal has to outrun the writes.
     async fn catch_up(&self, streams: &mut [Stream], journal: &Journal<'_>) -> Result<()> {
         loop {
-            let (round, mut short) = (Instant::now(), true);
-            for stream in &mut *streams {
-                loop {
-                    while self.is_paused() {
-                        self.check_disks()?;
-                        sleep(PAUSED_POLL).await;
-                    }
-                    let started = Instant::now();
-                    let (bytes, read) = self.copy_page(stream).await?;
-                    if read.is_some() {
-                        break;
-                    }
-                    short = false;
-                    if !is_in_journal(&stream.cursor) {
-                        self.pace(started, bytes, journal).await;
-                    }
-                }
-            }
+            let round = Instant::now();
+            let follows: Vec<_> = streams.iter_mut().map(|stream| self.follow(stream, journal)).collect();
+            let short = try_join_all(follows).await?.into_iter().all(|short| short);
             // A page is read and proposed by two calls, each of which needs a quorum. A stream may need two pages.
             let trips = u32::try_from(streams.len() * 8).unwrap_or(u32::MAX);
             if (short || round.elapsed() < self.node.peers.round_trips.extend(LAST_ROUND_MAX, trips))
@@ -152,18 +139,63 @@ impl Driver<'_> {
         }
     }
 
-    /// Waits after a page of stored records. The copy gives way to requests until their writes start to fill the journal.
-    async fn pace(&self, started: Instant, bytes: usize, journal: &Journal<'_>) {
+    /// Copies until the target has caught up with the source. Returns whether one page was enough.
+    ///
+    /// The next page of stored records is read while the target installs this one. If its records change meanwhile, the
+    /// journal names them at a later position than the page's cursor.
+    async fn follow(&self, stream: &mut Stream, journal: &Journal<'_>) -> Result<bool> {
+        let (mut size, mut step) = (StepSize::new(PAGE_BYTES_MIN..=PAGE_BYTES_MAX), Duration::ZERO);
+        let (mut ahead, mut short) = (None, true);
+        loop {
+            while self.is_paused() {
+                ahead = None;
+                self.check_disks()?;
+                sleep(PAUSED_POLL).await;
+            }
+            let (started, wanted) = (Instant::now(), size.within(step).min(self.node.groups.pacer().piece()));
+            let mut read = match ahead.take() {
+                Some(read) => read,
+                None => self.read_page(stream, stream.cursor.clone(), wanted).await?,
+            };
+            let page = read.page.take().unwrap_or_default();
+            let (bytes, next) = (page.encoded_len(), page.next.clone());
+            let installing = Box::pin(self.install_page(stream, page));
+            let reading = Box::pin(self.read_ahead(stream, next.clone(), wanted));
+            let (cursor, following) = try_join(installing, reading).await?;
+            stream.cursor = cursor;
+            if stream.cursor == next {
+                if read.caught_up {
+                    return Ok(short);
+                }
+                ahead = following;
+            }
+            short = false;
+            if !is_in_journal(&stream.cursor) {
+                size.record(bytes, started.elapsed());
+                step = self.pace(started, bytes, &read, journal).await.step();
+            }
+        }
+    }
+
+    /// Waits after a page of stored records. The copy gives way to the requests of this node and of the one that has
+    /// sent `read`, until their writes start to fill the journal.
+    async fn pace(
+        &self,
+        started: Instant,
+        bytes: usize,
+        read: &wire::ReshardReply,
+        journal: &Journal<'_>,
+    ) -> Allowance {
         let pacer = self.node.groups.pacer();
+        let allowance = pacer.note_work_with(read.share_percent, read.has_requests);
         let is_filling = journal.is_filling(&self.node.observed.lock());
         if is_filling {
-            return pacer.wait_at_full_rate(bytes).await;
+            pacer.wait_at_full_rate(bytes).await;
+            return Allowance { share: 1.0, ..allowance };
         }
-        // The load may be on other nodes, so it idles even if this one has no requests.
-        if self.node.config.limits.snapshots_give_way {
-            pacer.idle_after(started).await;
-        }
+        pacer.idle_within(allowance, started).await;
         pacer.wait(bytes).await;
+        allowance
     }
 
     fn is_paused(&self) -> bool {
@@ -218,33 +250,45 @@ impl Driver<'_> {
 
     async fn copy_rest(&self, stream: &mut Stream) -> Result<wire::SealedSource> {
         loop {
-            if let (_, Some(wire::ReshardReply { sealed: Some(sealed), .. })) = self.copy_page(stream).await?
-            {
+            let wire::ReshardReply { page, caught_up, sealed, .. } =
+                self.read_page(stream, stream.cursor.clone(), PAGE_BYTES_MIN).await?;
+            let page = page.unwrap_or_default();
+            let next = page.next.clone();
+            stream.cursor = self.install_page(stream, page).await?;
+            if let Some(sealed) = sealed.filter(|_| caught_up && stream.cursor == next) {
                 return Ok(sealed);
             }
         }
     }
 
-    /// Returns the size of the page, and the source's reply if the target has now caught up with it.
-    async fn copy_page(&self, stream: &mut Stream) -> Result<(usize, Option<wire::ReshardReply>)> {
-        let read = wire::ReadSource {
-            id: self.reshard.id,
-            hashes: Some(stream.hashes),
-            after: stream.cursor.clone(),
-        };
-        let mut reply = self.call(stream.source, Call::Read(read)).await?;
-        let page = wire::CopyPage { source: stream.source, ..reply.page.take().unwrap_or_default() };
-        let (bytes, next) = (page.encoded_len(), page.next.clone());
-        if next != stream.cursor {
-            if defect::has(Defect::InstallOldPage) {
-                let (node, late) =
-                    (Arc::clone(self.node), planted::late_page(self.reshard.id, stream.target, page.clone()));
-                self.node.tasks.spawn(async move { call(&node, late.await).await });
-            }
-            stream.cursor =
-                self.propose(stream.target, Task::Copy(page)).await?.page.unwrap_or_default().next;
+    async fn read_page(&self, stream: &Stream, after: Bytes, bytes: usize) -> Result<wire::ReshardReply> {
+        let page_bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let read = wire::ReadSource { id: self.reshard.id, hashes: Some(stream.hashes), after, page_bytes };
+        self.call(stream.source, Call::Read(read)).await
+    }
+
+    /// The journal is not read ahead, because a later read has more of it.
+    async fn read_ahead(
+        &self,
+        stream: &Stream,
+        after: Bytes,
+        bytes: usize,
+    ) -> Result<Option<wire::ReshardReply>> {
+        if is_in_journal(&after) { Ok(None) } else { self.read_page(stream, after, bytes).await.map(Some) }
+    }
+
+    /// Returns the target's cursor.
+    async fn install_page(&self, stream: &Stream, page: wire::CopyPage) -> Result<Bytes> {
+        if page.next == stream.cursor {
+            return Ok(page.next);
         }
-        Ok((bytes, (reply.caught_up && stream.cursor == next).then_some(reply)))
+        let page = wire::CopyPage { source: stream.source, ..page };
+        if defect::has(Defect::InstallOldPage) {
+            let (node, late) =
+                (Arc::clone(self.node), planted::late_page(self.reshard.id, stream.target, page.clone()));
+            self.node.tasks.spawn(async move { call(&node, late.await).await });
+        }
+        Ok(self.propose(stream.target, Task::Copy(page)).await?.page.unwrap_or_default().next)
     }
 
     async fn propose_to(&self, shards: &[wire::ShardInfo], task: Task) -> Result<Vec<wire::ReshardReply>> {
@@ -333,19 +377,22 @@ mod tests {
     use crate::shard::tests::Alone;
 
     #[tokio::test(start_paused = true)]
-    async fn the_copy_stops_idling_once_writes_fill_the_journal() {
+    async fn the_copy_idles_only_for_the_sources_requests_and_until_writes_fill_the_journal() {
         let alone = Alone::start(Duration::from_millis(1)).await;
         let (node, map, step) = (&alone.node, wire::ClusterMap::default(), Duration::from_millis(100));
         let reshard = wire::Reshard { sources: vec![wire::ShardInfo::default()], ..Default::default() };
         let driver = Driver { node, reshard: &reshard };
         let journal = Journal::new(&map, &node.observed.lock(), &reshard.sources, &node.config.limits);
-        for (applied_index, idles) in [(1000, true), (1_000_000, false)] {
+        // An older source tells no share.
+        let cases = [(1000, 100, false), (1000, 50, true), (1000, 0, true), (1_000_000, 50, false)];
+        for (applied_index, share_percent, idles) in cases {
             let started = Instant::now();
             sleep(step).await;
             let replicas = vec![wire::ReplicaReport { applied_index, ..Default::default() }];
             node.observed.lock().report(wire::NodeReport { node: 1, replicas, ..Default::default() });
-            driver.pace(started, 0, &journal).await;
-            assert_eq!(started.elapsed() >= step * 2, idles, "after {applied_index} entries");
+            let read = wire::ReshardReply { share_percent, ..Default::default() };
+            driver.pace(started, 0, &read, &journal).await;
+            assert_eq!(started.elapsed() >= step * 2, idles, "{applied_index} entries, {share_percent}%");
         }
         alone.end().await;
     }

@@ -28,6 +28,8 @@ const CALL_MAX: Duration = Duration::from_secs(3);
 const QUIESCE_MIN: Duration = Duration::from_millis(500);
 /// The longest such wait. New transactions wait too, and must still finish within the default deadline.
 const QUIESCE_MAX: Duration = Duration::from_secs(4);
+/// The most that is asked of a page of stored records (I8).
+const PAGE_BYTES_MAX: usize = 1 << 20;
 
 fn request(shard: u32, call: Call) -> wire::ReshardRequest {
     wire::ReshardRequest { shard, call: Some(call), quiesce_ms: 0 }

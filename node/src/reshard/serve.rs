@@ -11,7 +11,7 @@ use borough_proto::wire::{self, Fault, FaultCode, HashRange};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{CALL_MAX, QUIESCE_MIN, call_max, quiesce_wait};
+use super::{CALL_MAX, PAGE_BYTES_MAX, QUIESCE_MIN, call_max, quiesce_wait};
 use crate::backup::source::read;
 use crate::clock::now_ms;
 use crate::fault::defect::{self, Defect};
@@ -140,14 +140,22 @@ async fn read_page(leader: &Leader, wanted: wire::ReadSource) -> Result<wire::Re
     let header = leader.machine().header();
     check(&header, wanted.id)?;
     let reader = source::Reader { own, wanted: wanted.hashes.unwrap_or_default(), header, applied };
+    let bytes = (wanted.page_bytes as usize).min(PAGE_BYTES_MAX);
     let reading = read(leader, move |storage| {
-        let (page, caught_up) = reader.page(&storage.space, wanted.after)?;
+        let (page, caught_up) = reader.page_of(&storage.space, wanted.after, bytes)?;
         let is_last = caught_up && header.phase() == Phase::Sealed;
         let sealed = is_last.then(|| source::sealed(&storage.space, &header, own)).transpose()?;
         Ok(wire::ReshardReply { page: Some(page), caught_up, sealed, ..Default::default() })
     });
     let (reply, _) = reading.await?;
-    check(&leader.machine().header(), wanted.id).map(|()| reply)
+    check(&leader.machine().header(), wanted.id)?;
+    // The source's requests arrive here, and the meta leader may see none of them.
+    let allowance = leader.node().groups.pacer().note_work();
+    Ok(wire::ReshardReply {
+        share_percent: allowance.percent(),
+        has_requests: allowance.has_requests,
+        ..reply
+    })
 }
 
 /// Refuses new prepares and commit records, and waits up to `wait` until the shard has none.

@@ -24,7 +24,7 @@ use crate::store::StoreError;
 use crate::subscriptions::Queues;
 use crate::{Apply, Header, View, dedup, keys};
 
-/// A page ends with the record that exceeds this size. Skipped records count for a fraction of their size.
+/// The smallest size of a page, which ends with the record that exceeds it. Skipped records count for a fraction.
 const PAGE_BYTES: usize = 64 << 10;
 /// A shard that is well above the usual limit of 4 GiB has larger pages. Each page waits for several round trips and an
 /// fsync, so with small pages the copy of 16 GiB would take over an hour at any transfer rate.
@@ -115,11 +115,26 @@ impl Reader {
         view: &V,
         after: Bytes,
     ) -> Result<(wire::CopyPage, bool), StoreError> {
+        self.page_of(view, after, 0)
+    }
+
+    /// [`Self::page`] with about `bytes` of stored records, if that is more than the smallest page has.
+    ///
+    /// # Errors
+    /// [`StoreError`] of the engine, or `Damaged`.
+    #[doc(hidden)]
+    pub fn page_of<V: View + ?Sized>(
+        &self,
+        view: &V,
+        after: Bytes,
+        bytes: usize,
+    ) -> Result<(wire::CopyPage, bool), StoreError> {
         let mut page = Page {
             reader: self,
             queues: Queues::load(view)?,
             copy: wire::CopyPage { next: after.clone(), after, ..Default::default() },
             bytes: 0,
+            bytes_max: bytes.max(self.page_bytes()),
         };
         let caught_up = page.add_records(view)? && page.add_journal(view)?;
         Ok((page.copy, caught_up))
@@ -155,6 +170,8 @@ struct Page<'a> {
     queues: Queues,
     copy: wire::CopyPage,
     bytes: usize,
+    /// Of stored records.
+    bytes_max: usize,
 }
 
 impl Page<'_> {
@@ -164,7 +181,7 @@ impl Page<'_> {
             'seek: while self.copy.next.first().is_none_or(|&reached| reached <= kind) {
                 let from = self.copy.next.clone().max(Bytes::copy_from_slice(&[kind]));
                 for stored in view.scan((Bound::Excluded(from), keys::after_prefix(&[kind])), false) {
-                    if self.bytes >= self.reader.page_bytes() {
+                    if self.bytes >= self.bytes_max {
                         return Ok(false);
                     }
                     let (key, value) = stored?;

@@ -406,14 +406,15 @@ fn a_target_keeps_closed_what_its_sources_have_closed() {
 }
 
 #[test]
-fn only_a_shard_above_the_usual_limit_is_copied_in_large_pages() {
+fn pages_are_large_on_request_and_in_a_shard_above_the_usual_limit() {
     let (mut shard, body) = (Shard::default(), format!(r#"{{"a":"{}"}}"#, "a".repeat(10_000)));
     (0..100).for_each(|id| drop(shard.op(1, put(&id.to_string(), &body))));
-    let records_in_a_page = |gib: u64| {
+    let records_in_a_page = |gib: u64, bytes: usize| {
         let header = Header { document_bytes: gib << 30, ..shard.header() };
         let reader =
             source::Reader { own: HashRange::ALL, wanted: HashRange::ALL, header, applied: shard.index };
-        reader.page(&shard.view, Bytes::new()).unwrap().0.records.len()
+        reader.page_of(&shard.view, Bytes::new(), bytes).unwrap().0.records.len()
     };
-    assert_eq!([4, 16].map(records_in_a_page), [7, 53]);
+    assert_eq!([4, 16].map(|gib| records_in_a_page(gib, 0)), [7, 53]);
+    assert_eq!([4, 16].map(|gib| records_in_a_page(gib, 128 << 10)), [14, 53]);
 }
