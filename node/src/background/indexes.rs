@@ -12,13 +12,17 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use crate::node::Node;
+use crate::pace::StepSize;
 use crate::state::index::Index;
 use crate::transactions::{Host, Leader, backfill, background_deadline, claims};
 
 const POLL: Duration = Duration::from_millis(200);
 const MAINTAIN_EVERY: Duration = Duration::from_secs(1);
-/// A step on a node with requests, so that one behind it waits for less than a write takes.
+/// The shortest step, so that a request behind it waits for less than a write takes.
 const SHORT_STEP_DOCUMENTS: usize = 64;
+const LONG_STEP_DOCUMENTS: usize = 4000;
+/// Without requests a build takes this many overlapping steps before it looks for them again.
+const STEPS_AT_ONCE: u32 = 4;
 
 /// Runs until the node stops.
 pub async fn run(node: Arc<Node>) {
@@ -87,29 +91,51 @@ async fn drop_unique(node: &Arc<Node>) {
     }
 }
 
-/// One step at a time. While the node has requests, steps are short and paced.
+/// The shards and their indexes take turns.
 async fn build(node: &Arc<Node>) {
+    let mut sizes = BTreeMap::new();
     loop {
-        let mut worked = false;
+        let (mut before, mut worked) = (std::mem::take(&mut sizes), false);
         for (leader, index) in led_indexes(node, |index| !index.built || index.dropped) {
-            let (started, serving) = (Instant::now(), node.traffic.is_serving());
-            // A step with claims writes to every shard, however few documents it has.
-            let documents = if serving && !index.info.has_claims() {
-                SHORT_STEP_DOCUMENTS
-            } else {
-                backfill::STEP_DOCUMENTS
-            };
-            let step = leader.machine().index_steps.read().await;
-            worked |= logged(backfill::step(&leader, &index, documents).await);
-            drop(step);
-            if serving {
-                node.groups.pacer().idle_after(started).await;
-            }
+            let key = (leader.id(), index.info.id);
+            let mut size = before.remove(&key).unwrap_or_else(|| step_size(&index.info));
+            worked |= take_turn(node, &leader, &index, &mut size).await;
+            sizes.insert(key, size);
         }
         if !(measure(node).await || worked) {
             sleep(POLL).await;
         }
     }
+}
+
+fn step_size(info: &wire::IndexInfo) -> StepSize {
+    StepSize::new(if info.has_claims() {
+        // A step with claims writes to every shard, however few documents it has.
+        backfill::STEP_DOCUMENTS..=backfill::STEP_DOCUMENTS
+    } else if info.fields.iter().any(|field| field.array) {
+        // The next documents may have far more rows than the last (I8).
+        SHORT_STEP_DOCUMENTS..=backfill::STEP_DOCUMENTS
+    } else {
+        SHORT_STEP_DOCUMENTS..=LONG_STEP_DOCUMENTS
+    })
+}
+
+/// Returns whether there was a step to take.
+async fn take_turn(node: &Node, leader: &Leader, index: &Arc<Index>, size: &mut StepSize) -> bool {
+    let (pacer, started) = (node.groups.pacer(), Instant::now());
+    let allowance = pacer.allowance();
+    let (mut documents, mut count) = (size.within(allowance.step()), 1);
+    if !(allowance.has_requests || index.info.has_claims()) {
+        (documents, count) = (documents.max(backfill::STEP_DOCUMENTS), STEPS_AT_ONCE);
+    }
+    let running = leader.machine().index_steps.read().await;
+    let worked = logged(Box::pin(backfill::steps(leader, index, documents, count)).await);
+    drop(running);
+    if worked {
+        size.record(documents, started.elapsed() / count);
+        pacer.idle_after(started).await;
+    }
+    worked
 }
 
 /// Takes one step in each shard whose collections' sizes lack some documents. Returns whether there was one to take.
@@ -123,9 +149,7 @@ async fn measure(node: &Arc<Node>) -> bool {
     {
         let (started, mut step) = (Instant::now(), wire::Command { measure: true, ..Default::default() });
         worked |= logged(leader.propose(&mut step, background_deadline()).await.map(|_| true));
-        if node.traffic.is_serving() {
-            node.groups.pacer().idle_after(started).await;
-        }
+        node.groups.pacer().idle_after(started).await;
     }
     worked
 }
@@ -168,41 +192,44 @@ async fn clean(node: &Arc<Node>) {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::Ordering;
-
     use borough_proto::wire::index_task::Task;
 
     use super::*;
     use crate::pace::IDLE_MIN;
+    use crate::pace::tests::make_writes_suffer;
     use crate::raft::proposal;
     use crate::shard::tests::Alone;
     use crate::state::tests::put;
 
-    const DOCUMENTS: usize = 1000;
-
     /// The steps and the simulated time that a backfill takes.
-    async fn backfill(requested: bool) -> (usize, Duration) {
+    async fn backfill(documents: usize, suffering: bool) -> (usize, Duration) {
         let alone = Alone::start(Duration::from_millis(1)).await;
-        alone.write(1, (0..DOCUMENTS).map(|id| put(&id.to_string(), "{}")).collect()).await;
+        for first in (0..documents).step_by(1000) {
+            alone.write(1, (first..first + 1000).map(|id| put(&id.to_string(), "{}")).collect()).await;
+        }
         let index_task = Some(Box::new(wire::IndexTask { task: Some(Task::Define(Index::counter(1))) }));
         let define = proposal(&wire::Command { index_task, ..Default::default() });
         let (defined_at, _) = alone.shard.group.propose(define).await.unwrap();
-        alone.node.traffic.requested.store(requested, Ordering::Relaxed);
+        if suffering {
+            make_writes_suffer(alone.node.groups.pacer()).await;
+        }
         let (started, mut applied) = (Instant::now(), alone.shard.group.state.applied_index());
         let built_at = tokio::select! {
             () = Box::pin(build(&alone.node)) => unreachable!(),
             index = applied.wait_for(|_| alone.shard.machine.indexes.load().is_built(1, 1)) => *index.unwrap(),
         };
         let took = started.elapsed();
+        assert_eq!(alone.shard.machine.indexes.load().get(1, 1).unwrap().bytes, 2 * documents as u64);
         alone.end().await;
         ((built_at - defined_at) as usize, took)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_backfill_yields_to_light_load_although_no_request_is_in_flight() {
-        assert_eq!(backfill(false).await.0, DOCUMENTS / backfill::STEP_DOCUMENTS);
-        let (steps, took) = backfill(true).await;
-        assert_eq!(steps, DOCUMENTS.div_ceil(SHORT_STEP_DOCUMENTS));
-        assert!(took >= IDLE_MIN * steps as u32, "{took:?}");
+    async fn a_backfill_takes_growing_steps_without_requests_and_short_paced_ones_for_them() {
+        let (steps, _) = backfill(5000, false).await;
+        assert!(steps < 5000 / backfill::STEP_DOCUMENTS, "{steps} steps");
+        let (steps, took) = backfill(1000, true).await;
+        assert!(steps > 1000 / backfill::STEP_DOCUMENTS, "{steps} steps");
+        assert!(took >= IDLE_MIN * (steps as u32 - 1), "{steps} steps in {took:?}");
     }
 }

@@ -7,7 +7,7 @@ use borough_proto::format::Feature;
 use borough_proto::unconfirmed::SHARDS_AT_ONCE_MAX;
 use borough_proto::wire::{self, Fault, IndexState, OpStatus, index_task::Task, op::Action};
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::{join, try_join_all};
 
 use super::participant::contended;
 use super::{Host, background_deadline, propose_task, scan, write};
@@ -16,7 +16,7 @@ use crate::fault::defect::{self, Defect};
 use crate::state::index::{Index, next_backfill, violations};
 use crate::state::{self, txn};
 
-/// The most documents in one step. Writes to the shard wait while it is applied.
+/// The usual number of documents in one step. Writes to the shard wait while it is applied.
 pub const STEP_DOCUMENTS: usize = 250;
 
 /// Makes the shard's definitions match the map.
@@ -125,6 +125,17 @@ pub(crate) async fn drop_index(host: &impl Host, index: u32) -> Result<(), Fault
 /// # Errors
 /// When a shard does not answer.
 pub async fn step(host: &impl Host, index: &Arc<Index>, documents_max: usize) -> Result<bool, Fault> {
+    Box::pin(steps(host, index, documents_max, 1)).await
+}
+
+/// [`step`], but a build takes up to `count` steps, and reads each of them while the one before is applied.
+pub(crate) async fn steps(
+    host: &impl Host,
+    index: &Arc<Index>,
+    documents_max: usize,
+    count: u32,
+) -> Result<bool, Fault> {
+    assert!(count == 1 || !index.info.has_claims(), "{count} steps at once would skip claims");
     if index.dropped {
         return propose_task(host, Task::Drop(index.info.id)).await.map(|_| true);
     }
@@ -136,6 +147,15 @@ pub async fn step(host: &impl Host, index: &Arc<Index>, documents_max: usize) ->
         scan(host, move |storage| next_backfill(&storage.space, &scanned, documents_max)).await?;
     if index.info.unique || (index.info.global && !defect::has(Defect::BuildSkipsGlobalRows)) {
         step.duplicates = reindex(host, index, documents, OpStatus::Taken).await?;
+    }
+    for _ in 1..count {
+        let Some(cursor) = step.through.clone() else { break };
+        let ahead = Index { cursor, ..Index::clone(index) };
+        let reading = scan(host, move |storage| next_backfill(&storage.space, &ahead, documents_max));
+        let (proposed, read) = Box::pin(join(propose_task(host, Task::Backfill(step)), reading)).await;
+        proposed?;
+        crash::reached("backfill-step");
+        step = read?.0;
     }
     propose_task(host, Task::Backfill(step)).await?;
     crash::reached("backfill-step");
