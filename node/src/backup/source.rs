@@ -20,6 +20,8 @@ use crate::transactions::{Host, Leader, scan, unreadable};
 
 /// A reply ends with the record that passes this.
 const PAGE_BYTES: u32 = 1 << 20;
+/// The same for a full backup while requests suffer.
+const SHORT_PAGE_BYTES: usize = 256 << 10;
 
 /// Reads linearizably. Also returns the position that was applied before the read.
 pub(crate) async fn read<T: Send + 'static>(
@@ -58,7 +60,10 @@ pub async fn page(
     hashes: RangeInclusive<u64>,
     page: wire::ReadPage,
 ) -> Result<wire::BackupReply, Fault> {
-    let (selection, now_ms) = (selection(leader, hashes), leader.now_ms());
+    let (mut selection, now_ms) = (selection(leader, hashes), leader.now_ms());
+    if leader.node().groups.pacer().share() < 1.0 {
+        selection.bytes_max = SHORT_PAGE_BYTES;
+    }
     let map = leader.map();
     let origin = hash_id(map.cluster_id());
     if !page.backlogs

@@ -115,7 +115,9 @@ impl BackupService {
                 Ok(reply)
             }
             Some(Call::Hold(hold)) => chains::hold(&self.node, &leader()?, hold, deadline).await,
-            Some(Call::Page(page)) => self.paced(source::page(&leader()?, first..=last, page)).await,
+            Some(Call::Page(page)) => {
+                self.paced(Box::pin(source::page(&leader()?, first..=last, page))).await
+            }
             Some(Call::Changes(read)) => {
                 let reply = source::changes(&leader()?, first..=last, read, deadline).await?;
                 // An older worker would ignore the flag and store a torn cut. Its next run takes a later one.
@@ -126,18 +128,22 @@ impl BackupService {
             }
             Some(Call::Progress(slice)) => source::progress(&leader()?, slice).await,
             Some(Call::IndexProgress(index)) => source::index_progress(&leader()?, index).await,
-            Some(Call::Install(install)) => target::install(&leader()?, install, deadline).await.map(done),
+            Some(Call::Install(install)) if map.standby().is_some() => {
+                target::install(&leader()?, install, deadline).await.map(done)
+            }
+            Some(Call::Install(install)) => {
+                self.paced(Box::pin(target::install(&leader()?, install, deadline))).await.map(done)
+            }
             Some(Call::Raise(raise)) => target::raise(&leader()?, raise, deadline).await.map(done),
         }
     }
 
-    /// A full backup yields to requests. Incremental ones do not, because they have to keep up with the writes.
-    async fn paced<T>(&self, read: impl Future<Output = T>) -> T {
+    /// Full backups and restores give way to requests. Incremental backups and standbys do not, because they have to
+    /// keep up with the writes.
+    async fn paced<T>(&self, step: impl Future<Output = T>) -> T {
         let started = Instant::now();
-        let result = read.await;
-        if self.node.config.limits.snapshots_give_way && self.node.traffic.is_serving() {
-            self.node.groups.pacer().idle_after(started).await;
-        }
+        let result = step.await;
+        self.node.groups.pacer().idle_after(started).await;
         result
     }
 
