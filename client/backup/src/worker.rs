@@ -5,6 +5,7 @@
 mod cut;
 mod lease;
 mod pages;
+mod pipeline;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use crate::hinted::hinted;
 use crate::{Chain, CutSummary, Event, Observer, Storage, cluster_time_ms, now_ms, retention};
 use lease::Lease;
 pub use pages::Part;
+use pipeline::Pipeline;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -58,6 +60,7 @@ pub struct Worker<'a> {
     options: BackupOptions,
     observer: Observer<'a>,
     lease: Lease<'a>,
+    pipeline: Pipeline<'a>,
     /// The last run succeeded, so the chain's files need no new check.
     succeeded: bool,
     has_stored: bool,
@@ -76,6 +79,7 @@ impl<'a> Worker<'a> {
             options,
             observer,
             lease: Lease::new(client, storage),
+            pipeline: Pipeline::new(storage),
             succeeded: false,
             has_stored: false,
         }

@@ -119,6 +119,11 @@ impl Builder {
         self.plain.len() >= BYTES_TARGET || self.records >= RECORDS_TARGET
     }
 
+    /// How many files of the usual size it counts as in memory.
+    pub(crate) fn weight(&self) -> usize {
+        (self.plain.len() / BYTES_TARGET).max(1)
+    }
+
     /// The name includes part of the checksum, so that no retry or other worker replaces it with other content.
     pub fn finish(self, stem: &str) -> Result<(DataFile, Vec<u8>)> {
         self.finish_with(stem, &Keys::default())

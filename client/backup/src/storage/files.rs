@@ -74,12 +74,24 @@ impl Storage {
         records: Builder,
         files: &mut Vec<DataFile>,
     ) -> Result<()> {
-        if !records.is_empty() {
-            let (stem, keys) = (format!("{stem}.{}", files.len()), Arc::clone(&self.keys));
-            let (file, bytes) = spawn_blocking(move || records.finish_with(&stem, &keys)).await??;
-            self.write(&file.name, bytes).await?;
-            files.push(file);
-        }
+        let file = self.write_file(stem, files.len(), records).await?;
+        files.extend(file);
         Ok(())
+    }
+
+    /// Writes the records, if there are any, as the file with this `number`.
+    pub(crate) async fn write_file(
+        &self,
+        stem: &str,
+        number: usize,
+        records: Builder,
+    ) -> Result<Option<DataFile>> {
+        if records.is_empty() {
+            return Ok(None);
+        }
+        let (stem, keys) = (format!("{stem}.{number}"), Arc::clone(&self.keys));
+        let (file, bytes) = spawn_blocking(move || records.finish_with(&stem, &keys)).await??;
+        self.write(&file.name, bytes).await?;
+        Ok(Some(file))
     }
 }

@@ -1,6 +1,5 @@
 //! Takes a cut, copies the changes up to it, and commits it by writing its file.
 
-use std::mem::take;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use anyhow::{Result, bail, ensure};
@@ -9,6 +8,7 @@ use borough_proto::positions::Positions;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::Worker;
+use super::pipeline::Filled;
 use crate::chain::head_file;
 use crate::format::data::Builder;
 use crate::format::{Bridge, Cut, DataFile, Head};
@@ -101,15 +101,21 @@ impl Worker<'_> {
             });
             batches.boxed()
         };
-        let mut batches = stream::iter(ranges).flat_map_unordered(PARALLEL_RANGES, read).boxed();
-        let mut records = Builder::default();
-        while let Some(batch) = batches.try_next().await? {
-            records.extend(&batch)?;
-            if records.is_full() {
-                self.storage.write_records(stem, take(&mut records), files).await?;
+        let batches = stream::iter(ranges).flat_map_unordered(PARALLEL_RANGES, read).fuse().boxed();
+        let filled = stream::try_unfold(batches, |mut batches| async move {
+            let mut records = Builder::default();
+            while !records.is_full()
+                && let Some(batch) = batches.try_next().await?
+            {
+                records.extend(&batch)?;
             }
+            anyhow::Ok((!records.is_empty()).then_some((Filled { records, next: None }, batches)))
+        })
+        .boxed();
+        let mut stored = self.pipeline.store(stem, files.len(), filled);
+        while let Some(stored) = stored.try_next().await? {
+            files.extend(stored.file);
         }
-        self.storage.write_records(stem, records, files).await?;
         Ok(!overtaken.load(Relaxed))
     }
 

@@ -12,13 +12,14 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::Worker;
+use super::pipeline::{Filled, Resume};
 use crate::chain::head_file;
 use crate::format::data::Builder;
 use crate::format::{Content, Damage, DataFile, Head};
 use crate::keys::Keys;
 use crate::{Chain, Event, Phase};
 
-/// One range is read while another is compressed and written. More would compete with the cluster's requests.
+/// Ranges that are read at once. More would compete with the cluster's requests.
 const PARALLEL_RANGES: usize = 2;
 /// How long other parts wait for the first to start a full backup that is due.
 const START_WAIT: Duration = Duration::from_secs(60);
@@ -68,7 +69,7 @@ impl FromStr for Part {
 struct Progress {
     files: Vec<DataFile>,
     /// The hash and the cursor to continue at; none when the range is done.
-    next: Option<(u64, Vec<u8>)>,
+    next: Option<Resume>,
     /// In an encrypted chain, shows that a worker wrote this file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     mac: Option<String>,
@@ -132,20 +133,20 @@ impl Worker<'_> {
         let saved = saved.filter(|saved| saved.is_authentic(keys, &progress_file, head));
         let mut progress =
             saved.unwrap_or(Progress { files: Vec::new(), next: Some((first, Vec::new())), mac: None });
-        while let Some((hash, cursor)) = progress.next.take() {
+        let read = move |next: Option<Resume>| async move {
+            let Some(from) = next else { return anyhow::Ok(None) };
             if !self.options.part.is_first() && !self.needs_pages(chain).await? {
-                break;
+                return Ok(None);
             }
-            let mut pages = self.client.pages_from(hash..=last, cursor).with_backlogs(head.subscriptions);
-            let mut records = Builder::default();
-            while !records.is_full()
-                && let Some(batch) = pages.next_batch().await?
-            {
-                records.extend(&batch)?;
-                (self.observer)(Event::Records(batch.len()));
-            }
-            self.storage.write_records(&stem, records, &mut progress.files).await?;
-            progress.next = pages.cursor();
+            let filled = self.read_file(head, from, last).await?;
+            let next = filled.next.clone();
+            Ok(Some((filled, next)))
+        };
+        let files = stream::try_unfold(progress.next.take(), read).boxed();
+        let mut files = self.pipeline.store(&stem, progress.files.len(), files);
+        while let Some(stored) = files.try_next().await? {
+            progress.files.extend(stored.file);
+            progress.next = stored.next;
             // A cursor holds an id, and a worker could not read an encrypted one. So the range would start again.
             if head.keys.is_empty() || progress.next.is_none() {
                 progress.mac = progress.expected_mac(keys, &progress_file, head);
@@ -154,6 +155,18 @@ impl Worker<'_> {
         }
         (self.observer)(Event::Step);
         Ok(progress.files)
+    }
+
+    async fn read_file(&self, head: &Head, (hash, cursor): Resume, last: u64) -> Result<Filled> {
+        let mut pages = self.client.pages_from(hash..=last, cursor).with_backlogs(head.subscriptions);
+        let mut records = Builder::default();
+        while !records.is_full()
+            && let Some(batch) = pages.next_batch().await?
+        {
+            records.extend(&batch)?;
+            (self.observer)(Event::Records(batch.len()));
+        }
+        Ok(Filled { records, next: pages.cursor() })
     }
 }
 
