@@ -60,6 +60,8 @@ pub struct Group {
     check_quorum: Mutex<CheckQuorum<InstantOf<TypeConfig>>>,
     /// Held by `reconfigure`, so that one membership change runs at a time.
     reconfiguring: tokio::sync::Mutex<()>,
+    /// The latest transfer of leadership that this replica has started.
+    transfer: Mutex<Option<members::Transfer>>,
     apply_delay: Mutex<health::ApplyDelay>,
 }
 
@@ -119,6 +121,7 @@ impl Group {
             contact: Contact::new(Instant::now()),
             check_quorum: Mutex::default(),
             reconfiguring: tokio::sync::Mutex::default(),
+            transfer: Mutex::new(None),
             apply_delay: Mutex::default(),
         }
     }
@@ -251,12 +254,17 @@ impl Group {
     /// plus the time that votes take on a slow link, which makes split votes rare.
     /// Raft's own election timer is disabled.
     /// The election begins with a pre-vote, so it has no effect if the other voters still hear the leader.
+    /// A leader that is transferring its leadership is silent too, so it steps down after `lease` and takes its turn.
     pub async fn elect_if_silent(&self, lease: Duration, rank_pause: Duration, disk_full: bool) {
         let (rank, round_trip, is_alone) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             if metrics.state == ServerState::Leader {
-                self.contact.leads(Instant::now());
+                if self.is_transferring(metrics.current_term) {
+                    self.step_down_if_overdue(lease);
+                } else {
+                    self.contact.leads(Instant::now());
+                }
                 return;
             }
             self.contact.follows();

@@ -23,7 +23,8 @@
 //! - Voters change without a joint membership if all quorums overlap.
 //!
 //! The pinned release lacks a fix that keeps the applying of entries from overtaking a queued snapshot. An
-//! assertion stops the node if that happens.
+//! assertion stops the node if that happens. It also never ends a transfer of leadership that fails, so
+//! `Group::step_down_if_overdue` does.
 
 pub mod barrier;
 mod check_quorum;

@@ -1,14 +1,18 @@
 //! Membership changes and leadership transfers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use borough_proto::{NodeId, ReplicaId};
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
+use openraft::raft::VoteRequest;
+use tokio::time::Instant;
 
 use super::Group;
+use super::messages::TAKE_OVER_MAX;
 use crate::fault::crash;
-use crate::raft::types::Member;
+use crate::raft::types::{Member, TypeConfig, Vote, log_id};
 
 /// How many entries a learner may lag behind and still become a voter.
 pub const CAUGHT_UP_LAG_MAX: u64 = 256;
@@ -35,6 +39,15 @@ impl From<&str> for Wait {
     fn from(reason: &str) -> Self {
         reason.to_owned().into()
     }
+}
+
+/// A transfer of leadership. For the rest of its term, Raft refuses writes and sends no heartbeats.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Transfer {
+    term: u64,
+    to: ReplicaId,
+    started: Instant,
+    is_abandoned: bool,
 }
 
 impl Group {
@@ -161,6 +174,17 @@ impl Group {
     /// # Errors
     /// A message if the group has stopped.
     pub async fn transfer_leader(&self, to: ReplicaId) -> Result<(), String> {
+        let view = self.view();
+        if !view.is_leader || to == self.replica {
+            return Ok(());
+        }
+        {
+            let mut transfer = self.transfer.lock();
+            let first = Transfer { term: view.term, to, started: Instant::now(), is_abandoned: false };
+            // Asking again must not put off the end.
+            let earlier = transfer.filter(|earlier| earlier.term == view.term);
+            *transfer = Some(Transfer { to, ..earlier.unwrap_or(first) });
+        }
         let members = self.raft.metrics().borrow_watched().membership_config.clone();
         if let (Some(notify), Some(target)) =
             (self.before_transfer.get(), members.membership().get_node(&to.get()))
@@ -168,6 +192,40 @@ impl Group {
             notify(target.node);
         }
         self.raft.trigger().transfer_leader(to.get()).await.map_err(|error| error.to_string())
+    }
+
+    pub(super) fn is_transferring(&self, term: u64) -> bool {
+        self.transfer.lock().is_some_and(|transfer| transfer.term == term)
+    }
+
+    /// Ends the term of a transfer that has taken longer than `election_timeout`. Raft would wait for ever, and a
+    /// leader never campaigns, although it may be the only voter that has the whole log.
+    ///
+    /// Raft has no call for stepping down, so this casts the vote that the successor should have asked for. That
+    /// elects nobody: the successor still has to ask, and its log is compared then. If this replica has voted in
+    /// that term already, nothing happens.
+    pub(super) fn step_down_if_overdue(&self, election_timeout: Duration) {
+        let limit = self.extend_wait(election_timeout.max(TAKE_OVER_MAX), 3);
+        let mut transfer = self.transfer.lock();
+        let Some(transfer) = transfer.as_mut() else { return };
+        if transfer.is_abandoned || transfer.started.elapsed() < limit {
+            return;
+        }
+        transfer.is_abandoned = true;
+        tracing::warn!(group = %self.group, to = %transfer.to, "leadership transfer timed out; stepping down");
+        let next = transfer.term.saturating_add(1);
+        let request = VoteRequest::<TypeConfig> {
+            vote: Vote::new(next, transfer.to.get()),
+            last_log_id: Some(log_id(next, 0)),
+            leadership_transfer: true,
+        };
+        let (raft, group) = (self.raft.clone(), self.group);
+        // The vote takes an fsync, for which the other groups' heartbeats must not wait.
+        self.peers.tasks().spawn(async move {
+            if let Err(error) = raft.vote(request).await {
+                tracing::debug!(%group, %error, "failed to step down");
+            }
+        });
     }
 
     /// [`Self::transfer_leader`] for an optional transfer. The target must have nearly all of the log,

@@ -17,7 +17,7 @@ use crate::raft::types::{
 use crate::raft::validate;
 
 /// How long the target of a leadership transfer waits for the rest of the log, and how often it checks.
-const TAKE_OVER_MAX: Duration = Duration::from_millis(500);
+pub(super) const TAKE_OVER_MAX: Duration = Duration::from_millis(500);
 const TAKE_OVER_RETRY: Duration = Duration::from_millis(2);
 
 impl Group {

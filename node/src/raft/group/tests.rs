@@ -7,7 +7,8 @@ use std::time::Duration;
 use borough_proto::wire::{self, raft_frame::Body};
 use borough_proto::{NodeId, ReplicaId};
 
-use super::Group;
+use super::{Group, ProposeError};
+use crate::raft::proposal;
 use crate::raft::tests::growth::until;
 use crate::raft::tests::quorum::{Five, LEADER};
 use crate::raft::tests::runtime;
@@ -102,6 +103,32 @@ fn leadership_is_not_handed_to_a_voter_that_lags() {
         five.propose(1).await;
         five.hold_followers_at(u64::MAX);
         until("it has caught up", async || group.hand_over(ReplicaId(2)).await.is_ok()).await;
+        drop(group);
+        five.stop().await;
+    });
+}
+
+/// No other voter campaigns here, as when they all lack an entry.
+#[test]
+fn a_leader_accepts_writes_again_after_a_transfer_that_failed() {
+    runtime().block_on(async {
+        let five = Five::start().await;
+        let group = five.group(LEADER);
+        let write = async || group.propose(proposal(&wire::Command::default())).await;
+        until("all have the log", async || group.applied().is_some() && group.is_followed()).await;
+        let term = group.view().term;
+        five.cut_off(2);
+        group.hand_over(ReplicaId(2)).await.unwrap();
+        assert!(matches!(write().await, Err(ProposeError::NotLeader { .. })));
+        until("it accepts a write", async || {
+            // The meta leader and a node that stops keep asking.
+            if group.view().term == term {
+                group.transfer_leader(ReplicaId(2)).await.unwrap();
+            }
+            group.elect_if_silent(Duration::from_secs(1), Duration::ZERO, false).await;
+            write().await.is_ok()
+        })
+        .await;
         drop(group);
         five.stop().await;
     });

@@ -11,8 +11,8 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{
     AnyError, Config as RaftSettings, Raft, RaftMetrics, RaftNetworkFactory, RaftNetworkV2, SnapshotPolicy,
@@ -147,6 +147,14 @@ impl RaftNetworkV2<TypeConfig> for Wire {
         _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.gated.reach(self.to)?.vote(rpc).await.map_err(lost)
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        rpc: TransferLeaderRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.gated.reach(self.to)?.handle_transfer_leader(rpc).await.map_err(lost)
     }
 
     async fn full_snapshot(
@@ -284,9 +292,13 @@ impl Five {
         }
     }
 
+    pub fn cut_off(&self, voter: u64) {
+        self.gated.cut_off.lock().insert(voter);
+    }
+
     /// Cuts the leader off, so that the others elect `next`.
     pub async fn elect_without_the_leader(&self, next: u64) {
-        self.gated.cut_off.lock().insert(LEADER);
+        self.cut_off(LEADER);
         let (vote, raft) = (self.leader().metrics().borrow_watched().vote, self.gated.raft(next));
         // Use a leadership transfer, because the others would refuse to vote so soon after hearing a leader.
         raft.handle_transfer_leader(TransferLeaderRequest::new(vote, next, None)).await.unwrap().unwrap();
