@@ -344,6 +344,7 @@ impl Group {
         if suspended {
             return;
         }
+        self.renew_lease();
         if let Err(error) = self.raft.trigger().heartbeat().await {
             tracing::debug!(group = %self.group, %error, "failed to send heartbeats");
         }

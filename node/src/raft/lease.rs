@@ -23,7 +23,7 @@ const PROMISE: Duration = Duration::from_millis(PROMISE_MS as u64);
 /// How long a leader relies on the promises. Voters keep their promises whatever the election timeout is, so
 /// with leases a shorter timeout cannot bring a failover below the length of a promise.
 const LEASE: Duration = Duration::from_millis(450);
-/// A read renews a lease of this age, which leaves the rest for the round trip.
+/// A read or a heartbeat renews a lease of this age, which leaves the rest for the round trip.
 const RENEW_AFTER: Duration = Duration::from_millis(150);
 
 /// What a voter has promised. It uses the monotonic clock: if that stops during a suspend, the promise only lasts longer.
@@ -120,6 +120,16 @@ struct Held {
     given_up: Option<u64>,
 }
 
+impl Held {
+    fn renews(&mut self, now: Duration) -> bool {
+        let is_due = now >= self.renewed + RENEW_AFTER;
+        if is_due {
+            self.renewed = now;
+        }
+        is_due
+    }
+}
+
 impl Lease {
     /// Records the promises of a quorum, none of which was made before `asked`.
     pub(super) fn grant(&self, grant: Grant, asked: Duration) {
@@ -144,11 +154,12 @@ impl Lease {
         if now >= asked + length || Some(grant.term) <= held.given_up {
             return None;
         }
-        let renew = now >= held.renewed + RENEW_AFTER;
-        if renew {
-            held.renewed = now;
-        }
-        Some((grant, renew))
+        Some((grant, held.renews(now)))
+    }
+
+    /// Whether the caller should ask for promises, with or without a lease that lasts.
+    pub(super) fn renews(&self, now: Duration) -> bool {
+        self.0.lock().renews(now)
     }
 }
 

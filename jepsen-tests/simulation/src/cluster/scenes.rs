@@ -21,7 +21,7 @@ use crate::{system, vouchers};
 const TAKES: usize = 3;
 /// For restarted nodes to be admitted, and broken streams to be opened again.
 const RECOVER_MS: u64 = 1500;
-/// For all leases and promises to end.
+/// For the leases and promises of the last take to end.
 const QUIET_MS: u64 = 600;
 const ELECTION_MAX_NS: u64 = 30_000_000_000;
 /// A transfer that takes longer has waited for a promise.
@@ -43,6 +43,14 @@ impl Cast {
     fn replica(&self, host: HostId) -> anyhow::Result<wire::ReplicaInfo> {
         let found = self.shard.replicas.iter().find(|replica| host_of(&self.map, replica) == Some(host));
         found.copied().with_context(|| format!("h{host} has no replica"))
+    }
+
+    /// The replicas in the ring of node ids, from the leader on. It asks the next ones for their promises.
+    fn ring(&self) -> anyhow::Result<Vec<wire::ReplicaInfo>> {
+        let leader = self.replica(self.leader)?;
+        let mut ring = self.shard.replicas.clone();
+        ring.sort_by_key(|replica| replica.node.wrapping_sub(leader.node));
+        Ok(ring)
     }
 
     /// An order of the meta leader that changes nothing yet.
@@ -101,7 +109,8 @@ impl Cluster {
 
     /// Shown if the voter that restarts had given a lease.
     fn restart(&mut self, cast: &Cast, turns_leases_off: bool) -> anyhow::Result<bool> {
-        let &[candidate, voter] = cast.followers.as_slice() else { bail!("the scene needs three voters") };
+        let ring: Vec<_> = cast.ring()?.iter().filter_map(|replica| host_of(&cast.map, replica)).collect();
+        let &[_, voter, candidate] = ring.as_slice() else { bail!("the scene needs three voters") };
         cut(&[cast.leader], &[candidate]);
         self.ask(cast.leader, [cast.document.read()])?;
         // A starting node probes its own address, and a real port would be closed then.
@@ -149,10 +158,7 @@ impl Cluster {
     /// Shown if the voters that gave the lease were removed.
     fn members(&mut self, cast: &Cast) -> anyhow::Result<bool> {
         let leader = cast.replica(cast.leader)?;
-        // A leader asks the two nodes that follow its own in the ring of ids.
-        let mut ring = cast.shard.replicas.clone();
-        ring.sort_by_key(|replica| replica.node.wrapping_sub(leader.node));
-        let mut voters: Vec<_> = ring.into_iter().skip(3).collect();
+        let mut voters: Vec<_> = cast.ring()?.into_iter().skip(3).collect();
         let remaining: Vec<_> = voters.iter().filter_map(|replica| host_of(&cast.map, replica)).collect();
         voters.push(leader);
         self.ask(cast.leader, [cast.document.read()])?;

@@ -83,6 +83,20 @@ impl Group {
         agrees && (is_quorum || defect::has(Defect::VouchIsQuorum)) && holds(&self.state, leadership)
     }
 
+    /// Call with each heartbeat, so that a read after a pause finds a lease. This is an ordinary round, so all groups
+    /// share one message to each node.
+    pub(super) fn renew_lease(&self) {
+        let serves_callers = self.group.shard().is_some() && !self.state.is_witness();
+        if self.confirmer.allows_leases()
+            && serves_callers
+            // New promises would only delay the next election.
+            && !self.is_transferring(self.view().term)
+            && self.state.lease.renews(clock::boot())
+        {
+            drop(self.ask_whether_it_leads());
+        }
+    }
+
     /// Whether a quorum's promises last. Renews them in the background, so that steady reads never wait.
     fn has_lease(&self) -> bool {
         if !self.confirmer.allows_leases() {

@@ -389,6 +389,17 @@ fn an_embedded_router_reads_by_a_vouch_at_the_follower_and_by_a_lease_at_the_lea
             })
             .await;
         }
+        until("a read after a pause has found a lease", async || {
+            let before = served_by("lease");
+            // Longer than a lease.
+            tokio::time::sleep(Duration::from_millis(600)).await;
+            for router in &routers {
+                let read = wire::Read { keys: keys(), freshness: None, for_claim: false };
+                let _ = router.read(ShardId(0), read, Instant::now() + Duration::from_secs(10)).await;
+            }
+            served_by("lease") > before
+        })
+        .await;
         stop.cancel();
         for node in running {
             node.stop().await;
