@@ -479,6 +479,9 @@ pub struct StatusArgs {
     /// Refresh every second until interrupted
     #[arg(long)]
     pub watch: bool,
+    /// First wait until new nodes have their share of the data, and show progress
+    #[arg(long, conflicts_with = "watch")]
+    pub wait: bool,
     /// List healthy shards too (piped output always does)
     #[arg(long)]
     pub shards: bool,

@@ -118,7 +118,7 @@ fn description() -> serde_json::Value {
         (name = "admin", description = "The control plane."),
         (name = "process", description = "Health, metrics and this description."),
     ),
-    components(schemas(borough_proto::conditions::Condition, http_api::LastBackup, http_api::StandbyInfo, http_api::StartProgress, http_api::EmbeddedRouter, http_api::Page, http_api::Record, http_api::BatchRestore, http_api::BatchAdd, http_api::ChangeOptions), responses(problems::Problem)),
+    components(schemas(borough_proto::conditions::Condition, http_api::Growth, http_api::LastBackup, http_api::StandbyInfo, http_api::StartProgress, http_api::EmbeddedRouter, http_api::Page, http_api::Record, http_api::BatchRestore, http_api::BatchAdd, http_api::ChangeOptions), responses(problems::Problem)),
 )]
 struct Description;
 
@@ -143,6 +143,7 @@ impl Modify for AddedMembers {
         if let Some(RefOr::T(Schema::Object(status))) = schemas.get_mut("ClusterStatus") {
             let conditions = utoipa::openapi::ArrayBuilder::new().items(Ref::from_schema_name("Condition"));
             status.properties.insert("conditions".to_owned(), conditions.into());
+            status.properties.insert("growth".to_owned(), Ref::from_schema_name("Growth").into());
             status.properties.insert("backup".to_owned(), Ref::from_schema_name("LastBackup").into());
             status.properties.insert("standby".to_owned(), Ref::from_schema_name("StandbyInfo").into());
             let starting = utoipa::openapi::ArrayBuilder::new().items(Ref::from_schema_name("StartProgress"));

@@ -20,6 +20,7 @@ use crate::commands::client;
 use crate::exit::{print, say, warn};
 use crate::terminal::{self, confirm, new_table};
 
+pub(super) mod growth;
 mod merge_down;
 mod nodes;
 

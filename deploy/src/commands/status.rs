@@ -5,10 +5,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, Result};
 use borough_client::Admin;
 use borough_proto::conditions::Severity;
-use borough_proto::http_api::ClusterDetails;
+use borough_proto::http_api::{ClusterDetails, ClusterStatus};
 
 use crate::cli::StatusArgs;
-use crate::commands::client;
+use crate::commands::{client, operations};
 use crate::exit::{print, say};
 use crate::hints::explain;
 use crate::terminal::{self, CLEAR, Size};
@@ -25,6 +25,9 @@ const VIEW_MAX: Duration = Duration::from_secs(5);
 /// When the router or the meta leader does not respond. `--watch` shows that error and continues.
 pub async fn run(args: StatusArgs) -> Result<()> {
     let admin = client(&args.target)?.admin();
+    if args.wait {
+        operations::growth::follow(&admin).await?;
+    }
     let window = || terminal::size().filter(|_| !args.json);
     if !args.watch {
         let json = match admin.get("cluster").await {
@@ -93,7 +96,8 @@ fn render(json: &[u8], args: &StatusArgs, window: Option<Size>) -> Result<String
     let Some(size) = window else { return Ok(full::render(&status.base)) };
     let role = status.standby.as_ref().map(|standby| terminal::wrap(&standby.to_string(), size.columns));
     let tables = role.unwrap_or_default()
-        + &compact::render(&status.base, &status.index_builds, args.shards, size.columns)
+        + &compact::render(&without_growth(&status), &status.index_builds, args.shards, size.columns)
+        + &growth(&status, size.columns)
         + &survives(&status, size.columns)
         + &status.engine.as_ref().map(|engine| format!("engine: {engine}\n")).unwrap_or_default()
         + if status.started_small { "started small: shards split when they must\n" } else { "" }
@@ -121,6 +125,19 @@ fn conditions(status: &ClusterDetails) -> String {
     lines.collect()
 }
 
+/// The growth's line stands for its operations.
+fn without_growth(status: &ClusterDetails) -> ClusterStatus {
+    let mut base = status.base.clone();
+    if let Some(growth) = &status.growth {
+        base.operations.retain(|operation| !growth.operations.contains(&operation.id));
+    }
+    base
+}
+
+fn growth(status: &ClusterDetails, columns: u16) -> String {
+    status.growth.as_ref().map(|growth| terminal::wrap(&growth.to_string(), columns)).unwrap_or_default()
+}
+
 fn survives(status: &ClusterDetails, columns: u16) -> String {
     let line = |survives| terminal::wrap(&format!("redundancy: {survives}"), columns);
     status.survives.as_ref().map(line).unwrap_or_default()
@@ -146,4 +163,31 @@ fn last_backup(status: &ClusterDetails) -> String {
     }
     let age = indicatif::HumanDuration(borough_backup::age(backup.time_ms));
     format!("backup: {age} ago (cut {})\n", backup.cut)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+    use serde_json::json;
+
+    use super::*;
+    use crate::cli::{Cli, ClusterCommand, Command};
+
+    #[test]
+    fn a_terminal_shows_a_growth_in_place_of_its_operations_and_a_pipe_does_not() {
+        let command = Cli::parse_from(["borough", "cluster", "status"]).command;
+        let Command::Cluster(ClusterCommand::Status(args)) = command else { panic!("another command") };
+        let mut status = serde_json::to_value(ClusterStatus::default()).unwrap();
+        status["conditions"] = json!([]);
+        status["operations"] = json!([{
+            "id": "7", "kind": "split", "state": "running", "movesDone": 0, "movesTotal": 2, "bytesDone": 1, "bytesTotal": 4,
+        }]);
+        let piped = render(status.to_string().as_bytes(), &args, None).unwrap();
+        status["growth"] = json!({"nodes": [4, 5], "operations": ["7"], "bytesDone": 1, "bytesTotal": 7, "secondsLeft": 200});
+        let status = status.to_string();
+        assert_eq!(render(status.as_bytes(), &args, None).unwrap(), piped);
+        let shown = render(status.as_bytes(), &args, Some(Size { rows: 24, columns: 120 })).unwrap();
+        let line = "growing onto nodes 4, 5 (operation 7): 1 B of 7 B, about 3 minutes left";
+        assert!(shown.contains(line) && !shown.contains("(split)"), "{shown}");
+    }
 }

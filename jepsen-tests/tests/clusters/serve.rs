@@ -264,6 +264,9 @@ async fn an_invitation_admits_one_machine_and_the_third_brings_three_copies() ->
     site.invite("@3 --out ~/3").await?;
     site.ok("serve --data-dir ~/c --join ~/3 --prepare").await?;
     let _c = site.serve("c", "--existing").await?;
+    let grown = site.json("cluster status --wait --json").await?;
+    ensure!(grown["growth"].is_null(), "{grown}");
+    ensure!(grown["shards"][0]["replicas"].as_array().is_some_and(|nodes| nodes.len() == 3), "{grown}");
     site.settled("@3", &[1, 2, 3]).await?;
     ensure!(
         borough_node::store::kind_in(&site.path("c/node/engine"))

@@ -6,7 +6,9 @@ use tonic::Status;
 use super::admission::REPORTS_DUE;
 use super::operate::hear_all;
 use super::{conditions, meta_leader};
+use crate::clock::now_ms;
 use crate::node::Node;
+use crate::placement::growth;
 
 /// Takes a node's report if this node leads the meta group.
 pub fn take_report(node: &Node, report: wire::NodeReport) -> wire::ReportReply {
@@ -58,7 +60,10 @@ pub async fn status_local(node: &Node) -> Result<wire::StatusReply, Status> {
         });
     };
     hear_all(node, meta.view().term, REPORTS_DUE).await;
-    let document = conditions::status(node, &node.catalog.catalog());
+    let catalog = node.catalog.catalog();
+    let mut document = conditions::status(node, &catalog);
+    // It takes a plan, which the events and metrics need not pay for.
+    document.growth = growth::describe(&catalog, &node.observed.lock(), &node.config.placement, now_ms());
     let json = serde_json::to_string(&document).map_err(|error| Status::internal(error.to_string()))?;
     Ok(wire::StatusReply { json, ..Default::default() })
 }

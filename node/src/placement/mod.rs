@@ -7,6 +7,7 @@ pub mod catalog_machine;
 pub(crate) mod conversion;
 pub(crate) mod disks;
 pub(crate) mod event_log;
+pub(crate) mod growth;
 pub mod observe;
 pub mod plan;
 pub mod progress;

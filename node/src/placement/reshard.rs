@@ -150,7 +150,7 @@ pub fn is_automatic(map: &wire::ClusterMap, setting: Option<bool>) -> bool {
     setting.unwrap_or_else(|| map.resharding.as_ref().is_some_and(|all| all.automatic))
 }
 
-fn rules(map: &wire::ClusterMap, settings: &PlacementConfig) -> SplitRules {
+pub(super) fn rules(map: &wire::ClusterMap, settings: &PlacementConfig) -> SplitRules {
     SplitRules {
         started_small: map.started_small(),
         nodes: map.nodes.iter().filter(|node| node.state() == NodeState::Member).count(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterStatus, OperationStatus, StartProgress};
+use super::{ClusterStatus, Growth, OperationStatus, StartProgress};
 use crate::age::seconds_since;
 use crate::conditions::{self, Condition, Severity, text};
 use crate::wire::{self, standby::Phase};
@@ -60,6 +60,9 @@ pub struct ClusterDetails {
     /// By shard id, about what it stores besides its documents. Empty before release 0.6.
     #[serde(default, rename = "otherBytes", skip_serializing_if = "BTreeMap::is_empty")]
     pub other_bytes: BTreeMap<String, u64>,
+    /// Present while new nodes are getting their share of the data. `None` before release 0.6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub growth: Option<Growth>,
 }
 
 impl ClusterDetails {

@@ -69,6 +69,16 @@ function operationRow(operation) {
 export const operationTable = (list) =>
   table("Operations", ["Operation", "State", "Progress", "Started", "Actions"], list.map(operationRow), "No operations.");
 
+/** The splits and moves that new nodes cause, as one piece of work. @param {Cluster} cluster */
+export function growthCard({ growth }) {
+  if (!growth) return undefined;
+  const { nodes, bytesDone, bytesTotal, secondsLeft, waits } = growth;
+  return card("Growth", muted(`onto node${nodes.length > 1 ? "s" : ""} ${nodes.join(", ")}`), div("pad",
+    h("progress", { value: bytesDone, max: bytesTotal || 1, "aria-hidden": "true" }), `${bytes(bytesDone)} of ${bytes(bytesTotal)} `,
+    secondsLeft !== undefined && muted(`· about ${duration(Math.max(secondsLeft, 1) * 1000)} left`),
+    waits && div("muted", waits)));
+}
+
 /** @param {ClusterNode} node */
 function nodeRow({ id, state, addr, replicas }) {
   const [name, path] = [`node ${id}`, `nodes/${id}`];
@@ -109,6 +119,7 @@ export function operations(root, _params, signal) {
       button("Plan a rebalance", planRebalance, { class: "primary" })),
     staleNotice(),
     live.cluster && [
+      growthCard(live.cluster),
       live.updated > 0 && card("Recent operations", null, operationTable(live.cluster.operations)),
       card("Nodes", null, table("Nodes", ["Node", "State", "Address", "Replicas", "Actions"], members(live.cluster).map(nodeRow))),
     ]), signal);

@@ -2,7 +2,7 @@
 import { admin, may } from "./api.js";
 import { link } from "./collections.js";
 import { SAMPLES_MAX, live, loaded, members, polled, staleNotice, total, watch } from "./live.js";
-import { isOpen, operationTable } from "./operations.js";
+import { growthCard, isOpen, operationTable } from "./operations.js";
 import { problem, standbyCard } from "./problems.js";
 import { shardMap } from "./shards.js";
 import { badge, bytes, card, code, div, duration, h, heading, muted, number, patch, plural, svg, table, time } from "./ui.js";
@@ -65,13 +65,15 @@ export function overview(root, _params, signal) {
     if (may("admin")) hot.poll();
     const conditions = (live.source !== "none" && cluster?.conditions) || [];
     const columns = ["Node", "State", "Address", "Zone", "Shards led", "Data", "Disk free", "Cache hits", "Version"];
+    const open = cluster?.operations.filter((one) => isOpen(one) && !cluster.growth?.operations.includes(one.id)) ?? [];
     patch(root, heading("Overview", cluster && summary(cluster)), staleNotice(), cluster && [
       conditions.length > 0 && conditionList(conditions),
       standbyCard(cluster),
       div("charts", chart("Reads", "cluster", "reads"), chart("Writes", "cluster", "writes"),
         chart("Errors", "this router", "errors"), chart("p99", "this router", "p99", duration)),
       card("Nodes", muted("Cluster ", code(cluster.clusterId)), table("Nodes", columns, members(cluster).map(nodeRow))),
-      cluster.operations.some(isOpen) && card("In progress", null, operationTable(cluster.operations.filter(isOpen))),
+      growthCard(cluster),
+      open.length > 0 && card("In progress", null, operationTable(open)),
       div("columns", shardMap(cluster.shards), may("admin") && card("Hot keys", muted("sampled"), loaded(hot, ({ items }) =>
         table("Hot keys", ["Key", "Reads/s", "Writes/s", "Nodes"], items.slice(0, 8).map(hotKeyRow), "No key is busy right now.")))),
     ]);

@@ -37,6 +37,7 @@ interface Cluster {
   nodes: ClusterNode[];
   shards: Shard[];
   operations: Operation[];
+  growth?: Growth;
   indexBuilds?: Values;
   backup?: { chain: string; cut: number; timeMs: number };
   standby?: Standby;
@@ -45,6 +46,7 @@ interface Cluster {
   conditions?: Condition[];
 }
 
+interface Growth { nodes: number[]; operations: string[]; bytesDone: number; bytesTotal: number; secondsLeft?: number; waits?: string }
 interface Standby { state: string; primary: string; cut: number; timeMs: number; lagSeconds?: number }
 interface Condition { kind: string; severity: string; subject: string; message: string; remedy: string }
 interface Finding { check: string; level: string; problem?: string; fix?: string }

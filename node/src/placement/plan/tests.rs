@@ -6,6 +6,7 @@ use super::*;
 use crate::placement::catalog;
 use wire::catalog_command::Change;
 
+mod growth;
 mod members;
 mod repairs;
 mod replicas;
