@@ -8,14 +8,19 @@ use borough_proto::ShardId;
 use borough_proto::wire::Txn;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use tokio::time::Instant;
 
 use super::ticker;
 use crate::node::Node;
 use crate::state::txn::Prepared;
 use crate::transactions::{Host, Leader, recovery};
 
-/// A prepare that two ticks have seen is suspected.
+/// A prepare is suspected at the second tick that sees it, or later if commits are slow.
 const TICK: Duration = Duration::from_millis(100);
+/// A healthy prepare lasts for two commits, the coordinator's and its own resolve. This allows twice as long.
+const COMMITS_MAX: u32 = 4;
+/// About as long as the election that follows a coordinator's death.
+const PATIENCE_MAX: Duration = Duration::from_secs(1);
 /// Nobody waits for commit records, so they are looked at less often.
 const RECORDS_EVERY: Duration = Duration::from_secs(1);
 
@@ -31,7 +36,7 @@ pub async fn run(node: Arc<Node>) {
         metrics::counter!("borough_transactions_recovered_total", "outcome" => outcome).increment(0);
     }
     let (mut ticks, mut records) = (ticker(TICK), ticker(RECORDS_EVERY));
-    let (mut jobs, mut busy, mut seen) = (FuturesUnordered::new(), BTreeSet::new(), BTreeSet::new());
+    let (mut jobs, mut busy, mut seen) = (FuturesUnordered::new(), BTreeSet::new(), BTreeMap::new());
     loop {
         let due = tokio::select! {
             _ = ticks.tick() => suspects(&node, &mut seen),
@@ -49,14 +54,17 @@ pub async fn run(node: Arc<Node>) {
     }
 }
 
-/// The prepares that were there at the last tick too.
-fn suspects(node: &Arc<Node>, seen: &mut BTreeSet<(ShardId, Txn)>) -> Vec<Job> {
-    let (before, mut jobs) = (std::mem::take(seen), Vec::new());
+/// The prepares that are overdue. `seen` has the tick that first saw each. Recovering a healthy transaction costs
+/// log entries, which an overloaded shard can least afford.
+fn suspects(node: &Arc<Node>, seen: &mut BTreeMap<(ShardId, Txn), Instant>) -> Vec<Job> {
+    let (before, mut jobs, now) = (std::mem::take(seen), Vec::new(), Instant::now());
     for leader in Leader::all(node, |machine| machine.locks.in_use()) {
         let mut orphans = BTreeMap::<ShardId, Vec<_>>::new();
+        let patience = leader.shard.group.commit_latency().saturating_mul(COMMITS_MAX).min(PATIENCE_MAX);
         for (&txn, prepared) in &leader.machine().locks.table().prepared {
-            seen.insert((leader.id(), txn));
-            if before.contains(&(leader.id(), txn)) {
+            let since = before.get(&(leader.id(), txn)).copied();
+            seen.insert((leader.id(), txn), since.unwrap_or(now));
+            if since.is_some_and(|since| now.duration_since(since) >= patience) {
                 orphans.entry(ShardId(prepared.coordinator)).or_default().push(Arc::clone(prepared));
             }
         }

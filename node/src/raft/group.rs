@@ -1,6 +1,7 @@
 //! One Raft group's replica on this node: proposing, reading, membership, and messages from peers.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -37,6 +38,8 @@ pub(crate) use shortcuts::Shortcuts;
 type GroupRaft = Raft<TypeConfig, StateMachine>;
 
 const NO_QUORUM: &str = "the leader lost contact with its quorum";
+/// About how many proposals the commit latency follows.
+const COMMIT_SAMPLES: u64 = 8;
 
 /// A running replica.
 pub struct Group {
@@ -63,6 +66,8 @@ pub struct Group {
     /// The latest transfer of leadership that this replica has started.
     transfer: Mutex<Option<members::Transfer>>,
     apply_delay: Mutex<health::ApplyDelay>,
+    /// The moving average of the time from proposing an entry to having applied it.
+    commit_micros: AtomicU64,
 }
 
 /// Why a command was not applied here.
@@ -123,6 +128,7 @@ impl Group {
             reconfiguring: tokio::sync::Mutex::default(),
             transfer: Mutex::new(None),
             apply_delay: Mutex::default(),
+            commit_micros: AtomicU64::new(0),
         }
     }
 
@@ -173,18 +179,34 @@ impl Group {
         if *quorum_lost.borrow_and_update() || self.awaits_clocks() {
             return Err(ProposeError::NotLeader { leader: None });
         }
+        let started = Instant::now();
         let written = tokio::select! {
             biased;
             written = self.raft.client_write(proposal) => written,
             _ = quorum_lost.changed() => return Err(ProposeError::Unknown(NO_QUORUM.to_owned())),
         };
         match written {
-            Ok(response) => Ok((response.log_id.index, response.data)),
+            Ok(response) => {
+                self.note_commit(started.elapsed());
+                Ok((response.log_id.index, response.data))
+            }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
                 Err(ProposeError::NotLeader { leader: forward.leader_node.map(|member| member.node) })
             }
             Err(other) => Err(ProposeError::Unknown(other.to_string())),
         }
+    }
+
+    /// A concurrent sample may be lost, which an average can afford.
+    fn note_commit(&self, took: Duration) {
+        let mean = self.commit_micros.load(Ordering::Relaxed);
+        let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        self.commit_micros.store(mean - mean / COMMIT_SAMPLES + took / COMMIT_SAMPLES, Ordering::Relaxed);
+    }
+
+    /// How long this replica's recent proposals have taken.
+    pub(crate) fn commit_latency(&self) -> Duration {
+        Duration::from_micros(self.commit_micros.load(Ordering::Relaxed))
     }
 
     /// What this replica knows of its group now.
@@ -210,7 +232,7 @@ impl Group {
     /// Whether the node has yet to compare its clock with its peers'. Until then this replica does not act as a leader,
     /// unless it is the only voter. That costs little, because a quorum needs one of those peers too.
     fn awaits_clocks(&self) -> bool {
-        self.peers.clock.unchecked.load(std::sync::atomic::Ordering::Acquire) && self.view().voters.len() > 1
+        self.peers.clock.unchecked.load(Ordering::Acquire) && self.view().voters.len() > 1
     }
 
     pub fn is_leader(&self) -> bool {

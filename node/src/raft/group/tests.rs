@@ -108,6 +108,23 @@ fn leadership_is_not_handed_to_a_voter_that_lags() {
     });
 }
 
+#[test]
+fn a_slow_commit_raises_the_commit_latency() {
+    runtime().block_on(async {
+        let five = Five::start().await;
+        let group = five.group(LEADER);
+        until("all have the log", async || group.applied().is_some() && group.is_followed()).await;
+        five.hold_followers_at(five.last());
+        let mut writing = Box::pin(group.propose(proposal(&wire::Command::default())));
+        assert!(tokio::time::timeout(QUIET_PERIOD, &mut writing).await.is_err(), "it waits");
+        five.hold_followers_at(u64::MAX);
+        writing.await.unwrap();
+        assert!(group.commit_latency() >= QUIET_PERIOD / 10, "{:?}", group.commit_latency());
+        drop(group);
+        five.stop().await;
+    });
+}
+
 /// No other voter campaigns here, as when they all lack an entry.
 #[test]
 fn a_leader_accepts_writes_again_after_a_transfer_that_failed() {
