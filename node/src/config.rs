@@ -128,6 +128,9 @@ pub struct PlacementConfig {
     /// Leaders move to the first of these zones that has a healthy, caught-up voter, and shards keep a replica in each.
     #[garde(length(max = 16), inner(length(min = 1, max = 64)))]
     pub leader_zones: Vec<String>,
+    /// If `false`, one node leads all shards while every node has every shard, until it is busy. Unset: `true`.
+    #[garde(skip)]
+    pub spread_leaders: Option<bool>,
     /// Whether shards split by themselves. Unset: only in clusters that were created without a number of shards.
     #[garde(skip)]
     pub auto_split: Option<bool>,
@@ -277,6 +280,7 @@ impl Default for PlacementConfig {
             settle: Duration::from_secs(10),
             moves_max: 4,
             leader_zones: Vec::new(),
+            spread_leaders: None,
             auto_split: None,
             split_bytes: 4 << 30,
             first_split_bytes: None,

@@ -17,7 +17,7 @@ use crate::clock::now_ms;
 use crate::fault::crash;
 use crate::node::Node;
 use crate::placement::observe::{Observed, Standing};
-use crate::placement::plan::{self, Act, Allowed, Step};
+use crate::placement::plan::{self, Act, Allowed, Gathering, Step};
 use crate::placement::{builds, conversion, purge};
 use crate::raft::Wait;
 
@@ -66,6 +66,7 @@ pub async fn run(node: Arc<Node>) {
     // What was asked last when nothing was missing, and who led what when that was even: planning is not for nothing.
     let mut complete = None;
     let mut even = None;
+    let mut gathering = Gathering::default();
     let mut leaders = Since::new(Vec::new());
     let mut members = Since::new(Vec::new());
     let mut progress = Since::new(None);
@@ -86,6 +87,7 @@ pub async fn run(node: Arc<Node>) {
             led_term = Some(view.term);
             complete = None;
             even = None;
+            gathering = Gathering::default();
         }
         if node.leaving.load(std::sync::atomic::Ordering::Relaxed) {
             continue;
@@ -102,6 +104,9 @@ pub async fn run(node: Arc<Node>) {
             observed.lead(view.term).tick(map);
             let judge = observed.knows_all(map);
             let placement = &node.config.placement;
+            if judge && placement.spread_leaders == Some(false) {
+                observed.keeps_leaders_together = gathering.is_wanted(map, &observed, started);
+            }
             let standings = observed.standings(map);
             let settled = members.settled(standings.clone(), placement.settle);
             let asked =
@@ -109,7 +114,8 @@ pub async fn run(node: Arc<Node>) {
             let led = picture(map, &observed);
             let leaders_settled = leaders.settled(led.clone(), LEADERS_SETTLE);
             // Who may lead depends on where replicas are and whether they have caught up, too.
-            let led = (map.epoch, asked.standings.clone(), led, plan::unfit(map, &observed));
+            let rules = (plan::unfit(map, &observed), observed.keeps_leaders_together);
+            let led = (map.epoch, asked.standings.clone(), led, rules);
             let allowed = Allowed {
                 judge,
                 plan: complete.as_ref() != Some(&asked),

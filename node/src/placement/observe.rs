@@ -87,6 +87,8 @@ pub struct Observed {
     down_after: Duration,
     disk_space: DiskSpace,
     leader_zones: Vec<String>,
+    /// Whether all shards' leaders belong on one node now.
+    pub(crate) keeps_leaders_together: bool,
     /// Why a move (operation, position) waits.
     waits: BTreeMap<(u64, u32), Wait>,
     /// The nodes that did not answer the latest call to their addresses, and since when.
@@ -117,6 +119,7 @@ impl Observed {
             down_after,
             disk_space: DiskSpace::default(),
             leader_zones: Vec::new(),
+            keeps_leaders_together: false,
             waits: BTreeMap::new(),
             unanswered: BTreeMap::new(),
             outlook: None,

@@ -20,10 +20,12 @@ mod leader_zones;
 mod members;
 mod outlook;
 mod steps;
+mod together;
 
 pub(crate) use leader_zones::unfit;
 pub use outlook::{Outlook, listed, total};
 pub use steps::MOVES_PER_NODE_MAX;
+pub(crate) use together::{Gathering, leader_host};
 
 /// One action for the meta leader.
 #[derive(Debug, Clone, PartialEq)]
@@ -501,7 +503,8 @@ pub(super) fn count_obstacle(map: &wire::ClusterMap) -> Option<String> {
 }
 
 /// Transfers that balance the number of leaders per node to within one, as far as replica placement and the
-/// leader zones allow. The meta group moves last, because its leader requests the other transfers.
+/// leader zones allow, or that gather them on one node. The meta group moves last, because its leader requests the
+/// other transfers.
 fn leaders(map: &wire::ClusterMap, observed: &Observed) -> Vec<Step> {
     let mut cluster = cluster(&wire::Catalog::default(), map, observed);
     // Nodes that were full keep only the groups that no other node can lead.
@@ -514,7 +517,8 @@ fn leaders(map: &wire::ClusterMap, observed: &Observed) -> Vec<Step> {
         (!observed.has_lost(node, replica.id)).then_some((info.epoch, ReplicaId(replica.id)))
     };
     let unfit = unfit(map, observed);
-    let may_lead = |group, node| !unfit.contains(&(group, node));
+    let host = leader_host(&cluster, observed);
+    let may_lead = |group, node| !unfit.contains(&(group, node)) && host.is_none_or(|host| host == node);
     let transfers = balance::spread_leaders_in(&cluster, observed.leader_zones(), may_lead).into_iter();
     let steps: Vec<Step> = transfers
         .filter_map(|transfer| {

@@ -196,7 +196,10 @@ fn waiting(
 /// What a rebalance would do now.
 pub fn rebalance_plan(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Observed) -> RebalancePlan {
     let mut cluster = plan::cluster(catalog, map, observed);
-    let (plan, _) = plan::within_room(&mut cluster, observed);
+    let (mut plan, _) = plan::within_room(&mut cluster, observed);
+    if let Some(host) = plan::leader_host(&cluster, observed) {
+        plan.transfers = super::balance::spread_leaders_in(&cluster, &[], |_, node| node == host);
+    }
     let mut nodes: BTreeMap<NodeId, PlannedNode> = cluster
         .nodes
         .iter()

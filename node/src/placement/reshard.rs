@@ -25,6 +25,7 @@ use crate::config::PlacementConfig;
 use crate::shard::limits::limit_factor_min;
 
 pub use excess::enough_shards;
+pub(crate) use saturation::{fits_one_node, needs_relief};
 
 /// A shard is hot from this many requests a second, if that is also this multiple of the average node's load.
 const HOT_RATE_MIN: f64 = 1000.0;

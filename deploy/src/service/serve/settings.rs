@@ -35,6 +35,7 @@ pub(super) fn load(args: &ServeArgs, dir: &Directory, state: &State) -> Result<N
     let node = &mut loaded.node;
     node.take_identity = args.take_identity;
     node.placement.first_split_bytes = first_split_bytes(&node.placement);
+    node.placement.spread_leaders.get_or_insert(false);
     node.admin_listen_may_move = !given.contains_key("admin-listen");
     node.listen_may_move = state.address.is_none() && !given.contains_key("listen");
     if let Some(address) = state.address.as_ref().filter(|_| !given.contains_key("advertise")) {

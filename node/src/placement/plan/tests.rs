@@ -11,6 +11,7 @@ mod members;
 mod repairs;
 mod replicas;
 mod room;
+mod together;
 mod zones;
 
 fn observed(nodes: &[u64], leaders: &[(u32, u64)]) -> Observed {

@@ -1,4 +1,4 @@
-//! Whether a shard's leader is saturated in a way that a split would relieve.
+//! Whether a shard's leader is saturated in a way that a split or another leader would relieve.
 //!
 //! Saturation is judged by CPU time. Request rates would mislead, because a single shard's leader always has
 //! more requests than the average node. Latency would mislead too, because it also rises on a busy machine.
@@ -37,4 +37,20 @@ pub(super) fn is_saturated(map: &wire::ClusterMap, observed: &Observed, shard: &
     report.busy >= BUSY_MIN
         && own.mean_requests_per_second >= REQUESTS_MIN.max(SHARE_MIN * requests)
         && shard.replicas.iter().any(could_lead)
+}
+
+/// Whether requests saturate `leader`, while one of `nodes` has room for more work.
+pub(crate) fn needs_relief(observed: &Observed, leader: NodeId, nodes: &[NodeId]) -> bool {
+    let Some(report) = observed.latest(leader) else { return false };
+    let led = report.replicas.iter().filter(|replica| replica.leader);
+    let requests: f64 = led.map(|replica| replica.mean_requests_per_second).sum();
+    let has_room =
+        |&node: &NodeId| observed.is_up(node) && observed.latest(node).is_some_and(|it| it.busy <= SPARE_MAX);
+    report.busy >= BUSY_MIN && requests >= REQUESTS_MIN && nodes.iter().any(has_room)
+}
+
+/// Whether one node would have room to spare even if it did all the work of `nodes`.
+pub(crate) fn fits_one_node(observed: &Observed, nodes: &[NodeId]) -> bool {
+    let up = nodes.iter().filter(|&&node| observed.is_up(node));
+    up.filter_map(|&node| observed.latest(node)).map(|report| report.busy).sum::<f64>() <= SPARE_MAX
 }
