@@ -1,6 +1,8 @@
-//! Restores a cut: verifies its files, creates closed collections, installs the records, builds the indexes, and
-//! opens the collections and their subscriptions. Every step can be repeated, and the cluster keeps the progress.
+//! Restores a cut: verifies its files, splits shards, creates closed collections, installs the records, builds the
+//! indexes, and opens the collections and their subscriptions. Every step can be repeated, and the cluster keeps the
+//! progress.
 
+mod shards;
 mod subscriptions;
 
 use std::collections::BTreeSet;
@@ -18,7 +20,7 @@ use crate::format::{Collection, Cut, Subscription, sha256};
 use crate::install::{self, Claims, Installer};
 use crate::plan::{Plan, refuse_damage};
 use crate::retention::MARK_LIFETIME;
-use crate::verify::check_files;
+use crate::verify::visit_files;
 use crate::{Event, Observer, Phase, Point, Storage, cluster_time_ms, versions};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
@@ -179,7 +181,14 @@ impl Job<'_> {
         let cut = &self.plan.cut;
         // All files are verified first, although they are then read twice. Otherwise `--replace` could delete
         // a collection and then meet a damaged file.
-        refuse_damage(cut.number, &check_files(self.storage, self.plan, true, self.observer).await?)?;
+        let ids = self.collections.iter().map(|collection| collection.id).collect();
+        let mut size = shards::Size::new(ids, cut.time_until(cluster_time_ms(self.client).await?));
+        let damage =
+            visit_files(self.storage, self.plan, true, self.observer, |record| size.add(record)).await?;
+        refuse_damage(cut.number, &damage)?;
+        if unfinished.is_none() {
+            Box::pin(shards::create(self.client, size.bytes(), self.observer)).await?;
+        }
         let replaced = self.replaced().await?;
         let started_ms = match unfinished {
             Some(started_ms) => started_ms,

@@ -5,6 +5,7 @@
 //! deliberate change.
 
 use anyhow::{Result, ensure};
+use borough_proto::wire::CopyRecord;
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 
@@ -103,20 +104,34 @@ pub(crate) async fn check_files(
     deep: bool,
     observer: Observer<'_>,
 ) -> Result<Vec<Damage>> {
+    visit_files(storage, plan, deep, observer, |_| ()).await
+}
+
+/// With `deep`, it shows `visit` the records of the intact files.
+pub(crate) async fn visit_files(
+    storage: &Storage,
+    plan: &Plan,
+    deep: bool,
+    observer: Observer<'_>,
+    mut visit: impl FnMut(&CopyRecord),
+) -> Result<Vec<Damage>> {
     observer(Event::Phase(Phase::Verify, plan.files().count()));
     let checks = futures::stream::iter(plan.files()).map(|file| check(storage, file, deep));
     let (mut checks, mut damage) = (checks.buffered(PARALLEL_FILES).boxed(), Vec::new());
     while let Some(checked) = checks.try_next().await? {
-        damage.extend(checked.err());
+        match checked {
+            Ok(records) => records.iter().for_each(&mut visit),
+            Err(found) => damage.push(found),
+        }
         observer(Event::Step);
     }
     Ok(damage)
 }
 
-async fn check(storage: &Storage, file: &DataFile, deep: bool) -> Result<Result<(), Damage>> {
+async fn check(storage: &Storage, file: &DataFile, deep: bool) -> Result<Result<Vec<CopyRecord>, Damage>> {
     Damage::split(if deep {
-        storage.read_records(file).await.map(drop)
+        storage.read_records(file).await
     } else {
-        storage.check_checksum(file).await
+        storage.check_checksum(file).await.map(|()| Vec::new())
     })
 }

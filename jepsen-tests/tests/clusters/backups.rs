@@ -40,6 +40,7 @@ async fn commands() -> Result<()> {
     cases.run("subscriptions are not dropped silently", failures::subscribed(target)).await;
     cases.run("interrupted commands resume", failures::interrupted(target)).await;
     cases.run("encrypted backups need their keys", Box::pin(encrypted::keys(source, target))).await;
+    cases.run("a restore creates the shards that it needs", Box::pin(round_trip::splits(target))).await;
     cases.finish().with_context(|| target.logs(10))
 }
 

@@ -3,6 +3,7 @@
 
 mod excess;
 pub(crate) mod journal;
+pub(crate) mod restore;
 pub(crate) mod room;
 mod saturation;
 

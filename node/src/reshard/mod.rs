@@ -5,6 +5,7 @@
 
 mod driver;
 pub mod forward;
+pub(crate) mod restore;
 pub mod schedule;
 pub mod serve;
 

@@ -16,6 +16,7 @@ use crate::backup::{chains, cut::Cuts, phases, refuse_standby, source, target};
 use crate::clock::now_ms;
 use crate::control::{events, meta_leader};
 use crate::node::Node;
+use crate::reshard::restore::split_for;
 use crate::transactions::Leader;
 
 /// How long a call waits for the caller's version of the map.
@@ -101,6 +102,10 @@ impl BackupService {
                 self.propose(Change::Index(change), deadline).await
             }
             Some(Call::SetChanges(set)) => self.propose(Change::SetChanges(set), deadline).await,
+            Some(Call::SplitFor(bytes)) => {
+                let catalog = Some(Box::pin(split_for(&self.node, bytes)).await?);
+                Ok(wire::BackupReply { catalog, ..Default::default() })
+            }
             Some(Call::Failure(reason)) => {
                 events::record_backup_failure(&self.node, &reason);
                 Ok(done(()))
@@ -188,6 +193,7 @@ fn is_part_of_backup(call: Option<&Call>) -> bool {
         Some(
             Call::CreateIndex(_)
             | Call::SetChanges(_)
+            | Call::SplitFor(_)
             | Call::Progress(_)
             | Call::IndexProgress(_)
             | Call::Install(_)

@@ -1,10 +1,12 @@
 //! What a restore brings back.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::document::parse_etag;
 use borough_proto::http_api::parse_time;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
@@ -110,4 +112,29 @@ pub async fn expiry(cluster: &Cluster) -> Result<()> {
     // Restored documents are in no chain.
     shell.says("backup run --to @ --one-off", "no longer has all changes").await?;
     shell.says("backup run --to @ --one-off", "starting a new chain").await.map(drop)
+}
+
+pub async fn splits(source: &Cluster) -> Result<()> {
+    // Only the restore can split this cluster within the hour.
+    let settings = [("FIRST_SPLIT_BYTES", "65536"), ("SPLIT_BYTES", "65536"), ("SETTLE", "1h")];
+    let env = settings.map(|(name, value)| (format!("BOROUGH_PLACEMENT__{name}"), value.to_owned())).to_vec();
+    let options = Options { nodes: 1, replicas: 1, shards: 1, start_small: true, env, ..Options::steady() };
+    let target = &Box::pin(Cluster::start(options)).await?;
+    let (from, http) = (Shell::new(source, "bulky"), source.http());
+    http.create_collection("bulky", &json!({})).await?;
+    // Both the pages and the changes have all 200 kB.
+    for (letter, status) in [("x", 201), ("y", 200)] {
+        for id in 0..20 {
+            http.put(&format!("/v1/bulky/{id}"), &json!({"text": letter.repeat(10_000)}))
+                .expect(status)
+                .await?;
+        }
+        from.ok("backup run --to @").await?;
+    }
+    let to = Shell::new(target, &from.backup);
+    to.says("restore --from @ --collection bulky", "splitting shards").await?;
+    check_eq!(target.status().await?.shards.len(), 4);
+    let lines = |export: String| export.lines().map(str::to_owned).collect::<BTreeSet<_>>();
+    ensure!(lines(to.export("bulky").await?) == lines(from.export("bulky").await?), "the documents differ");
+    Ok(())
 }

@@ -22,6 +22,21 @@ impl BackupClient {
         Ok(self.records(0..=u64::MAX, Call::Page(probe)).next_batch().await?.is_some())
     }
 
+    /// Starts the next split that `bytes` of new documents need, and returns its operation. `None` if the shards are
+    /// enough, if the operator chooses their number, or from a node before release 0.6.
+    ///
+    /// # Errors
+    /// [`BackupError::Refused`] if the split cannot start now.
+    #[doc(hidden)]
+    pub async fn split_for(&self, bytes: u64) -> Result<Option<u64>, BackupError> {
+        let reply = self.call(None, Call::SplitFor(bytes)).await?.catalog.unwrap_or_default();
+        if !reply.refused.is_empty() {
+            return Err(BackupError::Refused(reply.refused));
+        }
+        self.map_at(reply.epoch).await?;
+        Ok(Some(reply.operation).filter(|&operation| operation != 0))
+    }
+
     /// Creates the collections, closed to other callers, or returns the unfinished restore with this name.
     /// The result has their ids in the same order.
     ///

@@ -103,6 +103,26 @@ fn the_only_shard_splits_at_a_quarter_of_the_size() {
     assert_eq!(Cluster::new(1, 1).due(2, |_| (SPLIT_BYTES, 0.0)), None, "it did not start small");
 }
 
+#[test]
+fn a_restore_gets_the_shards_that_its_documents_would_split_into() {
+    let shards_for = |mut cluster: Cluster, settings: &PlacementConfig, incoming_bytes, free_bytes| loop {
+        let (map, observed) = (cluster.map(), on_disk(&cluster, 0, free_bytes));
+        match restore::due(map.wire(), &observed, settings, incoming_bytes) {
+            Some(info) => split(&mut cluster, info.id),
+            None => break map.shards().len(),
+        }
+        assert!(cluster.ids().len() <= 16, "it splits without end");
+    };
+    let serve = settings(Some(4000));
+    assert_eq!([0, 4000, 4001, 16_000].map(|bytes| shards_for(small(3), &serve, bytes, GIB)), [1, 1, 2, 4]);
+    assert_eq!(shards_for(small(3), &serve, 4000, 8000), 4, "a copy of a larger shard would not fit");
+    assert_eq!([0, 100].map(|bytes| shards_for(small(4), &serve, bytes, GIB)), [1, 4], "a node has joined");
+
+    assert_eq!(shards_for(Cluster::new(3, 2), &serve, 16_000, GIB), 2, "the number was chosen");
+    let manual = PlacementConfig { auto_split: Some(false), ..settings(Some(4000)) };
+    assert_eq!(shards_for(small(3), &manual, 16_000, GIB), 1);
+}
+
 /// Each shard has `bytes`, and node 2 has `disk_free_bytes` and fjall, where a copy takes twice that.
 fn on_disk(cluster: &Cluster, bytes: u64, disk_free_bytes: u64) -> Observed {
     let mut observed = cluster.observed(|_| (bytes, 0.0));

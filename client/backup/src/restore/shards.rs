@@ -1,0 +1,140 @@
+//! Has the cluster create the shards that the restored documents need, because none can split during a restore.
+
+use std::collections::{BTreeMap, HashSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::time::Duration;
+
+use anyhow::Result;
+use borough_proto::conditions::text;
+use borough_proto::exchange::backup::{BackupClient, BackupError};
+use borough_proto::wire::CopyRecord;
+use tokio::time::{Instant, sleep};
+
+use super::POLL_EVERY;
+use crate::{Event, Observer};
+
+/// The most documents that a [`Size`] remembers.
+const SAMPLE_MAX: usize = 1 << 16;
+/// How long a refusal is waited out, for example while a new cluster's replicas are still being added.
+const REFUSED_MAX: Duration = Duration::from_secs(30);
+
+/// Estimates the bytes of the documents at a cut. The size of the files would count every write to a document.
+pub(super) struct Size {
+    collections: HashSet<u32>,
+    /// Documents that expire by then do not count.
+    time_ms: u64,
+    /// By the hash of their keys, the documents whose hash ends with `halvings` zero bits.
+    sample: BTreeMap<u64, Sampled>,
+    halvings: u32,
+}
+
+#[derive(Default)]
+struct Sampled {
+    version: u64,
+    bytes: u64,
+}
+
+impl Size {
+    pub(super) fn new(collections: HashSet<u32>, time_ms: u64) -> Self {
+        Self { collections, time_ms, sample: BTreeMap::new(), halvings: 0 }
+    }
+
+    pub(super) fn add(&mut self, record: &CopyRecord) {
+        let CopyRecord { collection, id, sort, version, .. } = record;
+        if record.idempotency.is_some() || record.backlog.is_some() || !self.collections.contains(collection)
+        {
+            return;
+        }
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((collection, id, sort));
+        if hash.trailing_zeros() < self.halvings {
+            return;
+        }
+        let is_gone = record.removed || record.expires_ms.is_some_and(|at| at <= self.time_ms);
+        let bytes =
+            if is_gone { 0 } else { id.len() + sort.as_ref().map_or(0, String::len) + record.body.len() };
+        let sampled = self.sample.entry(hash).or_default();
+        if sampled.version <= *version {
+            *sampled = Sampled { version: *version, bytes: bytes as u64 };
+        }
+        while self.sample.len() > SAMPLE_MAX {
+            self.halvings += 1;
+            self.sample.retain(|hash, _| hash.trailing_zeros() >= self.halvings);
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.sample.values().map(|sampled| sampled.bytes).sum::<u64>().saturating_mul(1 << self.halvings)
+    }
+}
+
+/// Waits for one split after the other, until the shards are enough for `bytes`. If they cannot be, it only warns,
+/// because a restore is urgent and shards can split later.
+pub(super) async fn create(client: &BackupClient, bytes: u64, observer: Observer<'_>) -> Result<()> {
+    let (mut progressed, mut is_announced) = (Instant::now(), false);
+    let reason = loop {
+        let before = client.map().await?.shards().len();
+        let operation = match client.split_for(bytes).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(operation)) => operation,
+            Err(BackupError::Refused(reason)) if progressed.elapsed() > REFUSED_MAX => break reason,
+            Err(BackupError::Refused(_)) => {
+                sleep(POLL_EVERY).await;
+                continue;
+            }
+            Err(error) => return Err(error.into()),
+        };
+        if !std::mem::replace(&mut is_announced, true) {
+            observer(Event::Notice(format!(
+                "splitting shards for about {} of documents",
+                text::bytes(bytes)
+            )));
+        }
+        while client.map().await?.wire().running_reshard().is_some_and(|split| split.operation == operation) {
+            sleep(POLL_EVERY).await;
+        }
+        if client.map().await?.shards().len() <= before {
+            break format!("operation {operation} failed or was cancelled");
+        }
+        progressed = Instant::now();
+    };
+    observer(Event::Warning(format!("the shards will split only after the restore: {reason}")));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// 100 bytes with its id.
+    fn document(number: usize, version: u64) -> CopyRecord {
+        let (id, body) = (format!("{number:010}"), vec![b'x'; 90].into());
+        CopyRecord { collection: 1, id, version, body, ..Default::default() }
+    }
+
+    #[test]
+    fn only_the_documents_at_the_cut_count() {
+        let mut size = Size::new([1].into(), 50);
+        let records = [
+            document(0, 1),
+            document(0, 2),
+            CopyRecord { sort: Some("a".to_owned()), ..document(0, 1) },
+            document(1, 1),
+            CopyRecord { removed: true, ..document(1, 2) },
+            // A page can be newer than a change.
+            CopyRecord { expires_ms: Some(50), ..document(2, 2) },
+            document(2, 1),
+            CopyRecord { expires_ms: Some(51), ..document(3, 1) },
+            CopyRecord { collection: 2, ..document(4, 1) },
+        ];
+        records.iter().for_each(|record| size.add(record));
+        assert_eq!(size.bytes(), 301);
+    }
+
+    #[test]
+    fn a_large_backup_is_sampled() {
+        let (mut size, count) = (Size::new([1].into(), 0), 3 * SAMPLE_MAX);
+        (0..count).for_each(|number| size.add(&document(number, 1)));
+        assert!(size.sample.len() <= SAMPLE_MAX);
+        assert!(size.bytes().abs_diff(100 * count as u64) < 5 * count as u64, "{}", size.bytes());
+    }
+}

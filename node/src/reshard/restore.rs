@@ -1,0 +1,35 @@
+//! Starts the splits that a restore asks for before it loads its data.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::NodeId;
+use borough_proto::wire::{self, Fault, operate_request::Call};
+
+use super::schedule::plan;
+use crate::control::meta_leader::leading;
+use crate::control::operate::{hear_all, operate};
+use crate::node::Node;
+use crate::placement::reshard::restore::due;
+
+/// Starts the next split that `incoming_bytes` of documents need, if this node leads the meta group. The reply has its
+/// operation, or a refusal, or neither if the shards are enough.
+pub(crate) async fn split_for(node: &Arc<Node>, incoming_bytes: u64) -> Result<wire::CatalogReply, Fault> {
+    let Some(meta) = leading(node).await else {
+        return Err(Fault::not_leader(node.meta().and_then(|meta| meta.leader_node())));
+    };
+    let term = meta.view().term;
+    hear_all(node, term, Duration::MAX).await;
+    let catalog = node.catalog.catalog();
+    let Some(map) = &catalog.map else { return Err(Fault::not_leader(None)) };
+    let shard = due(map, &node.observed.lock(), &node.config.placement, incoming_bytes).map(|info| info.id);
+    let Some(shard) = shard else { return Ok(wire::CatalogReply { epoch: map.epoch, ..Default::default() }) };
+    // Forced, because the ids that it has now say nothing about those to come.
+    let call = Call::Reshard(wire::StartReshard { shard, force: true, ..Default::default() });
+    let reply = Box::pin(operate(node, call, |wanted| plan(node, wanted, None))).await;
+    if reply.not_leader {
+        return Err(Fault::not_leader((reply.leader_node != 0).then_some(NodeId(reply.leader_node))));
+    }
+    let (epoch, operation) = (reply.epoch.max(map.epoch), reply.operation);
+    Ok(wire::CatalogReply { epoch, operation, refused: reply.refused, ..Default::default() })
+}
