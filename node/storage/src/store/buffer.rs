@@ -32,7 +32,7 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use self::layers::{Budget, Layers, weight};
 use self::merged::Merged;
 use super::slots::Slots;
-use super::{Batch, Engine, KeyRange, Pace, Scan, Space, SpaceId, StoreError, is_empty_range};
+use super::{Batch, Engine, KeyRange, Pace, Scan, Sorted, Space, SpaceId, StoreError, is_empty_range};
 use crate::keeper::Keeper;
 
 /// An engine whose spaces are buffered.
@@ -295,6 +295,15 @@ impl Space for BufferedSpace {
         layers.add(batch, bytes, space_bytes_max);
         self.budget.changed(before, layers.bytes());
         Ok(())
+    }
+
+    fn ingest(&self, records: Sorted) -> Result<(), StoreError> {
+        // A buffered value would hide the newer one.
+        let through = self.layers.write().seal();
+        self.write_up_to(through)?;
+        let _writing = self.writing.lock();
+        self.layers.read().check_writable().map_err(|detail| self.error("ingest", detail))?;
+        self.inner.ingest(records)
     }
 
     fn flush(&self) -> Result<(), StoreError> {

@@ -20,6 +20,7 @@ mod purge;
 mod sled;
 mod slots;
 pub mod snapshot;
+mod sorted;
 #[cfg(test)]
 mod tests;
 mod unsynced;
@@ -53,6 +54,8 @@ pub use self::sled::SledEngine;
 #[doc(hidden)]
 pub use self::sled::open_damaged as open_damaged_sled;
 pub use self::snapshot::{PointInTime, VersionedSpace};
+#[doc(hidden)]
+pub use self::sorted::{Sorted, Unsorted};
 #[cfg(test)]
 pub(crate) use self::tests::StopOnDrop;
 #[doc(hidden)]
@@ -125,6 +128,18 @@ pub trait Space: Send + Sync + fmt::Debug + 'static {
     /// # Errors
     /// [`StoreError`]. After a restart the batch may or may not be applied, but never in part.
     fn apply(&self, batch: Batch) -> Result<(), StoreError>;
+
+    /// Stores `records`, which replace earlier values; readable on return, durable after [`Self::flush`]. Blocks.
+    ///
+    /// It is for filling a space that is not in use yet, because it is not atomic and holds up other writes. fjall
+    /// writes one compressed table, which needs no compaction if its keys are above all that the space has.
+    ///
+    /// # Errors
+    /// [`StoreError`]. Any part of the records may be stored.
+    #[doc(hidden)]
+    fn ingest(&self, records: Sorted) -> Result<(), StoreError> {
+        records.apply_to(self)
+    }
 
     /// Returns once everything applied before is durable (fsynced, its directory entries too).
     ///

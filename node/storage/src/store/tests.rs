@@ -19,7 +19,9 @@ use borough_proto::format::{V3, V4};
 use bytes::Bytes;
 use tempfile::TempDir;
 
-use super::{Batch, BufferedEngine, Engine, KeyRange, MemoryEngine, Space, SpaceId, StoreError, open_engine};
+use super::{
+    Batch, BufferedEngine, Engine, KeyRange, MemoryEngine, Sorted, Space, SpaceId, StoreError, open_engine,
+};
 use crate::config::EngineKind;
 
 const CACHE_BYTES: u64 = 64 << 20;
@@ -122,6 +124,12 @@ pub(super) fn batch(changes: impl IntoIterator<Item = (Bytes, Option<Bytes>)>) -
     Batch { changes: changes.into_iter().collect() }
 }
 
+pub(super) fn sorted(records: impl IntoIterator<Item = (Bytes, Option<Bytes>)>) -> Sorted {
+    let mut sorted = Sorted::default();
+    records.into_iter().for_each(|(key, value)| sorted.push(key, value.unwrap()).unwrap());
+    sorted
+}
+
 const ALL: KeyRange = (Bound::Unbounded, Bound::Unbounded);
 
 pub(super) fn content(space: &dyn Space) -> Result<BTreeMap<Bytes, Bytes>, StoreError> {
@@ -172,6 +180,7 @@ macro_rules! suite {
 suite![
     batch_is_readable_when_apply_returns,
     later_change_in_a_batch_wins,
+    ingested_records_are_ordered_with_batches,
     scan_honours_bounds_and_direction,
     large_values_survive_overwriting_and_reopening,
     large_value_and_small_one_in_a_batch_leave_one,
@@ -220,6 +229,27 @@ fn later_change_in_a_batch_wins(fixture: Fixture) {
     assert_eq!(space.get(b"a").unwrap(), Some(bytes("2")));
     assert_eq!(space.get(b"b").unwrap(), None);
     assert_eq!(space.get(b"c").unwrap(), Some(bytes("3")));
+}
+
+fn ingested_records_are_ordered_with_batches(mut fixture: Fixture) {
+    let space = fixture.space();
+    let mut first = sorted([put("", "1"), put("a", "1"), put("b", "1"), put("c", "1")]);
+    assert!(first.push(bytes("c"), bytes("again")).is_err() && first.push(bytes("b"), bytes("")).is_err());
+    space.ingest(first).unwrap();
+    space.apply(batch([put("a", "2"), removal("b"), put("d", "2"), removal("e")])).unwrap();
+    space.ingest(sorted([put("d", "3"), put("e", "3")])).unwrap();
+    space.ingest(Sorted::default()).unwrap();
+    space.flush().unwrap();
+    drop(space);
+    fixture.reopen();
+    let space = fixture.space();
+    space.apply(batch([put("e", "4")])).unwrap();
+    let expected = [("", "1"), ("a", "2"), ("c", "1"), ("d", "3"), ("e", "4")];
+    let expected = BTreeMap::from(expected.map(|(key, value)| (bytes(key), bytes(value))));
+    assert_eq!(content(&*space).unwrap(), expected);
+    for (key, value) in expected {
+        assert_eq!(space.get(&key).unwrap(), Some(value));
+    }
 }
 
 fn scan_honours_bounds_and_direction(fixture: Fixture) {

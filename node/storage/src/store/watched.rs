@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::{Batch, KeyRange, Scan, Space, StoreError};
+use super::{Batch, KeyRange, Scan, Sorted, Space, StoreError};
 
 /// Keeps the first damage that was found in one replica.
 #[derive(Debug, Clone, Default)]
@@ -52,6 +52,10 @@ impl Space for Watched {
 
     fn apply(&self, batch: Batch) -> Result<(), StoreError> {
         self.latch.watch(self.space.apply(batch))
+    }
+
+    fn ingest(&self, records: Sorted) -> Result<(), StoreError> {
+        self.latch.watch(self.space.ingest(records))
     }
 
     fn flush(&self) -> Result<(), StoreError> {

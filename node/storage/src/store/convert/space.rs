@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::store::purge::Deletions;
-use crate::store::{Batch, KeyRange, Scan, Space, SpaceId, StoreError};
+use crate::store::{Batch, KeyRange, Scan, Sorted, Space, SpaceId, StoreError};
 
 /// The lock order is `purging`, `writes`, `deletions`.
 #[derive(Debug)]
@@ -155,6 +155,16 @@ impl Space for ConvertibleSpace {
             writes.mirroring = Mirroring::Failed(error.to_string());
         }
         Ok(())
+    }
+
+    fn ingest(&self, records: Sorted) -> Result<(), StoreError> {
+        let writes = self.writes.lock();
+        if writes.frozen.is_some() || writes.mirroring.is_on() {
+            drop(writes);
+            return records.apply_to(self);
+        }
+        self.deletions.lock().watch(&**self.inner(), records.batch())?;
+        self.inner().ingest(records)
     }
 
     fn flush(&self) -> Result<(), StoreError> {

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use super::FjallEngine;
 use super::pool::Workers;
 use super::tree::{Tree, page};
-use crate::store::{Batch, KeyRange, Scan, Space, SpaceId, StoreError};
+use crate::store::{Batch, KeyRange, Scan, Sorted, Space, SpaceId, StoreError};
 
 /// A failed move is tried again after [`PAUSE_TIMES`] as long as it took, but no sooner than this.
 const PAUSE_MIN: Duration = Duration::from_secs(60);
@@ -181,6 +181,13 @@ impl Space for FjallSpace {
             *mirror = None;
         }
         applied
+    }
+
+    fn ingest(&self, records: Sorted) -> Result<(), StoreError> {
+        match self.tree() {
+            Some(tree) => tree.write_table(&records),
+            None => records.apply_to(self),
+        }
     }
 
     fn flush(&self) -> Result<(), StoreError> {

@@ -73,7 +73,10 @@ pub(super) fn write(
         writer.write(InternalValue::new_tombstone(table.metadata.key_range.min().clone(), 0))?;
     }
     for entry in entries {
-        writer.write(entry?)?;
+        let mut entry = entry?;
+        // Reads add the number that the list has for an ingested table, and the copy keeps that place in the list.
+        entry.key.seqno -= table.global_seqno();
+        writer.write(entry)?;
     }
     let (id, checksum) = writer.finish()?.ok_or_else(|| "the copy of a table is empty".to_owned())?;
     Ok(Replacement { old: entry(table), new: Listed { id, checksum: checksum.into_u128() }, file })

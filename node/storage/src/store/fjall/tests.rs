@@ -9,7 +9,7 @@ use borough_proto::format::{V3, V4};
 
 use super::*;
 use crate::store::tests::damage::flip;
-use crate::store::tests::{batch, content, id, noise, put, removal};
+use crate::store::tests::{batch, content, id, noise, put, removal, sorted};
 
 fn open(dir: &Path) -> FjallEngine {
     // Without a cache, which would hide damage.
@@ -88,6 +88,37 @@ fn shrinking_needs_room_for_only_one_table() {
     let found = content(&*engine.open_space(id(1, 0)).unwrap()).unwrap();
     assert!(found.into_values().eq((0..3600).filter(is_kept).map(|n| noise(n, 3000))));
     assert!(engine.verify().all(|step| step.is_ok()));
+}
+
+#[test]
+fn ingested_tables_are_compressed_and_not_rewritten() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let (space, mut written) = (engine.open_space(id(1, 0)).unwrap(), Vec::new());
+    for table in 0..20 {
+        space.ingest(sorted((table * 100..(table + 1) * 100).map(|n| put(key(n), [7; 1000])))).unwrap();
+        let now = tables(dir.path(), 1);
+        assert!(now.len() == written.len() + 1 && written.iter().all(|table| now.contains(table)), "{now:?}");
+        written = now;
+    }
+    assert!(tree(&engine, 1).table_bytes() < 500_000, "{}", tree(&engine, 1).table_bytes());
+    assert_eq!(content(&*space).unwrap().len(), 2000);
+    assert!(engine.verify().all(|step| step.is_ok()));
+}
+
+#[test]
+fn the_shrunk_copy_of_an_ingested_table_stays_older_than_later_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let space = engine.open_space(id(1, 0)).unwrap();
+    // The ingested table gets a high sequence number.
+    fill(&*space, 10_000..12_000, 3000);
+    space.ingest(sorted((0..600).map(|n| put(key(n), noise(n, 3000))))).unwrap();
+    space.apply(batch((100..600).map(|n| removal(key(n))).chain([put(key(0), "newer")]))).unwrap();
+    let before = tree(&engine, 1).table_bytes();
+    assert!(tree(&engine, 1).shrink(&|| 2 << 20, false).unwrap());
+    assert!(tree(&engine, 1).table_bytes() < before - 1_000_000);
+    assert_eq!(content(&*space).unwrap()[key(0).as_bytes()], "newer");
 }
 
 #[test]

@@ -8,6 +8,7 @@
 
 mod compact;
 mod copy;
+mod ingest;
 mod purge;
 
 use std::fmt;
