@@ -259,6 +259,7 @@ impl Node {
         let _one_at_a_time = self.reconciling.lock().await;
         let me = self.node_id();
         self.engine.set_format(map.wire().format);
+        self.groups.receiver.set_format(map.wire().format);
         self.share_engine_cache(map);
         let mut wanted: HashMap<ReplicaId, (GroupId, bool)> = HashMap::new();
         for (group, info) in map.wire().groups() {

@@ -119,6 +119,21 @@ async fn moves_survive_the_death_of_anybody_at_any_step() -> anyhow::Result<()> 
     cases.finish()
 }
 
+/// Only on fjall does the target hold records in memory, and write them as tables.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn moves_survive_the_death_of_a_target_that_writes_tables() -> anyhow::Result<()> {
+    let env = ENV.into_iter().chain([("BOROUGH_ENGINE", "fjall")]);
+    let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let mut cluster =
+        Cluster::start(Options { nodes: 5, shards: SHARDS, replicas: 3, env, ..Options::default() }).await?;
+    fill(&cluster.http(), COLLECTION, DOCUMENTS).await?;
+    for step in ["snapshot-chunk-staged", "snapshot-table-written", "snapshot-installed"] {
+        let survived = Box::pin(dies_in_a_drain(&mut cluster, Who::Target, step)).await;
+        survived.with_context(|| format!("{step}: {}", cluster.logs(40)))?;
+    }
+    Ok(())
+}
+
 fn armed(node: &Node, step: &str) -> PathBuf {
     node.data_dir.join("crash-points").join(step)
 }

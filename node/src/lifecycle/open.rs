@@ -370,6 +370,7 @@ fn choose_engine(
 pub(crate) async fn open_stored(node: &Arc<Node>, progress: &Progress) -> Result<(), RunError> {
     let fail = |detail: String| RunError::DataDir(node.dir.error(detail));
     node.engine.set_format(node.map.get().wire().format);
+    node.groups.receiver.set_format(node.map.get().wire().format);
     let logged = node.wal.groups();
     // Finish interrupted removals.
     for &replica in logged.iter().filter(|&&replica| node.registry.standing(replica) == Standing::Removed) {

@@ -2,17 +2,22 @@
 //!
 //! A transfer has its own connection and a rate limit. Each chunk has a CRC-32 and is acknowledged, so an
 //! interrupted transfer resumes at the receiver's position. The receiver stages the data in a new generation
-//! of its space and installs it at the end.
+//! of its space and installs it at the end. Chunks are compressed if the receiver says that it takes that, but the
+//! rate limit and the metrics count their bytes before compression.
 //!
 //! When a write overwrites a key that the scan has not reached, the old value is sent early instead of kept in
 //! memory. The receiver accepts keys in any order, so the scan rarely has to spill to disk.
 
+pub(super) mod compression;
+pub(super) mod staging;
+
 use std::collections::HashMap;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
+use borough_proto::format::Feature;
 use borough_proto::limits::MESSAGE_BYTES_MAX;
 use borough_proto::wire::raft_client::RaftClient;
 use borough_proto::{NodeId, ReplicaId, wire};
@@ -25,6 +30,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use self::compression::Payload;
+use self::staging::Staging;
 use super::group::Group;
 use super::peers::{PeerError, Peers};
 use super::state_machine::{ReplicaState, SnapshotData};
@@ -37,11 +44,15 @@ use crate::fault::crash;
 use crate::fault::defect::{self, Defect};
 use crate::pace::Pacer;
 use crate::store::snapshot::PointInTime;
-use crate::store::{Batch, Space, StoreError};
+use crate::store::{Batch, StoreError};
 
 const CHUNK_BYTES: usize = 256 << 10;
-/// The size of the engine batches in which a chunk is staged.
-const STAGED_BATCH_BYTES: usize = 32 << 10;
+/// More than a sender can put into a chunk. Empty pairs would take eight times their size in memory (I10).
+const CHUNK_PAIRS_MAX: usize = 4 * CHUNK_BYTES;
+/// The memory in which a node's incoming transfers sort their records, and the limits of each one's share (I8).
+const HELD_BYTES: usize = 64 << 20;
+const HELD_SHARE_BYTES_MIN: usize = 8 << 20;
+const HELD_SHARE_BYTES_MAX: usize = 32 << 20;
 /// Chunks sent and not yet acknowledged.
 const WINDOW: usize = 8;
 /// Snapshots sent at once by a node.
@@ -225,8 +236,14 @@ impl SnapshotSender {
                 let sent = u64::try_from(data.len()).unwrap_or(u64::MAX);
                 bytes += sent;
                 metrics::counter!(MOVED_BYTES, "way" => "snapshot").increment(sent);
+                let Payload { data, plain_bytes } = if first.takes_lz4 {
+                    crate::blocking::run(move || Payload::compressed(data)).await?
+                } else {
+                    Payload::plain(data)
+                };
                 let crc32 = crc32fast::hash(&data);
-                let chunk = wire::SnapshotChunk { header: None, sequence, crc32, data, end: ended };
+                let chunk =
+                    wire::SnapshotChunk { header: None, sequence, crc32, data, end: ended, plain_bytes };
                 sender.send(chunk).await.map_err(|_| SendError::Closed)?;
                 sequence += 1;
                 continue;
@@ -327,7 +344,7 @@ pub(crate) fn decode_pairs(mut data: Bytes) -> Option<Batch> {
     };
     let mut changes = Vec::new();
     while let Some(key) = part()? {
-        let value = part()??;
+        let value = part()?.filter(|_| changes.len() < CHUNK_PAIRS_MAX)?;
         changes.push((key, Some(value)));
     }
     Some(Batch { changes })
@@ -340,6 +357,8 @@ pub struct SnapshotReceiver {
     partial: Mutex<HashMap<ReplicaId, Partial>>,
     /// Each replica's running transfer: the snapshot's id, and a token that is cancelled when it ends.
     receiving: Mutex<HashMap<ReplicaId, (u64, CancellationToken)>>,
+    /// The cluster's data format, as far as it is known.
+    format: AtomicU32,
 }
 
 /// A guard for a running transfer.
@@ -366,10 +385,14 @@ struct Partial {
     last_index: u64,
     next: u64,
     generation: u64,
-    space: Arc<dyn Space>,
+    staging: Staging,
 }
 
 impl SnapshotReceiver {
+    pub(crate) fn set_format(&self, format: u32) {
+        self.format.fetch_max(format, Ordering::Relaxed);
+    }
+
     /// Receives one snapshot for `group`; `chunks` are those after the header.
     ///
     /// # Errors
@@ -394,7 +417,7 @@ impl SnapshotReceiver {
         }
         let last_index = meta.last_log_id.as_ref().map_or(0, |last| last.index);
         let mut partial = self.resume_or_stage(group, header.snapshot, last_index).await?;
-        let hello = wire::SnapshotAck { next: partial.next, ..Default::default() };
+        let hello = wire::SnapshotAck { next: partial.next, takes_lz4: true, ..Default::default() };
         let mut alive = acks.send(Ok(hello)).await.is_ok();
         while alive {
             let chunk = match chunks.message().await {
@@ -410,6 +433,10 @@ impl SnapshotReceiver {
                 return Err(format!("chunk {} is out of order or damaged", chunk.sequence));
             }
             if chunk.end {
+                if let Err(error) = keep_alive(&acks, partial.next, partial.staging.finish()).await {
+                    discard(&group.state, partial).await;
+                    return Err(format!("stage the last records: {error}"));
+                }
                 crash::reached("snapshot-staged");
                 let data = SnapshotData::Staged { generation: partial.generation };
                 let vote = vote_from_wire(&header.vote.unwrap_or_default());
@@ -429,26 +456,17 @@ impl SnapshotReceiver {
                 let _ = acks.send(Ok(done)).await;
                 return Ok(());
             }
-            let arrived = chunk.data.len() as u64;
-            let space = Arc::clone(&partial.space);
-            let staging = move || match decode_pairs(chunk.data) {
-                // The chunk need not be atomic, because the space is not read before it is installed.
-                Some(batch) => batch
-                    .split(STAGED_BATCH_BYTES)
-                    // Drain here, because a staged space has no background drain.
-                    .try_for_each(|batch| {
-                        space.apply(batch)?;
-                        if space.drain_due() { space.drain().map(drop) } else { Ok(()) }
-                    })
-                    .map_err(|error| error.to_string()),
-                None => Err("malformed chunk".to_owned()),
+            let payload = Payload { data: chunk.data, plain_bytes: chunk.plain_bytes };
+            let staged =
+                keep_alive(&acks, partial.next, partial.staging.add(payload, self.held_share())).await;
+            let arrived = match staged {
+                Ok(plain_bytes) => plain_bytes as u64,
+                Err(error) => {
+                    // The staged data may lack records, and a full disk needs the space.
+                    discard(&group.state, partial).await;
+                    return Err(format!("stage chunk {}: {error}", chunk.sequence));
+                }
             };
-            let staged = crate::blocking::run(staging).await.map_err(|error| error.to_string());
-            if let Err(error) = staged.flatten() {
-                // The staged data may lack part of this chunk, and a full disk needs the space.
-                discard(&group.state, partial).await;
-                return Err(format!("stage chunk {}: {error}", chunk.sequence));
-            }
             partial.next += 1;
             crash::reached("snapshot-chunk-staged");
             group.state.staged_bytes.fetch_add(arrived, Ordering::Relaxed);
@@ -472,8 +490,18 @@ impl SnapshotReceiver {
         Receiving { receiver: self, replica, ended }
     }
 
+    /// The bytes of records that each running transfer may hold in memory.
+    fn held_share(&self) -> usize {
+        (HELD_BYTES / self.receiving.lock().len().max(1)).clamp(HELD_SHARE_BYTES_MIN, HELD_SHARE_BYTES_MAX)
+    }
+
     /// Keeps the staged data so that the transfer can resume.
-    async fn keep(&self, group: &Group, partial: Partial) {
+    async fn keep(&self, group: &Group, mut partial: Partial) {
+        // Any number of transfers may be interrupted, so they keep nothing in memory (I8).
+        if let Err(error) = partial.staging.finish().await {
+            tracing::warn!(group = %group.group, %error, "failed to stage a snapshot; its transfer will start over");
+            return discard(&group.state, partial).await;
+        }
         let replaced = self.partial.lock().insert(group.replica, partial);
         // Two transfers overlap if a connection hung while the next one started.
         if let Some(replaced) = replaced {
@@ -519,7 +547,9 @@ impl SnapshotReceiver {
         let staged = crate::blocking::run(move || state.stage()).await;
         let (generation, space) =
             staged.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        Ok(Partial { snapshot, last_index, next: 0, generation, space })
+        let writes_tables =
+            Feature::IngestedSnapshots.is_in(self.format.load(Ordering::Relaxed)) && group.state.has_tables();
+        Ok(Partial { snapshot, last_index, next: 0, generation, staging: Staging::new(space, writes_tables) })
     }
 
     /// Forgets the interrupted transfer of a removed replica.
@@ -528,11 +558,30 @@ impl SnapshotReceiver {
     }
 }
 
+/// Repeats the acknowledgement of the chunks below `next` during `work`. A table may wait for a compaction, and the sender
+/// must not take that for a broken transfer.
+async fn keep_alive<T>(
+    acks: &mpsc::Sender<Result<wire::SnapshotAck, Status>>,
+    next: u64,
+    work: impl Future<Output = T>,
+) -> T {
+    let mut work = std::pin::pin!(work);
+    loop {
+        match tokio::time::timeout(STALL / 4, work.as_mut()).await {
+            Ok(done) => return done,
+            // If the queue is full, the sender has enough to read.
+            Err(_) => drop(acks.try_send(Ok(wire::SnapshotAck { next, ..Default::default() }))),
+        }
+    }
+}
+
 /// Removes the staged data.
-async fn discard(state: &Arc<ReplicaState>, partial: Partial) {
+async fn discard(state: &Arc<ReplicaState>, mut partial: Partial) {
+    // Its outcome no longer matters.
+    let _ = partial.staging.wait_for_table().await;
     let state = Arc::clone(state);
     let removing = move || {
-        drop(partial.space);
+        drop(partial.staging);
         if let Err(error) = state.unstage(partial.generation) {
             tracing::warn!(group = %state.group, %error, "failed to remove a staged snapshot; will retry at the next start or purge");
         }

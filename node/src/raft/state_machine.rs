@@ -380,6 +380,11 @@ impl ReplicaState {
         Ok((generation, self.engine.open_space(id)?))
     }
 
+    /// Whether a staged space gains from [`Space::ingest`]. On sled, its bursts of batches would only delay readers.
+    pub(super) fn has_tables(&self) -> bool {
+        self.engine.takes_long_batches()
+    }
+
     /// Records that a snapshot up to `last_index` begins to arrive.
     pub(super) fn begin_copy(&self, last_index: u64) {
         let restarts = self.copy_restarts().map_or(0, |restarts| restarts.saturating_add(1));

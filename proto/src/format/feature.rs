@@ -143,6 +143,8 @@ pub enum Feature {
     TimeRepair,
     /// Apply stores an explanation as a code and its arguments, instead of a sentence.
     CodedHints,
+    /// On fjall, a replica's copy is written straight into tables. Earlier releases would shrink such a table wrongly.
+    IngestedSnapshots,
 }
 
 impl Feature {
@@ -208,7 +210,7 @@ impl Feature {
             | Self::SingleUseInvitations
             | Self::ForcedRemoval
             | Self::TimeRepair => V5,
-            Self::CodedHints => V6,
+            Self::CodedHints | Self::IngestedSnapshots => V6,
         }
     }
 

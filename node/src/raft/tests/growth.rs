@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use wire::{data_reply, data_request};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::*;
 use crate::config::{Config, LimitsConfig};
@@ -136,6 +137,14 @@ impl Cutter {
     }
 }
 
+/// Text that compression hardly shrinks, so that a snapshot is as large on the network.
+fn noise(seed: u64, bytes: usize) -> String {
+    let word = |at: usize| format!("{:016x}", xxh3_64_with_seed(&at.to_le_bytes(), seed));
+    let mut text = (0..bytes.div_ceil(16)).map(word).collect::<Vec<_>>().concat();
+    text.truncate(bytes);
+    text
+}
+
 pub type Documents = BTreeMap<String, Bytes>;
 
 /// A caller of the cluster.
@@ -166,7 +175,7 @@ impl Caller {
 
     pub async fn load(&self, name: &str, count: u64, padding: usize) -> (Documents, u64) {
         let writes = futures::stream::iter(0..count).map(|n| async move {
-            let (id, body) = (format!("{name}{n}"), format!(r#"{{"n":{n},"x":"{}"}}"#, "x".repeat(padding)));
+            let (id, body) = (format!("{name}{n}"), format!(r#"{{"n":{n},"x":"{}"}}"#, noise(n, padding)));
             let index = self.write(&id, &body).await;
             (id, Bytes::from(body), index)
         });
@@ -315,7 +324,7 @@ async fn grow() {
                 // ones keep their size, so that the snapshot stays large enough to be cut.
                 let id = if n % 2 == 0 { format!("new{n}") } else { format!("old{}", n * 37 % LOADED) };
                 let padding = if n % 2 == 0 { 0 } else { BODY_BYTES };
-                let body = format!(r#"{{"meanwhile":{n},"x":"{}"}}"#, "x".repeat(padding));
+                let body = format!(r#"{{"meanwhile":{n},"x":"{}"}}"#, noise(n, padding));
                 last = caller.write(&id, &body).await;
                 written.insert(id, Bytes::from(body));
             }

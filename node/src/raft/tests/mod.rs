@@ -14,6 +14,7 @@ pub mod quorum;
 mod same_bytes;
 mod sending;
 mod slow_peer;
+mod staging;
 mod storage_suite;
 
 use std::path::Path;

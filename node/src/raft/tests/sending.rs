@@ -20,17 +20,18 @@ use super::*;
 use crate::raft::Peers;
 use crate::raft::peers::AddressBook;
 use crate::raft::snapshot::SnapshotSender;
+use crate::raft::snapshot::compression::Payload;
 use crate::raft::types::Vote;
 use crate::store::Batch;
 
 const DOCUMENTS: u32 = 4_000;
 const DOCUMENT_BYTES: usize = 4_000;
 /// A fifth of what the writes replace.
-const SMALL_OVERLAY_BYTES: u64 = 3 << 20;
+pub(super) const SMALL_OVERLAY_BYTES: u64 = 3 << 20;
 /// How many documents are overwritten for each chunk that arrives.
 const WRITTEN: u32 = 60;
 /// This chunk and all later ones are lost with the first connection.
-const LOST: u64 = 20;
+pub(super) const LOST: u64 = 20;
 
 fn document(n: u32) -> Bytes {
     format!("d/{n:05}").into()
@@ -47,6 +48,7 @@ fn write(state: &ReplicaState, documents: impl Iterator<Item = u32>, byte: u8) {
 struct Staged {
     next: u64,
     pairs: BTreeMap<Bytes, Bytes>,
+    chunks: Vec<wire::SnapshotChunk>,
     broken: bool,
 }
 
@@ -54,6 +56,7 @@ struct Staged {
 struct Receiver {
     from: Arc<ReplicaState>,
     staged: Arc<Mutex<Staged>>,
+    takes_lz4: bool,
 }
 
 impl Receiver {
@@ -68,7 +71,9 @@ impl Receiver {
         }
         assert_eq!((chunk.sequence, chunk.crc32), (staged.next, crc32fast::hash(&chunk.data)));
         staged.next += 1;
-        let pairs = decode_pairs(chunk.data).unwrap().changes;
+        staged.chunks.push(chunk.clone());
+        let plain = Payload { data: chunk.data, plain_bytes: chunk.plain_bytes }.into_plain().unwrap();
+        let pairs = decode_pairs(plain).unwrap().changes;
         staged.pairs.extend(pairs.into_iter().map(|(key, value)| (key, value.unwrap())));
         let written = u32::try_from(staged.next).unwrap() * WRITTEN;
         write(from, (DOCUMENTS.saturating_sub(written)..DOCUMENTS).take(WRITTEN as usize), 2);
@@ -94,11 +99,11 @@ impl Raft for Receiver {
         &self,
         request: Request<Streaming<wire::SnapshotChunk>>,
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
-        let (from, staged) = (Arc::clone(&self.from), Arc::clone(&self.staged));
+        let (from, staged, takes_lz4) = (Arc::clone(&self.from), Arc::clone(&self.staged), self.takes_lz4);
         let acks = request.into_inner().map(move |chunk| {
             let (chunk, mut staged) = (chunk?, staged.lock());
             match chunk.header {
-                Some(_) => Ok(wire::SnapshotAck { next: staged.next, ..Default::default() }),
+                Some(_) => Ok(wire::SnapshotAck { next: staged.next, takes_lz4, ..Default::default() }),
                 None => Self::take(&from, &mut staged, chunk),
             }
         });
@@ -116,18 +121,28 @@ impl AddressBook for At {
 
 #[test]
 fn a_snapshot_is_sent_while_writes_exceed_the_overlay() {
-    assert!(!spills_while_sending(None, SMALL_OVERLAY_BYTES), "overwritten values are sent early");
+    let sent = send(None, SMALL_OVERLAY_BYTES, false);
+    assert!(!sent.spilled, "overwritten values are sent early");
+    assert!(sent.chunks.iter().all(|chunk| chunk.plain_bytes == 0), "an old receiver cannot decompress");
 }
 
 #[test]
 fn a_snapshot_is_sent_although_not_even_the_written_keys_fit_in_the_overlay() {
     for kind in [None, Some(EngineKind::Sled), Some(EngineKind::Fjall)] {
-        assert!(spills_while_sending(kind, 10_000), "{kind:?}");
+        assert!(send(kind, 10_000, true).spilled, "{kind:?}");
     }
 }
 
-/// Checks what arrives, and returns whether the scan has used the disk.
-fn spills_while_sending(kind: Option<EngineKind>, overlay_bytes: u64) -> bool {
+pub(super) struct Sent {
+    pub chunks: Vec<wire::SnapshotChunk>,
+    /// What the replica held when the scan began.
+    pub expected: BTreeMap<Bytes, Bytes>,
+    /// Whether the scan has used the disk.
+    pub spilled: bool,
+}
+
+/// Also checks what arrives.
+pub(super) fn send(kind: Option<EngineKind>, overlay_bytes: u64, takes_lz4: bool) -> Sent {
     runtime().block_on(async {
         let dir = tempfile::tempdir().unwrap();
         let (engine, wal) = (engine(kind, &dir.path().join("engine")), open_wal(&dir.path().join("log")));
@@ -135,7 +150,7 @@ fn spills_while_sending(kind: Option<EngineKind>, overlay_bytes: u64) -> bool {
         write(&state, 0..DOCUMENTS, 1);
         let expected: BTreeMap<_, _> = bytes_of(&state).into_iter().collect();
         let staged = Arc::<Mutex<Staged>>::default();
-        let receiver = Receiver { from: Arc::clone(&state), staged: Arc::clone(&staged) };
+        let receiver = Receiver { from: Arc::clone(&state), staged: Arc::clone(&staged), takes_lz4 };
 
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -157,6 +172,6 @@ fn spills_while_sending(kind: Option<EngineKind>, overlay_bytes: u64) -> bool {
         let is_removed = async || engine.spaces().is_ok_and(|spaces| spaces.len() == 1);
         until("the spill is removed", is_removed).await;
         wal.close();
-        state.has_abandoned(1)
+        Sent { chunks: staged.chunks, expected, spilled: state.has_abandoned(1) }
     })
 }

@@ -18,6 +18,8 @@ pub enum Defect {
     StaleCache,
     /// Snapshots omit sessions and idempotency records.
     ForgetRequests,
+    /// The receiver of a snapshot drops the keys that arrive out of order (I5).
+    TrustKeyOrder,
     /// Replicas serve session reads before they have applied what the session has seen.
     ForgetSession,
     /// Replicas ignore the staleness limit of a read.
@@ -133,6 +135,7 @@ mod chosen {
         ("apply-twice", Defect::ApplyTwice),
         ("stale-cache", Defect::StaleCache),
         ("forget-requests", Defect::ForgetRequests),
+        ("trust-key-order", Defect::TrustKeyOrder),
         ("forget-session", Defect::ForgetSession),
         ("forget-staleness", Defect::ForgetStaleness),
         ("ignore-epoch", Defect::IgnoreEpoch),
