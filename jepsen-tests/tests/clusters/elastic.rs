@@ -20,6 +20,7 @@ use serde_json::json;
 
 use crate::size;
 
+mod long;
 mod rolling;
 
 const COLLECTION: &str = "elastic";
