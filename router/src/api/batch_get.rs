@@ -9,7 +9,7 @@ use borough_proto::error::ProblemType;
 use borough_proto::exchange::costly;
 use borough_proto::http_api::{BatchKey, ReadKey, Record};
 use borough_proto::index::Projection;
-use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
+use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, TRANSACTION_OPS_MAX};
 use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::write::{check_item, status::Named};
 use borough_proto::{ShardId, problem::FullProblem};
@@ -217,6 +217,12 @@ pub(super) fn check_count_within(field: &'static str, count: usize, limit: usize
     if (1..=limit).contains(&count) {
         return Ok(());
     }
+    // A longer list is not read to its end.
+    let count = if count > TRANSACTION_OPS_MAX {
+        format!("more than {TRANSACTION_OPS_MAX}")
+    } else {
+        count.to_string()
+    };
     let detail = format!("{field:?} has {count} items; it must have 1 to {limit}");
     Err(Refusal::new(ProblemType::BadRequest, detail).field(field).limit(limit))
 }

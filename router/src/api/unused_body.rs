@@ -37,16 +37,19 @@ pub async fn check(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> Res
 
 fn first_that_matters(text: &[u8], is_read: bool) -> Option<String> {
     let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-    let mut members = Members(Vec::new());
+    let mut members = Members { is_read, found: None };
     // A condition also counts if a syntax error follows it, as in `{"if":"a = 1",}`.
     let _malformed = serde_json::Deserializer::from_slice(text).deserialize_map(&mut members);
-    members.0.into_iter().find(|(name, value)| matters(name, value.get(), is_read)).map(|(name, _)| name)
+    members.found
 }
 
-/// The members of an object, as far as it could be read.
-struct Members<'a>(Vec<(String, &'a RawValue)>);
+/// Looks through the members of an object, as far as it can be read.
+struct Members {
+    is_read: bool,
+    found: Option<String>,
+}
 
-impl<'a> Visitor<'a> for &mut Members<'a> {
+impl<'a> Visitor<'a> for &mut Members {
     type Value = ();
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -54,8 +57,10 @@ impl<'a> Visitor<'a> for &mut Members<'a> {
     }
 
     fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<(), A::Error> {
-        while let Some(member) = map.next_entry()? {
-            self.0.push(member);
+        while self.found.is_none()
+            && let Some((name, value)) = map.next_entry::<String, &RawValue>()?
+        {
+            self.found = matters(&name, value.get(), self.is_read).then_some(name);
         }
         Ok(())
     }

@@ -1,15 +1,17 @@
 //! JSON envelopes of requests. An envelope is an object, and so is each of its items.
 
 use std::fmt;
+use std::marker::PhantomData;
 
 use borough_proto::document::encoding_error;
 use borough_proto::error::ProblemType;
 pub use borough_proto::http_api::Object;
 use borough_proto::http_api::{BatchKey, TransactionOp};
+use borough_proto::limits::TRANSACTION_OPS_MAX;
 use borough_proto::place::{join, place};
 use borough_proto::write::batch::BatchOp;
 use serde::de::value::MapAccessDeserializer;
-use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 use super::refusal::Refusal;
 
@@ -52,10 +54,36 @@ fn refuse(error: &serde_path_to_error::Error<serde_json::Error>, missing: Option
     }
 }
 
+/// A list, up to the first item beyond what any request may have. An item of a few bytes can take hundreds in memory.
+fn first_items<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
+    struct FirstItems<T>(PhantomData<T>);
+
+    impl<'de, T: Deserialize<'de>> Visitor<'de> for FirstItems<T> {
+        type Value = Vec<T>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a sequence")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<T>, A::Error> {
+            let mut items = Vec::new();
+            while items.len() <= TRANSACTION_OPS_MAX {
+                let Some(item) = list.next_element()? else { return Ok(items) };
+                items.push(item);
+            }
+            while list.next_element::<IgnoredAny>()?.is_some() {}
+            Ok(items)
+        }
+    }
+
+    deserializer.deserialize_seq(FirstItems(PhantomData))
+}
+
 /// Body of `:batchGet`.
 #[derive(Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BatchGetBody {
+    #[serde(deserialize_with = "first_items")]
     pub ids: Vec<KeyBody>,
 }
 
@@ -63,6 +91,7 @@ pub struct BatchGetBody {
 #[derive(Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BatchGetKeysBody {
+    #[serde(deserialize_with = "first_items")]
     pub keys: Vec<Object<borough_proto::http_api::ReadKey>>,
 }
 
@@ -109,6 +138,7 @@ impl<'de> Visitor<'de> for KeyVisitor {
 #[derive(Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BatchWriteBody {
+    #[serde(deserialize_with = "first_items")]
     pub writes: Vec<BatchOp>,
 }
 
@@ -116,6 +146,7 @@ pub struct BatchWriteBody {
 #[derive(Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TransactBody {
+    #[serde(deserialize_with = "first_items")]
     pub ops: Vec<Object<TransactionOp>>,
 }
 
@@ -151,6 +182,12 @@ mod tests {
             assert_eq!(status::<TransactBody>(body), Some(400), "{body}");
         }
         assert_eq!(status::<TransactBody>(r#"{"ops":[{"collection":"users","delete":true}]}"#), None);
+    }
+
+    #[test]
+    fn a_list_far_beyond_its_limit_is_not_kept() {
+        let body = format!(r#"{{"ops":[{}]}}"#, [r#"{"collection":"a"}"#; 5000].join(","));
+        assert_eq!(parse::<TransactBody>(body.as_bytes()).unwrap().ops.len(), TRANSACTION_OPS_MAX + 1);
     }
 
     #[test]
