@@ -19,9 +19,7 @@ use tokio_util::task::TaskTracker;
 use tracing::debug;
 
 use crate::entry::Entry;
-use crate::http::path::Target;
 use crate::listener::{BoundedListener, Connection, OVERFLOW_TIME, Peer};
-use crate::routes::Spec;
 
 /// How long a connection without any request is kept at stop.
 const FIRST_REQUEST_MAX: Duration = Duration::from_millis(500);
@@ -96,9 +94,7 @@ async fn serve_one(
     let service = service_fn(move |mut request: Request<Incoming>| {
         first.cancel();
         request.extensions_mut().insert(peer);
-        if waits(&request) {
-            request.extensions_mut().insert(hangup.clone());
-        }
+        request.extensions_mut().insert(hangup.clone());
         let (entry, hangup) = (entry.clone(), hangup.clone());
         async move {
             if lacks_tls {
@@ -134,10 +130,4 @@ async fn serve_one(
         // The peer's doing: it broke off, took too long, or spoke something else.
         debug!(peer = %peer.0, %error, "connection ended");
     }
-}
-
-/// Whether the request may wait, and so must notice when its client leaves. Only custom methods are parsed for this.
-fn waits(request: &Request<Incoming>) -> bool {
-    let (method, path) = (request.method(), request.uri().path());
-    path.contains(':') && Target::of(method, path).is_ok_and(|target| Spec::of(&target, method).label.waits())
 }

@@ -3,6 +3,7 @@
 
 use axum::response::Response;
 use borough_proto::ShardId;
+use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::exchange::admission::sheds;
 use tokio::time::Instant;
 
@@ -10,6 +11,7 @@ use crate::api::call::{Call, overloaded};
 use crate::fair::window::LOAD_MIN;
 use crate::http::refusal::Refusal;
 use crate::metrics::Route;
+use crate::patience::{CHECK_EVERY, Hangup};
 use crate::routes::Spec;
 
 /// This many requests in flight are light load, however low `limits.queue-length-min` is.
@@ -74,6 +76,23 @@ fn shed(call: &Call<'_>, spec: &Spec<'_>, weight: u32) -> Result<(), Refusal> {
     let place = if asking.is_some() { "on a node" } else { "in the router" };
     let detail = format!("overloaded: requests wait longer than limits.queue-delay-max {place}");
     Err(overloaded("share", detail))
+}
+
+/// Returns when the request is one of many of a caller, and its client seems to have gone. Nobody would stop their work
+/// before their deadlines. A client may also close its side and wait for its response, so a few requests are left alone.
+pub async fn abandoned(call: &Call<'_>, route: Route) -> Refusal {
+    let Some(hangup) = call.head.extensions.get::<Hangup>().filter(|_| route.is_data()) else {
+        return std::future::pending().await;
+    };
+    let mut is_one_of_many = false;
+    loop {
+        is_one_of_many |= call.app.requests.of(call.client) > LIGHT_LOAD_MIN;
+        if is_one_of_many && call.arrived.elapsed() >= CHECK_EVERY && hangup.has_closed() {
+            let detail = "the client has closed its connection";
+            return Refusal::new(ProblemType::DeadlineExceeded, detail).outcome(Outcome::Unknown);
+        }
+        tokio::time::sleep(CHECK_EVERY).await;
+    }
 }
 
 /// Frees the place of an admitted request. Reports its latency, unless it was refused for load or failed.

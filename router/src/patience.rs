@@ -9,8 +9,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use borough_proto::exchange::memory::Budget;
+use futures::FutureExt as _;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 
@@ -36,7 +37,7 @@ struct Shared {
     holder: Option<Holder>,
 }
 
-/// Lets a long poll notice that its client has gone. hyper does not read while a request is served.
+/// Lets a request notice that its client has gone. hyper does not read while a request is served.
 #[derive(Clone)]
 pub struct Hangup(Weak<Mutex<Shared>>);
 
@@ -49,6 +50,14 @@ impl Hangup {
             shared.lock().tcp.poll_peek(cx, &mut ReadBuf::new(&mut [0])).map(drop)
         })
         .await;
+    }
+
+    /// Whether the peer has closed its side. It may still be waiting for its response.
+    pub fn has_closed(&self) -> bool {
+        self.0.upgrade().is_none_or(|shared| {
+            let ready = shared.lock().tcp.ready(Interest::READABLE).now_or_never();
+            ready.is_some_and(|ready| ready.is_ok_and(Ready::is_read_closed))
+        })
     }
 
     /// Hangs up on a peer that does not read, once the memory of `holder` is wanted.

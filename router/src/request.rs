@@ -8,8 +8,8 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody as _};
 use axum::response::Response;
 use borough_proto::error::ProblemType;
-use borough_proto::exchange::memory::{self, Rule};
-use borough_proto::exchange::{self, trace::Span};
+use borough_proto::exchange::memory::Rule;
+use borough_proto::exchange::trace::Span;
 use futures::FutureExt as _;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request};
@@ -143,12 +143,13 @@ async fn answer(
     }
     let change = audit::Change::begin(head, caller);
     let result = match spec.methods.check(&head.method) {
-        Ok(()) => exchange::caller::scope(
-            client.0,
-            memory::scope(Arc::clone(&call.memory), dispatch(&call, target, body)),
-        )
-        .await
-        .map_err(|refusal| body::excuse_delay(refusal, call.idle_time(), call.deadline - arrived)),
+        Ok(()) => tokio::select! {
+            biased;
+            result = call.scope(dispatch(&call, target, body)) => {
+                result.map_err(|refusal| body::excuse_delay(refusal, call.idle_time(), call.deadline - arrived))
+            }
+            refusal = overload::abandoned(&call, spec.label) => Err(refusal),
+        },
         Err(refusal) => Err(refusal),
     };
     // What is written is told, whether there is room or not.

@@ -9,7 +9,8 @@ use std::time::Duration;
 use axum::body::Body;
 use borough_proto::ClusterMap;
 use borough_proto::error::ProblemType;
-use borough_proto::exchange::memory::Allowance;
+use borough_proto::exchange::caller;
+use borough_proto::exchange::memory::{self, Allowance};
 use borough_proto::http_api::{Elements, headers as names, valid_collection_name};
 use borough_proto::idempotency::Key;
 use borough_proto::session::Session;
@@ -77,6 +78,11 @@ impl<'a> Call<'a> {
             memory: Allowance::new(&app.memory, client.0),
             idle_us: 0.into(),
         })
+    }
+
+    /// Runs `work` so that its calls to nodes name this request's caller, and take their credit from its memory.
+    pub fn scope<F: Future>(&self, work: F) -> impl Future<Output = F::Output> {
+        caller::scope(self.client.0, memory::scope(Arc::clone(&self.memory), work))
     }
 
     /// Awaits something whose duration says nothing about load, such as the client's upload. Meanwhile the request
