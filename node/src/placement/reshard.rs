@@ -80,7 +80,7 @@ pub fn start(
     nodes.sort_by_key(|&node| Some(node) != observed.leader(ShardId(shard.id)));
     let (sources, nodes) =
         (sources.iter().map(|info| info.id).collect(), nodes.into_iter().map(NodeId::get).collect());
-    Ok(Start { sources, nodes, bytes })
+    Ok(Start { sources, nodes, bytes, local_targets: 0 })
 }
 
 /// Whether the node's new replicas get trees of their own in fjall. Below format 4, they share one database, which

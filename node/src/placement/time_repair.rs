@@ -138,7 +138,7 @@ mod tests {
     fn a_repair_drops_the_catalogs_future_times_and_excludes_splits() {
         let (mut catalog, _) = cluster();
         let repair = || Change::StartTimeRepair(wire::StartTimeRepair { stamp_ms: NOW, ttl_max_ms: 0 });
-        let start = wire::reshard_change::Start { sources: vec![0], nodes: vec![1], bytes: 0 };
+        let start = wire::reshard_change::Start { sources: vec![0], nodes: vec![1], ..Default::default() };
         let action = Some(wire::reshard_change::Action::Start(start));
         let split = || Change::Reshard(wire::ReshardChange { action: action.clone(), ..Default::default() });
         let mut splitting = catalog.clone();

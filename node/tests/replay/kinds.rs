@@ -5,9 +5,14 @@
 
 use std::collections::BTreeSet;
 
+use borough_proto::format::Feature;
 use borough_proto::wire::{self, OpStatus};
 
 use crate::log::Outcome;
+
+/// The kinds that format 5 lacks. Only the logs of a format with their feature can have them.
+const LATER_KINDS: [(&str, Feature); 2] =
+    [("reshard_task Checkpoint", Feature::LocalSplits), ("reshard_change ChooseSeeds", Feature::LocalSplits)];
 
 #[derive(Default)]
 pub struct Kinds {
@@ -86,7 +91,7 @@ impl Kinds {
         variant!(self, subscription_task.as_ref().and_then(|task| task.task.as_ref()), subscription_task::Task:
             Define Remove Seek Drop Pull Update DeadLetters ResumeExpiry Release Redrive);
         variant!(self, reshard_task.as_ref().and_then(|task| task.task.as_ref()), reshard_task::Task:
-            Begin Seal Abort Create Copy Finish);
+            Begin Seal Abort Create Copy Finish Checkpoint);
         for unit in units {
             variant!(self, unit.step.as_ref().and_then(|step| step.kind.as_ref()), step::Kind:
                 Prepare Commit Resolve Inquire Reject Rehearse CloseIndex CloseDeleted Erase RepairTime);
@@ -125,14 +130,16 @@ impl Kinds {
         } else if let Some(Change::Security(change)) = &command.change {
             variant!(self, change.action, security_change::Action: CreateToken RevokeToken RequireTokens RevokeCertificate);
         } else if let Some(Change::Reshard(change)) = &command.change {
-            variant!(self, change.action, reshard_change::Action: Start Commit Fail Forget);
+            variant!(self, change.action, reshard_change::Action: Start Commit Fail Forget ChooseSeeds);
         }
     }
 
-    /// The kinds that nothing has had so far.
-    pub fn missing(&self) -> Vec<String> {
+    /// The kinds of the data format `format` that nothing has had so far.
+    pub fn missing(&self, format: u32) -> Vec<String> {
+        let is_later =
+            |kind: &str| LATER_KINDS.iter().any(|(later, feature)| *later == kind && !feature.is_in(format));
         let statuses = (1..10_000).filter_map(|number| OpStatus::try_from(number).ok());
         let all = self.possible.iter().cloned().chain(statuses.map(|status| status.as_str_name().to_owned()));
-        all.filter(|kind| !self.seen.contains(kind)).collect()
+        all.filter(|kind| !self.seen.contains(kind) && !is_later(kind)).collect()
     }
 }

@@ -46,7 +46,7 @@ fn every_entry_stores_the_bytes_that_its_release_stored() {
             }
         }
     }
-    let missing = kinds.missing();
+    let missing = kinds.missing(recorded_formats().max().unwrap());
     assert!(
         missing.is_empty(),
         "no log has {missing:?}; add a unit test or an entry in written.rs, and run jepsen-tests/compat/logs/record"

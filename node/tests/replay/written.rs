@@ -103,8 +103,11 @@ fn catalog_commands() -> Vec<wire::CatalogCommand> {
     };
     let token =
         wire::TokenInfo { name: "t".to_owned(), rights: vec!["read".to_owned()], ..Default::default() };
-    let split =
-        reshard_change::Action::Start(reshard_change::Start { sources: vec![0], nodes: vec![1], bytes: 0 });
+    let split = reshard_change::Action::Start(reshard_change::Start {
+        sources: vec![0],
+        nodes: vec![1],
+        ..Default::default()
+    });
     let collections = vec![wire::CollectionInfo { name: "restored".to_owned(), ..Default::default() }];
     let changes = [
         Change::Init(wire::InitCatalog {

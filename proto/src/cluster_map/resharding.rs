@@ -6,6 +6,14 @@ use super::ClusterMap;
 use crate::id::{GroupId, ShardId};
 use crate::wire;
 
+impl wire::Reshard {
+    /// Whether it is a local split whose targets have no contents yet, and therefore no leaders.
+    #[doc(hidden)]
+    pub fn awaits_seeds(&self) -> bool {
+        self.local && self.seeds.is_none()
+    }
+}
+
 impl wire::ClusterMap {
     /// Whether the cluster was created with `--start-small`, however many shards it has now.
     pub fn started_small(&self) -> bool {

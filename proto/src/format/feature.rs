@@ -125,6 +125,8 @@ pub enum Feature {
     // Operating a cluster
     /// Splits and merges of shards.
     Resharding,
+    /// On fjall, each node writes the targets of a split from its own replica, and there may be more than two.
+    LocalSplits,
     /// The cluster map records that the cluster was created with `--start-small`.
     StartSmall,
     /// The number of replicas can be changed, and the meta group grows with it.
@@ -210,7 +212,7 @@ impl Feature {
             | Self::SingleUseInvitations
             | Self::ForcedRemoval
             | Self::TimeRepair => V5,
-            Self::CodedHints | Self::IngestedSnapshots => V6,
+            Self::CodedHints | Self::IngestedSnapshots | Self::LocalSplits => V6,
         }
     }
 

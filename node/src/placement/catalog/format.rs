@@ -41,7 +41,12 @@ fn features_of(change: &Change) -> Vec<Feature> {
             _ => vec![Feature::StoredTokens],
         },
         Change::SetChanges(set) if set.images.is_some() => vec![Feature::Changes],
-        Change::Reshard(_) => vec![Feature::Resharding],
+        Change::Reshard(change) => match &change.action {
+            Some(wire::reshard_change::Action::Start(start)) if start.local_targets > 0 => {
+                vec![Feature::LocalSplits]
+            }
+            _ => vec![Feature::Resharding],
+        },
         Change::SetReplicas(_) => vec![Feature::SetReplicas],
         Change::SetEngine(_) => vec![Feature::ClusterEngine],
         Change::StartPurge(_) => vec![Feature::Purge],

@@ -8,6 +8,9 @@ use borough_proto::{GroupId, ShardId};
 use super::operations::{self, is_open, is_unfinished};
 use super::{changed, refuse};
 
+/// The most targets of one split (I8). It is part of the log's meaning.
+pub(crate) const TARGETS_MAX: u32 = 64;
+
 /// Whether the operation is a split or a merge.
 pub fn is_reshard(operation: &wire::Operation) -> bool {
     matches!(operation.kind(), OperationKind::Split | OperationKind::Merge)
@@ -18,6 +21,7 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::ReshardChange) -
     let (state, reason) = match action {
         Some(Action::Start(wanted)) => return start(catalog, &wanted, stamp_ms).unwrap_or_else(refuse),
         Some(Action::Forget(_)) => return forget(catalog, id).unwrap_or_default(),
+        Some(Action::ChooseSeeds(seeds)) => return choose_seeds(catalog, id, seeds).unwrap_or_default(),
         Some(Action::Commit(_)) => (OperationState::Done, String::new()),
         Some(Action::Fail(reason)) => (OperationState::Failed, reason),
         None => return refuse("this version does not support the command"),
@@ -35,6 +39,16 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::ReshardChange) -
         commit(map, operations, reshard);
     }
     changed()
+}
+
+/// A second choice could give a target's replicas different contents at the same log position (I5).
+fn choose_seeds(catalog: &mut wire::Catalog, id: u64, seeds: wire::Seeds) -> Option<wire::CatalogReply> {
+    let map = catalog.map.as_mut()?;
+    let running = map.resharding.as_mut()?.running.as_mut();
+    let running = running.filter(|running| running.id == id && running.awaits_seeds())?;
+    running.seeds = Some(Box::new(seeds));
+    map.epoch += 1;
+    Some(changed())
 }
 
 fn take_running(
@@ -83,16 +97,18 @@ fn start(catalog: &mut wire::Catalog, start: &Start, started_ms: u64) -> Result<
         map.shards.iter().find(|info| info.id == id).cloned().ok_or(format!("there is no shard {id}"))
     };
     let sources = start.sources.iter().map(find).collect::<Result<Vec<_>, _>>()?;
+    let local = start.local_targets > 0;
+    let count = if local { start.local_targets } else { 2 };
     let (kind, ranges) = match sources.as_slice() {
         [one] if one.first == one.last => return Err(format!("shard {} has only one hash", one.id)),
-        [_] if map.shards.len() >= SHARDS_MAX as usize => {
+        [one] if !(2..=TARGETS_MAX).contains(&count) || one.last - one.first < u64::from(count - 1) => {
+            return Err(format!("shard {} cannot be split into {count}", one.id));
+        }
+        [_] if map.shards.len() + count as usize - 1 > SHARDS_MAX as usize => {
             return Err(format!("the cluster has reached its limit of {SHARDS_MAX} shards"));
         }
-        [one] => {
-            let middle = one.first.midpoint(one.last);
-            (OperationKind::Split, vec![(one.first, middle), (middle + 1, one.last)])
-        }
-        [low, high] if low.last.checked_add(1) == Some(high.first) => {
+        [one] => (OperationKind::Split, divide(one, count)),
+        [low, high] if !local && low.last.checked_add(1) == Some(high.first) => {
             (OperationKind::Merge, vec![(low.first, high.last)])
         }
         _ => return Err("only two neighbouring shards can be merged".to_owned()),
@@ -125,9 +141,23 @@ fn start(catalog: &mut wire::Catalog, start: &Start, started_ms: u64) -> Result<
         ..Default::default()
     };
     map.epoch += 1;
-    resharding.running =
-        Some(wire::Reshard { id: map.epoch, operation: catalog.next_operation.max(1), sources, targets });
+    resharding.running = Some(wire::Reshard {
+        id: map.epoch,
+        operation: catalog.next_operation.max(1),
+        sources,
+        targets,
+        local,
+        ..Default::default()
+    });
     Ok(operations::add(catalog, operation))
+}
+
+/// The first and last hashes of `count` equal parts of a shard that has at least as many hashes.
+fn divide(shard: &wire::ShardInfo, count: u32) -> Vec<(u64, u64)> {
+    let width = u128::from(shard.last - shard.first) + 1;
+    let start = |part: u32| u128::from(shard.first) + (width * u128::from(part)).div_ceil(count.into());
+    let hash = |hash: u128| u64::try_from(hash).unwrap_or(u64::MAX);
+    (0..count).map(|part| (hash(start(part)), hash(start(part + 1) - 1))).collect()
 }
 
 fn commit(map: &mut wire::ClusterMap, operations: &mut [wire::Operation], mut reshard: wire::Reshard) {
@@ -182,4 +212,9 @@ pub(super) fn reconcile(catalog: &mut wire::Catalog) {
         operation.add_hint(wire::Hint::restore_began(), map.format);
     }
     take_running(map, |_| operation.state() == OperationState::Cancelling);
+    // The nodes that write seeds have only the map.
+    if let Some(running) = map.resharding.as_mut().and_then(|all| all.running.as_mut()) {
+        let paused = running.awaits_seeds() && operation.state() == OperationState::Paused;
+        map.epoch += u64::from(std::mem::replace(&mut running.paused, paused) != paused);
+    }
 }

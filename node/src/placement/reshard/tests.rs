@@ -320,7 +320,7 @@ fn a_failed_split_is_not_repeated_at_once() {
 fn a_replaced_shard_is_kept_while_a_successor_has_no_intact_replica() {
     let mut cluster = Cluster::new(1, 2);
     let change = |id, action| Change::Reshard(wire::ReshardChange { stamp_ms: 1, id, action: Some(action) });
-    cluster.apply(change(0, Action::Start(Start { sources: vec![0], nodes: vec![1], bytes: 0 })));
+    cluster.apply(change(0, Action::Start(Start { sources: vec![0], nodes: vec![1], ..Default::default() })));
     let id = cluster.map().wire().running_reshard().unwrap().id;
     cluster.apply(change(id, Action::Commit(true)));
     let map = cluster.0.map.as_ref().unwrap();

@@ -106,7 +106,7 @@ fn the_shards_of_a_running_split_get_the_new_count_too() {
     use wire::reshard_change::{Action, Start};
     let (mut catalog, up) = settled(5);
     let reshard = |id, action| Change::Reshard(wire::ReshardChange { stamp_ms: 1, id, action: Some(action) });
-    let start = Start { sources: vec![0], nodes: vec![1, 2, 3], bytes: 0 };
+    let start = Start { sources: vec![0], nodes: vec![1, 2, 3], ..Default::default() };
     commit(&mut catalog, reshard(0, Action::Start(start)));
     let id = set(&mut catalog, 5).operation;
     run(&mut catalog, &up);
