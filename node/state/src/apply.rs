@@ -186,7 +186,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(reply)
     }
 
-    fn apply_entry(&mut self, index: u64, command: &wire::Command) -> Result<wire::CommandReply, StoreError> {
+    pub(super) fn apply_entry(
+        &mut self,
+        index: u64,
+        command: &wire::Command,
+    ) -> Result<wire::CommandReply, StoreError> {
         if !self.loaded {
             self.rules = Rules::load(self.overlay.view, &self.header)?;
             self.sizes = Sizes::load(self.overlay.view, &self.header)?;

@@ -18,6 +18,7 @@ use borough_proto::wire::{self, ChangeKind, ChangeRecord, OpStatus};
 use bytes::Bytes;
 use prost::Message;
 
+pub(crate) use history::count_seeded;
 pub use read::{Query, Unreadable, oldest, read_page, scan};
 #[doc(hidden)]
 pub use reserve::read_reserve;

@@ -19,6 +19,7 @@ use prost::Message;
 pub use query::Cursor;
 #[doc(hidden)]
 pub use query::Watch;
+pub(crate) use rows::owner_of_row;
 #[doc(hidden)]
 pub use select::{Merge, Selector};
 #[doc(hidden)]
@@ -62,6 +63,11 @@ impl Index {
     pub fn is_counter(&self) -> bool {
         self.info.fields.is_empty()
     }
+
+    /// Whether its rows cover all documents.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.built && !self.dropped && !self.may_lack_documents()
+    }
 }
 
 /// All indexes of a shard, by collection and id, and the deleted definitions that it has closed.
@@ -103,7 +109,7 @@ impl Indexes {
 
     /// Whether the index covers all documents.
     pub fn is_built(&self, collection: u32, id: u32) -> bool {
-        self.get(collection, id).is_some_and(|index| index.built && !index.may_lack_documents())
+        self.get(collection, id).is_some_and(|index| index.is_complete())
     }
 
     /// The index with this id, if it is global and not closed.

@@ -2,7 +2,7 @@
 //!
 //! Apply uses no clock, randomness or hash map order, so replicas that apply the same log hold the same bytes (I5).
 //! All effects of a log entry form one [`Batch`](store::Batch), to which the caller adds the applied
-//! position (I4). This crate knows nothing of Raft, the network or the engine: it only reads a [`View`].
+//! position (I4). This crate knows nothing of Raft, the network or the engine: apply only reads a [`View`].
 //!
 //! | prefix | key | value |
 //! |---|---|---|

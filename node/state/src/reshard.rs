@@ -2,8 +2,10 @@
 //!
 //! A **source** keeps serving while its records are copied, and journals the keys that change meanwhile. Then it is
 //! **sealed**, after which nothing changes. A **target** is a new shard that installs the records of its hashes, and
-//! at last inherits the time, positions and rules of its sources.
+//! at last inherits the time, positions and rules of its sources. In a local split it starts from a [`seed`].
 
+#[doc(hidden)]
+pub mod seed;
 pub mod source;
 pub mod target;
 #[cfg(test)]

@@ -366,6 +366,11 @@ pub(super) fn hash_of(key: &[u8]) -> Option<u64> {
     parse_key(key).filter(|(kind, ..)| matches!(*kind, ENTRY | COPY | WAITING)).map(|(.., hash)| hash)
 }
 
+/// Whether the value under `key` is an entry that a restore has moved out of the expiry index.
+pub(super) fn is_deferred_expiry(key: &[u8]) -> bool {
+    matches!(parse_key(key), Some((DEFERRED_EXPIRY, ..)))
+}
+
 /// The records of `leases`, up to the first one that is gone.
 ///
 /// # Errors

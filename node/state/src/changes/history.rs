@@ -13,8 +13,9 @@ use prost::Message;
 use super::retention::Outline;
 use super::{Rule, Rules, decode, position_of};
 use crate::apply::{bytes_u64, subtract};
+use crate::size::Usage;
 use crate::store::StoreError;
-use crate::{Apply, View};
+use crate::{Apply, Header, View};
 
 #[derive(Clone, PartialEq, Message)]
 pub struct History {
@@ -104,6 +105,16 @@ impl Rules {
         }
         parts
     }
+}
+
+/// Counts a record that goes straight into a seed, as [`Apply::install_change`] would.
+pub(crate) fn count_seeded(header: &mut Header, usage: &mut BTreeMap<u32, Usage>, key: &[u8], value: &[u8]) {
+    let bytes = bytes_u64(key.len() + value.len());
+    if let Ok(Outline { collection, images: Some(_), .. }) = Outline::decode(value) {
+        usage.entry(collection).or_default().changes_bytes += bytes;
+    }
+    header.changes_bytes += bytes;
+    header.changes_last = header.changes_last.max(position_of(key));
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {

@@ -28,6 +28,20 @@ pub(super) struct RowRecord {
     pub expires_ms: Option<u64>,
 }
 
+/// The index of a row, and the hash of its document's id.
+pub(crate) struct RowOwner {
+    pub index: u32,
+    pub hash: u64,
+}
+
+pub(crate) fn owner_of_row(key: &[u8], value: &[u8]) -> Result<RowOwner, StoreError> {
+    let row = RowRecord::decode(value).map_err(|error| damaged("index row", &error))?;
+    let index = key.get(1..).and_then(<[u8]>::first_chunk).copied().map(u32::from_be_bytes);
+    let hash = key.get(row.document_at as usize..).and_then(keys::parse_number);
+    let (index, hash) = index.zip(hash).ok_or_else(|| damaged("index row", &"its key is too short"))?;
+    Ok(RowOwner { index, hash })
+}
+
 /// A document's parsed storage key.
 pub(super) struct ParsedKey<'a> {
     key: &'a [u8],

@@ -40,7 +40,7 @@ const LARGE_BYTES_MAX: u64 = 32 << 20;
 /// The kinds of records that [`owner_of`] knows, in key order.
 const COPIED: [u8; 5] = [keys::CHANGE, keys::DOCUMENT, keys::RELEASED, keys::IDEMPOTENCY, keys::SUBSCRIPTION];
 
-fn journal_key(entry: u64, number: u32) -> Bytes {
+pub(super) fn journal_key(entry: u64, number: u32) -> Bytes {
     [&[keys::JOURNAL][..], &entry.to_be_bytes(), &number.to_be_bytes()].concat().into()
 }
 

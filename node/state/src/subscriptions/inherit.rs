@@ -1,15 +1,26 @@
 //! The backlogs that a shard inherits in a split or merge.
 
+use std::sync::Arc;
+
 use borough_proto::format::Feature;
 use borough_proto::wire::{self, HashRange};
 use bytes::Bytes;
 use prost::Message;
 
-use super::{ENTRY, Entry, Queue, Queues, WAITING, parse_key};
+use super::{ENTRY, Entry, QUEUE, Queue, Queues, WAITING, parse_key};
 use crate::store::StoreError;
 use crate::{Apply, View, changes, damaged};
 
 impl Queues {
+    /// Adds the queue that a scan has found under `key`. Other records are ignored.
+    pub(crate) fn load_record(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+        if let Some((QUEUE, ..)) = parse_key(key) {
+            let queue = Queue::decode(value).map_err(|error| damaged("subscription", &error))?;
+            self.0.insert(queue.info.id, Arc::new(queue));
+        }
+        Ok(())
+    }
+
     /// A stored record as a target gets it: without a lease from before the last seek, whose position it will not know.
     ///
     /// # Errors

@@ -62,6 +62,8 @@ pub enum Defect {
     ForwardApplied,
     /// A split or merge does not copy idempotency records.
     ForgetKeys,
+    /// A local split leaves half of the documents out of its seeds (I16).
+    SeedLosesDocuments,
     /// A replaced shard forwards a listing to its first successor only.
     ListByMap,
     /// Recovery aborts a prepare without asking the coordinator's shard (I12).
@@ -157,6 +159,7 @@ mod chosen {
         ("serve-released", Defect::ServeReleased),
         ("forward-applied", Defect::ForwardApplied),
         ("forget-keys", Defect::ForgetKeys),
+        ("seed-loses-documents", Defect::SeedLosesDocuments),
         ("list-by-map", Defect::ListByMap),
         ("commit-by-guess", Defect::CommitByGuess),
         ("no-fence", Defect::NoFence),
