@@ -27,6 +27,7 @@ mod members;
 mod messages;
 mod purge;
 mod reads;
+mod seed;
 mod shortcuts;
 
 pub(crate) use members::Wait;

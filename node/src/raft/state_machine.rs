@@ -94,6 +94,10 @@ pub trait Machine: Send + Sync + 'static {
         self.apply(space, commands, position(commands.len()))
     }
 
+    /// Called after each batch, before its index is published. `begin_scan` starts a scan of the state that it has left.
+    #[doc(hidden)]
+    fn after_batch(&self, _begin_scan: &dyn Fn() -> PointInTime) {}
+
     /// What the limits on the group's log are multiplied by.
     fn limit_factor(&self) -> u64 {
         1
@@ -483,6 +487,7 @@ impl ReplicaState {
         if let Some(summed) = marker.filter(|_| !self.is_witness()) {
             self.scrub.begin(self.begin_hash(summed));
         }
+        self.machine.after_batch(&|| self.begin_scan().0);
         for (entry, _) in &items {
             if let EntryPayload::Membership(membership) = &entry.payload
                 && self.group != GroupId::META

@@ -14,6 +14,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::Clock;
+use super::checkpoints::Checkpoints;
 use super::cost::Estimator;
 use super::locks::Locks;
 use super::row_cache::RowCache;
@@ -28,11 +29,12 @@ use crate::state::changes::Rules;
 use crate::state::dedup::retention::TrimmedKeys;
 use crate::state::index::Indexes;
 use crate::state::reshard::Phase;
+use crate::state::reshard::seed::Checkpoint;
 use crate::state::size::Sizes;
 use crate::state::subscriptions::Queues;
 use crate::state::txn::Table;
 use crate::state::{self, Emptied, Header, Memory};
-use crate::store::snapshot::{Instance, VersionedSpace};
+use crate::store::snapshot::{Instance, PointInTime, VersionedSpace};
 use crate::store::{Space, StoreError};
 
 /// The state machine of one shard replica.
@@ -77,6 +79,7 @@ pub struct ShardMachine {
     pub queues: watch::Sender<Arc<Queues>>,
     /// Until then its leader refuses prepares and commit records, so that the shard can be sealed.
     pub quiet_until: Mutex<Option<tokio::time::Instant>>,
+    pub(crate) checkpoints: Checkpoints,
     /// While its idempotency records cannot be made to fit, the most bytes of them that a caller may hold.
     pub key_share: Mutex<Option<u64>>,
     /// The stamp of the newest idempotency record that this process has evicted. Below format 3 the header lacks it.
@@ -122,6 +125,7 @@ impl ShardMachine {
             rules: ArcSwap::default(),
             queues: watch::Sender::default(),
             quiet_until: Mutex::default(),
+            checkpoints: Checkpoints::default(),
             key_share: Mutex::default(),
             keys_evicted_ms: AtomicU64::new(0),
             reads: AtomicU64::new(0),
@@ -231,6 +235,8 @@ impl Machine for ShardMachine {
     }
 
     fn load(&self, space: &VersionedSpace) -> Result<(), StoreError> {
+        // Its scan is of the space that a snapshot has replaced.
+        self.checkpoints.give_up_if(|_, _| true);
         let header = state::load_header(space)?;
         let (indexes, table) =
             if header.has_tables { (Indexes::load(space)?, Table::load(space)?) } else { Default::default() };
@@ -269,11 +275,15 @@ impl Machine for ShardMachine {
     ) -> Result<Vec<Reply>, StoreError> {
         self.apply_until(space, commands, INLINE_EFFORT_MAX, position)
     }
+
+    fn after_batch(&self, begin_scan: &dyn Fn() -> PointInTime) {
+        self.checkpoints.scan_if_due(begin_scan);
+    }
 }
 
 impl ShardMachine {
     /// Ends the batch once its effort and its writes pass `effort_max`. Small entries can name large documents, so only
-    /// this bounds its time and memory (I8).
+    /// this bounds its time and memory (I8). If there is such a limit, a checkpoint also ends the batch.
     fn apply_until(
         &self,
         space: &VersionedSpace,
@@ -287,8 +297,9 @@ impl ShardMachine {
         let mut memory = self.memory.lock();
         let mut apply = state::resume(space, before, std::mem::take(&mut *memory));
         let (mut replies, mut effort) = (Vec::with_capacity(commands.len()), 0);
+        let mut checkpoint = None;
         for (index, bytes) in commands {
-            if effort + apply.written_bytes() > effort_max {
+            if checkpoint.is_some() || effort + apply.written_bytes() > effort_max {
                 break;
             }
             replies.push(match in_place(bytes.len(), || wire::Command::decode(bytes.clone())) {
@@ -296,6 +307,7 @@ impl ShardMachine {
                     if !state::txn::releases_locks(&command) {
                         self.last_write.store(*index, Ordering::Release);
                     }
+                    checkpoint = Checkpoint::of(*index, &command).filter(|_| effort_max < usize::MAX);
                     let own = apply.effort(&command);
                     effort += own;
                     Reply::Shard(in_place(own, || apply.apply(*index, &command))?)
@@ -349,6 +361,9 @@ impl ShardMachine {
         drop(no_readers);
         // Last: whoever has seen the shard's time finds what was written and locked until then.
         *self.header.lock() = applied.header;
+        if let Some(checkpoint) = checkpoint.filter(|checkpoint| checkpoint.is_journaled(&applied.header)) {
+            self.checkpoints.reach(checkpoint);
+        }
         if applied.swept.documents > 0 {
             metrics::counter!("borough_swept_documents_total").increment(applied.swept.documents);
         }
