@@ -264,7 +264,7 @@ impl Node {
         let mut wanted: HashMap<ReplicaId, (GroupId, bool)> = HashMap::new();
         for (group, info) in map.wire().groups() {
             // The first replica of a new group makes it; every other one is told by the leader.
-            let first = info.replicas.len() == 1 && info.epoch == 1;
+            let first = info.replicas.len() == 1 && info.epoch == 1 && !map.starts_from_seed(group);
             for replica in info.replicas.iter().filter(|replica| replica.node == me.get()) {
                 wanted.insert(
                     ReplicaId(replica.id),
@@ -301,7 +301,9 @@ impl Node {
             }
         }
         for target in map.wire().targets() {
-            failures.extend(self.initialize_target(target).await.err());
+            if !map.starts_from_seed(ShardId(target.id).into()) {
+                failures.extend(self.initialize_target(target).await.err());
+            }
         }
         if let Err(error) = self
             .registry

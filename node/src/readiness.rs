@@ -40,6 +40,10 @@ async fn wait_for(node: &Node, replica: ReplicaId) {
     let mut in_vain = Duration::ZERO;
     while in_vain < node.config.raft.down_after {
         let Some(group) = node.groups.replica(replica) else { return };
+        // It has no leader to catch up with until the other nodes have ended their passes.
+        if group.state.applied() == 0 && node.map.get().starts_from_seed(group.group) {
+            return;
+        }
         let (asked, lag_max) = (Instant::now(), group.extend_wait(LAG_MAX, 3));
         let in_step = group.is_in_step(lag_max).await;
         if in_step == Some(true) {

@@ -171,6 +171,8 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
             leader: view.is_leader,
             term: view.term,
             applied_index: *group.state.applied_index().borrow(),
+            // After the index, so that a replica which has applied a checkpoint does not seem to have missed it.
+            pass: machine.and_then(|machine| machine.checkpoints.report()),
             keys: header.documents,
             time_ms: header.time_ms,
             repaired: header.repaired(),

@@ -57,6 +57,7 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         ("placement", drive::run(shared()).map(Ok).boxed()),
         ("confirmation", crate::background::confirm::run(shared()).map(Ok).boxed()),
         ("split and merge", crate::reshard::schedule::run(shared()).map(Ok).boxed()),
+        ("local split", crate::reshard::pass::run(shared()).map(Ok).boxed()),
         ("split cleanup", crate::reshard::serve::reopen_sources(shared()).map(Ok).boxed()),
         ("transaction recovery", recovery::run(shared()).map(Ok).boxed()),
         ("index maintenance", indexes::run(shared()).map(Ok).boxed()),

@@ -379,7 +379,8 @@ fn factor(catalog: &wire::Catalog, map: &wire::ClusterMap) -> usize {
 fn best_report(shard: ShardId, observed: &Observed) -> Option<&wire::ReplicaReport> {
     let leader = observed.leader(shard);
     let reports = observed.replicas(shard);
-    let last = reports.max_by_key(|(node, report)| (Some(*node) == leader, report.applied_index));
+    let last =
+        reports.max_by_key(|(node, report)| (Some(*node) == leader, report.applied_index, report.bytes));
     last.map(|(_, report)| report)
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod journal;
 pub(crate) mod restore;
 pub(crate) mod room;
 mod saturation;
+pub(crate) mod seeds;
 
 use std::time::Duration;
 
@@ -80,7 +81,8 @@ pub fn start(
     nodes.sort_by_key(|&node| Some(node) != observed.leader(ShardId(shard.id)));
     let (sources, nodes) =
         (sources.iter().map(|info| info.id).collect(), nodes.into_iter().map(NodeId::get).collect());
-    Ok(Start { sources, nodes, bytes, local_targets: 0 })
+    let local_targets = if !merge && seeds::is_local(map, observed, shard) { 2 } else { 0 };
+    Ok(Start { sources, nodes, bytes, local_targets })
 }
 
 /// Whether the node's new replicas get trees of their own in fjall. Below format 4, they share one database, which

@@ -4,6 +4,8 @@
 //! If the meta group loses its quorum during the switch, the sources' hash range is unavailable until the
 //! quorum returns.
 
+mod local;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +29,7 @@ use crate::pace::{Allowance, StepSize};
 use crate::placement::catalog::operations::is_open;
 use crate::placement::catalog::reshard::unconfirmed_deletion;
 use crate::placement::reshard::journal::Journal;
-use crate::placement::reshard::{check_replicas, is_lost, room};
+use crate::placement::reshard::{check_replicas, is_lost, room, seeds};
 use crate::state::reshard::source::is_in_journal;
 
 const RETRY: Duration = Duration::from_millis(20);
@@ -63,13 +65,8 @@ pub(super) struct Driver<'a> {
 impl Driver<'_> {
     pub async fn run(&self) {
         let operation = self.reshard.operation;
-        let action = match self.prepare().await {
-            Ok(sealed_at) => {
-                metrics::histogram!(SWITCH_SECONDS).record(sealed_at.elapsed());
-                tracing::info!(operation, "the new shards are complete; switching to them");
-                crash::reached("adopted");
-                Action::Commit(true)
-            }
+        let action = match self.next_action().await {
+            Ok(action) => action,
             // It was cancelled, and its sources have noticed first.
             Err(_) if self.node.map.get().wire().running_reshard() != Some(self.reshard) => return,
             Err(reason) => {
@@ -80,20 +77,46 @@ impl Driver<'_> {
         record(self.node, catalog_change(self.reshard.id, action)).await;
     }
 
-    /// Makes the targets complete. Returns when the sealing of the sources began.
-    async fn prepare(&self) -> Result<Instant> {
-        let (map, wire::Reshard { sources, targets, .. }) = (self.node.map.get(), self.reshard);
+    /// Works until the catalog has something to record. A choice of seeds changes the map, which starts the next driver.
+    async fn next_action(&self) -> Result<Action> {
+        if self.reshard.awaits_seeds() {
+            return Box::pin(self.compare_passes()).await.map(Action::ChooseSeeds);
+        }
+        let sealed_at = self.prepare().await?;
+        metrics::histogram!(SWITCH_SECONDS).record(sealed_at.elapsed());
+        tracing::info!(operation = self.reshard.operation, "the new shards are complete; switching to them");
+        crash::reached("adopted");
+        Ok(Action::Commit(true))
+    }
+
+    fn ready_indexes(&self) -> Result<wire::CreateTarget> {
+        let map = self.node.map.get();
         unconfirmed_deletion(map.wire()).map_or(Ok(()), Err)?;
         // No index becomes ready meanwhile. The targets build the others once they serve.
         let indexes =
             map.wire().indexes.iter().filter(|index| index.state() == IndexState::Ready).cloned().collect();
-        self.propose_to(targets, Task::Create(wire::CreateTarget { indexes })).await?;
+        Ok(wire::CreateTarget { indexes })
+    }
+
+    /// Starts the sources' journals, unless they have started. Also returns whether a source is sealed.
+    async fn begin(&self, map: &wire::ClusterMap) -> Result<(Journal<'_>, bool)> {
+        let sources = &self.reshard.sources;
         // A new meta leader has no reports yet. It does not wait for dead nodes, because the sources may be sealed.
         if let Some(term) = self.node.meta().map(|meta| meta.view().term) {
             hear_all(self.node, term, REPORTS_DUE).await;
         }
-        let journal = Journal::new(map.wire(), &self.node.observed.lock(), sources, &self.node.config.limits);
+        let journal = Journal::new(map, &self.node.observed.lock(), sources, &self.node.config.limits);
         let begun = self.propose_to(sources, Task::Begin(journal.bytes_max)).await?;
+        Ok((journal, begun.iter().any(|reply| reply.sealed.is_some())))
+    }
+
+    /// Makes the targets complete. Returns when the sealing of the sources began.
+    async fn prepare(&self) -> Result<Instant> {
+        let (map, wire::Reshard { sources, targets, .. }) = (self.node.map.get(), self.reshard);
+        // A seeded target ignores the entry, which then only waits for its first leader.
+        let create = if self.reshard.local { wire::CreateTarget::default() } else { self.ready_indexes()? };
+        self.propose_to(targets, Task::Create(create)).await?;
+        let (journal, is_sealed) = self.begin(map.wire()).await?;
         let pairs = sources.iter().flat_map(|source| targets.iter().map(move |target| (source.id, target)));
         let mut streams: Vec<_> = pairs
             .map(|(source, to)| Stream {
@@ -103,7 +126,8 @@ impl Driver<'_> {
                 cursor: Bytes::new(),
             })
             .collect();
-        if !begun.iter().any(|reply| reply.sealed.is_some()) {
+        if !is_sealed {
+            self.await_snapshots().await?;
             self.copy_and_quiesce(&mut streams, &journal).await?;
         }
         let (since, switch_max) = (Instant::now(), self.node.peers.round_trips.extend(SWITCH_MAX, 20));
@@ -351,6 +375,10 @@ impl Driver<'_> {
     /// Nothing repairs a target, and its nodes cannot be drained while it waits.
     fn check_targets(&self, failing: u32) -> Result<()> {
         let observed = self.node.observed.lock();
+        // Any replica with a seed can become the first leader.
+        if self.reshard.local {
+            return seeds::check_installed(self.reshard, &observed);
+        }
         let target = self.reshard.targets.iter().filter(|target| target.id == failing);
         let is_lost = |replica: &&wire::ReplicaInfo| is_lost(&observed, replica);
         // An election after the loss of one replica is no reason to give up.

@@ -137,7 +137,12 @@ pub async fn plan(
     let (map, id) = (node.map.get(), wanted.shard);
     let shard = map.shard(ShardId(id)).ok_or_else(|| format!("there is no shard {id}"))?;
     Feature::Resharding.check_nodes(map.wire())?;
-    let start = reshard::start(map.wire(), &node.observed.lock(), shard, wanted.merge)?;
+    let mut start = reshard::start(map.wire(), &node.observed.lock(), shard, wanted.merge)?;
+    // An operator who asks for a split gets two halves.
+    if start.local_targets > 0 && cause.is_some() {
+        start.local_targets =
+            reshard::seeds::targets_needed(map.wire(), &node.observed.lock(), &node.config.placement, shard);
+    }
     // No large or hot id is a reason to leave nodes idle.
     if !wanted.merge && !wanted.force && cause != Some(Cause::IdleNodes) {
         let found = call(node, request(id, Call::Inspect(true))).await.map_err(|fault| fault.detail)?;

@@ -110,16 +110,20 @@ async fn propose(
     deadline: Instant,
 ) -> Result<wire::ReshardReply, Fault> {
     let (id, seals) = (task.id, matches!(task.task, Some(Task::Seal(_))));
+    let is_checkpoint = matches!(task.task, Some(Task::Checkpoint(_)));
     let copied = if let Some(Task::Copy(page)) = &task.task { Some(page.source) } else { None };
     if seals {
         // A transaction that was admitted just before the last quiesce may be as slow as any other.
         quiesce(leader, CALL_MAX).await?;
     }
-    leader
+    let (_, index) = leader
         .propose(&mut wire::Command { reshard_task: Some(Box::new(task)), ..Default::default() }, deadline)
         .await?;
     let (header, storage) = (leader.machine().header(), leader.storage());
     let sealed = header.reshard == id && header.phase() == Phase::Sealed;
+    if is_checkpoint {
+        check(&header, id)?;
+    }
     if seals && !sealed {
         check(&header, id)?;
         return Err(busy("a transaction or a seek is unfinished"));
@@ -131,7 +135,7 @@ async fn propose(
     let cursor = copied.map(|source| target::cursor(&storage.space, source)).transpose();
     let page =
         cursor.map_err(|error| unreadable(&error))?.map(|next| wire::CopyPage { next, ..Default::default() });
-    Ok(wire::ReshardReply { page, sealed: sealed.then(Default::default), ..Default::default() })
+    Ok(wire::ReshardReply { page, sealed: sealed.then(Default::default), index, ..Default::default() })
 }
 
 async fn read_page(leader: &Leader, wanted: wire::ReadSource) -> Result<wire::ReshardReply, Fault> {

@@ -55,6 +55,13 @@ impl ClusterMap {
         self.wire.targets().iter().any(|info| info.id == shard.get())
     }
 
+    /// Whether `group` is a target of the running local split. None of its replicas may create it empty.
+    #[doc(hidden)]
+    pub fn starts_from_seed(&self, group: GroupId) -> bool {
+        self.wire.running_reshard().is_some_and(|running| running.local)
+            && group.shard().is_some_and(|shard| self.is_target(shard))
+    }
+
     /// Whether `shard` was created by a split or merge, so that an empty replica of it lacks data.
     pub fn was_target(&self, shard: ShardId) -> bool {
         self.wire

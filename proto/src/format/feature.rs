@@ -285,5 +285,11 @@ pub(crate) const GAINS: [(u32, &[&str]); 4] = [
             "Go's numeric zone names and `İ` in `if`, jobs, and new indexes and rules",
         ],
     ),
-    (V6, &["storing the advice in refused writes as codes, so that newer releases can improve its wording"]),
+    (
+        V6,
+        &[
+            "storing the advice in refused writes as codes, so that newer releases can improve its wording",
+            "splits on fjall that copy the data only once, within each node",
+        ],
+    ),
 ];

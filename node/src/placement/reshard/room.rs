@@ -81,7 +81,9 @@ pub(crate) fn check_disks(
     let is_copy =
         |replica: &&wire::ReplicaReport| !replica.meta && targets.iter().any(|info| info.id == replica.shard);
     let is_filled_by_copy = |report: &wire::NodeReport| {
-        let copied = report.replicas.iter().filter(is_copy).map(size_of_replica).fold(0, u64::saturating_add);
+        let copied = report.replicas.iter().filter(is_copy).map(size_of_replica);
+        let passes = report.replicas.iter().filter_map(|replica| replica.pass.as_ref());
+        let copied = copied.chain(passes.map(|pass| pass.other_bytes)).fold(0, u64::saturating_add);
         let lacking = observed.reserve_bytes(report).saturating_sub(report.disk_free_bytes);
         (1..=copied.saturating_mul(disk_per_byte(map, report))).contains(&lacking)
     };

@@ -1,3 +1,4 @@
+mod local;
 mod small;
 
 use borough_proto::wire::catalog_command::Change;

@@ -1,0 +1,77 @@
+//! The meta leader's steps in a local split, before the targets follow the journal.
+//!
+//! It keeps nothing itself: the nodes' reports say how far their passes are, and the catalog has the choice of seeds.
+
+use std::time::Duration;
+
+use borough_proto::wire::{self, reshard_task::Task};
+use tokio::time::{Instant, sleep};
+
+use super::{Driver, Result};
+use crate::fault::crash;
+use crate::placement::reshard::seeds::{self, Verdict};
+
+const POLL: Duration = Duration::from_millis(20);
+/// How long after a checkpoint the replicas that have not applied it are waited for.
+const LAG_MAX: Duration = Duration::from_secs(10);
+/// The split fails when the passes over this many checkpoints have all been given up.
+const CHECKPOINTS_MAX: u32 = 3;
+/// Snapshots that make no progress for this long are not waited for.
+const STALL_MAX: Duration = Duration::from_secs(10);
+
+impl Driver<'_> {
+    /// Has the nodes write their seeds, and returns those on which they agree.
+    pub(super) async fn compare_passes(&self) -> Result<wire::Seeds> {
+        let map = self.node.map.get();
+        self.begin(map.wire()).await?;
+        let (mut checkpoint, mut since, mut checkpoints) = (0, Instant::now(), 0);
+        loop {
+            self.check_disks()?;
+            if !self.is_paused() {
+                self.check_redundancy()?;
+                let awaits_laggards = since.elapsed() < LAG_MAX;
+                let verdict =
+                    seeds::judge(self.reshard, &self.node.observed.lock(), checkpoint, awaits_laggards);
+                match verdict {
+                    Verdict::Wait => {}
+                    Verdict::Agreed(seeds) => {
+                        crash::reached("seeds-compared");
+                        return Ok(seeds);
+                    }
+                    Verdict::Differ { one, other } => {
+                        let (one, other) = (one.get(), other.get());
+                        return Err(format!(
+                            "nodes {one} and {other} have written different data for the new shards, so their replicas may differ; run `borough cluster check`"
+                        ));
+                    }
+                    Verdict::NoPass if checkpoints == CHECKPOINTS_MAX => {
+                        return Err("no node could write the new shards; their logs say why".to_owned());
+                    }
+                    Verdict::NoPass => {
+                        // This fails if the passes have ended because the journal has.
+                        let task = Task::Checkpoint(self.ready_indexes()?);
+                        let replies = self.propose_to(&self.reshard.sources, task).await?;
+                        checkpoint = replies.first().map_or(0, |reply| reply.index);
+                        (since, checkpoints) = (Instant::now(), checkpoints + 1);
+                    }
+                }
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// Waits for the replicas that have no seed and are being sent a snapshot. A target that served without them could
+    /// not lose another node.
+    pub(super) async fn await_snapshots(&self) -> Result<()> {
+        let (mut most, mut since) = (0, Instant::now());
+        while self.reshard.local && since.elapsed() < STALL_MAX {
+            let Some(bytes) = seeds::arriving_bytes(self.reshard, &self.node.observed.lock()) else { break };
+            if bytes > most {
+                (most, since) = (bytes, Instant::now());
+            }
+            self.check_disks()?;
+            sleep(POLL).await;
+        }
+        Ok(())
+    }
+}
