@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use borough_node::config::EngineKind;
 use borough_node::{Config, blocking};
 use borough_proto::ShardId;
 use jepsen_tests::record::Kind;
@@ -375,6 +376,8 @@ fn config(id: HostId, schedule: &Schedule) -> Config {
         }),
         ..Config::default()
     };
+    // The engine is always in memory, but its name decides whether splits are local.
+    config.engine = if schedule.load.seed.is_multiple_of(4) { EngineKind::Sled } else { EngineKind::Fjall };
     config.log.segment_bytes = schedule.segment_bytes;
     config.log.purge_after_bytes = schedule.purge_after_bytes;
     config.log.cache_bytes = 64 << 10;

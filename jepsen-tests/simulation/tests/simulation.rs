@@ -62,6 +62,15 @@ fn a_deposed_leader_serves_no_stale_read() {
     }
 }
 
+/// This also shows that the schedules have local splits.
+#[cfg(feature = "defects")]
+#[test]
+#[ignore = "run by .ci/full: a dozen schedules"]
+fn seeds_that_lose_documents_are_found_out() {
+    let outcomes = run_with(Some("seed-loses-documents"), "1..12", &[]);
+    assert!(outcomes.values().any(|outcome| outcome["violations"] != json!([])), "{outcomes:#?}");
+}
+
 /// A scene almost always catches its defect. The seed can delay a pre-vote, so up to three are tried.
 #[cfg(feature = "defects")]
 #[test]

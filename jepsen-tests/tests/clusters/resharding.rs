@@ -5,6 +5,7 @@
 mod forwarding;
 mod growing;
 mod large;
+mod local;
 mod long;
 mod shrinking;
 mod small;
@@ -26,6 +27,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 const COPY_RATE: &str = "BOROUGH_LIMITS__SNAPSHOT_BYTES_PER_SECOND";
+/// On this engine, splits are local.
+const FJALL: (&str, &str) = ("BOROUGH_ENGINE", "fjall");
 
 fn env(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
     pairs.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
@@ -65,9 +68,18 @@ async fn count(http: &Http, collection: &str, query: &str) -> Result<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn splits_are_refused_cancelled_paused_and_cleaned_up() -> Result<()> {
+    Box::pin(control_splits(("BOROUGH_ENGINE", "sled"))).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn local_splits_are_refused_cancelled_paused_and_cleaned_up() -> Result<()> {
+    Box::pin(control_splits(FJALL)).await
+}
+
+async fn control_splits(engine: (&str, &str)) -> Result<()> {
     // At this rate, copying the large id takes a minute.
     let mut cluster =
-        one_shard(1, &[(COPY_RATE, "65536"), ("BOROUGH_PLACEMENT__KEEP_REPLACED", "1s")]).await?;
+        one_shard(1, &[engine, (COPY_RATE, "65536"), ("BOROUGH_PLACEMENT__KEEP_REPLACED", "1s")]).await?;
     hot_id(&cluster).await.context("hot id")?;
     large_id(&cluster.http()).await.context("large id")?;
     cancel(&cluster).await.context("cancel")?;

@@ -9,11 +9,12 @@ use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
 use jepsen_tests::load::{Load, Shape};
 use jepsen_tests::proxy::{End, Rule};
 use jepsen_tests::wait::until;
-use jepsen_tests::{replicas, reshard};
+use jepsen_tests::{check_eq, replicas, reshard};
 
 use super::tokens::{self, Steps};
 use super::transactions::during_transfers;
-use super::{connect, forwarding, one_shard, shards};
+use super::{FJALL, connect, count, env, forwarding, one_shard, shards};
+use crate::watch::write_round;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by .ci/full: four crashes and restarts"]
@@ -31,6 +32,48 @@ async fn a_new_meta_leader_completes_the_switch() -> Result<()> {
     load.stop(100).await?;
     let equal = replicas::compare(&cluster).await?;
     ensure!(equal.is_valid(), "{equal}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/full: eight crashes and restarts"]
+async fn a_local_split_survives_a_crash_at_each_step() -> Result<()> {
+    let mut cluster = one_shard(3, &[FJALL]).await?;
+    let load = Load::start(&cluster.http(), cluster.ids_by_shard("load", 16).await?, Shape::default());
+    let pass = ["checkpoint-taken", "seeds-partly-written", "seeds-written"];
+    for point in
+        pass.into_iter().chain(["seeds-compared", "seeds-chosen", "seed-installed", "released", "adopted"])
+    {
+        crash(&mut cluster, &load, point, false).await.context(point)?;
+    }
+    load.stop(100).await?;
+    let equal = replicas::compare(&cluster).await?;
+    ensure!(equal.is_valid(), "{equal}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/full: two crashes and restarts"]
+async fn seeds_that_all_nodes_have_lost_are_written_again_unless_they_were_chosen() -> Result<()> {
+    let mut cluster = one_shard(1, &[FJALL]).await?;
+    let http = &cluster.http();
+    for (round, (point, end)) in (0..).zip([("seeds-chosen", "failed"), ("seeds-written", "done")]) {
+        write_round(http, "users", 20, round).await?;
+        let breakpoint = Breakpoint::set(&cluster.nodes[0], point)?;
+        // The node may stop before it has answered.
+        let request = reshard::start(http, 0, false);
+        let stopping = async { tokio::join!(request, tokio::time::sleep(HEAL_LIMIT)) };
+        ensure!(breakpoint.hit_during(Box::pin(stopping)).await, "{point} was not reached");
+        cluster.nodes[0].kill()?;
+        cluster.nodes[0].launch().await?;
+        let split = until(HEAL_LIMIT, "the split to be listed", || async {
+            let operations = cluster.status().await?.operations;
+            let splits = operations.into_iter().filter(|operation| operation.kind == "split");
+            splits.max_by_key(|operation| operation.started_ms).context("no split")
+        });
+        reshard::wait_for(http, &split.await?.id, end).await.context(point)?;
+        check_eq!(until(HEAL_LIMIT, "the count", || count(http, "users", "")).await?, 20);
+    }
     Ok(())
 }
 
@@ -87,11 +130,33 @@ async fn a_transaction_that_never_ends_fails_the_split_with_a_remedy() -> Result
     http.put("/v1/users/afterwards", &serde_json::json!({})).expect(201).await.map(drop)
 }
 
-/// `test` must fail on a cluster with `defect`, with a message that contains `symptom`.
-async fn detects(defect: &str, symptom: &str, test: impl AsyncFnOnce(&Cluster) -> Result<()>) -> Result<()> {
-    let cluster = one_shard(1, &[("JEPSEN_DEFECT", defect)]).await?;
-    let error = Box::pin(test(&cluster)).await.err().with_context(|| format!("{defect} was not found"))?;
-    ensure!(format!("{error:#}").contains(symptom), "{defect}: expected {symptom:?}, got {error:#}");
+/// On both engines, `test` must fail on a cluster with `defect`, with a message that contains `symptom`.
+async fn detects(defect: &str, symptom: &str, test: impl AsyncFn(&Cluster) -> Result<()>) -> Result<()> {
+    for engine in ["sled", "fjall"] {
+        let cluster = one_shard(1, &[("JEPSEN_DEFECT", defect), ("BOROUGH_ENGINE", engine)]).await?;
+        let error = Box::pin(test(&cluster)).await.err();
+        let error = error.with_context(|| format!("{defect} was not found on {engine}"))?;
+        ensure!(format!("{error:#}").contains(symptom), "{defect}: expected {symptom:?}, got {error:#}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/full: a cluster with a defect"]
+async fn detects_a_node_whose_seeds_differ() -> Result<()> {
+    let mut cluster = one_shard(3, &[FJALL]).await?;
+    let node = &mut cluster.nodes[2];
+    node.kill()?;
+    node.launch.env.extend(env(&[("JEPSEN_DEFECT", "seed-loses-documents")]));
+    node.launch().await?;
+    cluster.wait_whole(HEAL_LIMIT).await?;
+    let http = &cluster.http();
+    write_round(http, "users", 20, 0).await?;
+    let id = reshard::start(http, 0, false).await?;
+    reshard::wait_for(http, &id, "failed").await?;
+    let reason = reshard::operation(http, &id).await?.waits.unwrap_or_default();
+    ensure!(reason.contains("have written different data"), "{reason}");
+    check_eq!((shards(http).await?, count(http, "users", "").await?), (vec![0], 20));
     Ok(())
 }
 

@@ -18,7 +18,7 @@ use super::ENGINES;
 use crate::slow::damage::break_log;
 use crate::slow::erasure::person::{KEPT, Person, erase, may_remain};
 use crate::slow::erasure::search::{self, marker};
-use crate::slow::erasure::{ensure_only, every_marker_is_found, start, start_purge};
+use crate::slow::erasure::{ensure_only, erased_through_ms, every_marker_is_found, start, start_purge};
 use crate::slow::rollback_warnings::{STORED_CLUSTER, unpack};
 
 /// `disturb` erases the person and starts a purge, whose id it returns.
@@ -26,7 +26,15 @@ async fn check(
     engines: [&str; 2],
     disturb: impl AsyncFnOnce(&mut Cluster, &Person) -> Result<String>,
 ) -> Result<()> {
-    let mut cluster = Box::pin(start(engines, Options::default())).await?;
+    Box::pin(check_with(engines, Options::default(), disturb)).await
+}
+
+async fn check_with(
+    engines: [&str; 2],
+    options: Options,
+    disturb: impl AsyncFnOnce(&mut Cluster, &Person) -> Result<String>,
+) -> Result<()> {
+    let mut cluster = Box::pin(start(engines, options)).await?;
     let run = Box::pin(async {
         let mut person = Box::pin(Person::define(&cluster)).await?;
         Box::pin(person.write()).await?;
@@ -134,6 +142,45 @@ async fn an_erasure_during_a_split_reaches_its_source_and_targets() -> Result<()
         let split = reshard::start(http, found.need(headers::SHARD)?.parse()?, false).await?;
         person.erase().await?;
         let purge = start_purge(http).await?;
+        reshard::wait_for(http, &split, "done").await?;
+        Ok(purge)
+    }))
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/full: a cluster of its own"]
+async fn a_purge_waits_for_a_checkpoint_from_before_the_erasure() -> Result<()> {
+    let slow = [
+        ("BOROUGH_LIMITS__SNAPSHOT_BYTES_PER_SECOND", "65536"),
+        ("BOROUGH_LIMITS__SNAPSHOTS_GIVE_WAY", "false"),
+    ];
+    let env = slow.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let options = Options { env, ..Options::default() };
+    Box::pin(check_with(["fjall"; 2], options, async |cluster: &mut Cluster, person: &Person| {
+        let http = &cluster.http();
+        let found = http.get(&format!("/v1/people/{}", person.id)).expect(200).await?;
+        let shard: u32 = found.need(headers::SHARD)?.parse()?;
+        // These make the pass last several seconds.
+        for id in cluster.ids_by_shard("large", 8).await?.remove(&shard).context("no ids")? {
+            http.put(&format!("/v1/users/{id}"), &json!({"text": "x".repeat(60_000)})).expect(201).await?;
+        }
+        let split = reshard::start(http, shard, false).await?;
+        until(HEAL_LIMIT, "the pass to begin", || async {
+            ensure!(reshard::operation(http, &split).await?.bytes_done > 0);
+            Ok(())
+        })
+        .await?;
+        reshard::control(http, &split, "pause").await?;
+        person.erase().await?;
+        let purge = start_purge(http).await?;
+        until(HEAL_LIMIT, "the purge to wait for the split", || async {
+            let waits = reshard::operation(http, &purge).await?.waits.unwrap_or_default();
+            ensure!(waits.contains("a split or merge"), "{waits}");
+            Ok(())
+        })
+        .await?;
+        check_eq!(erased_through_ms(http).await?, None);
         reshard::wait_for(http, &split, "done").await?;
         Ok(purge)
     }))
