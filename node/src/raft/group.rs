@@ -319,12 +319,13 @@ impl Group {
         if !self.contact.is_due(Instant::now(), lease, pause, rank) {
             return;
         }
-        if self.contact.is_new_silence() {
+        let has_lost_leader = !self.awaits_first_leader();
+        if has_lost_leader && self.contact.is_new_silence() {
             tracing::info!(group = %self.group, "no heartbeat from a leader; starting an election");
         } else {
             tracing::debug!(group = %self.group, "still no leader; repeating the election");
         }
-        metrics::counter!("borough_elections_total").increment(1);
+        metrics::counter!("borough_elections_total").increment(has_lost_leader.into());
         if let Err(error) = self.raft.trigger().elect(true).await {
             tracing::debug!(group = %self.group, %error, "failed to start an election");
         }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use borough_proto::wire;
+use borough_proto::{ReplicaId, wire};
 use bytes::Bytes;
 use prost::Message;
 use tokio::time::Instant;
@@ -22,6 +22,11 @@ const TERM: u64 = 1;
 const LEADER: u64 = 0;
 
 impl Group {
+    /// Whether it has voted for nobody since its seed was installed.
+    pub(super) fn awaits_first_leader(&self) -> bool {
+        self.view().leader == Some(ReplicaId(LEADER))
+    }
+
     /// Installs the staged `space` of this `generation` as the state at the log index `index`. Returns false if Raft has
     /// not taken it, because the replica has voted in an election meanwhile.
     ///
