@@ -221,13 +221,16 @@ async fn complete(
     };
     let caller = Arc::new(());
     loop {
-        let own_steps = first_steps.take().filter(|_| !merge.has_costly());
+        if merge.has_costly() {
+            // The steps without a turn have met it. Hundreds of waiting queries must not hold a document each (I8).
+            merge = Merge::new(Arc::clone(&merge.selector), members.iter().map(|member| member.now_ms));
+            first_steps = None;
+        }
+        let own_steps = first_steps.take();
         let turn = if own_steps.is_some() { None } else { scans.turn().await };
         let (members, scans, waiting) = (Arc::clone(&members), Arc::clone(&scans), Arc::downgrade(&caller));
         let take_turn = move || {
-            let (_turn, wanted) = (turn, waiting.clone());
-            // Before the locks are taken.
-            merge.test_costly(&Work::as_long_as(move || wanted.strong_count() > 0))?;
+            let _turn = turn;
             let mut left = own_steps.unwrap_or(TURN_STEPS);
             while left > 0 && waiting.strong_count() > 0 && !merge.has_costly() {
                 let steps = match own_steps {
@@ -246,6 +249,10 @@ async fn complete(
                 left = left.saturating_sub(steps);
                 // On a busy core, short requests would otherwise wait for the end of this thread's time slice.
                 std::thread::yield_now();
+            }
+            if own_steps.is_none() {
+                // Without the locks, and before the next wait for a turn.
+                merge.test_costly(&Work::as_long_as(move || waiting.strong_count() > 0))?;
             }
             Ok((merge, false))
         };
