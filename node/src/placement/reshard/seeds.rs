@@ -119,10 +119,21 @@ pub(crate) fn check_installed(reshard: &wire::Reshard, observed: &Observed) -> R
     Ok(())
 }
 
-/// The bytes in all replicas of the targets, if one that could receive a snapshot is still empty.
-pub(crate) fn arriving_bytes(reshard: &wire::Reshard, observed: &Observed) -> Option<u64> {
+/// How far the targets' replicas are filled. More is greater, although the bytes drop when a snapshot is installed:
+/// only its documents count from then on.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Arrived {
+    replicas: usize,
+    bytes: u64,
+}
+
+/// `None` unless a replica of a target is still empty, and could receive a snapshot.
+pub(crate) fn arrived(reshard: &wire::Reshard, observed: &Observed) -> Option<Arrived> {
     let reports = || reshard.targets.iter().flat_map(|target| observed.replicas(ShardId(target.id)));
     reports()
         .any(|(node, report)| report.applied_index == 0 && observed.is_up(node) && !observed.is_full(node))
-        .then(|| reports().map(|(_, report)| report.bytes).fold(0, u64::saturating_add))
+        .then(|| Arrived {
+            replicas: reports().filter(|(_, report)| report.applied_index > 0).count(),
+            bytes: reports().map(|(_, report)| report.bytes).fold(0, u64::saturating_add),
+        })
 }

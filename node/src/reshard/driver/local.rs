@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Driver, Result};
 use crate::fault::crash;
-use crate::placement::reshard::seeds::{self, Verdict};
+use crate::placement::reshard::seeds::{self, Arrived, Verdict};
 
 const POLL: Duration = Duration::from_millis(20);
 /// How long after a checkpoint the replicas that have not applied it are waited for.
@@ -63,11 +63,11 @@ impl Driver<'_> {
     /// Waits for the replicas that have no seed and are being sent a snapshot. A target that served without them could
     /// not lose another node.
     pub(super) async fn await_snapshots(&self) -> Result<()> {
-        let (mut most, mut since) = (0, Instant::now());
+        let (mut most, mut since) = (Arrived::default(), Instant::now());
         while self.reshard.local && since.elapsed() < STALL_MAX {
-            let Some(bytes) = seeds::arriving_bytes(self.reshard, &self.node.observed.lock()) else { break };
-            if bytes > most {
-                (most, since) = (bytes, Instant::now());
+            let Some(arrived) = seeds::arrived(self.reshard, &self.node.observed.lock()) else { break };
+            if arrived > most {
+                (most, since) = (arrived, Instant::now());
             }
             self.check_disks()?;
             sleep(POLL).await;

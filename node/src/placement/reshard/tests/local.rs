@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::placement::reshard::seeds::{Verdict, arriving_bytes, check_installed, judge, targets_needed};
+use crate::placement::reshard::seeds::{Verdict, arrived, check_installed, judge, targets_needed};
 
 /// Its first shard has a replica on each of the first three nodes.
 fn cluster(nodes: u64, shards: u32, start_small: bool) -> Cluster {
@@ -148,6 +148,10 @@ fn a_target_needs_one_replica_with_the_seed_and_waits_for_the_others() {
         "one is not heard yet"
     );
 
-    assert_eq!(arriving_bytes(&split, &with_third(node(None, [1, 1]))), Some(0));
-    assert_eq!(arriving_bytes(&split, &reporting(vec![node(None, [1, 1]); 3])), None);
+    let mut staged = node(None, [1, 0]);
+    staged.last_mut().unwrap().bytes = 1000;
+    let [before, during, after] = [node(None, [1, 0]), staged, node(None, [1, 1])]
+        .map(|third| arrived(&split, &with_third(third)).unwrap());
+    assert!(before < during && during < after, "an installed snapshot is progress, even with fewer bytes");
+    assert_eq!(arrived(&split, &reporting(vec![node(None, [1, 1]); 3])), None);
 }
