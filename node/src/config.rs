@@ -221,7 +221,7 @@ pub struct LimitsConfig {
     /// What this node sends to new replicas, all together, in bytes a second: snapshots, and the log of before they came.
     #[garde(range(min = 1 << 16))]
     pub snapshot_bytes_per_second: u64,
-    /// Whether background work slows down while requests take twice as long as usual or the CPUs are saturated.
+    /// Whether background work slows down while requests take much longer than usual.
     #[garde(skip)]
     pub snapshots_give_way: bool,
 }
