@@ -12,8 +12,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use borough_proto::exchange::local::Replies;
-use borough_proto::exchange::memory::Reservation;
-use borough_proto::exchange::turn::others_first;
 use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::{ClusterMap, CollectionId, ShardId, wire};
 use futures::stream::{BoxStream, FuturesUnordered};
@@ -35,6 +33,7 @@ use crate::shard::{Clock, Shard, ShardReadError, Wait};
 use crate::transactions::unreadable;
 
 mod merge;
+mod outbox;
 mod read;
 mod read_batch;
 mod relay;
@@ -46,6 +45,7 @@ mod track;
 pub(crate) mod vouch;
 mod write;
 
+use outbox::Outbox;
 use read::Reading;
 use read_batch::{Detached, ReadBatch};
 use relay::Relay;
@@ -55,16 +55,10 @@ use track::Tracked;
 pub(super) use write::raise_format;
 use write::{serve_steps, serve_subscription, serve_write};
 
-/// The most replies that wait to be sent on one stream.
-const REPLIES_QUEUED_MAX: usize = 1024;
-/// The most replies that one message's task queues at once. It must be below [`REPLIES_QUEUED_MAX`].
+/// The most replies that one message's task queues at once. An [`Outbox`] must have room for more.
 const READY_MAX: usize = 32;
 /// The most messages of one stream in progress. No more are read until the caller takes some replies.
 const MESSAGES_MAX: usize = 4096;
-/// The most replies in one message.
-const REPLIES_PACKED_MAX: usize = 512;
-/// The size limit of a message of replies. A larger reply is sent on its own.
-const REPLIES_PACKED_BYTES_MAX: usize = 1 << 20;
 /// How long a replica may wait to catch up with a session before the leader is asked instead.
 const CATCH_UP_MAX: Duration = Duration::from_millis(250);
 const FAULTS: &str = "borough_data_faults_total";
@@ -89,7 +83,8 @@ impl DataService {
     /// Serves one caller's stream, in tasks of the current runtime.
     pub(crate) fn answer_stream(&self, requests: Incoming, origin: Origin) -> Replies {
         let node = &self.node;
-        let (sender, receiver) = mpsc::channel(REPLIES_QUEUED_MAX);
+        let (sender, outbox) = Outbox::new();
+        node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(Arc::clone(&outbox).watch()));
         node.tasks.spawn(receive(Arc::clone(node), Arc::clone(&self.relay), requests, sender, origin));
         let (traffic, reports) = (Arc::clone(&node.traffic), Arc::clone(&node.map.reports));
         let router = reports.router.get().filter(|_| !reports.router_drains.load(Ordering::Relaxed));
@@ -102,7 +97,7 @@ impl DataService {
             let router_url = withdrawn.then(String::new);
             wire::DataReplies { replies, shed_percent: traffic.shed_percent(), router_url }
         };
-        futures::stream::iter(first).chain(packed(receiver).map(message)).map(Ok).boxed()
+        futures::stream::iter(first).chain(outbox.messages().map(message)).map(Ok).boxed()
     }
 
     /// Serves one request in the caller's task. Only a read may be given up halfway.
@@ -129,42 +124,6 @@ impl wire::data_server::Data for DataService {
         let requests = request.into_inner();
         let requests = if may_vouch { requests.boxed() } else { requests.map_ok(vouch::discard).boxed() };
         Ok(Response::new(self.answer_stream(requests, Origin::Network)))
-    }
-}
-
-/// Packs the ready replies into messages of limited size. An oversized message would end the stream for all requests.
-fn packed(receiver: mpsc::Receiver<Outgoing>) -> impl Stream<Item = Vec<wire::DataReply>> {
-    let packer = Packer { receiver, leftover: None, sending: Vec::new() };
-    futures::stream::unfold(packer, |mut packer| async move { Some((packer.next().await?, packer)) })
-}
-
-struct Packer {
-    receiver: mpsc::Receiver<Outgoing>,
-    leftover: Option<Outgoing>,
-    /// The memory of the last message. The connection asks for the next one when it has sent that.
-    sending: Vec<Reservation>,
-}
-
-impl Packer {
-    async fn next(&mut self) -> Option<Vec<wire::DataReply>> {
-        self.sending.clear();
-        if self.leftover.is_none() {
-            self.leftover = Some(self.receiver.recv().await?);
-            others_first().await;
-        }
-        let (mut replies, mut bytes) = (Vec::new(), 0);
-        while replies.len() < REPLIES_PACKED_MAX
-            && let Some(next) = self.leftover.take().or_else(|| self.receiver.try_recv().ok())
-        {
-            bytes += next.bytes;
-            if bytes > REPLIES_PACKED_BYTES_MAX && !replies.is_empty() {
-                self.leftover = Some(next);
-                break;
-            }
-            replies.push(next.reply);
-            self.sending.extend(next.memory);
-        }
-        Some(replies)
     }
 }
 
