@@ -18,9 +18,6 @@ use crate::raft::Shortcuts;
 use crate::shard::{Shard, Wait};
 use crate::state::index::Selector;
 
-/// The groups that a node collects for one reply to an aggregate. They cannot be cut to a lower limit.
-const GROUPS_BYTES: usize = 1 << 20;
-
 /// What every read needs before it may begin.
 pub(super) struct Reading<'a> {
     pub map: &'a ClusterMap,
@@ -47,7 +44,7 @@ pub(super) async fn documents(
         let cut = (items.len() < keys.len()).then_some(Cut { items: items.len(), wanted: keys.len() });
         Ok(Attempt { bytes: bytes_of(&items), result: (items, index), cut })
     };
-    room.fill(0, keys.len() * DOCUMENT_REPLY_BYTES, deadline, read).await
+    room.fill(keys.len() * DOCUMENT_REPLY_BYTES, deadline, read).await
 }
 
 /// The `limit_bytes` of a page within `limit`, if that is lower than what was `asked` for.
@@ -84,7 +81,7 @@ impl Reading<'_> {
             let cut = (lowered.is_some() && more && bytes > limit).then_some(cut);
             Ok(Attempt { result: (Answer::Scan(reply), index), bytes, cut })
         };
-        room.fill(0, page_bytes(scan.limit_bytes) + PAGE_EXCESS_BYTES, deadline, read).await
+        room.fill(page_bytes(scan.limit_bytes) + PAGE_EXCESS_BYTES, deadline, read).await
     }
 
     pub async fn index_scan(
@@ -111,11 +108,8 @@ impl Reading<'_> {
             let (reply, index) = with_deadline(deadline, counting).await?.map_err(read_failed)?;
             return Ok((Answer::IndexScan(reply), index));
         }
-        let aggregates = scan.select.as_ref().is_some_and(|select| select.aggregate.is_some());
-        let (least, expected) = (if aggregates { GROUPS_BYTES } else { 0 }, expected_of_query(&scan));
-        let others = std::mem::take(&mut scan.others);
-        room.fill(least, expected, deadline, |limit| self.select(node, scan.clone(), others.clone(), limit))
-            .await
+        let (expected, others) = (expected_of_query(&scan), std::mem::take(&mut scan.others));
+        room.fill(expected, deadline, |limit| self.select(node, scan.clone(), others.clone(), limit)).await
     }
 
     async fn select(
@@ -131,6 +125,8 @@ impl Reading<'_> {
         let sort = scan.select.as_ref().and_then(|select| select.sort.as_ref());
         let wanted = page_size(sort.map_or(scan.limit, |sort| sort.limit));
         let (before, freshness) = (sort.map(|sort| sort.before.clone().unwrap_or_default()), scan.freshness);
+        let (rows_max, bytes_max) =
+            scan.select.as_ref().map_or((0, 0), |select| (select.rows_max, select.bytes_max));
         let selector = Arc::new(match scan.select.take() {
             Some(select) => Selector::new(scan, *select)
                 .map_err(|invalid| Fault::new(FaultCode::Invalid, invalid.to_string()))?,
@@ -145,6 +141,13 @@ impl Reading<'_> {
         let is_short = match before {
             // A sort drops rows until it is within its limit.
             Some(before) => reply.cut != before && items < wanted,
+            // Groups take more memory than their reply. Rounds that are this short could make an aggregate too slow.
+            None if reply.groups.is_some() => {
+                reply.resume.is_some()
+                    && limit < PAGE_EXCESS_BYTES / 2
+                    && reply.rows_read < rows_max.into()
+                    && reply.bytes_read < bytes_max.into()
+            }
             None => bytes > limit && (reply.more || reply.resume.is_some()),
         };
         let cut = (lowered.is_some() && is_short).then_some(Cut { items, wanted });

@@ -116,10 +116,9 @@ impl<'a> Room<'a> {
         Ok(())
     }
 
-    /// Runs `read` with a limit on its bytes, until its result fits. It needs `least`, and hardly ever exceeds `expected`.
+    /// Runs `read` with a limit on its bytes, until its result fits. It hardly ever exceeds `expected`.
     pub async fn fill<T, F>(
         &mut self,
-        least: usize,
         expected: usize,
         deadline: Instant,
         mut read: impl FnMut(usize) -> F,
@@ -133,12 +132,11 @@ impl<'a> Room<'a> {
             limit = if wanted > SMALL_BYTES_MAX { self.reservation().spare(held, wanted) } else { 0 };
             limit = limit.max(SMALL_BYTES_MAX);
         }
-        let mut needs = least;
+        let mut needs = 0;
         loop {
             if needs > limit {
                 // A guess must not send a reply back that the credit may well cover.
-                let is_worth_trying = limit < self.credit && least <= self.credit;
-                limit = if is_worth_trying { needs.min(self.credit) } else { needs };
+                limit = if limit < self.credit { needs.min(self.credit) } else { needs };
                 self.require(limit, deadline).await?;
             }
             let Attempt { result, bytes, cut } = read(limit).await?;

@@ -389,6 +389,7 @@ impl Merge {
         self.reply.rows_read >= u64::from(select.rows_max)
             || self.reply.bytes_read >= u64::from(select.bytes_max)
             || self.fold.as_ref().map_or(has_page, Fold::is_full)
+            || matches!(&self.fold, Some(Fold::Aggregate(groups)) if bytes_u64(groups.bytes()) > bytes_max)
     }
 
     /// Adds a row to the reply if its document matches.
