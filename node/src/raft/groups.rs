@@ -442,6 +442,11 @@ impl Groups {
         &self.sender.pacer
     }
 
+    /// From now on, only the snapshots of `groups` are sent at the full rate while requests suffer.
+    pub(crate) fn set_urgent_snapshots(&self, groups: Vec<GroupId>) {
+        *self.sender.urgent.lock() = groups;
+    }
+
     /// Records the latency of a caller's request, for the pacer.
     pub fn answered(&self, write: bool, took: Duration) {
         self.pacer().answered(write, took);

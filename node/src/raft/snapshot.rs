@@ -20,7 +20,7 @@ use std::time::Duration;
 use borough_proto::format::Feature;
 use borough_proto::limits::MESSAGE_BYTES_MAX;
 use borough_proto::wire::raft_client::RaftClient;
-use borough_proto::{NodeId, ReplicaId, wire};
+use borough_proto::{GroupId, NodeId, ReplicaId, wire};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -105,6 +105,8 @@ impl SendError {
 pub struct SnapshotSender {
     permits: Semaphore,
     pub(super) pacer: Pacer,
+    /// The groups whose snapshots do not give way to requests.
+    pub(super) urgent: Mutex<Vec<GroupId>>,
 }
 
 struct Transfer {
@@ -143,7 +145,8 @@ fn charged_bytes(bytes: usize, share: f64, filled: f64) -> usize {
 impl SnapshotSender {
     /// Limits transfers to `bytes_per_second`. With `gives_way`, they slow down while requests are slow.
     pub fn new(bytes_per_second: u64, gives_way: bool) -> Arc<Self> {
-        Arc::new(Self { permits: Semaphore::new(SENDS_MAX), pacer: Pacer::new(bytes_per_second, gives_way) })
+        let pacer = Pacer::new(bytes_per_second, gives_way);
+        Arc::new(Self { permits: Semaphore::new(SENDS_MAX), pacer, urgent: Mutex::default() })
     }
 
     /// The fraction of the rate limit that is allowed now.
@@ -188,7 +191,7 @@ impl SnapshotSender {
         let mut attempt = 0;
         loop {
             let acknowledged = transfer.acknowledged;
-            let result = self.attempt(peers, node, &mut transfer).await;
+            let result = self.attempt(peers, node, state.group, &mut transfer).await;
             // A large transfer would never end on a link that breaks now and then, if every break counted.
             attempt = if transfer.acknowledged > acknowledged { 1 } else { attempt + 1 };
             match result {
@@ -205,10 +208,20 @@ impl SnapshotSender {
         }
     }
 
+    /// Waits until a chunk of `group` may be sent. [`charged_bytes`] explains `filled`.
+    async fn pace(&self, group: GroupId, bytes: usize, filled: f64) {
+        let is_urgent = self.urgent.lock().contains(&group);
+        if is_urgent {
+            return self.pacer.wait_at_full_rate(bytes).await;
+        }
+        self.pacer.wait(charged_bytes(bytes, self.pacer.share(), filled)).await;
+    }
+
     async fn attempt(
         &self,
         peers: &Peers,
         node: NodeId,
+        group: GroupId,
         transfer: &mut Transfer,
     ) -> Result<(Vote, u64), SendError> {
         let mut client = RaftClient::new(peers.channel(node)?)
@@ -232,7 +245,7 @@ impl SnapshotSender {
                 ended = data.is_none();
                 let data = data.unwrap_or_default();
                 let filled = transfer.scan.lock().filled();
-                self.pacer.wait(charged_bytes(data.len(), self.pacer.share(), filled)).await;
+                self.pace(group, data.len(), filled).await;
                 let sent = u64::try_from(data.len()).unwrap_or(u64::MAX);
                 bytes += sent;
                 metrics::counter!(MOVED_BYTES, "way" => "snapshot").increment(sent);
@@ -599,9 +612,25 @@ pub(crate) fn snapshot_meta(header: &wire::SnapshotHeader) -> Result<SnapshotMet
 
 #[cfg(test)]
 mod tests {
+    use borough_proto::ShardId;
     use proptest::prelude::*;
 
     use super::*;
+    use crate::pace::tests::make_writes_suffer;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_urgent_snapshots_keep_the_full_rate_while_requests_suffer() {
+        let [urgent, other] = [1, 2].map(|id| GroupId::from(ShardId(id)));
+        for (group, seconds) in [(urgent, 1), (other, 16)] {
+            let sender = SnapshotSender::new(1000, true);
+            *sender.urgent.lock() = vec![urgent];
+            make_writes_suffer(&sender.pacer).await;
+            let started = Instant::now();
+            sender.pace(group, 1000, 0.0).await;
+            sender.pace(group, 0, 0.0).await;
+            assert_eq!(started.elapsed().as_secs_f64().round(), f64::from(seconds), "{group}");
+        }
+    }
 
     proptest! {
         #[test]

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use borough_proto::wire::{self, HashRange};
-use borough_proto::{ClusterMap, NodeId, ReplicaId, ShardId};
+use borough_proto::{ClusterMap, GroupId, NodeId, ReplicaId, ShardId};
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
@@ -40,23 +40,48 @@ pub(crate) async fn run(node: Arc<Node>) {
     tokio::select! {
         biased;
         () = node.stop.cancelled() => {}
-        () = Box::pin(give_up_useless(&node)) => {}
+        () = Box::pin(watch_sources(&node)) => {}
         () = Box::pin(take_checkpoints(&node)) => {}
     }
 }
 
-/// A checkpoint keeps all that is overwritten after it. A replica that replays its log may reach one at any time.
-async fn give_up_useless(node: &Node) {
+async fn watch_sources(node: &Node) {
     loop {
         sleep(CLEAN_EVERY).await;
-        let (map, shards) = (node.map.get(), node.shards.load_full());
-        for shard in shards.values() {
-            shard.machine.checkpoints.give_up_if(|id, own| {
-                let is_journaling = shard.machine.header().phase() == Phase::Journaling;
-                !is_useful(&map, node.node_id(), id, own, is_journaling)
-            });
-        }
+        give_up_useless(node);
+        node.groups.set_urgent_snapshots(urgent_targets(node));
     }
+}
+
+/// A checkpoint keeps all that is overwritten after it. A replica that replays its log may reach one at any time.
+fn give_up_useless(node: &Node) {
+    let (map, shards) = (node.map.get(), node.shards.load_full());
+    for shard in shards.values() {
+        shard.machine.checkpoints.give_up_if(|id, own| {
+            let is_journaling = shard.machine.header().phase() == Phase::Journaling;
+            !is_useful(&map, node.node_id(), id, own, is_journaling)
+        });
+    }
+}
+
+/// The targets of a local split whose journal is filling. The seal waits for their snapshots, and the journal grows
+/// until then, however much of it has been read.
+fn urgent_targets(node: &Node) -> Vec<GroupId> {
+    let map = node.map.get();
+    let Some(running) = map.wire().running_reshard().filter(|running| running.local) else {
+        return Vec::new();
+    };
+    let source = running.sources.first().and_then(|info| node.shard(ShardId(info.id)));
+    if !source.as_ref().is_some_and(is_journal_filling) {
+        return Vec::new();
+    }
+    running.targets.iter().map(|info| GroupId::from(ShardId(info.id))).collect()
+}
+
+/// Whether writes have filled a quarter of the journal. The split then stops giving way to them.
+fn is_journal_filling(source: &Shard) -> bool {
+    let header = source.machine.header();
+    header.journal_bytes > header.journal_bytes_max / 4
 }
 
 /// Whether the `own` seeds of `node` for the split `id` are chosen, or still may be.
@@ -251,8 +276,8 @@ impl<'a> Pass<'a> {
 
     /// Waits after a step. The pass gives way to requests until their writes have filled a quarter of the journal.
     async fn pace(&self, started: Instant, bytes: usize) {
-        let (pacer, header) = (self.node.groups.pacer(), self.source.machine.header());
-        if header.journal_bytes > header.journal_bytes_max / 4 {
+        let pacer = self.node.groups.pacer();
+        if is_journal_filling(&self.source) {
             return pacer.wait_at_full_rate(bytes).await;
         }
         if self.node.config.limits.snapshots_give_way {
