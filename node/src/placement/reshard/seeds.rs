@@ -8,6 +8,9 @@ use super::{Observed, bytes_of, is_lost, is_on_fjall, rules};
 use crate::config::PlacementConfig;
 use crate::placement::catalog::reshard::TARGETS_MAX;
 
+/// With several replicas, one node's seeds are never chosen unchecked: snapshots would spread its damage to the others.
+const EQUAL_PASSES_MIN: usize = 2;
+
 /// Whether the nodes of `shard` can split it locally. Only fjall gains from records that arrive in key order.
 pub(super) fn is_local(map: &wire::ClusterMap, observed: &Observed, shard: &wire::ShardInfo) -> bool {
     let has_tables = |replica: &wire::ReplicaInfo| {
@@ -39,8 +42,8 @@ pub(crate) fn targets_needed(
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Verdict {
     Wait,
-    /// No node has one, so the source must take a checkpoint.
-    NoPass,
+    /// Too few nodes have one to compare them, so the source must take a checkpoint.
+    TooFew,
     /// All nodes that have finished have these seeds, and no other is worth waiting for.
     Agreed(wire::Seeds),
     Differ {
@@ -71,13 +74,13 @@ pub(crate) fn judge(
     awaits_laggards: bool,
 ) -> Verdict {
     let Some((source, target)) = reshard.sources.first().zip(reshard.targets.first()) else {
-        return Verdict::NoPass;
+        return Verdict::TooFew;
     };
     let up = target.replicas.iter().map(|replica| NodeId(replica.node)).filter(|&node| observed.is_up(node));
     let reports: Vec<_> = up.filter_map(|node| Some((node, report_of(observed, source, node)?))).collect();
     let known = reports.iter().filter_map(|&(_, report)| seeds_of(reshard, report));
     let latest = known.map(|seeds| seeds.checkpoint).fold(checkpoint, u64::max);
-    let (mut finished, mut waits) = (None::<(NodeId, &wire::Seeds)>, false);
+    let (mut finished, mut equal, mut waits) = (None::<(NodeId, &wire::Seeds)>, 0, false);
     for (node, report) in reports {
         match seeds_of(reshard, report).filter(|seeds| seeds.checkpoint == latest) {
             Some(seeds) if !seeds.hashes.is_empty() => {
@@ -85,6 +88,7 @@ pub(crate) fn judge(
                 if first != seeds {
                     return Verdict::Differ { one, other: node };
                 }
+                equal += 1;
             }
             // It makes no progress.
             _ if observed.is_full(node) => {}
@@ -94,8 +98,10 @@ pub(crate) fn judge(
     }
     match finished {
         _ if waits => Verdict::Wait,
-        Some((_, seeds)) => Verdict::Agreed(seeds.clone()),
-        None => Verdict::NoPass,
+        Some((_, seeds)) if equal >= EQUAL_PASSES_MIN.min(target.replicas.len()) => {
+            Verdict::Agreed(seeds.clone())
+        }
+        Some(_) | None => Verdict::TooFew,
     }
 }
 

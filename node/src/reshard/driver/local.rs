@@ -14,7 +14,7 @@ use crate::placement::reshard::seeds::{self, Arrived, Verdict};
 const POLL: Duration = Duration::from_millis(20);
 /// How long after a checkpoint the replicas that have not applied it are waited for.
 const LAG_MAX: Duration = Duration::from_secs(10);
-/// The split fails when the passes over this many checkpoints have all been given up.
+/// The split fails when this many checkpoints have each had too few passes.
 const CHECKPOINTS_MAX: u32 = 3;
 /// Snapshots that make no progress for this long are not waited for.
 const STALL_MAX: Duration = Duration::from_secs(10);
@@ -44,10 +44,10 @@ impl Driver<'_> {
                             "nodes {one} and {other} have written different data for the new shards, so their replicas may differ; run `borough cluster check`"
                         ));
                     }
-                    Verdict::NoPass if checkpoints == CHECKPOINTS_MAX => {
-                        return Err("no node could write the new shards; their logs say why".to_owned());
+                    Verdict::TooFew if checkpoints == CHECKPOINTS_MAX => {
+                        return Err("too few nodes could write the new shards; their logs say why".to_owned());
                     }
-                    Verdict::NoPass => {
+                    Verdict::TooFew => {
                         // This fails if the passes have ended because the journal has.
                         let task = Task::Checkpoint(self.ready_indexes()?);
                         let replies = self.propose_to(&self.reshard.sources, task).await?;

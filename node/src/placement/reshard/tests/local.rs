@@ -106,7 +106,7 @@ fn seeds_are_chosen_once_all_passes_that_can_end_have_ended_alike() {
     let (missed, lagging, older) = (at(9, None), at(6, None), at(6, Some(seeds(5, Some("b")))));
     let agreed = Verdict::Agreed(seeds(7, Some("a")));
     let verdict = |third: &[wire::ReplicaReport], awaits_laggards| {
-        judge(&split, &reporting(vec![done.clone(), missed.clone(), third.to_vec()]), 0, awaits_laggards)
+        judge(&split, &reporting(vec![done.clone(), done.clone(), third.to_vec()]), 0, awaits_laggards)
     };
     assert_eq!([verdict(&done, true), verdict(&missed, true)], [agreed.clone(), agreed.clone()]);
     assert_eq!(verdict(&working, false), Verdict::Wait);
@@ -122,8 +122,24 @@ fn seeds_are_chosen_once_all_passes_that_can_end_have_ended_alike() {
     let none = reporting(vec![missed.clone(); 3]);
     assert_eq!(
         [7, 10].map(|checkpoint| judge(&split, &none, checkpoint, true)),
-        [Verdict::NoPass, Verdict::Wait]
+        [Verdict::TooFew, Verdict::Wait]
     );
+}
+
+#[test]
+fn one_pass_is_enough_only_for_one_replica() {
+    let verdict = |replicas: usize, finished: usize| {
+        let mut cluster = cluster(3, 1, true);
+        start_local(&mut cluster, 2);
+        let mut split = running(&cluster);
+        split.targets[0].replicas.truncate(replicas);
+        let report = |node| vec![source(&split, 9, (node < finished).then(|| seeds(7, Some("a"))))];
+        judge(&split, &reporting((0..replicas).map(report).collect()), 7, true)
+    };
+    for (replicas, needed) in [(1, 1), (2, 2), (3, 2)] {
+        assert_eq!(verdict(replicas, needed - 1), Verdict::TooFew, "{replicas} replicas");
+        assert_eq!(verdict(replicas, needed), Verdict::Agreed(seeds(7, Some("a"))), "{replicas} replicas");
+    }
 }
 
 #[test]
