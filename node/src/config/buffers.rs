@@ -17,7 +17,7 @@ const STANDARD_MIB_MAX: u64 = 4096;
 const MEMORY_MIB_MAX: u64 = 4 * STANDARD_MIB_MAX;
 /// Beyond the standard number, each thread for compactions needs this many CPUs.
 const CPUS_PER_COMPACTION: usize = 4;
-/// The program, its connections, Raft's copies of entries, snapshots in flight and the queues' windows.
+/// The program, its connections, Raft's copies of entries, chunks in flight and the queues' windows.
 const PROCESS_BYTES: u64 = 150 * MIB;
 
 /// A planned memory, in MiB.
@@ -62,6 +62,11 @@ impl Buffers {
         self.shrunk(8 * MIB, 64 * MIB)
     }
 
+    /// The memory in which all incoming snapshots sort their records. Writing their tables takes half as much again.
+    pub(crate) fn incoming_snapshots_bytes(self) -> u64 {
+        self.shrunk(16 * MIB, 64 * MIB)
+    }
+
     /// How many full windows of queues a shard keeps besides the one in use.
     pub(crate) fn other_windows(self) -> usize {
         self.shrunk(3, 15) as usize
@@ -87,7 +92,8 @@ impl Config {
         let caches = self.effective_cache_bytes().saturating_add(self.effective_engine_cache_bytes() / 4 * 5);
         let engine = buffers.fjall(self.cpus()).held_bytes_max / 4 * 5 + 3 * buffers.overlay_bytes_max();
         let writes = [self.log.cache_bytes, limits.proposed_bytes_max, limits.engine_buffer_bytes_max];
-        let others = [caches, engine, self.effective_memory_budget_bytes() as u64, PROCESS_BYTES];
+        let snapshots = buffers.incoming_snapshots_bytes() / 2 * 3;
+        let others = [caches, engine, snapshots, self.effective_memory_budget_bytes() as u64, PROCESS_BYTES];
         writes.into_iter().chain(others).fold(0, u64::saturating_add)
     }
 
@@ -99,7 +105,7 @@ impl Config {
 
     fn warning_for(&self, available: u64) -> Option<String> {
         let peak = self.peak_memory_bytes();
-        let remedy = if available < SMALL_MIB * MIB / 2 {
+        let remedy = if available <= SMALL_MIB * MIB / 2 {
             "give it at least 1 GiB"
         } else {
             "add memory, or lower cache-bytes, engine-cache-bytes and memory-budget-bytes"
@@ -176,8 +182,15 @@ mod tests {
             config.warning_for(memory * MIB)
         };
         assert_eq!(warning(960, 120), None);
+        assert!(warning(512, 64).unwrap().ends_with("at least 1 GiB"));
         assert!(warning(256, 32).unwrap().ends_with("at least 1 GiB"));
         assert!(warning(1024, 512).unwrap().contains("lower cache-bytes"));
+    }
+
+    #[test]
+    fn incoming_snapshots_follow_the_memory() {
+        let held = |memory: u64| Buffers::for_memory(memory * MIB).incoming_snapshots_bytes() / MIB;
+        assert_eq!([0, 1024, 2048, 65_536].map(held), [4, 16, 64, 64]);
     }
 
     #[test]

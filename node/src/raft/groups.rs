@@ -159,7 +159,7 @@ impl Groups {
             confirmer: Confirmer::new(Arc::clone(&peers), peers.tasks()),
             may_have_promised: AtomicBool::new(config.raft.lease_reads),
             peers,
-            receiver: SnapshotReceiver::default(),
+            receiver: SnapshotReceiver::new(config.buffers()),
             reserve: Reserve::new(config.limits.disk_free_bytes_min),
             sender: SnapshotSender::new(
                 config.limits.snapshot_bytes_per_second,

@@ -40,6 +40,7 @@ use super::types::{
     membership_to_wire, vote_from_wire, vote_to_wire,
 };
 use super::validate;
+use crate::config::buffers::Buffers;
 use crate::fault::crash;
 use crate::fault::defect::{self, Defect};
 use crate::pace::Pacer;
@@ -49,10 +50,9 @@ use crate::store::{Batch, StoreError};
 const CHUNK_BYTES: usize = 256 << 10;
 /// More than a sender can put into a chunk. Empty pairs would take eight times their size in memory (I10).
 const CHUNK_PAIRS_MAX: usize = 4 * CHUNK_BYTES;
-/// The memory in which a node's incoming transfers sort their records, and the limits of each one's share (I8).
-const HELD_BYTES: usize = 64 << 20;
-const HELD_SHARE_BYTES_MIN: usize = 8 << 20;
-const HELD_SHARE_BYTES_MAX: usize = 32 << 20;
+/// Incoming transfers divide their memory into this many shares. Smaller ones would make tiny tables.
+const HELD_SHARES_MIN: usize = 2;
+const HELD_SHARES_MAX: usize = 8;
 /// Chunks sent and not yet acknowledged.
 const WINDOW: usize = 8;
 /// Snapshots sent at once by a node.
@@ -364,7 +364,6 @@ pub(crate) fn decode_pairs(mut data: Bytes) -> Option<Batch> {
 }
 
 /// Receives snapshots for the replicas of this node.
-#[derive(Default)]
 pub struct SnapshotReceiver {
     /// Each replica's interrupted transfer. It is kept until it resumes or the replica reaches its index.
     partial: Mutex<HashMap<ReplicaId, Partial>>,
@@ -372,6 +371,14 @@ pub struct SnapshotReceiver {
     receiving: Mutex<HashMap<ReplicaId, (u64, CancellationToken)>>,
     /// The cluster's data format, as far as it is known.
     format: AtomicU32,
+    /// The memory in which the running transfers sort their records (I8).
+    held_bytes: usize,
+}
+
+impl Default for SnapshotReceiver {
+    fn default() -> Self {
+        Self::new(Buffers::STANDARD)
+    }
 }
 
 /// A guard for a running transfer.
@@ -402,6 +409,15 @@ struct Partial {
 }
 
 impl SnapshotReceiver {
+    pub(crate) fn new(buffers: Buffers) -> Self {
+        Self {
+            partial: Mutex::default(),
+            receiving: Mutex::default(),
+            format: AtomicU32::default(),
+            held_bytes: usize::try_from(buffers.incoming_snapshots_bytes()).unwrap_or(usize::MAX),
+        }
+    }
+
     pub(crate) fn set_format(&self, format: u32) {
         self.format.fetch_max(format, Ordering::Relaxed);
     }
@@ -505,7 +521,7 @@ impl SnapshotReceiver {
 
     /// The bytes of records that each running transfer may hold in memory.
     fn held_share(&self) -> usize {
-        (HELD_BYTES / self.receiving.lock().len().max(1)).clamp(HELD_SHARE_BYTES_MIN, HELD_SHARE_BYTES_MAX)
+        self.held_bytes / self.receiving.lock().len().clamp(HELD_SHARES_MIN, HELD_SHARES_MAX)
     }
 
     /// Keeps the staged data so that the transfer can resume.
