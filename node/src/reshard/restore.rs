@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::NodeId;
-use borough_proto::wire::{self, Fault, operate_request::Call};
+use borough_proto::wire::reshard_change::Action;
+use borough_proto::wire::{self, Fault, catalog_command::Change, operate_request::Call};
 
 use super::schedule::plan;
 use crate::control::meta_leader::leading;
 use crate::control::operate::{hear_all, operate};
 use crate::node::Node;
-use crate::placement::reshard::restore::due;
+use crate::placement::reshard::restore::{Split, due};
 
 /// Starts the next split that `incoming_bytes` of documents need, if this node leads the meta group. The reply has its
 /// operation, or a refusal, or neither if the shards are enough.
@@ -22,14 +23,31 @@ pub(crate) async fn split_for(node: &Arc<Node>, incoming_bytes: u64) -> Result<w
     hear_all(node, term, Duration::MAX).await;
     let catalog = node.catalog.catalog();
     let Some(map) = &catalog.map else { return Err(Fault::not_leader(None)) };
-    let shard = due(map, &node.observed.lock(), &node.config.placement, incoming_bytes).map(|info| info.id);
-    let Some(shard) = shard else { return Ok(wire::CatalogReply { epoch: map.epoch, ..Default::default() }) };
+    let split = due(map, &node.observed.lock(), &node.config.placement, incoming_bytes);
+    let Some(Split { shard, local_targets }) = split else {
+        return Ok(wire::CatalogReply { epoch: map.epoch, ..Default::default() });
+    };
     // Forced, because the ids that it has now say nothing about those to come.
     let call = Call::Reshard(wire::StartReshard { shard, force: true, ..Default::default() });
-    let reply = Box::pin(operate(node, call, |wanted| plan(node, wanted, None))).await;
+    let reply = Box::pin(operate(node, call, |wanted| plan_into(node, wanted, local_targets))).await;
     if reply.not_leader {
         return Err(Fault::not_leader((reply.leader_node != 0).then_some(NodeId(reply.leader_node))));
     }
     let (epoch, operation) = (reply.epoch.max(map.epoch), reply.operation);
     Ok(wire::CatalogReply { epoch, operation, refused: reply.refused, ..Default::default() })
+}
+
+/// [`plan`], with `local_targets` instead of two halves if the split is local.
+async fn plan_into(
+    node: &Arc<Node>,
+    wanted: wire::StartReshard,
+    local_targets: u32,
+) -> Result<Change, String> {
+    let mut change = plan(node, wanted, None).await?;
+    if let Change::Reshard(wire::ReshardChange { action: Some(Action::Start(start)), .. }) = &mut change
+        && start.local_targets > 0
+    {
+        start.local_targets = local_targets;
+    }
+    Ok(change)
 }

@@ -108,7 +108,7 @@ fn a_restore_gets_the_shards_that_its_documents_would_split_into() {
     let shards_for = |mut cluster: Cluster, settings: &PlacementConfig, incoming_bytes, free_bytes| loop {
         let (map, observed) = (cluster.map(), on_disk(&cluster, 0, free_bytes));
         match restore::due(map.wire(), &observed, settings, incoming_bytes) {
-            Some(info) => split(&mut cluster, info.id),
+            Some(due) => split(&mut cluster, due.shard),
             None => break map.shards().len(),
         }
         assert!(cluster.ids().len() <= 16, "it splits without end");
@@ -121,6 +121,18 @@ fn a_restore_gets_the_shards_that_its_documents_would_split_into() {
     assert_eq!(shards_for(Cluster::new(3, 2), &serve, 16_000, GIB), 2, "the number was chosen");
     let manual = PlacementConfig { auto_split: Some(false), ..settings(Some(4000)) };
     assert_eq!(shards_for(small(3), &manual, 16_000, GIB), 1);
+}
+
+#[test]
+fn one_local_split_makes_all_the_shards_for_a_restore() {
+    let targets = |nodes, incoming_bytes, free_bytes| {
+        let cluster = small(nodes);
+        let (map, observed) = (cluster.map(), on_disk(&cluster, 0, free_bytes));
+        restore::due(map.wire(), &observed, &settings(Some(4000)), incoming_bytes).unwrap().local_targets
+    };
+    assert_eq!([4001, 16_000, 20_000, u64::MAX].map(|bytes| targets(3, bytes, GIB)), [2, 4, 8, 64]);
+    assert_eq!(targets(3, 4000, 8000), 4, "a copy of a larger shard would not fit");
+    assert_eq!(targets(4, 100, GIB), 4, "a node has joined");
 }
 
 /// Each shard has `bytes`, and node 2 has `disk_free_bytes` and fjall, where a copy takes twice that.
