@@ -35,7 +35,8 @@ pub async fn read(
     let mut reader = reader(call, map);
     let documents = reader.snapshot(&keys).await?;
     costly::test_reads(map, ops, &documents, call.deadline).await??;
-    let mut items = Items::new(4096);
+    let mut items =
+        Items::new(documents.iter().map(|found| found.as_ref().map_or(0, |it| it.body.len()) + 128).sum());
     for ((op, key), document) in ops.iter().zip(&keys).zip(documents) {
         let got = document.map_or(Got::Absent, Got::Document);
         items.push(|out| put_item(out, &op.collection, key, got, &Query::default()));
