@@ -1,5 +1,5 @@
 //! A TCP stream whose peer must take what is sent to it: one that takes nothing for too long loses the connection, and with it
-//! the answer that waits (I8). While other requests lack the memory of that answer, a second is too long.
+//! the answer that waits (I8). While other requests lack the memory of that answer, a few seconds are too long.
 
 use std::future::Future as _;
 use std::io;
@@ -17,6 +17,8 @@ use tokio::time::{Instant, Sleep};
 
 /// How often a transfer that does not move on is asked for its memory.
 pub const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// A busy client may not read for a moment. This is less than the longest wait for memory.
+const STALL_MIN: Duration = Duration::from_secs(3);
 
 /// In the extensions of a response that holds memory.
 #[derive(Clone)]
@@ -108,7 +110,7 @@ impl PatientStream {
         }
         let Stall { end, next_check } = self.stalled.get_or_insert_with(|| Stall {
             end: Instant::now() + self.stall_max,
-            next_check: Box::pin(tokio::time::sleep(self.stall_max.min(CHECK_EVERY))),
+            next_check: Box::pin(tokio::time::sleep(self.stall_max.min(STALL_MIN))),
         });
         loop {
             ready!(next_check.as_mut().poll(cx));
