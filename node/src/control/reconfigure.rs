@@ -62,6 +62,16 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
         if drops && voters.keys().copied().all(is_damaged) {
             return waits("all replicas that would remain are damaged".to_owned(), Some(node.node_id()));
         }
+        let members = group.view();
+        let is_new = |replica| !members.voters.contains(replica) && !members.learners.contains(replica);
+        // The catalog's entries are cheap to apply. A flush that finds no disk space stops the node.
+        if voters.keys().any(is_new)
+            && group.group != GroupId::META
+            && node.disk_level() < wire::DiskLevel::Low
+            && let Err(reason) = group.prefer_snapshots().await
+        {
+            return waits(reason, Some(node.node_id()));
+        }
         if let Err(Wait { reason, catching_up }) = group.step_towards(&voters).await {
             return wire::ReconfigureReply {
                 catching_up: Some(catching_up),
@@ -119,10 +129,12 @@ async fn has_quorum(group: &Group, voters: &BTreeMap<ReplicaId, NodeId>) -> bool
 #[cfg(test)]
 mod tests {
     use borough_proto::ClusterMap;
-    use wire::ReplicaRole::{Learner, Leaving};
+    use wire::ReplicaRole::{Learner, Leaving, Voter};
 
     use super::*;
+    use crate::raft::CAUGHT_UP_LAG_MAX;
     use crate::shard::tests::Alone;
+    use crate::state::tests::put;
 
     #[test]
     fn the_words_of_a_reply_count_only_if_it_is_from_an_older_node() {
@@ -137,12 +149,13 @@ mod tests {
         }
     }
 
-    /// The new replica of a move is the only voter, and the map still lists the old one.
-    #[tokio::test(start_paused = true)]
-    async fn a_leader_that_finds_damage_during_a_change_does_not_confirm_it() {
+    fn replica(id: u64, role: wire::ReplicaRole) -> wire::ReplicaInfo {
+        wire::ReplicaInfo { id, node: id, role: role.into() }
+    }
+
+    /// Replica 1 leads alone, and the map gives its shard `replicas`.
+    async fn leader_among(replicas: Vec<wire::ReplicaInfo>) -> Alone {
         let alone = Alone::start(Duration::from_millis(1)).await;
-        let replica = |id, role: wire::ReplicaRole| wire::ReplicaInfo { id, node: id, role: role.into() };
-        let replicas = vec![replica(1, Learner), replica(2, Leaving)];
         let map = wire::ClusterMap {
             cluster_id: "c".to_owned(),
             epoch: 1,
@@ -152,6 +165,29 @@ mod tests {
             ..Default::default()
         };
         alone.node.map.offer(Arc::new(ClusterMap::try_from(map).unwrap()));
+        alone
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_replica_replays_the_log_only_if_it_is_short() {
+        for (entries, is_replayed) in [(3, true), (CAUGHT_UP_LAG_MAX, false)] {
+            let voters = vec![replica(1, Voter), replica(2, Learner)];
+            let alone = leader_among(voters.clone()).await;
+            for stamp_ms in 0..entries {
+                alone.write(stamp_ms, vec![put("id", "{}")]).await;
+            }
+            let request = wire::ReconfigureRequest { group: 1, voters, epoch: 1, ..Default::default() };
+            let reply = Box::pin(reconfigure(&alone.node, request)).await;
+            assert_eq!(reply.catching_up, Some(true), "{}", reply.waits);
+            assert_eq!(alone.shard.group.state.log().state().purged.is_none(), is_replayed, "{entries}");
+            alone.end().await;
+        }
+    }
+
+    /// The new replica of a move is the only voter, and the map still lists the old one.
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_that_finds_damage_during_a_change_does_not_confirm_it() {
+        let alone = leader_among(vec![replica(1, Learner), replica(2, Leaving)]).await;
         let voters = vec![replica(1, Learner)];
         let request = wire::ReconfigureRequest { group: 1, voters, epoch: 1, ..Default::default() };
         let ask = || Box::pin(reconfigure(&alone.node, request.clone()));

@@ -407,13 +407,7 @@ impl Group {
     /// [`Self::compact`], but a leader also keeps what its followers lack, if that is at most `lag_bytes_max`.
     pub(super) async fn compact_sparing(&self, keep_bytes: u64, lag_bytes_max: u64) -> Result<(), String> {
         let log = self.state.log();
-        let applied = self.state.applied();
-        self.raft.trigger().snapshot().await.map_err(|error| error.to_string())?;
-        let done = |metrics: &openraft::RaftMetrics<TypeConfig>| {
-            metrics.snapshot.is_some_and(|snapshot| snapshot.index >= applied)
-        };
-        let waiting = self.raft.wait(None);
-        waiting.metrics(done, "the engine to be flushed").await.map_err(|error| error.to_string())?;
+        let applied = self.flush().await?;
         let (Some(first), Some((_, last))) = (log.first_index(), log.last()) else { return Ok(()) };
         let entries = last.saturating_sub(first) + 1;
         let keep = keep_bytes / (log.live_bytes() / entries).max(1);
@@ -429,6 +423,18 @@ impl Group {
             return Ok(());
         }
         self.raft.trigger().purge_log(through).await.map_err(|error| error.to_string())
+    }
+
+    /// Flushes the engine, and returns an index up to which the log may then be purged.
+    async fn flush(&self) -> Result<u64, String> {
+        let applied = self.state.applied();
+        self.raft.trigger().snapshot().await.map_err(|error| error.to_string())?;
+        let done = |metrics: &openraft::RaftMetrics<TypeConfig>| {
+            metrics.snapshot.is_some_and(|snapshot| snapshot.index >= applied)
+        };
+        let waiting = self.raft.wait(None);
+        waiting.metrics(done, "the engine to be flushed").await.map_err(|error| error.to_string())?;
+        Ok(applied)
     }
 
     /// Installs a staged snapshot.

@@ -130,6 +130,20 @@ impl Group {
         Ok(self.change(ChangeMembers::ReplaceAllVoters(wanted)).await?)
     }
 
+    /// Purges the first entry of a long log that was never purged, so that new replicas get a snapshot. Otherwise they
+    /// would get the log, and vote as soon as they had it. But a few megabytes of entries can take an hour to apply, if
+    /// each of them patches a large document.
+    ///
+    /// # Errors
+    /// A message if the group has stopped.
+    pub(crate) async fn prefer_snapshots(&self) -> Result<(), String> {
+        let log = self.state.log();
+        let is_long = log.state().purged.is_none() && self.state.applied() > CAUGHT_UP_LAG_MAX;
+        let Some(first) = log.first_index().filter(|_| is_long) else { return Ok(()) };
+        self.flush().await?;
+        self.raft.trigger().purge_log(first).await.map_err(|error| error.to_string())
+    }
+
     /// Makes [`Self::reconfigure`] wait until the result is dropped.
     #[cfg(test)]
     pub(crate) async fn hold_changes(&self) -> tokio::sync::MutexGuard<'_, ()> {
