@@ -29,6 +29,7 @@ pub mod sweep;
 pub mod tests;
 pub(crate) mod throttle;
 pub(crate) mod unapplied;
+mod waiters;
 mod warm;
 
 pub(crate) use index_scan::Member;

@@ -71,15 +71,25 @@ impl Shard {
         if confirmed {
             self.group.fresh_within(Duration::ZERO, deadline).await?;
         }
+        let is_open_ended = through == u64::MAX && !wait.is_zero();
+        let collection = query.filter.collection.filter(|_| is_open_ended && !query.filter.all);
         let outcome = loop {
             applied.mark_unchanged();
+            let waiter = collection.and_then(|collection| self.machine.waiters.register(collection));
             match self.read_changes(&query, scans).await? {
                 Ok(page) if !page.records.is_empty() || page.more || page.position >= through => {
                     break Ok(page);
                 }
                 Ok(page) if Instant::now() < wait_until => {
                     query.after.advance(query.range, page.position);
-                    let _ = timeout_at(wait_until, applied.changed()).await;
+                    // The page lacks a batch that was announced but not yet published, and the waiter has missed it.
+                    if let Some(waiter) = waiter.filter(|waiter| waiter.since <= page.position) {
+                        let quiet = waiter.quiet_through(wait_until).await;
+                        let end = self.machine.header().end_of(self.group.state.applied());
+                        query.after.advance(query.range, quiet.min(end));
+                    } else {
+                        let _ = timeout_at(wait_until, applied.changed()).await;
+                    }
                 }
                 outcome if confirmed => break outcome,
                 _ => {

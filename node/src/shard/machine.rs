@@ -20,6 +20,7 @@ use super::locks::Locks;
 use super::row_cache::RowCache;
 use super::throttle::Throttle;
 use super::unapplied::Unapplied;
+use super::waiters::{Concerns, Waiters};
 use crate::cache::Cache;
 use crate::clock::thread_cpu_time;
 use crate::config::buffers::Buffers;
@@ -75,6 +76,7 @@ pub struct ShardMachine {
     pub(crate) throttle: Throttle,
     /// Which changes are recorded.
     pub rules: ArcSwap<Rules>,
+    pub(super) waiters: Waiters,
     /// Published after the batch that changed them.
     pub queues: watch::Sender<Arc<Queues>>,
     /// Until then its leader refuses prepares and commit records, so that the shard can be sealed.
@@ -123,6 +125,7 @@ impl ShardMachine {
             unapplied: Arc::default(),
             throttle: Throttle::default(),
             rules: ArcSwap::default(),
+            waiters: Waiters::default(),
             queues: watch::Sender::default(),
             quiet_until: Mutex::default(),
             checkpoints: Checkpoints::default(),
@@ -255,6 +258,7 @@ impl Machine for ShardMachine {
         self.indexes.store(Arc::new(indexes));
         self.next_time_ms.store(header.time_ms, Ordering::Release);
         *self.header.lock() = header;
+        self.waiters.reset();
         Ok(())
     }
 
@@ -330,11 +334,13 @@ impl ShardMachine {
         self.keys_evicted_ms.fetch_min(applied.header.time_ms, Ordering::Relaxed);
         space.apply(applied.batch)?;
         self.emptied.after_batch(&applied.touched);
+        let mut concerns_all = before.is_closed() || applied.header.is_closed();
         if let Some(rules) = applied.memory.rules().filter(|_| applied.header.has_changes)
             && !Arc::ptr_eq(&self.rules.load(), rules)
         {
-            self.rules.store(Arc::clone(rules));
+            concerns_all |= self.rules.swap(Arc::clone(rules)).version != rules.version;
         }
+        let recorded = std::mem::take(&mut applied.memory.recorded);
         if let Some(queues) = applied.memory.queues().filter(|_| applied.header.has_tables) {
             self.queues.send_if_modified(|known| {
                 !Arc::ptr_eq(&std::mem::replace(known, Arc::clone(queues)), queues)
@@ -361,6 +367,10 @@ impl ShardMachine {
         drop(no_readers);
         // Last: whoever has seen the shard's time finds what was written and locked until then.
         *self.header.lock() = applied.header;
+        if let Some((last, _)) = commands.iter().take(replies.len()).next_back() {
+            let concerns = if concerns_all { Concerns::All } else { Concerns::Collections(&recorded) };
+            self.waiters.after_batch(applied.header.end_of(*last), &concerns);
+        }
         if let Some(checkpoint) = checkpoint.filter(|checkpoint| checkpoint.is_journaled(&applied.header)) {
             self.checkpoints.reach(checkpoint);
         }

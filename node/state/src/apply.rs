@@ -37,6 +37,7 @@ pub struct Apply<'v, V: View + ?Sized> {
     pub(super) swept: Swept,
     pub(super) expired: u64,
     pub(super) trimmed_keys: TrimmedKeys,
+    pub(super) recorded: BTreeSet<u32>,
     pub(super) sizes: Sizes,
     pub(super) quotas: Quotas,
     pub(super) budget: Budget,
@@ -79,6 +80,9 @@ pub struct Memory {
     /// How many expired documents the last batch has removed.
     #[doc(hidden)]
     pub expired: u64,
+    /// The collections for which the last batch may have recorded changes.
+    #[doc(hidden)]
+    pub recorded: BTreeSet<u32>,
 }
 
 type Tables = (Arc<Indexes>, Table, Arc<Queues>, Arc<Rules>);
@@ -148,6 +152,7 @@ pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> App
         swept: Swept::default(),
         expired: 0,
         trimmed_keys: TrimmedKeys::default(),
+        recorded: BTreeSet::new(),
         sizes: memory.sizes.for_next_batch(),
         quotas: Quotas::default(),
         budget: Budget::default(),
@@ -308,6 +313,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             entry,
             trimmed_keys,
             expired,
+            recorded,
             ..
         } = self;
         let changes = overlay.into_changes();
@@ -321,6 +327,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             entry,
             trimmed_keys,
             expired,
+            recorded,
         };
         Applied { batch: Batch { changes }, header, touched, swept, events, memory }
     }

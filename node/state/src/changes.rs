@@ -187,6 +187,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.header.changes_bytes =
             self.header.changes_bytes.saturating_add(bytes_u64(key.len() + value.len()));
         self.header.changes_last = self.header.changes_last.max(record.position);
+        self.recorded.insert(record.collection);
         if record.images.is_some() {
             self.count_change(record.collection, bytes_u64(key.len() + value.len()).cast_signed());
         }
