@@ -37,22 +37,59 @@ const TESTED_BYTE: usize = 40;
 const SAMPLED: u64 = 16;
 /// 2^64 divided by the golden ratio. Its multiples spread the samples evenly, without a period and without randomness.
 const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
-/// An entry that sends this much for a document counts as growing it.
-const GROWTH_BYTES_MIN: usize = 4 << 10;
+/// A smaller put cannot make later entries cost much more than their [`ITEM`]s, so it is not remembered.
+const PUT_BYTES_MIN: usize = 512;
 
 /// What a replica keeps between estimates.
 #[derive(Default)]
 pub(super) struct Estimator {
     items: AtomicU64,
-    /// How many unapplied entries send so many bytes for a document. Without it, the entries right behind a large put
-    /// would be priced by the small document that it replaces.
-    growth: Mutex<BTreeMap<(Bytes, usize), usize>>,
+    growth: Mutex<Growth>,
+}
+
+/// What unapplied entries bring for each document. Without it, the entries right behind them would be priced by the
+/// small document that is stored.
+#[derive(Default)]
+struct Growth {
+    /// How many entries put a document of this size.
+    puts: BTreeMap<(Bytes, usize), usize>,
+    /// The bytes of all edits.
+    added: BTreeMap<Bytes, usize>,
+}
+
+impl Growth {
+    fn add(&mut self, key: &Bytes, used: &Use) {
+        if used.put > 0 {
+            *self.puts.entry((key.clone(), used.put)).or_default() += 1;
+        }
+        if used.added > 0 {
+            *self.added.entry(key.clone()).or_default() += used.added;
+        }
+    }
+
+    fn remove(&mut self, key: Bytes, used: &Use) {
+        fn lower<K: Ord>(sums: &mut BTreeMap<K, usize>, key: K, by: usize) {
+            if let Some(sum) = sums.remove(&key).filter(|&sum| sum > by) {
+                sums.insert(key, sum - by);
+            }
+        }
+        lower(&mut self.puts, (key.clone(), used.put), 1);
+        lower(&mut self.added, key, used.added);
+    }
+
+    /// Only the largest put counts. Their sum would throttle a document that many callers overwrite.
+    fn of(&self, key: &Bytes) -> usize {
+        let largest = self.puts.range((key.clone(), 0)..=(key.clone(), usize::MAX)).next_back();
+        largest.map_or(0, |((_, bytes), _)| *bytes) + self.added.get(key).copied().unwrap_or(0)
+    }
 }
 
 /// What an entry does with one document.
 #[derive(Default)]
 struct Use {
-    sent: usize,
+    /// The bytes of its largest put, and of all its edits.
+    put: usize,
+    added: usize,
     /// The cost of each byte of the document.
     byte_price: usize,
 }
@@ -61,16 +98,13 @@ struct Use {
 pub(crate) struct Estimate {
     pub cost: usize,
     estimator: Arc<Estimator>,
-    growth: Vec<(Bytes, usize)>,
+    documents: BTreeMap<Bytes, Use>,
 }
 
 impl Drop for Estimate {
     fn drop(&mut self) {
-        for key in self.growth.drain(..) {
-            let mut growth = self.estimator.growth.lock();
-            if let Some(entries) = growth.remove(&key).filter(|&entries| entries > 1) {
-                growth.insert(key, entries - 1);
-            }
+        for (key, used) in std::mem::take(&mut self.documents) {
+            self.estimator.growth.lock().remove(key, &used);
         }
     }
 }
@@ -119,26 +153,21 @@ impl Estimator {
             } else {
                 0
             };
-            if weight > 0 || effort.sent >= GROWTH_BYTES_MIN {
+            if weight > 0 || effort.sent >= PUT_BYTES_MIN {
                 let used =
                     documents.entry(document_key(op.collection, &op.id, op.sort.as_deref())).or_default();
-                used.sent += effort.sent;
+                if let Some(Action::Add(add)) = &op.action {
+                    used.added += add.encoded_len();
+                } else if edits {
+                    used.added += effort.sent;
+                } else {
+                    used.put = used.put.max(effort.sent);
+                }
                 used.byte_price +=
                     weight * (1 + effort.stored_passes * EFFORT + usize::from(tests) * TESTED_BYTE);
             }
         }
         (cost, documents)
-    }
-
-    /// The most that one unapplied entry sends for a document. Their sum would throttle a document that many callers
-    /// overwrite.
-    fn growth_of(&self, key: &Bytes) -> usize {
-        let growth = self.growth.lock();
-        if growth.is_empty() {
-            return 0;
-        }
-        let largest = growth.range((key.clone(), 0)..=(key.clone(), usize::MAX)).next_back();
-        largest.map_or(0, |((_, bytes), _)| *bytes)
     }
 }
 
@@ -156,18 +185,15 @@ impl Shard {
         }
         let (cost, documents) =
             estimator.survey(map, &self.machine.indexes.load(), command, items, sent_byte_price(limits));
-        let mut estimate = Estimate { cost, estimator: Arc::clone(estimator), growth: Vec::new() };
         for (key, used) in &documents {
-            if used.sent >= GROWTH_BYTES_MIN {
-                *estimator.growth.lock().entry((key.clone(), used.sent)).or_default() += 1;
-                estimate.growth.push((key.clone(), used.sent));
-            }
+            estimator.growth.lock().add(key, used);
         }
-        for (key, used) in documents {
+        let mut estimate = Estimate { cost, estimator: Arc::clone(estimator), documents };
+        for (key, used) in &estimate.documents {
             if used.byte_price > 0 && estimate.cost < SHARD_MAX {
                 // In this order, so that an entry that is applied meanwhile is not missed.
-                let growth = estimator.growth_of(&key);
-                let bytes = (growth + self.stored_bytes(key).await).min(DOCUMENT_BYTES_MAX);
+                let growth = estimator.growth.lock().of(key);
+                let bytes = (growth + self.stored_bytes(key.clone()).await).min(DOCUMENT_BYTES_MAX);
                 estimate.cost = estimate.cost.saturating_add(bytes.saturating_mul(used.byte_price));
             }
         }
@@ -186,7 +212,8 @@ impl Shard {
             let mut document = DOCUMENT_BYTES_MAX;
             if bytes < bytes_max && map.shard_of_id(&op.id).map(|info| ShardId(info.id)) == own {
                 let key = document_key(op.collection, &op.id, op.sort.as_deref());
-                let growth = self.machine.estimator.growth_of(&key) + if op.stores() { sent } else { 0 };
+                let growth =
+                    self.machine.estimator.growth.lock().of(&key) + if op.stores() { sent } else { 0 };
                 document = document.min(growth + self.stored_bytes(key).await);
             }
             bytes += document;
@@ -257,6 +284,19 @@ mod tests {
             let bytes = (2 * CALLER_MAX + CHEAP_MAX) / price + BATCH_BYTES_MAX;
             assert!((bytes as u64) < proposed_bytes_max, "{bytes} of {proposed_bytes_max}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_unapplied_edits_add_up() {
+        let (alone, mut edits) = (Alone::start(Duration::from_millis(1)).await, Vec::new());
+        for member in 0..LARGE_BYTES / 2000 {
+            let patch = format!(r#"{{"{member}":"{}"}}"#, "x".repeat(2000));
+            edits.push(estimate(&alone, vec![merge("growing", &patch)]).await);
+        }
+        assert!(estimate(&alone, vec![merge("growing", "{}")]).await.cost > 2 * EFFORT * LARGE_BYTES);
+        drop(edits);
+        assert!(alone.shard.machine.estimator.growth.lock().added.is_empty());
+        alone.end().await;
     }
 
     #[tokio::test(start_paused = true)]
