@@ -1,5 +1,6 @@
 //! A TCP stream whose peer must take what is sent to it: one that takes nothing for too long loses the connection, and with it
 //! the answer that waits (I8). While other requests lack the memory of that answer, a few seconds are too long.
+//! They are also too long for a peer that reads slowly, if its caller keeps more than its share from others.
 
 use std::future::Future as _;
 use std::io;
@@ -77,9 +78,10 @@ pub struct PatientStream {
     stalled: Option<Stall>,
 }
 
-/// A write waits for the peer.
+/// A write has had to wait for the peer since the last flush.
 struct Stall {
-    end: Instant,
+    /// When the peer last took something.
+    progressed: Instant,
     next_check: Pin<Box<Sleep>>,
 }
 
@@ -105,20 +107,26 @@ impl PatientStream {
     /// What came of a write, which fails once the peer has taken nothing for too long.
     fn in_time(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if written.is_ready() {
-            self.stalled = None;
+            if let Some(stall) = &mut self.stalled {
+                stall.progressed = Instant::now();
+            }
             return written;
         }
-        let Stall { end, next_check } = self.stalled.get_or_insert_with(|| Stall {
-            end: Instant::now() + self.stall_max,
+        let Stall { progressed, next_check } = self.stalled.get_or_insert_with(|| Stall {
+            progressed: Instant::now(),
             next_check: Box::pin(tokio::time::sleep(self.stall_max.min(STALL_MIN))),
         });
         loop {
             ready!(next_check.as_mut().poll(cx));
-            let is_wanted = |holder: &Holder| holder.budget.is_wanted_from(holder.caller);
-            if Instant::now() >= *end || self.shared.lock().holder.as_ref().is_some_and(is_wanted) {
+            let (now, end) = (Instant::now(), *progressed + self.stall_max);
+            let is_wanted = |Holder { budget, caller }: &Holder| {
+                budget.is_crowding_out(*caller)
+                    || (now >= *progressed + STALL_MIN && budget.is_wanted_from(*caller))
+            };
+            if now >= end || self.shared.lock().holder.as_ref().is_some_and(is_wanted) {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
-            next_check.as_mut().reset((Instant::now() + CHECK_EVERY).min(*end));
+            next_check.as_mut().reset((now + CHECK_EVERY).min(end));
         }
     }
 }
@@ -148,7 +156,9 @@ impl AsyncWrite for PatientStream {
         self.shared.lock().tcp.is_write_vectored()
     }
 
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // hyper and TLS flush only once they have written all that they hold.
+        self.stalled = None;
         Pin::new(&mut self.shared.lock().tcp).poll_flush(cx)
     }
 
@@ -159,6 +169,7 @@ impl AsyncWrite for PatientStream {
 
 #[cfg(test)]
 mod tests {
+    use borough_proto::exchange::memory::Amount;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
@@ -183,6 +194,28 @@ mod tests {
             assert_eq!(error.kind(), io::ErrorKind::TimedOut);
             assert!(last.elapsed() >= stall_max);
             peer.read_exact(&mut vec![0; sent]).await.unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_peer_loses_the_stream_only_if_its_caller_crowds_out_another() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _peer = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut stream = PatientStream::new(listener.accept().await.unwrap().0, Duration::from_secs(60));
+        let budget = Budget::new(Amount { memory: 1 << 20, ..Amount::UNLIMITED });
+        let reserve = |caller| budget.reserve(caller, Amount::memory(1 << 20), Instant::now() + STALL_MIN);
+        let _held = reserve(1).await.unwrap();
+        stream.hangup().when_wanted(Holder::new(&budget, 1));
+        let mut takes_a_byte = async || {
+            let cx = &mut Context::from_waker(std::task::Waker::noop());
+            let is_kept = stream.in_time(cx, Poll::Pending).is_pending();
+            tokio::time::sleep(CHECK_EVERY).await;
+            is_kept && stream.in_time(cx, Poll::Ready(Ok(1))).is_ready()
+        };
+        for (waiting, is_kept) in [(1, true), (1, true), (1, true), (1, true), (1, true), (2, false)] {
+            let mut waiting = Box::pin(reserve(waiting));
+            assert!(futures::poll!(&mut waiting).is_pending());
+            assert_eq!(takes_a_byte().await, is_kept);
         }
     }
 }

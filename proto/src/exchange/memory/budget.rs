@@ -39,6 +39,10 @@ pub fn wait_until(deadline: Instant) -> Instant {
     now + (deadline.saturating_duration_since(now) / 2).min(WAIT_MAX)
 }
 
+fn is_recent(refusal: Option<Instant>) -> bool {
+    refusal.is_some_and(|at| at.elapsed() < WANTED_FOR)
+}
+
 /// The limit that leaves no room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Limit {
@@ -187,6 +191,8 @@ struct State {
     is_blocked: bool,
     /// The last refusal for lack of room for anybody.
     refused_at: Option<Instant>,
+    /// The last such refusal of a caller that held no more than its share.
+    crowded_out_at: Option<Instant>,
     last_number: u64,
 }
 
@@ -210,14 +216,6 @@ impl State {
         own.held = own.held - old + new;
         if own.held == Amount::default() && own.waiting.is_empty() {
             self.callers.remove(&caller);
-        }
-    }
-
-    fn note_refusal(&mut self, caller: u64, obstacle: Obstacle) {
-        let now = Some(Instant::now());
-        match self.callers.get_mut(&caller).filter(|_| obstacle.is_own_share) {
-            Some(own) => own.refused_at = now,
-            None => self.refused_at = now,
         }
     }
 }
@@ -277,7 +275,7 @@ impl Budget {
             (obstacle, Queued { reservation: self.reservation(caller), number, amount })
         };
         if timeout_at(until, woken).await.is_err() {
-            self.state.lock().note_refusal(caller, obstacle);
+            self.note_refusal(&mut self.state.lock(), caller, obstacle);
             return Err(obstacle.limit);
         }
         let counted = std::mem::take(&mut queued.amount);
@@ -288,11 +286,34 @@ impl Budget {
     pub fn is_wanted_from(&self, caller: u64) -> bool {
         let state = self.state.lock();
         let Some(own) = state.callers.get(&caller).filter(|own| own.held.memory > 0) else { return false };
-        let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < WANTED_FOR);
         let is_above_mean = own.held.memory.saturating_mul(state.callers.len()) >= state.total.memory;
         (!own.waiting.is_empty() && !state.is_blocked)
             || is_recent(own.refused_at)
             || (is_above_mean && (state.is_blocked || is_recent(state.refused_at)))
+    }
+
+    /// Whether `caller` holds more than its share while other callers lack room. Its slow transfers must then end too.
+    pub fn is_crowding_out(&self, caller: u64) -> bool {
+        let state = self.state.lock();
+        let others_wait = state.is_blocked && state.turns.iter().any(|&other| other != caller);
+        self.exceeds_share(&state, caller) && (others_wait || is_recent(state.crowded_out_at))
+    }
+
+    fn exceeds_share(&self, state: &State, caller: u64) -> bool {
+        let held = state.callers.get(&caller).map_or(Amount::default(), |own| own.held);
+        [Limit::Memory, Limit::Replies].into_iter().any(|limit| held.of(limit) > self.max.of(limit) / 2)
+    }
+
+    fn note_refusal(&self, state: &mut State, caller: u64, obstacle: Obstacle) {
+        let now = Some(Instant::now());
+        if let Some(own) = state.callers.get_mut(&caller).filter(|_| obstacle.is_own_share) {
+            own.refused_at = now;
+            return;
+        }
+        state.refused_at = now;
+        if !self.exceeds_share(state, caller) {
+            state.crowded_out_at = now;
+        }
     }
 
     /// Whether a reservation of `caller` may change from `old` to `new`.
@@ -453,7 +474,7 @@ impl Reservation {
             && let Err(obstacle) = budget.check(&state, self.caller, old, new, terms)
         {
             if !matches!(terms, Terms::Spare(_)) {
-                state.note_refusal(self.caller, obstacle);
+                budget.note_refusal(&mut state, self.caller, obstacle);
             }
             return Err(obstacle.limit);
         }

@@ -34,6 +34,7 @@ async fn one_caller_gets_half_and_is_refused_after_a_short_wait() {
     assert!(at_once(&budget, HEAVY, 1).is_some(), "a small request passes its caller's queue");
     assert!(budget.is_wanted_from(HEAVY) && !budget.is_wanted_from(OTHER));
     assert_eq!(waiting.await.err(), Some(Limit::Memory));
+    assert!(!budget.is_crowding_out(HEAVY), "only its own requests lack room");
     drop((held, other));
     assert_eq!(budget.reserved(), Amount::default());
 }
@@ -48,6 +49,7 @@ async fn a_request_above_the_budget_runs_alone_and_callers_take_turns() {
     assert!(
         poll!(&mut second).is_pending() && poll!(&mut third).is_pending() && poll!(&mut other).is_pending()
     );
+    assert!(budget.is_crowding_out(HEAVY) && !budget.is_crowding_out(OTHER));
     assert!(at_once(&budget, 3, 8).is_some(), "a light caller waits for nobody");
     assert!(at_once(&budget, 3, 12).is_none(), "others do not pass the queue");
     drop(first);
