@@ -181,8 +181,11 @@ impl Job<'_> {
         let cut = &self.plan.cut;
         // All files are verified first, although they are then read twice. Otherwise `--replace` could delete
         // a collection and then meet a damaged file.
-        let ids = self.collections.iter().map(|collection| collection.id).collect();
-        let mut size = shards::Size::new(ids, cut.time_until(cluster_time_ms(self.client).await?));
+        let indexes = self.collections.iter().map(|collection| {
+            (collection.id, collection.indexes.iter().map(|index| index.info(collection.id)).collect())
+        });
+        let mut size =
+            shards::Size::new(indexes.collect(), cut.time_until(cluster_time_ms(self.client).await?));
         let damage =
             visit_files(self.storage, self.plan, true, self.observer, |record| size.add(record)).await?;
         refuse_damage(cut.number, &damage)?;

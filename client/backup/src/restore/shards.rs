@@ -1,13 +1,14 @@
 //! Has the cluster create the shards that the restored documents need, because none can split during a restore.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use anyhow::Result;
 use borough_proto::conditions::text;
 use borough_proto::exchange::backup::{BackupClient, BackupError};
-use borough_proto::wire::CopyRecord;
+use borough_proto::index::row::{Source, claims_of};
+use borough_proto::wire::{self, CopyRecord};
 use tokio::time::{Instant, sleep};
 
 use super::POLL_EVERY;
@@ -18,9 +19,10 @@ const SAMPLE_MAX: usize = 1 << 16;
 /// How long a refusal is waited out, for example while a new cluster's replicas are still being added.
 const REFUSED_MAX: Duration = Duration::from_secs(30);
 
-/// Estimates the bytes of the documents at a cut. The size of the files would count every write to a document.
+/// Estimates the bytes of the documents at a cut, with their unique values and global index rows. The size of the files would count every write to a document.
 pub(super) struct Size {
-    collections: HashSet<u32>,
+    /// Each collection's indexes that have claims.
+    collections: HashMap<u32, Vec<wire::IndexInfo>>,
     /// Documents that expire by then do not count.
     time_ms: u64,
     /// By the hash of their keys, the documents whose hash ends with `halvings` zero bits.
@@ -35,23 +37,21 @@ struct Sampled {
 }
 
 impl Size {
-    pub(super) fn new(collections: HashSet<u32>, time_ms: u64) -> Self {
+    pub(super) fn new(mut collections: HashMap<u32, Vec<wire::IndexInfo>>, time_ms: u64) -> Self {
+        collections.values_mut().for_each(|indexes| indexes.retain(wire::IndexInfo::has_claims));
         Self { collections, time_ms, sample: BTreeMap::new(), halvings: 0 }
     }
 
     pub(super) fn add(&mut self, record: &CopyRecord) {
         let CopyRecord { collection, id, sort, version, .. } = record;
-        if record.idempotency.is_some() || record.backlog.is_some() || !self.collections.contains(collection)
-        {
-            return;
-        }
+        let is_document = record.idempotency.is_none() && record.backlog.is_none();
+        let Some(indexes) = self.collections.get(collection).filter(|_| is_document) else { return };
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((collection, id, sort));
         if hash.trailing_zeros() < self.halvings {
             return;
         }
         let is_gone = record.removed || record.expires_ms.is_some_and(|at| at <= self.time_ms);
-        let bytes =
-            if is_gone { 0 } else { id.len() + sort.as_ref().map_or(0, String::len) + record.body.len() };
+        let bytes = if is_gone { 0 } else { stored_bytes(record, indexes) };
         let sampled = self.sample.entry(hash).or_default();
         if sampled.version <= *version {
             *sampled = Sampled { version: *version, bytes: bytes as u64 };
@@ -65,6 +65,17 @@ impl Size {
     pub(super) fn bytes(&self) -> u64 {
         self.sample.values().map(|sampled| sampled.bytes).sum::<u64>().saturating_mul(1 << self.halvings)
     }
+}
+
+/// A claim is stored like a document, whose body is the key of its owner.
+fn stored_bytes(record: &CopyRecord, indexes: &[wire::IndexInfo]) -> usize {
+    let key_bytes = |id: &str, sort: Option<&str>| id.len() + sort.map_or(0, str::len);
+    let source =
+        Source { id: &record.id, sort: record.sort.as_deref(), flags: record.flags, body: &record.body };
+    let own_key = key_bytes(source.id, source.sort);
+    let claims = indexes.iter().flat_map(|index| claims_of(index, source));
+    let claims: usize = claims.map(|claim| key_bytes(&claim.id, claim.sort.as_deref()) + own_key).sum();
+    own_key + record.body.len() + claims
 }
 
 /// Waits for one split after the other, until the shards are enough for `bytes`. If they cannot be, it only warns,
@@ -103,6 +114,8 @@ pub(super) async fn create(client: &BackupClient, bytes: u64, observer: Observer
 
 #[cfg(test)]
 mod tests {
+    use borough_proto::http_api::{IndexDefinition, IndexField};
+
     use super::*;
 
     /// 100 bytes with its id.
@@ -113,7 +126,7 @@ mod tests {
 
     #[test]
     fn only_the_documents_at_the_cut_count() {
-        let mut size = Size::new([1].into(), 50);
+        let mut size = Size::new([(1, Vec::new())].into(), 50);
         let records = [
             document(0, 1),
             document(0, 2),
@@ -131,8 +144,20 @@ mod tests {
     }
 
     #[test]
+    fn unique_values_and_global_rows_count() {
+        let bytes = |define: fn(IndexDefinition) -> IndexDefinition| {
+            let index = define(IndexDefinition::new([IndexField::string("a")]));
+            let mut size = Size::new([(1, vec![index.into()])].into(), 0);
+            size.add(&CopyRecord { body: r#"{"a":"value"}"#.into(), ..document(0, 1) });
+            size.bytes()
+        };
+        assert_eq!(bytes(|index| index), 23);
+        assert!(bytes(IndexDefinition::unique) >= 38 && bytes(IndexDefinition::global) >= 48);
+    }
+
+    #[test]
     fn a_large_backup_is_sampled() {
-        let (mut size, count) = (Size::new([1].into(), 0), 3 * SAMPLE_MAX);
+        let (mut size, count) = (Size::new([(1, Vec::new())].into(), 0), 3 * SAMPLE_MAX);
         (0..count).for_each(|number| size.add(&document(number, 1)));
         assert!(size.sample.len() <= SAMPLE_MAX);
         assert!(size.bytes().abs_diff(100 * count as u64) < 5 * count as u64, "{}", size.bytes());
