@@ -33,6 +33,8 @@ use crate::placement::reshard::{check_replicas, is_lost, room, seeds};
 use crate::state::reshard::source::is_in_journal;
 
 const RETRY: Duration = Duration::from_millis(20);
+/// A call to a target may fail for this long before that is reported. The targets begin by electing their leaders.
+const ELECTION_MAX: Duration = Duration::from_secs(2);
 const PAUSED_POLL: Duration = Duration::from_millis(200);
 const PAGE_BYTES_MIN: usize = 64 << 10;
 /// The sources are sealed once a round of copying finds one page for each target, or takes less than this.
@@ -325,7 +327,8 @@ impl Driver<'_> {
 
     /// Retries until the call succeeds or never can.
     async fn call(&self, shard: u32, wanted: Call) -> Result<wire::ReshardReply> {
-        let mut failed = false;
+        let (mut failed, started) = (false, Instant::now());
+        let is_target = self.reshard.targets.iter().any(|info| info.id == shard);
         loop {
             self.check_redundancy()?;
             self.check_disks()?;
@@ -333,7 +336,9 @@ impl Driver<'_> {
                 Err(fault) if fault.code() == FaultCode::Invalid => return Err(fault.detail),
                 Err(fault) => {
                     self.check_targets(shard)?;
-                    self.report_wait(Some(fault.detail));
+                    if !is_target || started.elapsed() > ELECTION_MAX {
+                        self.report_wait(Some(fault.detail));
+                    }
                 }
                 Ok(reply) => {
                     if failed {
