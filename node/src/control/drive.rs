@@ -18,7 +18,7 @@ use crate::fault::crash;
 use crate::node::Node;
 use crate::placement::observe::{Observed, Standing};
 use crate::placement::plan::{self, Act, Allowed, Gathering, Step};
-use crate::placement::{builds, conversion, purge};
+use crate::placement::{builds, conversion, purge, reshard};
 use crate::raft::Wait;
 
 const TICK: Duration = Duration::from_millis(200);
@@ -109,8 +109,10 @@ pub async fn run(node: Arc<Node>) {
             }
             let standings = observed.standings(map);
             let settled = members.settled(standings.clone(), placement.settle);
-            let asked =
-                Asked { catalog: catalog.clone(), standings, rebalance: settled && placement.rebalance };
+            let rebalance = settled
+                && placement.rebalance
+                && !reshard::precedes_moves(&catalog, &observed, placement, now_ms());
+            let asked = Asked { catalog: catalog.clone(), standings, rebalance };
             let led = picture(map, &observed);
             let leaders_settled = leaders.settled(led.clone(), LEADERS_SETTLE);
             // Who may lead depends on where replicas are and whether they have caught up, too.

@@ -256,6 +256,42 @@ pub(crate) fn due_under<'a>(
         .map(|info| (info, Cause::Load))
 }
 
+/// The shard to split because the cluster has too few for its nodes.
+fn due_for_nodes<'a>(
+    catalog: &'a wire::Catalog,
+    observed: &Observed,
+    settings: &PlacementConfig,
+    now_ms: u64,
+) -> Option<&'a wire::ShardInfo> {
+    let (shard, cause) = due_under(catalog, observed, settings, now_ms, |_| false)?;
+    (cause == Cause::IdleNodes).then_some(shard)
+}
+
+/// Whether a local split for new nodes is running or about to. A move that went first would copy more than their share.
+pub(crate) fn precedes_moves(
+    catalog: &wire::Catalog,
+    observed: &Observed,
+    settings: &PlacementConfig,
+    now_ms: u64,
+) -> bool {
+    let Some(map) = catalog.map.as_ref().filter(|map| is_automatic(map, settings.auto_split)) else {
+        return false;
+    };
+    let rules = rules(map, settings);
+    let is_too_wide = |info: &wire::ShardInfo| rules.is_too_wide(info.first, info.last);
+    if map.shards.len() >= rules.shards_needed() && !map.shards.iter().any(is_too_wide) {
+        return false;
+    }
+    let is_running =
+        |id| catalog.operations.iter().any(|it| it.id == id && it.state() == OperationState::Running);
+    match map.running_reshard() {
+        Some(running) => running.local && is_running(running.operation),
+        None => due_for_nodes(catalog, observed, settings, now_ms).is_some_and(|shard| {
+            start(map, observed, shard, false).is_ok_and(|start| start.local_targets > 0)
+        }),
+    }
+}
+
 /// Whether the shards that a finished split or merge has replaced may be deleted: each shard that serves their hashes
 /// now has an intact replica. Otherwise `borough recover` may need them (I17).
 pub(crate) fn is_superseded(map: &wire::ClusterMap, observed: &Observed, finished: &wire::Reshard) -> bool {

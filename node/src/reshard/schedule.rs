@@ -24,6 +24,8 @@ const HOT_FOR: Duration = Duration::from_secs(600);
 const LOGGED_AFTER: Duration = Duration::from_secs(10);
 /// How long a shard is left alone after an automatic split was refused.
 const REFUSED_FOR: Duration = Duration::from_secs(600);
+/// The same while new nodes wait for the split. Such a refusal is found without reading the shard.
+const REFUSED_FOR_NODES: Duration = Duration::from_secs(30);
 
 /// Runs until the node stops.
 pub async fn run(node: Arc<Node>) {
@@ -89,7 +91,7 @@ async fn split_automatically(node: &Arc<Node>) {
     let (mut watched, mut is_logged) = ((None, Instant::now()), false);
     loop {
         sleep(CHECK_EVERY).await;
-        refused.retain(|_, since| since.elapsed() < REFUSED_FOR);
+        refused.retain(|_, until| Instant::now() < *until);
         let is_automatic = reshard::is_automatic(node.map.get().wire(), settings.auto_split);
         let due = (leads(node) && is_automatic).then(|| {
             let (catalog, skipped) = (node.catalog.catalog(), |shard| refused.contains_key(&shard));
@@ -119,7 +121,8 @@ async fn split_automatically(node: &Arc<Node>) {
             }
             Err(reason) => {
                 tracing::warn!(shard, ?cause, reason, "a shard should be split, but cannot be");
-                refused.insert(shard, Instant::now());
+                let pause = if cause == Cause::IdleNodes { REFUSED_FOR_NODES } else { REFUSED_FOR };
+                refused.insert(shard, Instant::now() + pause);
             }
         }
     }

@@ -30,7 +30,8 @@ pub(super) fn lacks_room(facts: &Facts<'_>) -> Vec<Condition> {
     if !reshard::is_automatic(facts.map, settings.auto_split) {
         return Vec::new();
     }
-    let warning = |Shortage { shard, bytes, bytes_max, room, wanted_bytes }: Shortage| {
+    let warning = |Shortage { shard, bytes, other_bytes, bytes_max, room, wanted_bytes }: Shortage| {
+        let size = text::bytes(bytes.saturating_add(other_bytes));
         let [bytes, bytes_max, free, copy, wanted] =
             [bytes, bytes_max, room.free_bytes, room.copy_bytes, wanted_bytes].map(text::bytes);
         let (node, grow) = (room.node, format!("grow the volumes until each has {wanted} free"));
@@ -39,7 +40,7 @@ pub(super) fn lacks_room(facts: &Facts<'_>) -> Vec<Condition> {
             format!("node {node} has {free} free, and the copy needs {copy} above the reserve of {reserve}");
         let (message, remedy) = if room.spare_bytes() < room.copy_bytes {
             (
-                format!("shard {shard} has {bytes} and cannot split, not even for a new node: {cause}"),
+                format!("shard {shard} has {size} and cannot split, not even for a new node: {cause}"),
                 format!("{grow}, or replace the nodes with larger ones; a purge needs room for a copy too"),
             )
         } else {

@@ -3,7 +3,9 @@
 use borough_proto::shard_count::room_to_grow;
 use borough_proto::{NodeId, ShardId, wire};
 
-use super::{Observed, bytes_of, copy_bytes, disk_per_byte, is_on_fjall, is_open, is_reshard, rules};
+use super::{
+    Observed, bytes_of, copy_bytes, disk_per_byte, due_for_nodes, is_on_fjall, is_open, is_reshard, rules,
+};
 use crate::config::PlacementConfig;
 use crate::placement::observe::size_of_replica;
 
@@ -104,14 +106,16 @@ pub(crate) fn check_disks(
 /// A shard that will split before it has `bytes_max`, or cannot split at all.
 pub(crate) struct Shortage {
     pub shard: u32,
+    /// Of its documents, and of all else that it stores.
     pub bytes: u64,
+    pub other_bytes: u64,
     pub bytes_max: u64,
     pub room: Room,
     /// The free space with which it could grow to its limit, and then split.
     pub wanted_bytes: u64,
 }
 
-/// The largest shard above the usual limit whose disks are getting too full.
+/// The largest shard whose disks are getting too full, among those above the usual limit or due to split for new nodes.
 pub(crate) fn shortage(
     catalog: &wire::Catalog,
     observed: &Observed,
@@ -120,16 +124,19 @@ pub(crate) fn shortage(
     let map = catalog.map.as_ref().filter(|map| !is_borrowed(catalog, map))?;
     let rules = rules(map, settings);
     let [usual, bytes_max] = [false, true].map(|has_room| rules.bytes_max(map.shards.len(), has_room));
+    let for_nodes = due_for_nodes(catalog, observed, settings, u64::MAX).map(|info| info.id);
     let shortages = map.shards.iter().filter_map(|info| {
-        let bytes = Some(bytes_of(ShardId(info.id), observed)).filter(|&bytes| bytes > usual)?;
-        let room = least(map, observed, &[info])?;
+        let (bytes, is_for_nodes) = (bytes_of(ShardId(info.id), observed), for_nodes == Some(info.id));
+        let room = (bytes > usual || is_for_nodes).then(|| least(map, observed, &[info]))??;
         // Only the documents are expected to grow.
-        let other_bytes = u128::from(observed.other_bytes(ShardId(info.id)));
-        let last_copy = u128::from(room.copy_bytes) * (u128::from(bytes_max.max(bytes)) + other_bytes)
-            / (u128::from(bytes) + other_bytes);
+        let (other_bytes, last_bytes) =
+            (observed.other_bytes(ShardId(info.id)), if is_for_nodes { bytes } else { bytes_max.max(bytes) });
+        let last_copy = u128::from(room.copy_bytes)
+            * u128::from(last_bytes.saturating_add(other_bytes).max(1))
+            / u128::from(bytes.saturating_add(other_bytes).max(1));
         let last_copy = u64::try_from(last_copy).unwrap_or(u64::MAX);
         let wanted_bytes = room_to_grow(last_copy).saturating_add(last_copy - room.copy_bytes);
-        let warning_bytes = if bytes > bytes_max {
+        let warning_bytes = if bytes > bytes_max || is_for_nodes {
             room.copy_bytes
         } else {
             wanted_bytes.min(room.copy_bytes.saturating_mul(WARNING_COPIES))
@@ -137,6 +144,7 @@ pub(crate) fn shortage(
         (room.spare_bytes() < warning_bytes).then_some(Shortage {
             shard: info.id,
             bytes,
+            other_bytes,
             bytes_max,
             room,
             wanted_bytes: wanted_bytes.saturating_add(room.reserve_bytes),

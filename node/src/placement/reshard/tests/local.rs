@@ -58,6 +58,22 @@ fn a_split_is_local_only_at_format_6_and_with_all_replicas_on_fjall() {
 }
 
 #[test]
+fn moves_wait_for_a_local_split_for_new_nodes_unless_it_cannot_start() {
+    let precedes = |cluster: &Cluster, engine: StorageEngine| {
+        let replicas = vec![wire::ReplicaReport { engine: engine.into(), ..Default::default() }];
+        let settings = PlacementConfig { auto_split: Some(true), ..PlacementConfig::default() };
+        precedes_moves(&cluster.0, &reporting(vec![replicas; 4]), &settings, 2)
+    };
+    assert!(!precedes(&cluster(3, 1, true), StorageEngine::Fjall));
+    let mut grown = cluster(4, 1, true);
+    assert!(precedes(&grown, StorageEngine::Fjall) && !precedes(&grown, StorageEngine::Sled));
+    start_local(&mut grown, 4);
+    assert!(precedes(&grown, StorageEngine::Fjall));
+    grown.change(running(&grown).id, Action::Fail("a test".to_owned()));
+    assert!(!precedes(&grown, StorageEngine::Fjall));
+}
+
+#[test]
 fn no_target_of_an_automatic_split_is_split_again() {
     let settings = PlacementConfig { split_bytes: SPLIT_BYTES, ..PlacementConfig::default() };
     let needed = |cluster: Cluster, bytes| {

@@ -143,6 +143,15 @@ fn on_disk(cluster: &Cluster, bytes: u64, disk_free_bytes: u64) -> Observed {
 }
 
 #[test]
+fn a_small_shard_warns_if_it_cannot_split_for_a_new_node() {
+    let warns = |nodes, free| {
+        let cluster = small(nodes);
+        room::shortage(&cluster.0, &on_disk(&cluster, 250, free), &settings(Some(4000))).is_some()
+    };
+    assert_eq!([warns(3, 100), warns(4, 100), warns(4, GIB)], [false, true, false]);
+}
+
+#[test]
 fn a_large_shard_warns_and_then_splits_while_its_copy_fits() {
     let (mut cluster, settings) = (small(3), settings(Some(4000)));
     let state = |cluster: &Cluster, bytes, free| {
