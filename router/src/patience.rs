@@ -203,8 +203,9 @@ mod tests {
         let _peer = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let mut stream = PatientStream::new(listener.accept().await.unwrap().0, Duration::from_secs(60));
         let budget = Budget::new(Amount { memory: 1 << 20, ..Amount::UNLIMITED });
-        let reserve = |caller| budget.reserve(caller, Amount::memory(1 << 20), Instant::now() + STALL_MIN);
-        let _held = reserve(1).await.unwrap();
+        let reserve =
+            |caller, bytes| budget.reserve(caller, Amount::memory(bytes), Instant::now() + STALL_MIN);
+        let _held = reserve(1, 1 << 20).await.unwrap();
         stream.hangup().when_wanted(Holder::new(&budget, 1));
         let mut takes_a_byte = async || {
             let cx = &mut Context::from_waker(std::task::Waker::noop());
@@ -212,8 +213,12 @@ mod tests {
             tokio::time::sleep(CHECK_EVERY).await;
             is_kept && stream.in_time(cx, Poll::Ready(Ok(1))).is_ready()
         };
-        for (waiting, is_kept) in [(1, true), (1, true), (1, true), (1, true), (1, true), (2, false)] {
-            let mut waiting = Box::pin(reserve(waiting));
+        for _ in 0..2 * STALL_MIN.as_secs() {
+            assert!(takes_a_byte().await);
+        }
+        // The caller itself waits, then one who wants more than a share, and then one who does not.
+        for (caller, bytes, is_kept) in [(1, 1 << 19, true), (2, 1 << 20, true), (2, 1 << 19, false)] {
+            let mut waiting = Box::pin(reserve(caller, bytes));
             assert!(futures::poll!(&mut waiting).is_pending());
             assert_eq!(takes_a_byte().await, is_kept);
         }

@@ -170,6 +170,8 @@ struct Obstacle {
     limit: Limit,
     /// Other callers could still get some.
     is_own_share: bool,
+    /// All that the caller would hold.
+    wanted: Amount,
 }
 
 /// The memory of a router or a node.
@@ -191,7 +193,7 @@ struct State {
     is_blocked: bool,
     /// The last refusal for lack of room for anybody.
     refused_at: Option<Instant>,
-    /// The last such refusal of a caller that held no more than its share.
+    /// The last such refusal of a caller that wanted no more than its share.
     crowded_out_at: Option<Instant>,
     last_number: u64,
 }
@@ -292,15 +294,22 @@ impl Budget {
             || (is_above_mean && (state.is_blocked || is_recent(state.refused_at)))
     }
 
-    /// Whether `caller` holds more than its share while other callers lack room. Its slow transfers must then end too.
+    /// Whether `caller` holds more than its share while another lacks room within its own. Its slow transfers must then
+    /// end too. One who wants more than a share does not count, or two large downloads would end each other in turn.
     pub fn is_crowding_out(&self, caller: u64) -> bool {
         let state = self.state.lock();
-        let others_wait = state.is_blocked && state.turns.iter().any(|&other| other != caller);
-        self.exceeds_share(&state, caller) && (others_wait || is_recent(state.crowded_out_at))
+        let waits_within_share = |other: &Caller| {
+            other
+                .waiting
+                .first_key_value()
+                .is_some_and(|(_, first)| !self.exceeds_share(other.held + first.amount))
+        };
+        state.callers.get(&caller).is_some_and(|own| self.exceeds_share(own.held))
+            && (is_recent(state.crowded_out_at)
+                || state.turns.iter().filter_map(|other| state.callers.get(other)).any(waits_within_share))
     }
 
-    fn exceeds_share(&self, state: &State, caller: u64) -> bool {
-        let held = state.callers.get(&caller).map_or(Amount::default(), |own| own.held);
+    fn exceeds_share(&self, held: Amount) -> bool {
         [Limit::Memory, Limit::Replies].into_iter().any(|limit| held.of(limit) > self.max.of(limit) / 2)
     }
 
@@ -311,7 +320,7 @@ impl Budget {
             return;
         }
         state.refused_at = now;
-        if !self.exceeds_share(state, caller) {
+        if !self.exceeds_share(obstacle.wanted) {
             state.crowded_out_at = now;
         }
     }
@@ -332,7 +341,7 @@ impl Budget {
             // Light callers together may pass these limits by an eighth.
             let is_light = own.of(limit) <= max / 16 && total.saturating_sub(max) <= max / 8;
             if new.of(limit) > old.of(limit) && total > max && !is_light {
-                return Err(Obstacle { limit, is_own_share: false });
+                return Err(Obstacle { limit, is_own_share: false, wanted: own });
             }
         }
         let eighth = self.max.memory / 8;
@@ -354,7 +363,7 @@ impl Budget {
             }
         };
         let is_own_share = matches!(terms, Terms::New { .. }) && !has_share;
-        if fits { Ok(()) } else { Err(Obstacle { limit: Limit::Memory, is_own_share }) }
+        if fits { Ok(()) } else { Err(Obstacle { limit: Limit::Memory, is_own_share, wanted: own }) }
     }
 
     /// Callers take turns, one request at a time. Only one that has its share is passed over, so that a large request

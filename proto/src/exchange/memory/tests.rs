@@ -46,6 +46,9 @@ async fn a_request_above_the_budget_runs_alone_and_callers_take_turns() {
     let [mut second, mut other] =
         [(HEAVY, 1000), (OTHER, 40)].map(|(caller, mib)| Box::pin(reserve(&budget, caller, mib)));
     let mut third = Box::pin(reserve(&budget, HEAVY, 1000));
+    let mut large = Box::pin(reserve(&budget, 4, 1000));
+    assert!(poll!(&mut large).is_pending() && !budget.is_crowding_out(HEAVY));
+    drop(large);
     assert!(
         poll!(&mut second).is_pending() && poll!(&mut third).is_pending() && poll!(&mut other).is_pending()
     );
