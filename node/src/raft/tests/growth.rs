@@ -370,11 +370,11 @@ async fn grow() {
     }
 }
 
-/// How many log entries a new replica lacks when it joins.
-const BACKLOG: u64 = 300;
+/// How many log entries a new replica lacks when it joins. They are few and large, because a long log is not sent.
+const BACKLOG: u64 = 30;
+const ENTRY_BYTES: usize = 40_000;
 const BACKLOG_BYTES_PER_SECOND: u64 = 512 << 10;
-/// Concurrent writes run at three times that rate: this many at a time, with pauses.
-const ROUND: u64 = 8;
+/// With these pauses, concurrent writes run at three times that rate.
 const ROUND_PAUSE: Duration = Duration::from_millis(20);
 
 #[test]
@@ -398,7 +398,10 @@ async fn catch_up_by_log() {
     let mut cluster = cluster_client(ChannelSettings::default().lazy(&address).unwrap());
     cluster.init(wire::InitRequest { shards: 1, replicas: 2, ..Default::default() }).await.unwrap();
     let caller = Caller::new(address.clone(), 1, &tasks, &stop);
-    let (mut expected, _) = caller.load("old", BACKLOG, BODY_BYTES).await;
+    let mut expected = Documents::new();
+    for entry in 0..BACKLOG {
+        expected.extend(caller.load(&format!("old{entry}-"), 1, ENTRY_BYTES).await.0);
+    }
 
     let started = Instant::now();
     let second = Running::start(&tasks, config(1, &[address]));
@@ -412,7 +415,7 @@ async fn catch_up_by_log() {
         async move {
             let (mut written, mut last, mut rounds) = (Documents::new(), 0, 0);
             while !writing.is_cancelled() {
-                let (round, index) = caller.load(&format!("new{rounds}-"), ROUND, BODY_BYTES).await;
+                let (round, index) = caller.load(&format!("new{rounds}-"), 1, ENTRY_BYTES).await;
                 written.extend(round);
                 (last, rounds) = (index, rounds + 1);
                 tokio::time::sleep(ROUND_PAUSE).await;
@@ -424,7 +427,7 @@ async fn catch_up_by_log() {
     let took = started.elapsed();
     writing.cancel();
     let (written, last) = meanwhile.await.unwrap();
-    let backlog = Duration::from_secs(BACKLOG * BODY_BYTES as u64 / BACKLOG_BYTES_PER_SECOND);
+    let backlog = Duration::from_secs(BACKLOG * ENTRY_BYTES as u64 / BACKLOG_BYTES_PER_SECOND);
     // The last piece is sent as soon as the earlier ones are paid for.
     assert!(took >= backlog - Duration::from_millis(250), "{took:?}, at most so fast: {backlog:?}");
     expected.extend(written);
