@@ -82,7 +82,7 @@ impl Shard {
                 }
                 Ok(page) if Instant::now() < wait_until => {
                     query.after.advance(query.range, page.position);
-                    // The page lacks a batch that was announced but not yet published, and the waiter has missed it.
+                    // Skipping is safe only if the page covers every batch from before the waiter was registered.
                     if let Some(waiter) = waiter.filter(|waiter| waiter.since <= page.position) {
                         let quiet = waiter.quiet_through(wait_until).await;
                         let end = self.machine.header().end_of(self.group.state.applied());
