@@ -3,6 +3,9 @@
 //!
 //! No label may hold a collection, id, token or shard: their number is unbounded, and ids can be personal data.
 
+#[cfg(feature = "exchange")]
+#[cfg_attr(not(feature = "prometheus"), allow(dead_code, reason = "only the recorder reads it"))]
+pub(crate) mod exposure;
 #[cfg(feature = "prometheus")]
 pub mod recorder;
 

@@ -8,10 +8,11 @@ use metrics::gauge;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
 use nix::sys::time::TimeValLike as _;
+use parking_lot::Mutex;
 
+pub use super::exposure::{exposure, note_exposure, note_serve_address};
 use super::{ALL, Kind, Process};
 use crate::build_info::Build;
-use crate::diagnostics::{Certificate, Exposure};
 use crate::{ClusterMap, NodeId, wire};
 
 /// Upper bounds of all histograms, in seconds.
@@ -21,7 +22,6 @@ const CPU: &str = "process_cpu_seconds_total";
 
 static HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 static BUILD: OnceLock<Build> = OnceLock::new();
-static SERVE_ADDRESS: OnceLock<String> = OnceLock::new();
 
 /// Installs the recorder unless there is one. Metric handles created before this call record nothing.
 pub fn install() {
@@ -76,10 +76,6 @@ pub async fn upkeep() {
     }
 }
 
-fn recorded() -> String {
-    HANDLE.get().and_then(Option::as_ref).map(PrometheusHandle::render).unwrap_or_default()
-}
-
 /// The `/metrics` page, without the series of nodes that have left `map`.
 pub fn render(map: &ClusterMap) -> String {
     measure_process();
@@ -88,7 +84,8 @@ pub fn render(map: &ClusterMap) -> String {
         let node = label(line, "node=\"").or_else(|| label(line, "peer=\""));
         node.and_then(|id| id.parse().ok()).is_none_or(is_member)
     };
-    let mut page: String = recorded().split_inclusive('\n').filter(is_current).collect();
+    let recorded = HANDLE.get().and_then(Option::as_ref).map(PrometheusHandle::render).unwrap_or_default();
+    let mut page: String = recorded.split_inclusive('\n').filter(is_current).collect();
     // The recorder's counters hold only integers.
     if let (Ok(usage), Some(metric)) = (getrusage(UsageWho::RUSAGE_SELF), ALL.iter().find(|m| m.name == CPU))
     {
@@ -102,7 +99,7 @@ pub fn render(map: &ClusterMap) -> String {
 /// `publish` sets the gauges that both have.
 #[doc(hidden)]
 pub fn page(of: Process, map: &ClusterMap, publish: impl FnOnce()) -> String {
-    static ONE_AT_A_TIME: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let all = {
         let _rendering = ONE_AT_A_TIME.lock();
         publish();
@@ -115,13 +112,6 @@ pub fn page(of: Process, map: &ClusterMap, publish: impl FnOnce()) -> String {
         !others.iter().any(|&name| series.starts_with(name))
     };
     all.split_inclusive('\n').filter(is_own).collect()
-}
-
-/// Records whether other machines can reach a port without TLS. One such port exposes the process.
-#[doc(hidden)]
-pub fn note_exposure(exposed: bool) {
-    let gauge = gauge!("borough_exposed");
-    if exposed { gauge.set(1) } else { gauge.increment(0) }
 }
 
 fn label<'a>(line: &'a str, opening: &str) -> Option<&'a str> {
@@ -149,25 +139,4 @@ fn measure_process() {
     if let Some(Ok(kib)) = resident.map(|text| text.trim().parse::<f64>()) {
         gauge!("process_resident_memory_bytes").set(kib * 1024.0);
     }
-}
-
-/// Sets [`Exposure::serve_address`].
-#[doc(hidden)]
-pub fn note_serve_address(address: &str) {
-    SERVE_ADDRESS.get_or_init(|| address.to_owned());
-}
-
-/// The process's TLS state, read from its gauges so that `borough doctor` and the alerts agree.
-pub fn exposure() -> Exposure {
-    let mut exposure = Exposure { serve_address: SERVE_ADDRESS.get().cloned(), ..Exposure::default() };
-    for (series, value) in recorded().lines().filter_map(|line| line.rsplit_once(' ')) {
-        let Ok(value) = value.parse::<f64>() else { continue };
-        if series == "borough_exposed" {
-            exposure.exposed = value > 0.0;
-        } else if series.starts_with("borough_tls_certificate_expiry_timestamp_seconds") {
-            let purpose = label(series, "use=\"").unwrap_or_default().to_owned();
-            exposure.certificates.push(Certificate { purpose, expires_ms: (value * 1e3) as u64 });
-        }
-    }
-    exposure
 }

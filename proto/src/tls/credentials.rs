@@ -146,8 +146,7 @@ impl Credentials {
         let usage = if self.files.cluster.is_some() { "cluster" } else { "rest" };
         let mut reloads = Reloads::of(self.files.section());
         loop {
-            metrics::gauge!("borough_tls_certificate_expiry_timestamp_seconds", "use" => usage)
-                .set(Duration::from_millis(self.current().expires_ms));
+            crate::metrics::exposure::note_certificate(usage, self.current().expires_ms);
             reloads.due().await;
             let this = Arc::clone(&self);
             let result = tokio::task::spawn_blocking(move || this.reload()).await;
