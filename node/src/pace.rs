@@ -5,6 +5,7 @@
 //!
 //! All of it runs at one **share** of its full speed. The share halves while requests take much longer than usual, and
 //! grows back in steps, as in LEDBAT (RFC 6817). Nothing else lowers it: busy CPUs matter only if requests feel them.
+//! If requests stay slow although the work has all but stopped, it is not the cause, and their latency becomes the usual one.
 //! It scales the byte rate of copies between nodes, the length of steps of work, and the idle time between them.
 
 mod latency;
@@ -28,6 +29,10 @@ const EXPECTED_FOR: Duration = Duration::from_secs(1);
 const SHARE_UNSURE: f64 = 0.5;
 /// The lowest share, so that all work ends.
 const SHARE_MIN: f64 = 1.0 / 16.0;
+/// The share has to stay this low for this long before the latency meanwhile is taken as usual. That lets the engine
+/// finish what earlier steps left to it.
+const SHARE_LOW: f64 = 2.0 * SHARE_MIN;
+const RELEARN_AFTER: Duration = Duration::from_secs(5);
 /// What the share regains in a window without slow requests.
 const SHARE_STEP: f64 = 1.0 / 16.0;
 /// The size of one piece of a log, as a time at the current rate and as a minimum.
@@ -69,6 +74,8 @@ struct State {
     idle_until: Instant,
     rest_from: Instant,
     window_from: Instant,
+    /// Since when the share has been at most [`SHARE_LOW`].
+    low_from: Instant,
     /// Until when more requests are expected.
     requests_until: Instant,
 }
@@ -103,6 +110,7 @@ impl Pacer {
             idle_until: now,
             rest_from: now,
             window_from: now,
+            low_from: now,
             requests_until: now,
         };
         Self {
@@ -174,7 +182,7 @@ impl Pacer {
         let has_requests = self.collect(&mut state);
         if now >= state.rest_from {
             // Earlier requests say nothing about this work.
-            state.window_from = now;
+            (state.window_from, state.low_from) = (now, now);
             self.latencies().into_iter().for_each(Latency::forget_recent);
         }
         state.rest_from = state.rest_from.max(until + REST);
@@ -183,6 +191,13 @@ impl Pacer {
             let [reads, writes, queries] = self.latencies().map(Latency::judge);
             // A query's latency depends on its size, so a slow one proves little.
             let verdict = reads.max(writes).max(queries.min(Verdict::Unsure));
+            if state.share > SHARE_LOW {
+                state.low_from = now;
+                self.latencies().into_iter().for_each(Latency::forget_judged);
+            } else if now >= state.low_from + RELEARN_AFTER {
+                state.low_from = now;
+                self.latencies().into_iter().for_each(Latency::take_judged_as_usual);
+            }
             state.share = if has_requests { adapted(state.share, verdict) } else { 1.0 };
         }
         Allowance { share: state.share, has_requests }
@@ -389,6 +404,25 @@ pub(crate) mod tests {
                 assert!(pace.allowance().step() <= SHORT_STEP);
                 assert_eq!(work_beside(pace, || {}).await, 1.0, "the requests have ended");
             }
+        }
+    }
+
+    /// Writes take longer once a shard has a second replica, for example.
+    #[tokio::test(start_paused = true)]
+    async fn requests_that_are_slow_for_another_reason_hold_work_back_only_for_a_while() {
+        for is_caused_by_work in [false, true] {
+            let (pace, mut shares) = (Pacer::new(1000, true), Vec::new());
+            make_writes_suffer(&pace).await;
+            let write = || {
+                let is_hurt = is_caused_by_work && pace.share() > SHARE_LOW;
+                pace.answered(true, if is_hurt { USUAL * 25 } else { USUAL * 5 });
+            };
+            for _ in 0..60 {
+                shares.push(work_beside(&pace, write).await);
+            }
+            let full = shares.iter().position(|&share| share == 1.0);
+            assert_eq!(full.is_some_and(|second| (4..8).contains(&second)), !is_caused_by_work, "{shares:?}");
+            assert_eq!(shares.iter().all(|&share| share < 0.25), is_caused_by_work, "{shares:?}");
         }
     }
 

@@ -47,6 +47,7 @@ pub(super) struct Latency {
 struct Known {
     usual: Histogram,
     recent: Histogram,
+    judged: Histogram,
     /// The verdicts for which `recent` was too small.
     windows: u32,
     /// Outliers that the other requests have not made up for.
@@ -60,6 +61,11 @@ struct Histogram {
 }
 
 impl Histogram {
+    fn add(&mut self, other: &Self) {
+        self.micros += other.micros;
+        self.counts.iter_mut().zip(other.counts).for_each(|(own, count)| *own += count);
+    }
+
     fn count(&self) -> f64 {
         self.counts.iter().sum()
     }
@@ -110,6 +116,17 @@ impl Latency {
         *known = Known { usual: take(&mut known.usual), ..Known::default() };
     }
 
+    pub(super) fn forget_judged(&self) {
+        self.known.lock().judged = Histogram::default();
+    }
+
+    pub(super) fn take_judged_as_usual(&self) {
+        let mut known = self.known.lock();
+        if known.judged.is_enough() {
+            (known.usual, known.excess) = (take(&mut known.judged), 0.0);
+        }
+    }
+
     /// Takes the recent requests as usual, once there are enough.
     pub(super) fn learn(&self) {
         let mut known = self.known.lock();
@@ -134,6 +151,7 @@ impl Latency {
         if !recent.is_enough() {
             return Verdict::Fine;
         }
+        known.judged.add(&recent);
         if !known.usual.is_enough() {
             return Verdict::Unsure;
         }
