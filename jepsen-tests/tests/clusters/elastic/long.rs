@@ -27,8 +27,9 @@ use crate::subscriptions::Queue;
 const ORDERS: &str = "orders";
 const BACKUP: &str = "backup";
 const UNCHANGED_DOCUMENTS: usize = 20_000;
-/// Together they write 1,000 times a second, or as often as the build under test answers.
-const WRITERS: u64 = 40;
+/// Together they write 1,000 times a second, or as often as the build under test answers. They are enough for
+/// that rate at a latency of a fifth of a second.
+const WRITERS: u64 = 200;
 const WRITE_EVERY: Duration = Duration::from_millis(WRITERS);
 /// The documents that each writer overwrites in turn.
 const SLOTS: u64 = 101;
