@@ -16,8 +16,8 @@ from table import DOCUMENT_BYTES, encode, noise
 
 RECORDS = "borough_idempotency_bytes"
 FILLERS = 4
-# Enough for the rate at a latency of a tenth of a second.
-WRITERS = 100
+# Enough for the rate where the machines share two cores, and a write takes tenths of a second.
+WRITERS = 500
 TIMEOUT_MS = 10_000
 PHASE_SECONDS_MAX = 1800
 
