@@ -80,12 +80,8 @@ fn shed(call: &Call<'_>, spec: &Spec<'_>, weight: u32) -> Result<(), Refusal> {
 
 /// Returns when the request is one of many of a caller, and its client seems to have gone. Nobody would stop their work
 /// before their deadlines. A client may also close its side and wait for its response, so a few requests are left alone.
-pub async fn abandoned(call: &Call<'_>, route: Route) -> Refusal {
-    let Some(hangup) =
-        call.head.extensions.get::<Hangup>().filter(|_| route.is_data() || route == Route::Watch)
-    else {
-        return std::future::pending().await;
-    };
+pub async fn abandoned(call: &Call<'_>) -> Refusal {
+    let Some(hangup) = call.head.extensions.get::<Hangup>() else { return std::future::pending().await };
     let mut is_one_of_many = false;
     loop {
         is_one_of_many |= call.app.requests.of(call.client) > LIGHT_LOAD_MIN;

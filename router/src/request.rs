@@ -148,7 +148,7 @@ async fn answer(
             result = call.scope(dispatch(&call, target, body)) => {
                 result.map_err(|refusal| body::excuse_delay(refusal, call.idle_time(), call.deadline - arrived))
             }
-            refusal = overload::abandoned(&call, spec.label) => Err(refusal),
+            refusal = overload::abandoned(&call) => Err(refusal),
         },
         Err(refusal) => Err(refusal),
     };
