@@ -3,6 +3,7 @@
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -68,7 +69,9 @@ async fn run(cluster: &mut Cluster) -> Result<()> {
     indexes::create(http, ORDERS, "latest", &latest).await?;
 
     let (stop, started) = (&CancellationToken::new(), Instant::now());
-    let writing = try_join_all((0..WRITERS).map(|number| write(http, format!("w{number}"), stop)));
+    let acknowledged = &AtomicU64::new(0);
+    let writing =
+        try_join_all((0..WRITERS).map(|number| write(http, format!("w{number}"), acknowledged, stop)));
     let backing_up = async {
         while !stop.is_cancelled() {
             shell.ok("backup run --to @").await?;
@@ -80,15 +83,14 @@ async fn run(cluster: &mut Cluster) -> Result<()> {
         Box::pin(grow(cluster)).await.context("grow")?;
         println!("        3 to 6 nodes in {:.1?}", started.elapsed());
         Box::pin(shrink(cluster)).await.context("shrink")?;
+        let rate = acknowledged.load(Relaxed) as f64 / started.elapsed().as_secs_f64();
+        println!("        back to 3 nodes after {:.1?}, under {rate:.0} writes a second", started.elapsed());
+        Box::pin(merge_all(cluster)).await.context("merge")?;
         stop.cancel();
         anyhow::Ok(())
     };
     let (writers, (), ()) = tokio::try_join!(Box::pin(writing), Box::pin(backing_up), Box::pin(reshaping))?;
-    let (writes, elapsed) = (writers.iter().map(|writer| writer.writes).sum::<u64>(), started.elapsed());
-    println!(
-        "        {writes} writes in {elapsed:.1?}, {:.0} a second",
-        writes as f64 / elapsed.as_secs_f64()
-    );
+    println!("        one shard again after {:.1?}", started.elapsed());
     ensure!(writers.iter().all(|writer| writer.writes > QUERY_EVERY), "a writer has made too few requests");
 
     Box::pin(check_backlog(http, &queue, &writers)).await.context("the backlog")?;
@@ -123,7 +125,7 @@ async fn grow(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Removes the first nodes, so that all data moves, and merges the shards again.
+/// Removes the first nodes, so that all data moves.
 async fn shrink(cluster: &mut Cluster) -> Result<()> {
     let http = &cluster.http();
     for id in 1..=3 {
@@ -136,6 +138,11 @@ async fn shrink(cluster: &mut Cluster) -> Result<()> {
         node.retired = true;
         check_eq!(node.wait_end(STEP_LIMIT).await?.code(), Some(0), "exit code of node {id}");
     }
+    Ok(())
+}
+
+async fn merge_all(cluster: &Cluster) -> Result<()> {
+    let http = &cluster.http();
     loop {
         let shards = cluster.wait_placed(&[4, 5, 6], REST_LIMIT).await?.shards;
         let [first, _, ..] = shards.as_slice() else { return Ok(()) };
@@ -175,7 +182,12 @@ fn is_brief(n: u64) -> bool {
 }
 
 /// Sends no request twice, and ends with the first one that fails.
-async fn write(http: &Http, name: String, stop: &CancellationToken) -> Result<Writer> {
+async fn write(
+    http: &Http,
+    name: String,
+    acknowledged: &AtomicU64,
+    stop: &CancellationToken,
+) -> Result<Writer> {
     let mut writer = Writer { name, writes: 0, documents: BTreeMap::new() };
     let mut ticks = tokio::time::interval(WRITE_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -197,6 +209,7 @@ async fn write(http: &Http, name: String, stop: &CancellationToken) -> Result<Wr
         };
         ensure!(answer.status == status, "{answer}");
         writer.writes += 1;
+        acknowledged.fetch_add(1, Relaxed);
         if !is_brief(n) {
             writer.documents.insert(id, Document { n, etag: answer.etag()?, expires });
             if n.is_multiple_of(QUERY_EVERY) {
