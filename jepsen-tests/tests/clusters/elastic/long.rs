@@ -17,7 +17,6 @@ use jepsen_tests::lister::{fill, verify};
 use jepsen_tests::wait::until;
 use jepsen_tests::{check_eq, indexes, replicas, reshard};
 use serde_json::{Value, json};
-use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::{COLLECTION, REST_LIMIT, STEP_LIMIT, ended, post};
@@ -190,7 +189,6 @@ async fn write(
 ) -> Result<Writer> {
     let mut writer = Writer { name, writes: 0, documents: BTreeMap::new() };
     let mut ticks = tokio::time::interval(WRITE_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !stop.is_cancelled() {
         ticks.tick().await;
         let n = writer.writes;
