@@ -116,9 +116,10 @@ pub async fn finish_automatic(field: &Field<'_>) -> Result<()> {
         return Ok(());
     }
     let newest = || async {
-        let operations = field.status().await?.operations;
-        let is_open = |it: &&OperationStatus| it.ended_ms.is_none() && it.kind != "index";
-        let open = operations.iter().find(is_open);
+        let mut operations = field.status().await?.operations;
+        // A workload may go on building indexes.
+        operations.retain(|it| it.kind != "index");
+        let open = operations.iter().find(|it| it.ended_ms.is_none());
         ensure!(open.is_none(), "{open:?}");
         anyhow::Ok(operations.first().map(|it| it.id.clone()))
     };
