@@ -30,6 +30,8 @@ const UNCHANGED_DOCUMENTS: usize = 20_000;
 /// Together they write 1,000 times a second, or as often as the build under test answers. They are enough for
 /// that rate at a latency of a fifth of a second.
 const WRITERS: u64 = 200;
+/// Only these go on during the merges, whose journal cannot catch up with writes that keep all CPUs busy.
+const MERGE_WRITERS: u64 = 40;
 const WRITE_EVERY: Duration = Duration::from_millis(WRITERS);
 /// The documents that each writer overwrites in turn.
 const SLOTS: u64 = 101;
@@ -68,9 +70,11 @@ async fn run(cluster: &mut Cluster) -> Result<()> {
     indexes::create(http, ORDERS, "latest", &latest).await?;
 
     let (stop, started) = (&CancellationToken::new(), Instant::now());
-    let acknowledged = &AtomicU64::new(0);
-    let writing =
-        try_join_all((0..WRITERS).map(|number| write(http, format!("w{number}"), acknowledged, stop)));
+    let (acknowledged, shrunk) = (&AtomicU64::new(0), &CancellationToken::new());
+    let stop_of = |number| if number < MERGE_WRITERS { stop } else { shrunk };
+    let writing = try_join_all(
+        (0..WRITERS).map(|number| write(http, format!("w{number}"), acknowledged, stop_of(number))),
+    );
     let backing_up = async {
         while !stop.is_cancelled() {
             shell.ok("backup run --to @").await?;
@@ -84,6 +88,7 @@ async fn run(cluster: &mut Cluster) -> Result<()> {
         Box::pin(shrink(cluster)).await.context("shrink")?;
         let rate = acknowledged.load(Relaxed) as f64 / started.elapsed().as_secs_f64();
         println!("        back to 3 nodes after {:.1?}, under {rate:.0} writes a second", started.elapsed());
+        shrunk.cancel();
         Box::pin(merge_all(cluster)).await.context("merge")?;
         stop.cancel();
         anyhow::Ok(())
