@@ -247,6 +247,26 @@ tests:
       - expr: count(ALERTS{alertname="StandbyBehind", severity="warning", alertstate="firing"})
         eval_time: 6m
         exp_samples: [{labels: '{}', value: 1}]
+  - name: TokenExpires (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_conditions{kind="token_expiring", instance="leader"}', values: '1x200'}
+      - {series: 'borough_cluster_conditions{kind="token_expiring", instance="follower"}', values: '0x200'}
+    alert_rule_test: [{eval_time: 3570s, alertname: TokenExpires, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="TokenExpires", severity="warning", alertstate="firing"})
+        eval_time: 3660s
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: TokenExpires (page)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_token_expiry_timestamp_seconds{instance="leader"}', values: '170000x200'}
+      - {series: 'borough_cluster_token_expiry_timestamp_seconds{instance="follower"}', values: '0x200'}
+    alert_rule_test: [{eval_time: 3570s, alertname: TokenExpires, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="TokenExpires", severity="page", alertstate="firing"})
+        eval_time: 3660s
+        exp_samples: [{labels: '{}', value: 1}]
   - name: BackupFailing (warning)
     interval: 30s
     input_series:
@@ -381,6 +401,7 @@ tests:
       - {series: 'borough_idempotency_window_seconds', values: '3600x200'}
       - {series: 'borough_cluster_conditions{kind="backup_failing"}', values: '0x100 1x20 0x80'}
       - {series: 'borough_cluster_quota_used_ratio', values: '0.89x200'}
+      - {series: 'borough_cluster_token_expiry_timestamp_seconds', values: '0x200'}
       # A burst that the workers clear, and a backlog that moves to another leader.
       - {series: 'borough_subscription_backlog_events{instance="a"}', values: '0+5000x20 100000-5000x20 9000x60 0x100'}
       - {series: 'borough_subscription_backlog_events{instance="b"}', values: '0x102 9000x100'}

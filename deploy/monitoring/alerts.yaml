@@ -164,6 +164,20 @@ groups:
         annotations:
           summary: An operation has been running for more than six hours, or the copy of a replica had to start again
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-stuck-operation'
+      - alert: TokenExpires
+        expr: max(borough_cluster_conditions{kind="token_expiring"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: A long-lived token expires soon
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#an-expiring-token'
+      - alert: TokenExpires
+        expr: max(borough_cluster_token_expiry_timestamp_seconds > 0) - time() < 2 * 24 * 3600
+        for: 1h
+        labels: {severity: page}
+        annotations:
+          summary: A long-lived token expires within two days, or has just expired
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#an-expiring-token'
       - alert: ErasureOverdue
         expr: max(borough_cluster_conditions{kind="erasure_overdue"}) > 0
         for: 5m

@@ -10,10 +10,12 @@ mod cluster;
 mod node;
 mod quorum;
 pub mod text;
+mod token;
 
 pub use cluster::{of_status, of_status_with_builds};
 pub use node::{of_node, slow_link_flags};
 pub use quorum::{LOST_QUORUM_REMEDY, lost_quorum};
+pub use token::{first_token_expiry_ms, of_tokens};
 
 /// `text` up to where an index build names the documents that block it. Those are the only ids in the status, its
 /// conditions and the events. It goes by the wording, because older nodes and stored events have nothing else.
@@ -87,6 +89,8 @@ kinds! {
 
     JOB_TIMES_UNREADABLE "job_times_unreadable" "jobs";
     JOBS_HELD_BACK "jobs_held_back" "jobs";
+
+    TOKEN_EXPIRING "token_expiring" "tokens";
 
     KEYS_REFUSED "keys_refused" "retries";
     KEYS_EVICTED "keys_evicted" "retries";

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::conditions::{self, Condition, Kind, LOST_QUORUM_REMEDY, Severity};
 use crate::diagnostics::Diagnostics;
-use crate::http_api::{ClusterDetails, ClusterStatus, NodeStatus, TokenList};
+use crate::http_api::{ClusterDetails, ClusterStatus, NodeStatus, Token, TokenList, parse_time};
+use crate::wire;
 
 mod processes;
 #[cfg(test)]
@@ -145,7 +146,9 @@ impl Report {
         }
         if let Some((tokens, required)) = &evidence.tokens {
             let is_serve = diagnostics.is_some_and(|found| found.router_tls.serve_address.is_some());
-            processes::tokens(&mut report, tokens, *required, is_serve, now_ms);
+            processes::tokens(&mut report, tokens, *required, is_serve);
+            add_missing(&mut raised, token_conditions(tokens, now_ms));
+            report.take(&mut raised, Kind::TOKEN_EXPIRING.check);
         }
         // Only a meta leader that reports conditions makes the other checks. It may know more than this build.
         let known = Kind::ALL.iter().map(|kind| kind.check.to_owned());
@@ -169,6 +172,12 @@ impl Report {
                 report.findings.iter_mut().find(|found| found.check == Kind::LOW_REDUNDANCY.check)
         {
             redundancy.detail.clone_from(survives);
+        }
+        if evidence.tokens.is_none() {
+            // Only their expiry was checked.
+            report
+                .findings
+                .retain(|found| found.check != Kind::TOKEN_EXPIRING.check || found.level != Level::Ok);
         }
         if !has_quorum {
             // They saw only a minority of the cluster.
@@ -244,10 +253,25 @@ impl Report {
 fn add_node_conditions(raised: &mut Vec<Condition>, diagnostics: Option<&Diagnostics>, nodes: &[NodeStatus]) {
     for node in diagnostics.iter().flat_map(|found| &found.nodes) {
         let held_bytes = nodes.iter().find(|status| status.id == node.id).map_or(0, |status| status.bytes);
-        for found in conditions::of_node(node, held_bytes) {
-            if !raised.iter().any(|known| known.kind == found.kind && known.subject == found.subject) {
-                raised.push(found);
-            }
+        add_missing(raised, conditions::of_node(node, held_bytes));
+    }
+}
+
+/// A meta leader before release 0.6 does not raise these.
+fn token_conditions(tokens: &TokenList, now_ms: u64) -> Vec<Condition> {
+    let info = |token: &Token| wire::TokenInfo {
+        name: token.name.clone(),
+        created_ms: token.created.as_deref().and_then(parse_time).unwrap_or(0),
+        expires_ms: token.expires.as_deref().and_then(parse_time),
+        ..Default::default()
+    };
+    conditions::of_tokens(&tokens.items.iter().map(info).collect::<Vec<_>>(), now_ms)
+}
+
+fn add_missing(raised: &mut Vec<Condition>, more: Vec<Condition>) {
+    for found in more {
+        if !raised.iter().any(|known| known.kind == found.kind && known.subject == found.subject) {
+            raised.push(found);
         }
     }
 }

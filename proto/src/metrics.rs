@@ -78,6 +78,7 @@ pub const ALL: &[Metric] = table! {
     Node Gauge "borough_cluster_operation_age_seconds" [kind] "Age of the oldest unfinished operation. The kinds index, replicas, engine and purge count only while they wait";
     Node Gauge "borough_cluster_quota_used_ratio" [] "The largest share of its maxBytes that a collection uses; 0 without quotas";
     Node Gauge "borough_cluster_backup_age_seconds" [] "Age of the newest finished backup; 0 if there is none";
+    Node Gauge "borough_cluster_token_expiry_timestamp_seconds" [] "Unix time of the earliest expiry of a long-lived token, until a week after it; otherwise 0";
     Node Gauge "borough_cluster_standby" [] "1 if the cluster is a standby";
     Node Gauge "borough_cluster_standby_lag_seconds" [] "Age of a standby's last whole cut, or of the one that it loads first";
     Node Gauge "borough_erased_through_timestamp_seconds" [] "Start of the last finished purge: no member's files hold what was deleted before. 0 before the first";

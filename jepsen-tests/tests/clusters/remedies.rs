@@ -21,6 +21,7 @@ mod long;
 mod machine;
 pub mod open_files;
 mod scrub;
+pub mod tokens;
 
 /// Somebody who has the command line, and does what it says.
 pub struct Operator {
@@ -147,7 +148,8 @@ async fn for_one_node() -> Result<()> {
     cases.run("an overdue scrub", scrub::overdue(&mut cluster, operator)).await;
     cases.run("a wrong clock", clock(&cluster, operator)).await;
     cases.run("more data than sled's cache", engine(&mut cluster, operator)).await;
-    cases.run("tokens", tokens(operator)).await;
+    cases.run("an expiring token", Box::pin(tokens::expiring(&cluster, operator))).await;
+    cases.run("tokens", open_access(operator)).await;
     cases.finish().with_context(|| cluster.logs(10))
 }
 
@@ -227,7 +229,7 @@ async fn engine(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
     happened(cluster, &["(engine) finished"]).await.map(drop)
 }
 
-async fn tokens(anonymous: &Operator) -> Result<()> {
+async fn open_access(anonymous: &Operator) -> Result<()> {
     let open = anonymous.finds("tokens are not required").await?;
     let signed_in = |created: String| Operator {
         env: [anonymous.env.clone(), env(&[("BOROUGH_TOKEN", created.trim())])].concat(),
@@ -237,11 +239,9 @@ async fn tokens(anonymous: &Operator) -> Result<()> {
     ensure!(anonymous.finds("cannot check the cluster").await?.fix.contains("an admin token"));
     first.ok("token create lasting --right read").await?;
     first.ok("token create brief --right read --ttl 1d").await?;
-    for (name, text) in [("lasting", "without an expiry"), ("brief", "will within 14 days")] {
-        let fix = first.finds(text).await?.fix;
-        first.follow(&fix, "token create", &[("NAME", &format!("{name}-2")), ("RIGHT", "read")]).await?;
-        first.ok(&format!("token revoke {name}")).await?;
-    }
+    let fix = first.finds("without an expiry").await?.fix;
+    first.follow(&fix, "token create", &[("NAME", "lasting-2"), ("RIGHT", "read")]).await?;
+    first.ok("token revoke lasting").await?;
     first.passes("tokens").await
 }
 

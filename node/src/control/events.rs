@@ -7,7 +7,7 @@ use borough_proto::exchange::fence::Run;
 use borough_proto::http_api::{ClusterEvent, OperationStatus};
 use borough_proto::wire;
 
-use super::conditions;
+use super::conditions::{self, tokens::TokenLog};
 use crate::clock::now_ms;
 use crate::health;
 use crate::node::Node;
@@ -19,6 +19,7 @@ use crate::placement::event_log::event;
 pub(crate) struct Recorder {
     nodes: Option<Vec<wire::NodeInfo>>,
     led_term: u64,
+    tokens: TokenLog,
 }
 
 impl Recorder {
@@ -58,6 +59,7 @@ impl Recorder {
         let (status, names) = (conditions::status(node, &catalog), builds::recorded_names(&catalog));
         events.extend(status.base.operations.iter().flat_map(|one| operation(one, &names)));
         let raised = status.conditions.unwrap_or_default();
+        self.tokens.write(&raised, now_ms);
         let log = &mut node.observed.lock().events;
         log.extend(events);
         if knows_all && !raised.iter().any(|found| found.is(Kind::NO_QUORUM)) {

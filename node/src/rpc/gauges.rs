@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use borough_proto::ClusterMap;
 use borough_proto::age::seconds_since;
-use borough_proto::conditions::Kind;
+use borough_proto::conditions::{Kind, first_token_expiry_ms};
 use borough_proto::http_api::{OperationStatus, StartProgress};
 use borough_proto::metrics::{Process, recorder};
 use borough_proto::wire::MoveStep;
@@ -80,6 +80,10 @@ fn cluster(node: &Node) {
     let erased_ms =
         crate::placement::purge::erased_through_ms(&catalog, clock::now_ms()).filter(|_| leads).unwrap_or(0);
     gauge!("borough_erased_through_timestamp_seconds").set(erased_ms as f64 / 1e3);
+    // The page needs no token, so it names none.
+    let expiry_ms = first_token_expiry_ms(&node.map.get().security().tokens, clock::now_ms());
+    gauge!("borough_cluster_token_expiry_timestamp_seconds")
+        .set(expiry_ms.filter(|_| leads).unwrap_or(0) as f64 / 1e3);
     gauge!("borough_cluster_standby").set(u8::from(details.standby.is_some()));
     let lag =
         details.standby.map_or(0.0, |standby| standby.lag_seconds.unwrap_or_else(|| age(standby.time_ms)));

@@ -7,7 +7,7 @@ use super::Report;
 use crate::build_info::PRODUCTION_BUILD;
 use crate::diagnostics::{Diagnostics, NodeDiagnostics};
 use crate::format;
-use crate::http_api::{NodeStatus, TIME_AHEAD_MS_MAX, TokenList, parse_time};
+use crate::http_api::{NodeStatus, TIME_AHEAD_MS_MAX, TokenList};
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -212,7 +212,7 @@ fn renew_invited(address: &str) -> String {
 }
 
 /// `borough serve` goes without tokens only on loopback, and its token `admin` is meant to last.
-pub(super) fn tokens(report: &mut Report, tokens: &TokenList, required: bool, is_serve: bool, now_ms: u64) {
+pub(super) fn tokens(report: &mut Report, tokens: &TokenList, required: bool, is_serve: bool) {
     report.check("tokens");
     if !required && !is_serve {
         let problem = "tokens are not required, so whoever reaches the router can read and change everything";
@@ -222,24 +222,12 @@ pub(super) fn tokens(report: &mut Report, tokens: &TokenList, required: bool, is
             "create tokens, such as `borough token create NAME --right admin --ttl 90d`, then run `borough auth require`",
         );
     }
-    let (mut lasting, mut expiring) = (Vec::new(), Vec::new());
-    for token in &tokens.items {
-        let name = format!("{:?}", token.name);
-        match token.expires.as_deref().and_then(parse_time) {
-            None if is_serve && token.name == "admin" => {}
-            None => lasting.push(name),
-            Some(expires_ms) if expires_ms < now_ms + 14 * DAY_MS => expiring.push(name),
-            Some(_) => {}
-        }
-    }
-    for (names, problem) in [
-        (lasting, "tokens without an expiry stay valid after a leak"),
-        (expiring, "tokens have expired or will within 14 days"),
-    ] {
-        if !names.is_empty() {
-            let fix =
-                "replace them using `borough token create NAME --right RIGHT --ttl 90d`, then revoke them";
-            report.add(Warning, format!("{problem}: {}", names.join(", ")), fix);
-        }
+    let lasting = tokens.items.iter().filter(|token| token.expires.is_none());
+    let lasting = lasting.filter(|token| !is_serve || token.name != "admin");
+    let names: Vec<_> = lasting.map(|token| format!("{:?}", token.name)).collect();
+    if !names.is_empty() {
+        let problem = format!("tokens without an expiry stay valid after a leak: {}", names.join(", "));
+        let fix = "replace them using `borough token create NAME --right RIGHT --ttl 90d`, then revoke them";
+        report.add(Warning, problem, fix);
     }
 }

@@ -101,6 +101,27 @@ fn embedded_routers_are_listed_and_need_urls_of_their_own() {
 }
 
 #[test]
+fn an_expiring_token_is_found_once_whether_or_not_the_meta_leader_or_the_caller_knows_it() {
+    let now_ms = 60 * DAY_MS;
+    let raised = json!([Kind::TOKEN_EXPIRING.warning("token shop", "", "")]);
+    for (conditions, is_admin, expected) in [
+        (json!([]), true, vec![Warning]),
+        (raised.clone(), true, vec![Warning]),
+        (raised, false, vec![Warning]),
+        (json!([]), false, vec![]),
+    ] {
+        let mut cluster = healthy();
+        cluster["status"]["conditions"] = conditions;
+        let info =
+            wire::TokenInfo { name: "shop".into(), expires_ms: Some(90 * DAY_MS), ..Default::default() };
+        let tokens = is_admin.then(|| (TokenList { items: vec![Token::from(&info)] }, true));
+        let findings = Report::of_cluster(&Evidence { tokens, ..evidence(&cluster) }, now_ms).findings;
+        let levels: Vec<_> = findings.iter().filter(|it| it.check == "tokens").map(|it| it.level).collect();
+        assert_eq!(levels, expected, "{findings:?}");
+    }
+}
+
+#[test]
 fn a_node_that_applies_too_slowly_is_a_warning() {
     let mut cluster = healthy();
     cluster["found"]["nodes"][0]["shardsBehind"] = json!([0, 3]);
@@ -204,7 +225,6 @@ fn each_fault_gives_exactly_its_finding() {
         ("/found/nodes/0/tls/certificates/0/expiresMs", json!(10 * DAY_MS), "certificates", Warning),
         ("/found/routerTls/certificates/0/expiresMs", json!(2 * DAY_MS), "certificates", Error),
         ("/expires", json!(null), "tokens", Warning),
-        ("/expires", json!("1970-01-09T00:00:00Z"), "tokens", Warning),
         ("/required", json!(false), "tokens", Warning),
     ] {
         let mut cluster = healthy();

@@ -167,6 +167,8 @@ async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Resul
     cluster.http().create_collection("full", &json!({"maxBytes": 3})).await?;
     cluster.http().put("/v1/full/1", &json!({})).expect(201).await?;
     prometheus.expect(&["CollectionNearQuota"]).await?;
+    crate::slow::remedies::tokens::create_aged(&cluster, "shop", 89).await?;
+    prometheus.expect(&["TokenExpires"]).await?;
     Box::pin(abandoned_subscription(&cluster, &mut prometheus)).await?;
     Box::pin(stalled_standby(&backups, &mut prometheus)).await?;
     prometheus.scrape_nodes(&cluster)?;

@@ -44,6 +44,8 @@ mod survival;
 
 mod time;
 
+pub(super) mod tokens;
+
 mod zones;
 
 /// More would not be read, and the event log must have room for all of them (I8).
@@ -80,6 +82,8 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     shards::lacks_room,
 
     time::conditions,
+
+    tokens::conditions,
 
     zones::conditions,
 
