@@ -257,8 +257,8 @@ pub enum ClusterCommand {
     Purge(PurgeArgs),
     /// Set back the stored times that a wrong clock has put in the future
     ///
-    /// Correct the clocks first. The command says what it will do to TTLs, jobs and idempotency keys, and asks before it
-    /// starts. Requests continue meanwhile, and no expired document returns.
+    /// Correct the clocks first. The command says what it will do to TTLs, jobs, idempotency keys and tokens, and asks
+    /// before it starts. Requests continue meanwhile, and no expired document returns.
     ///
     /// This raises the data format to at least 5, after which nodes cannot be rolled back to 0.4.
     #[command(after_help = "Example:\n  borough cluster repair-time --wait")]

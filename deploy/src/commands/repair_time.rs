@@ -52,6 +52,12 @@ fn agreed() -> Result<bool> {
 
 fn effects(plan: &TimeRepairPlan, ttl_max_ms: u64) -> String {
     let (ahead, ttl_max) = (duration(plan.ahead_ms / 1000), duration(ttl_max_ms.min(plan.ahead_ms) / 1000));
+    let tokens = if plan.repairs_tokens {
+        "Those that were created at a future time start their lifetime again now."
+    } else {
+        "Below data format 6, those that were created at a future time expire late.\n  \
+         Find them with `borough token list`, and revoke them."
+    };
     format!(
         "Stored times are up to {ahead} ahead, in {} shards. The repair sets them back to {}.
 
@@ -65,6 +71,8 @@ Jobs
   Leases and retry delays keep the time that they have left.
 Idempotency keys
   Stored keys are kept for their full time from now. Keys that the wrong time has removed stay gone.
+Tokens
+  {tokens}
 
 ",
         plan.shards.len(),

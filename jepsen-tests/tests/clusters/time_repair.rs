@@ -12,6 +12,7 @@ use jepsen_tests::process::Process;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 
+use super::remedies::tokens::create_aged;
 use super::remedies::{Operator, shown_everywhere};
 use super::rollback_warnings::{STORED_CLUSTER, unpack};
 
@@ -71,6 +72,7 @@ async fn a_single_node_recovers_from_a_clock_that_was_a_year_ahead() -> Result<(
         put(http, &format!("/v1/users/{}", ids.first().context("no id")?), &json!({})).await?;
     }
     operator.ok("cluster purge --wait").await?;
+    create_aged(&cluster, "early", -365).await?;
     ensure!(operator.finds("ahead of this machine's").await?.fix.contains("repair-time"));
     refused(operator, REPAIR, "differs from the cluster's time").await?;
 
@@ -85,7 +87,7 @@ async fn a_single_node_recovers_from_a_clock_that_was_a_year_ahead() -> Result<(
     let first = keyed().await?.etag()?;
     shown_everywhere(&cluster, Kind::TIME_AHEAD).await?;
     let plan = refused(operator, "cluster repair-time", "pass --yes").await?;
-    ensure!(["TTLs", "Jobs", "Idempotency keys"].iter().all(|part| plan.contains(part)), "{plan}");
+    ensure!(["TTLs", "Jobs", "Idempotency keys", "Tokens"].iter().all(|part| plan.contains(part)), "{plan}");
     http.get("/v1/users/code").expect(200).await?;
 
     // The operation continues after a crash.
@@ -94,6 +96,14 @@ async fn a_single_node_recovers_from_a_clock_that_was_a_year_ahead() -> Result<(
     operator.ok(REPAIR).await?;
     operator.passes("time").await?;
     expires(http, "/v1/users/code").await?;
+    until(HEAL_LIMIT, "the token to be set back", || async {
+        let listed = http.get("/admin/v1/tokens").expect(200).await?.json()?;
+        let expires_ms = listed.pointer("/items/0/expires").and_then(|time| parse_time(time.as_str()?));
+        let left_ms = expires_ms.context("no expiry")?.saturating_sub(now_ms());
+        check_eq!(left_ms.div_ceil(DAY_MS), 90);
+        Ok(())
+    })
+    .await?;
     http.get("/v1/users/session").expect(404).await?;
     check_eq!(http.get("/v1/users/archive").expect(200).await?.need("borough-expires")?, archived.as_str());
     check_eq!(keyed().await?.etag()?, first);

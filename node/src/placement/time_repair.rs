@@ -2,6 +2,7 @@
 
 use borough_proto::conditions::text;
 use borough_proto::diagnostics::NodeDiagnostics;
+use borough_proto::format::Feature;
 use borough_proto::http_api::{OperationStatus, TIME_AHEAD_MS_MAX, TimeRepairPlan};
 use borough_proto::wire::{self, NodeState};
 use borough_proto::{NodeId, ShardId};
@@ -13,6 +14,13 @@ use super::observe::Observed;
 /// The report of the replica that has applied the most.
 fn newest(observed: &Observed, shard: u32) -> Option<&wire::ReplicaReport> {
     observed.replicas(ShardId(shard)).map(|(_, replica)| replica).max_by_key(|replica| replica.applied_index)
+}
+
+/// The latest creation time of a token whose expiry a repair can correct, or 0.
+pub(crate) fn newest_token_ms(map: &wire::ClusterMap) -> u64 {
+    let security = map.security.iter().filter(|_| map.has(Feature::TokenTimeRepair));
+    let expiring = security.flat_map(|security| &security.tokens).filter(|token| token.expires_ms.is_some());
+    expiring.map(|token| token.created_ms).max().unwrap_or(0)
 }
 
 /// What a repair would find.
@@ -29,9 +37,11 @@ pub(crate) fn plan(
         .filter_map(|info| Some((info.id, ahead(newest(observed, info.id)?.time_ms)?)))
         .collect();
     let leases = catalog.backup_leases.values().map(|lease| lease.expires_ms.saturating_sub(LEASE_MS_MAX));
+    let in_catalog = leases.chain([newest_token_ms(map)]).filter_map(ahead);
     let mut plan = TimeRepairPlan::default();
     plan.time_ms = now_ms;
-    plan.ahead_ms = shards.iter().map(|&(_, ms)| ms).chain(leases.filter_map(ahead)).max().unwrap_or(0);
+    plan.ahead_ms = shards.iter().map(|&(_, ms)| ms).chain(in_catalog).max().unwrap_or(0);
+    plan.repairs_tokens = map.has(Feature::TokenTimeRepair);
     plan.shards = shards.into_iter().map(|(id, _)| id).collect();
     plan.operation = current(catalog).map(|operation| operation.id.to_string());
     plan
@@ -132,6 +142,37 @@ mod tests {
         assert!(obstacle(&map, &observed(NOW + DAY, &node), NOW, NOW).unwrap().contains("node 1"));
         node.ignored_clock_offset_seconds = Some(-600);
         assert!(obstacle(&map, &observed(NOW, &node), NOW, NOW).unwrap().contains("10 minutes"));
+    }
+
+    #[test]
+    fn tokens_from_the_future_start_their_lifetime_again_if_the_format_allows_it() {
+        let token = |created_ms: u64, life_ms: Option<u64>| wire::TokenInfo {
+            created_ms,
+            expires_ms: life_ms.map(|life_ms| created_ms + life_ms),
+            ..Default::default()
+        };
+        let tokens = |brief_ms| {
+            vec![token(brief_ms, Some(3000)), token(NOW - DAY, Some(90 * DAY)), token(NOW + 9 * DAY, None)]
+        };
+        let silent = Observed::new(Duration::from_secs(3), Duration::from_secs(60));
+        let feature = Feature::TokenTimeRepair;
+        for (format, ahead_ms) in [(feature.format_before(), 0), (feature.format(), DAY)] {
+            let (mut catalog, mut map) = cluster();
+            map.format = format;
+            map.security = Some(wire::Security { tokens: tokens(NOW + DAY), ..Default::default() });
+            let found = plan(&catalog, &map, &silent, NOW);
+            assert_eq!((found.ahead_ms, found.repairs_tokens), (ahead_ms, ahead_ms > 0));
+            let epoch = map.epoch;
+            catalog.map = Some(map);
+            run(
+                &mut catalog,
+                Change::StartTimeRepair(wire::StartTimeRepair { stamp_ms: NOW, ttl_max_ms: 0 }),
+            );
+            let map = catalog.map.as_ref().unwrap();
+            assert_eq!(map.security.as_ref().unwrap().tokens, tokens(NOW + DAY - ahead_ms));
+            assert_eq!((map.format, map.epoch > epoch), (format, ahead_ms > 0), "routers need a new epoch");
+            assert_eq!(plan(&catalog, map, &silent, NOW).ahead_ms, 0);
+        }
     }
 
     #[test]

@@ -143,6 +143,8 @@ pub enum Feature {
     SummedHashes,
     /// A shard's time can be set back, and the jobs that it made due too early wait again.
     TimeRepair,
+    /// A time repair also sets back the tokens that were created at a future time.
+    TokenTimeRepair,
     /// Apply stores an explanation as a code and its arguments, instead of a sentence.
     CodedHints,
     /// On fjall, a replica's copy is written straight into tables. Earlier releases would shrink such a table wrongly.
@@ -212,7 +214,7 @@ impl Feature {
             | Self::SingleUseInvitations
             | Self::ForcedRemoval
             | Self::TimeRepair => V5,
-            Self::CodedHints | Self::IngestedSnapshots | Self::LocalSplits => V6,
+            Self::CodedHints | Self::IngestedSnapshots | Self::LocalSplits | Self::TokenTimeRepair => V6,
         }
     }
 
@@ -290,6 +292,7 @@ pub(crate) const GAINS: [(u32, &[&str]); 4] = [
         &[
             "storing the advice in refused writes as codes, so that newer releases can improve its wording",
             "splits on fjall that copy the data only once, within each node",
+            "correcting the expiry of tokens in `borough cluster repair-time`",
         ],
     ),
 ];

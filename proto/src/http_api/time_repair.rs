@@ -41,6 +41,10 @@ pub struct TimeRepairPlan {
     pub ahead_ms: u64,
     /// The shards whose time is ahead.
     pub shards: Vec<u32>,
+    /// Whether tokens that were created at a future time start their lifetime again. It needs data format 6.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required = false))]
+    pub repairs_tokens: bool,
     /// The id of a repair that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]

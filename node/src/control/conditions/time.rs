@@ -11,6 +11,9 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let plan = time_repair::plan(facts.catalog, facts.map, facts.observed, facts.now_ms);
     let ahead = text::duration(plan.ahead_ms / 1000);
     let message = match plan.shards.len() {
+        0 if time_repair::newest_token_ms(facts.map) == facts.now_ms.saturating_add(plan.ahead_ms) => {
+            format!("a token is dated {ahead} in the future, so it will expire that much too late")
+        }
         0 => {
             format!("a backup's lease ends {ahead} in the future, so no other job can write to its location")
         }
