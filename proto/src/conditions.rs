@@ -7,12 +7,15 @@
 use serde::{Deserialize, Serialize};
 
 mod cluster;
+mod impact;
 mod node;
 mod quorum;
 pub mod text;
 mod token;
 
 pub use cluster::{of_status, of_status_with_builds};
+#[doc(hidden)]
+pub use impact::Impact;
 pub use node::{of_node, slow_link_flags};
 pub use quorum::{LOST_QUORUM_REMEDY, lost_quorum};
 pub use token::{first_token_expiry_ms, of_tokens};
@@ -33,12 +36,20 @@ pub struct Kind {
     pub name: &'static str,
     /// The check of `borough doctor` that reports it.
     pub check: &'static str,
+    id: Id,
 }
 
 macro_rules! kinds {
     ($($constant:ident $name:literal $check:literal;)*) => {
+        /// The kinds as variants, so that a match over them is exhaustive.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        #[expect(non_camel_case_types, reason = "named like the constants")]
+        enum Id {
+            $($constant),*
+        }
+
         impl Kind {
-            $(pub const $constant: Self = Self { name: $name, check: $check };)*
+            $(pub const $constant: Self = Self { name: $name, check: $check, id: Id::$constant };)*
             pub const ALL: &[Self] = &[$(Self::$constant),*];
         }
     };

@@ -167,11 +167,8 @@ impl Report {
         {
             backups.detail = standby.to_string();
         }
-        if let Some(survives) = status.and_then(|status| status.survives.as_ref())
-            && let Some(redundancy) =
-                report.findings.iter_mut().find(|found| found.check == Kind::LOW_REDUNDANCY.check)
-        {
-            redundancy.detail.clone_from(survives);
+        if let Some(status) = status {
+            report.describe_redundancy(status, diagnostics, now_ms);
         }
         if evidence.tokens.is_none() {
             // Only their expiry was checked.
@@ -184,6 +181,24 @@ impl Report {
             report.findings.retain(|found| found.level != Level::Ok);
         }
         report
+    }
+
+    /// Says which failures the cluster survives. The check passes only if that is at least one.
+    fn describe_redundancy(&mut self, status: &ClusterDetails, found: Option<&Diagnostics>, now_ms: u64) {
+        let finding = self.findings.iter_mut().find(|finding| finding.check == Kind::LOW_REDUNDANCY.check);
+        let (Some(finding), Some(survives)) = (finding, &status.survives) else { return };
+        finding.detail.clone_from(survives);
+        if status.spare_nodes != Some(0) {
+            let doubt = found.and_then(|found| processes::router_doubt(found, &status.base.nodes, now_ms));
+            let Some(reason) = doubt else { return };
+            finding.detail = format!("while {reason}, its requests can fail if a node does");
+        }
+        if finding.level == Level::Ok {
+            finding.level = Level::Warning;
+            finding.problem =
+                "the cluster cannot spare a node now, so another failure can stop requests".to_owned();
+            finding.fix = "solve the other problems, and stop no node meanwhile; `borough cluster status` has the details".to_owned();
+        }
     }
 
     fn check_evidence(&mut self, evidence: &Evidence) {

@@ -154,6 +154,7 @@ impl Modify for AddedMembers {
             status.properties.insert("startedSmall".to_owned(), bool::schema());
             status.properties.insert("erasedThrough".to_owned(), String::schema());
             status.properties.insert("survives".to_owned(), String::schema());
+            status.properties.insert("spareNodes".to_owned(), u64::schema());
             status.properties.insert("splitBytes".to_owned(), u64::schema());
             status.properties.insert("firstSplitBytes".to_owned(), u64::schema());
             let names = ObjectBuilder::new().additional_properties(Some(String::schema()));

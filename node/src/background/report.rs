@@ -204,7 +204,12 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         detail: record.detail,
         voting: node.groups.voter(replica).is_some(),
     });
+    let unreachable = node.unreachable.lock().keys().map(|peer| peer.get()).collect();
+    let catching_up = !node.behind.lock().is_empty();
     wire::NodeReport {
+        certificate_invalid: has_invalid_certificate(node),
+        catching_up,
+        unreachable,
         lost: lost.collect(),
         damaged: damaged.collect(),
         node: node.node_id().get(),
@@ -226,6 +231,12 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         silences: node.observed.lock().told(),
         ..Default::default()
     }
+}
+
+fn has_invalid_certificate(node: &Node) -> bool {
+    let (exposure, now_ms) = (borough_proto::metrics::recorder::exposure(), clock::now_ms());
+    exposure.certificates.iter().any(|certificate| certificate.expires_ms <= now_ms)
+        || node.tls.as_ref().is_some_and(|tls| tls.is_revoked(&tls.current().key()))
 }
 
 /// What this node says about itself, to the meta leader and to routers.

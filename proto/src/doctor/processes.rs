@@ -13,17 +13,28 @@ const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 const CLOCK_SKEW_MAX_MS: i64 = 1000;
 
+fn is_silent(nodes: &[NodeStatus], id: u64) -> bool {
+    nodes.iter().any(|node| node.id == id && matches!(&*node.state, "starting" | "suspect" | "down"))
+}
+
+/// Why the router might not reach the nodes that survive a failure. The meta leader cannot see that.
+pub(super) fn router_doubt(found: &Diagnostics, nodes: &[NodeStatus], now_ms: u64) -> Option<String> {
+    let router_ms = found.router_clock_ms.unwrap_or(now_ms);
+    if found.router_tls.certificates.iter().any(|certificate| certificate.expires_ms <= router_ms) {
+        return Some("the router has an expired certificate".to_owned());
+    }
+    let id = found.unreachable.iter().find(|&&id| !is_silent(nodes, id))?;
+    Some(format!("the router cannot reach node {id}"))
+}
+
 /// `nodes` is empty if the cluster status is unknown.
 pub(super) fn connectivity(report: &mut Report, found: &Diagnostics, nodes: &[NodeStatus]) {
-    let is_silent = |id| {
-        nodes.iter().any(|node| node.id == id && matches!(&*node.state, "starting" | "suspect" | "down"))
-    };
     // The check of the nodes has named the silent ones. This one neither repeats them nor passes.
-    if !found.unreachable.is_empty() && found.unreachable.iter().all(|&id| is_silent(id)) {
+    if !found.unreachable.is_empty() && found.unreachable.iter().all(|&id| is_silent(nodes, id)) {
         return;
     }
     report.check("connectivity");
-    for id in found.unreachable.iter().filter(|&&id| !is_silent(id)) {
+    for id in found.unreachable.iter().filter(|&&id| !is_silent(nodes, id)) {
         let problem =
             format!("node {id} was not checked: the router cannot reach it, or it runs an older version");
         report.add(Warning, problem, "check the node's process and the network between it and the router");

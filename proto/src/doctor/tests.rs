@@ -129,6 +129,25 @@ fn a_node_that_applies_too_slowly_is_a_warning() {
 }
 
 #[test]
+fn redundancy_passes_only_if_a_node_may_fail_for_this_router_too() {
+    for (pointer, value, level, start) in [
+        ("/status/spareNodes", json!(1), Level::Ok, "the verdict"),
+        ("/status/spareNodes", json!(null), Level::Ok, "the verdict"),
+        ("/status/spareNodes", json!(0), Warning, "the verdict"),
+        ("/found/unreachable", json!([2]), Warning, "while the router cannot reach node 2"),
+        ("/found/routerTls/certificates/0/expiresMs", json!(1), Warning, "while the router has an expired"),
+    ] {
+        let mut cluster = healthy();
+        cluster["status"]["survives"] = json!("the verdict");
+        cluster["status"]["spareNodes"] = json!(1);
+        *cluster.pointer_mut(pointer).unwrap() = value;
+        let findings = Report::of_cluster(&evidence(&cluster), DAY_MS).findings;
+        let found = findings.iter().find(|found| found.check == "redundancy").unwrap();
+        assert!(found.level == level && found.detail.starts_with(start), "{pointer}: {found:?}");
+    }
+}
+
+#[test]
 fn a_large_sled_node_is_told_to_convert() {
     let fixes = |engine: &str, gib: u64| -> Vec<String> {
         let mut cluster = healthy();

@@ -51,6 +51,9 @@ pub struct ClusterDetails {
     /// A sentence for people that says which failures the cluster survives now. `None` before release 0.5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub survives: Option<String>,
+    /// How many nodes may fail now, whichever they are, while the rest keep serving. `None` before release 0.6.
+    #[serde(default, rename = "spareNodes", skip_serializing_if = "Option::is_none")]
+    pub spare_nodes: Option<u64>,
     /// The meta leader's `placement.split-bytes`, or 0 if automatic splits are off. `None` before release 0.5.
     #[serde(default, rename = "splitBytes", skip_serializing_if = "Option::is_none")]
     pub split_bytes: Option<u64>,

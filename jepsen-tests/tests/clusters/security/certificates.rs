@@ -256,6 +256,12 @@ async fn doctor_names_expired_node_certificates_before_and_after_a_router_restar
     })
     .await?;
     let before = operator.finds("certificate of node 1 has expired").await?;
+    until(super::LIMIT, "the certificate to count against the node", || async {
+        let (_, printed, _) = operator.run("doctor").await?;
+        ensure!(printed.contains("redundancy: while node 1 has an expired or revoked"), "{printed}");
+        Ok(())
+    })
+    .await?;
     router.kill()?;
     router.launch().await?;
     let after = operator.finds("node certificates have expired").await?;

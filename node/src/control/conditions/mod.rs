@@ -138,7 +138,6 @@ fn document(catalog: &wire::Catalog, observed: &Observed, config: &Config, now_m
     if let Some(map) = &catalog.map {
         details.standby = StandbyInfo::of(map, now_ms);
         details.started_small = map.started_small();
-        details.survives = Some(survival::describe(map, observed));
         let splits = reshard::is_automatic(map, config.placement.auto_split);
         details.split_bytes = Some(if splits { config.placement.split_bytes } else { 0 });
         details.first_split_bytes = config.placement.first_split_bytes;
@@ -152,6 +151,9 @@ fn document(catalog: &wire::Catalog, observed: &Observed, config: &Config, now_m
             facts.reports().map(|report| serde_json::from_str::<NodeDiagnostics>(&report.diagnostics));
         details.routers = reported.filter_map(|node| node.ok()?.router).collect();
         raised.extend(RULES.iter().flat_map(|rule| rule(&facts)));
+        let survival = survival::assess(map, observed, &raised);
+        details.spare_nodes = Some(survival.spare_nodes as u64);
+        details.survives = Some(survival.sentence);
     }
     raised.sort_by_key(|found| Reverse(found.severity));
     raised.truncate(CONDITIONS_MAX);
