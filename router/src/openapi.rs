@@ -12,7 +12,8 @@ use axum::middleware::{Next, from_fn};
 use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api;
-use http::StatusCode;
+use http::header::CONTENT_SECURITY_POLICY;
+use http::{HeaderValue, StatusCode};
 use utoipa::openapi::schema::{OneOfBuilder, SchemaType, Type};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{ObjectBuilder, Ref, RefOr, Schema};
@@ -36,6 +37,10 @@ mod tokens;
 mod updates;
 mod watch;
 
+/// Keeps the reader from contacting another host, whatever its next version tries. Its logo has an inline style.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; connect-src 'self'; \
+    img-src 'self' data:; base-uri 'none'; form-action 'none'";
+
 /// Serves the description and its reader.
 pub fn router() -> Router<Arc<App>> {
     pages().layer(from_fn(as_every_answer))
@@ -43,7 +48,11 @@ pub fn router() -> Router<Arc<App>> {
 
 #[cfg(feature = "api-docs")]
 fn pages() -> Router<Arc<App>> {
-    utoipa_swagger_ui::SwaggerUi::new("/docs").external_url_unchecked("/openapi.json", description()).into()
+    use utoipa_swagger_ui::{Config, SwaggerUi};
+
+    // By default, the page sends its URL to a validator on the internet.
+    let config = Config::default().validator_url("none");
+    SwaggerUi::new("/docs").external_url_unchecked("/openapi.json", description()).config(config).into()
 }
 
 #[cfg(not(feature = "api-docs"))]
@@ -58,7 +67,7 @@ fn pages() -> Router<Arc<App>> {
         .route("/docs/", notice)
 }
 
-/// Makes those of these answers problems that are refusals, as all others are.
+/// Makes those of these answers problems that are refusals, as all others are, and adds the [`POLICY`].
 async fn as_every_answer(request: Request, next: Next) -> Response {
     let path = request.uri().path().to_owned();
     let mut response = next.run(request).await;
@@ -67,6 +76,7 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
     } else if response.status().is_client_error() || response.status().is_server_error() {
         response = Refusal::new(ProblemType::NotFound, format!("unknown page {path:?}")).into_response();
     }
+    response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     response
 }
 

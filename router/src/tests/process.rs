@@ -212,6 +212,9 @@ async fn a_router_serves_its_docs_limits_its_clients_and_stops() {
     assert!(exchange(addr, "/openapi.json").await.contains("\"openapi\":\"3.1.0\""));
     let docs = exchange(addr, "/docs/").await;
     assert!(docs.contains("swagger-ui") && !docs.contains("https://"), "{docs}");
+    assert!(docs.contains("\r\ncontent-security-policy: default-src 'none'; "), "{docs}");
+    let setup = exchange(addr, "/docs/swagger-initializer.js").await;
+    assert!(setup.contains(r#""validatorUrl": "none""#) && setup.contains("/openapi.json"), "{setup}");
     assert!(exchange(addr, "/metrics").await.contains("borough_router_requests_total"));
     shutdown.cancel();
     tokio::time::timeout(Duration::from_secs(10), run).await.unwrap().unwrap().unwrap();
