@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::header::CONNECTION;
 use http::uri::{Authority, Scheme};
 use http::{Request, StatusCode, Uri, Version};
 use http_body_util::{BodyExt, Full};
@@ -180,6 +181,8 @@ impl Connection {
         let answer = sender.send_request(request).await.map_err(|_| Failure::Broken)?;
         let status = answer.status();
         let from_router = answer.headers().contains_key("borough-node");
+        // `is_closed` says so only once the driver has run, which may be after the next request.
+        let is_last = answer.headers().get(CONNECTION).is_some_and(|value| value == "close");
         let mut frames = answer.into_body();
         let mut body = Vec::new();
         while let Some(frame) = frames.frame().await {
@@ -188,7 +191,7 @@ impl Connection {
                 body.extend_from_slice(data);
             }
         }
-        self.sender = Some(sender);
+        self.sender = (!is_last).then_some(sender);
         Ok(Answer { status, from_router, refusal: None, body })
     }
 
@@ -212,6 +215,22 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn no_request_is_sent_on_a_connection_that_the_server_ends() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let handler = axum::routing::get(|| async { ([("connection", "close")], "last") });
+        let app = axum::Router::new().route("/", handler);
+        let mut tasks = JoinSet::new();
+        tasks.spawn(async move { axum::serve(listener, app).await.unwrap() });
+        let mut connection = Connection::new(Target::parse(&url).unwrap());
+        for _ in 0..100 {
+            let request = Request::get("/").header("host", "x").body(Bytes::new()).unwrap();
+            let answer = connection.send(request, true, Duration::from_secs(30)).await;
+            assert!(answer.is_ok_and(|answer| answer.holds("last", 1)) && connection.sender.is_none());
+        }
+    }
 
     #[test]
     fn only_plain_urls_of_a_host_are_taken() {
