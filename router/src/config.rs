@@ -167,6 +167,10 @@ pub struct LimitsConfig {
     #[serde(with = "humantime_serde")]
     #[garde(custom(at_least::<1000>))]
     pub connection_stall_max: Duration,
+    /// A connection ends with its next response after a random age between half of this and all of it; 0s turns that off.
+    #[serde(with = "humantime_serde")]
+    #[garde(skip)]
+    pub connection_age_max: Duration,
     /// Bytes of the bodies of requests in flight; more are refused with 503.
     #[garde(range(min = BATCH_BYTES_MAX))]
     pub body_bytes_max: usize,
@@ -222,6 +226,7 @@ impl Default for LimitsConfig {
             connections_max: 16_384,
             connection_idle_max: Duration::from_secs(620),
             connection_stall_max: Duration::from_secs(300),
+            connection_age_max: Duration::from_secs(300),
             body_bytes_max: 128 << 20,
             answer_bytes_max: 128 << 20,
             watches_max: 4096,

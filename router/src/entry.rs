@@ -38,6 +38,12 @@ impl Entry {
         self.app.security.rest_tls.as_deref()
     }
 
+    /// Whether more than a tenth of the connections that the router may have are free.
+    pub fn has_spare_connections(&self) -> bool {
+        let free = self.app.free_connections.get();
+        free.is_some_and(|free| free.available_permits() > self.app.capacity.connections / 10)
+    }
+
     /// Answers plain HTTP on a TLS port.
     pub async fn refuse_plain(&self, request: Request<Body>) -> Response {
         let refusal =

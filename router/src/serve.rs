@@ -179,8 +179,7 @@ async fn serve(app: &Arc<App>, tcp: Listener, shutdown: CancellationToken) -> Re
     let listener = BoundedListener::new(tcp, app.capacity, limits.connection_stall_max);
     let _ = app.free_connections.set(listener.places());
     let accepting = CancellationToken::new();
-    let idle_max = limits.connection_idle_max;
-    let server = connections::serve(listener, Entry::new(app), idle_max, &accepting);
+    let server = connections::serve(listener, Entry::new(app), limits, &accepting);
     let drain = async {
         shutdown.cancelled().await;
         info!(in_flight = app.in_flight(), "shutting down; draining connections");

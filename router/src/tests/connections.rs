@@ -1,8 +1,12 @@
-//! A router that has all the connections that it may have.
+//! The limits on a router's connections: their number and their age.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use borough_proto::http_client;
+use bytes::Bytes;
+use http::Request;
+use http_body_util::{BodyExt as _, Full};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
@@ -69,4 +73,34 @@ async fn a_full_router_answers_its_probes_and_refuses_the_others() {
     tokio::time::timeout(LIMIT, served).await.expect("places that are free again are not taken");
     shutdown.cancel();
     tokio::time::timeout(LIMIT, run).await.unwrap().unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_connections_end_without_failing_a_request_unless_the_router_is_full() {
+    for (connections_max, clients) in [(1000, 4), (1, 1)] {
+        let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
+        let (_node, node) = FakeNode::start(&tasks).await;
+        let connection_age_max = Duration::from_nanos(1);
+        let limits = LimitsConfig { connections_max, connection_age_max, ..LimitsConfig::default() };
+        let (listen, drain_delay) = ("127.0.0.1:0".parse().unwrap(), Some(Duration::ZERO));
+        let config = Config { listen, nodes: vec![node], limits, drain_delay, ..Config::default() };
+        let (addr, run) = start(&tasks, config, &shutdown).await;
+        // The pool of the Rust client, without the retries above it.
+        let pool = http_client::build::<Full<Bytes>>(http_client::no_tls(), LIMIT);
+        let is_full = clients == connections_max;
+        let write = async |client: usize| {
+            // The pool may open a second connection for a second request, which a full router would refuse.
+            for number in 0..if is_full { 1 } else { 50 } {
+                let request = Request::put(format!("http://{addr}/v1/users/{client}-{number}"));
+                let request = request.body(Full::new(Bytes::from_static(b"{}"))).unwrap();
+                let response = pool.request(request).await.unwrap();
+                assert!(response.status().is_success(), "{response:?}");
+                assert_eq!(response.headers().contains_key("connection"), !is_full, "{response:?}");
+                response.into_body().collect().await.unwrap();
+            }
+        };
+        futures::future::join_all((0..clients).map(|client| Box::pin(write(client)))).await;
+        shutdown.cancel();
+        tokio::time::timeout(LIMIT, run).await.unwrap().unwrap().unwrap();
+    }
 }
