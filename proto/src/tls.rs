@@ -16,7 +16,7 @@ mod credentials;
 mod dial;
 mod stream;
 
-pub use certificate::{Certificate, NOT_YET_VALID, key_digest, parse_pem};
+pub use certificate::{Certificate, key_digest, parse_pem};
 pub use credentials::{Credentials, Loaded, TlsError, verify, verify_as};
 pub use dial::ClusterTls;
 pub use stream::Stream;

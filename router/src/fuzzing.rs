@@ -20,6 +20,6 @@ pub use target::Target;
 /// # Errors
 /// When a file that `config` names is unusable.
 pub fn service(config: Config, forwarder: Arc<Forwarder>) -> Result<axum::Router, String> {
-    let security = crate::security::Security::load(&config)?;
+    let security = crate::security::Security::load(&config).map_err(|error| error.to_string())?;
     Ok(crate::entry::service(&Arc::new(App::new(config, forwarder, security))))
 }

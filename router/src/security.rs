@@ -5,11 +5,20 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use borough_proto::exchange::channel::ChannelSettings;
 use borough_proto::exchange::local::{self, LocalNode};
-use borough_proto::tls::{ClusterTls, Credentials, Role};
+use borough_proto::tls::{ClusterTls, Credentials, Role, TlsError};
 
 use crate::audit;
 use crate::auth::Auth;
 use crate::config::{Config, CorsConfig};
+
+/// A setting, and what is wrong with its file.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    #[error("{0}")]
+    Auth(String),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+}
 
 pub struct Security {
     pub auth: ArcSwap<Auth>,
@@ -25,8 +34,8 @@ impl Security {
     /// Reads the files that `config` names.
     ///
     /// # Errors
-    /// The setting and what is wrong with its file.
-    pub fn load(config: &Config) -> Result<Self, String> {
+    /// [`LoadError`].
+    pub fn load(config: &Config) -> Result<Self, LoadError> {
         Self::load_as(config, Role::Router)
     }
 
@@ -34,7 +43,7 @@ impl Security {
     ///
     /// # Errors
     /// As [`Self::load`].
-    pub fn load_beside(config: &Config, node: &'static dyn LocalNode) -> Result<Self, String> {
+    pub fn load_beside(config: &Config, node: &'static dyn LocalNode) -> Result<Self, LoadError> {
         let mut security = Self::load_as(config, Role::Node)?;
         local::enable(&mut security.channel, node);
         // The node reloads it for both.
@@ -42,15 +51,15 @@ impl Security {
         Ok(security)
     }
 
-    fn load_as(config: &Config, role: Role) -> Result<Self, String> {
+    fn load_as(config: &Config, role: Role) -> Result<Self, LoadError> {
         let mut channel = config.channel();
         let cluster_tls = ClusterTls::enable(&mut channel, &config.cluster_tls, role);
         let rest_tls = config.tls.is_on().then(|| Credentials::rest(&config.tls.cert, &config.tls.key));
         Ok(Self {
-            auth: ArcSwap::from_pointee(Auth::new(&config.auth, None)?),
+            auth: ArcSwap::from_pointee(Auth::new(&config.auth, None).map_err(LoadError::Auth)?),
             cors: ArcSwap::from_pointee(config.cors.clone()),
-            rest_tls: rest_tls.transpose().map_err(|error| error.to_string())?,
-            cluster_tls: cluster_tls.map_err(|error| error.to_string())?,
+            rest_tls: rest_tls.transpose()?,
+            cluster_tls: cluster_tls?,
             channel,
             refused: audit::Refused::default(),
         })

@@ -27,7 +27,7 @@ use crate::connections;
 use crate::entry::Entry;
 use crate::listener::BoundedListener;
 use crate::reload::{self, SettingsSource};
-use crate::security::Security;
+use crate::security::{LoadError, Security};
 
 /// How often idle clients are forgotten.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
@@ -45,6 +45,16 @@ pub enum RunError {
     /// Unusable or insufficient security settings.
     #[error("{0}")]
     Security(String),
+    /// A certificate has expired or is not valid yet. At boot the clock may be wrong, so a later start can succeed.
+    #[error("{0}")]
+    CertificateDates(String),
+}
+
+fn unusable(error: LoadError) -> RunError {
+    match &error {
+        LoadError::Tls(tls) if tls.is_out_of_date() => RunError::CertificateDates(error.to_string()),
+        LoadError::Tls(_) | LoadError::Auth(_) => RunError::Security(error.to_string()),
+    }
 }
 
 /// Runs a router until `shutdown`, then drains it: `/readyz` says no, requests in flight are finished.
@@ -97,7 +107,7 @@ pub async fn run_with_handle(
     on_bound: impl FnOnce(SocketAddr, Handle),
 ) -> Result<(), RunError> {
     recorder::install();
-    let security = Security::load(&config).map_err(RunError::Security)?;
+    let security = Security::load(&config).map_err(unusable)?;
     let (bound, handle, serving) = start(config, security, source, shutdown)?;
     on_bound(bound, handle);
     serving.await
@@ -117,7 +127,7 @@ pub fn run_embedded(
 ) -> BoxFuture<'static, Result<(), RunError>> {
     Box::pin(async move {
         recorder::install();
-        let security = Security::load_beside(&config, node).map_err(RunError::Security)?;
+        let security = Security::load_beside(&config, node).map_err(unusable)?;
         let (bound, handle, serving) = start(config, security, source, shutdown)?;
         on_bound(bound, handle);
         serving.await

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use anyhow::anyhow;
 use borough_node::identity::{self, DataDir};
 use borough_proto::metrics::recorder;
-use borough_proto::tls::NOT_YET_VALID;
 use borough_router::SettingsSource;
 
 use super::{embedded, follow, reload};
@@ -91,7 +90,7 @@ pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
     let url = settings::url(&state, &loaded);
     let mut token = None;
     if let Some((address, url)) = state.address.as_deref().zip(url.as_deref()) {
-        install::own_certificate(&dir, &state, address).map_err(|failure| restartable(failure, &state))?;
+        install::own_certificate(&dir, &state, address)?;
         dir.certs().remember(&loaded.node.advertise, &state)?;
         token = variables::update(&dir, url, state.stage.is_founding())?;
     }
@@ -115,7 +114,7 @@ pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
     Ok(Some(Server { settings: loaded, source: is_file.then_some(source), start, lock }))
 }
 
-/// At boot, names may not resolve and the clock may be behind for a while. Unless the cluster has yet to be created, that
+/// At boot, names may not resolve for a while. Unless the cluster has yet to be created, that
 /// is no wrong setting, which a supervisor would give up on.
 fn restartable(failure: Failure, state: &State) -> Failure {
     let reason = match &failure {
@@ -123,7 +122,6 @@ fn restartable(failure: Failure, state: &State) -> Failure {
         Failure::Config(error) if error.faults.iter().all(|fault| fault.what.starts_with(UNRESOLVED)) => {
             error.faults.first().map(|fault| &fault.what)
         }
-        Failure::Security(reason) if reason.contains(NOT_YET_VALID) => Some(reason),
         _ => None,
     };
     reason.cloned().map_or(failure, |reason| anyhow!(reason).into())

@@ -79,7 +79,11 @@ pub(super) async fn check(
     super::security::check_guarded(config, &stored)?;
     let mut channel = ChannelSettings { connector, ..config.channel() };
     let tls = ClusterTls::enable(&mut channel, &config.cluster_tls, Role::Node);
-    let tls = tls.map_err(|error| RunError::Security(error.to_string()))?;
+    let tls = tls.map_err(|error| {
+        // At boot the clock may be wrong for a while, so a supervisor must not give up.
+        let reason = error.to_string();
+        if error.is_out_of_date() { RunError::Failed(reason) } else { RunError::Security(reason) }
+    })?;
     if let Some(tls) = &tls {
         tls.learn_revocations(&stored);
     }

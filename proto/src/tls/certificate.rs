@@ -81,17 +81,14 @@ impl Certificate {
             now if now > self.not_after_ms => {
                 Err(format!("the certificate expired at {}", format_time(self.not_after_ms)))
             }
-            now if now < self.not_before_ms => {
-                Err(format!("{NOT_YET_VALID} {}; check the clock", format_time(self.not_before_ms)))
-            }
+            now if now < self.not_before_ms => Err(format!(
+                "the certificate is not valid before {}; check the clock",
+                format_time(self.not_before_ms)
+            )),
             _ => Ok(()),
         }
     }
 }
-
-/// How the reason begins if the clock is behind a certificate.
-#[doc(hidden)]
-pub const NOT_YET_VALID: &str = "the certificate is not valid before";
 
 /// A date before 1970 counts as the start of that year.
 fn time_ms(time: ASN1Time) -> u64 {

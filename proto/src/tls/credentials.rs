@@ -30,8 +30,23 @@ type Cause = Box<dyn std::error::Error>;
 
 /// A TLS setting that cannot be used, as `key: what is wrong`.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct TlsError(String);
+#[error("{reason}")]
+pub struct TlsError {
+    reason: String,
+    is_out_of_date: bool,
+}
+
+impl TlsError {
+    fn new(reason: String) -> Self {
+        Self { reason, is_out_of_date: false }
+    }
+
+    /// Whether a certificate has expired or is not valid yet. The clock may be wrong, so a later attempt can succeed.
+    #[doc(hidden)]
+    pub fn is_out_of_date(&self) -> bool {
+        self.is_out_of_date
+    }
+}
 
 /// The files, and what was last loaded from them.
 pub struct Credentials {
@@ -150,7 +165,7 @@ impl Credentials {
             reloads.due().await;
             let this = Arc::clone(&self);
             let result = tokio::task::spawn_blocking(move || this.reload()).await;
-            let result = result.unwrap_or_else(|error| Err(TlsError(error.to_string())));
+            let result = result.unwrap_or_else(|error| Err(TlsError::new(error.to_string())));
             metrics::counter!("borough_tls_reload_failures_total").increment(result.is_err().into());
             reloads.report(result);
         }
@@ -165,26 +180,24 @@ impl Files {
     fn load(&self) -> Result<Loaded, TlsError> {
         let section = self.section();
         let invalid = |name: &str, path: &Path, why: Cause| {
-            TlsError(format!("{section}.{name}: {}: {why}", path.display()))
+            TlsError::new(format!("{section}.{name}: {}: {why}", path.display()))
         };
         let invalid_cert = |why: Cause| invalid("cert", &self.cert, why);
         let mut digest = Sha256::new();
         let mut read = |name: &str, path: &Path| {
             let bytes = reload::read(path).inspect(|bytes| digest.update(bytes));
-            bytes.map_err(|why| TlsError(format!("{section}.{name}: {why}")))
+            bytes.map_err(|why| TlsError::new(format!("{section}.{name}: {why}")))
         };
         let chain = parse_pem(&read("cert", &self.cert)?).map_err(|why| invalid_cert(why.into()))?;
-        chain
-            .iter()
-            .take(1)
-            .try_for_each(Certificate::check_dates)
-            .map_err(|why| invalid_cert(why.into()))?;
+        let is_out_of_date = chain.iter().any(|cert| cert.check_dates().is_err());
+        let untrusted = |why: String| TlsError { is_out_of_date, ..invalid_cert(why.into()) };
+        chain.iter().take(1).try_for_each(Certificate::check_dates).map_err(untrusted)?;
         let identity = identity(&chain, &read("key", &self.key)?)
             .map_err(|why| invalid("key", &self.key, why.into()))?;
         let mut cas = Vec::new();
         if let Some((path, role)) = &self.cluster {
             cas = parse_pem(&read("ca", path)?).map_err(|why| invalid("ca", path, why.into()))?;
-            verify_as(&chain, &cas, role).map_err(|why| invalid_cert(why.into()))?;
+            verify_as(&chain, &cas, role).map_err(untrusted)?;
         }
         let roots = roots(&cas).map_err(invalid_cert)?;
         let (server, client) = self.configs(identity, &roots).map_err(invalid_cert)?;

@@ -61,7 +61,14 @@ pub(super) fn own_certificate(dir: &Directory, state: &State, address: &str) -> 
     }
     let problem = match certs.own(address).map(|own| own.check_dates()) {
         Some(Ok(())) => return Ok(()),
-        Some(Err(why)) => why,
+        // At boot the clock may be wrong for a while, so a supervisor must not give up.
+        Some(Err(why)) => {
+            return Err(Failure::Failed(anyhow::anyhow!(
+                "{}: {why}. If this machine's clock is right, {}",
+                certs.file("node.crt").display(),
+                dir.renewal_advice(address)
+            )));
+        }
         None if certs.has_ca_key() => {
             let (mut renewal, _) = certs.issue(address, CERTIFICATE_DAYS, "own")?;
             // `doctor` sees only the node's certificate, so the others must not expire long before it.

@@ -113,7 +113,7 @@ impl Start {
                     "cannot join: {reason}; make a new invitation with `borough invite`"
                 ))
             }
-            other => super::restartable(other, &self.state),
+            other => other,
         }
     }
 

@@ -195,7 +195,8 @@ async fn bad_files_stop_a_start_but_not_a_running_node() -> Result<()> {
     ] {
         fs::write(dir.join("node.crt"), cert)?;
         fs::write(dir.join("node.key"), key)?;
-        shell.exits(&start, 78, message).await?;
+        // It looks like a wrong clock, which a restart can outlast.
+        shell.exits(&start, if message.starts_with("expired") { 1 } else { 78 }, message).await?;
         let (code, shown) = if message.contains("DNS") { (0, "role:    none") } else { (1, message) };
         shell.exits(&show, code, shown).await?;
         node.signal(Signal::SIGHUP)?;

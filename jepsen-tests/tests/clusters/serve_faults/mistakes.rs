@@ -153,6 +153,34 @@ async fn a_late_name_or_clock_allows_a_restart_and_the_advice_works_as_printed()
 }
 
 #[tokio::test]
+async fn every_server_allows_a_restart_while_the_clock_is_wrong() -> Result<()> {
+    const TWO_YEARS_NS: i64 = 2 * 365 * 86_400 * 1_000_000_000;
+    let site = Site::new()?;
+    let _first = site.first().await?;
+    join(&site, 2).await?.kill()?;
+    let clock = Shim::create(preload::library()?, &site.path("shim"), &site.path("none"), false)?;
+    let files = |section: &str| {
+        format!("--set {section}.cert=~/m2/certs/node.crt --set {section}.key=~/m2/certs/node.key")
+    };
+    let node = "node --data-dir ~/n --listen 127.0.0.1:0 --admin-listen 127.0.0.1:0";
+    let starts = [
+        "serve --data-dir ~/m2 --existing".to_owned(),
+        format!("{node} --set cluster-tls.ca=~/m2/certs/ca.crt {}", files("cluster-tls")),
+        format!("{node} --router-listen 127.0.0.1:0 {}", files("router.tls")),
+        format!("router --listen 127.0.0.1:0 --nodes @1:7070 {}", files("tls")),
+    ];
+    for (offset_ns, reason) in [(TWO_YEARS_NS, "expired at"), (-TWO_YEARS_NS, "not valid before")] {
+        clock.set(Word::WallOffsetNs, offset_ns.cast_unsigned())?;
+        for start in &starts {
+            let output = run(&site.args(start), &clock.env(), b"", LIMIT).await?;
+            let said = String::from_utf8_lossy(&output.stderr);
+            ensure!(output.status.code() == Some(1) && said.contains(reason), "{start}: {output:?}");
+        }
+    }
+    site.serve("m2", "--existing").await.map(drop)
+}
+
+#[tokio::test]
 async fn of_several_certificates_those_in_use_are_kept() -> Result<()> {
     let site = Site::new()?;
     let _first = site.first().await?;
