@@ -151,6 +151,36 @@ fn list(service: &str, faults: &[Fault]) -> String {
     text
 }
 
+/// The faults that loading has found.
+#[derive(Debug)]
+pub(crate) struct Faults {
+    all: Vec<Fault>,
+    /// How many of them are names that do not resolve.
+    unresolved: usize,
+}
+
+impl Faults {
+    pub(crate) fn new(all: Vec<Fault>) -> Self {
+        Self { all, unresolved: 0 }
+    }
+
+    /// The first one, if all are names that do not resolve. A later attempt may find none.
+    pub(crate) fn only_unresolved(&self) -> Option<&Fault> {
+        self.all.first().filter(|_| self.unresolved == self.all.len())
+    }
+
+    pub(crate) fn into_error(self, service: &'static str) -> ConfigError {
+        ConfigError { service, faults: self.all }
+    }
+}
+
+/// Why a value does not fit its setting.
+enum Unfit {
+    Invalid(String),
+    /// A name that does not resolve.
+    Unresolved(String),
+}
+
 /// A value for one key, from one source.
 struct Leaf {
     key: String,
@@ -170,12 +200,12 @@ pub fn defaults<T: Settings>() -> Dict {
 /// [`ConfigError`] with every fault of every source.
 pub fn load<T: Settings>(sources: &Sources) -> Result<T, ConfigError> {
     let (leaves, mut faults) = read(sources, &defaults::<T>());
-    let settings = combine(leaves, "", &mut faults).filter(|_| faults.is_empty());
-    settings.ok_or(ConfigError { service: T::SERVICE, faults })
+    let settings = combine(leaves, "", &mut faults).filter(|_| faults.all.is_empty());
+    settings.ok_or_else(|| faults.into_error(T::SERVICE))
 }
 
 /// The values of all sources. A later one overrides an earlier one, and those of the flags come last.
-fn read(sources: &Sources, defaults: &Dict) -> (Vec<Leaf>, Vec<Fault>) {
+fn read(sources: &Sources, defaults: &Dict) -> (Vec<Leaf>, Faults) {
     let mut faults = Vec::new();
     let mut leaves = Vec::new();
     if let Some(path) = &sources.file {
@@ -183,11 +213,12 @@ fn read(sources: &Sources, defaults: &Dict) -> (Vec<Leaf>, Vec<Fault>) {
     }
     environment::read(sources, defaults, &mut leaves, &mut faults);
     leaves.extend(sources.flags.iter().map(|flag| from_flag(flag, defaults)));
-    (leaves, faults)
+    (leaves, Faults::new(faults))
 }
 
 /// Puts `leaves` over the defaults and checks the result. The keys of its `faults` start with `prefix`.
-fn combine<T: Settings>(leaves: Vec<Leaf>, prefix: &str, faults: &mut Vec<Fault>) -> Option<T> {
+fn combine<T: Settings>(leaves: Vec<Leaf>, prefix: &str, faults: &mut Faults) -> Option<T> {
+    let Faults { all: faults, unresolved } = faults;
     let defaults = defaults::<T>();
     let mut refuse =
         |key: &str, what, origin| faults.push(Fault { key: format!("{prefix}{key}"), what, origin });
@@ -200,7 +231,9 @@ fn combine<T: Settings>(leaves: Vec<Leaf>, prefix: &str, faults: &mut Vec<Fault>
                 put(&mut tree, &leaf.key, value);
                 origins.insert(leaf.key, leaf.origin);
             }
-            Err(what) => {
+            Err(unfit) => {
+                *unresolved += usize::from(matches!(unfit, Unfit::Unresolved(_)));
+                let (Unfit::Invalid(what) | Unfit::Unresolved(what)) = unfit;
                 refuse(&leaf.key, what, leaf.origin);
                 refused.insert(leaf.key);
             }
@@ -310,7 +343,7 @@ fn readings(text: &str, default: Option<&Value>) -> Vec<Value> {
 }
 
 /// The first reading that the type takes, tried alone on the defaults. The last one tried has the units of flags.
-fn fitting<T: Settings>(defaults: &Dict, leaf: &Leaf) -> Result<Value, String> {
+fn fitting<T: Settings>(defaults: &Dict, leaf: &Leaf) -> Result<Value, Unfit> {
     let default = find(defaults, &leaf.key);
     if let Some(unset @ Value::Empty(..)) = default
         && leaf.readings.iter().any(|reading| reading.as_str() == Some(UNSET))
@@ -342,19 +375,21 @@ fn fitting<T: Settings>(defaults: &Dict, leaf: &Leaf) -> Result<Value, String> {
             }
         }
     }
-    Err(fault.unwrap_or_else(|| "no value".to_owned()))
+    Err(Unfit::Invalid(fault.unwrap_or_else(|| "no value".to_owned())))
 }
 
-/// How the fault of a name that does not resolve begins.
-pub(crate) const UNRESOLVED: &str = "cannot resolve";
-
 /// Resolves a listen address. IPv4 is preferred, so that `localhost` is where clients look by default.
-fn resolve(text: &str) -> Result<SocketAddr, String> {
+fn resolve(text: &str) -> Result<SocketAddr, Unfit> {
     if !text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
-        return Err("expected HOST:PORT, such as localhost:7070, 0.0.0.0:7070 or [::]:7070".to_owned());
+        let expected = "expected HOST:PORT, such as localhost:7070, 0.0.0.0:7070 or [::]:7070";
+        return Err(Unfit::Invalid(expected.to_owned()));
     }
-    let addrs = text.to_socket_addrs().map_err(|error| format!("{UNRESOLVED} {text:?}: {error}"))?;
-    addrs.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| format!("{text:?} resolves to no address"))
+    let addrs = text
+        .to_socket_addrs()
+        .map_err(|error| Unfit::Unresolved(format!("cannot resolve {text:?}: {error}")))?;
+    addrs
+        .min_by_key(SocketAddr::is_ipv6)
+        .ok_or_else(|| Unfit::Unresolved(format!("{text:?} resolves to no address")))
 }
 
 fn describe(key: &str, kind: &Kind) -> String {

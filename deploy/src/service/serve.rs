@@ -16,7 +16,7 @@ use super::{embedded, follow, reload};
 use crate::build_info;
 use crate::cli::ServeArgs;
 use crate::exit::{Failure, print};
-use crate::settings::{NodeSettings, UNRESOLVED};
+use crate::settings::NodeSettings;
 
 pub mod certs;
 pub mod directory;
@@ -68,7 +68,7 @@ pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
         None => None,
     };
     let (state, invitation) = intent::decide(&args, &dir, recorded.clone(), invitation)?;
-    let loaded = settings::load(&args, &dir, &state).map_err(|failure| restartable(failure, &state))?;
+    let loaded = settings::load_at_start(&args, &dir, &state)?;
     check_ports(&loaded, &state)?;
     // Without an address, only this machine can reach it, as when somebody tries Borough.
     if let Some(warning) = build_info::warning().filter(|_| state.address.is_some()) {
@@ -112,19 +112,6 @@ pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
         loaded.router.ok_or_else(|| NO_ROUTER.to_owned())
     });
     Ok(Some(Server { settings: loaded, source: is_file.then_some(source), start, lock }))
-}
-
-/// At boot, names may not resolve for a while. Unless the cluster has yet to be created, that
-/// is no wrong setting, which a supervisor would give up on.
-fn restartable(failure: Failure, state: &State) -> Failure {
-    let reason = match &failure {
-        _ if state.stage == Stage::Creating => None,
-        Failure::Config(error) if error.faults.iter().all(|fault| fault.what.starts_with(UNRESOLVED)) => {
-            error.faults.first().map(|fault| &fault.what)
-        }
-        _ => None,
-    };
-    reason.cloned().map_or(failure, |reason| anyhow!(reason).into())
 }
 
 const NO_ROUTER: &str = "router.listen: must be set";

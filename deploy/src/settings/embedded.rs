@@ -8,8 +8,8 @@ use borough_proto::exchange::local::OWN_ADDRESS;
 use figment::value::{Dict, Tag, Value};
 
 use super::{
-    ConfigError, Fault, Flag, Leaf, Sources, combine, defaults, env_name, find, flatten, from_flag, read,
-    readings,
+    ConfigError, Fault, Faults, Flag, Leaf, Sources, combine, defaults, env_name, find, flatten, from_flag,
+    read, readings,
 };
 
 const SECTION: &str = "router";
@@ -67,22 +67,15 @@ pub fn load_node(sources: &Sources) -> Result<NodeSettings, ConfigError> {
 pub(crate) type Origins = BTreeMap<String, String>;
 
 /// [`load_node`], with `base` for the keys that no source sets.
-pub(crate) fn load_node_over(
-    base: &[Flag],
-    sources: &Sources,
-) -> Result<(NodeSettings, Origins), ConfigError> {
+pub(crate) fn load_node_over(base: &[Flag], sources: &Sources) -> Result<(NodeSettings, Origins), Faults> {
     load(base, sources, memory::available())
 }
 
 pub(super) fn load_with_memory(sources: &Sources, memory: Option<u64>) -> Result<NodeSettings, ConfigError> {
-    load(&[], sources, memory).map(|(settings, _)| settings)
+    load(&[], sources, memory).map(|(settings, _)| settings).map_err(|faults| faults.into_error("node"))
 }
 
-fn load(
-    base: &[Flag],
-    sources: &Sources,
-    memory: Option<u64>,
-) -> Result<(NodeSettings, Origins), ConfigError> {
+fn load(base: &[Flag], sources: &Sources, memory: Option<u64>) -> Result<(NodeSettings, Origins), Faults> {
     let defaults = node_defaults();
     let (mut leaves, mut faults) = read(sources, &defaults);
     let is_on = leaves
@@ -107,12 +100,12 @@ fn load(
             None => of_node.push(leaf),
             Some(key) if key == "advertise" => match parse_advertise(&leaf) {
                 Some(given) => advertise = given,
-                None => {
-                    faults.push(fault("expected auto, none, or a URL such as https://db1.example.com:8080"))
-                }
+                None => faults
+                    .all
+                    .push(fault("expected auto, none, or a URL such as https://db1.example.com:8080")),
             },
             Some(key) if key.split('.').next().is_some_and(|first| OF_THE_NODE.contains(&first)) => {
-                faults.push(fault("an embedded router follows its node in this; remove the setting"));
+                faults.all.push(fault("an embedded router follows its node in this; remove the setting"));
             }
             Some(key) => of_router.push(Leaf { key, ..leaf }),
         }
@@ -120,8 +113,8 @@ fn load(
     let given: Vec<String> = of_router.iter().map(|leaf| leaf.key.clone()).collect();
     let node = combine::<borough_node::Config>(of_node, "", &mut faults);
     let router = combine::<borough_router::Config>(of_router, PREFIX, &mut faults);
-    let Some((mut node, mut router)) = node.zip(router).filter(|_| faults.is_empty()) else {
-        return Err(ConfigError { service: "node", faults });
+    let Some((mut node, mut router)) = node.zip(router).filter(|_| faults.all.is_empty()) else {
+        return Err(faults);
     };
     // A source may have set the whole section.
     node.fit_buffers(|key| origins.keys().any(|given| key.starts_with(given.as_str())));

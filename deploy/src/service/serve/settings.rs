@@ -5,6 +5,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use borough_node::config::PlacementConfig;
 use borough_node::identity::ENGINE_DIR;
 use borough_proto::tls::{ClusterTlsConfig, Role, is_reachable};
@@ -14,23 +15,44 @@ use super::{NODE_PORT, with_port};
 use crate::cli::ServeArgs;
 use crate::exit::Failure;
 use crate::service::sources;
-use crate::settings::{self, Advertise, ConfigError, Fault, Flag, FlagValue, NodeSettings, Origins};
+use crate::settings::{self, Advertise, Fault, Faults, Flag, FlagValue, NodeSettings, Origins};
 
 pub(super) const LOOPBACK: &str = "127.0.0.1";
 /// While every machine has all data, a split only makes transactions and queries dearer.
 const FIRST_SPLIT_BYTES: u64 = 16 << 30;
 
 pub(super) fn load(args: &ServeArgs, dir: &Directory, state: &State) -> Result<NodeSettings, Failure> {
+    read(args, dir, state).map_err(refusal)
+}
+
+/// At boot, names may not resolve for a while. Unless the cluster has yet to be created, that is no wrong setting,
+/// which a supervisor would give up on.
+pub(super) fn load_at_start(
+    args: &ServeArgs,
+    dir: &Directory,
+    state: &State,
+) -> Result<NodeSettings, Failure> {
+    read(args, dir, state).map_err(|faults| {
+        if let Some(fault) = faults.only_unresolved().filter(|_| state.stage != Stage::Creating) {
+            return Failure::Failed(anyhow!("{}", fault.what));
+        }
+        refusal(faults)
+    })
+}
+
+fn refusal(faults: Faults) -> Failure {
+    Failure::Config(faults.into_error("serve"))
+}
+
+fn read(args: &ServeArgs, dir: &Directory, state: &State) -> Result<NodeSettings, Faults> {
     let other = settings::defaults::<borough_router::Config>();
     let mut sources = sources(args.common.config.clone(), args.common.flags(), other);
     // It has become `--data-dir`.
     sources.environment.retain(|(name, _)| name != "BOROUGH_DATA_DIR");
-    let refuse = |faults| Failure::Config(ConfigError { service: "serve", faults });
-    let (mut loaded, given) =
-        settings::load_node_over(&choices(dir, state), &sources).map_err(|error| refuse(error.faults))?;
+    let (mut loaded, given) = settings::load_node_over(&choices(dir, state), &sources)?;
     let faults = faults(args, dir, state, &loaded, &given);
     if !faults.is_empty() {
-        return Err(refuse(faults));
+        return Err(Faults::new(faults));
     }
     let node = &mut loaded.node;
     node.take_identity = args.take_identity;
