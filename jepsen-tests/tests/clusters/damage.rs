@@ -18,7 +18,7 @@ use serde_json::json;
 use super::remedies::{Operator, shown_everywhere};
 
 mod long;
-mod lost_files;
+pub mod lost_files;
 
 const DAMAGED: &str = "borough_replicas_damaged";
 const FOUND: &str = "borough_damage_found_total";

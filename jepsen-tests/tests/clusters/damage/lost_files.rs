@@ -13,21 +13,22 @@ use serde_json::json;
 use super::{FOUND, Marked, Operator, options, reports, shown_everywhere};
 
 /// A directory of this name keeps a node from restoring the files beside it.
-const OBSTACLE: &str = "restoring.tmp";
+pub const OBSTACLE: &str = "restoring.tmp";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn are_restored_on_sled() -> Result<()> {
-    run("sled", |dir| {
-        fs::create_dir(dir.join("log").join(OBSTACLE))?;
-        for entry in fs::read_dir(dir.join("log"))? {
-            let path = entry?.path();
-            if path.extension().is_some_and(|extension| extension == "seg") {
-                fs::remove_file(path)?;
-            }
+    run("sled", obstruct_log).await
+}
+
+pub fn obstruct_log(dir: &Path) -> Result<(&'static str, f64)> {
+    fs::create_dir(dir.join("log").join(OBSTACLE))?;
+    for entry in fs::read_dir(dir.join("log"))? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "seg") {
+            fs::remove_file(path)?;
         }
-        Ok(("log", 1.0))
-    })
-    .await
+    }
+    Ok(("log", 1.0))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,6 +17,8 @@ use super::{Operator, back_up, options, restart, shown_everywhere};
 use crate::monitoring::env;
 use crate::retries::{FREE_BYTES, refused_caller};
 
+mod promise;
+
 fn preloaded() -> Result<Options> {
     let preload = Some(Preload { library: preload::library()?.to_owned(), journal: false });
     Ok(Options { shards: 1, preload, ..options() })

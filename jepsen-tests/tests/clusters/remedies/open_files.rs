@@ -17,9 +17,20 @@ async fn set_limit(node: &Node, limit: f64) -> Result<()> {
     Ok(())
 }
 
-/// Keeps the first node at four fifths of its limit while `work` runs, and then raises the limit again.
-pub async fn near_limit(cluster: &Cluster, work: impl Future<Output = Result<()>>) -> Result<()> {
-    let (node, mut idle) = (cluster.nodes.first().context("no node")?, Vec::new());
+/// Keeps a node at four fifths of its limit.
+pub struct Lowered {
+    _idle: Vec<TcpStream>,
+    limit: f64,
+}
+
+impl Lowered {
+    pub async fn undo(self, node: &Node) -> Result<()> {
+        set_limit(node, self.limit).await
+    }
+}
+
+pub async fn lower_limit(node: &Node) -> Result<Lowered> {
+    let mut idle = Vec::new();
     for _ in 0..CONNECTIONS {
         idle.push(TcpStream::connect(&node.admin).await?);
     }
@@ -27,8 +38,15 @@ pub async fn near_limit(cluster: &Cluster, work: impl Future<Output = Result<()>
     let open = metric(&node.admin, "process_open_fds").await?;
     let limit = metric(&node.admin, "process_max_fds").await?;
     set_limit(node, open * 1.25).await?;
+    Ok(Lowered { _idle: idle, limit })
+}
+
+/// Keeps the first node near its limit while `work` runs.
+pub async fn near_limit(cluster: &Cluster, work: impl Future<Output = Result<()>>) -> Result<()> {
+    let node = cluster.nodes.first().context("no node")?;
+    let lowered = lower_limit(node).await?;
     let result = work.await;
-    set_limit(node, limit).await?;
+    lowered.undo(node).await?;
     result
 }
 
