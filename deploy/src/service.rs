@@ -16,6 +16,7 @@ use crate::process::die_with_parent;
 use crate::settings::{self, Flag, NodeSettings, Sources};
 use crate::shutdown;
 
+mod earlier_settings;
 mod embedded;
 pub mod open_files;
 pub mod reload;
@@ -48,21 +49,22 @@ pub async fn node(
     settings: NodeSettings,
     source: Option<borough_router::SettingsSource>,
 ) -> Result<(), Failure> {
-    let NodeSettings { node: config, router, advertise } = settings;
+    let data_dir = settings.node.data_dir.clone();
     // The packaged units of both commands use one directory.
-    if serve::directory::node_dir(&config.data_dir) != config.data_dir {
+    if serve::directory::node_dir(&data_dir) != data_dir {
         return Err(Failure::DataDir(format!(
             "data directory {}: it belongs to `borough serve`; start it with that command, or choose another data-dir",
-            config.data_dir.display()
+            data_dir.display()
         )));
     }
+    earlier_settings::compare(&settings);
+    let NodeSettings { node: config, router, advertise, .. } = settings;
     if let Some(router) = router {
         return Box::pin(embedded::run(config, router, advertise, source, None)).await;
     }
     let shutdown = shutdown::on_signal(&TaskTracker::new())?;
     borough_node::exit_on_panic();
     open_files::check_node_limit();
-    let data_dir = config.data_dir.clone();
     let progress = borough_node::Progress::default();
     let ready = async || systemd::node_ready(&data_dir, &progress).await;
     let running = Box::pin(borough_node::run_with_progress(config, progress.clone(), shutdown.clone()));

@@ -12,7 +12,7 @@ use borough_node::identity::{self, DataDir};
 use borough_proto::metrics::recorder;
 use borough_router::SettingsSource;
 
-use super::{embedded, follow, reload};
+use super::{earlier_settings, embedded, follow, reload};
 use crate::build_info;
 use crate::cli::ServeArgs;
 use crate::exit::{Failure, print};
@@ -121,7 +121,9 @@ const NO_ROUTER: &str = "router.listen: must be set";
 /// # Errors
 /// Whatever ended the node or the router.
 pub async fn run(server: Server) -> Result<(), Failure> {
-    let Server { settings: NodeSettings { node, router, advertise }, source, start, lock: _lock } = server;
+    earlier_settings::compare(&server.settings);
+    let Server { settings: NodeSettings { node, router, advertise, .. }, source, start, lock: _lock } =
+        server;
     let router = router.ok_or_else(|| anyhow!(NO_ROUTER))?;
     let ended = Box::pin(embedded::run(node, router, advertise, source, Some(&start))).await;
     ended.map_err(|failure| start.explain(failure))

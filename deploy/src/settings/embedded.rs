@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::Path;
 
 use borough_node::config::memory;
 use borough_proto::exchange::local::OWN_ADDRESS;
@@ -35,6 +36,7 @@ pub struct NodeSettings {
     /// `None` unless `router.listen` is set.
     pub router: Option<borough_router::Config>,
     pub(crate) advertise: Advertise,
+    pub(crate) given: Origins,
 }
 
 /// `router.advertise`.
@@ -67,15 +69,15 @@ pub fn load_node(sources: &Sources) -> Result<NodeSettings, ConfigError> {
 pub(crate) type Origins = BTreeMap<String, String>;
 
 /// [`load_node`], with `base` for the keys that no source sets.
-pub(crate) fn load_node_over(base: &[Flag], sources: &Sources) -> Result<(NodeSettings, Origins), Faults> {
+pub(crate) fn load_node_over(base: &[Flag], sources: &Sources) -> Result<NodeSettings, Faults> {
     load(base, sources, memory::available())
 }
 
 pub(super) fn load_with_memory(sources: &Sources, memory: Option<u64>) -> Result<NodeSettings, ConfigError> {
-    load(&[], sources, memory).map(|(settings, _)| settings).map_err(|faults| faults.into_error("node"))
+    load(&[], sources, memory).map_err(|faults| faults.into_error("node"))
 }
 
-fn load(base: &[Flag], sources: &Sources, memory: Option<u64>) -> Result<(NodeSettings, Origins), Faults> {
+fn load(base: &[Flag], sources: &Sources, memory: Option<u64>) -> Result<NodeSettings, Faults> {
     let defaults = node_defaults();
     let (mut leaves, mut faults) = read(sources, &defaults);
     let is_on = leaves
@@ -119,7 +121,21 @@ fn load(base: &[Flag], sources: &Sources, memory: Option<u64>) -> Result<(NodeSe
     // A source may have set the whole section.
     node.fit_buffers(|key| origins.keys().any(|given| key.starts_with(given.as_str())));
     follow(&mut router, &node, memory, |key| given.iter().any(|given| given == key));
-    Ok((NodeSettings { node, router: is_on.then_some(router), advertise }, origins))
+    let given = with_absolute_path(origins, sources.file.as_deref());
+    Ok(NodeSettings { node, router: is_on.then_some(router), advertise, given })
+}
+
+/// A later start, which names these origins, may run in another folder.
+fn with_absolute_path(mut origins: Origins, file: Option<&Path>) -> Origins {
+    if let Some(file) = file
+        && let Ok(absolute) = std::path::absolute(file)
+    {
+        let as_given = file.display().to_string();
+        for origin in origins.values_mut().filter(|origin| **origin == as_given) {
+            *origin = absolute.display().to_string();
+        }
+    }
+    origins
 }
 
 /// The variables that only a router knows, such as `BOROUGH_AUTH__JWT`. Ignoring them would leave it open.

@@ -178,6 +178,32 @@ async fn a_loopback_database_keeps_its_data_when_it_gets_an_address_and_moves() 
 }
 
 #[tokio::test]
+async fn a_start_names_the_settings_that_it_has_forgotten() -> Result<()> {
+    const WARNING: &str = "lacks settings";
+    let site = Site::new()?;
+    std::fs::write(site.path("settings.toml"), "zone = \"north\"")?;
+    for command in ["serve --data-dir ~/a --port 0", "node --data-dir ~/n --router-listen 127.0.0.1:0"] {
+        let start = async |flags: &str| -> Result<String> {
+            let line = format!("{command} --set listen=127.0.0.1:0 {QUIET} {flags}");
+            let mut server = Process::start("server", &site.path(""), &site.args(&line), &[])?;
+            server.line(if command.starts_with("serve") { "ready: " } else { "listening: " }, LIMIT).await?;
+            server.kill()?;
+            Ok(server.stderr())
+        };
+        let log = start("--config ~/settings.toml").await?;
+        ensure!(!log.contains(WARNING), "{log}");
+        let log = start("").await?;
+        ensure!(
+            log.contains(WARNING) && log.contains(&site.expand(": zone (from ~/settings.toml).")),
+            "{log}"
+        );
+    }
+    let record = std::fs::read_to_string(site.path("n/given-settings.json"))?;
+    ensure!(record.contains("zone") && !record.contains("north"), "{record}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn loopback_databases_need_only_their_own_port() -> Result<()> {
     let site = Site::new()?;
     let start = |name| {

@@ -12,6 +12,7 @@
 //! | `identity.json`, `incarnation` | The ids of the cluster and the node, and the directory's random id |
 //! | `runs.json` | The directory's last 100 starts, by which a copy is detected |
 //! | `seeds.json` | The `join` addresses of the last admitted start |
+//! | `given-settings.json` | The names and origins of the settings of recent starts |
 //! | `starts` | The number of starts in a row after which the node has not run properly |
 //! | `replicas.json`, `damaged.json` | The replicas that the directory has held, and the damaged ones |
 //! | `leases` | Marks a node that has run with leader leases |

@@ -49,7 +49,8 @@ fn read(args: &ServeArgs, dir: &Directory, state: &State) -> Result<NodeSettings
     let mut sources = sources(args.common.config.clone(), args.common.flags(), other);
     // It has become `--data-dir`.
     sources.environment.retain(|(name, _)| name != "BOROUGH_DATA_DIR");
-    let (mut loaded, given) = settings::load_node_over(&choices(dir, state), &sources)?;
+    let mut loaded = settings::load_node_over(&choices(dir, state), &sources)?;
+    let given = loaded.given.clone();
     let faults = faults(args, dir, state, &loaded, &given);
     if !faults.is_empty() {
         return Err(Faults::new(faults));
