@@ -139,6 +139,7 @@ async fn a_loopback_database_keeps_its_data_when_it_gets_an_address_and_moves() 
     let site = Site::new()?;
     let mut server = site.serve("old", "--port 0 --set listen=@9:7070").await?;
     ensure!(server.stdout().starts_with("created cluster "), "{}", server.stdout());
+    ensure!(server.stderr().contains("a new, empty one"), "{}", server.stderr());
     let url = server.line("ready: ", LIMIT).await?;
     site.ok(&format!(r#"put users 1 {{"a":1}} --router {url}"#)).await?;
     site.ok(&format!("token create admin --right read --router {url}")).await?;

@@ -188,6 +188,13 @@ impl Start {
     fn report(&self) -> Result<()> {
         let identity = identity::peek(&self.dir.node()).context("the node has no identity")?;
         let (cluster, path) = (identity.cluster_id, self.dir.path().display());
+        // The same command restarts a server, and the default directory depends on where it is run.
+        if self.state.stage == Stage::Creating && !self.stops {
+            tracing::warn!(
+                "{path} had no database, so this is a new, empty one. If you expected your data, stop this server \
+                 and pass the right --data-dir. With --existing, a start never creates a database"
+            );
+        }
         tell(&match self.state.stage {
             Stage::Creating => format!("created cluster {cluster} in {path}"),
             Stage::Securing => format!("cluster {cluster} now requires TLS and tokens"),
