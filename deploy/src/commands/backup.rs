@@ -46,6 +46,7 @@ pub async fn run(command: BackupCommand) -> Result<()> {
 
 fn keygen(file: &Path, json: bool) -> Result<()> {
     let key = borough_backup::generate_key(file)?;
+    super::keep_out_of_git(file);
     let text = format!(
         "created key {}\n{}: the public key, for taking backups\n{}: the private key, without which they cannot be restored",
         key.fingerprint,

@@ -1,7 +1,8 @@
 //! `borough cert`: creates, renews, shows and revokes the certificates of a cluster.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use borough_launch::ca::{self, is_label};
+use borough_launch::git;
 use borough_proto::tls::Role;
 
 use crate::cli::{CertCommand, IssueArgs};
@@ -9,6 +10,9 @@ use crate::exit::{print, warn};
 
 mod revoke;
 mod show;
+
+/// The keys that these commands write. Their folder may have the user's files too.
+const KEYS: [&str; 6] = ["/ca.key", "/node.key", "/router.key", "/admin.key", "/backup.key", "/client-*.key"];
 
 /// Prints the paths that it has written.
 pub async fn run(command: CertCommand) -> Result<()> {
@@ -18,6 +22,8 @@ pub async fn run(command: CertCommand) -> Result<()> {
     let written = match command {
         CertCommand::Ca { files, days, renew: false } => {
             let existed = files.dir.join("ca.key").exists();
+            git::create_ignored(&files.dir)
+                .with_context(|| format!("cannot create {}", files.dir.display()))?;
             ca::create(&files.dir, days, files.force).inspect(|_| {
                 if existed {
                     warn("the old CA's key is overwritten; processes that load the new CA refuse every certificate of the old one");
@@ -42,6 +48,9 @@ pub async fn run(command: CertCommand) -> Result<()> {
             return Box::pin(revoke::run(&files, force, &node.node, node.certs.path())).await;
         }
         CertCommand::Revoked(node) => return Box::pin(revoke::list(&node.node, node.certs.path())).await,
-    };
-    written?.iter().try_for_each(|path| print(&format!("{}\n", path.display())))
+    }?;
+    if let Some(folder) = written.first().and_then(|path| path.parent()) {
+        git::ignore(folder, &KEYS);
+    }
+    written.iter().try_for_each(|path| print(&format!("{}\n", path.display())))
 }

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use borough_launch::git;
 use borough_proto::backoff::Backoff;
 use borough_proto::conditions::slow_link_flags;
 use tokio::time::Instant;
@@ -204,7 +205,7 @@ fn secure_ready_message(cluster: &LocalCluster, secure: &Secure) -> String {
 }
 
 fn claim(dir: &Path) -> Result<File> {
-    std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
+    git::create_ignored(dir).with_context(|| format!("create {}", dir.display()))?;
     lock(dir)
 }
 

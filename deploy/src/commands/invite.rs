@@ -36,6 +36,7 @@ pub fn run(args: &InviteArgs) -> Result<()> {
     file.as_file().sync_all().with_context(cannot_write)?;
     file.persist_noclobber(&args.out).map_err(|error| error.error).with_context(cannot_write)?;
     ca::sync_parent(&args.out).with_context(cannot_write)?;
+    super::keep_out_of_git(&args.out);
 
     let flag = if args.renew { "--install" } else { "--join" };
     let name = quoted(&args.out.file_name().unwrap_or_default().to_string_lossy());

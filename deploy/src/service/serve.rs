@@ -8,6 +8,7 @@ use std::net::{IpAddr, TcpListener};
 use std::sync::Arc;
 
 use anyhow::anyhow;
+use borough_launch::git;
 use borough_node::identity::{self, DataDir};
 use borough_proto::metrics::recorder;
 use borough_router::SettingsSource;
@@ -82,6 +83,8 @@ pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
     if recorded.is_none() {
         dir.make_private()?;
     }
+    // It was empty at its first start, so it is no folder of the user's.
+    git::ignore_all(dir.path());
     if let Some(invitation) = &invitation {
         install::run(&dir, invitation)?;
     } else if recorded.as_ref() != Some(&state) {

@@ -218,6 +218,33 @@ async fn loopback_databases_need_only_their_own_port() -> Result<()> {
 }
 
 #[tokio::test]
+async fn git_is_offered_no_key_or_token() -> Result<()> {
+    let site = Site::new()?;
+    let git = |args: &[&str]| -> Result<String> {
+        let output = std::process::Command::new("git").args(args).current_dir(site.path("")).output()?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(String::from_utf8(output.stdout)?)
+    };
+    git(&["init", "--quiet"])?;
+    // What is left of a directory that was emptied with `rm a/*`.
+    std::fs::create_dir(site.path("a"))?;
+    std::fs::write(site.path("a/.gitignore"), "")?;
+    let prepare = format!("serve --data-dir ~/a --address @1 --port {PORT} --prepare {QUIET}");
+    site.ok(&prepare).await?;
+    // As release 0.5 has left it.
+    std::fs::remove_file(site.path("a/.gitignore"))?;
+    site.ok(&prepare).await?;
+    site.invite("@2 --out ~/2.invite").await?;
+    site.ok("backup keygen --out ~/encryption.key").await?;
+    site.ok("cert ca --dir ~/new").await?;
+    std::fs::create_dir(site.path("own"))?;
+    site.ok("cert ca --dir ~/own").await?;
+    let seen = git(&["ls-files", "--others", "--exclude-per-directory=.gitignore"])?;
+    ensure!(seen == ".gitignore\nencryption.key.pub\nown/.gitignore\nown/ca.crt\n", "{seen}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_refused_start_leaves_no_directory() -> Result<()> {
     let site = Site::new()?;
     let _taken = std::net::TcpListener::bind(site.expand("@1:18485"))?;

@@ -7,7 +7,7 @@ use borough_proto::secret::Secret;
 use borough_proto::tls::{ClusterTlsConfig, Role};
 use borough_proto::token;
 
-use crate::ca;
+use crate::{ca, git};
 
 #[derive(Debug, Clone)]
 pub struct Secure {
@@ -37,6 +37,8 @@ impl Secure {
             );
             ca::write(&token_file, token::generate().reveal(), ca::PRIVATE)?;
         }
+        // The directory may be the user's own, or from a release that ignored nothing.
+        git::ignore(dir, &[format!("/{}", Self::TOKEN_FILE).as_str(), "/certs/*.key"]);
         if !cert_dir.join("ca.crt").exists() {
             ca::create(&cert_dir, 3650, false)?;
         }

@@ -7,8 +7,8 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use borough_launch::ca;
 use borough_launch::shell::quoted;
+use borough_launch::{ca, git};
 use serde::{Deserialize, Serialize};
 
 use super::certs::Certs;
@@ -177,7 +177,9 @@ impl Directory {
                 && name.split('.').next().is_some_and(|stem| ["serve", PENDING].contains(&stem))
         };
         let names = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
-        let names: Vec<_> = names.filter(|name| name != "lost+found" && !is_leftover(name)).collect();
+        // `.gitignore` is written first, and `rm DIR/*` leaves it.
+        let is_content = |name: &str| !["lost+found", git::IGNORE_FILE].contains(&name) && !is_leftover(name);
+        let names: Vec<_> = names.filter(|name| is_content(name)).collect();
         let has = |wanted: &str| names.iter().any(|name| name == wanted);
         let Some(first) = names.iter().min() else { return Ok(()) };
         Err(self.error(if has("incarnation") {
