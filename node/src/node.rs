@@ -181,8 +181,14 @@ impl Node {
 
     /// Compares the log with what a leader says it acknowledged, and raises [`Self::lost_writes`] if it has less.
     pub fn check_acknowledged(&self, acknowledged: &wire::Acknowledged) {
+        // A snapshot is acknowledged a moment before the log shows it.
+        let has_applied = self
+            .groups
+            .replica(ReplicaId(acknowledged.replica))
+            .is_some_and(|group| *group.state.applied_index().borrow() >= acknowledged.index);
         if !fencing::is_enabled()
             || self.lost_writes.is_cancelled()
+            || has_applied
             || !fencing::lacks(&self.wal, &self.registry, acknowledged)
         {
             return;

@@ -1,5 +1,6 @@
 //! Joins the cluster: a new node gets an identity from its seeds, and a member registers its run and address.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use borough_proto::{ClusterMap, NodeId, wire};
 use tokio::time::Instant;
 
 use crate::control::meta_leader;
-use crate::fencing::seeds;
+use crate::fencing::survey::Survey;
+use crate::fencing::{self, probe, seeds};
 use crate::identity::Identity;
 use crate::node::{Advertised, Node};
 
@@ -38,6 +40,9 @@ pub async fn join(node: &Arc<Node>) -> Result<(), String> {
 pub(crate) async fn until_admitted(node: &Arc<Node>) -> Result<(), Refusal> {
     let Some(advertised) = node.advertised.get() else { return Ok(()) };
     let (started, mut logged) = (Instant::now(), false);
+    if let Some(identity) = node.identity.get().filter(|_| fencing::is_enabled()) {
+        Box::pin(check_log(node, identity)).await;
+    }
     loop {
         if node.identity.get().is_some() {
             let change = wire::catalog_command::Change::Join(node.join_request(advertised));
@@ -59,6 +64,53 @@ pub(crate) async fn until_admitted(node: &Arc<Node>) -> Result<(), Refusal> {
     }
     seeds::store(&node.dir, &node.config.join);
     Ok(())
+}
+
+/// Returns once the peers have had their chance to prove that the log lacks acknowledged entries, and never if one does.
+///
+/// A registration supersedes every other copy of the directory (I11). An outdated copy must therefore be found out
+/// before it, or the current directory would be refused too. The check at the start is not enough: it accepts silence.
+async fn check_log(node: &Node, identity: &Identity) {
+    // A leader that is silent for so long is replaced, and its successor has no proof. At the recorded address, a node
+    // with a dead peer must not restart so slowly.
+    let patience = if node.has_moved() { node.config.raft.election_timeout_max * 2 } else { Duration::ZERO };
+    let mut answered: BTreeSet<NodeId> = BTreeSet::new();
+    let mut last_round_at: Option<Instant> = None;
+    loop {
+        let is_last_round = last_round_at.is_some_and(|at| Instant::now() >= at);
+        let answers = probe::ask_all(&node.peers, node.peer_addresses(), &identity.probe()).await;
+        let map = node.map.get();
+        let survey = Survey::new(identity, &node.lineage, &map, &answers);
+        survey.acknowledged.iter().for_each(|acknowledged| node.check_acknowledged(acknowledged));
+        if node.lost_writes.is_cancelled() {
+            // The supervisor ends the node.
+            return std::future::pending().await;
+        }
+        answered.extend(survey.found.into_keys());
+        if could_register(node, &map, &answered) {
+            let all_answered =
+                probe::peers_of(&map, identity.node).all(|peer| answered.contains(&NodeId(peer.id)));
+            if all_answered || is_last_round {
+                return;
+            }
+            last_round_at.get_or_insert(Instant::now() + patience);
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+/// Whether this node and those that have `answered` may be a quorum of the meta group. Until then, a registration
+/// would wait at the silent nodes, and overtake the check when they return.
+fn could_register(node: &Node, map: &ClusterMap, answered: &BTreeSet<NodeId>) -> bool {
+    if answered.is_empty() {
+        return node.meta().is_some_and(|meta| meta.view().voters == [meta.replica]);
+    }
+    let is_there = |id: NodeId| id == node.node_id() || answered.contains(&id);
+    // Half is enough, because during a move the map lists a replica more than the group has voters.
+    map.meta().is_some_and(|meta| {
+        meta.replicas.iter().filter(|replica| is_there(NodeId(replica.node))).count() * 2
+            >= meta.replicas.len()
+    })
 }
 
 async fn ask_seeds(node: &Node, advertised: &Advertised) -> Result<Option<wire::JoinReply>, Refusal> {

@@ -20,6 +20,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// Runs until this process has to give up its identity.
 pub async fn run(node: Arc<Node>) -> Refusal {
     let mut admitted = false;
+    let mut was_answered = false;
     let mut hints = BTreeSet::new();
     let mut silent_since = BTreeMap::new();
     loop {
@@ -41,7 +42,9 @@ pub async fn run(node: Arc<Node>) -> Refusal {
             let known = probe::start_addresses(&map, identity.node, &seeds);
             known.into_iter().chain(node.addresses.hints()).chain(hints).collect()
         };
-        let probe = wire::Probe { addr: own.addr.clone(), ..identity.probe() };
+        // Peers replicate to an address that is claimed, so they are first asked what this node has acknowledged.
+        let addr = if admitted || was_answered { own.addr.clone() } else { String::new() };
+        let probe = wire::Probe { addr, ..identity.probe() };
         let answers = probe::ask_all(&node.peers, addresses, &probe).await;
         let survey = Survey::new(identity, &node.lineage, &map, &answers);
         let refusal = if admitted || node.is_admitted() {
@@ -55,6 +58,8 @@ pub async fn run(node: Arc<Node>) -> Refusal {
         if let Some(refusal) = refusal.filter(|_| fencing::is_enabled()) {
             return refusal;
         }
+        survey.acknowledged.iter().for_each(|acknowledged| node.check_acknowledged(acknowledged));
+        was_answered |= !survey.found.is_empty();
         node.addresses.forget_silent(&survey.found);
         if searching {
             survey.found.iter().for_each(|(&peer, addr)| node.addresses.found(&map, peer, addr));

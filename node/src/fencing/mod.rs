@@ -12,6 +12,9 @@
 //! - A copy starts while the original runs and reaches some peers, but neither the copy nor the meta leader.
 //! - A volume without file locking is mounted twice while the first process is unreachable.
 //!
+//! An outdated copy can still supersede the current directory before it is refused, if the only leader that could expose
+//! it stays silent while the other nodes admit it, and then returns in the same term.
+//!
 //! A copy of most nodes that starts while the live cluster is stopped counts as a move, and the remaining
 //! live nodes may join it.
 
