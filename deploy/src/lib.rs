@@ -148,7 +148,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
             Some(server) => Plan::of_node(&server.settings.node.clone(), serve::run(server).boxed_local()),
             None => failing(async { Ok(()) }),
         },
-        Command::Invite(args) => failing(async move { commands::invite::run(&args) }),
+        Command::Invite(args) => failing(async move { commands::invite::run(&args).await }),
         Command::Router(args) => {
             let (config, source) = reload::router_settings(args)?;
             let (threads, batch) = (config.threads, config.batch_scheduling);

@@ -57,8 +57,9 @@ pub struct ServeArgs {
 
 /// Write the file with which a machine joins the cluster, or renews its certificate
 ///
-/// Run it on the first machine, or wherever you have moved the folder `certs` with the CA's key. It needs no network.
-/// Pass the file to `borough serve --join` on the new machine. It admits one data directory, once.
+/// Run it on the first machine, or wherever you have moved the folder `certs` with the CA's key. It asks the cluster
+/// for its members, but also works offline. Pass the file to `borough serve --join` on the new machine. It admits one
+/// data directory, once.
 ///
 /// The file holds a node's key, so it is as secret as an admin token. If it leaks, revoke the certificate whose path
 /// this command prints, with `borough cert revoke`.

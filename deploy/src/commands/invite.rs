@@ -1,4 +1,4 @@
-//! `borough invite`: writes an invitation or a renewal, from the folder `certs` alone.
+//! `borough invite`: writes an invitation or a renewal, from the folder `certs`.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -12,14 +12,15 @@ use crate::exit::{print, warn};
 use crate::service::serve::certs::{Certs, is_at};
 use crate::service::serve::directory::Directory;
 use crate::service::serve::invitation::{Invitation, Kind};
-use crate::service::serve::{owner, variables};
+use crate::service::serve::{members, owner, variables};
 
 /// The data directory of the systemd unit.
 const UNIT_DIR: &str = "/var/lib/borough";
 
-pub fn run(args: &InviteArgs) -> Result<()> {
+pub async fn run(args: &InviteArgs) -> Result<()> {
     let (out, (certs, dir)) = (args.out.display(), locate(args)?);
     ensure!(args.out.symlink_metadata().is_err(), "{out} already exists; delete it, or choose another --out");
+    members::refresh(&certs).await?;
     // Created first, so that no certificate is issued for a file that cannot be written. Only its owner can read it.
     let folder = args.out.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let cannot_write = || format!("cannot write {out}");

@@ -107,7 +107,9 @@ pub(super) async fn run(
             shutdown.cancel();
             return started.unwrap_or_else(|| Err(anyhow!("interrupted; run the command again").into()));
         }
-        started.unwrap_or(Ok(()))
+        started.unwrap_or(Ok(()))?;
+        shutdown.run_until_cancelled(Box::pin(start.follow_members(local))).await;
+        Ok(())
     };
     let all = async {
         let mut both = pin!(both);

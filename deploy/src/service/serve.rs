@@ -24,6 +24,7 @@ pub mod directory;
 mod install;
 mod intent;
 pub mod invitation;
+pub mod members;
 pub mod owner;
 mod settings;
 pub(super) mod start;

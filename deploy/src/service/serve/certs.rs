@@ -3,6 +3,7 @@
 //! Invitations are made from it alone, so it can be moved off the servers.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
@@ -11,9 +12,10 @@ use borough_launch::ca;
 use borough_proto::http_api::format_time;
 use borough_proto::tls::{BACKUP_ROLE, Certificate, Role, key_digest, parse_pem};
 use borough_proto::token::now_ms;
+use borough_proto::{ClusterMap, wire};
 use serde::{Deserialize, Serialize};
 
-use super::directory::{State, create_private, update};
+use super::directory::{Stage, State, create_private, update};
 use super::invitation::{Invitation, Kind, hex};
 use super::{NODE_PORT, with_port};
 use crate::cli::CERTIFICATE_DAYS;
@@ -27,12 +29,26 @@ const INVITED: &str = "invited";
 const SEEDS_MAX: usize = 64;
 
 /// What invitations need to know of the cluster.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Cluster {
-    /// gRPC addresses.
+    /// gRPC addresses. The first is that of the machine which wrote the file.
     pub nodes: Vec<String>,
     /// Of the API.
     pub port: u16,
+    /// Hosts that were invited, and have since been removed, moved or revoked.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    gone: BTreeSet<String>,
+}
+
+impl Cluster {
+    /// Whether `host` is a member or is gone.
+    fn knows(&self, host: &str) -> bool {
+        has_host(&self.nodes, host) || self.gone.contains(host)
+    }
+}
+
+fn has_host(nodes: &[String], host: &str) -> bool {
+    nodes.iter().any(|node| is_at(node, host))
 }
 
 #[derive(Debug, Clone)]
@@ -85,32 +101,78 @@ impl Certs {
         Ok(())
     }
 
-    /// Records the gRPC address `own` and the seeds for later invitations.
+    /// Records the gRPC address `own` for later invitations. Until the machine is a member, the others are its seeds.
     pub(super) fn remember(&self, own: &str, state: &State) -> Result<()> {
-        let nodes = [own.to_owned()].into_iter().chain(state.seeds.iter().cloned()).collect();
-        update(&self.file(CLUSTER), &toml::to_string(&Cluster { nodes, port: state.port })?, ca::PUBLIC)
+        let others = match self.recorded() {
+            Ok(old) if state.stage == Stage::Member => old.nodes.into_iter().skip(1).collect(),
+            Ok(_) | Err(_) => state.seeds.clone(),
+        };
+        let nodes = [own.to_owned()].into_iter().chain(others.into_iter().filter(|node| node != own));
+        self.record(nodes.collect(), state.port, |_| false)
     }
 
-    /// The cluster with every machine that was invited, the newest first, so that any of them can admit the next.
-    ///
-    /// # Errors
-    /// When its file cannot be read.
-    pub fn cluster(&self) -> Result<Cluster> {
+    /// Records the members in `map`, beginning with the one at the gRPC address `first`.
+    pub(super) fn remember_members(&self, map: &ClusterMap, first: &str) -> Result<()> {
+        let (removed, members): (Vec<&wire::NodeInfo>, Vec<&wire::NodeInfo>) =
+            map.nodes().iter().partition(|node| node.state() == wire::NodeState::Removed);
+        let mut nodes: Vec<String> = members.iter().map(|node| node.addr.clone()).collect();
+        nodes.sort_by_key(|node| (node != first, node.clone()));
+        // A machine and its replacement may have one address.
+        nodes.dedup();
+        self.record(nodes, self.recorded()?.port, |host| {
+            removed.iter().any(|node| is_at(&node.addr, host))
+                || map.security().revoked.iter().any(|certificate| certificate.subject == host)
+        })
+    }
+
+    fn record(&self, nodes: Vec<String>, port: u16, has_left: impl Fn(&str) -> bool) -> Result<()> {
+        let old = self.recorded().unwrap_or_default();
+        let mut gone: BTreeSet<String> = self.invited().into_iter().collect();
+        gone.retain(|host| !has_host(&nodes, host) && (old.knows(host) || has_left(host)));
+        update(&self.file(CLUSTER), &toml::to_string(&Cluster { nodes, port, gone })?, ca::PUBLIC)
+    }
+
+    fn recorded(&self) -> Result<Cluster> {
         let path = self.file(CLUSTER);
-        let mut cluster: Cluster = toml::from_str(&text::read_file(&path)?)
-            .map_err(|error| anyhow!("{} is damaged: {}", path.display(), error.message()))?;
+        toml::from_str(&text::read_file(&path)?)
+            .map_err(|error| anyhow!("{} is damaged: {}", path.display(), error.message()))
+    }
+
+    /// The host of each certificate that was issued here, the newest first.
+    fn invited(&self) -> Vec<String> {
         let list = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten();
         let files = list(self.file(INVITED)).flat_map(|machine| list(machine.path()));
         let mut invited: Vec<_> =
             files.filter_map(|file| ca::read_certificates(&file.path()).ok()).flatten().collect();
         invited.sort_by_key(|certificate| (Reverse(certificate.not_before_ms), certificate.subject.clone()));
-        for Certificate { subject: host, .. } in invited {
-            if !cluster.nodes.iter().any(|node| is_at(node, &host)) {
-                cluster.nodes.push(with_port(&host, NODE_PORT));
+        invited.into_iter().map(|certificate| certificate.subject).collect()
+    }
+
+    /// The members, and the invited machines that may have joined since the members were recorded. Those are assumed to
+    /// have the first member's port.
+    ///
+    /// # Errors
+    /// When its file cannot be read.
+    pub fn cluster(&self) -> Result<Cluster> {
+        let cluster = self.recorded()?;
+        let port = cluster.nodes.first().and_then(|node| node.rsplit_once(':')?.1.parse::<u16>().ok());
+        Ok(self.with_invited(cluster, port.unwrap_or(NODE_PORT)))
+    }
+
+    /// Wherever a member may be: an invited machine may also have kept the default port.
+    pub(super) fn candidates(&self) -> Result<BTreeSet<String>> {
+        let with_default = self.with_invited(self.recorded()?, NODE_PORT);
+        Ok(self.cluster()?.nodes.into_iter().chain(with_default.nodes).collect())
+    }
+
+    fn with_invited(&self, mut cluster: Cluster, port: u16) -> Cluster {
+        for host in self.invited() {
+            if !cluster.knows(&host) {
+                cluster.nodes.push(with_port(&host, port));
             }
         }
         cluster.nodes.truncate(SEEDS_MAX);
-        Ok(cluster)
+        cluster
     }
 
     /// A renewal with a new key for the machine at `address`, and where its certificate is kept for revocation. That

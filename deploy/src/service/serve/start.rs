@@ -103,6 +103,13 @@ impl Start {
         Ok(())
     }
 
+    /// Keeps the directory's list of members current, for as long as it is polled. On loopback there is no list.
+    pub async fn follow_members(&self, local: &InProcess) {
+        if self.state.address.is_some() {
+            super::members::follow(local, &self.dir, &self.node.advertise).await;
+        }
+    }
+
     /// Adds the remedy to the node's reason for ending.
     pub(super) fn explain(&self, failure: Failure) -> Failure {
         match failure {
