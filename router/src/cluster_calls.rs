@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use borough_proto::conditions::LOST_QUORUM_REMEDY;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::exchange::Forwarder;
 use borough_proto::exchange::backoff::Backoff;
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client, met_expired_certificate};
 use borough_proto::exchange::fence::{FencedChannel, Headers};
+use borough_proto::exchange::local::OWN_ADDRESS;
 use borough_proto::problem::ProblemKind;
 use borough_proto::wire::subscriptions_client::SubscriptionsClient;
 use borough_proto::wire::{self, access_client::AccessClient, cluster_client::ClusterClient};
@@ -225,7 +227,9 @@ impl ClusterCalls {
                             }
                             Err(_) => {
                                 tainted |= changes;
-                                last = format!("timed out waiting for {addr}");
+                                let node =
+                                    if addr == OWN_ADDRESS { "this router's node" } else { addr.as_str() };
+                                last = format!("timed out waiting for {node}");
                             }
                         }
                     }
@@ -240,6 +244,10 @@ impl ClusterCalls {
             tokio::time::sleep_until(next).await;
         }
         let (kind, outcome) = if tainted {
+            // A node that has no meta leader to pass a change to waits for one.
+            last = format!(
+                "{last}. Changes need a quorum. If `borough doctor` finds none, {LOST_QUORUM_REMEDY}"
+            );
             (ProblemType::DeadlineExceeded, Outcome::Unknown)
         } else {
             (ProblemType::Unavailable, Outcome::NotApplied)

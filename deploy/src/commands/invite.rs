@@ -16,6 +16,9 @@ use crate::service::serve::{members, owner, variables};
 
 /// The data directory of the systemd unit.
 const UNIT_DIR: &str = "/var/lib/borough";
+const IF_KEY_IS_LOST: &str = "If the CA's key is lost, follow \"Replace the CA\" in the manual: run `borough cert ca --dir \
+     new`, copy any machine's certs/cluster.toml into `new`, append new/ca.crt to ca.crt on every machine and client, and \
+     renew each machine with `borough invite ADDRESS --renew --cert-dir new --out FILE`";
 
 pub async fn run(args: &InviteArgs) -> Result<()> {
     let (out, (certs, dir)) = (args.out.display(), locate(args)?);
@@ -91,11 +94,12 @@ fn issue(args: &InviteArgs, certs: &Certs, dir: Option<&Directory>) -> Result<(I
     ensure!(
         certs.knows_cluster(),
         "{folder} is not a folder that `borough serve --address` has made; pass the first machine's --data-dir, or \
-         a copy of its folder `certs` with --cert-dir"
+         a copy of its folder `certs` with --cert-dir. {IF_KEY_IS_LOST}"
     );
     ensure!(
         certs.has_ca_key(),
-        "{folder} has no ca.key; run this on the first machine, or with --cert-dir where you have moved the key"
+        "{folder} has no ca.key; run this on the first machine, or with --cert-dir where you have moved the key. \
+         {IF_KEY_IS_LOST}"
     );
     let mut cluster = certs.cluster()?;
     let known = cluster.nodes.len();

@@ -71,7 +71,7 @@ pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
     };
     let (state, invitation) = intent::decide(&args, &dir, recorded.clone(), invitation)?;
     let loaded = settings::load_at_start(&args, &dir, &state)?;
-    check_ports(&loaded, &state)?;
+    check_ports(&dir, &loaded, &state)?;
     // Without an address, only this machine can reach it, as when somebody tries Borough.
     if let Some(warning) = build_info::warning().filter(|_| state.address.is_some()) {
         tracing::warn!("{warning}");
@@ -156,7 +156,7 @@ fn renew(args: &ServeArgs, dir: &Directory, renewal: &Invitation) -> Result<(), 
     let _lock = if moves { dir.lock()? } else { None };
     if let Some(state) = state.clone().filter(|_| moves) {
         let moved = State { address: Some(renewal.address.clone()), ..state };
-        check_ports(&settings::load(args, dir, &moved)?, &moved)?;
+        check_ports(dir, &settings::load(args, dir, &moved)?, &moved)?;
     }
     install::run(dir, renewal)?;
     let when =
@@ -169,16 +169,20 @@ fn renew(args: &ServeArgs, dir: &Directory, renewal: &Invitation) -> Result<(), 
 }
 
 /// Finds a wrong address or port before it is recorded.
-fn check_ports(settings: &NodeSettings, state: &State) -> Result<(), Failure> {
+fn check_ports(dir: &Directory, settings: &NodeSettings, state: &State) -> Result<(), Failure> {
     let node = &settings.node;
     let ports = [
-        settings.router.as_ref().map(|router| (router.listen, "--port")),
-        (!node.listen_may_move).then_some((node.listen, "--set listen=HOST:PORT")),
-        (!node.admin_listen_may_move).then_some((node.admin_listen, "--set admin-listen=HOST:PORT")),
+        settings.router.as_ref().map(|router| (router.listen, "router.listen", "--port")),
+        (!node.listen_may_move).then_some((node.listen, "listen", "--set listen=HOST:PORT")),
+        (!node.admin_listen_may_move).then_some((
+            node.admin_listen,
+            "admin-listen",
+            "--set admin-listen=HOST:PORT",
+        )),
     ];
     // They stay bound, so that two of them cannot have the same port.
     let mut bound = Vec::new();
-    for (addr, flag) in ports.into_iter().flatten() {
+    for (addr, setting, flag) in ports.into_iter().flatten() {
         bound.push(TcpListener::bind(addr).map_err(|error| match error.kind() {
             std::io::ErrorKind::AddrNotAvailable => {
                 let is_meant = |invited: &&String| invited.parse::<IpAddr>().ok().is_none_or(|ip| ip == addr.ip());
@@ -187,7 +191,17 @@ fn check_ports(settings: &NodeSettings, state: &State) -> Result<(), Failure> {
                         "the invitation is for {invited}, which is not an address of this machine. Use it there, or \
                          make one for this machine with `borough invite ADDRESS --out FILE`"
                     ),
-                    _ => format!("{} is not an address of this machine", addr.ip()),
+                    Some(name) if name.parse::<IpAddr>().is_err() => format!(
+                        "{} is not an address of this machine. Correct the DNS record of {name}, or the setting \
+                         `{setting}`",
+                        addr.ip()
+                    ),
+                    Some(old) if state.stage == Stage::Member => format!(
+                        "{old} is not an address of this machine. If its address has changed to NEW, {}",
+                        dir.renewal_advice("NEW")
+                    ),
+                    Some(_) => format!("{} is not an address of this machine", addr.ip()),
+                    None => format!("{} is not an address of this machine; correct the setting `{setting}`", addr.ip()),
                 };
                 anyhow!("{problem}. Behind NAT, set `listen` and `router.listen` to a local address")
             }

@@ -209,7 +209,7 @@ async fn moved_nodes_report_the_outage_and_find_each_other_through_one_seed() ->
     let _others =
         dirs.iter().map(|dir| live.run(dir, ANY_PORT, &["--join", &seed])).collect::<Result<Vec<_>>>()?;
     live.serves().await?;
-    ensure!(alone.stderr().contains("add its new address to --join"), "{}", alone.log_tail(20));
+    ensure!(alone.stderr().contains("add its new address to the setting `join`"), "{}", alone.log_tail(20));
     Ok(())
 }
 

@@ -108,7 +108,8 @@ fn note_unreachable(
             None => tracing::warn!(
                 node = peer.get(),
                 addr,
-                "node is unreachable; if it has moved, add its new address to --join"
+                "node is unreachable; if it has moved, add its new address to the setting `join`, as in \
+                 --set join=HOST:PORT"
             ),
         }
     }

@@ -49,14 +49,15 @@ pub enum Refusal {
     )]
     LostWrites,
     #[error(
-        "the node belongs to cluster {own}, but the --join addresses belong to cluster {other}. Correct \
-         --join, or start with an empty directory to join that cluster"
+        "the node belongs to cluster {own}, but the addresses in the setting `join` belong to cluster {other}. \
+         Correct that setting, or start with an empty directory to join that cluster"
     )]
     OtherCluster { own: String, other: String },
     #[error(
         "this directory's cluster is already running at {addr}, but this node has a new address and new \
-         --join addresses that do not lead there, so it looks like a copy for a second cluster. Run copies \
-         on an isolated network. If you are moving this node, add {addr} to --join"
+         `join` addresses that do not lead there, so it looks like a copy for a second cluster. Run copies \
+         on an isolated network. If you are moving this node, add {addr} to the setting `join`, as in \
+         --set join={addr}"
     )]
     SecondCluster { addr: String },
 }

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use borough_client::Admin;
+use borough_proto::conditions::LOST_QUORUM_REMEDY;
 use borough_proto::diagnostics::Diagnostics;
 use borough_proto::format::Feature;
 use borough_proto::http_api::NodeStatus;
 use tokio::time::{Instant, sleep};
 
 use super::SILENCE_MAX;
-use crate::exit::say;
+use crate::exit::{say, warn};
 
 /// Far below `placement.settle`, after which the cluster would split shards for the new node.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -53,6 +54,9 @@ pub(super) async fn wait_for_replacement(admin: &Admin, old: u64) -> Result<bool
     // An earlier run has got further, or the cluster will say that there is no such node.
     if !before.nodes.iter().any(is_staying) {
         return Ok(false);
+    }
+    if before.shards.iter().any(|shard| shard.state == "unavailable") {
+        warn(&format!("no node can be replaced while a shard has no quorum; {LOST_QUORUM_REMEDY}"));
     }
     let members =
         || before.nodes.iter().filter(|node| !matches!(node.state.as_str(), "draining" | "removed"));

@@ -183,7 +183,8 @@ impl Directory {
         let has = |wanted: &str| names.iter().any(|name| name == wanted);
         let Some(first) = names.iter().min() else { return Ok(()) };
         Err(self.error(if has("incarnation") {
-            "it belongs to `borough node`; start it with that command, or choose another --data-dir"
+            "it belongs to `borough node`; start it with that command, or choose another --data-dir. To move its cluster, \
+             follow \"Move to serve\" in the manual"
                 .to_owned()
         } else if has("dev.json") || has("node-1") {
             "it belongs to `borough dev`; start it with that command, or choose another --data-dir".to_owned()
