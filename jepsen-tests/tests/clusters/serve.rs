@@ -69,7 +69,7 @@ impl Site {
     }
 
     /// What a shell has after loading `a/admin.env`.
-    fn variables(&self) -> Vec<(String, String)> {
+    pub fn variables(&self) -> Vec<(String, String)> {
         let text = std::fs::read_to_string(self.path("a/admin.env")).unwrap_or_default();
         let words = shlex::split(&text).unwrap_or_default();
         words
