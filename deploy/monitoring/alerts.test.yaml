@@ -280,7 +280,7 @@ tests:
   - name: CertificateExpires (warning)
     interval: 30s
     input_series:
-      - {series: 'borough_tls_certificate_expiry_timestamp_seconds', values: '1200000x200'}
+      - {series: 'borough_tls_certificate_expiry_timestamp_seconds', values: '2500000x200'}
     alert_rule_test: [{eval_time: 3570s, alertname: CertificateExpires, exp_alerts: []}]
     promql_expr_test:
       - expr: count(ALERTS{alertname="CertificateExpires", severity="warning", alertstate="firing"})
@@ -397,7 +397,7 @@ tests:
       - {series: 'borough_log_flush_duration_seconds_bucket{le="1"}', values: '0+1000x200'}
       - {series: 'borough_log_flush_duration_seconds_bucket{le="+Inf"}', values: '0+1000x200'}
       - {series: 'borough_cluster_operation_age_seconds', values: '0+30x200'}
-      - {series: 'borough_tls_certificate_expiry_timestamp_seconds', values: '1300000x200'}
+      - {series: 'borough_tls_certificate_expiry_timestamp_seconds', values: '2700000x200'}
       - {series: 'borough_idempotency_window_seconds', values: '3600x200'}
       - {series: 'borough_cluster_conditions{kind="backup_failing"}', values: '0x100 1x20 0x80'}
       - {series: 'borough_cluster_quota_used_ratio', values: '0.89x200'}

@@ -207,11 +207,13 @@ groups:
           summary: The last backup failed, and none has succeeded since
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#missing-or-failing-backups'
       - alert: CertificateExpires
-        expr: borough_tls_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
+        expr: |
+          borough_tls_certificate_expiry_timestamp_seconds - time() < 30 * 24 * 3600
+          or max(borough_cluster_conditions{kind="certificate_expiring"}) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: A certificate expires within 14 days
+          summary: A certificate expires within 45 days
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#certificates-and-exposure'
       - alert: CertificateExpires
         expr: borough_tls_certificate_expiry_timestamp_seconds - time() < 2 * 24 * 3600

@@ -6,6 +6,8 @@
 
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub mod certificate;
 mod cluster;
 mod impact;
 mod node;
@@ -105,6 +107,8 @@ kinds! {
 
     KEYS_REFUSED "keys_refused" "retries";
     KEYS_EVICTED "keys_evicted" "retries";
+
+    CERTIFICATE_EXPIRING "certificate_expiring" "certificates";
 
     BACKUP_MISSING "backup_missing" "backups";
     BACKUP_STALE "backup_stale" "backups";

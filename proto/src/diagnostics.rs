@@ -233,6 +233,14 @@ pub struct Exposure {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
     pub serve_address: Option<String>,
+    /// Whether it takes the renewals that the cluster delivers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[cfg_attr(feature = "openapi", schema(required = false))]
+    pub takes_renewals: bool,
+    /// The certificate of its CA and, from a node, those of an admin and of a backup job that expire first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(required = false))]
+    pub related: Vec<Certificate>,
 }
 
 /// A certificate in use.
@@ -241,9 +249,28 @@ pub struct Exposure {
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Certificate {
-    /// `cluster` or `rest`.
+    /// `cluster` or `rest`. In `related`: `ca`, `admin` or `backup`.
     #[serde(rename = "use")]
     pub purpose: String,
     /// Milliseconds since the Unix epoch.
     pub expires_ms: u64,
+    /// Processes before release 0.6 report none of the following.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(required = false))]
+    pub subject: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(required = false))]
+    pub issuer: String,
+    /// Such as `node`. Absent if it has none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(required = false))]
+    pub role: String,
+    /// Of an admin or a backup job: the IP address that used it last.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(required = false))]
+    pub used_from: String,
+    /// Of an admin or a backup job: whether the cluster has a renewal that it has not used.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[cfg_attr(feature = "openapi", schema(required = false))]
+    pub is_renewed: bool,
 }

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::conditions::{self, Condition, Kind, LOST_QUORUM_REMEDY, Severity};
+use crate::conditions::{self, Condition, Kind, LOST_QUORUM_REMEDY, Severity, certificate};
 use crate::diagnostics::Diagnostics;
 use crate::http_api::{ClusterDetails, ClusterStatus, NodeStatus, Token, TokenList, parse_time};
 use crate::wire;
@@ -81,11 +81,20 @@ pub struct Evidence {
     pub tokens: Option<(TokenList, bool)>,
     /// What the router's errors have as `certificateExpired`.
     pub certificate_expired: Option<bool>,
+    /// Whether the caller refused the router's own certificate as expired.
+    pub router_certificate_expired: bool,
 }
 
 impl Evidence {
     pub fn new(status: Result<ClusterDetails, String>, diagnostics: Result<Diagnostics, String>) -> Self {
-        Self { status, diagnostics, router_view: None, tokens: None, certificate_expired: None }
+        Self {
+            status,
+            diagnostics,
+            router_view: None,
+            tokens: None,
+            certificate_expired: None,
+            router_certificate_expired: false,
+        }
     }
 
     /// Whether the router failed because node certificates have expired.
@@ -142,7 +151,7 @@ impl Report {
             }
             processes::builds(&mut report, found);
             processes::routers(&mut report, &found.nodes);
-            processes::tls(&mut report, found, now_ms);
+            processes::tls(&mut report, found, &raised, now_ms);
         }
         if let Some((tokens, required)) = &evidence.tokens {
             let is_serve = diagnostics.is_some_and(|found| found.router_tls.serve_address.is_some());
@@ -206,7 +215,16 @@ impl Report {
             (Err(_), _) if evidence.blames_expired_certificate() => self.add(
                 Level::Error,
                 "the router reaches no node, because node certificates have expired",
-                processes::renew("node"),
+                certificate::renew("node"),
+            ),
+            (Err(_), Err(_)) if evidence.router_certificate_expired => self.add(
+                Level::Error,
+                "cannot check the cluster, because the router's HTTPS certificate has expired",
+                format!(
+                    "check this machine's clock. With `borough serve`, {}. For a separate router, {}",
+                    certificate::RENEW_ALL,
+                    certificate::renew("router")
+                ),
             ),
             (Err(error), Err(_)) if needs_admin(error) => self.add(
                 Level::Error,

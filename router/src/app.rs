@@ -156,6 +156,9 @@ impl App {
         if let Some(why) = self.local.and_then(|node| node.obstacle()) {
             return Err(unavailable(&why));
         }
+        if let Some(why) = recorder::expired_certificate() {
+            return Err(unavailable(&why));
+        }
         self.check_certificate()?;
         if self.forwarder.watch().map().shards().is_empty() {
             return Err(self.no_cluster());

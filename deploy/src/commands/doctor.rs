@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use borough_client::{Admin, Error};
 use borough_proto::doctor::{Evidence, Level, Report};
 use borough_proto::http_api::{ClusterStatus, TokenList, Whoami};
+use borough_proto::http_client::BadCertificate;
 use serde::de::DeserializeOwned;
 
 use crate::cli::{DoctorArgs, Target};
@@ -100,6 +101,13 @@ fn certificate_expired(error: &Error) -> Option<bool> {
     }
 }
 
+fn router_certificate_expired(error: &Error) -> bool {
+    match error {
+        Error::DeadlineExceeded { last, .. } => last.as_deref().is_some_and(router_certificate_expired),
+        other => BadCertificate::find(other) == Some(BadCertificate::Expired),
+    }
+}
+
 /// A node's machine need not reach a router, so there the cluster checks are `optional`.
 async fn check_cluster(admin: &Admin, optional: bool) -> (Report, Option<ClusterStatus>) {
     // The checks run here and not in the router, which may be of an older release.
@@ -112,9 +120,12 @@ async fn check_cluster(admin: &Admin, optional: bool) -> (Report, Option<Cluster
     let unreachable = status.is_err() && diagnostics.is_err();
     let errors = [status.as_ref().err(), diagnostics.as_ref().err()].into_iter().flatten();
     let expired = errors.filter_map(|error| certificate_expired(error.downcast_ref::<Error>()?)).max();
+    let refused = status.as_ref().err().and_then(|error| error.downcast_ref::<Error>());
+    let has_expired_router = refused.is_some_and(router_certificate_expired);
     let status = status.map_err(|error| if unreachable { explain(&error) } else { format!("{error:#}") });
     let mut evidence = Evidence::new(status, diagnostics.map_err(|error| format!("{error:#}")));
     evidence.certificate_expired = expired;
+    evidence.router_certificate_expired = has_expired_router;
     evidence.router_view = view.ok();
     evidence.tokens = tokens;
     let mut report =

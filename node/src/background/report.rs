@@ -257,6 +257,11 @@ pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
     let offset = clock::offset_seconds().round() as i64;
     report.ignored_clock_offset_seconds = (offset.abs() > CLOCK_OFFSET_SECONDS_MAX).then_some(offset);
     report.round_trips = slowest_links(node);
+    let tls = borough_proto::metrics::recorder::exposure();
+    // The meta leader needs it only for the certificates' dates.
+    if !tls.certificates.is_empty() {
+        report.tls = tls;
+    }
     let behind = node.groups.all().into_iter().filter(|group| group.is_far_behind());
     report.shards_behind = behind.filter_map(|group| Some(group.group.shard()?.get())).collect();
     report.shards_behind.truncate(SHARDS_BEHIND_REPORTED_MAX);

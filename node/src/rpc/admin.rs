@@ -72,6 +72,8 @@ pub(crate) fn obstacle(node: &Node, started: Instant) -> Option<String> {
             "the node has not joined a cluster: run `borough cluster init`, or start it with --join"
         } else if !node.ready.load(Ordering::Relaxed) {
             "the node is starting"
+        } else if let Some(why) = borough_proto::metrics::recorder::expired_certificate() {
+            return Some(why);
         } else if behind > 0 {
             return Some(format!("the node is catching up; replicas behind: {behind}"));
         } else if !node.is_admitted() && started.elapsed() < REGISTRATION_WAIT {

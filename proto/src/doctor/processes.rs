@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Level::{Error, Warning};
 use super::Report;
 use crate::build_info::PRODUCTION_BUILD;
+use crate::conditions::Condition;
+use crate::conditions::certificate::{DAY_MS, add_missing, of_process};
 use crate::diagnostics::{Diagnostics, NodeDiagnostics};
 use crate::format;
 use crate::http_api::{NodeStatus, TIME_AHEAD_MS_MAX, TokenList};
 
-const HOUR_MS: u64 = 3_600_000;
-const DAY_MS: u64 = 24 * HOUR_MS;
 const CLOCK_SKEW_MAX_MS: i64 = 1000;
 
 fn is_silent(nodes: &[NodeStatus], id: u64) -> bool {
@@ -168,7 +168,7 @@ pub(super) fn routers(report: &mut Report, nodes: &[NodeDiagnostics]) {
     }
 }
 
-pub(super) fn tls(report: &mut Report, found: &Diagnostics, now_ms: u64) {
+pub(super) fn tls(report: &mut Report, found: &Diagnostics, raised: &[Condition], now_ms: u64) {
     let nodes = found.nodes.iter().map(|node| (format!("node {}", node.id), &node.tls));
     let processes: Vec<_> = nodes.chain([("the router".to_owned(), &found.router_tls)]).collect();
     report.check("exposure");
@@ -179,47 +179,17 @@ pub(super) fn tls(report: &mut Report, found: &Diagnostics, now_ms: u64) {
              with tls, then run `borough cluster secure` with an admin token");
     }
     report.check("certificates");
-    let mut advised = BTreeSet::new();
+    // The router of a machine of `serve` has the certificates of its node.
+    let mut machines = BTreeSet::new();
+    let mut expiring = Vec::new();
     for (name, tls) in &processes {
-        let of_cluster = tls.certificates.iter().find(|certificate| certificate.purpose != "rest");
-        for certificate in &tls.certificates {
-            let (level, when) = match certificate.expires_ms.saturating_sub(now_ms) {
-                0 => (Error, "has expired".to_owned()),
-                left if left < 2 * DAY_MS => (Error, format!("expires within {} h", left.div_ceil(HOUR_MS))),
-                left if left < 14 * DAY_MS => (Warning, format!("expires in {} days", left / DAY_MS)),
-                _ => continue,
-            };
-            // `serve` has one certificate for the node and the router, unless the operator gave the router another.
-            let is_shared = of_cluster.is_some_and(|own| own.expires_ms == certificate.expires_ms);
-            if let Some(address) = tls.serve_address.as_ref().filter(|_| is_shared) {
-                if advised.insert(address) {
-                    let problem =
-                        format!("the certificate of {name} ({address}) {when}; connections need a valid one");
-                    report.add(level, problem, renew_invited(address));
-                }
-                continue;
-            }
-            let problem = format!(
-                "the {} certificate of {name} {when}; connections need a valid one",
-                certificate.purpose
-            );
-            let of_node = name.starts_with("node") && certificate.purpose != "rest";
-            report.add(level, problem, renew(if of_node { "node" } else { "router" }));
+        if tls.serve_address.as_ref().is_none_or(|address| machines.insert(address)) {
+            add_missing(&mut expiring, of_process(name, tls, now_ms));
         }
     }
-}
-
-pub(super) fn renew(role: &str) -> String {
-    format!(
-        "issue a new one with `borough cert {role} --force` and install it; it is reloaded without a restart"
-    )
-}
-
-fn renew_invited(address: &str) -> String {
-    format!(
-        "run `borough invite {address} --renew --out FILE` where the CA's key is, then `borough serve --install FILE` \
-         on that machine; it needs no restart"
-    )
+    // The meta leader also knows of nodes that the router cannot reach.
+    add_missing(&mut expiring, raised.iter().cloned());
+    report.take(&mut expiring, "certificates");
 }
 
 /// `borough serve` goes without tokens only on loopback, and its token `admin` is meant to last.

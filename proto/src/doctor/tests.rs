@@ -17,7 +17,7 @@ fn healthy() -> Value {
         operations: vec![OperationStatus { started_ms: DAY_MS, ..Default::default() }],
         ..Default::default()
     };
-    let tls = json!({"exposed": false, "certificates": [{"use": "cluster", "expiresMs": 30 * DAY_MS}]});
+    let tls = json!({"exposed": false, "certificates": [{"use": "cluster", "expiresMs": 300 * DAY_MS}]});
     let node = json!({"id": 1, "clockOffsetMs": 1200, "clockErrorMs": 300, "engine": "sled", "engineCacheBytes": 9,
         "diskFull": false, "diskFullInSeconds": 90_000, "tls": tls,
         "idempotency": {"windowSeconds": 86_400, "bytes": 1, "bytesMax": 2, "explicitLimit": false, "refusing": false}});
@@ -262,6 +262,14 @@ fn a_machine_of_serve_gets_one_warning_with_its_own_commands() {
     let findings = Report::of_cluster(&evidence(&cluster), DAY_MS).findings;
     let found: Vec<_> = findings.iter().filter(|found| found.check == "certificates").collect();
     assert!(matches!(found[..], [one] if one.fix.contains("`borough invite db1 --renew")), "{found:?}");
+}
+
+#[test]
+fn an_expired_https_certificate_is_named_instead_of_the_routers_address() {
+    let unanswered = Evidence::new(Err("refused".into()), Err("refused".into()));
+    let evidence = Evidence { router_certificate_expired: true, ..unanswered };
+    let findings = Report::of_cluster(&evidence, DAY_MS).findings;
+    assert!(findings[0].fix.contains("`borough cert renew`"), "{findings:?}");
 }
 
 #[test]

@@ -12,8 +12,10 @@ pub enum BadCertificate {
     UnknownIssuer,
     /// It cannot be a server's, usually because it is a CA's.
     Unusable,
-    /// It has expired, is for another host, and so on. The error says which.
+    /// It is for another host, is not valid yet, and so on. The error says which.
     Other,
+    /// It has expired, by this machine's clock.
+    Expired,
 }
 
 impl BadCertificate {
@@ -23,6 +25,7 @@ impl BadCertificate {
             return Some(match why {
                 CertificateError::UnknownIssuer => Self::UnknownIssuer,
                 CertificateError::Other(_) => Self::Unusable,
+                CertificateError::Expired | CertificateError::ExpiredContext { .. } => Self::Expired,
                 _ => Self::Other,
             });
         }

@@ -10,7 +10,10 @@ use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
 use nix::sys::time::TimeValLike as _;
 use parking_lot::Mutex;
 
-pub use super::exposure::{exposure, note_exposure, note_serve_address};
+pub use super::exposure::{
+    expired_certificate, exposure, note_caller_certificate, note_exposure, note_serve_address,
+    note_takes_renewals,
+};
 use super::{ALL, Kind, Process};
 use crate::build_info::Build;
 use crate::{ClusterMap, NodeId, wire};

@@ -8,6 +8,7 @@ use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{ASN1Time, FromDer as _, GeneralName, X509Certificate, X509Name};
 
 use super::{BACKUP_ROLE, Role};
+use crate::diagnostics;
 use crate::http_api::format_time;
 use crate::token::{Digest, now_ms};
 
@@ -67,6 +68,19 @@ impl Certificate {
     pub fn role_names(&self) -> Vec<&'static str> {
         let all = Role::ALL.into_iter().map(Role::name).chain([BACKUP_ROLE]);
         all.filter(|role| self.has_role(role)).collect()
+    }
+
+    /// For [`diagnostics::Exposure`].
+    #[doc(hidden)]
+    pub fn describe(&self, purpose: &str) -> diagnostics::Certificate {
+        diagnostics::Certificate {
+            purpose: purpose.to_owned(),
+            expires_ms: self.not_after_ms,
+            subject: self.subject.clone(),
+            issuer: self.issuer.clone(),
+            role: self.role_names().first().copied().unwrap_or_default().to_owned(),
+            ..Default::default()
+        }
     }
 
     pub(super) fn has_role(&self, role: &str) -> bool {

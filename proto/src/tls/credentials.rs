@@ -69,7 +69,10 @@ pub struct Loaded {
     pub(super) client: Option<Arc<ClientConfig>>,
     digest: [u8; 32],
     key: Digest,
-    expires_ms: u64,
+    chain: Vec<Certificate>,
+    cas: Vec<Certificate>,
+    /// The first expiry in the chain and its CA.
+    pub(crate) expires_ms: u64,
     roots: Arc<RootCertStore>,
     /// Cancelled when a later set lacks one of `roots`.
     distrusted: CancellationToken,
@@ -79,6 +82,22 @@ impl Loaded {
     /// The [`key_digest`] of its certificate.
     pub fn key(&self) -> Digest {
         self.key
+    }
+
+    /// The process's own certificate.
+    #[doc(hidden)]
+    pub fn certificate(&self) -> Option<&Certificate> {
+        self.chain.first()
+    }
+
+    /// The CAs that it trusts.
+    #[doc(hidden)]
+    pub fn cas(&self) -> &[Certificate] {
+        &self.cas
+    }
+
+    pub(crate) fn issuer(&self) -> Option<&Certificate> {
+        issuer(&self.chain, &self.cas)
     }
 
     /// Completes when a connection that was verified with this set must be closed.
@@ -161,7 +180,7 @@ impl Credentials {
         let usage = if self.files.cluster.is_some() { "cluster" } else { "rest" };
         let mut reloads = Reloads::of(self.files.section());
         loop {
-            crate::metrics::exposure::note_certificate(usage, self.current().expires_ms);
+            crate::metrics::exposure::note_certificate(usage, &self.current());
             reloads.due().await;
             let this = Arc::clone(&self);
             let result = tokio::task::spawn_blocking(move || this.reload()).await;
@@ -201,15 +220,15 @@ impl Files {
         }
         let roots = roots(&cas).map_err(invalid_cert)?;
         let (server, client) = self.configs(identity, &roots).map_err(invalid_cert)?;
-        let issuers = cas.iter().filter(|ca| chain.iter().any(|cert| cert.issuer == ca.subject));
-        let expiries =
-            chain.iter().map(|cert| cert.not_after_ms).chain(issuers.map(|ca| ca.not_after_ms).max());
+        let expires_ms = chain.iter().chain(issuer(&chain, &cas)).map(|cert| cert.not_after_ms).min();
         Ok(Loaded {
             server: Arc::new(server),
             client: client.map(Arc::new),
             digest: digest.finalize().into(),
             key: chain.first().map(|leaf| key_digest(&leaf.der)).unwrap_or_default(),
-            expires_ms: expiries.min().unwrap_or(0),
+            expires_ms: expires_ms.unwrap_or(0),
+            chain,
+            cas,
             roots,
             distrusted: CancellationToken::new(),
         })
@@ -240,6 +259,13 @@ impl Files {
         client.resumption = Resumption::disabled();
         Ok((server, Some(client)))
     }
+}
+
+/// The CA of `chain`. Of several certificates for it, the one that lasts longest.
+fn issuer<'a>(chain: &[Certificate], cas: &'a [Certificate]) -> Option<&'a Certificate> {
+    cas.iter()
+        .filter(|ca| chain.iter().any(|cert| cert.issuer == ca.subject))
+        .max_by_key(|ca| ca.not_after_ms)
 }
 
 /// The parser's own errors are dropped, because they quote the file.

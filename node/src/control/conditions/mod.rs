@@ -20,6 +20,8 @@ use crate::placement::{builds, conversion, purge, reshard, status};
 
 mod backups;
 
+mod certificates;
+
 mod copies;
 
 mod damage;
@@ -57,6 +59,8 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
         let names = builds::names(facts.catalog);
         conditions::of_status_with_builds(facts.status, &names, facts.map.meta.as_ref(), facts.now_ms)
     },
+
+    certificates::conditions,
 
     copies::conditions,
 
