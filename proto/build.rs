@@ -6,6 +6,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "index",
         "command",
         "data",
+        "certificates",
         "changes",
         "cluster",
         "events",

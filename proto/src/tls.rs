@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 mod certificate;
 mod credentials;
 mod dial;
+#[doc(hidden)]
+pub mod renewal;
 mod stream;
 
 pub use certificate::{Certificate, key_digest, parse_pem};

@@ -10,16 +10,23 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use borough_proto::conditions::certificate::CA_NAME;
 use borough_proto::tls::{BACKUP_ROLE, Certificate, Role, parse_pem};
 use borough_proto::{reload, token};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    KeyUsagePurpose, PublicKeyData,
 };
+
+#[doc(hidden)]
+pub mod renewal;
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// New certificates must be valid on machines whose clocks are behind.
 const BACKDATE: Duration = Duration::from_secs(3600);
+/// Every server's certificate has these.
+#[doc(hidden)]
+pub const LOCAL_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 pub const PRIVATE: u32 = 0o600;
 pub const PUBLIC: u32 = 0o644;
 
@@ -36,7 +43,7 @@ fn params(name: &str, hosts: Vec<String>, days: u32) -> Result<CertificateParams
 /// Derived from the key, so that a key finds its certificate in a file of several CAs.
 fn ca_name(key: &KeyPair) -> String {
     let hex = |bytes: &[u8]| bytes.iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
-    format!("Borough CA {:.12}", hex(&token::digest(&hex(key.public_key_raw()))))
+    format!("{CA_NAME}{:.12}", hex(&token::digest(&hex(key.public_key_raw()))))
 }
 
 fn ca_params(key: &KeyPair, days: u32) -> Result<CertificateParams> {
@@ -153,9 +160,8 @@ fn sign(
             "ca.crt: {why}; if the clock is right, run `borough cert ca --renew --dir {dir}`, and try again"
         )
     })?;
-    let serves = [Role::Node.name(), Role::Router.name()].contains(&role);
     let mut names = vec![format!("{role}{}", Role::DOMAIN)];
-    let local = ["localhost", "127.0.0.1", "::1"].into_iter().filter(|_| serves);
+    let local = LOCAL_NAMES.into_iter().filter(|_| serves(role));
     for host in hosts.iter().map(String::as_str).chain(local).map(str::to_ascii_lowercase) {
         let valid = host.parse::<IpAddr>().is_ok()
             || host.strip_prefix("*.").unwrap_or(&host).split('.').all(is_label);
@@ -169,13 +175,26 @@ fn sign(
             names.push(host);
         }
     }
-    let mut params = params(name, names, days)?;
+    sign_as(role, params(name, names, days)?, key, ca_key)
+}
+
+fn serves(role: &str) -> bool {
+    [Role::Node.name(), Role::Router.name()].contains(&role)
+}
+
+fn sign_as(
+    role: &str,
+    mut params: CertificateParams,
+    key: &impl PublicKeyData,
+    ca_key: KeyPair,
+) -> Result<rcgen::Certificate> {
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    params.extended_key_usages.extend(serves.then_some(ExtendedKeyUsagePurpose::ServerAuth));
-    Ok(params.signed_by(key, &Issuer::new(ca_params(&ca_key, days)?, ca_key))?)
+    params.extended_key_usages.extend(serves(role).then_some(ExtendedKeyUsagePurpose::ServerAuth));
+    // An issuer's dates are not used.
+    Ok(params.signed_by(key, &Issuer::new(ca_params(&ca_key, 0)?, ca_key))?)
 }
 
 /// Whether `text` can be one part of a DNS name.

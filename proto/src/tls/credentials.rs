@@ -208,6 +208,7 @@ impl Files {
             bytes.map_err(|why| TlsError::new(format!("{section}.{name}: {why}")))
         };
         let chain = parse_pem(&read("cert", &self.cert)?).map_err(|why| invalid_cert(why.into()))?;
+        let chain: Vec<_> = chain.into_iter().map(super::renewal::newest).collect();
         let is_out_of_date = chain.iter().any(|cert| cert.check_dates().is_err());
         let untrusted = |why: String| TlsError { is_out_of_date, ..invalid_cert(why.into()) };
         chain.iter().take(1).try_for_each(Certificate::check_dates).map_err(untrusted)?;
@@ -220,6 +221,10 @@ impl Files {
         }
         let roots = roots(&cas).map_err(invalid_cert)?;
         let (server, client) = self.configs(identity, &roots).map_err(invalid_cert)?;
+        // An adopted renewal is a change, too.
+        for cert in &chain {
+            digest.update(&cert.der);
+        }
         let expires_ms = chain.iter().chain(issuer(&chain, &cas)).map(|cert| cert.not_after_ms).min();
         Ok(Loaded {
             server: Arc::new(server),

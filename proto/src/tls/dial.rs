@@ -61,11 +61,17 @@ impl ClusterTls {
         channel: &mut ChannelSettings,
         dir: &Path,
     ) -> Result<Option<Arc<Credentials>>, TlsError> {
+        let role = Self::role_in(dir);
+        Self::enable_as(channel, &ClusterTlsConfig::named(dir, role), role)
+    }
+
+    /// The role whose certificate [`Self::enable_from_dir`] uses.
+    #[doc(hidden)]
+    pub fn role_in(dir: &Path) -> &'static str {
         let files = |role: &str| ClusterTlsConfig::named(dir, role);
         let admin = Role::Admin.name();
         let only_backup = File::open(files(admin).key).is_err() && files(BACKUP_ROLE).cert.exists();
-        let role = if only_backup { BACKUP_ROLE } else { admin };
-        Self::enable_as(channel, &files(role), role)
+        if only_backup { BACKUP_ROLE } else { admin }
     }
 
     fn enable_as(
