@@ -9,6 +9,7 @@ pub mod backup;
 pub mod blocking;
 pub mod cache;
 mod cache_shares;
+mod certificates;
 pub mod clock;
 pub mod config;
 pub mod control;
@@ -42,6 +43,8 @@ use borough_storage::keeper;
 
 pub use borough_state as state;
 pub use borough_storage::{disk, identity, store, wal};
+#[doc(hidden)]
+pub use certificates::{Renewable, stored_certificates};
 pub use config::Config;
 pub use environment::Environment;
 #[doc(hidden)]

@@ -38,6 +38,7 @@ pub(crate) struct Reports {
     pub open_files: parking_lot::Mutex<Option<borough_proto::diagnostics::OpenFiles>>,
     /// The scrub's age, while it is overdue.
     pub scrub_overdue_seconds: parking_lot::Mutex<Option<u64>>,
+    pub certificates: parking_lot::Mutex<crate::certificates::Register>,
     /// The router in this process, and whether it has begun to drain.
     pub router: std::sync::OnceLock<borough_proto::http_api::EmbeddedRouter>,
     pub router_drains: std::sync::atomic::AtomicBool,
@@ -89,7 +90,8 @@ pub fn load(dir: &DataDir) -> Option<ClusterMap> {
 }
 
 /// Reads the stored map of the directory at `path` without locking it.
-pub(crate) fn peek(path: &std::path::Path) -> Option<ClusterMap> {
+#[doc(hidden)]
+pub fn peek(path: &std::path::Path) -> Option<ClusterMap> {
     let bytes = std::fs::read(path.join(FILE)).ok()?;
     ClusterMap::try_from(wire::ClusterMap::decode(bytes.as_slice()).ok()?).ok()
 }

@@ -1,5 +1,6 @@
 //! The node's background tasks, one file for each job.
 
+pub(crate) mod certificates;
 pub mod changes;
 pub(crate) mod confirm;
 pub(crate) mod convert;

@@ -18,7 +18,8 @@ use borough_proto::exchange::local::{LocalNode, OWN_ADDRESS, Replies, only_reads
 use borough_proto::exchange::memory::{Amount, Budget};
 use borough_proto::exchange::mux::{CallError, Requests};
 use borough_proto::http_api::EmbeddedRouter;
-use borough_proto::tls::{Role, Stream};
+use borough_proto::tls::{Certificate, Role, Stream};
+use borough_proto::token::{self, Digest};
 use borough_proto::{ClusterMap, NodeId, wire};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -29,6 +30,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::server::grpc;
+use crate::background::certificates;
+use crate::certificates::Renewable;
 use crate::config::Config;
 use crate::control::{bootstrap, meta_leader};
 use crate::node::Node;
@@ -122,6 +125,36 @@ impl InProcess {
     ) -> BoxFuture<'_, Option<wire::CatalogReply>> {
         let command = wire::CatalogCommand { change: Some(wire::catalog_command::Change::Security(change)) };
         Box::pin(async move { meta_leader::propose(&self.running()?.node, command, deadline).await.ok() })
+    }
+
+    /// Tells the cluster of a certificate of an admin, a backup job or a CA that this machine has in its files.
+    pub fn keep_certificate(&self, certificate: Certificate) {
+        if let Some(Open { node, .. }) = self.running() {
+            node.map.reports.certificates.lock().note_kept(certificate, crate::clock::now_ms());
+        }
+    }
+
+    /// What a machine with the CA's key may sign again. `None` while the members agree on no time.
+    pub fn renewable_certificates(&self) -> Option<Renewable> {
+        let node = &self.running()?.node;
+        let (map, agreed_ms) = (node.map.get(), certificates::agreed_ms(node));
+        let mut register = node.map.reports.certificates.lock();
+        match agreed_ms {
+            Some(agreed_ms) => Some(register.renewable(&map, agreed_ms)),
+            None => register.renewable_after_expiry(&map, token::now_ms()),
+        }
+    }
+
+    /// Delivers a renewal to its holder.
+    pub fn offer_renewal(&self, renewal: &Certificate) {
+        if let Some(Open { node, .. }) = self.running() {
+            certificates::offer(node, renewal);
+        }
+    }
+
+    /// The newest certificate for `key` that the cluster knows.
+    pub fn newest_certificate(&self, key: &Digest) -> Option<Certificate> {
+        self.running()?.node.map.reports.certificates.lock().newest(key).cloned()
     }
 
     /// Starts to serve. Called within the node's runtime, once its replicas are open.

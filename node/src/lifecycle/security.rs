@@ -20,6 +20,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::RunError;
 use crate::config::Config;
+use crate::map::MapCell;
 use crate::node::Node;
 use crate::rpc::authorize::{Peer, Trust};
 
@@ -45,7 +46,7 @@ pub(super) fn check_guarded(config: &Config, map: &ClusterMap) -> Result<(), Run
 }
 
 /// Reports exposure, reloads certificates and follows revocations. Returns only when the node must stop.
-pub(super) async fn watch(node: &Node) -> RunError {
+pub(super) async fn watch(node: &Arc<Node>) -> RunError {
     let exposed = node.config.is_exposed();
     borough_proto::metrics::recorder::note_exposure(exposed);
     if exposed {
@@ -56,6 +57,8 @@ pub(super) async fn watch(node: &Node) -> RunError {
     }
     if let Some(tls) = node.tls.clone() {
         node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(tls.watch()));
+        let register = Box::pin(crate::background::certificates::run(Arc::clone(node)));
+        node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(register));
     }
     let mut maps = node.map.watch();
     loop {
@@ -76,9 +79,10 @@ pub(super) fn incoming(
     listener: Listener,
     credentials: Arc<Credentials>,
     required: bool,
+    map: MapCell,
 ) -> impl futures::Stream<Item = io::Result<Accepted>> + Send {
     let refused = Arc::new(Semaphore::new(REFUSED_MAX));
-    let acceptor = Arc::new(Acceptor { credentials, required, refused, log: Mutex::default() });
+    let acceptor = Arc::new(Acceptor { credentials, required, map, refused, log: Mutex::default() });
     let state = (listener, acceptor, JoinSet::new(), VecDeque::<AbortHandle>::new());
     futures::stream::unfold(state, |(mut listener, acceptor, mut handshakes, mut by_age)| async move {
         let accepted = loop {
@@ -104,6 +108,7 @@ pub(super) fn incoming(
 struct Acceptor {
     credentials: Arc<Credentials>,
     required: bool,
+    map: MapCell,
     refused: Arc<Semaphore>,
     log: Mutex<LogThrottle>,
 }
@@ -145,8 +150,14 @@ impl Acceptor {
             // A router's readiness depends on the last two words.
             return self.refuse(tls, addr, format!("the certificate {:?} was revoked", certificate.subject));
         }
+        let now_ms = crate::clock::now_ms();
+        let in_use = self.map.reports.certificates.lock().note_caller(&certificate, addr.ip(), now_ms);
+        let distrusted = self.credentials.distrusts(&loaded, key);
         let trust = Trust::Certified { roles: certificate.roles(), subject: certificate.subject };
-        Some(Stream::new(tls, Arc::new(Peer { addr, trust }), self.credentials.distrusts(&loaded, key)))
+        Some(Stream::new(tls, Arc::new(Peer { addr, trust }), async move {
+            distrusted.await;
+            drop(in_use);
+        }))
     }
 
     fn refuse(

@@ -9,12 +9,14 @@ use borough_proto::limits::MESSAGE_BYTES_MAX;
 use borough_proto::listen::Listener;
 use borough_proto::wire::access_server::AccessServer;
 use borough_proto::wire::backup_server::BackupServer;
+use borough_proto::wire::certificates_server::CertificatesServer;
 use borough_proto::wire::changes_server::ChangesServer;
 use borough_proto::wire::cluster_server::ClusterServer;
 use borough_proto::wire::data_server::DataServer;
 use borough_proto::wire::events_server::EventsServer;
 use borough_proto::wire::markers_server::MarkersServer;
 use borough_proto::wire::raft_server::RaftServer;
+use borough_proto::wire::renewals_server::RenewalsServer;
 use borough_proto::wire::resharder_server::ResharderServer;
 use borough_proto::wire::starts_server::StartsServer;
 use borough_proto::wire::subscriptions_server::SubscriptionsServer;
@@ -32,6 +34,7 @@ use crate::opening::Progress;
 use crate::rpc::access::AccessService;
 use crate::rpc::authorize::Authorize;
 use crate::rpc::backup::BackupService;
+use crate::rpc::certificates::{CertificatesService, RENEWAL_REQUEST_BYTES_MAX};
 use crate::rpc::changes::ChangesService;
 use crate::rpc::cluster::ClusterService;
 use crate::rpc::data::DataService;
@@ -123,7 +126,7 @@ pub(super) async fn listen(
     if let Some(tls) = node.tls.clone() {
         return Ok(Box::pin(grpc(
             node,
-            super::security::incoming(listener, tls, node.config.requires_tls()),
+            super::security::incoming(listener, tls, node.config.requires_tls(), node.map.clone()),
         )));
     }
     Ok(Box::pin(grpc(node, listener.incoming())))
@@ -173,6 +176,11 @@ where
         .add_service(EventsServer::new(EventsService(Arc::clone(node))))
         .add_service(MarkersServer::new(MarkersService(Arc::clone(node))))
         .add_service(StartsServer::new(StartsService(Arc::clone(node))))
+        .add_service(CertificatesServer::new(CertificatesService(Arc::clone(node))))
+        .add_service(
+            RenewalsServer::new(CertificatesService(Arc::clone(node)))
+                .max_decoding_message_size(RENEWAL_REQUEST_BYTES_MAX),
+        )
         .add_service(cluster)
         .add_service(traffic)
         .serve_with_incoming_shutdown(incoming, node.stop.clone().cancelled_owned());

@@ -179,6 +179,15 @@ impl Peers {
         Ok(wire::events_client::EventsClient::new(self.book.headers(node).on(channel)))
     }
 
+    /// [`Self::client`] for the `Certificates` service.
+    pub(crate) fn certificates_client(
+        &self,
+        node: NodeId,
+    ) -> Result<wire::certificates_client::CertificatesClient<FencedChannel>, PeerError> {
+        let channel = self.shared_channel(&self.address(node)?)?;
+        Ok(wire::certificates_client::CertificatesClient::new(self.book.headers(node).on(channel)))
+    }
+
     /// [`Self::client`] for the `Backup` service.
     ///
     /// # Errors

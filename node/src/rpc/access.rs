@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use borough_proto::format::Feature;
+use borough_proto::tls::renewal::RENEWAL_MS;
 use borough_proto::{token, wire};
 use futures::future::join_all;
 use tonic::{Code, Request, Response, Status};
@@ -90,6 +91,10 @@ async fn prepare_revocation(node: &Node, revoked: &mut wire::RevokedCertificate)
     }
     check_nodes(node, Feature::Revocation)?;
     revoked.revoked_ms = now_ms();
+    // The catalog may drop a revocation that has expired, so it must outlast every renewal, also one on its way here.
+    let key = token::Digest::try_from(&*revoked.key_sha256).unwrap_or_default();
+    let newest_ms = node.map.reports.certificates.lock().newest(&key).map_or(0, |newest| newest.not_after_ms);
+    revoked.expires_ms = revoked.expires_ms.max(newest_ms).max(revoked.revoked_ms + RENEWAL_MS);
     if !std::mem::take(&mut revoked.spare_nodes) {
         return Ok(());
     }

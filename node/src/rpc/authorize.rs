@@ -30,7 +30,7 @@ pub enum Trust {
         /// Empty for the role `backup`. A certificate without any role is refused.
         roles: Vec<Role>,
     },
-    /// Every call fails with this reason.
+    /// Every call but `Renewals.Fetch` fails with this reason.
     Refused(String),
 }
 
@@ -54,6 +54,8 @@ impl Peer {
 
     fn check(&self, path: &str) -> Result<(), Status> {
         match &self.trust {
+            // Its caller's certificate may have expired.
+            _ if path == "/borough.v1.Renewals/Fetch" => Ok(()),
             Trust::Plain => Ok(()),
             Trust::Certified { roles, .. } if roles.iter().any(|&role| may_call(role, path)) => Ok(()),
             Trust::Certified { roles, .. } if roles.is_empty() && backup_may_call(path) => Ok(()),
@@ -85,7 +87,7 @@ fn may_call(role: Role, path: &str) -> bool {
         | "Cluster/DeleteCollection"
         | "Access/Change" => &[Role::Router, Role::Admin],
         "Subscriptions/Change" | "Subscriptions/Wait" => &[Role::Router],
-        "Cluster/Init" | "Backup/Call" => &[Role::Admin],
+        "Cluster/Init" | "Backup/Call" | "Certificates/Renew" => &[Role::Admin],
         _ => &[],
     };
     role == Role::Node || others.contains(&role)
@@ -153,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_all_methods_the_backup_role_may_call_three() {
+    fn of_all_methods_the_backup_role_may_call_four() {
         let trust = Trust::Certified { subject: String::new(), roles: Vec::new() };
         let peer = Peer { addr: SocketAddr::from(([127, 0, 0, 1], 1)), trust };
         let (mut allowed, mut service) = (Vec::new(), String::new());
@@ -171,7 +173,7 @@ mod tests {
             }
         }
         allowed.sort();
-        assert_eq!(allowed, ["Backup/Call", "Cluster/Status", "Cluster/Watch"]);
+        assert_eq!(allowed, ["Backup/Call", "Cluster/Status", "Cluster/Watch", "Renewals/Fetch"]);
         assert!(!peer.is_admin());
     }
 

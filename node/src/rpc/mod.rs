@@ -4,6 +4,7 @@ pub mod access;
 pub mod admin;
 pub mod authorize;
 pub mod backup;
+pub(crate) mod certificates;
 pub mod changes;
 pub mod cluster;
 pub mod data;

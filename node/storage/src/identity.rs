@@ -20,6 +20,7 @@
 //! | `peak-sizes.json` | Each replica's largest size since it last freed space |
 //! | `scrubbed`, `scrubbing.json`, `compared.json` | The progress of the scrub |
 //! | `map.bin` | The last known cluster map |
+//! | `certificates.bin` | The known certificates, on a node with TLS |
 //! | `LOCK`, `runtime.json` | The running process's lock, id and addresses |
 
 use std::fs::{self, File};

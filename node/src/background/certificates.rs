@@ -1,0 +1,112 @@
+//! Keeps the register of certificates current, stored, and equal to those of the other members.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::metrics::recorder;
+use borough_proto::tls::Certificate;
+use borough_proto::{NodeId, wire};
+use tokio::time::{Instant, timeout};
+
+use super::ticker;
+use crate::certificates::{FILE, caller_roles, decode};
+use crate::node::Node;
+use crate::{blocking, clock, health};
+
+const EVERY: Duration = Duration::from_secs(1);
+const EXCHANGE_MAX: Duration = Duration::from_secs(2);
+/// A register that no member has confirmed for this long may hold a key that was replaced.
+const UNHEARD_MAX: Duration = Duration::from_secs(10);
+
+/// For a node with TLS. It never ends.
+pub(crate) async fn run(node: Arc<Node>) {
+    let mut stored = node.dir.read(FILE).ok().flatten().unwrap_or_default();
+    merge(&node, decode(&stored));
+    let (mut ticks, mut turn, mut has_failed) = (ticker(EVERY), 0, false);
+    loop {
+        ticks.tick().await;
+        if node.map.get().epoch() == 0 {
+            continue;
+        }
+        update(&node);
+        Box::pin(exchange(&node, turn)).await;
+        turn = turn.wrapping_add(1);
+        let bytes = node.map.reports.certificates.lock().encode();
+        if bytes == stored {
+            continue;
+        }
+        let writer = Arc::clone(&node);
+        match blocking::run(move || writer.dir.write(FILE, &bytes).map(|()| bytes)).await {
+            Ok(Ok(bytes)) => (stored, has_failed) = (bytes, false),
+            // The register works from memory, so a full disk stops no renewal.
+            Ok(Err(error)) if !has_failed => {
+                tracing::warn!(%error, "cannot store the known certificates; retrying");
+                has_failed = true;
+            }
+            Ok(Err(_)) | Err(_) => {}
+        }
+    }
+}
+
+/// The cluster's time, if this node also knows of the latest removals, revocations and changes of keys.
+pub(crate) fn agreed_ms(node: &Node) -> Option<u64> {
+    let heard_at = node.map.reports.certificates.lock().heard_at;
+    let is_in_touch = heard_at.is_some_and(|at| at.elapsed() < UNHEARD_MAX)
+        && node.is_admitted()
+        && !health::is_cut_off(node);
+    node.peers.clock.confirmed_ms().filter(|_| is_in_touch)
+}
+
+pub(crate) fn merge(node: &Node, known: wire::KnownCertificates) {
+    let (map, agreed_ms) = (node.map.get(), agreed_ms(node));
+    node.map.reports.certificates.lock().merge(known, &map, agreed_ms);
+}
+
+/// Takes `renewal` if a CA of this node has signed it for a known certificate.
+pub(crate) fn offer(node: &Node, renewal: &Certificate) {
+    if let Some(tls) = &node.tls {
+        node.map.reports.certificates.lock().offer(renewal, tls.current().cas());
+    }
+}
+
+fn update(node: &Node) {
+    let (map, agreed_ms, now_ms) = (node.map.get(), agreed_ms(node), clock::now_ms());
+    // Until it is admitted, this process may be a copy (I11).
+    let loaded = node.tls.as_ref().filter(|_| node.is_admitted()).map(|tls| tls.current());
+    let takes_renewals = recorder::exposure().takes_renewals;
+    let mut register = node.map.reports.certificates.lock();
+    if let Some(own) = loaded.as_ref().and_then(|loaded| loaded.certificate()) {
+        register.note_own(node.node_id(), own, takes_renewals);
+    }
+    register.note_connections(now_ms);
+    register.prune(&map, agreed_ms);
+    let firsts = caller_roles().map(|role| (role, register.first_to_expire(role, now_ms)));
+    drop(register);
+    for (role, first) in firsts {
+        recorder::note_caller_certificate(role, first);
+    }
+}
+
+/// With each other member in `turn`. What fails is made up for by later turns.
+async fn exchange(node: &Node, turn: usize) {
+    if let Some(peer) = peer(node, turn) {
+        let Ok(mut client) = node.peers.certificates_client(peer) else { return };
+        let own = node.map.reports.certificates.lock().to_wire();
+        match timeout(EXCHANGE_MAX, client.exchange(own)).await {
+            Ok(Ok(theirs)) => merge(node, theirs.into_inner()),
+            // A node before release 0.6 has nothing to tell.
+            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {}
+            Ok(Err(_)) | Err(_) => return,
+        }
+    }
+    node.map.reports.certificates.lock().heard_at = Some(Instant::now());
+}
+
+/// Each node starts with the member after itself, so that they do not all call the same one.
+fn peer(node: &Node, turn: usize) -> Option<NodeId> {
+    let (map, own) = (node.map.get(), node.node_id().get());
+    let members = map.nodes().iter().filter(|info| info.state() != wire::NodeState::Removed);
+    let mut peers: Vec<u64> = members.map(|info| info.id).filter(|&id| id != own).collect();
+    peers.sort_by_key(|id| id.wrapping_sub(own));
+    peers.get(turn.checked_rem(peers.len())?).copied().map(NodeId)
+}
