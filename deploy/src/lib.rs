@@ -16,6 +16,7 @@ mod commands;
 pub mod exit;
 mod hints;
 mod logging;
+mod renewal;
 mod scheduling;
 mod service;
 pub mod settings;

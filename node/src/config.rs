@@ -86,6 +86,9 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[garde(skip)]
     pub purge_period: Duration,
+    /// Whether a machine of `borough serve` takes renewals of its certificates and, with the CA's key, signs them.
+    #[garde(skip)]
+    pub renew_certificates: bool,
     /// Mutual TLS between nodes, routers and direct clients.
     #[garde(skip)]
     pub cluster_tls: ClusterTlsConfig,
@@ -248,6 +251,7 @@ impl Default for Config {
             standby_lag_max: Duration::from_secs(60),
             scrub_period: Duration::from_secs(24 * 3600),
             purge_period: Duration::ZERO,
+            renew_certificates: true,
             cluster_tls: ClusterTlsConfig::default(),
             log: LogConfig::default(),
             raft: RaftConfig::default(),

@@ -70,6 +70,18 @@ pub enum CertCommand {
     /// List the revoked certificates as JSON, one per line
     #[command(after_help = "Example:\n  borough cert revoked --node 10.0.0.1:7070 --cert-dir certs")]
     Revoked(AnyNode),
+    /// Renew the certificates of all machines of `borough serve`, and of admins and backup jobs
+    ///
+    /// Run it where the CA's key is. The certificates keep their keys and names, and the cluster delivers them, also
+    /// the CA's after `borough cert ca --renew`.
+    #[command(after_help = "Example:\n  borough cert renew --cert-dir certs")]
+    Renew {
+        /// The gRPC addresses of some nodes [default: the machines that the folder knows]
+        #[arg(long, value_name = "ADDR", value_delimiter = ',')]
+        node: Vec<String>,
+        #[command(flatten)]
+        certs: CertDir,
+    },
 }
 
 #[derive(Debug, Args)]

@@ -8,6 +8,7 @@ use borough_proto::tls::Role;
 use crate::cli::{CertCommand, IssueArgs};
 use crate::exit::{print, warn};
 
+mod renew;
 mod revoke;
 mod show;
 
@@ -48,6 +49,7 @@ pub async fn run(command: CertCommand) -> Result<()> {
             return Box::pin(revoke::run(&files, force, &node.node, node.certs.path())).await;
         }
         CertCommand::Revoked(node) => return Box::pin(revoke::list(&node.node, node.certs.path())).await,
+        CertCommand::Renew { node, certs } => return Box::pin(renew::run(node, certs.path())).await,
     }?;
     if let Some(folder) = written.first().and_then(|path| path.parent()) {
         git::ignore(folder, &KEYS);

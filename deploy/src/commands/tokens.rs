@@ -38,6 +38,7 @@ async fn create(args: CreateTokenArgs) -> Result<()> {
     let mut request = TokenRequest::new(args.name, args.right);
     (request.collections, request.partition, request.ttl) = (args.collection, args.partition, args.ttl);
     if let Some(node) = &args.node {
+        crate::renewal::take(args.certs.path(), std::slice::from_ref(node)).await;
         let secret = create_on_node(cluster::channel(node, args.certs.path())?, request).await;
         return print(&format!("{}\n", secret.with_context(|| format!("create token on {node}"))?.reveal()));
     }

@@ -85,8 +85,15 @@ pub(super) async fn run(
         // Beside a node that is still starting it was never ready, and has no request in flight.
         if local.is_open() { router_ended(routing.await) } else { Ok(()) }
     });
+    let renewing = async {
+        match start {
+            Some(start) => start.renew(local).await,
+            None => std::future::pending().await,
+        }
+    };
     let both = async {
         tokio::select! {
+            never = renewing => match never {},
             ended = &mut running => {
                 ended?;
                 // The node was removed from the cluster. Other nodes answer the requests in flight.

@@ -26,6 +26,7 @@ mod intent;
 pub mod invitation;
 pub mod members;
 pub mod owner;
+mod renewals;
 mod settings;
 pub(super) mod start;
 pub mod variables;
@@ -91,6 +92,9 @@ pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
     } else if recorded.as_ref() != Some(&state) {
         dir.record(&state)?;
     }
+    if state.address.is_some() && loaded.node.renew_certificates {
+        renewals::at_start(&dir, &loaded.node);
+    }
     let url = settings::url(&state, &loaded);
     let mut token = None;
     if let Some((address, url)) = state.address.as_deref().zip(url.as_deref()) {
@@ -152,6 +156,13 @@ fn renew(args: &ServeArgs, dir: &Directory, renewal: &Invitation) -> Result<(), 
         return Err(Failure::Security("this renewal is from the CA of another cluster".to_owned()));
     }
     let expires = renewal.check_dates()?;
+    let new = certs::leaf(&renewal.node_cert)?;
+    if renewals::is_revoked(dir, &new)? {
+        return Err(Failure::Security(format!(
+            "this renewal was revoked; make a new one with `borough invite {} --renew`",
+            renewal.address
+        )));
+    }
     let moves = *own != renewal.address;
     let _lock = if moves { dir.lock()? } else { None };
     if let Some(state) = state.clone().filter(|_| moves) {

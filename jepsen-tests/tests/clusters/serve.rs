@@ -335,7 +335,7 @@ async fn a_renewal_that_doctor_advises_is_taken_without_a_restart() -> Result<()
     let site = Site::new()?;
     let _a = site.first().await?;
     site.invite("@2 --out ~/2 --days 9").await?;
-    let b = site.serve("b", "--join ~/2").await?;
+    let b = site.serve("b", "--join ~/2 --set renew-certificates=false").await?;
     until(LIMIT, "doctor's advice", || async {
         let advice = site.certificate_advice().await?;
         ensure!(

@@ -1,5 +1,6 @@
 //! Finds the nodes, and explains a wrong address or certificate before any work starts.
 
+use std::ops::Deref;
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,16 +10,33 @@ use borough_proto::exchange::channel::{BadAddr, cluster_client};
 use borough_proto::tls::TlsError;
 use borough_proto::wire;
 use futures::future::select_ok;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
 
 use crate::cli::NodeAccess;
 use crate::commands::client;
 use crate::commands::cluster::{cause, channel};
+use crate::renewal;
 
 /// How long each call retries, for example through a failover.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub async fn connect(args: &NodeAccess) -> Result<Connection> {
+/// A connection whose certificate is renewed for as long as it lives.
+pub struct Nodes {
+    connection: Connection,
+    _renewals: DropGuard,
+}
+
+impl Deref for Nodes {
+    type Target = Connection;
+
+    fn deref(&self) -> &Connection {
+        &self.connection
+    }
+}
+
+pub async fn connect(args: &NodeAccess) -> Result<Nodes> {
     let bare =
         |addr: &String| addr.rsplit("://").next().unwrap_or(addr).trim().trim_end_matches('/').to_owned();
     let given = args.addresses();
@@ -28,11 +46,18 @@ pub async fn connect(args: &NodeAccess) -> Result<Connection> {
         nodes.extend(status.nodes.into_iter().filter(|node| node.state != "removed").map(|node| node.addr));
     }
     ensure!(!nodes.is_empty(), "no node addresses; check --nodes");
+    renewal::take(args.certs.path(), &nodes).await;
     let probes = nodes.iter().map(|addr| Box::pin(probe(addr, args.certs.path())));
     select_ok(probes).await.map(drop).map_err(|error| anyhow!("{error:#}\nhint: {}", hint(&error)))?;
     let token = args.target.token.as_ref().map(|token| token.reveal().trim().to_owned());
     let token = token.filter(|token| !token.is_empty()).map(Into::into);
-    borough_backup::connect(nodes, args.certs.path(), token, PATIENCE)
+    let connection = borough_backup::connect(nodes.clone(), args.certs.path(), token, PATIENCE)?;
+    let stop = CancellationToken::new();
+    if let Some(dir) = args.certs.path() {
+        let taking = Box::pin(renewal::keep_taking(dir.to_owned(), nodes));
+        TaskTracker::new().spawn(stop.clone().run_until_cancelled_owned(taking));
+    }
+    Ok(Nodes { connection, _renewals: stop.drop_guard() })
 }
 
 /// The remedy for a failed [`probe`].

@@ -19,6 +19,7 @@ use tokio::time::timeout;
 
 use crate::commands::cluster::{cause, channel};
 use crate::exit::{print, say};
+use crate::renewal;
 
 const SUBJECT_CHARS_MAX: usize = 64;
 
@@ -32,6 +33,7 @@ struct Spared(String);
 
 pub async fn run(files: &[PathBuf], force: bool, node: &str, cert_dir: Option<&Path>) -> Result<()> {
     let dir = cert_dir.context("pass the directory of the admin certificate with --cert-dir")?;
+    renewal::take(cert_dir, &[node.to_owned()]).await;
     if let [file] = files {
         return revoke(file, force, node, dir).await;
     }
@@ -76,11 +78,17 @@ async fn revoke(file: &Path, force: bool, node: &str, dir: &Path) -> Result<()> 
                 ))
             );
         }
-        verify_as(&chain, &read_certificates(&dir.join("ca.crt"))?, role).map_err(|why| {
-            let why =
-                format!("this cluster does not accept {}: {why}; --force revokes it anyway", file.display());
-            if leaf.not_after_ms < now_ms() { anyhow!(Spared(why)) } else { anyhow!(why) }
-        })?;
+        let cas = read_certificates(&dir.join("ca.crt"))?;
+        // Renewals may have kept the key of an expired certificate valid.
+        if !(leaf.is_from_borough() && cas.iter().any(|ca| leaf.is_signed_by(ca))) {
+            verify_as(&chain, &cas, role).map_err(|why| {
+                let why = format!(
+                    "this cluster does not accept {}: {why}; --force revokes it anyway",
+                    file.display()
+                );
+                if leaf.not_after_ms < now_ms() { anyhow!(Spared(why)) } else { anyhow!(why) }
+            })?;
+        }
     }
     let revoked = RevokedCertificate {
         key_sha256: key.to_vec().into(),
@@ -101,6 +109,7 @@ async fn revoke(file: &Path, force: bool, node: &str, dir: &Path) -> Result<()> 
 }
 
 pub async fn list(node: &str, cert_dir: Option<&Path>) -> Result<()> {
+    renewal::take(cert_dir, &[node.to_owned()]).await;
     let mut client = cluster_client(channel(node, cert_dir)?);
     let first = async { client.watch(wire::WatchRequest::default()).await?.into_inner().message().await };
     let update = timeout(INIT_TIMEOUT, first).await.with_context(|| format!("no response from {node}"))?;

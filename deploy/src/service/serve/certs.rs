@@ -54,7 +54,7 @@ fn has_host(nodes: &[String], host: &str) -> bool {
 #[derive(Debug, Clone)]
 pub struct Certs(pub PathBuf);
 
-fn leaf(pem: &str) -> Result<Certificate> {
+pub(super) fn leaf(pem: &str) -> Result<Certificate> {
     parse_pem(pem.as_bytes()).map_err(|why| anyhow!(why))?.into_iter().next().context("no certificate")
 }
 
@@ -75,7 +75,7 @@ impl Certs {
     /// This machine's certificate, if it is for `address`.
     pub(super) fn own(&self, address: &str) -> Option<Certificate> {
         let own = ca::read_certificates(&self.file("node.crt")).ok()?.into_iter().next()?;
-        own.names.iter().any(|name| name == address).then_some(own)
+        own.names.iter().any(|name| name == address).then(|| borough_proto::tls::renewal::newest(own))
     }
 
     /// Whether a CA of this folder has issued `file`. A CA's name is derived from its key.

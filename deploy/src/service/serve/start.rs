@@ -1,6 +1,7 @@
 //! What `borough serve` does beside its starting node: it creates, secures or joins the cluster, and says when it is ready.
 
 use std::cell::RefCell;
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -108,6 +109,14 @@ impl Start {
         if self.state.address.is_some() {
             super::members::follow(local, &self.dir, &self.node.advertise).await;
         }
+    }
+
+    /// Renews certificates for as long as the server runs.
+    pub async fn renew(&self, local: &'static InProcess) -> Infallible {
+        if self.state.address.is_none() || !self.node.renew_certificates {
+            return std::future::pending().await;
+        }
+        Box::pin(super::renewals::run(&self.dir, self.node.channel(), local)).await
     }
 
     /// Adds the remedy to the node's reason for ending.

@@ -1,0 +1,158 @@
+//! `borough cert renew`: signs the keys that the cluster lists again, and lets it deliver the renewals.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use borough_launch::ca;
+use borough_proto::conditions::certificate::DAY_MS;
+use borough_proto::http_api::format_time;
+use borough_proto::tls::renewal::RENEWAL_MS;
+use borough_proto::tls::{BACKUP_ROLE, Certificate, ClusterTls, Role};
+use borough_proto::token::now_ms;
+use borough_proto::wire::{self, certificates_client::CertificatesClient};
+use futures::future::select_ok;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Code;
+
+use crate::commands::cluster::{cause, channel};
+use crate::exit::{print, warn};
+use crate::renewal::Held;
+use crate::service::serve::certs::Certs;
+use crate::service::serve::owner;
+
+const CALL_MAX: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(500);
+/// For a node that has just started to hear from the others.
+const AGREEMENT_MAX: Duration = Duration::from_secs(15);
+/// A machine finds a new certificate within ten seconds.
+const DELIVERY_MAX: Duration = Duration::from_secs(25);
+const BY_HAND: &str = "renew each machine with `borough invite HOST --renew --out FILE`";
+
+/// A node's reply, while the cluster agrees on the time.
+struct Listing {
+    addr: String,
+    time_ms: u64,
+    renewable: Vec<Certificate>,
+}
+
+pub async fn run(nodes: Vec<String>, cert_dir: Option<&Path>) -> Result<()> {
+    let dir = cert_dir.context("pass the folder with ca.key with --cert-dir")?;
+    let certs = Certs(dir.to_owned());
+    ensure!(certs.has_ca_key(), "{} has no ca.key; run this where the CA's key is", dir.display());
+    let nodes = if nodes.is_empty() && certs.knows_cluster() { certs.cluster()?.nodes } else { nodes };
+    ensure!(!nodes.is_empty(), "pass the gRPC address of a node with --node");
+    let role = Role::Admin.name();
+    let admin = Held::read(dir, role).filter(|_| ClusterTls::role_in(dir) == role);
+    let admin = admin.with_context(|| {
+        format!("{} lacks an admin.crt and admin.key from `borough cert admin`", dir.display())
+    })?;
+    if admin.has_expired() {
+        admin.adopt(&ca::renewal::sign(dir, &admin.current(), now_ms()).context("cannot renew admin.crt")?);
+    }
+
+    let Listing { addr, time_ms, renewable } = list(&nodes, dir).await?;
+    // A second run on the same day signs nothing again.
+    let renewed_ms = time_ms + RENEWAL_MS - DAY_MS;
+    let mut renewals = Vec::new();
+    for old in renewable {
+        let is_renewed = old.not_after_ms >= renewed_ms;
+        match if is_renewed { Ok(old.clone()) } else { ca::renewal::sign(dir, &old, time_ms) } {
+            Ok(renewal) => renewals.push(renewal),
+            Err(error) => warn(&format!("cannot renew the certificate {:?}: {error:#}", old.subject)),
+        }
+    }
+    // `borough cert ca --renew` may have renewed the CA.
+    call(&addr, dir, &[&renewals[..], &admin.cas[..]].concat()).await?;
+    for held in [role, BACKUP_ROLE].into_iter().filter_map(|name| Held::read(dir, name)) {
+        for renewal in &renewals {
+            held.adopt(renewal);
+        }
+        owner::act_as(dir, || held.store())?;
+    }
+    for renewal in renewals.iter().filter(|renewal| !renewal.roles().contains(&Role::Node)) {
+        let until = format_time(renewal.not_after_ms);
+        print(&format!("renewed the certificate {:?} until {until}\n", renewal.subject))?;
+    }
+    report(&delivered(&addr, dir).await?, renewed_ms)
+}
+
+async fn call(addr: &str, dir: &Path, renewals: &[Certificate]) -> Result<wire::RenewReply> {
+    let renewals = renewals.iter().map(|renewal| renewal.der.to_vec().into()).collect();
+    let mut client = CertificatesClient::new(channel(addr, Some(dir))?);
+    match timeout(CALL_MAX, client.renew(wire::RenewRequest { renewals })).await {
+        Ok(Ok(reply)) => Ok(reply.into_inner()),
+        // An older node lets only nodes call a method that it does not know.
+        Ok(Err(status)) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
+            bail!("{addr} runs a release before 0.6; upgrade it")
+        }
+        Ok(Err(status)) => bail!("{addr}: {}", cause(&status)),
+        Err(_) => bail!("no response from {addr}"),
+    }
+}
+
+/// Asks all `nodes`, because some may have left the cluster or be cut off.
+async fn list(nodes: &[String], dir: &Path) -> Result<Listing> {
+    let first = select_ok(nodes.iter().map(|addr| Box::pin(list_at(addr, dir)))).await;
+    first.map(|(listing, _)| listing).map_err(|error| {
+        anyhow!("{error:#}\nhint: name a node that runs with --node. If the cluster cannot run, {BY_HAND}")
+    })
+}
+
+async fn list_at(addr: &str, dir: &Path) -> Result<Listing> {
+    let deadline = Instant::now() + AGREEMENT_MAX;
+    loop {
+        let reply = call(addr, dir, &[]).await?;
+        if let Some(time_ms) = reply.time_ms {
+            let renewable = reply.renewable.iter().filter_map(|der| Certificate::from_der(der)).collect();
+            return Ok(Listing { addr: addr.to_owned(), time_ms, renewable });
+        }
+        ensure!(Instant::now() < deadline, "{addr} has no quorum, or the nodes' clocks do not agree");
+        sleep(POLL).await;
+    }
+}
+
+fn newest_ms(known: &wire::KnownCertificate) -> u64 {
+    Certificate::from_der(&known.der).map_or(0, |newest| newest.not_after_ms)
+}
+
+/// The members, once all use their newest certificates or the time for that is over.
+async fn delivered(addr: &str, dir: &Path) -> Result<Vec<wire::MemberCertificate>> {
+    let deadline = Instant::now() + DELIVERY_MAX;
+    loop {
+        let members = call(addr, dir, &[]).await?.members;
+        let mut all = members.iter().filter_map(|member| member.known.as_ref());
+        if all.all(|known| known.used_until_ms >= newest_ms(known)) || Instant::now() >= deadline {
+            return Ok(members);
+        }
+        sleep(POLL).await;
+    }
+}
+
+fn report(members: &[wire::MemberCertificate], renewed_ms: u64) -> Result<()> {
+    let mut missed = 0;
+    for wire::MemberCertificate { node, addr, known } in members {
+        let why = match known {
+            Some(known) if newest_ms(known) >= renewed_ms => {
+                let later =
+                    if known.used_until_ms < renewed_ms { "; it takes that when it is back" } else { "" };
+                print(&format!(
+                    "renewed node {node} ({addr}) until {}{later}\n",
+                    format_time(newest_ms(known))
+                ))?;
+                continue;
+            }
+            Some(known) if known.takes_renewals => "this CA could not renew its certificate",
+            Some(_) => "it does not run `borough serve`, or has renew-certificates = false",
+            None => "it has not told of its certificate, so it is revoked or has yet to run release 0.6",
+        };
+        warn(&format!("node {node} ({addr}) was not renewed: {why}"));
+        missed += 1;
+    }
+    ensure!(
+        missed == 0,
+        "{missed} of {} nodes were not renewed; `borough doctor` says how to renew each in time",
+        members.len()
+    );
+    Ok(())
+}

@@ -1,0 +1,201 @@
+//! Keeps a machine's certificates current. With the CA's key, it also signs the renewals of the whole cluster.
+//!
+//! A machine signs its own renewal by its own clock, because it could not reach the others without it. It signs all
+//! others by the time that the node gives it.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use borough_launch::ca;
+use borough_node::{Config, InProcess, identity, map};
+use borough_proto::exchange::channel::ChannelSettings;
+use borough_proto::http_api::format_time;
+use borough_proto::metrics::recorder;
+use borough_proto::tls::{BACKUP_ROLE, Certificate, ClusterTls, ClusterTlsConfig, Role};
+use borough_proto::token::now_ms;
+use borough_proto::wire::{NodeInfo, NodeState};
+use borough_proto::{ClusterMap, NodeId};
+use tokio::time::{Instant, sleep};
+
+use super::directory::Directory;
+use super::variables;
+use crate::renewal::{Held, ask};
+
+const EVERY: Duration = Duration::from_secs(1);
+/// After all machines were off, the one with the CA's key must start first.
+const START_WAITS_MAX: Duration = Duration::from_secs(15);
+
+/// Renews the machine's certificate before its node starts. If that fails, the start says what is wrong with it.
+pub(super) fn at_start(dir: &Directory, node: &Config) {
+    recorder::note_takes_renewals();
+    let Some(own) = Held::read(&dir.certs().0, Role::Node.name()) else { return };
+    // Its file may have been unwritable when the renewal arrived.
+    for stored in borough_node::stored_certificates(&dir.node()) {
+        own.adopt(&stored);
+    }
+    let map = map::peek(&dir.node()).unwrap_or_default();
+    let mut outcomes = Vec::new();
+    if own.current().is_due(now_ms()) {
+        outcomes.push(sign_own(dir, &map, &own));
+    }
+    // A clock that is beyond the CA's life is wrong, or nobody can sign.
+    if own.has_expired() && own.cas.iter().any(|ca| ca.check_dates().is_ok()) {
+        outcomes.push(block_on(Box::pin(wait_for_renewal(&own, node.channel(), &peers(dir, &map)))));
+    }
+    outcomes.push(store(dir, &own));
+    log_failures(outcomes, &mut BTreeSet::new());
+}
+
+async fn wait_for_renewal(own: &Held, channel: ChannelSettings, peers: &[String]) {
+    if peers.is_empty() {
+        return;
+    }
+    tracing::warn!("this machine's certificate has expired; asking the other machines for its renewal");
+    let deadline = Instant::now() + START_WAITS_MAX;
+    loop {
+        let replies = own.fetch(channel, peers).await;
+        let expired_ms = own.current().not_after_ms;
+        // A peer by whose clock it has not expired will not renew it.
+        let is_in_vain = replies.iter().any(|reply| reply.revoked)
+            || (!replies.is_empty() && replies.iter().all(|reply| reply.clock_ms < expired_ms));
+        if !own.has_expired() || is_in_vain || Instant::now() >= deadline {
+            return;
+        }
+        sleep(EVERY).await;
+    }
+}
+
+/// Runs beside the node. `channel` has no TLS.
+pub(super) async fn run(dir: &Directory, channel: ChannelSettings, local: &'static InProcess) -> Infallible {
+    let mut logged = BTreeSet::new();
+    loop {
+        sleep(EVERY).await;
+        let Some(map) = local.map() else { continue };
+        let (own_dir, own_map) = (dir.clone(), map.clone());
+        let Ok(Round { outcomes, expired }) =
+            tokio::task::spawn_blocking(move || round(&own_dir, &own_map, local)).await
+        else {
+            continue;
+        };
+        log_failures(outcomes, &mut logged);
+        // The register no longer reaches a node whose connections have broken.
+        if let Some(own) = expired {
+            own.fetch(channel, &peers(dir, &map)).await;
+        }
+    }
+}
+
+struct Round {
+    outcomes: Vec<Result<()>>,
+    /// The machine's certificate, if it has expired.
+    expired: Option<Held>,
+}
+
+fn round(dir: &Directory, map: &ClusterMap, local: &InProcess) -> Round {
+    let certs = dir.certs();
+    let own = Held::read(&certs.0, Role::Node.name());
+    // The guide leaves admin.crt behind without its key. That is no reason to keep the key valid.
+    let roles = [Role::Admin.name(), BACKUP_ROLE].into_iter();
+    let usable = roles.filter(|role| certs.file(&format!("{role}.key")).exists());
+    let kept: Vec<_> = usable.chain(["ca"]).flat_map(|name| Held::all(&certs.0, name)).collect();
+    for held in kept.iter().filter(|held| held.current().not_before_ms <= now_ms()) {
+        local.keep_certificate(held.current());
+    }
+    let mut outcomes = Vec::new();
+    outcomes.extend(own.as_ref().filter(|own| own.has_expired()).map(|own| sign_own(dir, map, own)));
+    if let Some(renewable) = certs.has_ca_key().then(|| local.renewable_certificates()).flatten() {
+        for old in renewable.certificates.iter().filter(|old| old.is_due(renewable.now_ms)) {
+            outcomes.push(sign(dir, old, renewable.now_ms).map(|renewal| local.offer_renewal(&renewal)));
+        }
+    }
+    for held in own.iter().chain(&kept) {
+        if let Some(newest) = local.newest_certificate(&held.current().key()) {
+            held.adopt(&newest);
+        }
+        outcomes.push(store(dir, held));
+    }
+    Round { outcomes, expired: own.filter(Held::has_expired) }
+}
+
+fn sign(dir: &Directory, old: &Certificate, now_ms: u64) -> Result<Certificate> {
+    let renewal = ca::renewal::sign(&dir.certs().0, old, now_ms)
+        .with_context(|| format!("cannot renew the certificate {:?}", old.subject))?;
+    let (action, object, until) =
+        ("renew certificate", old.subject.as_str(), format_time(renewal.not_after_ms));
+    tracing::info!(target: "audit", action, object, %until, "signed a renewal");
+    Ok(renewal)
+}
+
+fn sign_own(dir: &Directory, map: &ClusterMap, own: &Held) -> Result<()> {
+    let record = own_id(dir).and_then(|id| map.node(id));
+    let is_removed = record.is_some_and(|record| record.state() == NodeState::Removed);
+    if dir.certs().has_ca_key() && !is_removed && !is_listed(map, &own.current()) {
+        own.adopt(&sign(dir, &own.current(), now_ms())?);
+    }
+    Ok(())
+}
+
+fn store(dir: &Directory, held: &Held) -> Result<()> {
+    let file = held.path.display();
+    if held.store().with_context(|| format!("the renewal of {file} is only in memory"))? {
+        let until = format_time(held.current().not_after_ms);
+        tracing::info!(target: "audit", %file, %until, "installed a renewal");
+        variables::update_backup(dir, None)?;
+    }
+    Ok(())
+}
+
+/// Logs each failure once for as long as it lasts.
+fn log_failures(outcomes: Vec<Result<()>>, logged: &mut BTreeSet<String>) {
+    let failures = outcomes.into_iter().filter_map(Result::err);
+    let failures: BTreeSet<String> = failures.map(|error| format!("{error:#}")).collect();
+    for failure in failures.difference(logged) {
+        tracing::error!("{failure}");
+    }
+    *logged = failures;
+}
+
+/// Whether the machine's map or a member says that the key of `certificate` is revoked. A stopped machine's map may be old.
+///
+/// # Errors
+/// When the members cannot even be asked.
+pub(super) fn is_revoked(dir: &Directory, certificate: &Certificate) -> Result<bool> {
+    let map = map::peek(&dir.node()).unwrap_or_default();
+    if is_listed(&map, certificate) {
+        return Ok(true);
+    }
+    let mut channel = ChannelSettings::default();
+    // An expired machine asks without TLS.
+    let _unusable =
+        ClusterTls::enable(&mut channel, &ClusterTlsConfig::in_dir(&dir.certs().0, Role::Node), Role::Node);
+    let replies = block_on(Box::pin(ask(channel, &peers(dir, &map), certificate)))?;
+    Ok(replies.iter().any(|reply| reply.revoked))
+}
+
+fn is_listed(map: &ClusterMap, certificate: &Certificate) -> bool {
+    let key = certificate.key();
+    map.security().revoked.iter().any(|revoked| *revoked.key_sha256 == key)
+}
+
+fn own_id(dir: &Directory) -> Option<NodeId> {
+    identity::peek(&dir.node()).map(|identity| identity.node)
+}
+
+/// The gRPC addresses of the other members.
+fn peers(dir: &Directory, map: &ClusterMap) -> Vec<String> {
+    let own = own_id(dir);
+    let is_peer = |info: &&NodeInfo| info.state() != NodeState::Removed && Some(NodeId(info.id)) != own;
+    map.nodes().iter().filter(is_peer).map(|info| info.addr.clone()).collect()
+}
+
+/// A start is prepared before the process has its runtime, whose threads depend on the settings.
+fn block_on<T>(work: impl Future<Output = T>) -> Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.context("cannot start a runtime")?;
+    let result = runtime.block_on(work);
+    // A name may still be resolving.
+    runtime.shutdown_background();
+    Ok(result)
+}
