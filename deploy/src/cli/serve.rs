@@ -33,6 +33,9 @@ pub struct ServeArgs {
     /// IP address or DNS name at which others reach this machine. Turns TLS and tokens on, permanently
     #[arg(long, value_name = "HOST", value_parser = host)]
     pub address: Option<String>,
+    /// Another name or address for the certificate, such as a load balancer's; repeatable. Needs the CA's key here
+    #[arg(long = "name", value_name = "HOST", value_parser = host, requires = "address", conflicts_with_all = ["join", "install"])]
+    pub names: Vec<String>,
     /// Port of the API [default: that of the last start, or of the inviting machine, or 8080]
     #[arg(long)]
     pub port: Option<u16>,
@@ -70,10 +73,13 @@ pub struct InviteArgs {
     /// IP address or DNS name at which others reach that machine
     #[arg(value_name = "HOST", value_parser = host)]
     pub address: String,
+    /// Another name or address for the certificate, such as a load balancer's; repeatable [default with --renew: those it has]
+    #[arg(long = "name", value_name = "HOST", value_parser = host)]
+    pub names: Vec<String>,
     /// The file to write; it must not exist
     #[arg(long, value_name = "FILE")]
     pub out: PathBuf,
-    /// Write a new certificate for a member, for `borough serve --install`. Also renews admin.crt and backup.crt
+    /// Write a new key and certificate for a member, for `borough serve --install`. Also renews admin.crt and backup.crt
     #[arg(long)]
     pub renew: bool,
     /// Days until the certificate expires

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use borough_launch::ca;
 use borough_launch::shell::quoted;
+use borough_proto::http_api::format_time;
 
 use crate::cli::{DATA_DIR, InviteArgs};
 use crate::exit::{print, warn};
@@ -19,6 +20,8 @@ const UNIT_DIR: &str = "/var/lib/borough";
 const IF_KEY_IS_LOST: &str = "If the CA's key is lost, follow \"Replace the CA\" in the manual: run `borough cert ca --dir \
      new`, copy any machine's certs/cluster.toml into `new`, append new/ca.crt to ca.crt on every machine and client, and \
      renew each machine with `borough invite ADDRESS --renew --cert-dir new --out FILE`";
+/// The hour by which a certificate is backdated counts too.
+const APPLE_DAYS_MAX: u32 = 825;
 
 pub async fn run(args: &InviteArgs) -> Result<()> {
     let (out, (certs, dir)) = (args.out.display(), locate(args)?);
@@ -57,6 +60,23 @@ pub async fn run(args: &InviteArgs) -> Result<()> {
         args.address,
         kept.display()
     ))
+}
+
+/// Says which clients will refuse the certificate in the file `issued` before it expires.
+fn warn_of_lifetime(certs: &Certs, issued: &Path, days: u32) -> Result<()> {
+    let (chain, cas) = (ca::read_certificates(issued)?, ca::read_certificates(&certs.file("ca.crt"))?);
+    let leaf = chain.first().context("no certificate")?;
+    let ca_ends_ms = cas.iter().filter(|ca| ca.subject == leaf.issuer).map(|ca| ca.not_after_ms).max();
+    if let Some(ends_ms) = ca_ends_ms.filter(|&ends_ms| ends_ms < leaf.not_after_ms) {
+        warn(&format!(
+            "the certificate outlives the CA, which expires at {}; run `borough cert ca --renew` before then",
+            format_time(ends_ms)
+        ));
+    }
+    if days >= APPLE_DAYS_MAX {
+        warn(&format!("Apple's systems refuse a server's certificate that lasts over {APPLE_DAYS_MAX} days"));
+    }
+    Ok(())
 }
 
 /// The folder with the CA, and the data directory if it is in one.
@@ -111,8 +131,11 @@ fn issue(args: &InviteArgs, certs: &Certs, dir: Option<&Directory>) -> Result<(I
     if args.renew && cluster.nodes.len() == known {
         warn(&format!("{folder} knows no machine at {address}; a renewal does not let a new one join"));
     }
+    let names =
+        if args.renew && args.names.is_empty() { certs.names_of(address) } else { args.names.clone() };
     let (mut invitation, kept) =
-        certs.issue(address, args.days, if args.renew { "renewal" } else { "invitation" })?;
+        certs.issue(address, &names, args.days, if args.renew { "renewal" } else { "invitation" })?;
+    warn_of_lifetime(certs, &kept, args.days)?;
     if args.renew {
         certs.renew_roles(&mut invitation, args.days)?;
     } else {

@@ -16,7 +16,7 @@ use borough_router::SettingsSource;
 use super::{earlier_settings, embedded, follow, reload};
 use crate::build_info;
 use crate::cli::ServeArgs;
-use crate::exit::{Failure, print};
+use crate::exit::{Failure, print, warn};
 use crate::settings::NodeSettings;
 
 pub mod certs;
@@ -98,7 +98,7 @@ pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
     let url = settings::url(&state, &loaded);
     let mut token = None;
     if let Some((address, url)) = state.address.as_deref().zip(url.as_deref()) {
-        install::own_certificate(&dir, &state, address)?;
+        install::own_certificate(&dir, &state, address, &args.names)?;
         dir.certs().remember(&loaded.node.advertise, &state)?;
         let router_cert = &loaded.router.as_ref().ok_or_else(|| anyhow!(NO_ROUTER))?.tls.cert;
         token = variables::update(&dir, url, address, router_cert, state.stage.is_founding())?;
@@ -169,7 +169,15 @@ fn renew(args: &ServeArgs, dir: &Directory, renewal: &Invitation) -> Result<(), 
         let moved = State { address: Some(renewal.address.clone()), ..state };
         check_ports(dir, &settings::load(args, dir, &moved)?, &moved)?;
     }
+    let mut dropped = dir.certs().own_names(own);
+    dropped.retain(|name| !new.names.contains(name));
     install::run(dir, renewal)?;
+    if !dropped.is_empty() {
+        warn(&format!(
+            "the new certificate is not for {}; if clients connect there, renew again with `borough invite --name`",
+            dropped.join(", ")
+        ));
+    }
     let when =
         if moves { "the next start uses that address" } else { "a running server uses it within 10 seconds" };
     print(&format!("installed the certificate of {}, valid until {expires}; {when}\n", renewal.address))?;

@@ -58,6 +58,13 @@ pub(super) fn leaf(pem: &str) -> Result<Certificate> {
     parse_pem(pem.as_bytes()).map_err(|why| anyhow!(why))?.into_iter().next().context("no certificate")
 }
 
+/// The names of a machine's certificate besides its `address`, its role and the local ones.
+fn further_names(certificate: &Certificate, address: &str) -> Vec<String> {
+    let is_usual =
+        |name: &str| name == address || name.ends_with(Role::DOMAIN) || ca::LOCAL_NAMES.contains(&name);
+    certificate.names.iter().filter(|name| !is_usual(name)).cloned().collect()
+}
+
 impl Certs {
     pub fn file(&self, name: &str) -> PathBuf {
         self.0.join(name)
@@ -76,6 +83,22 @@ impl Certs {
     pub(super) fn own(&self, address: &str) -> Option<Certificate> {
         let own = ca::read_certificates(&self.file("node.crt")).ok()?.into_iter().next()?;
         own.names.iter().any(|name| name == address).then(|| borough_proto::tls::renewal::newest(own))
+    }
+
+    /// The further names in the certificate that this folder has issued last for `address`.
+    pub fn names_of(&self, address: &str) -> Vec<String> {
+        let files = fs::read_dir(self.file(INVITED).join(address)).into_iter().flatten().flatten();
+        let invited = files.filter_map(|file| ca::read_certificates(&file.path()).ok()).flatten();
+        // `borough cert node` writes there. Every machine's certificate has the local names.
+        let own = self.own(address).filter(|_| !ca::LOCAL_NAMES.contains(&address));
+        let last = invited.chain(own).max_by_key(|issued| (issued.not_before_ms, issued.names.len()));
+        last.map(|last| further_names(&last, address)).unwrap_or_default()
+    }
+
+    /// The further names of this machine, which stay when it gets the new `address`.
+    pub(super) fn own_names(&self, address: &str) -> Vec<String> {
+        let own = ca::read_certificates(&self.file("node.crt")).unwrap_or_default();
+        own.first().map_or_else(|| self.names_of(address), |own| further_names(own, &own.subject))
     }
 
     /// Whether a CA of this folder has issued `file`. A CA's name is derived from its key.
@@ -180,8 +203,14 @@ impl Certs {
     ///
     /// # Errors
     /// When the CA is unusable, or the folder cannot be written.
-    pub fn issue(&self, address: &str, days: u32, purpose: &str) -> Result<(Invitation, PathBuf)> {
-        let (node_cert, node_key) = ca::node_pair(&self.0, address, days)?;
+    pub fn issue(
+        &self,
+        address: &str,
+        names: &[String],
+        days: u32,
+        purpose: &str,
+    ) -> Result<(Invitation, PathBuf)> {
+        let (node_cert, node_key) = ca::named_node_pair(&self.0, address, names, days)?;
         let id = hex(&key_digest(&leaf(&node_cert)?.der));
         create_private(&self.file(INVITED))?;
         let folder = self.file(INVITED).join(address);

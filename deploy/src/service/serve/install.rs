@@ -53,13 +53,19 @@ fn finish(dir: &Directory, file: &Invitation) -> Result<(), Failure> {
     removed.map_err(|error| dir.error(error))
 }
 
-/// Makes sure that the machine has a valid certificate for `address`. The first machine issues its own.
-pub(super) fn own_certificate(dir: &Directory, state: &State, address: &str) -> Result<(), Failure> {
+/// Makes sure that the machine has a valid certificate for `address` and `names`. The first machine issues its own.
+pub(super) fn own_certificate(
+    dir: &Directory,
+    state: &State,
+    address: &str,
+    names: &[String],
+) -> Result<(), Failure> {
     let certs = dir.certs();
     if state.stage.is_founding() {
         certs.found().map_err(|error| dir.error(error))?;
     }
-    let problem = match certs.own(address).map(|own| own.check_dates()) {
+    let own = certs.own(address).filter(|own| names.iter().all(|name| own.names.contains(name)));
+    let problem = match own.map(|own| own.check_dates()) {
         Some(Ok(())) => return Ok(()),
         // At boot the clock may be wrong for a while, so a supervisor must not give up.
         Some(Err(why)) => {
@@ -70,12 +76,16 @@ pub(super) fn own_certificate(dir: &Directory, state: &State, address: &str) -> 
             )));
         }
         None if certs.has_ca_key() => {
-            let (mut renewal, _) = certs.issue(address, CERTIFICATE_DAYS, "own")?;
-            // `doctor` sees only the node's certificate, so the others must not expire long before it.
+            let names = [&certs.own_names(address)[..], names].concat();
+            let (mut renewal, _) = certs.issue(address, &names, CERTIFICATE_DAYS, "own")?;
+            // As with `borough invite --renew`.
             if !state.stage.is_founding() {
                 certs.renew_roles(&mut renewal, CERTIFICATE_DAYS)?;
             }
             return run(dir, &renewal);
+        }
+        None if certs.own(address).is_some() => {
+            "it lacks a name of --name, which `borough invite` must be given too".to_owned()
         }
         None => format!("it is missing, damaged or not for {address}"),
     };
