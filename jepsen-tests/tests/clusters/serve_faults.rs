@@ -19,6 +19,7 @@ use jepsen_tests::wait::until;
 use crate::serve::{LIMIT, PORT, Site};
 
 mod mistakes;
+mod renewals;
 mod ways_out;
 
 const PROBE_MAX: Duration = Duration::from_secs(2);

@@ -1,0 +1,141 @@
+//! Renewals under a faked clock: by a machine with the CA's key, by `borough cert renew`, and after expiry.
+
+use borough_proto::tls::Certificate;
+
+use super::*;
+
+const DAY_NS: u64 = 86_400 * 1_000_000_000;
+const NAME: &str = "db.example.com";
+
+/// The machines and commands of a site, with one clock.
+struct Later {
+    site: Site,
+    clock: Shim,
+}
+
+impl Later {
+    /// Two machines that have been stopped. The first has the CA's key.
+    async fn new() -> Result<Self> {
+        let site = Site::new()?;
+        let mut first = site.serve("a", &format!("--address @1 --port {PORT} --name {NAME}")).await?;
+        site.invite(&format!("@2 --name {NAME} --out ~/2")).await?;
+        let mut second = site.serve("b", "--join ~/2").await?;
+        site.settled("@1", &[1, 2]).await?;
+        copy(&site.path("a/backup"), &site.path("worker"))?;
+        until(LIMIT, "the first machine to have stored the second's certificate", || async {
+            let stored = std::fs::read(site.path("a/node/certificates.bin"))?;
+            let wanted = certificate(&site, "b/certs/node.crt")?.der;
+            ensure!(stored.windows(wanted.len()).any(|bytes| *bytes == *wanted));
+            Ok(())
+        })
+        .await?;
+        first.kill()?;
+        second.kill()?;
+        let clock = Shim::create(preload::library()?, &site.path("shim"), &site.path("none"), false)?;
+        Ok(Self { site, clock })
+    }
+
+    async fn start_on_day(&self, day: u64) -> Result<Vec<Process>> {
+        self.clock.set(Word::WallOffsetNs, day * DAY_NS)?;
+        let mut machines = Vec::new();
+        for name in ["a", "b"] {
+            let line = format!("serve --data-dir ~/{name} --existing --set admin-listen=127.0.0.1:0");
+            machines.push(Process::start(
+                name,
+                &self.site.path(""),
+                &self.site.args(&line),
+                &self.clock.env(),
+            )?);
+        }
+        for machine in &mut machines {
+            machine.line("ready: ", LIMIT).await?;
+        }
+        Ok(machines)
+    }
+
+    async fn ok(&self, line: &str) -> Result<String> {
+        let mut variables = self.clock.env();
+        variables.push(("STATE_DIRECTORY".to_owned(), self.site.expand("~/state")));
+        std::fs::create_dir_all(self.site.path("state"))?;
+        let output = run(&self.site.args(line), &variables, b"", LIMIT).await?;
+        ensure!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
+    /// Waits until `file` has a renewal of `old`.
+    async fn renewed(&self, file: &str, old: &Certificate) -> Result<()> {
+        until(LIMIT, file, || async {
+            let new = certificate(&self.site, file)?;
+            ensure!(new.extends(old) && new.not_before_ms == old.not_before_ms, "{new:?}");
+            Ok(())
+        })
+        .await
+    }
+}
+
+fn certificate(site: &Site, file: &str) -> Result<Certificate> {
+    read_certificates(&site.path(file))?.into_iter().next().context("no certificate")
+}
+
+#[tokio::test]
+async fn a_cluster_that_was_off_past_its_expiry_renews_itself_and_its_backup_job() -> Result<()> {
+    let later = Later::new().await?;
+    let files = ["a/certs/node.crt", "b/certs/node.crt", "a/certs/admin.crt", "a/backup/backup.crt"];
+    let old = files.iter().map(|file| certificate(&later.site, file)).collect::<Result<Vec<_>>>()?;
+    ensure!(old.iter().take(2).all(|machine| machine.names.iter().any(|name| name == NAME)));
+    let _machines = later.start_on_day(400).await?;
+    for (file, old) in files.iter().zip(&old) {
+        later.renewed(file, old).await?;
+    }
+    later.ok("backup run --to ~/backups --cert-dir ~/worker --nodes @1:7070").await?;
+    later.renewed("state/backup.crt", &certificate(&later.site, "worker/backup.crt")?).await
+}
+
+#[tokio::test]
+async fn a_new_key_keeps_the_names_and_is_refused_once_revoked() -> Result<()> {
+    let site = Site::new()?;
+    let _first = site.serve("a", &format!("--address @1 --port {PORT} --name {NAME}")).await?;
+    let kept = site.invite("@1 --renew --out ~/renewal").await?;
+    let issued = read_certificates(Path::new(&site.expand(&kept)))?;
+    ensure!(issued.iter().all(|issued| issued.names.iter().any(|name| name == NAME)), "{issued:?}");
+    site.ok(&format!("cert revoke {kept} --node @1:7070")).await?;
+    until(LIMIT, "the revocation to be stored", || async {
+        let stored = std::fs::read(site.path("a/node/map.bin"))?;
+        ensure!(issued.iter().all(|issued| stored.windows(32).any(|bytes| bytes == issued.key())));
+        Ok(())
+    })
+    .await?;
+    site.fails("serve --data-dir ~/a --install ~/renewal", 78, "this renewal was revoked").await
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "run by .ci/full: the machines reload their certificates only every ten seconds"]
+    async fn one_command_renews_a_cluster_whose_ca_is_elsewhere() -> Result<()> {
+        let later = Later::new().await?;
+        copy(&later.site.path("a/certs"), &later.site.path("laptop"))?;
+        std::fs::remove_file(later.site.path("a/certs/ca.key"))?;
+        let files = ["a/certs/node.crt", "b/certs/node.crt", "laptop/admin.crt", "a/backup/backup.crt"];
+        let old = files.iter().map(|file| certificate(&later.site, file)).collect::<Result<Vec<_>>>()?;
+        let ca_expiry = expiry(&later.site.path("b/certs/ca.crt"))?;
+        let machines = later.start_on_day(330).await?;
+        until(LIMIT, "the warnings", || async {
+            ensure!(machines.iter().all(|machine| machine.stderr().contains("borough cert renew")));
+            Ok(())
+        })
+        .await?;
+        later.ok("cert ca --renew --dir ~/laptop").await?;
+        let printed = later.ok("cert renew --cert-dir ~/laptop").await?;
+        ensure!(printed.matches("renewed node").count() == 2, "{printed}");
+        for (file, old) in files.iter().zip(&old) {
+            later.renewed(file, old).await?;
+        }
+        until(LIMIT, "the CA's renewal", || async {
+            ensure!(expiry(&later.site.path("b/certs/ca.crt"))? > ca_expiry);
+            Ok(())
+        })
+        .await
+    }
+}
