@@ -136,6 +136,7 @@ class Serve(NetworkTest):
         self.wait_until_whole(1, 2, 4)
 
     def renew(self) -> None:
+        self.reader.follow(steps("Renew certificates"))
         for number in (1, 2, 4):
             self.renew_one(number)
         self.assertEqual([server.process.poll() for server in self.reader.servers.values()], [None] * 3)
@@ -148,7 +149,7 @@ class Serve(NetworkTest):
             return ssl.PEM_cert_to_DER_cert(ssl.get_server_certificate((address(number), 8080)))
 
         (old,) = issued()
-        self.reader.follow(steps("Renew certificates", n2=number))
+        self.reader.follow(steps("Renew certificates", 1, n2=number))
         (new,) = issued() - {old}
         eventually(lambda: self.assertEqual(presented(), ssl.PEM_cert_to_DER_cert(new.read_text())))
         # This is refused while a node uses the old key, and closes the connections that were made with it.
