@@ -3,7 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::conditions::{self, Condition, Kind, LOST_QUORUM_REMEDY, Severity, certificate};
+use crate::conditions::certificate::{self, add_missing};
+use crate::conditions::{self, Condition, Kind, LOST_QUORUM_REMEDY, Severity};
 use crate::diagnostics::Diagnostics;
 use crate::http_api::{ClusterDetails, ClusterStatus, NodeStatus, Token, TokenList, parse_time};
 use crate::wire;
@@ -299,14 +300,6 @@ fn token_conditions(tokens: &TokenList, now_ms: u64) -> Vec<Condition> {
         ..Default::default()
     };
     conditions::of_tokens(&tokens.items.iter().map(info).collect::<Vec<_>>(), now_ms)
-}
-
-fn add_missing(raised: &mut Vec<Condition>, more: Vec<Condition>) {
-    for found in more {
-        if !raised.iter().any(|known| known.kind == found.kind && known.subject == found.subject) {
-            raised.push(found);
-        }
-    }
 }
 
 /// Names the nodes that the router cannot reach, and their effect.

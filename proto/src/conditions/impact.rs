@@ -54,6 +54,7 @@ fn of(id: Id, severity: Severity) -> Impact {
         // These callers fare the same whether or not a node fails.
         Id::QUOTA_FULL
         | Id::TOKEN_EXPIRING
+        | Id::CERTIFICATE_EXPIRING
         | Id::INDEX_BLOCKED
         | Id::PATH_SUSPECT
         | Id::JOB_TIMES_UNREADABLE

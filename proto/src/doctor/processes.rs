@@ -6,7 +6,7 @@ use super::Level::{Error, Warning};
 use super::Report;
 use crate::build_info::PRODUCTION_BUILD;
 use crate::conditions::Condition;
-use crate::conditions::certificate::{DAY_MS, add_missing, of_process};
+use crate::conditions::certificate::{add_missing, of_process};
 use crate::diagnostics::{Diagnostics, NodeDiagnostics};
 use crate::format;
 use crate::http_api::{NodeStatus, TIME_AHEAD_MS_MAX, TokenList};

@@ -20,7 +20,7 @@ use crate::slow::damage::{block_repair, lost_files};
 use crate::slow::remedies::{Operator, admin, back_up, open_files, restart, tokens};
 
 /// Only the unit tests in `node/src/control/conditions/survival/` cover these.
-const NOT_PROVOKED: [Kind; 13] = [
+const NOT_PROVOKED: [Kind; 14] = [
     // They take hours, or much data or load.
     Kind::OPERATION_STUCK,
     Kind::SCRUB_OVERDUE,
@@ -37,6 +37,8 @@ const NOT_PROVOKED: [Kind; 13] = [
     // A standby takes no writes.
     Kind::STANDBY_BEHIND,
     Kind::PROMOTION_UNFINISHED,
+    // These clusters have no TLS.
+    Kind::CERTIFICATE_EXPIRING,
 ];
 const BACK_UP: &str = "`borough backup run --to LOCATION`";
 const FULL_DISK_FREE_BYTES: u64 = 200 << 20;
