@@ -26,6 +26,7 @@ pub mod error;
 pub mod etags;
 #[cfg(feature = "exchange")]
 pub mod exchange;
+mod field_path;
 pub mod format;
 mod hint;
 pub mod http_api;

@@ -3,7 +3,7 @@
 //! **Never reword these.** A replica would then differ from a replica of 0.5 that applies the same entry (I5), and the
 //! replay of format 5's log would fail. To improve a message, change [`Hint::words`].
 
-use crate::index::path::{dotted, has_each, parsable, steps};
+use crate::field_path::{dotted, has_each, parsable, steps};
 use crate::wire::Hint;
 use crate::wire::hint::Code;
 

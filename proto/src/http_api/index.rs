@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::index::path::canonical;
+use crate::field_path::canonical;
 use crate::index::rules;
 use crate::wire::{self, FieldKind};
 

@@ -3,7 +3,6 @@
 mod lookup;
 pub(crate) mod mistakes;
 mod outline;
-mod steps;
 
 use std::fmt;
 
@@ -17,9 +16,9 @@ pub use self::lookup::{Lookup, Reached};
 #[doc(hidden)]
 pub use self::mistakes::{doubt_field, guess, has_subscript, misread};
 pub(super) use self::outline::Outline;
-pub use self::steps::{Step, canonical, extended_len, has_each, is_extended, steps};
-pub(crate) use self::steps::{dotted, parsable};
 use super::Invalid;
+pub use crate::field_path::{Step, canonical, extended_len, has_each, is_extended, steps};
+pub(crate) use crate::field_path::{dotted, parsable};
 use crate::limits::FIELD_PATH_BYTES_MAX;
 use crate::work::{SIBLING, Work};
 

@@ -4,8 +4,7 @@
 //! [`through_array`] and [`has_columns`], whose results are therefore part of data format 5. The advice is not, and may
 //! be reworded.
 
-use super::steps::dotted;
-use super::{Found, Lookup, Step, canonical, has_each, is_extended, parsable, steps};
+use super::{Found, Lookup, Step, canonical, dotted, has_each, is_extended, parsable, steps};
 use crate::wire::Hint;
 
 /// A longer path or expression is compared with the document only this far, which bounds the work.

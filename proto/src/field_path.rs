@@ -50,7 +50,7 @@ pub fn steps(path: &str) -> Vec<Step<'_>> {
 }
 
 /// The length of the path with a leading dot at the start of `text`; 0 if there is none. It includes a malformed
-/// ending up to the next space or operator, so that [`validate`](super::validate) can explain it.
+/// ending up to the next space or operator, so that [`validate`](crate::index::path::validate) can explain it.
 pub fn extended_len(text: &str) -> usize {
     if !is_extended(text) {
         return 0;
@@ -139,8 +139,8 @@ fn ends_path(next: char) -> bool {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::validate;
     use super::*;
+    use crate::index::path::validate;
 
     #[test]
     fn a_path_has_one_spelling() {
