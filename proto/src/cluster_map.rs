@@ -12,6 +12,7 @@ use crate::key::hash_id;
 use crate::wire;
 
 mod resharding;
+mod rules;
 
 /// A validated map with indexes for the lookups that requests need.
 #[derive(Debug, Clone, Default)]

@@ -7,6 +7,7 @@
 //! Code outside this module names no format. It asks whether a format has the `Feature` that it needs.
 
 mod feature;
+mod index;
 
 use crate::index::Expression;
 use crate::index::path::is_extended;

@@ -40,24 +40,6 @@ impl wire::IndexInfo {
         let mut fields = self.fields.iter().filter(|_| !self.literal_paths);
         fields.find_map(|field| path::doubt_field(&field.path)).or_else(|| rules::doubt(&self.condition))
     }
-
-    /// Whether it is partial, or has a timestamp or a path that starts with a dot.
-    #[doc(hidden)]
-    pub fn is_extended(&self) -> bool {
-        let has_extended_paths = self.fields.iter().any(|field| path::is_extended(&field.path));
-        !self.condition.is_empty() || self.has_times() || has_extended_paths
-    }
-
-    /// The oldest data format whose nodes, routers and backup jobs understand it.
-    pub fn format(&self) -> u32 {
-        if self.is_extended() {
-            Feature::ExtendedIndexes.format()
-        } else if self.is_plain() {
-            Feature::Indexes.format()
-        } else {
-            Feature::IndexOptions.format()
-        }
-    }
 }
 
 /// Checks that `index` may be added to `map`. An existing index of the same name is not compared.

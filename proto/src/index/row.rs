@@ -95,21 +95,6 @@ impl Placed {
 }
 
 impl wire::IndexInfo {
-    /// Whether it needs no more than data format 2.
-    pub fn is_plain(&self) -> bool {
-        !self.global && self.has_plain_fields()
-    }
-
-    /// Whether it has no array, descending or timestamp field.
-    pub fn has_plain_fields(&self) -> bool {
-        !self.has_times() && !self.fields.iter().any(|field| field.array || field.descending)
-    }
-
-    /// Whether it has a timestamp field, which a release before data format 4 would take for a string.
-    pub fn has_times(&self) -> bool {
-        self.fields.iter().any(|field| field.kind() == wire::FieldKind::Timestamp)
-    }
-
     /// Whether its rows need claims, so that a write may involve other shards.
     pub fn has_claims(&self) -> bool {
         self.unique || self.global

@@ -140,28 +140,6 @@ impl wire::ClusterMap {
     }
 }
 
-impl wire::CollectionInfo {
-    /// Whether its writes are checked, which needs data format 4.
-    pub fn has_rules(&self) -> bool {
-        self.rules.as_ref().is_some_and(|rules| !rules.conditions.is_empty())
-    }
-
-    /// The size of its rules' names and conditions.
-    pub fn rule_bytes(&self) -> usize {
-        self.rules
-            .iter()
-            .flat_map(wire::Rules::pairs)
-            .map(|(name, condition)| name.len() + condition.len())
-            .sum()
-    }
-
-    /// Its rules' conditions, by name.
-    pub fn rules_by_name(&self) -> BTreeMap<String, String> {
-        let rules = self.rules.iter().flat_map(wire::Rules::pairs);
-        rules.map(|(name, condition)| (name.clone(), condition.clone())).collect()
-    }
-}
-
 impl wire::Op {
     /// Whether it may store a document, to which rules apply.
     pub fn stores(&self) -> bool {
@@ -183,10 +161,6 @@ impl From<BTreeMap<String, String>> for wire::Rules {
 }
 
 impl wire::Rules {
-    fn pairs(&self) -> impl Iterator<Item = (&String, &String)> {
-        self.names.iter().zip(&self.conditions)
-    }
-
     /// Each rule's name, with its condition and the data format of that.
     fn definitions(&self) -> impl Iterator<Item = (&str, (&str, u32))> {
         let formats = self.defined_in.iter().copied().chain(std::iter::repeat(0));

@@ -1,0 +1,39 @@
+//! Which data format an index needs.
+
+use super::Feature;
+use crate::{field_path, wire};
+
+impl wire::IndexInfo {
+    /// Whether it needs no more than data format 2.
+    pub fn is_plain(&self) -> bool {
+        !self.global && self.has_plain_fields()
+    }
+
+    /// Whether it has no array, descending or timestamp field.
+    pub fn has_plain_fields(&self) -> bool {
+        !self.has_times() && !self.fields.iter().any(|field| field.array || field.descending)
+    }
+
+    /// Whether it has a timestamp field, which a release before data format 4 would take for a string.
+    pub fn has_times(&self) -> bool {
+        self.fields.iter().any(|field| field.kind() == wire::FieldKind::Timestamp)
+    }
+
+    /// Whether it is partial, or has a timestamp or a path that starts with a dot.
+    #[doc(hidden)]
+    pub fn is_extended(&self) -> bool {
+        let has_extended_paths = self.fields.iter().any(|field| field_path::is_extended(&field.path));
+        !self.condition.is_empty() || self.has_times() || has_extended_paths
+    }
+
+    /// The oldest data format whose nodes, routers and backup jobs understand it.
+    pub fn format(&self) -> u32 {
+        if self.is_extended() {
+            Feature::ExtendedIndexes.format()
+        } else if self.is_plain() {
+            Feature::Indexes.format()
+        } else {
+            Feature::IndexOptions.format()
+        }
+    }
+}
