@@ -5,7 +5,6 @@ use std::fmt;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::field_path::canonical;
-use crate::index::rules;
 use crate::wire::{self, FieldKind};
 
 /// The body of `PUT /admin/v1/collections/{name}/indexes/{index}`.
@@ -44,18 +43,6 @@ impl IndexDefinition {
     pub fn new(fields: impl IntoIterator<Item = IndexField>) -> Self {
         let fields = fields.into_iter().collect();
         Self { fields, unique: false, scope: IndexScope::Collection, condition: None }
-    }
-
-    /// Whether both define the same index. Unlike `==`, it disregards how paths and `where` are written.
-    pub fn is_same_as(&self, other: &Self) -> bool {
-        let [own, theirs] = [self, other].map(|one| one.condition.as_deref().unwrap_or_default());
-        let fields = |one: &Self| -> Vec<_> {
-            let respelled =
-                |own: &IndexField| IndexField { field: canonical(&own.field).into_owned(), ..own.clone() };
-            one.fields.iter().map(respelled).collect()
-        };
-        (fields(self), self.unique, self.scope) == (fields(other), other.unique, other.scope)
-            && rules::is_same(own, theirs)
     }
 
     /// Makes it a partial index, of the documents that meet `condition`.

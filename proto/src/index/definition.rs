@@ -2,12 +2,28 @@
 
 use super::{Invalid, path, rules};
 use crate::format::Feature;
-use crate::http_api::IndexDefinition;
+use crate::http_api::{IndexDefinition, IndexField};
 use crate::limits::{
     ARRAY_INDEXES_MAX, GLOBAL_INDEXES_MAX, INDEX_FIELDS_MAX, INDEX_NAME_BYTES_MAX, INDEXES_MAX,
     UNIQUE_INDEXES_MAX,
 };
 use crate::wire::{self, FieldKind};
+
+impl IndexDefinition {
+    /// Whether both define the same index. Unlike `==`, it disregards how paths and `where` are written.
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        let [own, theirs] = [self, other].map(|one| one.condition.as_deref().unwrap_or_default());
+        let fields = |one: &Self| -> Vec<_> {
+            let respelled = |own: &IndexField| IndexField {
+                field: path::canonical(&own.field).into_owned(),
+                ..own.clone()
+            };
+            one.fields.iter().map(respelled).collect()
+        };
+        (fields(self), self.unique, self.scope) == (fields(other), other.unique, other.scope)
+            && rules::is_same(own, theirs)
+    }
+}
 
 impl wire::IndexInfo {
     /// A new index in a cluster with this data format. It records the format only if its meaning can depend on that,
