@@ -23,6 +23,9 @@ pub mod value;
 pub use expression::Expression;
 pub use projection::Projection;
 
+use crate::error::ProblemType;
+use crate::problem::{FullProblem, ProblemKind};
+
 /// A member of a request that is not acceptable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {detail}")]
@@ -55,5 +58,20 @@ impl Invalid {
     #[must_use]
     pub fn limit(self, limit: usize) -> Self {
         Self { limit: Some(limit), ..self }
+    }
+}
+
+impl FullProblem {
+    pub fn invalid(kind: impl Into<ProblemKind>, invalid: Invalid) -> Self {
+        let mut problem = Self::new(kind, invalid.to_string());
+        problem.field = Some(invalid.field);
+        problem.limit = invalid.limit.map(|limit| limit as u64);
+        problem
+    }
+}
+
+impl From<Invalid> for FullProblem {
+    fn from(invalid: Invalid) -> Self {
+        Self::invalid(ProblemType::BadRequest, invalid)
     }
 }

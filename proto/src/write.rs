@@ -9,6 +9,7 @@
 pub mod batch;
 pub mod create;
 pub mod delete_all;
+mod refusal;
 pub mod status;
 #[cfg(test)]
 mod tests;

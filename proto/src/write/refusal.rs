@@ -1,0 +1,120 @@
+//! The problem of a write that an index, a rule, a counter or a lock has refused.
+
+use crate::ClusterMap;
+use crate::error::ProblemType;
+use crate::http_api::FieldType;
+use crate::index::path;
+use crate::limits::{INDEX_VALUE_BYTES_MAX, NUMBER_DIGITS_MAX};
+use crate::problem::{FullProblem, ProblemKind};
+use crate::wire::{self, OpStatus};
+
+impl FullProblem {
+    /// Explains a refusal caused by an index, a rule, a counter or a lock. `added` has the operation's [`crate::add::fields`].
+    pub fn of_reply(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Self> {
+        let problem = Self::of_status(reply, map, added)?;
+        let advice = match reply.status() {
+            _ if !reply.misread.is_empty() => reply.misread_advice(),
+            OpStatus::NotANumber | OpStatus::NotAnArray | OpStatus::NoSuchPlace => {
+                problem.field.as_deref().and_then(path::guess)
+            }
+            _ => None,
+        };
+        Some(advice.iter().fold(problem, |problem, advice| problem.and(advice)))
+    }
+
+    fn of_status(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Self> {
+        match reply.status() {
+            OpStatus::Blocked => {
+                Some(Self::new(ProblemKind::CONTENDED, "the document stayed locked until the deadline"))
+            }
+            OpStatus::BadValue if !reply.rule.is_empty() => {
+                // Without the condition, which only administrators may read.
+                let detail = format!("the document that the write would store fails the rule {}", reply.rule);
+                Some(Self {
+                    rule: Some(reply.rule.clone()),
+                    ..Self::new(ProblemKind::RULE_VIOLATION, detail)
+                })
+            }
+            OpStatus::Taken | OpStatus::BadValue => Some(of_index(reply, map)),
+            OpStatus::OutOfBounds | OpStatus::NotANumber => {
+                Some(of_counter(reply, added.get(reply.field as usize)?))
+            }
+            OpStatus::NotAnArray => {
+                let path = &added.get(reply.field as usize)?.path;
+                Some(Self::new(ProblemKind::NOT_AN_ARRAY, format!("{path:?} is not an array")).at(path))
+            }
+            OpStatus::NoSuchPlace if !reply.misread.is_empty() => {
+                let path = &added.get(reply.field as usize)?.path;
+                Some(Self::new(ProblemType::InvalidMerge, "the path lacks its leading dot").at(path))
+            }
+            OpStatus::NoSuchPlace => {
+                let path = &added.get(reply.field as usize)?.path;
+                let detail = format!(
+                    "{path:?} cannot be changed: a parent has another type, or an array has no element at that position"
+                );
+                Some(Self::new(ProblemType::InvalidMerge, detail).at(path))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Never mentions the value or its owner, which the caller may have no right to see.
+fn of_index(reply: &wire::OpReply, map: &ClusterMap) -> FullProblem {
+    let taken = reply.status() == OpStatus::Taken;
+    let kind = if taken { ProblemKind::UNIQUE_VIOLATION } else { ProblemKind::INDEX_VALUE };
+    let known =
+        map.index(reply.index).and_then(|index| Some((index, index.fields.get(reply.field as usize)?)));
+    let Some((index, field)) = known else {
+        return FullProblem::new(kind, "the document violates an index that is being created or was deleted");
+    };
+    let (size, limit) = match field.kind() {
+        wire::FieldKind::Number => (format!(" of at most {NUMBER_DIGITS_MAX} digits"), NUMBER_DIGITS_MAX),
+        wire::FieldKind::Timestamp => {
+            (r#" such as "2026-03-01T09:00:00Z""#.to_owned(), INDEX_VALUE_BYTES_MAX)
+        }
+        wire::FieldKind::String | wire::FieldKind::Boolean => (String::new(), INDEX_VALUE_BYTES_MAX),
+    };
+    let rule = if taken {
+        let paths: Vec<_> = index.fields.iter().map(|field| format!("{:?}", field.path)).collect();
+        format!("{} must be unique; another document has this value", paths.join(" together with "))
+    } else if field.array {
+        let (path, expected, elements) = (&field.path, FieldType::from(field.kind()), index.elements_max());
+        format!(
+            "{path:?} must be null or an array of at most {elements} distinct {expected}s{size}, \
+             and the indexed values must fit in {INDEX_VALUE_BYTES_MAX} bytes for each"
+        )
+    } else {
+        let (path, expected) = (&field.path, FieldType::from(field.kind()));
+        format!(
+            "{path:?} must be null or a {expected}{size}, and the indexed values must fit in {INDEX_VALUE_BYTES_MAX} bytes"
+        )
+    };
+    let through_array = || {
+        let (parent, rest) = field.path.split_once('.').filter(|_| index.unique && index.checks_paths())?;
+        let advice = format!("to reach into an array, the index needs a path such as .{parent}[].{rest}");
+        (!parent.is_empty()).then_some(advice)
+    };
+    let doubt = index.doubt().or_else(through_array).filter(|_| !taken && index.defined_in > 0);
+    let doubt = doubt.map(|doubt| format!("; {doubt}")).unwrap_or_default();
+    let mut problem = FullProblem::new(kind, format!("index {}: {rule}{doubt}", index.name));
+    problem.index = Some(index.name.clone());
+    problem.field = Some(field.path.clone());
+    problem.limit = (!taken).then_some(if field.array { index.elements_max() } else { limit } as u64);
+    problem
+}
+
+fn of_counter(reply: &wire::OpReply, field: &wire::AddField) -> FullProblem {
+    let wire::AddField { path, amount, at_least, at_most } = field;
+    let mut problem = if reply.status() == OpStatus::OutOfBounds {
+        let below = at_least.iter().map(|bound| format!("below {bound}"));
+        let sides: Vec<_> = below.chain(at_most.iter().map(|bound| format!("above {bound}"))).collect();
+        let detail = format!("adding {amount} would leave {path:?} {}", sides.join(" or "));
+        FullProblem::new(ProblemKind::OUT_OF_BOUNDS, detail)
+    } else {
+        let detail = format!("{path:?} is not a number, or the sum has more than {NUMBER_DIGITS_MAX} digits");
+        FullProblem::new(ProblemKind::NOT_A_NUMBER, detail)
+    };
+    problem.field = Some(path.clone());
+    problem
+}
