@@ -10,6 +10,7 @@ pub mod batch;
 pub mod create;
 pub mod delete_all;
 mod refusal;
+pub(crate) mod rise;
 pub mod status;
 #[cfg(test)]
 mod tests;
