@@ -9,6 +9,7 @@ pub mod definition;
 mod expression;
 pub mod filter;
 pub mod global;
+pub(crate) mod job;
 mod like;
 pub mod path;
 pub mod plan;
