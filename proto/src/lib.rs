@@ -4,6 +4,10 @@
 //! cluster map, documents as they are stored and shown, session tokens, errors with what the
 //! caller may do about them, and the JSON types of the REST API. Only the features `exchange` and
 //! `http-client` use sockets.
+//!
+//! It has three layers: the runtime (`exchange`) uses the query engine ([`index`]), which uses the contract.
+//! They cannot be crates: released methods of contract types, such as [`wire::IndexInfo::covers`], need the query
+//! engine, and only the crate that defines a type can give it methods.
 
 #![cfg_attr(not(feature = "exchange"), allow(dead_code, reason = "some helpers serve only `exchange`"))]
 
