@@ -154,6 +154,16 @@ impl Subscription {
         Ok(self.post::<LeaseStatusList>("acknowledge", &body, Duration::ZERO).await?.items)
     }
 
+    /// For the sinks: [`LeaseStatusList::generation`]. `None` from a router of release 0.5 or earlier.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] without the subscription, or when the request fails or times out.
+    #[doc(hidden)]
+    pub async fn generation(&self) -> Result<Option<String>> {
+        let body = json!({ "subscription": self.name, "ackIds": [] });
+        Ok(self.post::<LeaseStatusList>("acknowledge", &body, Duration::ZERO).await?.generation)
+    }
+
     /// Makes up to 1,000 leases end `lease` from now; zero gives the events back. Returns a status for each.
     ///
     /// # Errors

@@ -236,6 +236,10 @@ pub struct ExtendLeaseRequest {
 #[non_exhaustive]
 pub struct LeaseStatusList {
     pub items: Vec<LeaseStatus>,
+    /// Only in the response to no ack ids. It changes when the subscription is restored, created again or moved by a seek,
+    /// after which a copy that its workers keep may be wrong.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub generation: Option<String>,
 }
 
 /// The result for one ack id.

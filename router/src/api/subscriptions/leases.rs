@@ -103,6 +103,8 @@ async fn update(
     let statuses: BTreeMap<_, _> = join_all(updates).await.into_iter().flatten().collect();
     let mut list = LeaseStatusList::default();
     list.items.extend(statuses.into_values());
+    list.generation =
+        ack_ids.is_empty().then(|| format!("{}-{}-{}", map.cluster_id(), info.id, info.resume_revision));
     Ok(json_value(StatusCode::OK, &list))
 }
 
