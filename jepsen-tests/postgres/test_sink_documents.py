@@ -2,7 +2,9 @@
 
 import random
 import re
+import shutil
 import signal
+import subprocess
 from decimal import Decimal
 from pathlib import Path
 
@@ -171,3 +173,76 @@ def test_both_modes_survive_kills_crashes_and_a_split(
     expected = {int(document["id"]): document["seat"] for document in borough.documents("seats")}
     assert dict(database.sql("TABLE seats")) == expected
     assert dict(database.sql("SELECT id::int, document -> 'seat' FROM report")) == expected
+
+
+def wait_for_rows(borough: Borough, database: Database, ids: str) -> None:
+    query = "SELECT string_agg(id, '' ORDER BY id), (SELECT state FROM borough_sinks) FROM users"
+    wait_until(lambda: database.sql(query) == [(ids, "loaded")], borough.processes[-1].output)
+
+
+def test_a_restore_reloads_the_table(borough: Borough, database: Database) -> None:
+    # Backups would leave their traces in the cluster that the tests share.
+    with dev(borough.binary, borough.directory / "own", options=["--nodes", "1", "--shards", "1"]) as url:
+        own = Borough(borough.binary, url, borough.directory)
+        borough.env["BOROUGH_ROUTER"] = url
+        subscribe(own, "users")
+        write(own, "users", [("a", {}), ("b", {})])
+        worker = start(borough, sink(database.url, "users", "documents"))
+        wait_for_load(borough, database)
+        drain(own, "users")
+        own.run("backup", "run", "--to", "backups")
+        write(own, "users", [("a", None), ("c", {})])
+        wait_for_rows(borough, database, "bc")
+        assert "loading the table again" not in worker.output()
+        own.run("restore", "--from", "backups", "--replace")
+        write(own, "users", [("d", {})])
+        wait_for_rows(borough, database, "abd")
+        worker.wait_for("the subscription was restored")
+
+
+def test_lost_commits_reload_the_table(borough: Borough) -> None:
+    with Postgres() as server:
+        database, older = server.admin, server.home / "older"
+        subscribe(borough, "users")
+        settings = sink(database.url, "users", "documents")
+        worker = start(borough, settings)
+        wait_for_load(borough, database)
+        server.stop()
+        subprocess.run(["cp", "-a", server.data, older], check=True)
+        server.start()
+        # First one of two workers outlives the commits, and then none does.
+        for ids, survives in [("ab", True), ("abcd", False)]:
+            worker, other = start(borough, settings), worker
+            worker.wait_for("connected")
+            write(borough, "users", [(ids[-2], {})])
+            wait_for_rows(borough, database, ids[:-1])
+            drain(borough, "users")
+            other.kill()
+            server.stop()
+            shutil.rmtree(server.data)
+            subprocess.run(["cp", "-a", older, server.data], check=True)
+            if not survives:
+                worker.kill()
+                worker = start(borough, settings)
+            server.start()
+            write(borough, "users", [(ids[-1], {})])
+            wait_for_rows(borough, database, ids)
+        worker.wait_for("may have lost commits")
+
+
+def test_a_copy_from_release_0_5_is_loaded_once_more(borough: Borough, database: Database) -> None:
+    subscribe(borough, "users")
+    first = start(borough, sink(database.url, "users", "documents"))
+    wait_for_load(borough, database)
+    first.kill()
+    role = database.name
+    database.sql(f"""ALTER TABLE borough_sinks DROP history; INSERT INTO users VALUES ('x', '', '{{}}');
+        CREATE ROLE {role} LOGIN PASSWORD '{PASSWORD}'; GRANT ALL ON ALL TABLES IN SCHEMA public TO {role}""")
+    worker = start(borough, sink(database.url_of(role), "users", "documents"))
+    worker.wait_for("ADD IF NOT EXISTS history jsonb")
+    write(borough, "users", [("a", {})])
+    wait_for_rows(borough, database, "ax")
+    database.sql(f"ALTER TABLE borough_sinks OWNER TO {role}")
+    write(borough, "users", [("b", {})])
+    wait_for_rows(borough, database, "ab")
+    assert worker.output().count("loading the table again") == 1

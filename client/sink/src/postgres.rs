@@ -26,6 +26,7 @@ use crate::{PAUSE_MAX, RETRY, backoff};
 
 mod columns;
 mod documents;
+mod history;
 mod layout;
 mod pool;
 mod rejects;
@@ -34,6 +35,7 @@ mod session;
 
 use columns::Columns;
 use documents::Documents;
+use history::{NEW_GENERATION, Witness};
 use layout::Mapping;
 use pool::Pool;
 use rows::{Refusals, Source};
@@ -102,6 +104,8 @@ impl Postgres {
             client,
             subscription: client.subscription(&self.subscription).lease(self.lease),
             collection: self.collection.clone(),
+            generation: None,
+            witness: Witness::default(),
         };
         // `None` until a round has succeeded. Nothing is pulled meanwhile, so no lease can end during an outage.
         let (mut wait, mut failures) = (None, 0);
@@ -134,6 +138,13 @@ impl Postgres {
                     round
                 }
                 Err(error) if error.downcast_ref().is_some_and(Error::is_retryable) => Err(error),
+                // A restore replaces the subscription under a waiting pull. The next check tells whether it is gone.
+                Err(error)
+                    if wait.is_some()
+                        && matches!(error.downcast_ref::<Error>(), Some(Error::NotFound(_))) =>
+                {
+                    Err(error)
+                }
                 Err(error) => return Err(error),
             };
             match round {
@@ -160,6 +171,10 @@ struct Worker<'a> {
     client: &'a Client,
     subscription: Subscription,
     collection: Option<String>,
+    /// For mode `columns`, which has no place to store it.
+    generation: Option<String>,
+    /// For mode `documents`.
+    witness: Witness,
 }
 
 impl Worker<'_> {
@@ -209,7 +224,7 @@ impl Worker<'_> {
             keys.push(Key::new(change.id, change.sort));
         }
         let ack_ids: Vec<_> = jobs.iter().map(|job| job.ack_id.clone()).collect();
-        let (subscription, lease) = (&self.subscription, self.sink.lease);
+        let (subscription, lease) = (self.subscription.clone(), self.sink.lease);
         // A lease that is lost only repeats or delays its event.
         let keep_leases = async {
             loop {
@@ -238,7 +253,13 @@ impl Worker<'_> {
     }
 
     /// Also says whether the initial load is complete. That advances by a page each time, so no backlog builds up.
-    async fn write(&self, keys: BTreeSet<Key>) -> Result<(Refusals, bool)> {
+    async fn write(&mut self, keys: BTreeSet<Key>) -> Result<(Refusals, bool)> {
+        // Before any document is read, so that the next round notices a restore during this one.
+        let generation = self.subscription.generation().boxed().await?;
+        if self.sink.mode == Mode::Columns {
+            self.warn_of_new_generation(generation.as_deref());
+        }
+        let mut witness = self.witness.clone();
         let Postgres { pool, table, mode, mapping, timeout, .. } = self.sink;
         // The collection is unknown only while there is nothing to read.
         let source =
@@ -249,7 +270,8 @@ impl Worker<'_> {
         let result = match mode {
             Mode::Documents => {
                 let documents = Documents::open(&session, table, source).await?;
-                (Refusals::new(), documents.update(&keys).await?)
+                let doubt = witness.inspect(&session, table, generation).boxed().await?;
+                (Refusals::new(), documents.update(&keys, doubt).await?)
             }
             Mode::Columns => {
                 let mut refusals =
@@ -268,7 +290,17 @@ impl Worker<'_> {
         };
         session.batch_execute("COMMIT").await?;
         pool.put_back(session);
+        self.witness = witness;
         Ok(result)
+    }
+
+    /// Mode `columns` cannot load the table again, because it may have rows that never were documents.
+    fn warn_of_new_generation(&mut self, generation: Option<&str>) {
+        let Some(generation) = generation else { return };
+        if self.generation.replace(generation.to_owned()).is_some_and(|old| old != generation) {
+            let Postgres { subscription, table, .. } = self.sink;
+            tracing::warn!(subscription, %table, "{NEW_GENERATION}, so rows may be wrong until their documents change");
+        }
     }
 
     /// Acknowledges each id's events up to its first refused one, and holds the others back for a while.

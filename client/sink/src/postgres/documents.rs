@@ -16,7 +16,12 @@ use super::session::create;
 
 const TABLE: &str = r#"id text COLLATE "C", sort text COLLATE "C", document jsonb NOT NULL, expires timestamptz,
     PRIMARY KEY (id, sort)"#;
-const SINKS: &str = "name text PRIMARY KEY, collection text NOT NULL, state text NOT NULL, position text[]";
+const SINKS: &str =
+    "name text PRIMARY KEY, collection text NOT NULL, state text NOT NULL, position text[], history jsonb";
+
+pub fn sinks_table(table: &TableName) -> TableName {
+    TableName::new(&table.schema, "borough_sinks")
+}
 
 /// The table within one transaction. `table` and `sinks` are quoted.
 pub struct Documents<'a> {
@@ -30,7 +35,7 @@ pub struct Documents<'a> {
 
 impl<'a> Documents<'a> {
     pub async fn open(session: &'a Client, table: &'a TableName, source: Source<'a>) -> Result<Self> {
-        let sinks = TableName::new(&table.schema, "borough_sinks");
+        let sinks = sinks_table(table);
         create(session, &sinks, SINKS).await?;
         let (name, sinks, rejects) =
             (table.name.as_str(), sinks.quoted(), Rejects::open(session, table).await?);
@@ -45,7 +50,8 @@ impl<'a> Documents<'a> {
     }
 
     /// Copies the documents of `keys` and a page of the load. Returns whether the load is complete.
-    pub async fn update(&self, keys: &[Key]) -> Result<bool> {
+    /// With a `doubt`, the load starts again for that reason.
+    pub async fn update(&self, keys: &[Key], doubt: Option<&str>) -> Result<bool> {
         let Self { session, sinks, name, source: Source { collection, .. }, .. } = self;
         let query =
             format!("SELECT state, position FROM {sinks} WHERE name = $1 AND collection = $2 FOR UPDATE");
@@ -53,7 +59,14 @@ impl<'a> Documents<'a> {
             bail!("the table exists, but is not a sink's copy of {collection}; choose another `table`");
         };
         self.copy(keys).await?;
-        let (state, position) = match row.try_get(0)? {
+        let mut state: &str = row.try_get(0)?;
+        if let Some(doubt) = doubt
+            && state != "reload"
+        {
+            tracing::warn!(table = name, collection, "{doubt}; loading the table again");
+            state = "reload";
+        }
+        let (state, position) = match state {
             "loaded" => return Ok(true),
             "loading" => self.load(row.try_get(1)?).await?,
             "checking" => self.check(row.try_get(1)?).await?,
