@@ -177,3 +177,18 @@ def test_documents_of_others_are_never_taken_over(migration: Migration, borough:
     borough.api("PUT", "/admin/v1/collections/items", {"requirePreconditions": True})
     assert "required preconditions" in migration.refused("run")
     assert migration.footprint() == before
+
+
+def test_keys_are_spelled_as_the_plan_says(migration: Migration, borough: Borough) -> None:
+    plan = migration.plan("""CREATE TABLE t (code char(4), at timestamptz, local timestamp, n int, m int, flag bool,
+            price numeric(4, 2), PRIMARY KEY (code, at, local, n, m, flag, price));
+        INSERT INTO t VALUES ('ab', '2026-01-01 12:00:00.50+02', '2026-01-01 10:00:00.50', 7, -1, true, 1.5);
+        CREATE TABLE usual (id int, name text, day date, PRIMARY KEY (id, name))""")
+    spellings = dict(re.findall(r"column (\w+): the (?:id|sort key) spells it (.*)", plan))
+    assert list(spellings) == ["at", "local", "n", "m", "flag", "price"]
+    assert "column code: char(n) stays padded with spaces" in plan
+    migration.follow()
+    (document,) = borough.documents("t")
+    assert document["id"] == "ab  "
+    for part, spelling in zip(document["sort"].split("/"), spellings.values(), strict=True):
+        assert part in re.split(r",? (?:like|as|or|and|in|with) |^(?:like|as) ", spelling), (part, spelling)

@@ -161,3 +161,20 @@ def test_rules_follow_the_schema_and_the_mapping(migration: Migration, database:
     borough.api("PUT", "/admin/v1/collections/t", {"rules": {"own": "z > 1"}})
     migration.run("cutover")
     assert rules() == {"own": "z > 1"}
+
+
+def test_constraints_added_since_the_plan_are_named(migration: Migration, database: Database) -> None:
+    def named(output: str) -> list[str]:
+        return re.findall(r"public\.t: not in the plan, so not carried over: (.*)", output)
+
+    migration.follow("""CREATE TABLE s (id int PRIMARY KEY, a int, b int, CONSTRAINT ordered CHECK (a < b));
+        CREATE TABLE t (id serial PRIMARY KEY, a int UNIQUE, b int REFERENCES s, email text, CHECK (a + b > 0));
+        CREATE UNIQUE INDEX odd ON t (b) WHERE b % 2 = 1; CREATE UNIQUE INDEX live ON t (email) WHERE a > 0""")
+    assert "not in the plan" not in migration.status()
+    database.sql("""ALTER TABLE t ADD CONSTRAINT one_email UNIQUE (email), ADD CONSTRAINT implied UNIQUE (b, a),
+        ADD CONSTRAINT ordered CHECK (a < b), ADD CONSTRAINT positive CHECK (a > 0), ALTER b SET NOT NULL,
+        ADD CONSTRAINT parent FOREIGN KEY (a) REFERENCES s""")
+    added = ["unique index one_email of public.t", "NOT NULL of b", "check ordered", "check positive",
+             "foreign key parent"]
+    assert named(migration.status()) == added
+    assert named(migration.run("cutover").stderr) == added

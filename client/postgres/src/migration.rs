@@ -18,5 +18,8 @@ pub mod sequences;
 mod session;
 pub mod slot;
 pub mod source;
+mod spelling;
 pub mod table;
 mod translate;
+#[doc(hidden)]
+pub mod unplanned;

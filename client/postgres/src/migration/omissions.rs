@@ -1,10 +1,11 @@
-//! What only `plan` needs from the catalog: the features that a migration does not carry over.
+//! Reads from the catalog the features that a migration does not carry over.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 
 use super::catalog::{Index, Shape};
+use super::plan::OMITTED;
 use super::source::Source;
 
 /// The collations that find different texts equal, with the indexes and columns that use them.
@@ -31,9 +32,8 @@ pub struct Omissions {
 }
 
 impl Omissions {
-    pub async fn read(source: &Source, tables: &[Shape]) -> Result<Self> {
+    pub async fn read(source: &Source, oids: &[u32]) -> Result<Self> {
         let (client, mut omissions) = (&source.client, Self::default());
-        let oids: Vec<u32> = tables.iter().map(|shape| shape.oid).collect();
         for row in client.query(include_str!("omissions.sql"), &[&oids]).await? {
             let (table, remark): (u32, _) = (row.get(0), Remark { is_warning: row.get(1), text: row.get(2) });
             omissions.remarks.entry(table).or_default().push(remark);
@@ -52,6 +52,12 @@ impl Omissions {
     /// Those of a table, or else of the database.
     pub fn remarks(&self, table: Option<&Shape>) -> &[Remark] {
         self.remarks.get(&table.map_or(0, |shape| shape.oid)).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Those of a table's remarks that name a feature.
+    pub fn features(&self, table: &Shape) -> Vec<String> {
+        let remarks = self.remarks(Some(table)).iter();
+        remarks.filter_map(|remark| remark.text.strip_prefix(OMITTED)).map(str::to_owned).collect()
     }
 
     pub fn ignores_case(&self, index: &Index, column: &str) -> bool {

@@ -41,7 +41,8 @@ WITH parts AS (
   UNION SELECT root, false, format('NULLS NOT DISTINCT of %s', indexrelid::regclass)
     FROM indexes WHERE nulls_are_equal AND NOT relispartition
   UNION SELECT root, false, format('trigger %I%s', tgname, place)
-    FROM parts p JOIN pg_trigger ON tgrelid = p.oid WHERE NOT tgisinternal AND tgparentid = 0
+    FROM parts p JOIN pg_trigger ON tgrelid = p.oid
+    WHERE NOT tgisinternal AND tgparentid = 0 AND tgname !~ '^borough_migrate_'
   UNION SELECT root, false, format('policy %I%s', polname, place) FROM parts p JOIN pg_policy ON polrelid = p.oid
   UNION SELECT root, false, format('rule %I%s', rulename, place) FROM parts p JOIN pg_rewrite ON ev_class = p.oid
   UNION SELECT 0, false, format('%s %s', CASE relkind WHEN 'f' THEN 'foreign table' ELSE 'view' END, oid::regclass)

@@ -12,6 +12,8 @@ use super::catalog::Column;
 use crate::sql::TableName;
 
 pub(super) const NAME_BYTES_MAX: usize = 20;
+/// Starts a comment that names a feature. If the text of one changes, `status` names it as new for earlier plans.
+pub(super) const OMITTED: &str = "Not carried over: ";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
@@ -49,16 +51,20 @@ pub struct Mapping {
     /// The names of the constraints that become rules at the switch.
     #[serde(default)]
     pub rules: BTreeSet<String>,
+    /// What the comments of its section list as not carried over.
+    #[serde(skip)]
+    pub(super) omitted: Vec<String>,
 }
 
 impl Plan {
     /// # Errors
     /// The first mistake that shows without a database. It quotes no line, because one may hold a password.
     pub fn parse(text: &str) -> Result<Self> {
-        let plan: Self = toml::from_str(text).map_err(|error| {
+        let mut plan: Self = toml::from_str(text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
             anyhow!("line {}: {}", before.split('\n').count(), error.message())
         })?;
+        plan.read_comments(text);
         check_name(&plan.name)?;
         ensure!(!plan.collections.is_empty(), "the plan has no collections");
         ensure!(
@@ -90,6 +96,19 @@ impl Plan {
         Ok(plan)
     }
 
+    fn read_comments(&mut self, text: &str) {
+        let mut collection = "";
+        for line in text.lines().map(str::trim) {
+            if let Some(header) = line.strip_prefix("[collections.") {
+                collection = header.split([']', '.']).next().unwrap_or_default().trim_matches('"');
+            } else if let Some(feature) = line.strip_prefix("# ").and_then(|rest| rest.strip_prefix(OMITTED))
+                && let Some(mapping) = self.collections.get_mut(collection)
+            {
+                mapping.omitted.push(feature.to_owned());
+            }
+        }
+    }
+
     /// The collection with a document for each migration.
     pub const PROGRESS: &str = "borough-migrations";
 
@@ -106,6 +125,12 @@ impl Plan {
 impl Mapping {
     pub(super) fn field<'a>(&'a self, column: &'a str) -> &'a str {
         self.rename.get(column).map_or(column, String::as_str)
+    }
+
+    /// Whether a comment lists the feature as not carried over, with or without a reason.
+    pub(super) fn omits(&self, feature: &str) -> bool {
+        let mut rests = self.omitted.iter().filter_map(|listed| listed.strip_prefix(feature));
+        rests.any(|rest| rest.is_empty() || rest.starts_with(" ("))
     }
 
     pub fn is_sorted(&self) -> bool {

@@ -10,11 +10,11 @@ use serde_json::value::RawValue;
 use super::catalog::{Index, Shape, shapes};
 use super::declared::{Declared, Rule};
 use super::omissions::{Omissions, Remark};
-use super::plan::{Mapping, NAME_BYTES_MAX, Plan, collection_bytes_max};
+use super::plan::{Mapping, NAME_BYTES_MAX, OMITTED, Plan, collection_bytes_max};
 use super::sequences::Sequence;
 use super::source::Source;
 use super::table::{Table, list};
-use super::{guard, indexes};
+use super::{guard, indexes, spelling};
 use crate::connection::pooler::{self, Pooling};
 use crate::connection::{self, Database};
 use crate::key::Key;
@@ -59,7 +59,8 @@ pub async fn propose(database: &Database, name: Option<String>, rows_max: usize)
     }
     source.next_transaction().await?;
     let shapes = shapes(&source.client, &names).await?;
-    let omissions = Omissions::read(&source, &shapes).await?;
+    let oids: Vec<u32> = shapes.iter().map(|shape| shape.oid).collect();
+    let omissions = Omissions::read(&source, &oids).await?;
     proposal.remark(omissions.remarks(None));
     for (table, shape) in names.iter().zip(shapes) {
         let wish = if table.schema == "public" {
@@ -95,7 +96,7 @@ impl Proposal {
     }
 
     fn omit(&mut self, feature: &str) {
-        self.comment(&format!("Not carried over: {feature}"));
+        self.comment(&format!("{OMITTED}{feature}"));
     }
 
     /// The guard is off, because scripts that drop the old tables after the switch would fail with it.
@@ -174,6 +175,7 @@ impl Proposal {
                 ));
             }
         }
+        self.remark(&spelling::remarks(&table));
         let declared =
             Declared::read(source, &[&table]).await?.pop().context("the table has no description")?;
         let (place, untimed) = (self.text.len(), indexes::untimed(source, &table).await?);
@@ -222,7 +224,7 @@ impl Proposal {
 
     fn omit_index(&mut self, table: &TableName, index: &Index, reason: &str) {
         if index.unique {
-            self.warn(format!("Not carried over: unique index {} of {table} ({reason})", index.name));
+            self.warn(format!("{OMITTED}unique index {} of {table} ({reason})", index.name));
         } else {
             self.omit(&format!("index {} ({reason})", index.name));
         }
@@ -359,8 +361,8 @@ fn mapping(table: &TableName, shape: &Shape) -> Result<Mapping> {
     if key.len() == 1 && key != ["id"] && shape.column("id").is_ok() {
         rename.insert("id".to_owned(), free_name("id_", NAME_BYTES_MAX, |name| shape.column(name).is_ok()));
     }
-    let (strings, indexes, rules) = Default::default();
-    Ok(Mapping { table: table.clone(), key, strings, rename, indexes, rules })
+    let (strings, indexes, rules, omitted) = Default::default();
+    Ok(Mapping { table: table.clone(), key, strings, rename, indexes, rules, omitted })
 }
 
 /// A name like `wish` that matches `[a-z][a-z0-9_]*`.

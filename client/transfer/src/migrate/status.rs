@@ -2,11 +2,10 @@
 
 use anyhow::{Result, ensure};
 use borough_client::Error;
-use borough_postgres::migration::declared::Declared;
 use borough_postgres::migration::sequences::Sequence;
 use borough_postgres::migration::source::{Lock, Source};
 use borough_postgres::migration::table::Table;
-use borough_postgres::migration::{fence, slot};
+use borough_postgres::migration::{fence, slot, unplanned};
 use borough_postgres::sql::TableName;
 use borough_proto::http_api::parse_time;
 use indicatif::HumanBytes;
@@ -166,8 +165,8 @@ pub async fn warn_of_differences(migration: &Migration, source: &Source, tables:
                 .note(&format!("warning: the sequence {sequence} is not in the plan, so it gets no counter"));
         }
     }
-    for (table, declared) in tables.iter().zip(Declared::read(source, tables).await?) {
-        declared.warnings(table).iter().for_each(|warning| migration.note(&format!("warning: {warning}")));
+    for warning in Box::pin(unplanned::warnings(source, tables)).await? {
+        migration.note(&format!("warning: {warning}"));
     }
     Ok(())
 }

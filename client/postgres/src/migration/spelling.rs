@@ -1,0 +1,56 @@
+//! Tells the plan's reader where a key or a field is spelled in a way that an application would not guess.
+
+use super::catalog::Column;
+use super::omissions::Remark;
+use super::table::Table;
+
+pub fn remarks(table: &Table) -> Vec<Remark> {
+    let Table { mapping, shape, .. } = table;
+    let (name, mut remarks) = (&mapping.table, Vec::new());
+    for column in &shape.columns {
+        let place = mapping.key.iter().position(|key| *key == column.name);
+        if let Some(place) = place
+            && let Some(spelling) = spelling(column, place > 0)
+        {
+            let part = if place > 0 { "sort key" } else { "id" };
+            let text = format!("Warning: {name}, column {}: the {part} spells it {spelling}", column.name);
+            remarks.push(Remark { is_warning: true, text });
+        }
+        if column.kind == "bpchar" {
+            let text = format!(
+                "Warning: {name}, column {}: char(n) stays padded with spaces, and Borough does not ignore them. \
+                 Pad the values that you write or look up, or first change the type to text",
+                column.name
+            );
+            let is_indexed = shape.indexes.iter().any(|index| index.columns.contains(&column.name));
+            remarks.push(Remark { is_warning: is_indexed, text });
+        }
+    }
+    if mapping.key.len() > 2 {
+        let text =
+            "The sort key joins its columns with /. Within each, % is spelled %25 and / is spelled %2F.";
+        remarks.push(Remark { is_warning: false, text: text.to_owned() });
+    }
+    remarks
+}
+
+/// `None` if the key has the same text as the field. Keys have PostgreSQL's text format, and fields that of its JSON.
+fn spelling(column: &Column, is_sort: bool) -> Option<&'static str> {
+    if column.is_integer() {
+        return is_sort.then_some("with 19 digits, like 0000000000000000007, and -1 as -9999999999999999999");
+    }
+    match column.kind.as_str() {
+        "timestamp with time zone" => Some(
+            "like 2026-01-01 10:00:00.5+00, in UTC, with a space for the T, and with no zeros at the end of a fraction",
+        ),
+        "timestamp without time zone" => Some(
+            "like 2026-01-01 10:00:00.5, with a space for the T, and with no zeros at the end of a fraction",
+        ),
+        "boolean" => Some("as t or f"),
+        "numeric" => Some("with all stored digits, like 1.50"),
+        "uuid" | "date" => None,
+        // Strings and enums.
+        _ if matches!(column.category, 'S' | 'E') => None,
+        _ => Some("in PostgreSQL's text format, which can differ from its JSON"),
+    }
+}

@@ -1,0 +1,60 @@
+//! Compares the tables' constraints with the plan, which is older.
+//!
+//! What the plan's comments list as not carried over is known to its reader, so it is not named again.
+
+use anyhow::Result;
+
+use super::catalog::Index;
+use super::declared::Declared;
+use super::omissions::Omissions;
+use super::source::Source;
+use super::table::Table;
+
+const REMEDY: &str =
+    "to bring the plan up to date, copy the new lines from `borough migrate plan`, and restart `run`";
+
+/// A sentence for each constraint that only the table or only the plan has.
+pub async fn warnings(source: &Source, tables: &[&Table]) -> Result<Vec<String>> {
+    let oids: Vec<u32> = tables.iter().map(|table| table.shape.oid).collect();
+    let omissions = Omissions::read(source, &oids).await?;
+    let (mut warnings, mut is_outdated) = (Vec::new(), false);
+    for (table, declared) in tables.iter().zip(Declared::read(source, tables).await?) {
+        warnings.extend(declared.warnings(table));
+        let mut features = missing(table, &declared);
+        features.extend(omissions.features(&table.shape));
+        for feature in features.iter().filter(|feature| !table.mapping.omits(feature)) {
+            warnings
+                .push(format!("{}: not in the plan, so not carried over: {feature}", table.mapping.table));
+            is_outdated = true;
+        }
+    }
+    warnings.extend(is_outdated.then(|| REMEDY.to_owned()));
+    Ok(warnings)
+}
+
+/// The unique indexes, checks and `NOT NULL`s that the plan does not enforce, as its comments would name them.
+fn missing(table: &Table, declared: &Declared) -> Vec<String> {
+    let Table { mapping, shape, .. } = table;
+    let indexes = shape.indexes.iter().filter(|index| index.unique && !is_enforced(table, declared, index));
+    let indexes = indexes.map(|index| format!("unique index {} of {}", index.name, mapping.table));
+    let rules = declared.rules(table).into_iter().filter(|rule| !mapping.rules.contains(&rule.name));
+    indexes.chain(rules.map(|rule| rule.origin)).collect()
+}
+
+/// Whether the collection's key or one of the plan's indexes refuses the duplicates that `index` refuses.
+fn is_enforced(table: &Table, declared: &Declared, index: &Index) -> bool {
+    let mapping = &table.mapping;
+    if mapping.key.iter().all(|name| index.columns.contains(name)) {
+        return true;
+    }
+    let Ok(coverage) = declared.coverage(table, index) else { return false };
+    mapping.indexes.values().any(|planned| {
+        planned.unique
+            && (planned.condition.is_none() || planned.condition == coverage.condition)
+            && planned.fields.iter().all(|field| {
+                coverage.columns.iter().any(|(column, is_lower)| {
+                    field.field == mapping.field(column) && (field.ignore_case || !*is_lower)
+                })
+            })
+    })
+}
