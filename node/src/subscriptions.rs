@@ -21,7 +21,7 @@ use crate::store::StoreError;
 use crate::store::snapshot::VersionedSpace;
 use crate::transactions::{Host, Leader, scan};
 
-/// How long a subscription without workers keeps an event, unless it refuses writes when full.
+/// How long a subscription without workers keeps an event, if it [drops such events](SubscriptionInfo::drops_when_idle).
 const IDLE_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// The router has raised the format, but this node may not know yet.
@@ -142,7 +142,8 @@ impl Subscription<'_> {
         let total_max = self.leader.shard.backlogs_bytes_max(&self.node.config.limits);
         let bytes_max = self.leader.machine().queues.borrow().bytes_max(&queue, total_max);
         let retention_ms = clock::extend_retention(IDLE_RETENTION).as_secs().saturating_mul(1000);
-        let before_ms = clock::now_ms().saturating_sub(retention_ms);
+        let before_ms =
+            if queue.info.drops_when_idle() { clock::now_ms().saturating_sub(retention_ms) } else { 0 };
         let exceeded = queue.bytes > bytes_max
             || (queue.used_ms < before_ms
                 && self

@@ -48,7 +48,7 @@ pub use start::StartProgress;
 pub use subscription::{
     AcknowledgeRequest, Backlog, Delivery, DeliveryList, ExtendLeaseRequest, LeaseStatus, LeaseStatusList,
     PullRequest, RedriveRequest, RedriveResult, SeekRequest, SubscriptionList, SubscriptionOptions,
-    SubscriptionStatus, WhenFull,
+    SubscriptionStatus, WhenFull, WhenIdle,
 };
 pub use time_repair::{RepairTime, TIME_AHEAD_MS_MAX, TimeRepairPlan};
 pub use transaction::{AddRequest, BatchAdd, Numbers, TransactionOp};

@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::change::EventContext;
-use crate::http_api::{SubscriptionStatus, WhenFull, format_ttl};
+use crate::http_api::{SubscriptionStatus, WhenFull, WhenIdle, format_ttl};
 use crate::wire::{self, ChangeKind, ChangeRecord, Images, SubscriptionInfo};
 use crate::{ClusterMap, CollectionId};
 
@@ -100,6 +100,12 @@ impl SubscriptionInfo {
         self.not_before.as_ref().is_some_and(|field| !field.is_empty())
     }
 
+    /// Whether it drops the events that no worker comes for.
+    #[doc(hidden)]
+    pub fn drops_when_idle(&self) -> bool {
+        !self.refuse_when_full && !self.keep_when_idle()
+    }
+
     /// Applies what `not_before` implies: removals cancel jobs instead of being delivered, and no job is ever dropped.
     ///
     /// # Errors
@@ -128,6 +134,7 @@ impl SubscriptionInfo {
             dead_letters: collection_name(map, self.dead_letters).map(str::to_owned),
             retry_delay: format_ttl(self.retry_delay_ms),
             when_full: if self.refuse_when_full { WhenFull::Refuse } else { WhenFull::Drop },
+            when_idle: self.keep_when_idle().then_some(WhenIdle::Keep),
             consumers: self.consumers.clone().map(|consumers| consumers.names),
             not_before: self.not_before.clone(),
             backlog: None,

@@ -237,9 +237,10 @@ impl Cut {
         })
     }
 
-    /// The oldest data format that has the rules and indexes of its collections.
+    /// The oldest data format that has its rules, its indexes and the options of its subscriptions.
     pub(crate) fn data_format(&self) -> u32 {
-        self.collections.iter().map(Collection::data_format).max().unwrap_or(0)
+        let subscriptions = self.subscriptions.iter().flatten().map(Subscription::data_format);
+        self.collections.iter().map(Collection::data_format).chain(subscriptions).max().unwrap_or(0)
     }
 
     pub fn files(&self) -> impl Iterator<Item = &DataFile> {

@@ -200,7 +200,9 @@ impl Job<'_> {
         let name = format!("{}-{started_ms}-{}", cut.number, fingerprint(cut, self.options));
         let map = self.client.map().await?;
         // An older meta leader would drop the options that it does not know.
-        let needed = self.collections.iter().map(Collection::data_format).max().unwrap_or(0);
+        let formats = self.collections.iter().map(Collection::data_format);
+        let needed =
+            formats.chain(self.subscriptions.iter().map(Subscription::data_format)).max().unwrap_or(0);
         if needed > Feature::Backups.format() {
             format::check_nodes_for(map.wire(), needed).map_err(anyhow::Error::msg)?;
         }

@@ -12,7 +12,8 @@ use crate::transport::rest::{Outgoing, segment};
 
 impl Admin {
     /// Creates a subscription to the changes from now on, or replaces its options and keeps its backlog.
-    /// Turns the collection's change feed on if it is off. `consumers` and `not_before` stay unless they are set.
+    /// Turns the collection's change feed on if it is off. `consumers`, `not_before` and `when_idle` stay unless they
+    /// are set.
     ///
     /// # Errors
     /// [`Error::Conflict`] when the name belongs to a subscription of another collection, or a node is too old.

@@ -78,6 +78,11 @@ pub struct CreateSubscriptionArgs {
     /// Whether a full backlog drops its oldest events or refuses writes
     #[arg(long, default_value = "drop", value_parser = ["drop", "refuse"])]
     pub when_full: String,
+    /// Whether events are dropped after 24 hours without workers. Without it, the choice stays as it is, at first drop
+    ///
+    /// --when-full refuse also keeps them. keep raises the cluster to data format 6, like `borough cluster upgrade`.
+    #[arg(long, value_parser = ["drop", "keep"])]
+    pub when_idle: Option<String>,
     /// Let only these tokens pull and acknowledge: a token's name, or jwt:SUB. Without it, the list stays as it is
     ///
     /// Raises the cluster to data format 3, like `borough cluster upgrade`.

@@ -1,7 +1,7 @@
 //! `borough subscription create|list|show|seek|redrive|delete`.
 
 use anyhow::{Result, ensure};
-use borough_proto::http_api::{Backlog, SubscriptionOptions, WhenFull};
+use borough_proto::http_api::{Backlog, SubscriptionOptions, WhenFull, WhenIdle};
 
 use crate::cli::SubscriptionCommand;
 use crate::commands::apply::definitions::{lost_guarantees, options_of};
@@ -23,6 +23,9 @@ pub async fn run(command: SubscriptionCommand) -> Result<()> {
             options.max_attempts = args.max_attempts;
             options.retry_delay = args.retry_delay;
             options.when_full = if args.when_full == "refuse" { WhenFull::Refuse } else { WhenFull::Drop };
+            options.when_idle = args
+                .when_idle
+                .map(|choice| Some(if choice == "keep" { WhenIdle::Keep } else { WhenIdle::Drop }));
             let named = Some(args.consumers).filter(|names| !names.is_empty());
             options.consumers = (named.is_some() || args.any_consumer).then_some(named);
             options.not_before = (args.not_before.is_some() || args.immediate).then_some(args.not_before);

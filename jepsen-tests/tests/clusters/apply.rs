@@ -38,6 +38,7 @@ maxAttempts = 3
 deadLetters = "failed"
 retryDelay = "1.500s"
 whenFull = "refuse"
+whenIdle = "keep"
 consumers = ["worker"]
 "#;
 

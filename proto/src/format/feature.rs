@@ -91,6 +91,8 @@ pub enum Feature {
     KeylessDeadLetters,
     /// Dead letters can be queued again.
     Redrive,
+    /// A subscription can keep its events however long it has no workers.
+    KeptWhenIdle,
 
     // Erasure
     /// Erasure, which includes tracking the stored responses that have documents, and keeping no deleted key.
@@ -214,7 +216,11 @@ impl Feature {
             | Self::SingleUseInvitations
             | Self::ForcedRemoval
             | Self::TimeRepair => V5,
-            Self::CodedHints | Self::IngestedSnapshots | Self::LocalSplits | Self::TokenTimeRepair => V6,
+            Self::KeptWhenIdle
+            | Self::CodedHints
+            | Self::IngestedSnapshots
+            | Self::LocalSplits
+            | Self::TokenTimeRepair => V6,
         }
     }
 

@@ -26,6 +26,11 @@ pub struct SubscriptionOptions {
     pub retry_delay: Option<String>,
     #[serde(default)]
     pub when_full: WhenFull,
+    /// What happens to events after 24 hours without workers, unless `whenFull` is `refuse`. Absent (`None`) keeps the
+    /// choice, and `null` (`Some(None)`) resets it to `drop`. `keep` raises the cluster to data format 6.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<WhenIdle>))]
+    pub when_idle: Option<Option<WhenIdle>>,
     /// The only callers that may pull and acknowledge: 1 to 32 token names, or `jwt:SUB` for a JWT. They still need
     /// `read` on the collection. Absent (`None`) keeps the list, and `null` (`Some(None)`) removes it. Setting it
     /// raises the cluster to data format 3, after which nodes cannot be rolled back to an older release.
@@ -68,6 +73,18 @@ pub enum WhenFull {
     Refuse,
 }
 
+/// What happens to events after 24 hours without workers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum WhenIdle {
+    /// They are dropped, and pulls fail with 410 until a seek.
+    Drop,
+    /// They stay until the backlog is full.
+    Keep,
+}
+
 /// A subscription and its options.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -81,6 +98,9 @@ pub struct SubscriptionStatus {
     pub dead_letters: Option<String>,
     pub retry_delay: String,
     pub when_full: WhenFull,
+    /// Absent: `drop`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub when_idle: Option<WhenIdle>,
     /// Absent: every token that may read the collection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub consumers: Option<Vec<String>>,

@@ -24,7 +24,7 @@ function state({ backlog }) {
 }
 
 /** @param {Subscription} subscription */
-function showOptions({ name, collection, types, maxAttempts, deadLetters, retryDelay, whenFull, consumers, notBefore }) {
+function showOptions({ name, collection, types, maxAttempts, deadLetters, retryDelay, whenFull, whenIdle, consumers, notBefore }) {
   dialog(`Subscription ${name}`, facts({
     Collection: collection,
     Events: types.join(", ") || "All",
@@ -33,6 +33,7 @@ function showOptions({ name, collection, types, maxAttempts, deadLetters, retryD
     "Retry delay": retryDelay,
     "Dead letters": deadLetters ?? "None",
     "When full": whenFull === "drop" ? "Drop the oldest events" : "Refuse writes",
+    "Without workers": whenFull === "drop" && whenIdle !== "keep" ? "Drop events after 24 hours" : "Keep events",
     Consumers: consumers?.join(", ") ?? "Every token that may read the collection",
   }));
 }

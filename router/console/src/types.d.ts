@@ -54,7 +54,7 @@ interface ClusterEvent { timeMs: number; kind: string; severity?: string; messag
 
 interface Subscription {
   name: string; collection: string; types: string[]; maxAttempts: number | null; deadLetters: string | null;
-  retryDelay: string; whenFull: string; consumers?: string[]; notBefore?: string;
+  retryDelay: string; whenFull: string; whenIdle?: string; consumers?: string[]; notBefore?: string;
   backlog?: { events: number; bytes: number; leased: number; oldest: string | null; missing: number; unavailableShards: number; waiting?: number };
 }
 

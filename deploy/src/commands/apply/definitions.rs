@@ -87,7 +87,10 @@ fn is_default(member: &str, value: &Value) -> bool {
         ("types", Value::Array(types)) => types.len() == TYPES.len(),
         (_, Value::String(text)) => matches!(
             (member, text.as_str()),
-            ("type", "string") | ("scope", "collection") | ("retryDelay", "0s") | ("whenFull", "drop")
+            ("type", "string")
+                | ("scope", "collection")
+                | ("retryDelay", "0s")
+                | ("whenFull" | "whenIdle", "drop")
         ),
         _ => false,
     }

@@ -61,6 +61,8 @@ fn other_spellings_of_the_same_definitions_change_nothing() {
         (r#"field = "slug""#, r#"field = "slug", type = "string", ignoreCase = false"#),
         ("sortKey = true", "sortKey = true\nmaxBytes = false\nrequirePreconditions = false"),
         ("maxAttempts = 3", "maxAttempts = 3\nwhenFull = \"drop\"\nconsumers = false"),
+        ("maxAttempts = 3", "maxAttempts = 3\nwhenIdle = \"drop\""),
+        ("maxAttempts = 3", "maxAttempts = 3\nwhenIdle = false"),
     ] {
         assert_eq!(planned(&FILE.replace(from, to), true), "", "{to}");
     }

@@ -56,6 +56,7 @@ pub async fn bad_input(http: &Http) -> Result<()> {
         (define("deadLetters", json!("absent")), 404, "sorted"),
         (define("deadLetters", json!("users")), 409, "sortKey"),
         (define("whenFull", json!("block")), 400, "refuse"),
+        (define("whenIdle", json!("48h")), 400, "keep"),
         (define("retryDelay", json!("2h")), 400, "3600s"),
         (define("consumers", json!([])), 400, "null"),
         (define("consumers", json!(vec!["a"; 33])), 400, "1 to 32"),

@@ -32,6 +32,7 @@ fn features_of(change: &Change) -> Vec<Feature> {
                 (Feature::Subscriptions, true),
                 (Feature::Consumers, info.names_consumers()),
                 (Feature::Delays, info.delays_jobs()),
+                (Feature::KeptWhenIdle, info.keep_when_idle()),
             ]),
             _ => vec![Feature::Subscriptions],
         },
@@ -63,16 +64,23 @@ fn features_of_backup(change: &wire::BackupChange) -> Vec<Feature> {
             if !begin.subscriptions.is_empty() {
                 features.push(Feature::BacklogBackups);
             }
+            features.extend(begin.subscriptions.iter().flat_map(features_of_restored));
         }
         Some(BeginRound(begin)) => {
             features.push(Feature::Standby);
             features.extend(begin.collections.iter().flat_map(features_of_collection));
             features.extend(begin.indexes.iter().flat_map(features_of_index));
+            features.extend(begin.subscriptions.iter().flat_map(features_of_restored));
         }
         Some(ForcePromotion(_) | BuildIndexes(_)) => features.push(Feature::ForcedPromotion),
         _ => {}
     }
     features
+}
+
+/// The earlier options are as old as backups of subscriptions.
+fn features_of_restored(restored: &wire::RestoredSubscription) -> Vec<Feature> {
+    used([(Feature::KeptWhenIdle, restored.info.as_ref().is_some_and(|info| info.keep_when_idle()))])
 }
 
 fn features_of_collection(info: &wire::CollectionInfo) -> Vec<Feature> {

@@ -15,6 +15,8 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::SubscriptionChan
             let restoring = existing.as_ref().is_some_and(|info| info.restoring);
             let not_before = wanted.not_before.take().or_else(|| existing.as_ref()?.not_before.clone());
             wanted.not_before = not_before.filter(|field| !field.is_empty());
+            let keep_when_idle = wanted.keep_when_idle.or_else(|| existing.as_ref()?.keep_when_idle);
+            wanted.keep_when_idle = keep_when_idle.filter(|&keep| keep);
             if let Err(reason) = wanted.fit_to_jobs() {
                 return refuse(reason);
             }
@@ -315,6 +317,32 @@ mod tests {
             [None, Some("at"), None, Some("")].map(|field| put(&mut new, field)),
             [(false, 2, false), (false, 3, true), (false, 3, true), (false, 3, false)]
         );
+    }
+
+    #[test]
+    fn only_keeping_idle_events_needs_format_6_and_a_put_without_the_option_keeps_it() {
+        let info = |keep_when_idle| SubscriptionInfo { collection: 1, keep_when_idle, ..Default::default() };
+        let put = |catalog: &mut wire::Catalog, keep: Option<bool>| {
+            let change = wire::SubscriptionChange { name: "s".into(), action: Some(Action::Put(info(keep))) };
+            let reply = apply(catalog, Change::Subscription(change));
+            let map = catalog.map.as_ref().unwrap();
+            (reply.outdated_node, map.format, map.subscriptions[0].keep_when_idle)
+        };
+        let mut old = catalog("0.2.0+f2.run");
+        assert_eq!(
+            [Some(false), Some(true)].map(|keep| put(&mut old, keep)),
+            [(false, 2, None), (true, 2, None)]
+        );
+        let mut new = catalog("0.6.0+f6.run");
+        assert_eq!(
+            [None, Some(true), None, Some(false)].map(|keep| put(&mut new, keep)),
+            [(false, 2, None), (false, 6, Some(true)), (false, 6, Some(true)), (false, 6, None)]
+        );
+
+        let restored = wire::RestoredSubscription { info: Some(info(Some(true))), ..Default::default() };
+        let begin = wire::BeginRestore { subscriptions: vec![restored], ..Default::default() };
+        let reply = backup(&mut catalog("0.5.0+f5.run"), wire::backup_change::Action::BeginRestore(begin));
+        assert!(reply.outdated_node, "{reply:?}");
     }
 
     #[test]

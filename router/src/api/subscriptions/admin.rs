@@ -8,8 +8,8 @@ use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::exchange::cluster_time::now_ms;
 use borough_proto::format::Feature;
 use borough_proto::http_api::{
-    Backlog, SeekRequest, SubscriptionList, SubscriptionOptions, TOKEN_PREFIX, WhenFull, format_time,
-    parse_time,
+    Backlog, SeekRequest, SubscriptionList, SubscriptionOptions, TOKEN_PREFIX, WhenFull, WhenIdle,
+    format_time, parse_time,
 };
 use borough_proto::index::path;
 use borough_proto::limits::{CONSUMER_BYTES_MAX, CONSUMERS_MAX, FIELD_PATH_BYTES_MAX, RETRY_DELAY_MAX};
@@ -160,6 +160,7 @@ async fn definition(call: &Call<'_>, options: &SubscriptionOptions) -> Result<Su
         dead_letters,
         retry_delay_ms,
         refuse_when_full: options.when_full == WhenFull::Refuse,
+        keep_when_idle: options.when_idle.map(|choice| choice == Some(WhenIdle::Keep)),
         consumers: options.consumers.as_ref().map(|names| consumers(names.as_deref())).transpose()?,
         not_before: options.not_before.clone().map(Option::unwrap_or_default),
         ..Default::default()
@@ -199,9 +200,11 @@ async fn change(call: &Call<'_>, name: &str, action: Action) -> Result<bool, Ref
         return Err(invalid(header.as_str(), "is not supported: subscriptions have no ETags"));
     }
     if let Action::Put(info) = &action
-        && (info.names_consumers() || info.delays_jobs())
+        && (info.keep_when_idle() || info.names_consumers() || info.delays_jobs())
     {
-        let (field, feature) = if info.names_consumers() {
+        let (field, feature) = if info.keep_when_idle() {
+            ("whenIdle", Feature::KeptWhenIdle)
+        } else if info.names_consumers() {
             ("consumers", Feature::Consumers)
         } else {
             ("notBefore", Feature::Delays)
