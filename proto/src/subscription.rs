@@ -30,6 +30,15 @@ pub const MAX_ATTEMPTS_DEFAULT: u32 = 5;
 /// Completes "the name ...".
 pub const NAME_RULE: &str = "must be a letter, then up to 63 letters, digits, dots, _ or -";
 
+/// What to tell whoever gets a subscription that [drops idle events](SubscriptionInfo::drops_when_idle) by default.
+#[doc(hidden)]
+pub fn idle_warning(name: &str) -> String {
+    format!(
+        "subscription {name} drops its events after 24 hours without workers; to keep them, set whenIdle to \"keep\" \
+         (--when-idle keep), or to lose none even when it is full, set whenFull to \"refuse\" (--when-full refuse)"
+    )
+}
+
 /// Whether `name` follows [`NAME_RULE`].
 pub fn valid_name(name: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
@@ -138,6 +147,7 @@ impl SubscriptionInfo {
             consumers: self.consumers.clone().map(|consumers| consumers.names),
             not_before: self.not_before.clone(),
             backlog: None,
+            warnings: Vec::new(),
         }
     }
 }

@@ -31,7 +31,8 @@ pub async fn run(command: SubscriptionCommand) -> Result<()> {
             options.not_before = (args.not_before.is_some() || args.immediate).then_some(args.not_before);
             let admin = admin(&args.target)?;
             let before = admin.subscriptions().await?.into_iter().find(|found| found.name == args.name);
-            let shown = admin.put_subscription(&args.name, &options).await?;
+            let mut shown = admin.put_subscription(&args.name, &options).await?;
+            std::mem::take(&mut shown.warnings).iter().for_each(|warning| warn(warning));
             // `create` replaces the options, so leaving out a flag can take a guarantee away.
             if let Some(before) = before {
                 for loss in lost_guarantees(&options_of(&before)?, &options_of(&shown)?) {

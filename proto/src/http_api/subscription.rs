@@ -110,6 +110,9 @@ pub struct SubscriptionStatus {
     /// Absent in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backlog: Option<Backlog>,
+    /// Only in the response to a `PUT`: that it drops events without workers, unless the request asked for that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The unacknowledged events of a subscription.

@@ -96,6 +96,11 @@ fn is_default(member: &str, value: &Value) -> bool {
     }
 }
 
+/// Whether a subscription with these options drops the events that no worker comes for.
+pub fn drops_when_idle(options: &Members) -> bool {
+    set(options, "whenFull").is_none() && set(options, "whenIdle").is_none()
+}
+
 /// What a subscription no longer promises, given its options before and after a change.
 pub fn lost_guarantees(before: &Members, after: &Members) -> Vec<&'static str> {
     let losses = [

@@ -8,13 +8,13 @@ use std::fmt;
 use anyhow::{Result, ensure};
 use borough_proto::http_api::IndexDefinition;
 use borough_proto::index::{conflict, path};
-use borough_proto::subscription::TYPES;
+use borough_proto::subscription::{TYPES, idle_warning};
 use borough_proto::wire::SubscriptionInfo;
 use serde_json::Value;
 
 use super::check;
 use super::definitions::{
-    Collection, Definitions, Members, lost_guarantees, rules, set, short, short_index, text,
+    Collection, Definitions, Members, drops_when_idle, lost_guarantees, rules, set, short, short_index, text,
 };
 use super::usage::Usage;
 use super::write::{assignments, inline};
@@ -100,7 +100,11 @@ pub fn make(wanted: &Definitions, current: &Definitions, usage: &Usage, prune: b
         merged.indexes.extend(collection.indexes.clone());
     }
     for (name, options) in &wanted.subscriptions {
-        let options = plan.subscription(name, options, current.subscriptions.get(name));
+        let (found, is_chosen) = (current.subscriptions.get(name), text(options, "whenIdle").is_some());
+        let options = plan.subscription(name, options, found);
+        if drops_when_idle(&options) && !found.is_some_and(drops_when_idle) && !is_chosen {
+            plan.warnings.push(idle_warning(name));
+        }
         merged.subscriptions.insert(name.clone(), options);
     }
     for (name, options) in &merged.subscriptions {

@@ -204,6 +204,30 @@ fn the_defaults_that_delayed_jobs_imply_are_no_difference() {
 }
 
 #[test]
+fn a_subscription_that_starts_to_drop_idle_events_unasked_gets_a_warning() {
+    let file = |options: &str| {
+        let text = format!("[collections.c]\n[subscriptions.s]\ncollection = 'c'\n{options}");
+        read::parse(&text, false).unwrap()
+    };
+    for (before, after, warns) in [
+        (None, "", true),
+        (None, "whenIdle = 'keep'", false),
+        (None, "whenIdle = 'drop'", false),
+        (None, "whenFull = 'refuse'", false),
+        (None, "notBefore = 'at'", false),
+        (Some(""), "retryDelay = '1s'", false),
+        (Some("whenIdle = 'keep'"), "retryDelay = '1s'", false),
+        (Some("whenIdle = 'keep'"), "whenIdle = false", true),
+        (Some("whenFull = 'refuse'"), "whenFull = 'drop'", true),
+    ] {
+        let current = before.map(file).unwrap_or_default();
+        let plan = plan::make(&file(after), &current, &Usage::default(), false).unwrap();
+        let warned = plan.warnings.iter().any(|warning| warning.contains("24 hours without workers"));
+        assert_eq!(warned, warns, "from {before:?} to {after:?}");
+    }
+}
+
+#[test]
 fn indexes_that_could_not_be_ready_together_are_refused() {
     let index = |name: &str, options: &str| {
         format!("indexes.{name} = {{ fields = [{{ field = 'slug', {options} }}] }}\n")

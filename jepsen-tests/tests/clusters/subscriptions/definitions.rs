@@ -121,6 +121,27 @@ pub async fn commands(http: &Http) -> Result<()> {
         ensure!(out.contains(expected), "{line}: {out}");
     }
     borough(http, "subscription create cli --collection users", "", 0).await?.says("now drops its oldest")?;
+    for (flags, is_kept, warns) in [
+        ("", false, true),
+        (" --when-idle keep", true, false),
+        ("", true, false),
+        (" --when-idle drop", false, false),
+    ] {
+        let ran = borough(http, &format!("subscription create cli --collection users{flags}"), "", 0).await?;
+        check_eq!(
+            (ran.out.contains(r#""whenIdle":"keep""#), ran.err.contains("--when-idle keep")),
+            (is_kept, warns)
+        );
+        ensure!(!ran.out.contains("warnings"), "{}", ran.out);
+    }
+    for (choice, shown) in [(json!("keep"), json!("keep")), (Value::Null, Value::Null)] {
+        let options = json!({"collection": "users", "whenIdle": choice});
+        let status = http.put("/admin/v1/subscriptions/cli", &options).expect(200).await?.json()?;
+        check_eq!(
+            json!([status["whenIdle"], status["warnings"].is_array()]),
+            json!([shown, shown.is_null()])
+        );
+    }
     http.put("/v1/users/1", &json!({})).expect(200).await?;
     let deleted = borough(http, "subscription delete cli", "", 0).await?.says("unacknowledged events: 1")?;
     ensure!(deleted.out.is_empty(), "{}", deleted.out);

@@ -8,13 +8,13 @@ use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::exchange::cluster_time::now_ms;
 use borough_proto::format::Feature;
 use borough_proto::http_api::{
-    Backlog, SeekRequest, SubscriptionList, SubscriptionOptions, TOKEN_PREFIX, WhenFull, WhenIdle,
-    format_time, parse_time,
+    Backlog, SeekRequest, SubscriptionList, SubscriptionOptions, SubscriptionStatus, TOKEN_PREFIX, WhenFull,
+    WhenIdle, format_time, parse_time,
 };
 use borough_proto::index::path;
 use borough_proto::limits::{CONSUMER_BYTES_MAX, CONSUMERS_MAX, FIELD_PATH_BYTES_MAX, RETRY_DELAY_MAX};
 use borough_proto::problem::ProblemKind;
-use borough_proto::subscription::{MAX_ATTEMPTS_DEFAULT, NAME_RULE, TYPES, valid_name};
+use borough_proto::subscription::{MAX_ATTEMPTS_DEFAULT, NAME_RULE, TYPES, idle_warning, valid_name};
 use borough_proto::wire::subscription_change::{Action, Seek};
 use borough_proto::wire::{self, SubscriptionInfo};
 use borough_proto::{ShardId, unconfirmed};
@@ -54,15 +54,8 @@ pub async fn list(call: &Call<'_>) -> Result<Response, Refusal> {
 pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
     match call.head.method {
-        Method::GET | Method::HEAD => show(call, name, StatusCode::OK).await,
-        Method::PUT => {
-            if !valid_name(name) {
-                return Err(invalid("name", NAME_RULE));
-            }
-            let wanted = definition(call, &read_body(call, body).await?).await?;
-            let created = change(call, name, Action::Put(wanted)).await?;
-            show(call, name, if created { StatusCode::CREATED } else { StatusCode::OK }).await
-        }
+        Method::GET | Method::HEAD => Ok(json_value(StatusCode::OK, &status(call, name).await?)),
+        Method::PUT => put(call, body, name).await,
         Method::DELETE => {
             let subject = unconfirmed::subscription(name);
             match find(call, name).await {
@@ -78,6 +71,21 @@ pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Respons
     }
 }
 
+async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
+    if !valid_name(name) {
+        return Err(invalid("name", NAME_RULE));
+    }
+    let options: SubscriptionOptions = read_body(call, body).await?;
+    let wanted = definition(call, &options).await?;
+    let created = change(call, name, Action::Put(wanted)).await?;
+    let mut shown = status(call, name).await?;
+    let is_chosen = options.when_idle.flatten().or(shown.when_idle).is_some();
+    if shown.when_full == WhenFull::Drop && !is_chosen {
+        shown.warnings.push(idle_warning(name));
+    }
+    Ok(json_value(if created { StatusCode::CREATED } else { StatusCode::OK }, &shown))
+}
+
 /// `:seek`. It is recorded in the catalog, so a shard that is down follows when it returns.
 ///
 /// # Errors
@@ -87,7 +95,7 @@ pub async fn seek(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Respon
     let time_ms = request.time.as_deref().map(|time| seek_time(time, now_ms())).transpose()?;
     find(call, name).await?;
     change(call, name, Action::Seek(Seek { time_ms })).await?;
-    show(call, name, StatusCode::OK).await
+    Ok(json_value(StatusCode::OK, &status(call, name).await?))
 }
 
 /// A time in the future is probably a mistake, and would discard the whole backlog.
@@ -227,7 +235,7 @@ async fn change(call: &Call<'_>, name: &str, action: Action) -> Result<bool, Ref
 }
 
 /// A shard applies the current definition before it reports its backlog. So after a change, all must respond.
-async fn show(call: &Call<'_>, name: &str, status: StatusCode) -> Result<Response, Refusal> {
+async fn status(call: &Call<'_>, name: &str) -> Result<SubscriptionStatus, Refusal> {
     let (info, map) = (find(call, name).await?, call.map().await?);
     let shards: Vec<_> =
         map.shards().iter().map(|shard| settled_backlog(call, &info, ShardId(shard.id))).collect();
@@ -257,7 +265,7 @@ async fn show(call: &Call<'_>, name: &str, status: StatusCode) -> Result<Respons
     backlog.waiting = (waiting > 0 || info.delays_jobs()).then_some(waiting);
     let mut shown = info.status(&map);
     shown.backlog = Some(backlog);
-    Ok(json_value(status, &shown))
+    Ok(shown)
 }
 
 /// Waits for a seek to finish, for up to half of the request's time.
