@@ -15,6 +15,7 @@ use crate::state::txn::Table;
 use crate::state::{self, Visibility, stored_key};
 use crate::store::{Space, StoreError};
 
+mod backlog_risks;
 mod changes;
 pub(crate) mod checkpoints;
 pub(crate) mod cost;

@@ -23,6 +23,18 @@ use crate::transactions::{Host, Leader, scan};
 
 /// How long a subscription without workers keeps an event, if it [drops such events](SubscriptionInfo::drops_when_idle).
 const IDLE_RETENTION: Duration = Duration::from_secs(24 * 3600);
+/// A health condition warns from this age on.
+const IDLE_WARNING: Duration = Duration::from_secs(12 * 3600);
+/// How long that warning lasts at least. After a cluster was stopped, nobody has seen it and no worker could come.
+const WARNED_MIN: Duration = Duration::from_secs(3600);
+/// A health condition also warns of a backlog that is this full.
+const NEARLY_FULL_PERCENT: u64 = 80;
+
+/// The time that is `age` ago, not counting jumps of the clock.
+fn ago_ms(age: Duration) -> u64 {
+    let now_ms = clock::now_ms();
+    now_ms.saturating_sub(clock::extend_retention(age).as_secs().saturating_mul(1000))
+}
 
 /// The router has raised the format, but this node may not know yet.
 fn check_format(map: &ClusterMap, feature: Feature) -> Result<(), Fault> {
@@ -135,22 +147,32 @@ impl Subscription<'_> {
         self.propose(task, None).await.map(|_| true)
     }
 
+    /// Also notes the limits that it is about to exceed.
     async fn exceeded_limits(&self, queue: Arc<Queue>) -> Result<Option<wire::DropEvents>, Fault> {
+        let risks = &self.leader.machine().backlog_risks;
         if queue.refuses() || queue.info.restoring || queue.events == 0 {
+            risks.note(self.id, wire::BacklogRisk::default());
             return Ok(None);
         }
         let total_max = self.leader.shard.backlogs_bytes_max(&self.node.config.limits);
         let bytes_max = self.leader.machine().queues.borrow().bytes_max(&queue, total_max);
-        let retention_ms = clock::extend_retention(IDLE_RETENTION).as_secs().saturating_mul(1000);
-        let before_ms =
-            if queue.info.drops_when_idle() { clock::now_ms().saturating_sub(retention_ms) } else { 0 };
-        let exceeded = queue.bytes > bytes_max
-            || (queue.used_ms < before_ms
-                && self
-                    .read(move |space| state::first_ms(space, &queue))
-                    .await?
-                    .is_some_and(|ms| ms < before_ms));
+        let (is_full, nearly_full) =
+            (queue.bytes > bytes_max, queue.bytes > bytes_max / 100 * NEARLY_FULL_PERCENT);
+        let idle_since_ms = self.idle_since_ms(queue).await?;
+        let warned_for = risks.note(self.id, wire::BacklogRisk { idle_since_ms, nearly_full });
+        let before_ms = if warned_for >= WARNED_MIN { ago_ms(IDLE_RETENTION) } else { 0 };
+        let exceeded = is_full || idle_since_ms.is_some_and(|since_ms| since_ms < before_ms);
         Ok(exceeded.then_some(wire::DropEvents { bytes_max, before_ms }))
+    }
+
+    /// Since when the next event to be dropped for its age has waited for a worker, if that deserves a warning.
+    async fn idle_since_ms(&self, queue: Arc<Queue>) -> Result<Option<u64>, Fault> {
+        let (used_ms, before_ms) = (queue.used_ms, ago_ms(IDLE_WARNING));
+        if !queue.info.drops_when_idle() || used_ms >= before_ms {
+            return Ok(None);
+        }
+        let first_ms = self.read(move |space| state::first_ms(space, &queue)).await?;
+        Ok(first_ms.filter(|&first_ms| first_ms < before_ms).map(|first_ms| first_ms.max(used_ms)))
     }
 
     /// Lets the documents of a restored collection expire, once all of them are installed.

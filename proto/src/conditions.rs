@@ -102,6 +102,7 @@ kinds! {
 
     JOB_TIMES_UNREADABLE "job_times_unreadable" "jobs";
     JOBS_HELD_BACK "jobs_held_back" "jobs";
+    JOBS_AT_RISK "jobs_at_risk" "jobs";
 
     TOKEN_EXPIRING "token_expiring" "tokens";
 

@@ -160,6 +160,10 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
                 .filter(|_| view.is_leader)
                 .map(|machine| machine.held_back_jobs())
                 .unwrap_or_default(),
+            backlog_risks: machine
+                .filter(|_| view.is_leader)
+                .map(|machine| machine.backlog_risks.report(&machine.queues.borrow()))
+                .unwrap_or_default(),
             engine: node.engine_of(&group).to_wire().into(),
             scrub_index,
             scrub_hash,

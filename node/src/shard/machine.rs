@@ -14,6 +14,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::Clock;
+use super::backlog_risks::BacklogRisks;
 use super::checkpoints::Checkpoints;
 use super::cost::Estimator;
 use super::locks::Locks;
@@ -51,6 +52,7 @@ pub struct ShardMachine {
     pub(super) loaded_space: Mutex<Option<Instance>>,
     /// Since when each subscription has been [stalled](Memory::is_stalled). Reports must not wait for `memory`.
     pub(super) stalls: Mutex<BTreeMap<u64, tokio::time::Instant>>,
+    pub(crate) backlog_risks: BacklogRisks,
     pub indexes: ArcSwap<Indexes>,
     /// Read-locked by each step of an index build, which reads documents' keys and then logs them.
     pub(crate) index_steps: tokio::sync::RwLock<()>,
@@ -109,6 +111,7 @@ impl ShardMachine {
             memory: Mutex::default(),
             loaded_space: Mutex::default(),
             stalls: Mutex::default(),
+            backlog_risks: BacklogRisks::default(),
             indexes: ArcSwap::default(),
             rows: RwLock::default(),
             row_cache: RowCache::default(),

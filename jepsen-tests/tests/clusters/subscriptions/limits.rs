@@ -11,6 +11,7 @@ use jepsen_tests::wait::until;
 use serde_json::json;
 
 use super::{HELD_BYTES_MAX, Queue, numbers};
+use crate::slow::remedies::Operator;
 
 /// Four of these fill a backlog.
 pub fn large(n: u8) -> String {
@@ -20,8 +21,14 @@ pub fn large(n: u8) -> String {
 pub async fn drops(cluster: &Cluster) -> Result<()> {
     let http = &cluster.http();
     let queue = Queue::new(http, "abandoned", json!({})).await?;
+    let operator = Operator::at(http.base());
     for n in 0..5 {
         queue.add("a", large(n)).await?;
+        if n == 2 {
+            let found = operator.finds("subscription abandoned drops its oldest jobs").await?;
+            ensure!(found.fix.contains("--when-full refuse"), "{found:?}");
+            check_eq!(queue.backlog("missing").await?, 0);
+        }
     }
     queue.wait_at_most("bytes", HELD_BYTES_MAX / 2).await?;
     let problem = queue.call("pull", json!({"wait": "20s"})).refused(ProblemKind::POSITION_EXPIRED).await?;
@@ -35,7 +42,7 @@ pub async fn drops(cluster: &Cluster) -> Result<()> {
     let before = metric(cluster, "borough_subscription_backlog_events").await?;
     queue.seek(json!({"time": "now"})).await?;
     check_eq!(metric(cluster, "borough_subscription_backlog_events").await?, before - 3.0);
-    Ok(())
+    operator.passes("jobs").await
 }
 
 pub async fn metric(cluster: &Cluster, name: &str) -> Result<f64> {

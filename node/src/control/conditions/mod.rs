@@ -75,6 +75,7 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
 
     jobs::conditions,
     jobs::held_back,
+    jobs::at_risk,
 
     nodes::conditions,
     nodes::starting,

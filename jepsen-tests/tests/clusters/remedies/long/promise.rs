@@ -20,7 +20,7 @@ use crate::slow::damage::{block_repair, lost_files};
 use crate::slow::remedies::{Operator, admin, back_up, open_files, restart, tokens};
 
 /// Only the unit tests in `node/src/control/conditions/survival/` cover these.
-const NOT_PROVOKED: [Kind; 14] = [
+const NOT_PROVOKED: [Kind; 15] = [
     // They take hours, or much data or load.
     Kind::OPERATION_STUCK,
     Kind::SCRUB_OVERDUE,
@@ -29,6 +29,7 @@ const NOT_PROVOKED: [Kind; 14] = [
     Kind::SHARDS_BEHIND,
     Kind::KEYS_REFUSED,
     Kind::JOBS_HELD_BACK,
+    Kind::JOBS_AT_RISK,
     Kind::SPLIT_LACKS_ROOM,
     // They need a certain history of operations.
     Kind::COPY_RESTARTED,
