@@ -23,7 +23,10 @@ pub fn duration(text: &str) -> Result<Duration, &'static str> {
     };
     let duration = parse(text).or_else(days);
     let duration = duration.filter(|duration| !duration.is_zero() && *duration <= DURATION_MAX);
-    duration.ok_or("expected a positive duration with a unit, such as 30s, 15m, 1.5h, 7d or 2w")
+    duration.ok_or(
+        "expected a positive duration with a unit, such as 30s, 15m, 1.5h, 7d or 2w; \
+         m means minutes, so write months and years in days, such as 180d or 365d",
+    )
 }
 
 /// Reads `5000`, `10MB` or `1 GiB` as bytes.

@@ -76,7 +76,7 @@ pub struct BackupArgs {
     /// Take a full backup when the last one is this old
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "7d")]
     pub full_every: Duration,
-    /// Delete chains whose last cut is older, except the newest [default: delete none]
+    /// Delete chains whose last cut is older than this, such as 30d, except the newest [default: delete none]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub keep: Option<Duration>,
     /// Share full backups among N workers. Worker 1 takes the cuts

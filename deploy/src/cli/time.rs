@@ -79,5 +79,8 @@ mod tests {
         for text in ["30", "6M", "0s", "-1h", "999999d"] {
             assert!(duration(text).is_err(), "{text}");
         }
+        for text in ["6M", "6mo", "6 months", "1y"] {
+            assert!(duration(text).unwrap_err().contains("180d"), "{text}");
+        }
     }
 }

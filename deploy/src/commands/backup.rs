@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::task::TaskTracker;
 
 use crate::cli::{BackupArgs, BackupCommand, BucketArgs, Expiry, RestoreArgs};
+use crate::exit::warn;
 use crate::hints::explain;
 use crate::shutdown;
 use metrics::Metrics;
@@ -34,6 +35,8 @@ const REPORT_MAX: Duration = Duration::from_secs(3);
 /// For learning early that a restore is not allowed.
 const RIGHT_CHECK_MAX: Duration = Duration::from_secs(5);
 const CHECK_MOUNT: &str = "if you expected earlier backups there, check the location and its mount";
+const KEEPS_LITTLE: &str = "--keep is shorter than the time between backups, so this job deletes every chain but the newest; \
+                            m means minutes, so write months in days, such as --keep 180d";
 
 pub async fn run(command: BackupCommand) -> Result<()> {
     match command {
@@ -66,6 +69,11 @@ fn open(location: &str, bucket: &BucketArgs, create: bool) -> Result<Storage> {
 }
 
 async fn back_up(args: &BackupArgs) -> Result<()> {
+    let every = args.every.or(args.continuous.then_some(CONTINUOUS));
+    // Not refused, because it is also a way to keep only the newest chain.
+    if args.keep.zip(every).is_some_and(|(keep, every)| keep < every) {
+        warn(KEEPS_LITTLE);
+    }
     let tasks = TaskTracker::new();
     let stop = shutdown::on_signal(&tasks)?;
     let storage = match open(&args.to, &args.bucket, true) {
@@ -85,7 +93,6 @@ async fn back_up(args: &BackupArgs) -> Result<()> {
     if let Some(addr) = args.metrics_listen {
         output.notice(&format!("metrics: http://{}/metrics", metrics.serve(addr, &tasks).await?));
     }
-    let every = args.every.or(args.continuous.then_some(CONTINUOUS));
     let mut options = BackupOptions::default();
     options.full = args.full;
     options.full_every = args.full_every;

@@ -71,7 +71,7 @@ pub async fn subscribed(cluster: &Cluster) -> Result<()> {
 
 pub async fn vanished(cluster: &Cluster) -> Result<()> {
     let (shell, away) = (Shell::new(cluster, "vanished"), cluster.dir().join("away"));
-    let line = shell.words("backup run --to @ --every 300ms --metrics-listen 127.0.0.1:0");
+    let line = shell.words("backup run --to @ --every 300ms --keep 200ms --metrics-listen 127.0.0.1:0");
     let mut worker = Process::start("backup", cluster.dir(), &line, &shell.env)?;
     printed(&worker, "incremental", 1).await?;
     fs::rename(&shell.backup, &away)?;
@@ -81,6 +81,7 @@ pub async fn vanished(cluster: &Cluster) -> Result<()> {
     fs::rename(&away, &shell.backup)?;
     printed(&worker, "incremental", cuts + 1).await?;
     let log = worker.stderr();
+    ensure!(log.contains("warning: --keep is shorter"), "{log}");
     let url = log.lines().find_map(|line| line.strip_prefix("metrics: ")?.strip_suffix("/metrics"));
     let page = String::from_utf8(Http::new(url.context("no URL")?)?.get("/metrics").expect(200).await?.body)?;
     ensure!(page.contains("\nborough_backup_full_total 1\n") && !page.contains("failures_total 0"), "{page}");
