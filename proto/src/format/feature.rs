@@ -73,6 +73,8 @@ pub enum Feature {
     RecordedImages,
     /// Each collection has a share of the space for change records.
     ChangeShares,
+    /// Trimming a collection's change records expires no position in another collection's feed.
+    SeparateExpiry,
     /// Subscriptions and their backlogs.
     Subscriptions,
     /// A subscription lists its consumers.
@@ -217,6 +219,7 @@ impl Feature {
             | Self::ForcedRemoval
             | Self::TimeRepair => V5,
             Self::KeptWhenIdle
+            | Self::SeparateExpiry
             | Self::CodedHints
             | Self::IngestedSnapshots
             | Self::LocalSplits
@@ -297,6 +300,7 @@ pub(crate) const GAINS: [(u32, &[&str]); 4] = [
         V6,
         &[
             "storing the advice in refused writes as codes, so that newer releases can improve its wording",
+            "resuming the watch of a quiet collection after other collections' changes were trimmed",
             "splits on fjall that copy the data only once, within each node",
             "correcting the expiry of tokens in `borough cluster repair-time`",
         ],

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use borough_proto::format::Feature;
 use borough_proto::wire::{self, HashRange, Hold};
 use bytes::Bytes;
 use prost::Message;
@@ -165,6 +166,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 parts,
             }),
         };
+        if let [split] = inherited.as_slice()
+            && self.header.has(Feature::SeparateExpiry)
+        {
+            joined.reserves = split.reserves.as_ref().map(|reserves| reserves.emptied(self.trimmed()));
+        }
         self.edit_rules(|rules| *rules = joined);
         let mut holds = BTreeMap::<&str, Hold>::new();
         for (name, hold) in sources.iter().flat_map(|source| &source.holds) {

@@ -6,6 +6,9 @@
 //!
 //! Records move to a reserve because holds, backups and merges rely on one position below which the log is
 //! gone. Trimming each collection separately would need such a position for each.
+//!
+//! From format 6, even an empty reserve notes the last record that its collection has lost, and a split passes that on.
+//! A watcher of a quiet collection can therefore resume however far the log has been trimmed.
 
 use std::collections::BTreeMap;
 
@@ -50,6 +53,18 @@ struct Reserve {
     /// No record is left up to this position. Scans start there, past the engine's tombstones.
     #[prost(uint64, tag = "3")]
     cleared: u64,
+}
+
+impl Reserves {
+    /// Without their records, which all lie at or before `trimmed` and now count as lost.
+    pub(super) fn emptied(&self, trimmed: Mark) -> Self {
+        let emptied = |own: &Reserve| Reserve {
+            dropped: if own.bytes > 0 { trimmed } else { own.dropped },
+            ..Reserve::default()
+        };
+        let collections = self.collections.iter().map(|(&id, own)| (id, emptied(own))).collect();
+        Self { floor: self.floor, collections }
+    }
 }
 
 /// The key in a collection's reserve for the log's key `key`.
@@ -161,7 +176,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         (key, value): (&Bytes, &Bytes),
         record: &Outline,
     ) -> bool {
-        let floor = Mark { position: self.header.changes_trimmed, time_ms: self.header.changes_trimmed_ms };
+        let floor = self.trimmed();
         let reserves = reserves.get_or_insert_with(|| Reserves { floor, ..Reserves::default() });
         if !self.rules.collections.contains_key(&record.collection) {
             return false;
@@ -176,6 +191,32 @@ impl<V: View + ?Sized> Apply<'_, V> {
             own.dropped = record.mark();
         }
         fits
+    }
+
+    /// Notes that the oldest record of the log is trimmed without being offered to a reserve.
+    pub(super) fn note_lost(&self, reserves: &mut Option<Reserves>, record: &Outline) {
+        // Positions from before a merge are in no common order, so they all expire together.
+        let merged = self
+            .rules
+            .history
+            .as_ref()
+            .map(|merge| Mark { position: merge.position, time_ms: merge.time_ms });
+        if self.header.has(Feature::SeparateExpiry)
+            && merged.is_none_or(|merged| record.mark().position > merged.position)
+        {
+            let floor = self.trimmed().max(merged.unwrap_or_default());
+            let reserves = reserves.get_or_insert_with(|| Reserves { floor, ..Reserves::default() });
+            if self.rules.collections.contains_key(&record.collection) {
+                reserves.collections.entry(record.collection).or_default().dropped = record.mark();
+            }
+        } else if let Some(reserves) = reserves {
+            reserves.floor = record.mark();
+        }
+    }
+
+    /// The newest record that has left the log.
+    pub(super) fn trimmed(&self) -> Mark {
+        Mark { position: self.header.changes_trimmed, time_ms: self.header.changes_trimmed_ms }
     }
 
     /// Removes the reserved records that are too old, unreadable or beyond their share, until `budget` bytes are gone.

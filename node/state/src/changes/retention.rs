@@ -179,8 +179,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let mut kept = false;
             if shares_limit && *why != Why::Age {
                 kept = self.offer(&mut reserves, (key, value), record);
-            } else if let Some(reserves) = &mut reserves {
-                reserves.floor = record.mark();
+            } else {
+                self.note_lost(&mut reserves, record);
             }
             match why {
                 Why::Age => self.swept.changes_aged += 1,

@@ -41,7 +41,7 @@ pub struct Rules {
     /// Set only by [`Self::for_read`]: where its part of that history was trimmed.
     #[prost(message, optional, tag = "6")]
     pub trimmed: Option<Rule>,
-    /// Set once the size limit has been shared among collections. Format 3.
+    /// Set once the size limit has been shared among collections (format 3), or anything was trimmed (format 6).
     #[prost(message, optional, tag = "240")]
     pub(super) reserves: Option<Reserves>,
 }

@@ -340,10 +340,30 @@ fn a_busy_collection_does_not_trim_the_share_of_a_quiet_one() {
     assert!(stored(&shard, keys::RESERVED_CHANGE).is_empty() && stored(&shard, keys::CHANGE).is_empty());
 }
 
+#[test]
+fn from_format_6_a_position_expires_only_with_a_record_of_its_own_collection() {
+    for (format, resumes) in [(format::V5, false), (format::V6, true)] {
+        let upgrade = wire::Command { format, ..Default::default() };
+        let mut shard = shard_after([recording(u64::MAX), vec![upgrade]].concat());
+        let start = end(&shard);
+        shard.op(10, put("quiet", "{}"));
+        let seen = end(&shard);
+        shard.op(20, wire::Op { collection: 2, ..put("busy", "{}") });
+        trim(&mut shard, 1000, 500);
+        assert!(stored(&shard, keys::CHANGE).is_empty());
+        shard.op(1000, put("late", "{}"));
+        assert_eq!(read(&shard, 1, seen).ok().map(|records| records.len()), resumes.then_some(1));
+        assert!(read(&shard, 1, start).is_err() && read(&shard, 2, seen).is_err());
+        assert!(follow(&shard, &mut query(seen, 100, ChangeFilter::default())).is_err());
+    }
+}
+
 proptest! {
     #[test]
     fn a_shared_limit_loses_no_record_silently(
-        log in logs([recording(600), vec![upgrade()]].concat()),
+        log in prop_oneof![Just(format::V3), Just(format::V6)].prop_flat_map(|format| {
+            logs([recording(600), vec![wire::Command { format, ..Default::default() }]].concat())
+        }),
         before_ms in 0..200_u64,
     ) {
         let mut shard = shard_after(log.clone());

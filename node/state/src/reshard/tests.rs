@@ -355,6 +355,28 @@ fn a_full_journal_or_a_seek_ends_the_copy_but_not_the_writes() {
     }
 }
 
+#[test]
+fn a_split_expires_no_position_of_a_quiet_collection() {
+    let mut sources = [(HashRange::ALL, source(0, 2000))];
+    let [(_, shard)] = &mut sources;
+    let upgrade = wire::Command { format: borough_proto::format::V6, ..Default::default() };
+    shard.apply(upgrade.clone());
+    let start = shard.header().end_of(shard.index);
+    (0..100).for_each(|_| drop(write_one(shard, "busy", "{}")));
+    let mut targets = [(LOW, target()), (HIGH, target())];
+    targets.iter_mut().for_each(|(_, to)| drop(to.apply(upgrade.clone())));
+    begin(&mut sources);
+    switch(&mut sources, &mut targets);
+    for (_, to) in &targets {
+        let rules = Rules::load(&to.view, &to.header()).unwrap();
+        let resumes = |collection: u32| {
+            let filter = ChangeFilter { collection: Some(collection), ..Default::default() };
+            crate::changes::oldest(&to.header(), &rules, &filter).unwrap().0 <= start
+        };
+        assert_eq!([1, 2].map(resumes), [false, true]);
+    }
+}
+
 /// Trimming by position alone would take the whole history of the source with the lower positions first.
 #[test]
 fn a_merge_of_full_feeds_expires_no_token() {
