@@ -50,6 +50,8 @@ fn update_item() {}
 fn delete_all() {}
 
 /// Delete the documents of one id in every collection
+///
+/// Those of unsorted collections go last, so that an interrupted deletion can be found by them.
 #[utoipa::path(post, path = "/v1/partitions/{id}:deleteAll", operation_id = "deletePartition", tag = "partitions",
     params(OfId, Idempotency, Session, Timeout),
     request_body(content = DeleteAllRequest, example = json!({"erase": false})),

@@ -8,7 +8,7 @@ use borough_proto::wire::op::Action;
 use borough_proto::wire::subscription_call::Call;
 use borough_proto::wire::{self, Fault, FaultCode, catalog_command::Change, data_reply::Result as Answer};
 use borough_proto::write::delete_all;
-use borough_proto::{ClusterMap, format};
+use borough_proto::{ClusterMap, CollectionId, format};
 use prost::Message as _;
 use tokio::time::Instant;
 
@@ -70,7 +70,7 @@ pub(super) async fn serve_write(
     Ok((Answer::Write(reply), index))
 }
 
-/// Brings the collections of a `:deleteAll` up to date with the leader's map.
+/// Brings the collections of a `:deleteAll` up to date with the leader's map, and into the order of their deletion.
 fn choose_collections(map: &ClusterMap, all: &mut wire::DeleteAll) -> Result<(), Fault> {
     if std::mem::take(&mut all.include_new) {
         delete_all::include_new(map, all);
@@ -83,6 +83,9 @@ fn choose_collections(map: &ClusterMap, all: &mut wire::DeleteAll) -> Result<(),
     }
     // A restore that the sender did not know of is ordered after its request.
     all.collections.retain(|&id| map.restore_of(id).is_none());
+    // An id's own document, such as a tenant's, goes last, so that an interrupted deletion can be found by it.
+    all.collections
+        .sort_by_key(|&id| map.collection_by_id(CollectionId(id)).is_some_and(|info| !info.sort_key));
     Ok(())
 }
 
@@ -173,6 +176,21 @@ mod tests {
         assert_eq!(choose(true, true), Err(FaultCode::Restoring));
         assert_eq!(choose(true, false), Ok(vec![1]));
         assert_eq!(choose(false, true), Ok(vec![1]));
+    }
+
+    #[test]
+    fn unsorted_collections_are_deleted_from_last() {
+        let info = |id: u32| wire::CollectionInfo {
+            id,
+            name: format!("c{id}"),
+            sort_key: id.is_multiple_of(2),
+            ..Default::default()
+        };
+        let collections = (1..=4).map(info).collect();
+        let map = wire::ClusterMap { epoch: 1, collections, next_collection: 5, ..Default::default() };
+        let mut all = wire::DeleteAll { collections: vec![1, 2], include_new: true, ..Default::default() };
+        choose_collections(&ClusterMap::try_from(map).unwrap(), &mut all).unwrap();
+        assert_eq!(all.collections, [2, 4, 1, 3]);
     }
 
     #[tokio::test(start_paused = true)]
