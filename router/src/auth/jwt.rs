@@ -203,9 +203,18 @@ fn principal(config: &JwtConfig, claims: &Value, public: &[Grant]) -> Result<Pri
 /// An absent claim never matches, and gives no partition.
 fn granted(grant: &GrantConfig, claims: &Value) -> Option<Grant> {
     let own_claim = grant.own_claim.as_deref().unwrap_or("sub");
-    let partition = if grant.own { Some(text(claim(claims, own_claim))?.to_owned()) } else { None };
+    let partition = if grant.own { Some(id_in(claim(claims, own_claim)?)?) } else { None };
     let applies = grant.when.iter().all(|(name, wanted)| has(claims, name, wanted));
     applies.then(|| Grant::new(grant.rights.clone(), grant.collections.clone(), partition))
+}
+
+/// Other numbers than 64-bit integers are rounded when they are parsed, and could name another user's id.
+fn id_in(value: &Value) -> Option<String> {
+    if value.is_i64() || value.is_u64() {
+        Some(value.to_string())
+    } else {
+        text(Some(value)).map(str::to_owned)
+    }
 }
 
 fn text(value: Option<&Value>) -> Option<&str> {

@@ -143,6 +143,9 @@ async fn only_valid_tokens_get_the_grants_of_their_claims() -> Result<()> {
     for (claim, value, status) in [
         ("org", json!("7"), 201),
         ("org", json!("8"), 403),
+        ("org", json!(7), 200),
+        ("org", json!(8), 403),
+        ("org", json!(7.0), 403),
         ("org", json!(null), 403),
         ("realm", json!(null), 403),
         ("verified", json!("true"), 403),
