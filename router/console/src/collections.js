@@ -101,6 +101,12 @@ function parseField(text) {
   return { field, type: types[0], ...Object.fromEntries(chosen.map(([, member]) => [member, true])) };
 }
 
+const SCOPES = [
+  ["collection", "Collection: queries of all documents"],
+  ["partition", "Partition: queries of one id in a sorted collection"],
+  ["global", "Global: faster queries by the first field, slower writes"],
+];
+
 /** For example `byCityAge`. @param {IndexField[]} fields */
 const nameFor = (fields) =>
   `by${fields.flatMap((part) => part.field.match(/[a-z0-9]+/gi) ?? []).map(capitalized).join("")}`.slice(0, 64);
@@ -111,7 +117,8 @@ export async function showIndexes(collection, suggested) {
   const list = div("card");
   /** @param {Index} index */
   const row = ({ name, fields, unique, scope, where, state }) => [
-    name, div("wrap", code(fields.map(spelled).join(", "), where && ` where ${where}`), unique && " (unique)", scope === "global" && " (global)"),
+    name, div("wrap", code(fields.map(spelled).join(", "), where && ` where ${where}`), unique && " (unique)",
+      scope !== "collection" && ` (${scope})`),
     badge(state),
     button("Delete…", () => ask(`Delete index ${name}?`, "Queries that need it will fail.", submit("Delete", "danger"),
       () => admin("DELETE", `${base}/${name}`).then(load))),
@@ -131,9 +138,9 @@ export async function showIndexes(collection, suggested) {
     suggested && muted("A field without a type is a string. Check the types against your documents."),
     field("Only documents where", "where", { placeholder: "deletedAt = null" }),
     checkbox("Unique", "unique"),
-    checkbox("Global: faster queries by the first field, slower writes", "global"),
-  ], submit("Create index"), async ({ name, fields, unique, global, where }) => {
-    const definition = { fields: split(fields).map(parseField), unique: Boolean(unique), scope: global && "global", where: where || undefined };
+    labelled("Scope", h("select", { name: "scope" }, SCOPES.map(([value, label]) => h("option", { value }, label)))),
+  ], submit("Create index"), async ({ name, fields, unique, scope, where }) => {
+    const definition = { fields: split(fields).map(parseField), unique: Boolean(unique), scope, where: where || undefined };
     const index = await admin("PUT", `${base}/${encodeURIComponent(name)}`, definition);
     toast(index.state === "ready" ? `${name} is ready.` : `Building ${name}. Operations shows the progress.`);
     if (index.warnings) dialog(`${name} disagrees with another index`, index.warnings.map(warning));

@@ -1,9 +1,9 @@
 // The document editor. Every save is conditional; on a conflict it shows both versions.
 import { hasStatus, may } from "./api.js";
 import { checkObject, compact, pretty } from "./json.js";
-import { load, remove, removeAll, save } from "./store.js";
+import { countAll, load, remove, removeAll, save } from "./store.js";
 import {
-  amount, ask, button, checkbox, code, dialog, div, field, form, h, labelled, muted, plural, replace, submit, time, toast, warning,
+  amount, ask, button, caution, checkbox, code, dialog, div, field, form, h, labelled, muted, plural, replace, submit, time, toast, warning,
 } from "./ui.js";
 
 /** @param {string} text @param {string} label */
@@ -92,8 +92,11 @@ export async function editDocument(key, changed) {
 }
 
 /** @param {string} collection @param {string} id @param {Action} changed */
-export function deleteItems(collection, id, changed) {
-  ask("Delete all items of this id?", code(`${collection} / ${id}`), submit("Delete items", "danger"), async () => {
+export async function deleteItems(collection, id, changed) {
+  // An id with too many items to count must still be deletable.
+  const items = await countAll(collection, id).then((count) => plural(count, "item"), () => "all items, which could not be counted,");
+  const content = [code(`${collection} / ${id}`), caution(`This deletes ${items} and ignores any filter or range of sort keys.`)];
+  ask("Delete all items of this id?", content, submit("Delete items", "danger"), async () => {
     const total = await removeAll(collection, id).finally(changed);
     toast(`Deleted ${plural(total, "item")}`);
   });

@@ -86,8 +86,9 @@ function documentTable(rows, changed) {
   const sorted = rows.some((row) => row.key.sort);
   const names = [...new Set(rows.flatMap((row) => [...row.fields.keys()]))]
     .filter((name) => sorted || name !== "id").slice(0, COLUMNS_MAX);
+  // A sort key wraps, or a long id would hide it.
   const cells = rows.map(({ key, fields }) => [
-    button(code(key.id, sorted && ` / ${key.sort}`), () => editDocument(key, changed), { class: "link clip" }),
+    button(code(key.id, sorted && ` / ${key.sort}`), () => editDocument(key, changed), { class: sorted ? "link clip wrap" : "link clip" }),
     ...names.map((name) => cell(fields.get(name))),
   ]);
   return table("Documents", [sorted ? "Id / sort key" : "Id", ...names.map((name) => shorten(name, 40))], cells, "No documents.");

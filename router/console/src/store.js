@@ -38,6 +38,12 @@ export function save({ collection, id, sort }, text, ttl, base) {
 export const remove = ({ collection, id, sort }, base) =>
   batch(collection, "batchWrite", JSON.stringify({ writes: [{ delete: { id, sort, ifMatch: base.etag } }] }));
 
+/** @param {string} collection @param {string} id @returns {Promise<number>} */
+export async function countAll(collection, id) {
+  const text = await post(`${target(collection, id)}:aggregate`, JSON.stringify({ select: { total: { count: true } } }));
+  return JSON.parse(text).items[0].values.total;
+}
+
 /** Deletes the documents of an id in a collection, and returns their number. @param {string} collection @param {string} id */
 export async function removeAll(collection, id) {
   for (let total = 0; ;) {

@@ -88,9 +88,17 @@ test("pages and ranges of a sorted collection", async (t) => {
   await user.page.reload();
   await user.sees("7 / 21");
   assert.deepEqual(await user.top.getByRole("cell").allTextContents(), ["7 / 21", "7 / 20"]);
-  for (const button of ["Delete all items…", "Delete items"]) await user.press(button);
+  await user.press("Delete all items…");
+  await user.sees("This deletes 60 items and ignores any filter");
+  await user.press("Delete items");
   await user.sees("Deleted 60 items");
   assert.equal(await cluster.call("GET", "/v1/posts/7"), '{"items":[]}');
+  await user.press("Indexes");
+  await user.top.getByRole("combobox").selectOption("partition");
+  await user.submit({ Name: "byLikes", Fields: "likes:number" }, "Create index");
+  await user.dialogsClosed();
+  await user.press("Indexes");
+  await user.seesRow(/byLikes likes:number \(partition\)/);
 });
 
 test("queries and counts use an index created in the console", async (t) => {
