@@ -21,7 +21,7 @@ use crate::store::StoreError;
 use crate::store::snapshot::VersionedSpace;
 use crate::transactions::{Host, Leader, scan};
 
-/// How long a subscription without workers keeps an event, if it [drops such events](SubscriptionInfo::drops_when_idle).
+/// How long a subscription without workers keeps events, unless it is set to keep them or to refuse writes.
 const IDLE_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// A health condition warns from this age on.
 const IDLE_WARNING: Duration = Duration::from_secs(12 * 3600);
