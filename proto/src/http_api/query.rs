@@ -57,7 +57,7 @@ pub struct QueryRequest {
     #[doc(hidden)]
     #[serde(skip)]
     pub any_order: bool,
-    /// The matches will be deleted. Unless `strict` is set, a likely mistake that could match everything is then refused.
+    /// The matches will be deleted. Unless `strict` is set, a likely mistake that makes more of them is refused.
     #[doc(hidden)]
     #[serde(skip)]
     pub deletes: bool,

@@ -44,9 +44,17 @@ impl PathCheck {
         !self.is_certain && (!self.is_present || path::has_subscript(&self.path))
     }
 
+    /// Lets it search one more document if it belongs to a write, which must not change a match that shows the mistake.
+    pub(super) fn extend_search(&mut self) {
+        self.searched = self.searched.saturating_sub(u32::from(self.excludes_value));
+    }
+
     /// Notes what a document has `found` at the path. `tested` has all paths of the filter.
     pub(super) fn observe(&mut self, document: &Lookup<'_, '_>, found: Found<'_>, tested: &[&str]) {
         let path = self.path.as_str();
+        if self.excludes_value && !self.has_null && found == Found::Nothing {
+            self.has_null = is_null(document, path);
+        }
         if let Found::Value(json) = found {
             let kind = match json.chars().next() {
                 Some('"') => Some(FieldKind::String),
@@ -68,7 +76,7 @@ impl PathCheck {
             let elements = json.strip_prefix('[');
             match (self.used(), elements) {
                 (PathUse::OneValue, Some(rest)) if rest.trim_start().starts_with(']') => {}
-                (PathUse::OneValue, Some(_)) => (self.advice, self.is_alias) = (arrays::explain(path), false),
+                (PathUse::OneValue, Some(_)) => self.advice = arrays::explain(path),
                 (PathUse::OneValue, None) if json.starts_with('{') && !is_entered() => {
                     if self.advice.is_empty() {
                         self.advice = mistakes::explain_object(document, path).unwrap_or_default();
@@ -82,13 +90,8 @@ impl PathCheck {
         } else if !self.is_present && self.advice.is_empty() {
             let in_sum = || (self.used() == PathUse::Sum).then(|| mistakes::in_sum(document, path)).flatten();
             let may_search = self.searched < SEARCHED_MAX;
-            let mut is_alias = false;
-            let mut similar = || {
-                let meant;
-                (meant, is_alias) =
-                    may_search.then(|| mistakes::similar(document, path, self.is_qualified))??;
-                Some(meant)
-            };
+            let similar =
+                || may_search.then(|| mistakes::similar(document, path, self.is_qualified)).flatten();
             let meant = mistakes::suspect(document, path, found);
             let meant = match meant {
                 // `addr/city` is no division if the document has that field.
@@ -104,7 +107,7 @@ impl PathCheck {
                 Some(meant) => {
                     self.is_expression =
                         meant == Meant::Expression && !self.is_in_query() && mistakes::has_marks(path);
-                    (self.advice, self.is_alias) = (meant.explain(path), is_alias);
+                    self.advice = meant.explain(path);
                 }
                 None => {}
             }
@@ -139,13 +142,24 @@ impl PathCheck {
         }
         for (own, other) in all.iter_mut().zip(reply) {
             own.is_present |= other.is_present;
+            own.has_null |= other.has_null;
             if own.kind.is_none() {
                 (own.kind, own.time) = (other.kind, other.time);
             }
             if !own.is_certain && (other.is_certain || own.advice.is_empty()) {
                 (own.advice, own.is_certain) = (other.advice, other.is_certain);
-                (own.is_expression, own.is_alias) = (other.is_expression, other.is_alias);
+                own.is_expression = other.is_expression;
             }
         }
     }
+}
+
+/// Whether the document has the member at `path`, with the value null.
+fn is_null(document: &Lookup<'_, '_>, path: &str) -> bool {
+    // Most documents need no second pass then.
+    if memchr::memmem::find(document.body(), b"null").is_none() {
+        return false;
+    }
+    let steps = path::steps(path);
+    document.reach(path, &steps).is_some_and(|reached| reached.taken == steps.len() && reached.json == "null")
 }

@@ -8,6 +8,7 @@ mod advice;
 mod doubts;
 mod fit;
 mod fold;
+mod guard;
 mod masked;
 mod scope;
 mod sort;
@@ -35,6 +36,7 @@ pub(crate) use self::text_times::{TextTime, looks_like_time};
 pub use self::url::UrlPlan;
 
 use self::fit::Fit;
+use self::guard::Guard;
 use self::scope::{Access, Scope};
 use self::terms::{Key, Terms, only_branch};
 use self::turns::Turn;
@@ -100,8 +102,8 @@ pub struct Selection {
     pub(crate) text_times: Vec<TextTime>,
     /// A likely mistake is refused, and not only reported.
     pub(crate) is_strict: bool,
-    /// The matches will be deleted, so a mistake that could match everything is refused. Only on the first page.
-    pub(crate) deletes: bool,
+    /// Set if the matches will be written, and a likely mistake that makes more documents match is refused.
+    pub(crate) guard: Option<Guard>,
     /// The nodes sort the matches by these keys, and ranks are those of the sort.
     pub(crate) sort: Option<wire::Sort>,
     /// The data format that nodes must know for its filter and fields.
@@ -140,6 +142,9 @@ impl Search {
         }
         let mut checks =
             filter.as_ref().map(|filter| filter.checks(is_lenient(&request))).unwrap_or_default();
+        for check in &mut checks {
+            check.excludes_value &= guard::is_write(&request);
+        }
         let ordered = written_order(request.order_by.as_deref().unwrap_or_default());
         checks.extend(ordered.iter().filter_map(|path| PathCheck::of(path, "orderBy", PathUse::AnyValue)));
         Ok(Self { request, filter, order, exact: false, parameters: Vec::new(), checks })
@@ -236,7 +241,7 @@ impl Search {
             selection.text_times = text_times::of(written, filter, is_lenient(&self.request));
         }
         selection.is_strict = self.request.strict == Some(true);
-        selection.deletes = self.request.deletes && self.request.strict.is_none() && token.is_none();
+        selection.guard_write(self, collection.sort_key, partition);
         Ok(selection)
     }
 
@@ -296,7 +301,7 @@ impl Selection {
             doubts: Vec::new(),
             text_times: Vec::new(),
             is_strict: false,
-            deletes: false,
+            guard: None,
             sort: None,
             format: Feature::Queries.format(),
             fingerprint: 0,
@@ -484,6 +489,9 @@ impl Refinement {
             let known =
                 all.iter().zip(&found).find(|(path, _)| **path == check.path).map(|(_, found)| *found);
             if let Some(at_path) = known.or_else(|| lookup.find_all(&[check.path.as_str()]).pop()) {
+                if is_match {
+                    check.extend_search();
+                }
                 check.observe(&lookup, at_path, all.get(..tested).unwrap_or_default());
             }
         }

@@ -216,7 +216,7 @@ pub struct Freshness {
 pub struct AnyOrder {
     /// `any-order`: allow matches to come more than once, which makes the pages of an `OR` without `orderBy` cheaper.
     /// `handling=strict`: `strict` is true unless the body sets it.
-    /// `deletion`: without `strict`, refuse a likely mistake that could match everything, such as `_id != "1"`.
+    /// `deletion`: without `strict`, refuse a likely mistake that makes more documents match, such as `_id != "1"`.
     #[param(rename = "Prefer", required = false)]
     prefer: String,
 }

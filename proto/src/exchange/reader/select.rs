@@ -268,7 +268,8 @@ impl<C: ReadContext> Reader<'_, C> {
         selection: &Selection,
     ) -> Result<Result<Selected, FullProblem>, ForwardError> {
         if let Some(sort) = &selection.sort {
-            return Box::pin(self.sorted(selection, sort)).await;
+            let sorted = Box::pin(self.sorted(selection, sort)).await?;
+            return Ok(sorted.and_then(|selected| selected.checked_for_copies(selection)));
         }
         let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
         let mut selected = Selected::default();
@@ -296,8 +297,7 @@ impl<C: ReadContext> Reader<'_, C> {
                 )));
             }
         }
-        let has_matches = !selected.found.documents.is_empty();
-        selected.warnings = match self.review(selection, &run.checks, has_matches).await? {
+        selected.warnings = match self.review_page(selection, &run.checks, &selected.found).await? {
             Ok(warnings) => warnings,
             Err(problem) => return Ok(Err(problem)),
         };
@@ -306,7 +306,7 @@ impl<C: ReadContext> Reader<'_, C> {
             rows_read: run.rows_read,
             ..selection.explain()
         };
-        Ok(Ok(selected))
+        Ok(selected.checked_for_copies(selection))
     }
 
     pub(super) async fn page_of_range(&mut self, plan: &Plan, page_size: u32) -> Result<Found, ForwardError> {

@@ -79,22 +79,45 @@ impl Expression {
         tests
     }
 
+    /// Each test of the field at `path`, as a condition of its own.
+    pub(in crate::index) fn tests_of(&self, path: &str) -> Vec<Self> {
+        let mut conditions = Vec::new();
+        for (position, test, is_negated) in self.signed_tests() {
+            if let Some(field) = self.fields.get(position).filter(|field| field.path == path) {
+                let root = Node::Test(0, test.clone()).negated_if(is_negated);
+                conditions.push(Self { root, fields: vec![field.clone()] });
+            }
+        }
+        conditions
+    }
+
+    /// The paths with a test that a document passes if it lacks them.
+    pub(in crate::index) fn paths_passed_by_null(&self) -> Vec<String> {
+        let tests = self.signed_tests();
+        let is_passed = |position: usize| {
+            tests
+                .iter()
+                .any(|&(field, test, is_negated)| field == position && accepts_null(test) != is_negated)
+        };
+        let passed = self.fields.iter().enumerate().filter(|&(position, _)| is_passed(position));
+        passed.map(|(_, field)| field.path.clone()).collect()
+    }
+
     /// What nodes must check if it is the filter of a query. `is_lenient` leaves out the guesses about a path whose
     /// mistake could only lose matches.
     pub(crate) fn checks(&self, is_lenient: bool) -> Vec<PathCheck> {
         let tests = self.signed_tests();
         let check = |position: usize, path: &str| {
-            let (mut compares, mut searches, mut tests_type, mut widens) = (false, false, false, false);
-            let mut excludes_value = false;
+            let (mut compares, mut searches, mut tests_type) = (false, false, false);
+            let (mut bounds_time, mut excludes_value) = (false, false);
             for &(_, test, is_negated) in tests.iter().filter(|(field, ..)| *field == position) {
                 compares |= test.needs_single_value();
                 searches |= is_has(test);
                 tests_type |= matches!(test, Test::Is(_));
-                excludes_value |= is_negated && (test.needs_single_value() || is_has(test));
                 // A bound that is spelled unlike the stored times can hold for all of them.
-                widens |= matches!(test, Test::Compare(operator, Value::Text(text))
+                bounds_time |= matches!(test, Test::Compare(operator, Value::Text(text))
                     if *operator != Operator::Equal && looks_like_time(text));
-                widens |= if is_negated {
+                excludes_value |= if is_negated {
                     test.needs_single_value() || !accepts_null(test)
                 } else {
                     accepts_null(test)
@@ -108,7 +131,7 @@ impl Expression {
                 _ => PathUse::AnyValue,
             };
             let check = PathCheck { excludes_value, ..PathCheck::of(path, "filter", used)? };
-            (!is_lenient || widens || path::has_subscript(path)).then_some(check)
+            (!is_lenient || excludes_value || bounds_time || path::has_subscript(path)).then_some(check)
         };
         let plain = self.fields.iter().enumerate().filter(|(_, field)| !field.is_extended);
         plain.filter_map(|(position, field)| check(position, &field.path)).collect()

@@ -216,8 +216,8 @@ pub(crate) fn suspect(document: &Lookup<'_, '_>, path: &str, found: Found<'_>) -
 }
 
 /// The field that the document has in place of `Status`, `created_at`, `$status`, `o.status` or `addr/city`.
-/// It also says whether it has dropped an alias. `is_qualified` says that the path starts with the name of the collection.
-pub(crate) fn similar(document: &Lookup<'_, '_>, path: &str, is_qualified: bool) -> Option<(Meant, bool)> {
+/// `is_qualified` says that the path starts with the name of the collection.
+pub(crate) fn similar(document: &Lookup<'_, '_>, path: &str, is_qualified: bool) -> Option<Meant> {
     let joined = path.trim_start_matches(['$', '/']).replace('/', ".");
     // A longer name is more likely an optional object, as in `author.name`.
     let is_alias = |name: &str| {
@@ -225,10 +225,8 @@ pub(crate) fn similar(document: &Lookup<'_, '_>, path: &str, is_qualified: bool)
             && !document.names(&[]).take(NAMES_MAX).any(|own| own == name)
     };
     let without_alias = joined.split_once('.').filter(|(name, _)| is_alias(name)).map(|(_, rest)| rest);
-    let whole = recased(document, &joined);
-    let has_alias = whole.is_none();
-    let meant = whole.or_else(|| recased(document, without_alias?))?;
-    (meant != steps(path)).then(|| (Meant::of(&meant), has_alias))
+    let meant = recased(document, &joined).or_else(|| recased(document, without_alias?))?;
+    (meant != steps(path)).then(|| Meant::of(&meant))
 }
 
 /// Whether two names differ at most in letter case and in what separates their words.
@@ -464,9 +462,7 @@ mod tests {
 
     #[test]
     fn a_similar_name_shows_its_spelling() {
-        let of = |path: &str| {
-            similar(&Lookup::new(ORDER, &Work::unlimited()), path, false).map(|(meant, _)| meant)
-        };
+        let of = |path: &str| similar(&Lookup::new(ORDER, &Work::unlimited()), path, false);
         for (paths, meant) in [("Price; $price; t1.PRICE", "price"), ("a/b; /a/b; A.B", "a.b"), ("ID", "id")]
         {
             for path in paths.split("; ") {

@@ -28,8 +28,8 @@ pub(crate) struct Doubt {
     pub meant: String,
     /// Shows the right spelling.
     pub detail: String,
-    /// It is about `!=` or `NOT IN`, and `meant` looks for the same values in another type.
-    pub excludes_value: bool,
+    /// The comparison is negated, so the mistake makes the filter match more.
+    pub is_negated: bool,
 }
 
 pub(super) fn of(scope: &Scope<'_>, filter: &Expression) -> Vec<Doubt> {
@@ -42,7 +42,7 @@ pub(super) fn of(scope: &Scope<'_>, filter: &Expression) -> Vec<Doubt> {
         }
         let Some(path) = filter.fields.get(field).map(|field| field.path.as_str()) else { continue };
         let Some(wanted) = kind_of(test) else { continue };
-        doubts.extend(of_pattern(path, test));
+        doubts.extend(of_pattern(path, test, is_negated));
         let declared = scope.field(&[], path).map(|field| match field.kind() {
             FieldKind::Timestamp => FieldKind::String,
             kind => kind,
@@ -61,7 +61,7 @@ pub(super) fn of(scope: &Scope<'_>, filter: &Expression) -> Vec<Doubt> {
             written: declared.is_none().then(|| format!("{} IS {}", json!(path), FieldType::from(wanted))),
             meant: format!("{} {meant}", json!(path)),
             detail,
-            excludes_value: is_negated && matches!(test, Test::Compare(Operator::Equal, _) | Test::In(_)),
+            is_negated,
         }));
     }
     doubts.truncate(DOUBTS_MAX);
@@ -143,7 +143,7 @@ fn alternatives(path: &str, test: &Test) -> Vec<(String, String)> {
 }
 
 /// For a pattern without `%` that looks like a glob or a regular expression.
-fn of_pattern(path: &str, test: &Test) -> Option<Doubt> {
+fn of_pattern(path: &str, test: &Test, is_negated: bool) -> Option<Doubt> {
     let Test::Like(pattern) = test else { return None };
     let (source, name) = (&pattern.source, json!(path).to_string());
     let (meant, mark) =
@@ -157,6 +157,6 @@ fn of_pattern(path: &str, test: &Test) -> Option<Doubt> {
             r"{mark} is no wildcard; write the pattern as {}, or \\{mark} to match it",
             json!(meant)
         ),
-        excludes_value: false,
+        is_negated,
     })
 }

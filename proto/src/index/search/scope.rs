@@ -251,7 +251,7 @@ impl<'a> Scope<'a> {
             doubts: Vec::new(),
             text_times: Vec::new(),
             is_strict: false,
-            deletes: false,
+            guard: None,
             sort: None,
             format: if is_dotted {
                 Feature::ExtendedQueries.format()

@@ -18,7 +18,7 @@ const DATE_BYTES: usize = 11;
 pub(crate) struct TextTime {
     pub path: String,
     text: String,
-    pub is_bound: bool,
+    is_bound: bool,
     /// It is `=` or `IN`, so a match shows that it suits the documents.
     pub is_lookup: bool,
     /// The planner has added `TIMESTAMP`.

@@ -5,8 +5,8 @@
 use tokio::time::{Instant, timeout};
 
 use super::super::query::scan_of;
-use super::super::{ForwardError, ReadContext, Reader};
-use super::Run;
+use super::super::{ForwardError, Found, ReadContext, Reader};
+use super::{Run, Selected};
 use crate::CollectionId;
 use crate::error::ProblemType;
 use crate::http_api::QueryRequest;
@@ -28,6 +28,33 @@ struct Reviewed<'a> {
     selection: &'a Selection,
     checks: &'a [PathCheck],
     has_matches: bool,
+    /// Another page follows.
+    has_more: bool,
+}
+
+impl Reviewed<'_> {
+    /// Whether it is for a write that a mistake must not widen. One that finds nothing can do no harm.
+    fn is_guarded(self) -> bool {
+        self.selection.guard.is_some() && (self.has_matches || self.has_more)
+    }
+}
+
+/// The refusal for a guess, which may be wrong.
+fn overridable(selection: &Selection, mut invalid: Invalid) -> FullProblem {
+    if selection.guard.is_some() {
+        invalid.detail += ". To write anyway, pass strict: false";
+    }
+    FullProblem::invalid(ProblemType::BadParameter, invalid)
+}
+
+impl Selected {
+    /// Refuses the page of a write in which a copied item matches by its old key.
+    pub(super) fn checked_for_copies(mut self, selection: &Selection) -> Result<Self, FullProblem> {
+        if let Some(guard) = &selection.guard {
+            guard.check_keys(&mut self.found.documents).map_err(|invalid| overridable(selection, invalid))?;
+        }
+        Ok(self)
+    }
 }
 
 impl<C: ReadContext> Reader<'_, C> {
@@ -39,27 +66,46 @@ impl<C: ReadContext> Reader<'_, C> {
         checks: &[PathCheck],
         has_matches: bool,
     ) -> Result<Result<Vec<String>, FullProblem>, ForwardError> {
-        let refusal = |invalid| Ok(Err(FullProblem::invalid(ProblemType::BadParameter, invalid)));
+        self.judge(Reviewed { selection, checks, has_matches, has_more: false }).await
+    }
+
+    /// The same for a query that has read only as far as this page.
+    pub(super) async fn review_page(
+        &mut self,
+        selection: &Selection,
+        checks: &[PathCheck],
+        page: &Found,
+    ) -> Result<Result<Vec<String>, FullProblem>, ForwardError> {
+        let (has_matches, has_more) = (!page.documents.is_empty(), page.next_page_token.is_some());
+        self.judge(Reviewed { selection, checks, has_matches, has_more }).await
+    }
+
+    async fn judge(&mut self, query: Reviewed<'_>) -> Result<Result<Vec<String>, FullProblem>, ForwardError> {
+        let Reviewed { selection, checks, .. } = query;
         for check in checks.iter().filter(|check| check.is_suspect()) {
             if check.is_certain
                 || (check.is_expression && !Box::pin(self.is_present(selection, check)).await?)
             {
-                return refusal(check.invalid());
+                return Ok(Err(FullProblem::invalid(ProblemType::BadParameter, check.invalid())));
             }
         }
-        let (query, mut guesses) = (Reviewed { selection, checks, has_matches }, Vec::new());
+        let mut guesses = Vec::new();
         let may_guess = checks.iter().any(PathCheck::is_suspect)
             || !selection.doubts.is_empty()
             || !selection.text_times.is_empty();
-        // Before a later page, the caller may have deleted the documents that suited the query.
-        if may_guess && selection.after.is_none() {
+        // Before a later page, the caller may have deleted the documents that suited the query. A write is still
+        // guarded there, because the first page may have had no document with the field that was meant.
+        let is_first = selection.after.is_none();
+        if may_guess && (is_first || query.is_guarded()) {
             Box::pin(self.guess(query, true, &mut guesses)).await?;
-            if let Some(mut invalid) = guesses.drain(..).next() {
-                if selection.deletes {
-                    invalid.detail += ". To delete anyway, pass strict: false";
-                }
-                return refusal(invalid);
-            }
+        }
+        if guesses.is_empty() && query.is_guarded() {
+            guesses.extend(Box::pin(self.unknown_field(query)).await?);
+        }
+        if let Some(invalid) = guesses.drain(..).next() {
+            return Ok(Err(overridable(selection, invalid)));
+        }
+        if may_guess && is_first {
             // The query has its result, which a slow or failed search for advice must not take away.
             let wait = self.deadline.saturating_duration_since(Instant::now()) / ADVICE_PART;
             let _ = Box::pin(timeout(wait, self.guess(query, false, &mut guesses))).await;
@@ -93,6 +139,27 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(self.probe(selection.scan.collection, selection.partition.as_deref(), check).await?.is_present)
     }
 
+    /// Explains the first path that the guard requires and no document has.
+    async fn unknown_field(&mut self, query: Reviewed<'_>) -> Result<Option<Invalid>, ForwardError> {
+        let Reviewed { selection, checks, .. } = query;
+        let Some(guard) = &selection.guard else { return Ok(None) };
+        let is_known = |check: &PathCheck| check.is_present || check.has_null;
+        for path in &guard.required {
+            if checks.iter().any(|check| check.path == *path && is_known(check)) {
+                continue;
+            }
+            let (member, partition) = ("filter".to_owned(), selection.partition.as_deref());
+            let check =
+                PathCheck { path: path.clone(), member, excludes_value: true, ..PathCheck::default() };
+            if !is_known(&self.probe(selection.scan.collection, partition, &check).await?) {
+                let detail =
+                    format!("no document was found with {path:?}, and the filter matches those that lack it");
+                return Ok(Some(Invalid::new("filter", detail)));
+            }
+        }
+        Ok(None)
+    }
+
     /// Adds to `guesses` the likely mistakes that the query is refused for if `refusing`, and else the others.
     async fn guess(
         &mut self,
@@ -100,16 +167,14 @@ impl<C: ReadContext> Reader<'_, C> {
         refusing: bool,
         guesses: &mut Vec<Invalid>,
     ) -> Result<(), ForwardError> {
-        let Reviewed { selection, checks, has_matches } = query;
-        let is_due =
-            |spares_nothing: bool| refusing == (selection.is_strict || (selection.deletes && spares_nothing));
-        let guards_deletion = refusing && selection.deletes;
+        let Reviewed { selection, checks, has_matches, has_more } = query;
+        let (is_strict, is_guarded) = (selection.is_strict && selection.after.is_none(), query.is_guarded());
+        let is_due = |widens: bool| refusing == (is_strict || (is_guarded && widens));
+        let guards_write = refusing && is_guarded;
         for check in checks
             .iter()
-            .filter(|check| {
-                check.is_suspect() && !check.is_expression && is_due(check.excludes_value && !check.is_alias)
-            })
-            .take(if guards_deletion { checks.len() } else { SUSPECTS_MAX })
+            .filter(|check| check.is_suspect() && !check.is_expression && is_due(check.excludes_value))
+            .take(if guards_write { checks.len() } else { SUSPECTS_MAX })
         {
             if !Box::pin(self.is_present(selection, check)).await? {
                 guesses.push(check.invalid());
@@ -117,7 +182,9 @@ impl<C: ReadContext> Reader<'_, C> {
         }
         for time in &selection.text_times {
             let is_own = |check: &&PathCheck| check.path == time.path && check.used() == PathUse::OneValue;
-            let Some(check) = checks.iter().find(is_own).filter(|_| is_due(time.is_bound)) else { continue };
+            let Some(check) = checks.iter().find(is_own).filter(|_| is_due(!time.is_lookup)) else {
+                continue;
+            };
             let is_suited = time.is_lookup && has_matches;
             let stored = if check.kind.is_none() && !is_suited && time.is_unusual() {
                 Box::pin(self.sample(selection, check)).await?
@@ -127,18 +194,21 @@ impl<C: ReadContext> Reader<'_, C> {
             let Some(detail) = time.advice(&stored).filter(|_| !stored.is_empty()) else { continue };
             guesses.push(Invalid::new("filter", detail));
         }
-        for Doubt { expected, written, meant, detail, excludes_value } in &selection.doubts {
+        for Doubt { expected, written, meant, detail, is_negated } in &selection.doubts {
             let is_raised = expected.as_ref().is_none_or(|(path, kind)| {
-                checks
-                    .iter()
-                    .any(|check| check.path == *path && check.kind.is_some() && check.kind() != *kind)
+                // Later pages have no doubts, so a write cannot wait for them to show the field's type.
+                let differs = |check: &PathCheck| match check.kind {
+                    Some(_) => check.kind() != *kind,
+                    None => guards_write && has_more,
+                };
+                checks.iter().any(|check| check.path == *path && differs(check))
             });
-            if !is_raised || !is_due(*excludes_value) {
+            if !is_raised || !is_due(*is_negated) {
                 continue;
             }
             // A collection that is too large to search must not lose the guard.
             if let Some(written) = written
-                && Box::pin(self.exists(selection, written)).await?.unwrap_or(!guards_deletion)
+                && Box::pin(self.exists(selection, written)).await?.unwrap_or(!guards_write)
             {
                 continue;
             }
