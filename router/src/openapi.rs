@@ -196,6 +196,12 @@ impl Modify for AddedMembers {
                     .additional_properties(Some(String::schema()))
                     .description(Some("Up to 16 conditions, by name, on the document that a write would store. They are replaced as a whole, and `null` removes them. A `PUT` without them keeps them."));
                 collection.properties.insert("rules".to_owned(), rules.into());
+                if name == "Collection" {
+                    let warnings = utoipa::openapi::ArrayBuilder::new().items(String::schema()).description(
+                        Some("Only in the response to a change: the likely mistakes in new rules."),
+                    );
+                    collection.properties.insert("warnings".to_owned(), warnings.into());
+                }
                 for (name, what) in
                     [("maxBytes", "the collection"), ("maxPartitionBytes", "each id's documents")]
                 {

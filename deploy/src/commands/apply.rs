@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use borough_client::{Admin, Error};
 use borough_proto::http_api::{CollectionOptions, CollectionPatch};
+use borough_proto::index::conflict;
 use borough_transfer::export::Census;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -158,7 +159,9 @@ async fn act(admin: &Admin, action: &Action) -> Result<()> {
             }
         }
         Action::PatchCollection { name, options } => {
-            admin.patch_collection(name, &typed(options)?).await?;
+            for warning in admin.patch_collection(name, &typed(options)?).await?.warnings {
+                warn(&format!("collection {name}: {warning}"));
+            }
         }
         Action::StopChanges { collection } => {
             admin.set_changes(collection, None).await?;
@@ -170,7 +173,17 @@ async fn act(admin: &Admin, action: &Action) -> Result<()> {
             admin.delete_subscription(name).await?;
         }
         Action::CreateIndex { collection, name, definition } => {
-            admin.put_index(collection, name, definition).await?;
+            let mut warnings = admin.put_index(collection, name, definition).await?.warnings;
+            if !warnings.is_empty() {
+                // The plan has named the conflicts that outlast this run.
+                for other in admin.indexes(collection).await? {
+                    let conflicts = conflict::between((name, definition), (&other.name, &other.definition()));
+                    warnings.retain(|warning| conflicts.iter().all(|found| found.message != *warning));
+                }
+            }
+            for warning in warnings {
+                warn(&format!("index {collection}/{name}: {warning}"));
+            }
         }
         Action::DeleteIndex { collection, name } => {
             admin.delete_index(collection, name).await?;

@@ -90,7 +90,11 @@ async fn change_rules(
     rules.extend(set);
     // The API replaces all rules and has no version to compare, so two commands that run at once can undo
     // each other's changes.
-    Ok(admin.set_rules(name, &rules).await?)
+    let mut changed = admin.set_rules(name, &rules).await?;
+    for warning in std::mem::take(&mut changed.warnings) {
+        warn(&warning);
+    }
+    Ok(changed)
 }
 
 async fn delete(name: &str, yes: bool, target: &Target) -> Result<()> {

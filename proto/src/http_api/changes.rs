@@ -94,6 +94,9 @@ pub struct CollectionDetails {
     /// Conditions, by name, on the document that a write would store.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub rules: BTreeMap<String, String>,
+    /// Only in the response to a change: the likely mistakes in new rules.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl CollectionDetails {
@@ -104,12 +107,20 @@ impl CollectionDetails {
             max_bytes: info.max_bytes,
             max_partition_bytes: info.max_partition_bytes,
             rules: info.rules_by_name(),
+            warnings: Vec::new(),
         }
     }
 }
 
 impl From<Collection> for CollectionDetails {
     fn from(base: Collection) -> Self {
-        Self { base, changes: None, max_bytes: None, max_partition_bytes: None, rules: BTreeMap::new() }
+        Self {
+            base,
+            changes: None,
+            max_bytes: None,
+            max_partition_bytes: None,
+            rules: BTreeMap::new(),
+            warnings: Vec::new(),
+        }
     }
 }

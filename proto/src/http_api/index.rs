@@ -183,7 +183,7 @@ pub struct Index {
     pub state: String,
     /// The id of the operation that builds it.
     pub operation: String,
-    /// Only in the response to a `PUT`: where it disagrees with another index on a field's case or type.
+    /// Only in the response to a `PUT`: likely mistakes, and where it disagrees with another index on a field's case or type.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }

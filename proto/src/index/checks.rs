@@ -26,14 +26,6 @@ impl PathCheck {
         })
     }
 
-    /// For a field that is about to be indexed. Documents often lack an ordinary name until then.
-    #[cfg(feature = "exchange")]
-    pub(crate) fn of_index(path: &str) -> Option<Self> {
-        // Only the checks of a filter see the documents that do not match.
-        Self::of(path, "filter", PathUse::AnyValue)
-            .filter(|_| path.contains('.') || mistakes::is_unusual(path))
-    }
-
     /// False in `select` and `groupBy`.
     pub(crate) fn is_in_query(&self) -> bool {
         matches!(self.member.as_str(), "filter" | "orderBy")

@@ -8,7 +8,7 @@ use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::format::{self, Feature};
 use borough_proto::http_api::headers::MERGE_PATCH;
 use borough_proto::http_api::{CollectionDetails, CollectionPatch, parse_ttl, valid_collection_name};
-use borough_proto::limits::{COLLECTION_NAME_BYTES_MAX, DOCUMENT_BYTES_MAX};
+use borough_proto::limits::{COLLECTION_NAME_BYTES_MAX, DOCUMENT_BYTES_MAX, RULES_MAX};
 use borough_proto::positions::HashRange;
 use borough_proto::problem::ProblemKind;
 use borough_proto::{unconfirmed, wire};
@@ -18,6 +18,7 @@ use tokio::sync::MutexGuard;
 use super::call::Call;
 use super::confirm;
 use super::preconditions::check_collection;
+use super::query::advising_reader;
 use crate::http::answer::{empty, json_value};
 use crate::http::headers::Conditions;
 use crate::http::json::parse;
@@ -133,6 +134,7 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
     let options: CollectionPatch = if body.is_empty() { CollectionPatch::default() } else { parse(&body)? };
     let wanted =
         with_options(&wire::CollectionInfo { name: name.to_owned(), ..Default::default() }, &options)?;
+    let warnings = Box::pin(doubt_rules(call, name, &options)).await;
     confirm::name_is_free(call, name).await?;
     let guard = check_preconditions(call, name).await?;
     if has_extras(&options) {
@@ -144,7 +146,7 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
         Some(info) => patch_info(call, info, &options).await?,
         None => put_info(call, wanted, None).await?,
     };
-    let response = finish(call, status, &info, &options).await?;
+    let response = finish(call, status, &info, &options, warnings).await?;
     drop(guard);
     confirm_options(call, existing.as_deref(), &info).await.map(|()| response)
 }
@@ -153,6 +155,7 @@ async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response,
     let options: CollectionPatch =
         parse(&call.body(body, DOCUMENT_BYTES_MAX, &[MERGE_PATCH, "application/json"]).await?)?;
     let conditions = Conditions::read(&call.head.headers)?;
+    let warnings = Box::pin(doubt_rules(call, name, &options)).await;
     // Below format 3 the catalog cannot merge options, so this router does, one request at a time.
     let guard = call.app.catalog.begin_change(call.arrived, call.deadline).await?;
     let current = call.collection(name).await?;
@@ -168,8 +171,24 @@ async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response,
     }
     let (status, info) = patch_info(call, &current, &options).await?;
     drop(guard);
-    let response = finish(call, status, &info, &options).await?;
+    let response = finish(call, status, &info, &options, warnings).await?;
     confirm_options(call, Some(&current), &info).await.map(|()| response)
+}
+
+/// The likely mistakes in the new rules of an existing collection.
+async fn doubt_rules(call: &Call<'_>, name: &str, options: &CollectionPatch) -> Vec<String> {
+    let (map, mut warnings) = (call.app.forwarder.watch().map(), Vec::new());
+    let (Some(Some(rules)), Some(info)) = (&options.rules, map.collection(name)) else { return warnings };
+    let Some(mut reader) = advising_reader(call, &map, info) else { return warnings };
+    let before = info.rules_by_name();
+    for (rule, condition) in rules.iter().take(RULES_MAX) {
+        if before.get(rule) != Some(condition)
+            && let Some(advice) = reader.check_condition(info.id, condition).await
+        {
+            warnings.push(format!("rule {rule}: {advice}"));
+        }
+    }
+    warnings
 }
 
 /// Checks the rules, and that every node knows the options.
@@ -188,6 +207,7 @@ async fn finish(
     status: StatusCode,
     info: &wire::CollectionInfo,
     options: &CollectionPatch,
+    warnings: Vec<String>,
 ) -> Result<Response, Refusal> {
     if has_quotas(options) && status == StatusCode::OK {
         confirm_quotas(call, info).await?;
@@ -195,7 +215,9 @@ async fn finish(
     if let Some(changes) = options.changes {
         set_changes(call, info, changes.map(|changes| changes.images.into())).await?;
     }
-    Ok(json_value(status, &CollectionDetails::new(info, &call.app.forwarder.watch().map())))
+    let mut details = CollectionDetails::new(info, &call.app.forwarder.watch().map());
+    details.warnings = warnings;
+    Ok(json_value(status, &details))
 }
 
 async fn patch_info(

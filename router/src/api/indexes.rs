@@ -18,8 +18,7 @@ use tokio::time::Instant;
 use super::admin::reached;
 use super::call::Call;
 use super::confirm;
-use super::query::reader;
-use crate::auth::{Ids, Right};
+use super::query::advising_reader;
 use crate::http::answer::{empty, json_value};
 use crate::http::json::parse;
 use crate::http::query::Query;
@@ -118,7 +117,11 @@ async fn put(
     format::check_nodes_for(map.wire(), wanted.format())
         .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
     let is_new = known(call, info, name).is_none();
-    let doubt = if is_new { Box::pin(check_paths(call, &map, info, &written)).await? } else { None };
+    let doubts = if is_new {
+        Box::pin(check_definition(call, &map, info, &written, &wanted.condition)).await?
+    } else {
+        Vec::new()
+    };
     let until = end_of_waiting(call);
     let is_built = known(call, info, name).is_some_and(|index| index.state() == wire::IndexState::Ready);
     let is_quick = async { Ok(!is_built && is_empty(call, &map, info, until).await) };
@@ -129,7 +132,7 @@ async fn put(
     let index = known(call, info, name).unwrap_or(wire::IndexInfo { operation: reply.operation, ..wanted });
     let status = if reply.changed { StatusCode::ACCEPTED } else { StatusCode::OK };
     let mut shown = with_warnings(&index, &call.app.forwarder.watch().map());
-    shown.warnings.extend(doubt.or_else(|| index.doubt()));
+    shown.warnings.extend(if doubts.is_empty() { Vec::from_iter(index.doubt()) } else { doubts });
     let mut response = json_value(status, &shown);
     if reply.changed
         && let Ok(location) = HeaderValue::try_from(format!("/admin/v1/operations/{}", reply.operation))
@@ -139,27 +142,28 @@ async fn put(
     Ok(response)
 }
 
-/// Compares the fields of a new index with the stored documents. It refuses a certain mistake, and returns a warning
-/// for a likely one. A shard that does not answer soon holds nothing up, because the build checks its documents too.
-async fn check_paths(
+/// Compares a new index with the stored documents. It refuses a certain mistake in a field, and returns warnings for
+/// likely ones.
+async fn check_definition(
     call: &Call<'_>,
     map: &ClusterMap,
     info: &CollectionInfo,
     fields: &[IndexField],
-) -> Result<Option<String>, Refusal> {
-    if call.caller.may(Right::Read, Some(info.name.as_str()), Ids::All).is_err() {
-        return Ok(None);
-    }
-    let (mut reader, mut warning) = (reader(call, map), None);
-    reader.deadline = call.arrived + (call.deadline - call.arrived) / 4;
+    condition: &str,
+) -> Result<Vec<String>, Refusal> {
+    let mut warnings = Vec::new();
+    let Some(mut reader) = advising_reader(call, map, info) else { return Ok(warnings) };
     for (position, field) in fields.iter().enumerate() {
         let Ok(Some(check)) = reader.check_path(info.id, &field.field).await else { continue };
         if check.is_certain {
             return Err(Invalid::new(format!("fields[{position}].field"), check.advice).into());
         }
-        warning.get_or_insert(check.advice);
+        warnings.push(check.advice);
     }
-    Ok(warning)
+    if !condition.is_empty() {
+        warnings.extend(reader.check_condition(info.id, condition).await);
+    }
+    Ok(warnings)
 }
 
 fn with_warnings(info: &wire::IndexInfo, map: &ClusterMap) -> Index {

@@ -12,6 +12,7 @@ use http::StatusCode;
 
 use super::call::Call;
 use super::list::Page;
+use crate::auth::{Ids, Right};
 use crate::http::answer::{Trace, json_value};
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
@@ -49,6 +50,17 @@ impl ReadContext for Reading<'_> {
 pub fn reader<'a>(call: &'a Call<'a>, map: &'a ClusterMap) -> Reader<'a, Reading<'a>> {
     let context = Reading { call, trace: call.trace(), rows_read: 0 };
     Reader { forwarder: &call.app.forwarder, map, deadline: call.deadline, context }
+}
+
+/// Compares a definition with the stored documents, if the caller may read them. A shard that does not answer soon
+/// holds nothing up.
+pub fn advising_reader<'a>(
+    call: &'a Call<'a>,
+    map: &'a ClusterMap,
+    info: &CollectionInfo,
+) -> Option<Reader<'a, Reading<'a>>> {
+    call.caller.may(Right::Read, Some(info.name.as_str()), Ids::All).ok()?;
+    Some(Reader { deadline: call.arrived + (call.deadline - call.arrived) / 4, ..reader(call, map) })
 }
 
 /// A page of the documents that match, in the whole collection or in one partition.

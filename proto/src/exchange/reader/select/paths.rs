@@ -273,8 +273,28 @@ impl<C: ReadContext> Reader<'_, C> {
         collection: u32,
         path: &str,
     ) -> Result<Option<PathCheck>, ForwardError> {
-        let Some(check) = PathCheck::of_index(path) else { return Ok(None) };
+        // Only the checks of a filter see the documents that do not match.
+        let Some(check) = PathCheck::of(path, "filter", PathUse::AnyValue) else { return Ok(None) };
         Ok(Some(self.probe(collection, None, &check).await?).filter(PathCheck::is_suspect))
+    }
+
+    /// The first warning that a query would get for a rule or for the `where` of an index. `None` also if the
+    /// documents cannot be read in time.
+    #[doc(hidden)]
+    pub async fn check_condition(&mut self, collection: u32, condition: &str) -> Option<String> {
+        let request = QueryRequest {
+            filter: Some(condition.to_owned()),
+            scan: Some(true),
+            // A query for keys alone is doubted less.
+            fields: Some(vec!["id".to_owned()]),
+            // A refusal may take the whole time, and a warning only a part.
+            strict: Some(true),
+            ..QueryRequest::default()
+        };
+        let info = self.map.collection_by_id(CollectionId(collection))?;
+        let selection = Box::new(Search::new(request).ok()?.plan(self.map, info, None).ok()?);
+        let refusal = Box::pin(self.select(&selection)).await.ok()?.err()?;
+        Some(refusal.detail.trim_start_matches("filter: ").to_owned())
     }
 
     /// Scans for one document that has the path, as far as one page of a query may.
