@@ -1,6 +1,8 @@
 //! Many documents in one request. Batches are not atomic: each item has a result of its own
 //! ([`Client::transact`](crate::Client::transact) is atomic).
 
+mod costly;
+
 use std::fmt;
 use std::future::IntoFuture;
 use std::marker::PhantomData;
@@ -17,6 +19,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use crate::client::Core;
 use crate::counter::{Counters, counter_options};
@@ -159,7 +162,7 @@ fn bare_problem(status: u16) -> Problem {
 }
 
 /// One write, until it is sent.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Item {
     id: String,
     sort: Option<String>,
@@ -169,7 +172,7 @@ struct Item {
     ttl: Option<String>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 enum ItemAction {
     Put(Json),
     Patch(Json),
@@ -180,6 +183,8 @@ enum ItemAction {
 }
 
 /// Up to 100 writes, each applied or refused by itself; answers a result for each, in order.
+///
+/// Writes that exceed the request's budget of work are sent again, one at a time.
 ///
 /// ```no_run
 /// # async fn run(users: borough_client::Collection<serde_json::Value>) -> Result<(), borough_client::Error> {
@@ -204,6 +209,8 @@ pub struct BatchWrite<T> {
     items: Vec<Item>,
     /// The first fault of the caller's, told when awaited.
     fault: Option<Error>,
+    /// Each request has the whole deadline.
+    renews_deadline: bool,
     kind: PhantomData<fn(&T)>,
 }
 
@@ -252,7 +259,19 @@ impl<I: Into<String>, S: Into<String>> From<(I, S)> for ItemKey {
 impl<T> BatchWrite<T> {
     pub(crate) fn new(core: Core, collection: String) -> Self {
         let call = core.write(format!("batch write {collection}"));
-        Self { core, call, collection, items: Vec::new(), fault: None, kind: PhantomData }
+        Self {
+            core,
+            call,
+            collection,
+            items: Vec::new(),
+            fault: None,
+            renews_deadline: false,
+            kind: PhantomData,
+        }
+    }
+
+    pub(crate) fn deadline_of_each_request(self, deadline: Duration) -> Self {
+        Self { renews_deadline: true, ..self.deadline(deadline) }
     }
 
     call_options!();
@@ -381,7 +400,7 @@ impl<T> IntoFuture for BatchWrite<T> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { core, call, collection, items, fault, .. } = self;
+        let Self { core, call, collection, items, fault, renews_deadline, .. } = self;
         Box::pin(async move {
             if let Some(fault) = fault {
                 return Err(fault);
@@ -389,22 +408,25 @@ impl<T> IntoFuture for BatchWrite<T> {
             if items.is_empty() {
                 return Ok(Vec::new());
             }
-            let absent: Vec<bool> = items.iter().map(|item| item.if_absent).collect();
-            let restores = items.iter().any(|item| matches!(item.action, ItemAction::Restore { .. }));
-            let writes = items.into_iter().map(|item| wire(&call, item)).collect::<Result<_>>()?;
-            let reply = if restores {
-                router(&core, &call)?.write_records(&call, &collection, writes).await?
-            } else {
-                core.data().batch_write(&call, &collection, writes).await?
-            };
-            Ok(reply
-                .items
-                .into_iter()
-                .zip(absent)
-                .map(|(item, absent)| written(&call, item, absent))
-                .collect())
+            let until = (!renews_deadline).then(|| Instant::now() + call.deadline);
+            let mut replies = Box::pin(send(&core, &call, &collection, &items)).await?;
+            costly::resend(&core, &call, &collection, &items, &mut replies, until).await;
+            let results = replies.into_iter().zip(&items);
+            Ok(results.map(|(reply, item)| written(&call, reply, item.if_absent)).collect())
         })
     }
+}
+
+/// One request, whose response has an element for each of `items`.
+async fn send(core: &Core, call: &Call, collection: &str, items: &[Item]) -> Result<Vec<BatchItem>> {
+    let restores = items.iter().any(|item| matches!(item.action, ItemAction::Restore { .. }));
+    let writes = items.iter().map(|item| wire(call, item.clone())).collect::<Result<_>>()?;
+    let reply = if restores {
+        router(core, call)?.write_records(call, collection, writes).await?
+    } else {
+        core.data().batch_write(call, collection, writes).await?
+    };
+    Ok(reply.items)
 }
 
 /// The receipt or error of one item.

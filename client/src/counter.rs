@@ -17,7 +17,7 @@ use crate::request::{call_options, conditions, named, ttl, update, write_options
 use crate::transport::{Action, Call, Condition, Key, WriteRule};
 
 /// The additions to one document, as a builder collects them.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Counters {
     request: AddRequest,
     /// The field that bounds apply to.

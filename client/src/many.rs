@@ -170,7 +170,7 @@ impl Progress {
         });
         let search = &self.search;
         let mut batch = BatchWrite::<Value>::new(search.core.clone(), search.collection.clone())
-            .deadline(search.call.deadline);
+            .deadline_of_each_request(search.call.deadline);
         for found in &items {
             batch = match &self.update {
                 Some(update) => {

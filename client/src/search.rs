@@ -219,7 +219,8 @@ impl<T> Search<T> {
     }
 
     /// Whether a likely mistake fails with [`Error::Invalid`], in place of a warning. By default, only
-    /// [`Self::delete_many`] refuses some.
+    /// [`Self::delete_many`] refuses those that make more documents match. If it is true, writes also refuse a field
+    /// that no document has, if documents match for lacking it.
     pub fn strict(mut self, strict: bool) -> Self {
         self.request.strict = Some(strict);
         self
@@ -292,7 +293,7 @@ impl<T> Search<T> {
     }
 
     /// Deletes every match. Without conditions, it needs a partition or [`Self::scan`]. It refuses a likely mistake that
-    /// could match everything, such as `_id != "1"`, unless [`Self::strict`] is false.
+    /// makes more documents match, such as `_id != "1"`, unless [`Self::strict`] is false.
     pub fn delete_many(self) -> WriteMany {
         WriteMany::new(self, None)
     }

@@ -78,6 +78,21 @@ def test_a_transaction_takes_more_than_100_operations(db: borough.Client, id: st
     assert items.delete_many({}, partition=id) == 101
 
 
+def test_writes_that_exceed_the_budget_together_are_sent_again_once(db: borough.Client, id: str) -> None:
+    items, keys = db.collection("items"), [(id, str(n)) for n in range(4)]
+    # Commas count as elements, so a request's budget of work covers only two of these updates.
+    db.batch_write(items.ops.put(key, {"list": ["," * 200_000]}) for key in keys)
+    assert items.update_many({}, partition=id, remove={"list": [1]}, add={"n": 1}) == 4
+    edits = [items.ops.edit(key, remove={"list": [1]}, add={"n": 1}) for key in keys]
+    assert db.batch_write(edits, idempotency_key=id) == db.batch_write(edits, idempotency_key=id)
+    assert [item.data["n"] for item in items.list(id)] == [2] * 4
+
+    items.put(keys[0], {"list": ["," * 600_000]})
+    with pytest.raises(borough.BoroughError) as stopped:
+        items.update_many({}, partition=id, remove={"list": [1]})
+    assert (stopped.value.type, stopped.value.stopped_at, stopped.value.count) == ("write-too-costly", keys[0], 3)
+
+
 def test_many_writes_match_as_a_query_does_and_name_a_broken_rule(db: borough.Client, id: str) -> None:
     accounts, where = db.collection("accounts"), {"owner": f"ada-{id}"}
     db.batch_write(accounts.ops.put(f"{id}-{n}", {"owner": f"ADA-{id}", "balance": n}) for n in range(3))

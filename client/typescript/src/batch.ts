@@ -1,7 +1,7 @@
 /** Batches of any length, transactions, and `deleteAll`: the calls that cover many documents. */
 
 import type { Call, Core } from "./call.js";
-import { BoroughError, fromProblem, invalid, isFinal, isRetryable } from "./error.js";
+import { BoroughError, fromProblem, invalid, isBoroughError, isFinal, isRetryable } from "./error.js";
 import { isObject, stringifyJson } from "./json.js";
 import { BATCH_BYTES_MAX, BATCH_ITEMS_MAX, PARALLEL_READS } from "./limits.js";
 import { batchText, checkOps, toResult, type Op } from "./op.js";
@@ -167,14 +167,15 @@ function copy(error: BoroughError): BoroughError {
   return new BoroughError(error.code, error.message, Object.assign({ cause: error.cause }, error));
 }
 
-/** Returns each write's result or error. */
-export async function writeAll(call: Call, ops: readonly Op[]): Promise<unknown[]> {
+/** Returns each write's result or error. `renew` gives a write that is sent again a deadline of its own. */
+export async function writeAll(call: Call, ops: readonly Op[], renew = () => call): Promise<unknown[]> {
   checkOps(ops);
   const results: unknown[] = [];
   const repeated = call.unknown;
   const lastWrite = new Map(ops.map((op, position) => [documentOf(op), position]));
   let stopped = false;
-  for (const [number, part] of split(ops).entries()) {
+  const parts = split(ops);
+  for (const [number, part] of parts.entries()) {
     call.unknown = repeated;
     const notSent = () => {
       const message = `${call.operation}: not sent, because an earlier write is unresolved`;
@@ -183,7 +184,16 @@ export async function writeAll(call: Call, ops: readonly Op[]): Promise<unknown[
     const done: unknown[] = stopped
       ? part.writes.map(notSent)
       : await writePart(call, part, call.partKey(number));
-    for (const [n, { position }] of part.writes.entries()) results[position] = done[n];
+    for (const [n, write] of part.writes.entries()) {
+      results[write.position] = done[n];
+      // The writes shared a budget of work. The refusal is stored with the key, so no earlier attempt can still apply.
+      if (part.writes.length === 1 || !isBoroughError(done[n], "write-too-costly")) continue;
+      const again = renew();
+      again.unknown = repeated;
+      // The key depends on no other write's result, so a repeat of the batch uses the same one.
+      const key = again.partKey(parts.length + write.position);
+      [results[write.position]] = await writePart(again, { ...part, writes: [write] }, key);
+    }
     // Later writes must not overtake one that is still on its way, or that the caller will repeat.
     stopped ||= part.writes.some(({ op, position }) => {
       const result = results[position];

@@ -25,7 +25,10 @@ export interface ManyOptions extends CallOptions {
   scan?: boolean;
   /** Only the items of this id, in a sorted collection. */
   partition?: string;
-  /** Fails for a likely mistake that would match more, in place of a warning. By default, `deleteMany` fails for some. */
+  /**
+   * `deleteMany` fails for a likely mistake that would match more, unless this is false. If it is true, so does `updateMany`,
+   * and both also fail for a field that no document has, if documents match for lacking it.
+   */
   strict?: boolean;
 }
 
@@ -73,9 +76,10 @@ async function writeMany<T>(core: Core, name: string, where: Filter<T>, options:
       const op = write(keyOf(item), { ifMatch: item.etag });
       if (onlyOutdated ? outdated.has(documentOf(op)) : !done.has(documentOf(op))) found.set(documentOf(op), op);
     }
-    const call = writeCall(core, `batchWrite ${name}`, limits);
+    const newCall = () => writeCall(core, `batchWrite ${name}`, limits);
+    const call = newCall();
     const ops = [...found.values()];
-    const results = await writeAll(call, ops);
+    const results = await writeAll(call, ops, newCall);
     let failure: BoroughError | undefined, conflict: BoroughError | undefined;
     for (const [position, op] of ops.entries()) {
       let result = results[position];

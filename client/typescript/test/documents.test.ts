@@ -360,6 +360,19 @@ test("writes by filter change each match once, skip what no longer matches, and 
   await fails(accounts.deleteMany(undefined as never), "invalid-argument");
 });
 
+test("writes that exceed the budget of work together are sent again, and applied once", async () => {
+  const lists = db.collection<{ list: unknown[]; n?: number }>("posts");
+  const keys = range(4).map((n): [string, string] => ["costly", String(n)]);
+  // Commas count as elements, so a request's budget covers only two of these updates.
+  await db.batchWrite(keys.map((key) => lists.op.put(key, { list: [",".repeat(200_000)] })));
+  const changes = { remove: { list: [1] }, add: { n: 1 } };
+  assert.equal(await lists.updateMany({}, changes, { partition: "costly" }), 4);
+  const write = () => db.batchWrite(keys.map((key) => lists.op.update(key, changes)), { idempotencyKey: "costly" });
+  assert.deepEqual(await write(), await write());
+  assert.deepEqual((await lists.batchGet(keys)).map((item) => item?.data.n), [2, 2, 2, 2]);
+  await lists.deleteAll("costly");
+});
+
 test("a transaction's function runs again after a conflict, and after nothing else", async () => {
   await accounts.put("from", { balance: 10 });
   let runs = 0;

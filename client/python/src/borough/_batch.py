@@ -80,6 +80,19 @@ class Writes:
         error = errors.from_problem(self.operation, item["problem"], if_absent=op._options["ifAbsent"])
         return written_item(op, item) if op.action == "delete" and isinstance(error, errors.DocumentNotFound) else error
 
+    def too_costly(self) -> dict[int, Writes]:
+        """A request for each write that the shared budget of work has refused.
+
+        The cluster stores that refusal with the key, so no attempt of this request can still apply the write.
+        """
+        alone = {}
+        for (position, op), part in zip(self.ops.items(), self._parts, strict=True):
+            result = self._results.get(position)
+            if len(self.ops) > 1 and isinstance(result, BoroughError) and result.type == "write-too-costly":
+                alone[position] = Writes(op.collection)
+                alone[position].take(position, op, part)
+        return alone
+
     def results(self, key: IdempotencyKey, failure: BoroughError | None, in_doubt: bool) -> dict[int, Result]:
         """`failure` ended the attempts, and `in_doubt` says that the response to one of them was lost."""
         if isinstance(failure, errors.OutcomeUnknown) and isinstance(failure.__cause__, BoroughError):

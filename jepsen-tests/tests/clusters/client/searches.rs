@@ -72,6 +72,36 @@ pub async fn run(client: &Client, way: &str) -> Result<()> {
         "deleted without a condition"
     );
     check_eq!(all.delete_many().await?, 3);
+    Box::pin(costly_and_copied(client, &format!("{name}-items"))).await
+}
+
+async fn costly_and_copied(client: &Client, name: &str) -> Result<()> {
+    let options = CollectionOptions { sort_key: true, ..CollectionOptions::default() };
+    client.admin().put_collection(name, &options).await?;
+    let items = client.sorted::<Value>(name);
+    // Commas count as elements, so a request's budget of work covers only two of these updates.
+    let (commas, edit) =
+        (json!({"list": [",".repeat(200_000)]}), || Edit::new().remove("list", [1]).add("n", 1));
+    let sorts = ["1a", "1b", "1c", "1d"];
+    for sort in sorts {
+        items.put("a", sort, &commas).await?;
+    }
+    check_eq!(items.search_partition("a").update_many(edit()).await?, 4);
+    for _repeat in 0..2 {
+        let batch =
+            sorts.into_iter().fold(items.batch_write(), |batch, sort| batch.update(("a", sort), edit()));
+        for result in batch.idempotency_key(name).await? {
+            result?;
+        }
+    }
+    let read = items.get("a", "1d").await?.context("no item")?.value;
+    check_eq!(read.get("n"), Some(&json!(2)));
+
+    items.put("a", "2d", &read).await?;
+    let old = items.search_partition("a").starts_with("sort", "1", Case::Sensitive);
+    let refused = old.clone().delete_many().await;
+    ensure!(matches!(refused, Err(Error::Invalid(_))), "{refused:?}");
+    check_eq!(old.strict(false).delete_many().await?, 5);
     Ok(())
 }
 

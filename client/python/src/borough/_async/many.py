@@ -81,7 +81,7 @@ class Many:
         }
         ops = [self._on(document, document.etag) for document in found.values()]
         try:
-            results: Sequence[Any] = await self.sender.batch_write(ops, self._deadline(), None)
+            results: Sequence[Any] = await self.sender.batch_write(ops, self._deadline(), None, self._deadline)
         except errors.BatchError as error:
             results = error.results
         failed: list[tuple[Key, BoroughError]] = []

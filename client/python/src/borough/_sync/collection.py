@@ -297,8 +297,8 @@ class Collection(Generic[T]):
     ) -> int:
         """Deletes the documents that `query` finds, in the way of `update_many`, and returns their number.
 
-        It refuses a likely mistake that could match everything, such as `_id != "1"`, and logs other likely
-        mistakes that would delete more. `strict=True` refuses them all, and `strict=False` none.
+        Unless `strict=False`, it refuses a likely mistake that would delete more, such as `_id != "1"`. With
+        `strict=True`, it also refuses a field that no document has, if documents match for lacking it.
         """
         return self._write_many(self.ops.delete("_"), where, partition, scan, strict, timeout)
 

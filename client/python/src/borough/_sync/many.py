@@ -82,7 +82,7 @@ class Many:
         }
         ops = [self._on(document, document.etag) for document in found.values()]
         try:
-            results: Sequence[Any] = self.sender.batch_write(ops, self._deadline(), None)
+            results: Sequence[Any] = self.sender.batch_write(ops, self._deadline(), None, self._deadline)
         except errors.BatchError as error:
             results = error.results
         failed: list[tuple[Key, BoroughError]] = []

@@ -113,23 +113,24 @@ class Sender:
             found += self.run(call)
         return [document and typed(document, ref._codec) for ref, document in zip(refs, found, strict=True)]
 
-    def batch_write(self, ops: Sequence[Op], deadline: float, idempotency_key: str | None) -> list[Written[Any]]:
+    def batch_write(
+        self, ops: Sequence[Op], deadline: float, idempotency_key: str | None, renew: Callable[[], float] | None = None
+    ) -> list[Written[Any]]:
+        """`renew` gives a write that is sent again a deadline of its own."""
         parts = batch.split(ops)
         results: dict[int, batch.Result] = {}
         with self.settings.keyed(idempotency_key) as key:
             stopped = False
             last_write = {(op.collection, op.id, op.sort): position for position, op in enumerate(ops)}
             for number, writes in enumerate(parts):
-                failure: BoroughError | None = None
-                call = self.call(writes.request(), deadline, key.part(number))
                 if stopped:
                     failure = errors.Unavailable(f"{writes.operation}: not sent, because an earlier write failed")
+                    latest = writes.results(key, failure, key.in_doubt)
                 else:
-                    try:
-                        self.run(call)
-                    except BoroughError as error:
-                        failure = error
-                latest = writes.results(key, failure, call.in_doubt)
+                    latest = self._write_part(writes, deadline, key, number)
+                for position, alone in writes.too_costly().items():
+                    # The key depends on no other write's result, so a repeat of the batch uses the same one.
+                    latest |= self._write_part(alone, renew() if renew else deadline, key, len(parts) + position)
                 results |= latest
                 # Later writes must not overtake one that is still in flight, or that a repeat would apply.
                 stopped = any(
@@ -137,6 +138,16 @@ class Sender:
                     for position, op in writes.ops.items()
                 )
             return batch.conclude([results[position] for position in range(len(ops))])
+
+    def _write_part(
+        self, writes: batch.Writes, deadline: float, key: IdempotencyKey, number: int
+    ) -> dict[int, batch.Result]:
+        call = self.call(writes.request(), deadline, key.part(number))
+        try:
+            self.run(call)
+        except BoroughError as error:
+            return writes.results(key, error, call.in_doubt)
+        return writes.results(key, None, call.in_doubt)
 
     def delete_all(
         self, scope: str, id: str, erase: bool, timeout: Duration | None, idempotency_key: str | None

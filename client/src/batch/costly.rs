@@ -1,0 +1,110 @@
+//! Resends the writes of a batch that its budget of work has refused, each in a request of its own.
+//!
+//! The cluster stores that refusal with the batch's key, so no earlier attempt can still apply such a write.
+
+use borough_proto::error::{Outcome, Problem, ProblemType};
+use borough_proto::key::hash_id;
+use borough_proto::problem::ProblemKind;
+use tokio::time::Instant;
+
+use super::{Item, send};
+use crate::client::Core;
+use crate::error::Error;
+use crate::transport::{BatchItem, Call};
+
+/// Leaves room for a hash and a position in the 256 bytes of a key.
+const KEY_PREFIX_BYTES_MAX: usize = 200;
+
+/// Replaces the refusals among `replies`. Without `until`, each request has the deadline of `call`.
+pub(super) async fn resend(
+    core: &Core,
+    call: &Call,
+    collection: &str,
+    items: &[Item],
+    replies: &mut [BatchItem],
+    until: Option<Instant>,
+) {
+    for (position, item) in items.iter().enumerate() {
+        if !is_due(replies, position) {
+            continue;
+        }
+        let again = Call {
+            deadline: until.map_or(call.deadline, |until| until.saturating_duration_since(Instant::now())),
+            idempotency_key: call.idempotency_key.as_deref().map(|key| key_of_item(key, position)),
+            ..call.clone()
+        };
+        let sent = Box::pin(send(core, &again, collection, std::slice::from_ref(item))).await;
+        let Some(reply) = replies.get_mut(position) else { continue };
+        match sent.map(|mut alone| alone.pop()) {
+            Ok(Some(alone)) => *reply = alone,
+            Ok(None) => {}
+            // As the problem of an item, its error gets the key that repeats the whole batch.
+            Err(error) => {
+                let problem = problem_of(&error);
+                (reply.status, reply.problem) = (problem.status, Some(problem.into()));
+            }
+        }
+    }
+}
+
+/// Whether the write was refused for what others cost, and the writes of its document would keep their order.
+fn is_due(replies: &[BatchItem], position: usize) -> bool {
+    let Some((earlier, [own, later @ ..])) = replies.split_at_checked(position) else { return false };
+    let is_same = |other: &&BatchItem| other.id == own.id && other.sort == own.sort;
+    replies.len() > 1
+        && is_too_costly(own)
+        && earlier.iter().filter(is_same).all(is_settled)
+        && later.iter().filter(is_same).all(is_too_costly)
+}
+
+fn is_too_costly(reply: &BatchItem) -> bool {
+    reply.problem.as_deref().and_then(ProblemKind::of) == Some(ProblemKind::WRITE_TOO_COSTLY)
+}
+
+/// Whether it can neither be on its way nor be applied by a repeat.
+fn is_settled(reply: &BatchItem) -> bool {
+    reply.status < 429 && reply.problem.as_ref().is_none_or(|problem| problem.outcome == Outcome::NotApplied)
+}
+
+/// It depends on no other write's result, so a repeat of the batch uses the same one. A random key keeps its prefix.
+fn key_of_item(key: &str, position: usize) -> String {
+    format!("{}#{:x}-{position}", key.get(..KEY_PREFIX_BYTES_MAX).unwrap_or(key), hash_id(key))
+}
+
+fn problem_of(error: &Error) -> Problem {
+    let outcome = error.outcome();
+    let kind =
+        if outcome == Outcome::NotApplied { ProblemType::Unavailable } else { ProblemType::DeadlineExceeded };
+    error.problem().cloned().unwrap_or_else(|| Problem::new(kind, error.to_string())).with_outcome(outcome)
+}
+
+#[cfg(test)]
+mod tests {
+    use borough_proto::problem::FullProblem;
+
+    use super::*;
+
+    #[test]
+    fn a_write_is_resent_unless_it_could_overtake_another_of_its_document() {
+        // The document and the status of each write, and the positions that are due.
+        for (writes, expected) in [
+            (&[("a", 200), ("b", 400), ("c", 400)][..], &[1_usize, 2][..]),
+            (&[("a", 400)][..], &[][..]),
+            (&[("a", 400), ("a", 200), ("b", 400)][..], &[2][..]),
+            (&[("a", 200), ("a", 400), ("a", 400)][..], &[1, 2][..]),
+            (&[("a", 504), ("a", 400), ("b", 400)][..], &[2][..]),
+        ] {
+            let reply = |&(id, status): &(&str, u16)| {
+                let problem = match status {
+                    400 => Some(FullProblem::new(ProblemKind::WRITE_TOO_COSTLY, "")),
+                    504 => Some(FullProblem::new(ProblemType::DeadlineExceeded, "")),
+                    _ => None,
+                };
+                BatchItem { id: id.to_owned(), sort: None, status, etag: None, document: None, problem }
+            };
+            let replies: Vec<_> = writes.iter().map(reply).collect();
+            let due: Vec<_> = (0..replies.len()).filter(|&position| is_due(&replies, position)).collect();
+            assert_eq!(due, expected, "{writes:?}");
+        }
+    }
+}
