@@ -127,7 +127,9 @@ def test_a_likely_mistake_is_logged_once(db: borough.Client, id: str, caplog: py
     with pytest.raises(borough.InvalidRequest, match="as text"):
         items.delete_many(Field("at") < "2024/02/01", partition=id)
     assert items.update_many(other, partition=id, set={"seen": 1}) == 1
-    assert items.delete_many({"ci.active": None}, partition=id) == 1
+    with pytest.raises(borough.InvalidRequest, match="as in active"):
+        items.delete_many({"ci.active": None}, partition=id)
+    assert items.delete_many({"ci.active": None}, partition=id, strict=False) == 1
     assert "as in active" in caplog.text
 
 

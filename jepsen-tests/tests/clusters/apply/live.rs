@@ -65,6 +65,11 @@ pub async fn letter_case(http: &Http) -> Result<()> {
     let definition = json!({"fields": [{"field": "org"}, {"field": "email"}]});
     let index = http.put(&indexes::path("members", "both"), &definition).expect(202).await?.json()?;
     check_eq!(index["warnings"].as_array().map(Vec::len), Some(1), "{index}");
+
+    http.put("/v1/members/1", &json!({"userName": "a"})).expect(201).await?;
+    let file = "[collections.members]\nrules.named = 'UserName != 1'\n\
+        indexes.byName = { fields = [{ field = 'user_name' }] }";
+    borough(http, "apply -", file, 0).await?.says("members: rule named: ")?.says("index members/byName: ")?;
     Ok(())
 }
 

@@ -17,6 +17,8 @@ pub async fn run(http: &Http) -> Result<()> {
     cases.run("a reported id finds its document", ids(http)).await;
     cases.run("misread paths in queries", queries(http)).await;
     cases.run("first-day mistakes get a warning", first_day(http)).await;
+    cases.run("a mistake widens no write by filter", guarded_writes(http)).await;
+    cases.run("definitions get the warnings of queries", doubted_definitions(http)).await;
     cases.run("misread paths in writes", writes(http)).await;
     cases.run("misread paths in definitions", definitions(http)).await;
     cases.finish()
@@ -134,22 +136,26 @@ async fn first_day(http: &Http) -> Result<()> {
         (r#"at < "2024/02/01""#, true),
         (r#"ci.status = null AND at < "Feb 1, 2024""#, true),
         (r#""total * cost" != 2"#, true),
-        ("ci.status = null", false),
-        ("Status = null", false),
-        ("total-cost = null", false),
-        (r#""total * cost" = null"#, false),
+        ("ci.status = null", true),
+        ("Status = null", true),
+        ("total-cost = null", true),
+        (r#""total * cost" = null"#, true),
         (r#"_id NOT IN ("1")"#, true),
         (r#"NOT items.sku:"x""#, true),
         (r#"items.sku != "x""#, true),
-        ("items.sku = null", false),
+        ("items.sku = null", true),
         (r#""my tags" != "a""#, true),
         (r#"user_id != "7""#, true),
         (r#"active != "true""#, true),
         (r#"Status != "paid""#, true),
         (r#"ci.status != "ok" AND userId != 7"#, true),
         ("total-cost != 0", true),
-        (r#"ci.status != "ok""#, false),
-        (r#"data.status != "ok""#, false),
+        (r#"data.status != "ok""#, true),
+        (r#"NOT total >= TIMESTAMP "2020-01-01""#, true),
+        (r#"at != "2024-01-05""#, true),
+        (r#"status NOT LIKE "n*""#, true),
+        ("Status = null AND total = 9", false),
+        (r#"created_at < "2024-02-01" OR total = 2"#, false),
     ] {
         let mut keys = json!({"filter": filter, "scan": true, "fields": []});
         if is_refused {
@@ -170,6 +176,69 @@ async fn first_day(http: &Http) -> Result<()> {
     warns(http, "/v1/depots/own:query", &prying, None).await?;
     warns(http, "/v1/depots/other:query", &prying, Some("as in status")).await?;
     Ok(())
+}
+
+async fn guarded_writes(http: &Http) -> Result<()> {
+    const PATH: &str = "/v1/signups:query";
+    http.create_collection("signups", &json!({})).await?;
+    let signup = |n: usize| if n == 0 { json!({"verifiedAt": 1, "note": null}) } else { json!({}) };
+    load(http, "signups", (0..100).map(signup)).await?;
+    let keys = |filter: &str| json!({"filter": filter, "scan": true, "fields": [], "pageSize": 30});
+
+    // Only one document shows the mistake, whichever page it is on.
+    let mut query = keys("verified_at = null");
+    loop {
+        let answer = http.post(PATH, &query).header("prefer", "any-order, deletion").send().await?;
+        let page = answer.json()?;
+        if answer.status == 400 {
+            ensure!(page["detail"].to_string().contains("as in verifiedAt"), "{page}");
+            break;
+        }
+        ensure!(page["nextPageToken"].is_string() && !members(&page, "id").contains(&json!("0")), "{page}");
+        query["pageToken"] = page["nextPageToken"].clone();
+    }
+
+    for (filter, is_refused) in [
+        (r#"stauts != "paid""#, true),
+        (".stauts = null", true),
+        ("verifiedAt = null AND note = null", false),
+        (r#"stauts = "paid" OR verifiedAt = 1"#, false),
+        ("stauts = null AND verifiedAt = 2", false),
+    ] {
+        let mut query = keys(filter);
+        let strict = http.post(PATH, &query).header("prefer", "any-order, handling=strict");
+        if is_refused {
+            shows(strict, ProblemType::BadParameter, "no document was found with").await?;
+        } else {
+            strict.expect(200).await?;
+        }
+        http.post(PATH, &query).header("prefer", "any-order, deletion").expect(200).await?;
+        // A read may ask for a field that no document has yet.
+        query["strict"] = json!(true);
+        http.post(PATH, &query).expect(200).await?;
+    }
+    Ok(())
+}
+
+async fn doubted_definitions(http: &Http) -> Result<()> {
+    const PATH: &str = "/admin/v1/collections/logins";
+    http.create_collection("logins", &json!({})).await?;
+    load(http, "logins", [json!({"userName": "a", "deleted": false})]).await?;
+    for (name, definition, advice) in [
+        ("a", json!({"fields": [{"field": "user_name"}]}), Some("as in userName")),
+        ("b", json!({"fields": [{"field": "userName"}], "where": "deleted = 0"}), Some("as false")),
+        ("c", json!({"fields": [{"field": "nickname"}], "where": "leftAt = null"}), None),
+    ] {
+        let index = http.put(&format!("{PATH}/indexes/{name}"), &definition).expect(202).await?.json()?;
+        ensure!(index["warnings"].to_string().contains(advice.unwrap_or("null")), "{index}");
+    }
+    let rules = json!({"rules": {"kept": "Deleted != true", "named": "userName IS STRING"}});
+    let changed = http.patch(PATH, &rules).expect(200).await?.json()?;
+    check_eq!(changed["warnings"].as_array().map(Vec::len), Some(1), "{changed}");
+    ensure!(changed["warnings"].to_string().contains("as in deleted"), "{changed}");
+    let repeated = http.patch(PATH, &rules).expect(200).await?.json()?;
+    ensure!(repeated.get("warnings").is_none(), "{repeated}");
+    http.patch(PATH, &json!({"rules": null})).expect(200).await.map(drop)
 }
 
 async fn ids(http: &Http) -> Result<()> {
