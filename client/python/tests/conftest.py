@@ -22,6 +22,12 @@ def cluster() -> Iterator[Cluster]:
 
 
 @pytest.fixture(scope="session")
+def secure() -> Iterator[Cluster]:
+    with Cluster(secure=True, shards=1) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="session")
 def loop() -> Iterator[asyncio.AbstractEventLoop]:
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)

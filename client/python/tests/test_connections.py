@@ -5,7 +5,6 @@ import os
 import socket
 import ssl
 import stat
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from typing import Any
@@ -17,12 +16,6 @@ import borough
 from blocking import Connect, Docs
 from borough.testing import Cluster
 from proxy import Proxy, drop, refuse
-
-
-@pytest.fixture(scope="module")
-def secure() -> Iterator[Cluster]:
-    with Cluster(secure=True, shards=1) as cluster:
-        yield cluster
 
 
 def test_tls_and_tokens(connect: Connect, secure: Cluster, id: str) -> None:

@@ -8,11 +8,13 @@ from __future__ import annotations
 import asyncio
 import ssl
 import time
+from socket import SOCK_STREAM
 from typing import Any
 
 import anyio
 import httpx
 
+from .._addresses import Addresses
 from .._call import Broken
 from .._forks import Lineage
 from .._http import IDLE_SECONDS, Incoming, Origin, Outgoing, Reader, as_httpx, from_httpx, input_check, to_httpx
@@ -55,6 +57,29 @@ class _Stream(asyncio.Protocol):
             self.data_received(b"")
 
 
+async def _connect_any(
+    loop: asyncio.AbstractEventLoop, origin: Origin, deadline: float, options: dict[str, Any]
+) -> tuple[asyncio.Transport, _Stream]:
+    if isinstance(loop, asyncio.BaseEventLoop):
+        return await loop.create_connection(_Stream, origin.host, origin.port, happy_eyeballs_delay=0.25, **options)
+    # uvloop cannot try several addresses at once, and would wait for the first without end.
+    addresses = Addresses(await loop.getaddrinfo(origin.host, origin.port, type=SOCK_STREAM), deadline)
+    while True:
+        address, seconds = addresses.take()
+        try:
+            with anyio.fail_after(seconds):
+                connection = await loop.create_connection(_Stream, *address, **options)
+        except ssl.SSLError:
+            # The address has answered, and another one's error would hide this.
+            raise
+        except OSError:
+            if not addresses.failed():
+                raise
+        else:
+            addresses.connected()
+            return connection
+
+
 class SocketConnection:
     def __init__(self, router: str, tls: ssl.SSLContext) -> None:
         self._origin, self._tls = Origin(router), tls
@@ -93,14 +118,13 @@ class SocketConnection:
 
     async def _connect(self, loop: asyncio.AbstractEventLoop, deadline: float) -> _Stream:
         origin = self._origin
-        # uvloop cannot try several addresses at once.
-        options: dict[str, Any] = {"happy_eyeballs_delay": 0.25} if isinstance(loop, asyncio.BaseEventLoop) else {}
+        options: dict[str, Any] = {}
         if origin.secure:
             self._tls.set_alpn_protocols(["http/1.1"])
-            options["ssl"] = self._tls
+            options = {"ssl": self._tls, "server_hostname": origin.host}
         try:
             with anyio.move_on_after(deadline - time.monotonic()):
-                transport, stream = await loop.create_connection(_Stream, origin.host, origin.port, **options)
+                transport, stream = await _connect_any(loop, origin, deadline, options)
                 self._stream = stream
                 if transport.is_closing():
                     raise ConnectionResetError("the server closed the connection before the request")

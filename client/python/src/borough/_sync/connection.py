@@ -8,13 +8,18 @@ from __future__ import annotations
 import socket
 import ssl
 import time
-from typing import Any
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeVar
 
 import httpx
 
+from .._addresses import Address, Addresses
 from .._call import Broken
 from .._forks import Lineage
 from .._http import IDLE_SECONDS, Incoming, Origin, Outgoing, Reader, as_httpx, from_httpx, input_check, to_httpx
+
+T = TypeVar("T")
 
 _READ_BYTES = 64 << 10
 _WRITE_BYTES = 16 << 10
@@ -24,6 +29,22 @@ def _left(deadline: float) -> float:
     if (left := deadline - time.monotonic()) <= 0:
         raise TimeoutError("timed out")
     return left
+
+
+def _connect_any(host: str, port: int, deadline: float, connect: Callable[[Address, float], T]) -> T:
+    """`socket.create_connection` would give each address of the name the whole time."""
+    addresses = Addresses(socket.getaddrinfo(host, port, 0, socket.SOCK_STREAM), deadline)
+    while True:
+        address, seconds = addresses.take()
+        try:
+            stream = connect(address, seconds)
+        # httpcore's errors have no other base class.
+        except Exception:
+            if not addresses.failed():
+                raise
+        else:
+            addresses.connected()
+            return stream
 
 
 class SocketConnection:
@@ -62,7 +83,7 @@ class SocketConnection:
 
     def _connect(self, deadline: float) -> socket.socket:
         origin = self._origin
-        stream = socket.create_connection((origin.host, origin.port), _left(deadline))
+        stream = _connect_any(origin.host, origin.port, deadline, socket.create_connection)
         try:
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if origin.secure:
@@ -107,6 +128,20 @@ class HttpxConnection:
         self._lineage = Lineage()
         self._deadline = 0.0
         self._sent = False
+        # httpx has no public way to choose an address. If its private one changes, it still connects by itself.
+        with suppress(AttributeError):
+            self._share_deadline(self._transport._pool._network_backend)
+
+    def _share_deadline(self, backend: Any) -> None:
+        connect = backend.connect_tcp
+
+        def connect_any(host: str, port: int, timeout: object = None, **options: Any) -> Any:
+            try:
+                return _connect_any(host, port, self._deadline, lambda to, seconds: connect(*to, seconds, **options))
+            except OSError as error:
+                raise as_httpx(error, httpx.ConnectError, httpx.ConnectTimeout) from error
+
+        backend.connect_tcp = connect_any
 
     def _left(self) -> float:
         if (left := self._deadline - time.monotonic()) <= 0:
