@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, get_origin
 from ._aggregates import Aggregation, Group
 from ._errors import DecodeError, InvalidRequest, Outcome
 from ._filters import OrderBy, Where, numeric_paths
-from ._json import Decimals, Json, dumps, expect
+from ._json import Decimals, Json, dumps, expect, is_json
 from ._paths import steps
 
 if TYPE_CHECKING:
-    from ._models import Model
+    from ._models import Model, Patcher
 
 T = TypeVar("T")
 _REMEDY = "give the client `decimals_as_numbers=True`, and `update` the documents that have strings"
@@ -41,6 +41,19 @@ class Codec(Generic[T]):
 
     def encode(self, value: T) -> bytes:
         return dumps(_object(value if self._type is None else self._model().write(value)))
+
+    def members(self, members: Mapping[str, Any] | None, *, merges: bool = False) -> Any:
+        """A part of a document, with the model's own types in their stored form. JSON values stay as they are."""
+        if self._type is None or is_json(members):
+            return members
+        return _patcher(self._type, self._decimals).write((), members, merges=merges)
+
+    def at_paths(self, values: Mapping[str, Any] | None) -> Any:
+        """The same for values, or lists of elements, by field path."""
+        if self._type is None or not isinstance(values, Mapping) or is_json(values):
+            return values
+        write = _patcher(self._type, self._decimals).write
+        return {path: write(steps(str(path)), value, merges=False) for path, value in values.items()}
 
     def decode(self, document: Json, name: str, outcome: Outcome = "not-applied") -> T:
         if self._type is None:
@@ -122,6 +135,13 @@ def _model(kind: Any, decimals: Decimals) -> Model:
     except ImportError as error:
         raise ImportError("models other than TypedDict need pydantic: install borough-client[pydantic]") from error
     return Model(kind, decimals)
+
+
+@lru_cache(maxsize=1024)
+def _patcher(kind: Any, decimals: Decimals) -> Patcher:
+    from ._models import Patcher
+
+    return Patcher(_model(kind, decimals))
 
 
 PLAIN: Codec[Json] = Codec(None)

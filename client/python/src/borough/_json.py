@@ -87,6 +87,14 @@ def dumps(value: Any, *, exact: bool = False) -> bytes:
         raise InvalidRequest("the value contains itself, or is nested too deeply") from error
 
 
+def is_json(value: Any) -> bool:
+    try:
+        dumps(value)
+    except InvalidRequest:
+        return False
+    return True
+
+
 def join(members: Mapping[str, bytes]) -> bytes:
     """Makes an object of members that are encoded already."""
     return b"{" + b",".join(b'"%s":%s' % (name.encode(), value) for name, value in members.items()) + b"}"

@@ -124,7 +124,7 @@ class Ops(Generic[T]):
         returning: bool = False,
     ) -> Op:
         """Applies a merge patch."""
-        members = {"merge": PLAIN.encode(dict(merge))}
+        members = {"merge": PLAIN.encode(self._codec.members(dict(merge), merges=True))}
         return self._op(key, "patch", members, ttl, if_match, False, where, if_exists, returning)
 
     def add(
@@ -158,20 +158,21 @@ class Ops(Generic[T]):
         if unexpected := changes.keys() - Changes.__annotations__.keys():
             raise TypeError(f"edit() got an unexpected keyword argument {min(unexpected)!r}")
         members = encoded(
-            merge=changes.get("merge"),
-            set=changes.get("set"),
+            merge=self._codec.members(changes.get("merge"), merges=True),
+            set=self._codec.at_paths(changes.get("set")),
             add=changes.get("add"),
             atLeast=changes.get("at_least"),
             atMost=changes.get("at_most"),
-            append=changes.get("append"),
-            addToSet=changes.get("add_to_set"),
-            remove=changes.get("remove"),
+            append=self._codec.at_paths(changes.get("append")),
+            addToSet=self._codec.at_paths(changes.get("add_to_set")),
+            remove=self._codec.at_paths(changes.get("remove")),
             **{"if": filter_text(changes.get("where"))},
         )
         self._codec.warn_of_text(changes.get("where"))
         create_ttl = wire.ttl_text(changes.get("create_ttl"))
         if changes.get("or_create") is not None:
-            members["orCreate"] = join(encoded(document=dict(changes["or_create"]), ttl=create_ttl))
+            document = self._codec.members(dict(changes["or_create"]))
+            members["orCreate"] = join(encoded(document=document, ttl=create_ttl))
         elif create_ttl:
             raise InvalidRequest("`create_ttl` needs `or_create`")
         return self._op(key, "update", members, ttl, if_match, False, None, if_exists, returning)

@@ -5,5 +5,6 @@ form, and repair or refuse what it would lose.
 """
 
 from .model import Model
+from .patches import Patcher
 
-__all__ = ["Model"]
+__all__ = ["Model", "Patcher"]

@@ -25,6 +25,8 @@ class Model:
         self._kind, self._adapter, self._decimals = kind, TypeAdapter(kind), decimals
         generic = getattr(kind, "__pydantic_generic_metadata__", None)
         self._class: type = (generic["origin"] or kind) if generic else object
+        self._config: Json = {}
+        """That of a value outside any class."""
         self._unwanted: set[str] = set()
         if getattr(kind, "model_config", {}).get("extra") == "forbid":
             # Responses add these two to documents.
@@ -209,7 +211,7 @@ class Model:
             raise InvalidRequest("the value is nested too deeply") from error
         except ValueError as error:
             raise refusal(self._fault(value, recording), f"the value does not fit the model: {error}") from error
-        document = writer.repaired(value, dumped, (), Place(self._schema.root, {}, self._schema.custom))
+        document = writer.repaired(value, dumped, (), Place(self._schema.root, self._config, self._schema.custom))
         if isinstance(document, Object):
             document.traits = writer.traits
         return document, writer

@@ -216,15 +216,7 @@ class Schema:
         return Field(name, written, read, node["schema"], excluded, optional, self._custom(node["schema"]))
 
     def _custom(self, node: Node) -> Custom:
-        custom = Custom.NO
-        for part in self._walk(node, FIELD_LISTS[:2]):
-            if function := part.get("serialization", {}).get("function"):
-                module = getattr(getattr(function, "func", function), "__module__", "")
-                # Pydantic writes a pattern with `operator.attrgetter`.
-                if str(module).partition(".")[0] not in ("pydantic", "operator"):
-                    wraps = part["serialization"]["type"] == "function-wrap"
-                    custom = max(custom, Custom.WRAP if wraps else Custom.PLAIN)
-        return custom
+        return max(map(own_custom, self._walk(node, FIELD_LISTS[:2])))
 
     def _walk(self, start: Node, stops: Collection[str] = ()) -> Iterator[Node]:
         """Each node from `start` on, but none below those of the types `stops`."""
@@ -237,6 +229,16 @@ class Schema:
                     waiting.append(target)
                 elif node["type"] not in stops:
                     waiting += _children(node)
+
+
+def own_custom(node: Node) -> Custom:
+    """Without the serializers of the node's parts."""
+    if function := node.get("serialization", {}).get("function"):
+        module = getattr(getattr(function, "func", function), "__module__", "")
+        # Pydantic writes a pattern with `operator.attrgetter`.
+        if str(module).partition(".")[0] not in ("pydantic", "operator"):
+            return Custom.WRAP if node["serialization"]["type"] == "function-wrap" else Custom.PLAIN
+    return Custom.NO
 
 
 def _serializer_name(node: Node) -> str:

@@ -1,0 +1,150 @@
+"""`patch` and `edit` take the types that a model declares, and store them as `put` does."""
+
+import dataclasses
+import enum
+import math
+from collections.abc import Sequence
+from datetime import datetime, timedelta, timezone
+from decimal import Decimal
+from typing import Annotated, Any
+from uuid import UUID
+
+import pydantic
+import pytest
+from pydantic import Base64Bytes, BaseModel, Field, SecretBytes, SecretStr
+
+import borough
+from blocking import Connect, Docs
+from borough.testing import Cluster
+
+NOON = datetime(2030, 1, 1, 12, tzinfo=timezone.utc)
+ONE, TWO = UUID(int=1), UUID(int=2)
+
+
+class Level(enum.Enum):
+    HIGH = 2
+
+
+@dataclasses.dataclass
+class Step:
+    at: datetime
+    cost: Decimal = Decimal(0)
+
+
+class Owner(BaseModel, ser_json_timedelta="float"):
+    name: str = ""
+    since: datetime | None = Field(default=None, alias="from")
+    away: timedelta = timedelta()
+    score: float | None = 1
+    deputy: "Owner | None" = None
+
+
+class Urgent(Owner):
+    reason: str = ""
+
+
+class Packed(BaseModel):
+    at: datetime = NOON
+
+    @pydantic.model_serializer
+    def write(self) -> Any:
+        return {"at": self.at.timestamp()}
+
+
+class Ticket(BaseModel, ser_json_bytes="base64", val_json_bytes="base64"):
+    due: datetime | None = None
+    seen: datetime = NOON
+    level: Level | None = None
+    owner: Owner = Owner()
+    steps: list[Step] = []
+    watchers: set[UUID] = set()
+    votes: dict[UUID, timedelta] = {}
+    days: Sequence[Annotated[datetime, pydantic.PlainSerializer(lambda at: f"{at:%F}")]] = []
+    span: tuple[int, datetime] | None = None
+    file: Base64Bytes = b""
+    password: SecretStr | None = None
+    key: SecretBytes | None = None
+    notes: Any = None
+    price: Decimal = Decimal(0)
+    packed: Packed = Packed()
+    private: datetime | None = Field(default=None, exclude=True)
+
+    @pydantic.field_serializer("seen")
+    def seconds(self, at: datetime) -> int:
+        return int(at.timestamp())
+
+
+def test_each_field_is_stored_as_put_stores_it(db: borough.Client, docs: Docs, id: str) -> None:
+    tickets = db.collection("docs", Ticket)
+    values: dict[str, Any] = {
+        "due": NOON,
+        "seen": NOON + timedelta(1),
+        "level": Level.HIGH,
+        "steps": [Step(NOON, Decimal("1.50"))],
+        "watchers": {ONE},
+        "votes": {ONE: timedelta(1)},
+        "days": [NOON],
+        "span": (1, NOON),
+        "file": b"\xff",
+        "password": SecretStr("a"),
+        "key": SecretBytes(b"\xff"),
+        "notes": {"at": [NOON]},
+        "packed": Packed(),
+    }
+    tickets.put(id, Ticket.model_construct(**values))
+    expected = {name: docs.get_stored(id).data[name] for name in values}
+    writes = [tickets.ops.patch(id, values), tickets.ops.edit(id, merge=values), tickets.ops.edit(id, set=values)]
+    for write in writes:
+        db.batch_write([docs.ops.put(id, {}), write])
+        assert docs.get_stored(id).data == expected
+    docs.delete(id)
+    assert tickets.edit(id, or_create=values, merge={}).data.key == values["key"]
+    assert docs.get_stored(id).data == expected
+    removed = tickets.patch(id, {"votes": {ONE: None}, "notes": {"at": None, "by": ONE}}).data
+    assert (removed.votes, removed.notes) == ({}, {"by": str(ONE)})
+
+
+def test_nested_fields_and_elements(connect: Connect, cluster: Cluster, docs: Docs, id: str) -> None:
+    tickets, text = connect(cluster.url, decimals_as_numbers=True).collection("docs", Ticket), "2030-01-01T12:00:00Z"
+    docs.put(id, {"owner": {"name": "Ada"}, "watchers": [str(ONE)]})
+    tickets.patch(id, {"owner": {"deputy": Owner(name="Bob"), "from": NOON}, "price": Decimal("1.5"), "other": 1})
+    tickets.edit(
+        id, append={"steps": [Step(NOON, Decimal(2)), {"at": NOON}], "days": [NOON]}, remove={"watchers": [ONE]}
+    )
+    tickets.edit(id, set={"owner.away": timedelta(seconds=2), ".days[0]": NOON + timedelta(1)})
+    tickets.edit(id, add_to_set={"watchers": [TWO, str(TWO)]})
+    assert docs.get_stored(id).data == {
+        "owner": {"name": "Ada", "from": text, "away": 2, "deputy": {"name": "Bob", "away": 0, "score": 1}},
+        "watchers": [str(TWO)],
+        "price": 1.5,
+        "other": 1,
+        "steps": [{"at": text, "cost": 2}, {"at": text}],
+        "days": ["2030-01-02"],
+    }
+
+
+@pytest.mark.parametrize(
+    ("merge", "field"),
+    [
+        ({"undeclared": NOON}, "undeclared"),
+        ({"private": NOON}, "private"),
+        ({"due": ONE}, "due"),
+        ({"owner": {"since": NOON}}, "owner.since"),
+        ({"owner": {"deputy": Urgent()}}, "owner.deputy.reason"),
+        ({"owner": Owner(score=math.nan)}, "owner.score"),
+        # The patch would remove the field, which would then read as its default.
+        ({"owner": Owner(score=None)}, "owner.score"),
+        ({"steps": [{"at": NOON}, {"at": b""}]}, "steps[1].at"),
+        ({"packed": {"at": NOON}}, "packed"),
+    ],
+)
+def test_what_the_model_would_not_read_back_is_refused(merge: dict[str, Any], field: str) -> None:
+    with pytest.raises(borough.InvalidRequest) as refused:
+        borough.Client("http://127.0.0.1:1").collection("docs", Ticket).ops.patch("a", merge)
+    assert refused.value.field == field
+
+
+def test_a_models_own_serializer_is_not_bypassed() -> None:
+    with pytest.raises(borough.InvalidRequest) as refused:
+        borough.Client("http://127.0.0.1:1").collection("docs", Packed).ops.edit("a", set={"at": NOON})
+    assert refused.value.field == "at"
