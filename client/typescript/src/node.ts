@@ -23,6 +23,7 @@ const SOCKET_OPTIONS = [
 ];
 
 const NODE_REQUEST = /^function request\([^]*return (new ClientRequest\(|ReflectConstruct\(ClientRequest,)/;
+const NODE_CONNECT = /^function ?\w*\(\.\.\.args\)[^]*\[normalizedArgsSymbol\]/;
 const CHANNELS = ["request.created", "request.start", "response.finish"].map((name) => channel(`http.client.${name}`));
 
 /**
@@ -125,16 +126,22 @@ function routeTo(url: URL, options: AgentOptions): Route {
   return { scheme, target, host: url.host, prefix: url.pathname === "/" ? "" : url.pathname, pool };
 }
 
-/** Whether each `request` function seen so far is Node's own. */
+/** Whether each function seen so far is Node's own. */
 const originals = new WeakMap<object, boolean>();
 
-/** Whether a tracer, a mock or a proxy library expects to see the requests. They subscribe, or replace `request`. */
+/** A library may have been loaded first, so only the source tells. */
+function isOriginal(method: object, source: RegExp): boolean {
+  let found = originals.get(method);
+  if (found === undefined) originals.set(method, (found = source.test(Function.prototype.toString.call(method))));
+  return found;
+}
+
+/**
+ * Whether a tracer, a mock or a proxy library expects to see the requests. They subscribe, or replace `request` or
+ * the sockets' `connect`. A mocked socket lacks `onread`.
+ */
 function isObserved({ request }: Route["scheme"]): boolean {
-  let isOriginal = originals.get(request);
-  // They may have been loaded first, so only its source tells.
-  if (isOriginal === undefined) {
-    isOriginal = NODE_REQUEST.test(Function.prototype.toString.call(request));
-    originals.set(request, isOriginal);
-  }
-  return !isOriginal || CHANNELS.some((each) => each.hasSubscribers);
+  const { connect } = net.Socket.prototype as { connect: object };
+  const isReplaced = !isOriginal(request, NODE_REQUEST) || !isOriginal(connect, NODE_CONNECT);
+  return isReplaced || CHANNELS.some((each) => each.hasSubscribers);
 }

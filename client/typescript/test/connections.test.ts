@@ -5,7 +5,7 @@ import { execFile } from "node:child_process";
 import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { once } from "node:events";
 import http from "node:http";
-import { createServer, type AddressInfo, type Socket } from "node:net";
+import { createServer, Socket, type AddressInfo } from "node:net";
 import { test, type TestContext } from "node:test";
 import { promisify } from "node:util";
 import { Borough, type BoroughError } from "borough-client";
@@ -160,4 +160,18 @@ test("requests go through node:http for an agent's options, a tracer or a mock, 
   const replaced = t.mock.method(http, "request");
   await docs.get("a");
   assert.deepEqual([tracer.mock.callCount(), replaced.mock.callCount()], [1, 1]);
+});
+
+test("requests go through node:http while a mock replaces the sockets' connect, as nock 15 does", async (t) => {
+  const isFromAgent: boolean[] = [];
+  const { docs } = await proxy(t, (socket, request) => {
+    isFromAgent.push(request.includes("Connection: keep-alive"));
+    socket.write(OK + SIZED);
+  });
+  await docs.get("a");
+  const replaced = t.mock.method(Socket.prototype, "connect");
+  await docs.get("a");
+  replaced.mock.restore();
+  await docs.get("a");
+  assert.deepEqual(isFromAgent, [false, true, false]);
 });
