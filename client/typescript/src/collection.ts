@@ -42,8 +42,13 @@ export interface Size {
   maxBytes?: number;
 }
 
-function version(key: KeyParts, { headers }: Reply): KeyParts & { etag: string; expires?: Date } {
-  const [etag, expires] = [headers.get("etag"), headers.get("borough-expires")];
+/** A proxy that compresses responses weakens the tag. It still names the version, but would never match in a write. */
+function etagOf({ headers }: Reply): string | undefined {
+  return headers.get("etag")?.replace(/^W\//, "");
+}
+
+function version(key: KeyParts, reply: Reply): KeyParts & { etag: string; expires?: Date } {
+  const [etag, expires] = [etagOf(reply), reply.headers.get("borough-expires")];
   expect(etag);
   // V8 is slow to add fields to an object that began with a spread.
   return Object.assign(keyOf(key), expires === null ? { etag } : { etag, expires: new Date(expires) });
@@ -301,9 +306,7 @@ export class Collection<T> {
     if (old) headers["if-none-match"] = old.etag;
     const decode = (reply: Reply) => {
       if (reply.status === 304) {
-        // A proxy that compresses responses weakens the tag, but not always that of a 304.
-        const strong = (etag?: string | null) => etag?.replace(/^W\//, "");
-        expect(old && strong(reply.headers.get("etag")) === strong(old.etag));
+        expect(old && etagOf(reply) === old.etag);
         reply = { ...reply, text: old.text, body: parseJson(old.text) };
       }
       const doc = found<T>(call, key, reply);

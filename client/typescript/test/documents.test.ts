@@ -102,6 +102,23 @@ test("concurrent updates with a function all count, and keep the expiry time", a
   await fails(cache.update("n", never, { signal: AbortSignal.timeout(200) }), "aborted");
 });
 
+test("versions still match behind a proxy that weakens ETags", async () => {
+  const weakening: Fault = async (forward) => {
+    const response = await forward();
+    const [headers, etag] = [new Headers(response.headers), response.headers.get("etag")];
+    if (etag) headers.set("etag", `W/${etag}`);
+    return new Response(response.body, { status: response.status, headers });
+  };
+  const client = faulty(cluster.url, () => weakening);
+  const counters = client.collection<{ n: number }>("docs");
+  const { etag } = await counters.put("weak", { n: 0 });
+  await counters.patch("weak", { n: 1 }, { ifMatch: etag });
+  await counters.update("weak", ({ n }) => ({ n: n + 1 }));
+  await client.transaction(async (tx) => tx.put(counters, "weak", { n: ((await tx.get(counters, "weak"))?.data.n ?? 0) + 1 }));
+  assert.deepEqual(await counters.get("weak"), await docs.get("weak"));
+  assert.equal((await docs.get("weak"))?.data.n, 3);
+});
+
 test("updates apply their changes within bounds", async () => {
   const hit = { add: { hits: 1 }, atMost: { hits: 1 }, addToSet: { tags: ["a"] } };
   const first = await docs.update("limit", { ...hit, orCreate: { ttlMs: 600_000 } });
