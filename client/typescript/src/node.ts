@@ -6,6 +6,7 @@
  */
 
 import { channel } from "node:diagnostics_channel";
+import { existsSync, readFileSync } from "node:fs";
 import http from "node:http";
 import https, { type AgentOptions } from "node:https";
 import net from "node:net";
@@ -28,10 +29,11 @@ const CHANNELS = ["request.created", "request.start", "response.finish"].map((na
 
 /**
  * Takes the options of `https.Agent`, such as `ca`, `cert`, `key` and `maxSockets`. Those that tune the agent's
- * pool, as the last one does, make each request take about twice the CPU.
+ * pool, as the last one does, make each request take about twice the CPU. Without `ca`, it trusts the file that `BOROUGH_CA`
+ * names in addition to the usual roots.
  */
 export function nodeFetch(options: AgentOptions = {}): Fetch {
-  const all = { keepAlive: true, timeout: IDLE_MS, ...options };
+  const all = { keepAlive: true, timeout: IDLE_MS, ...options, ...environmentTrust(options) };
   const needsAgent = !isNode() || Object.keys(options).some((name) => !SOCKET_OPTIONS.includes(name));
   const [plain, secure] = [new http.Agent(all), new https.Agent(all)];
 
@@ -86,6 +88,28 @@ export function nodeFetch(options: AgentOptions = {}): Fetch {
     return route.pool.send(text, request.signal, timeoutMs);
   });
   return fetch;
+}
+
+/** The options that add `BOROUGH_CA` to the usual roots. Those may suffice, so a bad file is only a warning. */
+function environmentTrust(options: AgentOptions): AgentOptions {
+  if (options.ca ?? options.secureContext) return {};
+  let file: string | undefined;
+  try {
+    // Deno throws unless the program may read its environment.
+    file = process.env.BOROUGH_CA;
+    if (!file) return {};
+    const [added, extra] = [[readFileSync(file, "utf8")], process.env.NODE_EXTRA_CA_CERTS];
+    // In some versions of Node.js, a context loses these once it gets a CA of its own.
+    if (extra && existsSync(extra)) added.push(readFileSync(extra, "utf8"));
+    if (!isNode()) return { ca: [...tls.rootCertificates, ...added] };
+    // `ca` would replace the roots, and Node.js 20 cannot list those of the system.
+    const secureContext = tls.createSecureContext(options);
+    for (const pem of added) (secureContext.context as { addCACert(pem: string): void }).addCACert(pem);
+    return { secureContext };
+  } catch (error) {
+    if (file) console.warn(`borough: BOROUGH_CA is ignored: ${String(error)}`);
+    return {};
+  }
 }
 
 /** Deno, Bun and others imitate Node's modules, and may lack the sockets' `onread`. Node.js 20 has no `navigator`. */

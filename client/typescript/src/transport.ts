@@ -68,6 +68,8 @@ interface Router {
 /** Node's codes for failures before a request is sent. Browsers give none. */
 const NO_CONNECTION = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/;
 const NO_TLS = /CERT_|_CERT|^UNABLE_TO_VERIFY_LEAF_SIGNATURE$|^ERR_SSL_WRONG_VERSION_NUMBER$/;
+const UNKNOWN_CA = /^UNABLE_TO_(VERIFY|GET_ISSUER)|SELF_SIGNED/;
+const CA_REMEDY = "; to trust a private CA, use nodeFetch() with its path in BOROUGH_CA, or its PEM text as `ca`";
 
 const utf8 = new TextDecoder("utf-8", { fatal: true });
 
@@ -270,7 +272,8 @@ export class Transport {
       const cause = thrown instanceof BodyFailed ? thrown.cause : thrown;
       const code = systemCode(cause);
       const unsent = cause === thrown && (NO_CONNECTION.test(code) || NO_TLS.test(code));
-      const message = `${call.operation}: no response from ${router.url} (${code || String(cause)})`;
+      const remedy = UNKNOWN_CA.test(code) ? CA_REMEDY : "";
+      const message = `${call.operation}: no response from ${router.url} (${code || String(cause)})${remedy}`;
       const outcome = unsent ? "not-applied" : "unknown";
       throw new BoroughError("connection", message, { cause, outcome });
     }

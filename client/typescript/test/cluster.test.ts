@@ -1,12 +1,14 @@
 /** The test fixture, TLS and tokens. */
 
 import assert from "node:assert/strict";
-import { execFileSync, spawn } from "node:child_process";
+import { execFile, execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { test } from "node:test";
+import { rootCertificates } from "node:tls";
+import { promisify } from "node:util";
 import { Borough } from "borough-client";
 import { nodeFetch } from "borough-client/node";
 import { startCluster } from "borough-client/testing";
@@ -23,7 +25,7 @@ test("a secure cluster needs its CA and a token, which a provider can renew", as
   const { url, ca, token } = cluster;
   const [fetch, timeoutMs] = [nodeFetch({ ca }), 30_000];
   const users = (options: object) => new Borough({ url, timeoutMs, ...options }).collection("users");
-  await fails(users({ token }).put("1", {}), "connection");
+  assert.match((await fails(users({ token }).put("1", {}), "connection")).message, /nodeFetch\(\).*BOROUGH_CA/);
   await fails(users({ token, fetch: nodeFetch() }).put("1", {}), "connection");
   await fails(users({ token, fetch: nodeFetch({ ca, servername: "other.example" }) }).put("1", {}), "connection");
   await fails(users({ fetch }).put("1", {}), "unauthorized");
@@ -54,6 +56,33 @@ test("a secure cluster needs its CA and a token, which a provider can renew", as
   assert.ok(!isGone(cluster.directory));
   await cluster.stop();
   assert.ok(isGone(cluster.directory));
+});
+
+test("nodeFetch trusts BOROUGH_CA besides the usual roots, unless it is given its own", async (t) => {
+  const cluster = await startCluster({ secure: true, shards: 1 });
+  t.after(() => cluster.stop());
+  const [right, other] = [join(cluster.directory, "certs/ca.crt"), join(cluster.directory, "other.crt")];
+  writeFileSync(other, rootCertificates[0] ?? assert.fail());
+  const outcome = async (variables: object, options: object = {}) => {
+    const program = `
+      const [{ Borough }, { nodeFetch }] = [require("borough-client"), require("borough-client/node")];
+      new Borough({ fetch: nodeFetch(${JSON.stringify(options)}), timeoutMs: 30_000 })
+        .collection("users").get("1").then(() => "connected", ({ code }) => code).then(console.log);`;
+    const env = { BOROUGH_ROUTER: cluster.url, BOROUGH_TOKEN: cluster.token, ...variables };
+    const { stdout, stderr } = await promisify(execFile)(process.execPath, ["-e", program], { env });
+    return stdout.trim() + (stderr.includes("BOROUGH_CA") ? ", warned" : "");
+  };
+  const cases: [expected: string, variables: object, options?: object][] = [
+    ["connected", { BOROUGH_CA: right }],
+    ["connected", { BOROUGH_CA: right }, { maxSockets: 1 }],
+    ["connected", { BOROUGH_CA: other, NODE_EXTRA_CA_CERTS: right }],
+    ["connected", { BOROUGH_CA: other, SSL_CERT_FILE: right, NODE_OPTIONS: "--use-openssl-ca" }],
+    ["connected, warned", { BOROUGH_CA: `${other}.missing`, NODE_EXTRA_CA_CERTS: right }],
+    ["connection", { BOROUGH_CA: other }],
+    ["connection", { BOROUGH_CA: right }, { ca: rootCertificates[0] }],
+  ];
+  const outcomes = await Promise.all(cases.map(([, variables, options]) => outcome(variables, options)));
+  assert.deepEqual(outcomes, cases.map(([expected]) => expected));
 });
 
 test("a cluster is removed when its test is killed, or forgets it", async () => {
