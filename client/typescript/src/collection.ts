@@ -36,6 +36,11 @@ export interface ModifyOptions<T> extends CallOptions, Ttl {
   orCreate?: T;
 }
 
+export interface CountOptions extends ReadOptions {
+  /** Only the items of this id, in a sorted collection. */
+  partition?: string;
+}
+
 /** The bytes of ids, sort keys and documents, and the quota if there is one. */
 export interface Size {
   bytes: number;
@@ -70,6 +75,12 @@ function found<T>(call: Call, key: KeyParts, reply: Reply, read = presented): Do
 function written<T>(key: KeyParts, reply: Reply, revive: Revive): Written & Doc<T> {
   expect(reply.body === undefined || isObject(reply.body));
   return withData({ ...version(key, reply), created: reply.status === 201 }, revived(reply.body, revive));
+}
+
+/** Other calls refuse a `partition` that is present but has no value. `count` and `size` have always ignored it. */
+function warnOfNoPartition(operation: string, options?: object): void {
+  if (!isObject(options) || !("partition" in options)) return;
+  console.warn(`borough: ${operation}: \`partition\` has no value, so the call covers every id`);
 }
 
 function nullIfMissing(error: unknown): null {
@@ -233,12 +244,21 @@ export class Collection<T> {
     return aggregate(this.#core, this.name, options);
   }
 
-  /** Counts documents. One index must serve the whole filter, or narrow one that only `query` takes, as with `ne` or `or`. */
-  async count(where?: Filter<T>, options?: ReadOptions): Promise<number> {
+  /**
+   * Counts documents. One index must serve the whole filter, or narrow one that only `query` takes, as with `ne` or `or`.
+   * A `partition` needs no index.
+   */
+  async count(where?: Filter<T>, options?: CountOptions): Promise<number> {
     const filter = filterText(where);
-    checkOptions("count", options, [READ, ["partition", "start", "end", ...(where ? [] : ["where"])]]);
+    checkOptions("count", options, [[...READ, "partition"], ["start", "end", ...(where ? [] : ["where"])]]);
+    const { partition, timeoutMs, signal, maxStaleMs } = options ?? {};
+    if ((partition ?? false) !== false) {
+      const select = { n: { count: true } } as const;
+      const [group] = await this.aggregate({ where, partition, select, timeoutMs, signal, maxStaleMs });
+      return group?.values.n ?? 0;
+    }
+    warnOfNoPartition(`count ${this.name}`, options);
     if (filter && needsQuery(filter)) {
-      const { timeoutMs, signal, maxStaleMs } = options ?? {};
       const counted = this.query({ where, fields: [], limit: 0, totalSize: true, timeoutMs, signal, maxStaleMs });
       return (await counted.page()).totalSize ?? 0;
     }
@@ -258,6 +278,7 @@ export class Collection<T> {
   async size(options: ReadOptions & { partition?: string } = {}): Promise<Size> {
     checkOptions("size", options, [[...READ, "partition"], ["where", "filter"]]);
     const id = options.partition === undefined ? "" : `/${segment(options.partition)}`;
+    if (!id) warnOfNoPartition(`size ${this.name}`, options);
     return send(readCall(this.#core, `size ${this.name}`, options), {
       method: "GET",
       path: `/v1/${this.name}${id}:size`,

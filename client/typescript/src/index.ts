@@ -3,7 +3,7 @@
 export type { AggregateOptions, Aggregation, Group } from "./aggregate.js";
 export { BatchError } from "./batch.js";
 export { Borough } from "./client.js";
-export type { Collection, GetOptions, ModifyOptions, Size } from "./collection.js";
+export type { Collection, CountOptions, GetOptions, ModifyOptions, Size } from "./collection.js";
 export { BoroughError, isBoroughError } from "./error.js";
 export type { ErrorCode, Outcome, Problem } from "./error.js";
 export type { Fetch, FetchResponse } from "./exchange.js";

@@ -390,7 +390,7 @@ test("a misspelt option, a guard that cannot apply and an undefined bound are re
     [(options) => target.batchGet([], options), ["feilds", "stored"]],
     [(options) => target.list(options), ["where", "partiton", "edn"]],
     [(options) => target.query(options), ["filter", "wher", "reverse", "offset"]],
-    [(options) => target.count(undefined, options), ["partition", "where"]],
+    [(options) => target.count(undefined, options), ["partiton", "where"]],
     [(options) => target.watch(options), ["tokne", "where"]],
     [(options) => work.pull(options), ["lease", "where"]],
     [(options) => work.release([], options), ["delay"]],

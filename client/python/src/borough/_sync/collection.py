@@ -357,9 +357,19 @@ class Collection(Generic[T]):
         return Listing(paging, {"start": start, "end": end, "reverse": "true" if reverse else None}, self._codec)
 
     def count(
-        self, where: Where | None = None, *, max_stale: Duration | None = None, timeout: Duration | None = None
+        self,
+        where: Where | None = None,
+        *,
+        partition: str | None = None,
+        max_stale: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> int:
-        """Counts exactly. One index must serve all of `where`; for other conditions, use a query's `count`."""
+        """Counts exactly. Without a `partition`, one index must serve all of `where`; else use a query's `count`."""
+        if partition is not None:
+            [group] = self.aggregate(
+                where, select={"n": {"count": True}}, partition=partition, max_stale=max_stale, timeout=timeout
+            )
+            return expect(int, group.values["n"])
         target = f"/v1/{self.name}:count" + wire.query_string(filter=filter_text(where))
         self._codec.warn_of_text(where)
 
