@@ -1,7 +1,12 @@
 """A partition's calls reach one id, and a missing id never reaches all of them without a word."""
 
+from collections.abc import Callable
+
+import pytest
+
 import borough
 from borough import Field
+from borough._codec import _log_once
 
 
 def test_count_takes_a_partition(db: borough.Client, id: str) -> None:
@@ -9,3 +14,30 @@ def test_count_takes_a_partition(db: borough.Client, id: str) -> None:
     db.batch_write(items.ops.put((owner, str(n)), {"n": n}) for owner in (id, f"{id}-other") for n in range(3))
     assert [items.count(where, partition=id) for where in (None, Field("n") != 1, {"n": 7})] == [3, 2, 0]
     assert items.count(partition=f"{id}-nobody") == 0
+
+
+@pytest.mark.filterwarnings("error")
+def test_an_explicit_none_is_logged_and_still_means_every_id(
+    db: borough.Client, id: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    docs, where = db.collection("docs"), {"group": id}
+    calls: dict[str, Callable[..., object]] = {
+        "query": lambda **scope: len(docs.query(where, **scope).all()) == 2,
+        "list": lambda **scope: docs.list(**scope).first(),
+        "count": lambda **scope: docs.count(where, **scope) == 2,
+        "aggregate": lambda **scope: docs.aggregate(where, select={"n": {"count": True}}, **scope)[0].values["n"] == 2,
+        "size": lambda **scope: docs.size(**scope),
+        "update_many": lambda **scope: docs.update_many(where, set={"n": 1}, **scope) == 2,
+        "delete_many": lambda **scope: docs.delete_many(where, **scope) == 2,
+    }
+    _log_once.cache_clear()
+    for name, call in calls.items():
+        for scope in ({}, {"partition": None}):
+            db.batch_write(docs.ops.put(f"{id}-{n}", where) for n in range(2))
+            caplog.clear()
+            assert call(**scope), name
+            assert [f"{name} docs: `partition` is None" in message for message in caplog.messages] == [True] * len(
+                scope
+            )
+    with pytest.raises(borough.InvalidRequest, match="every document"):
+        docs.delete_many({}, partition=None)

@@ -102,6 +102,10 @@ def warn_of_mistakes(reply: Json) -> None:
         _log_once(expect(str, message))
 
 
+def warn_of_no_partition(operation: str) -> None:
+    _log_once(f"{operation}: `partition` is None, so the call covers every id; if you mean that, omit the argument")
+
+
 @lru_cache(maxsize=256)
 def _log_once(message: str) -> None:
     """A right program can meet a guess, so it is no Python warning, which `-W error` would raise."""

@@ -13,7 +13,7 @@ from .. import _requests as requests
 from .. import _wire as wire
 from .._aggregates import Aggregation, Group
 from .._call import Reply, Request, backoff, in_time
-from .._codec import PLAIN, Codec, warn_of_mistakes
+from .._codec import PLAIN, Codec, warn_of_mistakes, warn_of_no_partition
 from .._filters import OrderBy, Where, condition_text, filter_text, order_text
 from .._json import ExactFloat, Json, encoded, expect, join, lossless, parser
 from .._ops import Changes, Edits, Numbers, Op, Ops, Ref
@@ -31,6 +31,8 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 T = TypeVar("T")
+OMITTED: Any = object()
+"""The default of `partition`. An explicit `None` means the same, but is often a tenant that is missing."""
 
 
 class Collection(Generic[T]):
@@ -41,6 +43,7 @@ class Collection(Generic[T]):
         max_stale: Lets any replica that is at most this stale serve the read, and for `get` the client's cache.
         idempotency_key: Repeating the write with this key returns the first result and changes nothing.
         if_match: Writes only at this ETag, or with `"*"`, only if the document exists.
+        partition: Only the items of this id. `None` means every id, and logs a warning.
         ttl: The time to live. Without it, `put` and `create` use the collection's default, and others keep the expiry.
             `"none"` removes the expiry time.
     """
@@ -270,7 +273,7 @@ class Collection(Generic[T]):
         self,
         where: Where,
         *,
-        partition: str | None = None,
+        partition: str | None = OMITTED,
         scan: bool = False,
         strict: bool = False,
         ttl: Ttl | None = None,
@@ -284,13 +287,14 @@ class Collection(Generic[T]):
         """
         if unexpected := changes.keys() - Edits.__annotations__.keys():
             raise TypeError(f"update_many() got an unexpected keyword argument {min(unexpected)!r}")
+        partition = self._scope("update_many", partition)
         return self._write_many(self.ops.edit("_", ttl=ttl, **changes), where, partition, scan, strict, timeout)
 
     def delete_many(
         self,
         where: Where,
         *,
-        partition: str | None = None,
+        partition: str | None = OMITTED,
         scan: bool = False,
         strict: bool | None = None,
         timeout: Duration | None = None,
@@ -300,6 +304,7 @@ class Collection(Generic[T]):
         Unless `strict=False`, it refuses a likely mistake that would delete more, such as `_id != "1"`. With
         `strict=True`, it also refuses a field that no document has, if documents match for lacking it.
         """
+        partition = self._scope("delete_many", partition)
         return self._write_many(self.ops.delete("_"), where, partition, scan, strict, timeout)
 
     def _write_many(
@@ -312,7 +317,8 @@ class Collection(Generic[T]):
         self._codec.warn_of_text(where)
         # A session would let a follower leave out recent documents.
         latest = Collection(dataclasses.replace(self._sender, session=None), self.name, PLAIN)
-        query = latest.query(where, partition=partition, page_size=PAGE_SIZE, scan=scan, timeout=timeout)
+        scope = OMITTED if partition is None else partition
+        query = latest.query(where, partition=scope, page_size=PAGE_SIZE, scan=scan, timeout=timeout)
         return Many(self._sender, op, condition, timeout).run(query.select(), strict=strict)
 
     def query(
@@ -320,7 +326,7 @@ class Collection(Generic[T]):
         where: Where | None = None,
         *,
         order_by: OrderBy | None = None,
-        partition: str | None = None,
+        partition: str | None = OMITTED,
         limit: int | None = None,
         skip: int | None = None,
         page_size: int | None = None,
@@ -334,6 +340,7 @@ class Collection(Generic[T]):
         Nodes sort if no index has the order. Nothing is sent until you read the result. `timeout` covers each page.
         A likely mistake is logged, or raises `InvalidRequest` with `strict`.
         """
+        partition = self._scope("query", partition)
         paging = Paging(self._sender, self._path(partition), limit, page_size, wire.freshness(max_stale), timeout)
         members = encoded(filter=filter_text(where), orderBy=order_text(order_by), skip=skip, scan=scan, strict=strict)
         self._codec.warn_of_text(where, order_by)
@@ -341,7 +348,7 @@ class Collection(Generic[T]):
 
     def list(
         self,
-        partition: str | None = None,
+        partition: str | None = OMITTED,
         *,
         start: str | None = None,
         end: str | None = None,
@@ -352,6 +359,7 @@ class Collection(Generic[T]):
         timeout: Duration | None = None,
     ) -> Pages[Item[T]]:
         """All documents, or the items of one id with sort keys from `start` up to but excluding `end`."""
+        partition = self._scope("list", partition)
         path = self._path(partition) + ("" if partition is None else ":list")
         paging = Paging(self._sender, path, limit, page_size, wire.freshness(max_stale), timeout)
         return Listing(paging, {"start": start, "end": end, "reverse": "true" if reverse else None}, self._codec)
@@ -360,12 +368,12 @@ class Collection(Generic[T]):
         self,
         where: Where | None = None,
         *,
-        partition: str | None = None,
+        partition: str | None = OMITTED,
         max_stale: Duration | None = None,
         timeout: Duration | None = None,
     ) -> int:
         """Counts exactly. Without a `partition`, one index must serve all of `where`; else use a query's `count`."""
-        if partition is not None:
+        if (partition := self._scope("count", partition)) is not None:
             [group] = self.aggregate(
                 where, select={"n": {"count": True}}, partition=partition, max_stale=max_stale, timeout=timeout
             )
@@ -388,7 +396,7 @@ class Collection(Generic[T]):
         *,
         group_by: Iterable[str] = (),
         select: Mapping[str, Aggregation] | None = None,
-        partition: str | None = None,
+        partition: str | None = OMITTED,
         scan: bool = False,
         strict: bool = False,
         max_stale: Duration | None = None,
@@ -399,6 +407,7 @@ class Collection(Generic[T]):
         It needs an index as `query` does. Fractions are exact only if the client has `decimals=True`. A sum or
         an average that skips values of a model's `Decimal` field raises `InvalidRequest`. For others, see `skipped`.
         """
+        partition = self._scope("aggregate", partition)
         fields = [group_by] if isinstance(group_by, str) else list(group_by)
         members = encoded(filter=filter_text(where), groupBy=fields or None, select=select, scan=scan, strict=strict)
         request = requests.aggregate(self._path(partition), members, wire.freshness(max_stale))
@@ -408,8 +417,9 @@ class Collection(Generic[T]):
         self._codec.warn_of_text(where, extremes)
         return groups
 
-    def size(self, partition: str | None = None, *, timeout: Duration | None = None) -> Size:
+    def size(self, partition: str | None = OMITTED, *, timeout: Duration | None = None) -> Size:
         """The stored bytes of the collection or of one id."""
+        partition = self._scope("size", partition)
 
         def read(reply: Reply) -> Size:
             size = reply.json()
@@ -438,6 +448,11 @@ class Collection(Generic[T]):
         part = None if slice is None else f"{slice[0]}/{slice[1]}"
         parameters = {"from": start, "images": images, "slice": part, "pageSize": page_size}
         return Watch(self._sender, self._path(None), parameters, token, self._codec)._start()
+
+    def _scope(self, method: str, partition: str | None) -> str | None:
+        if partition is None:
+            warn_of_no_partition(f"{method} {self.name}")
+        return None if partition is OMITTED else partition
 
     def _path(self, partition: str | None) -> str:
         return f"/v1/{self.name}" if partition is None else wire.partition_path(self.name, partition)
