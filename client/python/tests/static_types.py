@@ -18,6 +18,8 @@ def synchronous(db: borough.Client) -> None:
     assert_type([user.data for user in users.query({"name": "a"})], list[User])
     assert_type(users.query().select("name").all(), list[borough.Document[borough.Json]])
     assert_type(next(users.watch()).document, User | None)
+    assert_type(users.partition("a").query(limit=1).first(), borough.Document[User] | None)
+    users.partition("a").query(partition="b")  # type: ignore[call-arg]
     users.put("a", {"name": 1})  # type: ignore[typeddict-item]
     users.edit("a", marge={})  # type: ignore[call-arg]
     users.query('name = "a"')  # type: ignore[arg-type]

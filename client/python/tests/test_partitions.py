@@ -41,3 +41,30 @@ def test_an_explicit_none_is_logged_and_still_means_every_id(
             )
     with pytest.raises(borough.InvalidRequest, match="every document"):
         docs.delete_many({}, partition=None)
+
+
+def test_a_handle_reaches_only_its_id(db: borough.Client, id: str) -> None:
+    items = db.collection("items")
+    mine, other = items.partition(id), items.partition(f"{id}-other")
+    for n in range(4):
+        mine.put(str(n), {"n": n})
+        other.put(str(n), {"n": n})
+    mine.patch("0", {"n": 10}, if_match=mine.get("0").etag)
+    mine.add("0", {"n": 1}, at_most={"n": 11})
+    mine.edit("0", add={"n": 1}, where={"n": 11})
+    assert mine.update("0", lambda item: {"n": item["n"] + 1}).data == items.get((id, "0")).data
+    assert [item.data["n"] for item in mine.list(reverse=True)] == [3, 2, 1, 13]
+    assert [item.key for item in mine.query(Field("n") > 2, order_by="n")] == [(id, "3"), (id, "0")]
+    assert (mine.count(), mine.aggregate(select={"sum": {"sum": "n"}})[0].values) == (4, {"sum": 19})
+    assert mine.size() == items.size(id)
+    assert (mine.update_many({}, set={"seen": True}), mine.delete_many({"n": 1})) == (4, 1)
+    assert (mine.delete("2"), mine.delete_all(), mine.count()) == (True, 2, 0)
+    assert [item.data for item in other.list()] == [{"id": other.id, "sort": str(n), "n": n} for n in range(4)]
+    with pytest.raises(TypeError, match="partition"):
+        mine.delete_many({}, partition=other.id)  # type: ignore[call-arg]
+
+
+@pytest.mark.parametrize("missing", [None, "", 0, ("a", "b")])
+def test_a_handle_refuses_a_missing_id(db: borough.Client, missing: object) -> None:
+    with pytest.raises(borough.InvalidRequest, match="id must be a string"):
+        db.collection("items").partition(missing)

@@ -10,6 +10,7 @@ import { isObject, parseJson, randomKey, stringifyJson } from "./json.js";
 import { deleteMany, updateMany, type ManyOptions } from "./many.js";
 import { changesBody, checkDocument, guarded, Op, Ops, tailsOf } from "./op.js";
 import { CALL, checkOptions, EXPIRY, GUARDS, KEYED, READ, type OptionNames } from "./options.js";
+import { Partition } from "./partition.js";
 import { list, query, type Cursor, type ListOptions, type QueryOptions } from "./query.js";
 import { fromStored, opened, revived, toStored, type Revive } from "./stored.js";
 import { checkHeader, readCall, readHeaders, send, writeCall, type Reply } from "./transport.js";
@@ -100,6 +101,11 @@ export class Collection<T> {
     this.name = checkCollection(name);
     this.op = new Ops(name, core.revive);
     this.#core = core;
+  }
+
+  /** The items of one id in a sorted collection. A missing id throws `invalid-argument`. */
+  partition(id: string): Partition<T> {
+    return new Partition(this, id);
   }
 
   /** The document, or `null` if a router says that there is none. */

@@ -14,6 +14,7 @@ export { parseJson, stringifyJson } from "./json.js";
 export type { ManyOptions } from "./many.js";
 export type { Op, OpOptions, Ops, Results } from "./op.js";
 export { setStrictOptions } from "./options.js";
+export type { Partition } from "./partition.js";
 export type { Cursor, ListOptions, Page, PageOptions, QueryOptions } from "./query.js";
 export type { Delivery, LeaseStatus, PullOptions, Subscription } from "./subscription.js";
 export type { Transaction } from "./transaction.js";

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
-import { ne } from "borough-client";
+import { gt, ne } from "borough-client";
 import { startCluster } from "borough-client/testing";
 import { fails, schema } from "./faults.js";
 
@@ -24,4 +24,31 @@ test("count takes a partition, and like size warns of a missing one", async (t) 
   assert.equal(await posts.count(undefined, { partition: undefined }), await posts.count());
   assert.deepEqual(await posts.size({ partition: undefined }).then(Object.keys), ["bytes"]);
   assert.equal(warned.mock.callCount(), 2);
+});
+
+test("a handle reaches only its id", async () => {
+  await fill("mine", "other");
+  const [mine, other] = [posts.partition("mine"), posts.partition("other")];
+  await mine.put("3", { n: 3 }, { ifAbsent: true });
+  await mine.patch("0", { n: 10 }, { ifMatch: (await mine.get("0"))?.etag });
+  await mine.update("0", { add: { n: 1 } });
+  await mine.update("0", ({ n }) => ({ n: n + 1 }));
+  assert.deepEqual((await mine.list({ reverse: true }).toArray()).map(({ data }) => data.n), [3, 2, 1, 12]);
+  const found = await mine.query({ where: { n: gt(2) }, orderBy: { n: "asc" }, fields: ["n"] }).toArray();
+  assert.deepEqual(found.map(({ data }) => data.n), [3, 12]);
+  const [total] = await mine.aggregate({ select: { sum: { sum: "n" } } });
+  assert.deepEqual([await mine.count(), total?.values.sum], [4, 18]);
+  assert.deepEqual(await mine.size(), await posts.size({ partition: "mine" }));
+  const elsewhere: object = { partition: "other" };
+  await fails(mine.deleteMany({}, elsewhere), "invalid-argument");
+  await fails(mine.deleteAll("other" as never), "invalid-argument");
+  assert.deepEqual([await mine.updateMany({}, { add: { n: 1 } }), await mine.deleteMany({ n: 2 })], [4, 1]);
+  assert.deepEqual([await mine.delete("2"), await mine.deleteAll(), await mine.query().first()], [true, 2, null]);
+  assert.deepEqual((await other.list().toArray()).map(({ data }) => data.n), [0, 1, 2]);
+});
+
+test("a handle refuses a missing id", () => {
+  for (const id of [undefined, null, "", 0, ["a", "b"]]) {
+    assert.throws(() => posts.partition(id as string), { code: "invalid-argument" });
+  }
 });

@@ -4,6 +4,7 @@ from ._aggregates import Aggregation, Group
 from ._async.client import AsyncClient
 from ._async.collection import AsyncCollection
 from ._async.pages import AsyncPages, AsyncQuery
+from ._async.partition import AsyncPartition
 from ._async.subscription import AsyncSubscription
 from ._async.transaction import AsyncTransaction
 from ._async.watch import AsyncWatch
@@ -45,6 +46,7 @@ from ._results import Change, Document, Item, Job, Page, Size, Written
 from ._sync.client import Client
 from ._sync.collection import Collection
 from ._sync.pages import Pages, Query
+from ._sync.partition import Partition
 from ._sync.subscription import Subscription
 from ._sync.transaction import Transaction
 from ._sync.watch import Watch
@@ -56,6 +58,7 @@ __all__ = [
     "AsyncClient",
     "AsyncCollection",
     "AsyncPages",
+    "AsyncPartition",
     "AsyncQuery",
     "AsyncSubscription",
     "AsyncTransaction",
@@ -95,6 +98,7 @@ __all__ = [
     "OutcomeUnknown",
     "Page",
     "Pages",
+    "Partition",
     "PositionExpired",
     "PreconditionFailed",
     "Query",

@@ -103,7 +103,8 @@ def warn_of_mistakes(reply: Json) -> None:
 
 
 def warn_of_no_partition(operation: str) -> None:
-    _log_once(f"{operation}: `partition` is None, so the call covers every id; if you mean that, omit the argument")
+    remedy = "omit it if you mean that, or use collection.partition(id), which refuses None"
+    _log_once(f"{operation}: `partition` is None, so the call covers every id; {remedy}")
 
 
 @lru_cache(maxsize=256)

@@ -21,6 +21,7 @@ from .._results import Document, Item, Size, Written, typed
 from .._wire import Duration, Key, Ttl
 from .many import PAGE_SIZE, Many
 from .pages import Listing, Pages, Query, Paging
+from .partition import Partition
 from .runtime import Deferred, resolve, sleep
 from .sender import Sender
 from .watch import Watch, Images
@@ -53,6 +54,10 @@ class Collection(Generic[T]):
         self.ops = Ops(name, codec)
         """Makes writes for the client's `transact` and `batch_write`."""
         self._sender, self._codec = sender, codec
+
+    def partition(self, id: str) -> Partition[T]:
+        """The items of one id in a sorted collection. A missing id raises `InvalidRequest`."""
+        return Partition(self, id)
 
     def ref(self, key: Key, *, fields: Iterable[str] | None = None, where: Where | None = None) -> Ref:
         """Names a document for the client's `batch_get`, which takes `fields`, or `snapshot`, which takes `where`."""

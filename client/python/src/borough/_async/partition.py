@@ -1,0 +1,151 @@
+"""The calls on one id of a sorted collection."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
+
+from .. import _wire as wire
+from .._aggregates import Aggregation, Group
+from .._filters import OrderBy, Where
+from .._ops import Changes, Edits, Numbers
+from .._results import Document, Item, Size, Written
+from .._wire import Duration, Ttl
+from .pages import AsyncPages, AsyncQuery
+from .runtime import Deferred
+
+if TYPE_CHECKING:
+    import builtins
+
+    from typing_extensions import Unpack
+
+    from .collection import AsyncCollection
+
+T = TypeVar("T")
+
+
+class _Call(TypedDict, total=False):
+    timeout: Duration | None
+
+
+class _Read(_Call, total=False):
+    max_stale: Duration | None
+
+
+class _Paged(_Read, total=False):
+    limit: int | None
+    page_size: int | None
+
+
+class _List(_Paged, total=False):
+    start: str | None
+    end: str | None
+    reverse: bool
+
+
+class _Query(_Paged, total=False):
+    order_by: OrderBy | None
+    skip: int | None
+    scan: bool
+    strict: bool
+
+
+class _Aggregate(_Read, total=False):
+    group_by: Iterable[str]
+    select: Mapping[str, Aggregation] | None
+    scan: bool
+    strict: bool
+
+
+class _Keyed(_Call, total=False):
+    idempotency_key: str | None
+
+
+class _Write(_Keyed, total=False):
+    ttl: Ttl | None
+    if_match: str | None
+
+
+class _Edit(_Write, Changes, total=False):
+    pass
+
+
+class _UpdateMany(_Call, Edits, total=False):
+    ttl: Ttl | None
+    strict: bool
+
+
+class AsyncPartition(Generic[T]):
+    """The items of one id, such as a tenant's. Each method is the collection's, with a sort key in place of a key."""
+
+    def __init__(self, collection: AsyncCollection[T], id: str) -> None:
+        # It refuses what is no id.
+        wire.partition_path(collection.name, id)
+        self._collection, self._id = collection, id
+
+    @property
+    def id(self) -> str:
+        return self._id
+
+    async def get(
+        self, sort: str, *, refresh_ahead: Duration | None = None, **options: Unpack[_Read]
+    ) -> Document[T] | None:
+        return await self._collection.get((self._id, sort), refresh_ahead=refresh_ahead, **options)
+
+    async def put(self, sort: str, value: T, *, if_absent: bool = False, **options: Unpack[_Write]) -> Written[T]:
+        return await self._collection.put((self._id, sort), value, if_absent=if_absent, **options)
+
+    async def patch(self, sort: str, merge: Mapping[str, Any], **options: Unpack[_Write]) -> Written[T]:
+        return await self._collection.patch((self._id, sort), merge, **options)
+
+    async def add(
+        self,
+        sort: str,
+        amounts: Numbers,
+        *,
+        at_least: Numbers | None = None,
+        at_most: Numbers | None = None,
+        **options: Unpack[_Write],
+    ) -> Written[T]:
+        return await self._collection.add((self._id, sort), amounts, at_least=at_least, at_most=at_most, **options)
+
+    async def edit(self, sort: str, **options: Unpack[_Edit]) -> Written[T]:
+        return await self._collection.edit((self._id, sort), **options)
+
+    async def update(
+        self,
+        sort: str,
+        change: Callable[[T], Deferred[T]],
+        *,
+        default: T | None = None,
+        ttl: Ttl | None = None,
+        **options: Unpack[_Call],
+    ) -> Written[T]:
+        return await self._collection.update((self._id, sort), change, default=default, ttl=ttl, **options)
+
+    async def delete(self, sort: str, *, if_match: str | None = None, **options: Unpack[_Keyed]) -> bool:
+        return await self._collection.delete((self._id, sort), if_match=if_match, **options)
+
+    async def delete_all(self, *, erase: bool = False, **options: Unpack[_Keyed]) -> int:
+        return await self._collection.delete_all(self._id, erase=erase, **options)
+
+    async def update_many(self, where: Where, **options: Unpack[_UpdateMany]) -> int:
+        return await self._collection.update_many(where, partition=self._id, **options)
+
+    async def delete_many(self, where: Where, *, strict: bool | None = None, **options: Unpack[_Call]) -> int:
+        return await self._collection.delete_many(where, partition=self._id, strict=strict, **options)
+
+    def query(self, where: Where | None = None, **options: Unpack[_Query]) -> AsyncQuery[T]:
+        return self._collection.query(where, partition=self._id, **options)
+
+    def list(self, **options: Unpack[_List]) -> AsyncPages[Item[T]]:
+        return self._collection.list(partition=self._id, **options)
+
+    async def count(self, where: Where | None = None, **options: Unpack[_Read]) -> int:
+        return await self._collection.count(where, partition=self._id, **options)
+
+    async def aggregate(self, where: Where | None = None, **options: Unpack[_Aggregate]) -> builtins.list[Group]:
+        return await self._collection.aggregate(where, partition=self._id, **options)
+
+    async def size(self, **options: Unpack[_Call]) -> Size:
+        return await self._collection.size(partition=self._id, **options)
