@@ -68,3 +68,15 @@ def test_a_handle_reaches_only_its_id(db: borough.Client, id: str) -> None:
 def test_a_handle_refuses_a_missing_id(db: borough.Client, missing: object) -> None:
     with pytest.raises(borough.InvalidRequest, match="id must be a string"):
         db.collection("items").partition(missing)
+
+
+def test_queries_take_a_range_of_sort_keys(db: borough.Client, id: str) -> None:
+    items = db.collection("items")
+    mine, odd = items.partition(id), Field("n").is_in([1, 3, 5])
+    db.batch_write(items.ops.put((id, str(n)), {"n": n}) for n in range(6))
+    query = mine.query(odd, start="1", end="5", page_size=1)
+    assert ([item.sort for item in query], query.count()) == (["1", "3"], 2)
+    assert mine.aggregate(select={"sum": {"sum": "n"}}, start="4")[0].values == {"sum": 9}
+    assert (mine.count(end="2"), mine.count(odd, start="2")) == (2, 2)
+    with pytest.raises(borough.InvalidRequest, match="partition"):
+        items.count(start="1")

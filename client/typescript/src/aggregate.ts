@@ -3,8 +3,8 @@
 import type { Core } from "./call.js";
 import { filterText, type Filter, type Scalar } from "./filter.js";
 import { isObject, stringifyJson } from "./json.js";
-import { checkOptions, READ } from "./options.js";
-import { scope, SELECTORS } from "./query.js";
+import { checkOptions, RANGE, READ } from "./options.js";
+import { scope, SELECTORS, type SortRange } from "./query.js";
 import { readCall, readHeaders, send } from "./transport.js";
 import type { At, Data, Fields, ReadOptions, Stored } from "./types.js";
 import { expect, itemsOf, warn } from "./wire.js";
@@ -14,7 +14,7 @@ export type GroupBy<T> = Fields<T>;
 export type Aggregation<T> = { count: true } | { sum: Field<T> } | { avg: Field<T> } | { min: Field<T> } | { max: Field<T> };
 export type Select<T> = Record<string, Aggregation<T>>;
 
-export interface AggregateOptions<T, S = Select<T>, G = GroupBy<T>> extends ReadOptions {
+export interface AggregateOptions<T, S = Select<T>, G = GroupBy<T>> extends ReadOptions, SortRange {
   where?: Filter<T>;
   /** Alone, it gives the distinct values. Without it, there is one group. */
   groupBy?: G;
@@ -44,14 +44,14 @@ export interface Group<T, S, G extends readonly string[]> {
 }
 
 export function aggregate<T, R>(core: Core, collection: string, options: AggregateOptions<T, unknown, unknown>): Promise<R[]> {
-  const taken = [...READ, "where", "groupBy", "select", "scan", "partition", "strict"];
-  checkOptions("aggregate", options, [taken, [...SELECTORS, "limit"]]);
-  const { where, groupBy, select, scan, strict } = options;
+  const taken = [...READ, ...RANGE, "where", "groupBy", "select", "scan", "partition", "strict"];
+  checkOptions("aggregate", options, [taken, [...SELECTORS, "limit"], RANGE]);
+  const { where, start, end, groupBy, select, scan, strict } = options;
   return send(readCall(core, `aggregate ${collection}`, options), {
     method: "POST",
     path: `${scope(collection, options)}:aggregate`,
     headers: readHeaders(options),
-    body: stringifyJson({ filter: filterText(where), groupBy, select, scan, strict }),
+    body: stringifyJson({ filter: filterText(where), start, end, groupBy, select, scan, strict }),
     decode({ body }) {
       const items = itemsOf<Data>(body);
       expect(items.every(({ group, values }) => isObject(group) && isObject(values)));

@@ -9,9 +9,9 @@ import { filterText, needsQuery, type Filter } from "./filter.js";
 import { isObject, parseJson, randomKey, stringifyJson } from "./json.js";
 import { deleteMany, updateMany, type ManyOptions } from "./many.js";
 import { changesBody, checkDocument, guarded, Op, Ops, tailsOf } from "./op.js";
-import { CALL, checkOptions, EXPIRY, GUARDS, KEYED, READ, type OptionNames } from "./options.js";
+import { CALL, checkOptions, EXPIRY, GUARDS, KEYED, RANGE, READ, type OptionNames } from "./options.js";
 import { Partition } from "./partition.js";
-import { list, query, type Cursor, type ListOptions, type QueryOptions } from "./query.js";
+import { list, query, type Cursor, type ListOptions, type QueryOptions, type SortRange } from "./query.js";
 import { fromStored, opened, revived, toStored, type Revive } from "./stored.js";
 import { checkHeader, readCall, readHeaders, send, writeCall, type Reply } from "./transport.js";
 import type { CallOptions, Changes, Data, DeleteAllOptions, Doc, Fields, Item, Key, KeyedOptions } from "./types.js";
@@ -37,7 +37,7 @@ export interface ModifyOptions<T> extends CallOptions, Ttl {
   orCreate?: T;
 }
 
-export interface CountOptions extends ReadOptions {
+export interface CountOptions extends ReadOptions, SortRange {
   /** Only the items of this id, in a sorted collection. */
   partition?: string;
 }
@@ -256,13 +256,14 @@ export class Collection<T> {
    */
   async count(where?: Filter<T>, options?: CountOptions): Promise<number> {
     const filter = filterText(where);
-    checkOptions("count", options, [[...READ, "partition"], ["start", "end", ...(where ? [] : ["where"])]]);
-    const { partition, timeoutMs, signal, maxStaleMs } = options ?? {};
+    checkOptions("count", options, [[...READ, ...RANGE, "partition"], [...RANGE, ...(where ? [] : ["where"])], RANGE]);
+    const { partition, start, end, timeoutMs, signal, maxStaleMs } = options ?? {};
     if ((partition ?? false) !== false) {
       const select = { n: { count: true } } as const;
-      const [group] = await this.aggregate({ where, partition, select, timeoutMs, signal, maxStaleMs });
+      const [group] = await this.aggregate({ where, partition, start, end, select, timeoutMs, signal, maxStaleMs });
       return group?.values.n ?? 0;
     }
+    if ((start ?? end ?? false) !== false) throw invalid("`start` and `end` need a `partition`");
     warnOfNoPartition(`count ${this.name}`, options);
     if (filter && needsQuery(filter)) {
       const counted = this.query({ where, fields: [], limit: 0, totalSize: true, timeoutMs, signal, maxStaleMs });

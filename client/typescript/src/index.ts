@@ -15,7 +15,7 @@ export type { ManyOptions } from "./many.js";
 export type { Op, OpOptions, Ops, Results } from "./op.js";
 export { setStrictOptions } from "./options.js";
 export type { Partition } from "./partition.js";
-export type { Cursor, ListOptions, Page, PageOptions, QueryOptions } from "./query.js";
+export type { Cursor, ListOptions, Page, PageOptions, QueryOptions, SortRange } from "./query.js";
 export type { Delivery, LeaseStatus, PullOptions, Subscription } from "./subscription.js";
 export type { Transaction } from "./transaction.js";
 export type { ClientOptions, TokenProvider } from "./transport.js";

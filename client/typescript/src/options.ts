@@ -6,12 +6,14 @@
 import { invalid } from "./error.js";
 import { isObject } from "./json.js";
 
-/** The options that a call takes, and those that it must not ignore. */
-export type OptionNames = readonly [taken: readonly string[], refused?: readonly string[]];
+/** The options that a call takes, those that it must not ignore, and those that count as `LENIENT` for it. */
+export type OptionNames = readonly [taken: readonly string[], refused?: readonly string[], lenient?: readonly string[]];
 
 export const CALL = ["timeoutMs", "signal"];
 export const READ = [...CALL, "maxStaleMs"];
 export const KEYED = [...CALL, "idempotencyKey"];
+/** Queries took these later than listings, so a program may already pass them a name such as `stars`. */
+export const RANGE = ["start", "end"];
 /** What a write may be given to restrict it, with the names that other libraries use. `if` stands for any `ifName`. */
 export const GUARDS = ["if", "ifMatch", "ifAbsent", "atLeast", "atMost", "etag", "where", "filter", "condition"];
 export const EXPIRY = ["ttlMs", "expires", "expiresIn", "expiresAt"];
@@ -60,14 +62,15 @@ function resembles(name: string, known: string): boolean {
   return alphabet(letters(name)) === alphabet(stem(known));
 }
 
-export function checkOptions(call: string, options: unknown, [taken, refused = []]: OptionNames): void {
+export function checkOptions(call: string, options: unknown, [taken, refused = [], lenient = []]: OptionNames): void {
   if (!isObject(options)) return;
   for (const name of Object.keys(options)) {
     if (taken.includes(name) || (options[name] ?? false) === false) continue;
     // These describe a document that was read, as in `{ ...doc, ifMatch: doc.etag }`.
     if (["etag", "expires"].includes(name) && options.etag && (options.id ?? options.ifMatch)) continue;
     const fits = (known: string) => Object(options[name]) !== options[name] || COMPOUND.includes(known);
-    const checked = taken.filter((known) => options[known] === undefined && (isStrict || !LENIENT.includes(known)));
+    const isChecked = (known: string) => isStrict || !(LENIENT.includes(known) || lenient.includes(known));
+    const checked = taken.filter((known) => options[known] === undefined && isChecked(known));
     const meant = checked.find((known) => fits(known) && resembles(name, known));
     const guard = refused.includes("if") && /^if[A-Z_-]/.test(name);
     if (meant || guard || refused.some((known) => letters(name) === letters(known))) {

@@ -5,7 +5,7 @@ import { invalid } from "./error.js";
 import { filterText, orderText, type Filter, type OrderBy } from "./filter.js";
 import { parseExact, stringifyJson } from "./json.js";
 import { PAGE_SIZE_MAX } from "./limits.js";
-import { checkOptions, READ } from "./options.js";
+import { checkOptions, RANGE, READ } from "./options.js";
 import { fromStored } from "./stored.js";
 import { readCall, readHeaders, send } from "./transport.js";
 import type { Doc, Item, ReadOptions, StoredOption } from "./types.js";
@@ -26,16 +26,20 @@ export interface PageOptions extends ReadOptions {
   pageToken?: string | undefined;
 }
 
-/** `start`, `end` and `reverse` need a `partition`. */
-export interface ListOptions extends PageOptions, StoredOption {
+/** It needs a `partition`. */
+export interface SortRange {
   /** The first sort key. */
   start?: string | undefined;
   /** The sort key to stop before. */
   end?: string | undefined;
+}
+
+export interface ListOptions extends PageOptions, SortRange, StoredOption {
+  /** It needs a `partition`. */
   reverse?: boolean | undefined;
 }
 
-export interface QueryOptions<T, F> extends PageOptions {
+export interface QueryOptions<T, F> extends PageOptions, SortRange {
   where?: Filter<T>;
   orderBy?: OrderBy<T>;
   /** Returns only these fields. */
@@ -175,12 +179,12 @@ export function query<T, R>(
   options: QueryOptions<T, unknown>,
   headers?: Record<string, string>,
 ): Cursor<Doc<R>> {
-  const taken = [...PAGE, "where", "orderBy", "fields", "skip", "totalSize", "scan", "explain", "strict"];
-  checkOptions("query", options, [taken, SELECTORS]);
-  const { where, orderBy, fields, skip, totalSize, scan, explain, strict } = options;
+  const taken = [...PAGE, ...RANGE, "where", "orderBy", "fields", "skip", "totalSize", "scan", "explain", "strict"];
+  checkOptions("query", options, [taken, SELECTORS, RANGE]);
+  const { where, start, end, orderBy, fields, skip, totalSize, scan, explain, strict } = options;
   const path = `${scope(collection, options)}:query`;
   const order = orderText(orderBy);
-  const fixed = { filter: filterText(where), orderBy: order, fields, skip, scan, explain, strict };
+  const fixed = { filter: filterText(where), start, end, orderBy: order, fields, skip, scan, explain, strict };
   const load: Load<Doc<R>> = (pageSize, pageToken, first) =>
     send(readCall(core, `query ${collection}`, options), {
       method: "POST",

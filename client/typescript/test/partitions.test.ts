@@ -52,3 +52,16 @@ test("a handle refuses a missing id", () => {
     assert.throws(() => posts.partition(id as string), { code: "invalid-argument" });
   }
 });
+
+test("queries take a range of sort keys, and writes by filter refuse one", async () => {
+  await fill("ranged");
+  const ranged = posts.partition("ranged");
+  const found = await ranged.query({ start: "1", end: "3", pageSize: 1 }).toArray();
+  assert.deepEqual(found.map(({ sort }) => sort), ["1", "2"]);
+  const [total] = await ranged.aggregate({ select: { sum: { sum: "n" } }, end: "2" });
+  assert.deepEqual([total?.values.sum, await ranged.count({ n: ne(2) }, { start: "1" })], [1, 1]);
+  const [range, context]: object[] = [{ start: "1" }, { stars: 5 }];
+  await fails(posts.count(undefined, range), "invalid-argument");
+  await fails(ranged.deleteMany({}, range), "invalid-argument");
+  assert.equal((await ranged.query(context).toArray()).length, 3);
+});

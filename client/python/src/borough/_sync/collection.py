@@ -45,6 +45,7 @@ class Collection(Generic[T]):
         idempotency_key: Repeating the write with this key returns the first result and changes nothing.
         if_match: Writes only at this ETag, or with `"*"`, only if the document exists.
         partition: Only the items of this id. `None` means every id, and logs a warning.
+        start, end: Only a partition's sort keys from `start` up to but excluding `end`.
         ttl: The time to live. Without it, `put` and `create` use the collection's default, and others keep the expiry.
             `"none"` removes the expiry time.
     """
@@ -332,6 +333,8 @@ class Collection(Generic[T]):
         *,
         order_by: OrderBy | None = None,
         partition: str | None = OMITTED,
+        start: str | None = None,
+        end: str | None = None,
         limit: int | None = None,
         skip: int | None = None,
         page_size: int | None = None,
@@ -349,7 +352,7 @@ class Collection(Generic[T]):
         paging = Paging(self._sender, self._path(partition), limit, page_size, wire.freshness(max_stale), timeout)
         members = encoded(filter=filter_text(where), orderBy=order_text(order_by), skip=skip, scan=scan, strict=strict)
         self._codec.warn_of_text(where, order_by)
-        return Query(paging, members, self._codec)
+        return Query(paging, members | encoded(start=start, end=end), self._codec)
 
     def list(
         self,
@@ -374,15 +377,20 @@ class Collection(Generic[T]):
         where: Where | None = None,
         *,
         partition: str | None = OMITTED,
+        start: str | None = None,
+        end: str | None = None,
         max_stale: Duration | None = None,
         timeout: Duration | None = None,
     ) -> int:
         """Counts exactly. Without a `partition`, one index must serve all of `where`; else use a query's `count`."""
         if (partition := self._scope("count", partition)) is not None:
+            select: dict[str, Aggregation] = {"n": {"count": True}}
             [group] = self.aggregate(
-                where, select={"n": {"count": True}}, partition=partition, max_stale=max_stale, timeout=timeout
+                where, select=select, partition=partition, start=start, end=end, max_stale=max_stale, timeout=timeout
             )
             return expect(int, group.values["n"])
+        if start is not None or end is not None:
+            raise errors.InvalidRequest("`start` and `end` need a `partition`")
         target = f"/v1/{self.name}:count" + wire.query_string(filter=filter_text(where))
         self._codec.warn_of_text(where)
 
@@ -402,6 +410,8 @@ class Collection(Generic[T]):
         group_by: Iterable[str] = (),
         select: Mapping[str, Aggregation] | None = None,
         partition: str | None = OMITTED,
+        start: str | None = None,
+        end: str | None = None,
         scan: bool = False,
         strict: bool = False,
         max_stale: Duration | None = None,
@@ -415,6 +425,7 @@ class Collection(Generic[T]):
         partition = self._scope("aggregate", partition)
         fields = [group_by] if isinstance(group_by, str) else list(group_by)
         members = encoded(filter=filter_text(where), groupBy=fields or None, select=select, scan=scan, strict=strict)
+        members |= encoded(start=start, end=end)
         request = requests.aggregate(self._path(partition), members, wire.freshness(max_stale))
         groups = self._sender.send(request, timeout)
         self._codec.refuse_partial_sums(select or {}, groups)

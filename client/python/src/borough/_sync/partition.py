@@ -33,14 +33,17 @@ class _Read(_Call, total=False):
     max_stale: Duration | None
 
 
-class _Paged(_Read, total=False):
+class _Range(_Read, total=False):
+    start: str | None
+    end: str | None
+
+
+class _Paged(_Range, total=False):
     limit: int | None
     page_size: int | None
 
 
 class _List(_Paged, total=False):
-    start: str | None
-    end: str | None
     reverse: bool
 
 
@@ -51,7 +54,7 @@ class _Query(_Paged, total=False):
     strict: bool
 
 
-class _Aggregate(_Read, total=False):
+class _Aggregate(_Range, total=False):
     group_by: Iterable[str]
     select: Mapping[str, Aggregation] | None
     scan: bool
@@ -142,7 +145,7 @@ class Partition(Generic[T]):
     def list(self, **options: Unpack[_List]) -> Pages[Item[T]]:
         return self._collection.list(partition=self._id, **options)
 
-    def count(self, where: Where | None = None, **options: Unpack[_Read]) -> int:
+    def count(self, where: Where | None = None, **options: Unpack[_Range]) -> int:
         return self._collection.count(where, partition=self._id, **options)
 
     def aggregate(self, where: Where | None = None, **options: Unpack[_Aggregate]) -> builtins.list[Group]:
