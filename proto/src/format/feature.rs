@@ -65,6 +65,8 @@ pub enum Feature {
     NamedBuilds,
     /// A rule or an index records the format that defined it, and keeps the meaning that it had there.
     VersionedDefinitions,
+    /// A new index with partition scope also has rows for the documents that lack all of its fields.
+    NullRows,
 
     // Changes and subscriptions
     /// Change records, and the holds that keep them.
@@ -223,6 +225,7 @@ impl Feature {
             | Self::CodedHints
             | Self::IngestedSnapshots
             | Self::LocalSplits
+            | Self::NullRows
             | Self::TokenTimeRepair => V6,
         }
     }
@@ -302,6 +305,7 @@ pub(crate) const GAINS: [(u32, &[&str]); 4] = [
             "storing the advice in refused writes as codes, so that newer releases can improve its wording",
             "resuming the watch of a quiet collection after other collections' changes were trimmed",
             "splits on fjall that copy the data only once, within each node",
+            "new partition indexes that also order the items without their fields",
             "correcting the expiry of tokens in `borough cluster repair-time`",
         ],
     ),

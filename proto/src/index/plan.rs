@@ -69,7 +69,7 @@ impl Plan {
     ) -> Result<Self, Invalid> {
         let mut prefix = partition.map(row::partition_prefix).unwrap_or_default();
         let (mut start, mut end) = (prefix.clone(), after(&prefix));
-        if criteria.comparisons.is_empty() {
+        if criteria.comparisons.is_empty() && !index.keeps_nulls {
             // Only some of the documents without the first field have a row, so leave out all of them.
             start = after(&extended(&prefix, &Value::Null, false));
         }

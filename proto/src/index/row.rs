@@ -111,7 +111,8 @@ pub fn invert(encoding: &mut [u8]) {
     encoding.iter_mut().for_each(|byte| *byte = !*byte);
 }
 
-/// The document's row in an index without an array field; `None` if all of the fields are missing or null.
+/// The document's row in an index without an array field; `None` if all of the fields are missing or null,
+/// unless the index keeps nulls.
 ///
 /// # Errors
 /// [`BadValue`].
@@ -198,7 +199,7 @@ pub fn rows_in<'a>(
             }
         }
     }
-    Ok(if nulls < index.fields.len() { rows } else { Vec::new() })
+    Ok(if nulls < index.fields.len() || index.keeps_nulls { rows } else { Vec::new() })
 }
 
 /// The encodings of an array's elements other than null; `None` if it does not fit the field.

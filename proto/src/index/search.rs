@@ -104,6 +104,8 @@ pub struct Selection {
     pub(crate) is_strict: bool,
     /// Set if the matches will be written, and a likely mistake that makes more documents match is refused.
     pub(crate) guard: Option<Guard>,
+    /// The first page without an index, in case this one cannot give the same result.
+    pub(crate) sorted_instead: Option<Box<Selection>>,
     /// The nodes sort the matches by these keys, and ranks are those of the sort.
     pub(crate) sort: Option<wire::Sort>,
     /// The data format that nodes must know for its filter and fields.
@@ -231,26 +233,51 @@ impl Search {
         if self.request.any_order && self.order.is_empty() && selection.skip == 0 && !selection.total_size {
             selection = selection.in_turns();
         }
+        self.add_checks(&scope, &mut selection);
+        // A sort may read more rows than `skip` or `totalSize` may read in an index.
+        let may_differ = selection.skip > 0 || selection.total_size;
+        let is_ordered_by_index = selection.index.is_some() && selection.sort.is_none() && by_key.is_none();
+        if may_differ && is_ordered_by_index && partition.is_some() && token.is_none() {
+            selection.sorted_instead = scope.unordered().map(|found| {
+                let mut sorted = scope.sorted(found);
+                self.add_checks(&scope, &mut sorted);
+                Box::new(sorted)
+            });
+        }
+        Ok(selection)
+    }
+
+    /// Adds what the reader needs to judge the filter.
+    fn add_checks(&self, scope: &Scope<'_>, selection: &mut Selection) {
+        let token = self.request.page_token.as_deref();
         if let Some(filter) = self.request.filter.as_ref().filter(|_| self.request.explain == Some(true)) {
-            selection.is_stricter_than_if = stricter::than_if(&scope, filter);
+            selection.is_stricter_than_if = stricter::than_if(scope, filter);
         }
         // A later page is never doubted, since the caller may have deleted the documents that suited the filter.
         if let Some(filter) = scope.search.filter.as_ref().filter(|_| token.is_none()) {
-            selection.doubts = doubts::of(&scope, filter);
+            selection.doubts = doubts::of(scope, filter);
             let written = self.filter.as_ref().unwrap_or(filter);
             selection.text_times = text_times::of(written, filter, is_lenient(&self.request));
         }
         selection.is_strict = self.request.strict == Some(true);
-        selection.guard_write(self, collection.sort_key, partition);
-        Ok(selection)
+        selection.guard_write(self, scope.collection.sort_key, scope.partition);
     }
 
     /// The index that serves the order and narrows the filter most. It may not be ready.
     fn best<'a>(&self, scope: &Scope<'a>, terms: &Terms<'_>, continued: Option<u32>) -> Option<Fit<'a>> {
         // Reading a whole index for its order is the last resort, where no index could do better.
         let could_narrow = Fit::new(&advice::ideal(scope, terms), terms).is_some_and(|fit| fit.narrows);
+        let is_in_key_order = matches!(self.order.as_slice(), [key] if key.path == "sort");
+        // An index that keeps nulls loses no match, and the alternative is to read and sort the whole partition.
+        let saves_sort = |fit: &Fit<'_>| {
+            fit.index.keeps_nulls
+                && !is_in_key_order
+                && (continued == Some(fit.index.id) || scope.narrowed().is_none())
+        };
         let serves = |fit: &Fit<'_>| {
-            fit.narrows || (terms.allows_order_alone() && (!could_narrow || !fit.index.condition.is_empty()))
+            fit.narrows
+                || (terms.allows_order_alone() && (!could_narrow || !fit.index.condition.is_empty()))
+                || saves_sort(fit)
         };
         let fits = scope.fits(terms).into_iter().filter(|fit| serves(fit) && (fit.is_whole || !self.exact));
         fits.min_by_key(|fit| {
@@ -302,6 +329,7 @@ impl Selection {
             text_times: Vec::new(),
             is_strict: false,
             guard: None,
+            sorted_instead: None,
             sort: None,
             format: Feature::Queries.format(),
             fingerprint: 0,

@@ -39,7 +39,8 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> 
             let (id, operation) = (map.next_collection, catalog.next_operation.max(1));
             let (state, round) = (IndexState::Building.into(), u32::from(map.has(Feature::BuildRounds)));
             let index_name = name(map, &wanted).filter(|_| map.has(Feature::NamedBuilds)).unwrap_or_default();
-            map.indexes.push(wire::IndexInfo { id, operation, state, round, ..wanted });
+            let keeps_nulls = wanted.partition_scope && map.has(Feature::NullRows);
+            map.indexes.push(wire::IndexInfo { id, operation, state, round, keeps_nulls, ..wanted });
             map.next_collection += 1;
             map.epoch += 1;
             let kind = OperationKind::Index.into();

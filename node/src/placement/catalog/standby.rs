@@ -162,8 +162,9 @@ fn is_ready(index: &IndexInfo) -> bool {
 }
 
 fn is_same_and_ready(index: &IndexInfo, wanted: &IndexInfo) -> bool {
-    let IndexInfo { id, collection, state, operation, round, .. } = *index;
-    is_ready(wanted) && *index == IndexInfo { id, collection, state, operation, round, ..wanted.clone() }
+    let IndexInfo { id, collection, state, operation, round, keeps_nulls, .. } = *index;
+    is_ready(wanted)
+        && *index == IndexInfo { id, collection, state, operation, round, keeps_nulls, ..wanted.clone() }
 }
 
 /// Creates those of the cut's indexes that are `due`, unless they exist.

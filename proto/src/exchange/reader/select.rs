@@ -267,6 +267,21 @@ impl<C: ReadContext> Reader<'_, C> {
         &mut self,
         selection: &Selection,
     ) -> Result<Result<Selected, FullProblem>, ForwardError> {
+        let mut result = self.select_as_planned(selection).await?;
+        let is_too_costly =
+            |problem: &FullProblem| ProblemKind::of(problem) == Some(ProblemKind::QUERY_TOO_COSTLY);
+        if let Some(sorted) = selection.sorted_instead.as_deref()
+            && result.as_ref().is_err_and(is_too_costly)
+        {
+            result = Box::pin(self.select_as_planned(sorted)).await?;
+        }
+        Ok(result)
+    }
+
+    async fn select_as_planned(
+        &mut self,
+        selection: &Selection,
+    ) -> Result<Result<Selected, FullProblem>, ForwardError> {
         if let Some(sort) = &selection.sort {
             let sorted = Box::pin(self.sorted(selection, sort)).await?;
             return Ok(sorted.and_then(|selected| selected.checked_for_copies(selection)));

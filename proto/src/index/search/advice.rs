@@ -5,6 +5,7 @@ use serde_json::json;
 use super::fit::Fit;
 use super::scope::Scope;
 use super::terms::{Relation, Term, Terms};
+use crate::format::Feature;
 use crate::http_api::{FieldType, Index};
 use crate::index::shape::{GUESSED_TYPES, suggested_name};
 use crate::index::{Invalid, arrays, path};
@@ -57,7 +58,9 @@ pub(super) fn ideal(scope: &Scope<'_>, terms: &Terms<'_>) -> wire::IndexInfo {
         }
     }
     fields.extend(last);
-    wire::IndexInfo { fields, partition_scope: scope.partition.is_some(), ..Default::default() }
+    let partition_scope = scope.partition.is_some();
+    let keeps_nulls = partition_scope && scope.map.has(Feature::NullRows);
+    wire::IndexInfo { fields, partition_scope, keeps_nulls, ..Default::default() }
 }
 
 /// The problem for a query that no index serves, with the best advice for it.
@@ -210,8 +213,8 @@ fn order_meant_by(path: &str) -> Option<String> {
 /// The request that creates the ideal index, if that would serve the query.
 pub(super) fn creation(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     let ideal = ideal(scope, terms);
-    Fit::new(&ideal, terms)
-        .filter(|fit| (fit.is_whole || !scope.search.exact) && (fit.narrows || terms.allows_order_alone()))?;
+    let has_all = |fit: &Fit<'_>| fit.narrows || ideal.keeps_nulls || terms.allows_order_alone();
+    Fit::new(&ideal, terms).filter(|fit| (fit.is_whole || !scope.search.exact) && has_all(fit))?;
     Some(definition(scope, &ideal))
 }
 

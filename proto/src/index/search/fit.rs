@@ -77,7 +77,9 @@ impl<'a> Fit<'a> {
         if !narrows && (rest.is_empty() || !leading.is_empty()) {
             return None;
         }
-        let bounded = free.first().filter(|_| !narrows || !ranges.is_empty());
+        // Unless the index keeps nulls, only some of the documents without the field have a row.
+        let skips_nulls = !narrows && (!index.keeps_nulls || terms.excludes_null_from_order());
+        let bounded = free.first().filter(|_| skips_nulls || !ranges.is_empty());
         let (start, end) = bounded.map(|field| range(field, &ranges)).unwrap_or_default();
         let served = |(field, _): &(&IndexField, Values)| {
             if field.array {

@@ -158,14 +158,19 @@ impl<'a> Scope<'a> {
 
     /// Finds the matches in some order, for the nodes to sort.
     pub fn unordered(&self) -> Option<Selection> {
-        let (terms, whole) = (Terms::new(self.search.filter.as_ref(), &[]), Access::Scan { reverse: false });
+        let whole = Access::Scan { reverse: false };
         if self.search.request.scan == Some(true) {
-            return Some(self.selection(self.ids(&terms).map_or(whole, Access::Ids), &[]));
+            let ids = self.ids(&Terms::new(self.search.filter.as_ref(), &[]));
+            return Some(self.selection(ids.map_or(whole, Access::Ids), &[]));
         }
+        self.narrowed().or_else(|| self.partition.map(|_| self.selection(whole, &[])))
+    }
+
+    /// The same, if that need not read all documents of the collection or the partition.
+    pub fn narrowed(&self) -> Option<Selection> {
+        let terms = Terms::new(self.search.filter.as_ref(), &[]);
         let narrowed = self.narrowest(&terms).map(|access| self.selection(access, &[]));
-        narrowed
-            .or_else(|| (0..terms.nodes.len()).find_map(|place| self.union(&terms, place)))
-            .or_else(|| self.partition.map(|_| self.selection(whole, &[])))
+        narrowed.or_else(|| (0..terms.nodes.len()).find_map(|place| self.union(&terms, place)))
     }
 
     /// Reads each branch of the `OR` that is the filter's term in this place.
@@ -252,6 +257,7 @@ impl<'a> Scope<'a> {
             text_times: Vec::new(),
             is_strict: false,
             guard: None,
+            sorted_instead: None,
             sort: None,
             format: if is_dotted {
                 Feature::ExtendedQueries.format()

@@ -162,8 +162,12 @@ impl<'a> Terms<'a> {
     /// Whether an index may be read only for its order, which leaves out documents that lack the order's first field.
     /// A filter must exclude those itself, or matches would be lost.
     pub fn allows_order_alone(&self) -> bool {
-        (self.list.is_empty() && !self.has_others)
-            || self.order.first().is_some_and(|key| self.required.contains(&key.path.as_str()))
+        (self.list.is_empty() && !self.has_others) || self.excludes_null_from_order()
+    }
+
+    /// Whether every match has the order's first field.
+    pub fn excludes_null_from_order(&self) -> bool {
+        self.order.first().is_some_and(|key| self.required.contains(&key.path.as_str()))
     }
 
     /// Whether all matches have the same value in this field, so that it has no effect on their order.

@@ -1,5 +1,7 @@
 //! Which queries are refused, and with what advice.
 
+use serde_json::json;
+
 use super::*;
 use crate::http_api::{IndexDefinition, IndexField};
 use crate::update::check_conditions;
@@ -388,5 +390,55 @@ fn a_count_reads_listed_ids_by_key_and_never_scans() {
         [(r#"id = "h""#, true), (r#"id IN ("h", 1) AND x != 2"#, true), (r#"id > "h""#, false), ("", false)]
     {
         assert_eq!(UrlPlan::counting_by_key(&map, &collection, filter).is_some(), is_served, "{filter}");
+    }
+}
+
+/// A cluster in the newest format. The indexes have the names `i1`, `i2` and so on.
+fn current(indexes: impl IntoIterator<Item = wire::IndexInfo>) -> ClusterMap {
+    let ready = |(id, index): (u32, wire::IndexInfo)| wire::IndexInfo {
+        id,
+        name: format!("i{id}"),
+        state: IndexState::Ready.into(),
+        ..index
+    };
+    let indexes = (1..).zip(indexes).map(ready).collect();
+    ClusterMap::try_from(wire::ClusterMap { indexes, format: format::CURRENT, ..Default::default() }).unwrap()
+}
+
+fn of_partition(field: IndexField, keeps_nulls: bool) -> wire::IndexInfo {
+    wire::IndexInfo { keeps_nulls, ..IndexDefinition::new([field]).per_partition().into() }
+}
+
+/// In a sorted collection.
+fn planned(
+    map: &ClusterMap,
+    partition: Option<&str>,
+    request: serde_json::Value,
+) -> Result<Selection, FullProblem> {
+    let collection = wire::CollectionInfo { sort_key: true, ..Default::default() };
+    Search::new(serde_json::from_value(request).unwrap())?.plan(map, &collection, partition)
+}
+
+#[test]
+fn an_index_that_keeps_nulls_orders_a_partition_unless_another_narrows_it() {
+    for keeps_nulls in [true, false] {
+        let fields = [IndexField::number("at"), IndexField::string("owner")];
+        let map = current(fields.map(|field| of_partition(field, keeps_nulls)));
+        // The index, and whether its range includes null.
+        for (filter, expected) in [
+            (r#"status != "closed""#, keeps_nulls.then_some(("i1", true))),
+            (r#"status = "open" AND owner = null"#, keeps_nulls.then_some(("i1", true))),
+            ("at != null", Some(("i1", false))),
+            ("", Some(("i1", keeps_nulls))),
+            (r#"owner = "ann""#, Some(("i2", true))),
+        ] {
+            let selection =
+                planned(&map, Some("p"), json!({"filter": filter, "orderBy": "at desc"})).unwrap();
+            let found =
+                selection.index.as_ref().map(|index| (index.name.as_str(), selection.scan.start.is_empty()));
+            assert_eq!(found, expected, "{filter}");
+        }
+        let counted = planned(&map, Some("p"), json!({"orderBy": "at", "totalSize": true})).unwrap();
+        assert!(counted.sorted_instead.is_some_and(|sorted| sorted.sorts() && sorted.index.is_none()));
     }
 }
