@@ -13,6 +13,7 @@ use crate::{ClusterMap, ShardId, wire};
 mod aggregate;
 mod pace;
 mod query;
+mod sample;
 mod select;
 mod snapshot;
 mod sort;

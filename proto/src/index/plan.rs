@@ -27,6 +27,7 @@ pub struct Plan {
     /// Set when the query names one unique value, whose claim leads to the document.
     pub claim: Option<wire::DocumentKey>,
     pub(crate) text_times: Vec<super::search::TextTime>,
+    pub(crate) omission: Option<super::search::Omission>,
     /// Ties page tokens to the query.
     fingerprint: u64,
 }
@@ -102,6 +103,7 @@ impl Plan {
             fingerprint: xxh3_64_with_seed(&end, xxh3_64_with_seed(&start, seed)),
             claim: lookup.then(|| row::claim_key(index, "", &prefix)),
             text_times: Vec::new(),
+            omission: None,
             index: index.clone(),
             partition: partition.map(str::to_owned),
             reverse: shape.reverse,

@@ -10,6 +10,7 @@ mod fit;
 mod fold;
 mod guard;
 mod masked;
+mod omission;
 mod scope;
 mod sort;
 mod stricter;
@@ -30,6 +31,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(crate) use self::doubts::Doubt;
 pub use self::fold::Fold;
+pub(crate) use self::omission::Omission;
 #[cfg(feature = "exchange")]
 pub(crate) use self::sort::{Best, rounded_up};
 pub(crate) use self::text_times::{TextTime, looks_like_time};
@@ -104,6 +106,8 @@ pub struct Selection {
     pub(crate) is_strict: bool,
     /// Set if the matches will be written, and a likely mistake that makes more documents match is refused.
     pub(crate) guard: Option<Guard>,
+    /// Only on the first page.
+    pub(crate) omission: Option<Omission>,
     /// The first page without an index, in case this one cannot give the same result.
     pub(crate) sorted_instead: Option<Box<Selection>>,
     /// The nodes sort the matches by these keys, and ranks are those of the sort.
@@ -234,8 +238,11 @@ impl Search {
             selection = selection.in_turns();
         }
         self.add_checks(&scope, &mut selection);
-        // A sort may read more rows than `skip` or `totalSize` may read in an index.
-        let may_differ = selection.skip > 0 || selection.total_size;
+        if self.filter.is_none() && token.is_none() {
+            selection.omission = selection.index.as_ref().and_then(|index| Omission::of(collection, index));
+        }
+        // A sort leaves out nothing, and may read more rows than `skip` or `totalSize` may read in an index.
+        let may_differ = selection.omission.is_some() || selection.skip > 0 || selection.total_size;
         let is_ordered_by_index = selection.index.is_some() && selection.sort.is_none() && by_key.is_none();
         if may_differ && is_ordered_by_index && partition.is_some() && token.is_none() {
             selection.sorted_instead = scope.unordered().map(|found| {
@@ -329,6 +336,7 @@ impl Selection {
             text_times: Vec::new(),
             is_strict: false,
             guard: None,
+            omission: None,
             sorted_instead: None,
             sort: None,
             format: Feature::Queries.format(),

@@ -91,7 +91,7 @@ pub async fn page(
     let found = reader.page_of(&mut plan, query.page_size).await.map_err(|error| planner.explain(error))?;
     let has_matches = !found.documents.is_empty();
     let warnings =
-        if query.page_token.is_none() { reader.warnings(&plan, has_matches).await } else { Vec::new() };
+        if query.page_token.is_none() { reader.page_warnings(&plan, has_matches).await } else { Vec::new() };
     let mut page = Page::new(reader.context.trace, query);
     page.warnings = warnings;
     for document in found.documents {

@@ -34,7 +34,7 @@ impl Direct {
         }
         let found = way.reader().page_of(&mut plan, page_size).await.map_err(|error| way.failed(error))?;
         if query.page_token.is_none() {
-            crate::search::log(&way.reader().warnings(&plan, !found.documents.is_empty()).await);
+            crate::search::log(&way.reader().page_warnings(&plan, !found.documents.is_empty()).await);
         }
         let items =
             found.documents.into_iter().map(|document| way.item(document, query)).collect::<Result<_>>()?;

@@ -257,6 +257,7 @@ impl<'a> Scope<'a> {
             text_times: Vec::new(),
             is_strict: false,
             guard: None,
+            omission: None,
             sorted_instead: None,
             sort: None,
             format: if is_dotted {

@@ -438,6 +438,8 @@ fn an_index_that_keeps_nulls_orders_a_partition_unless_another_narrows_it() {
                 selection.index.as_ref().map(|index| (index.name.as_str(), selection.scan.start.is_empty()));
             assert_eq!(found, expected, "{filter}");
         }
+        let whole = planned(&map, Some("p"), json!({"orderBy": "at"})).unwrap();
+        assert_eq!([whole.omission.is_some(), whole.sorted_instead.is_some()], [!keeps_nulls; 2]);
         let counted = planned(&map, Some("p"), json!({"orderBy": "at", "totalSize": true})).unwrap();
         assert!(counted.sorted_instead.is_some_and(|sorted| sorted.sorts() && sorted.index.is_none()));
     }

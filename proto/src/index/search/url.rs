@@ -4,7 +4,7 @@
 
 use super::scope::Scope;
 use super::terms::Terms;
-use super::{Search, Selection, advice, bad, text_times};
+use super::{Omission, Search, Selection, advice, bad, text_times};
 use crate::http_api::QueryRequest;
 use crate::index::expression::Test;
 use crate::index::filter::{Criteria, Operator};
@@ -41,6 +41,9 @@ impl UrlPlan {
             Ok(criteria) => match Plan::new(map, collection, partition, &criteria) {
                 Ok(mut plan) => {
                     plan.text_times = text_times::of_range(&criteria, &plan.index);
+                    if criteria.comparisons.is_empty() {
+                        plan.omission = Omission::of(collection, &plan.index);
+                    }
                     return Ok(Self::Range(Box::new(plan)));
                 }
                 Err(refusal) => {

@@ -1,0 +1,90 @@
+//! Reads a few documents to tell whether a plan misses matches that a scan would find.
+
+use tokio::time::{Instant, timeout_at};
+
+use super::{ReadContext, Reader};
+use crate::index::Expression;
+use crate::index::row::partition_prefix;
+use crate::index::search::{Omission, UrlPlan};
+use crate::wire;
+
+/// A sample divides these rows among the shards, so that it costs about as much as a page.
+const ROWS: usize = 256;
+const SHARD_ROWS_MIN: usize = 16;
+const SHARD_BYTES_MAX: u32 = 256 << 10;
+const SHARD_MATCHES_MAX: u32 = 8;
+/// It may take this part of the request's remaining time.
+const TIME_PART: u32 = 4;
+
+impl<C: ReadContext> Reader<'_, C> {
+    /// The warnings for the first page of a query that was given as URL parameters.
+    #[doc(hidden)]
+    pub async fn page_warnings(&mut self, plan: &UrlPlan, has_matches: bool) -> Vec<String> {
+        let mut warnings = self.warnings(plan, has_matches).await;
+        let (collection, partition, omission) = match plan {
+            UrlPlan::Range(plan) => (plan.index.collection, &plan.partition, &plan.omission),
+            UrlPlan::Selection(plan) => (plan.scan.collection, &plan.partition, &plan.omission),
+        };
+        if let Some(omission) = omission
+            && Box::pin(self.omits(collection, partition.as_deref(), omission)).await != Some(false)
+        {
+            warnings.push(omission.warning.clone());
+        }
+        warnings
+    }
+
+    /// Whether there is a document that `omission` leaves out. `None` if a sample cannot tell.
+    pub(super) async fn omits(
+        &mut self,
+        collection: u32,
+        partition: Option<&str>,
+        omission: &Omission,
+    ) -> Option<bool> {
+        self.check_nodes(Expression::parse(&omission.filter).ok()?.format()).ok()?;
+        let select = wire::Select { filter: omission.filter.clone(), ..Default::default() };
+        Some(!self.first_matches(collection, partition, select).await?.is_empty())
+    }
+
+    /// Some matches of `select`, cut down to its fields. Empty if there is none, and `None` if a sample cannot tell.
+    async fn first_matches(
+        &mut self,
+        collection: u32,
+        partition: Option<&str>,
+        mut select: wire::Select,
+    ) -> Option<Vec<wire::Document>> {
+        let shards = self.shards(partition).ok()?;
+        select.rows_max = u32::try_from((ROWS / shards.len().max(1)).max(SHARD_ROWS_MIN)).ok()?;
+        (select.bytes_max, select.projects) = (SHARD_BYTES_MAX, true);
+        select.choices.extend(
+            partition
+                .map(|id| wire::Choice { values: vec![partition_prefix(id).into()], ..Default::default() }),
+        );
+        let scan = wire::IndexScan {
+            collection,
+            limit: SHARD_MATCHES_MAX,
+            limit_bytes: SHARD_BYTES_MAX,
+            select: Some(Box::new(select)),
+            ..Default::default()
+        };
+        let until = Instant::now() + self.deadline.saturating_duration_since(Instant::now()) / TIME_PART;
+        // In a large collection, the first shard already has more than its part.
+        let (first, others) = shards.split_at_checked(1)?;
+        for asked in [first, others] {
+            let scans: Vec<_> = asked.iter().map(|&shard| (shard, scan.clone())).collect();
+            if scans.is_empty() {
+                break;
+            }
+            let replies = timeout_at(until, self.scatter(&scans)).await.ok()?.ok()?;
+            let is_complete = replies.iter().all(|(_, reply)| reply.selected && reply.resume.is_none());
+            let items = replies.into_iter().flat_map(|(_, reply)| reply.items);
+            let found: Vec<_> = items.filter_map(|item| item.document).collect();
+            if !found.is_empty() {
+                return Some(found);
+            }
+            if !is_complete {
+                return None;
+            }
+        }
+        Some(Vec::new())
+    }
+}
