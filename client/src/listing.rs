@@ -20,6 +20,24 @@ use crate::document::Json;
 use crate::error::{Error, Result};
 use crate::transport::{Call, ListQuery};
 
+/// The first sort key of `range`, and the first one after it.
+pub(crate) fn start_and_end<S: AsRef<str>>(range: &impl RangeBounds<S>) -> [Option<String>; 2] {
+    // The first text after `key` is `key` and a zero.
+    let after = |key: &S| format!("{}\0", key.as_ref());
+    let same = |key: &S| key.as_ref().to_owned();
+    let start = match range.start_bound() {
+        Bound::Included(start) => Some(same(start)),
+        Bound::Excluded(start) => Some(after(start)),
+        Bound::Unbounded => None,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(end) => Some(after(end)),
+        Bound::Excluded(end) => Some(same(end)),
+        Bound::Unbounded => None,
+    };
+    [start, end]
+}
+
 /// A page on its way.
 type Fetching = BoxFuture<'static, Result<http_api::Page>>;
 
@@ -105,19 +123,7 @@ impl<T> Listing<T> {
 
     /// Only items whose sort keys lie in the range; partitions only.
     pub fn range<S: AsRef<str>>(mut self, range: impl RangeBounds<S>) -> Self {
-        // The first text after `key` is `key` and a zero.
-        let after = |key: &S| format!("{}\0", key.as_ref());
-        let same = |key: &S| key.as_ref().to_owned();
-        self.query.start = match range.start_bound() {
-            Bound::Included(start) => Some(same(start)),
-            Bound::Excluded(start) => Some(after(start)),
-            Bound::Unbounded => None,
-        };
-        self.query.end = match range.end_bound() {
-            Bound::Included(end) => Some(after(end)),
-            Bound::Excluded(end) => Some(same(end)),
-            Bound::Unbounded => None,
-        };
+        [self.query.start, self.query.end] = start_and_end(&range);
         self
     }
 

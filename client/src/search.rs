@@ -17,6 +17,7 @@ use serde_json::Value;
 use crate::client::Core;
 use crate::document::{Doc, RawDoc};
 use crate::error::{Error, Result};
+use crate::listing::start_and_end;
 use crate::many::WriteMany;
 use crate::query::{comparison, list, range, range_of};
 use crate::request::{call_options, read_options};
@@ -108,6 +109,12 @@ impl<T> Search<T> {
     /// The field lies in this range. Null and missing fields lie in none.
     pub fn range<V: Clone + Into<Value>>(self, field: &str, bounds: impl RangeBounds<V>) -> Self {
         self.filter(&range(field, &bounds))
+    }
+
+    /// Reads only the items whose sort keys lie in this range, whatever `sort` field they store; partitions only.
+    pub fn sort_keys<S: AsRef<str>>(mut self, range: impl RangeBounds<S>) -> Self {
+        [self.request.start, self.request.end] = start_and_end(&range);
+        self
     }
 
     /// The field is a time, and this instant to the microsecond.
@@ -279,6 +286,7 @@ impl<T> Search<T> {
         let mut request = AggregateRequest::default();
         (request.filter, request.scan, request.strict) =
             (self.condition()?, self.request.scan, self.request.strict);
+        (request.start, request.end) = (self.request.start.clone(), self.request.end.clone());
         request.group_by = group_by.iter().map(|&field| field.to_owned()).collect();
         request.select = select.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
         if request.select.len() < select.len() {

@@ -15,6 +15,12 @@ pub struct AggregateArgs {
     /// Use only the items with this id
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]
     pub partition: Option<String>,
+    /// Start at this sort key
+    #[arg(long, value_name = "SORT", requires = "partition", allow_hyphen_values = true)]
+    pub start: Option<String>,
+    /// Stop before this sort key
+    #[arg(long, value_name = "SORT", requires = "partition", allow_hyphen_values = true)]
+    pub end: Option<String>,
     /// As in `borough query`
     #[arg(long)]
     pub filter: Option<String>,

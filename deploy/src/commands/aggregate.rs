@@ -7,7 +7,7 @@ use borough_transfer::export::one_line;
 
 use crate::cli::AggregateArgs;
 use crate::commands::client;
-use crate::commands::documents::COUNT_DEADLINE;
+use crate::commands::documents::{COUNT_DEADLINE, sort_keys};
 use crate::exit::{print, say};
 
 /// # Errors
@@ -18,6 +18,7 @@ pub async fn run(args: AggregateArgs) -> Result<()> {
         None => client.raw(&args.collection).search(),
         Some(id) => client.sorted(&args.collection).search_partition(id),
     };
+    let search = search.sort_keys(sort_keys(args.start.clone(), args.end.clone()));
     let search = search.deadline(COUNT_DEADLINE).filter(args.filter.as_deref().unwrap_or_default());
     let search = if args.scan { search.scan() } else { search };
     let group_by: Vec<_> = args.group_by.iter().map(String::as_str).collect();

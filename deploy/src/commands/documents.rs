@@ -1,7 +1,7 @@
 //! `borough get`, `put`, `patch`, `update`, `delete`, `delete-all`, `list`, `count`: documents, one at a time or listed.
 //! Results go to stdout as JSON, exactly as the cluster gives them.
 
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::time::Duration;
 
@@ -205,9 +205,7 @@ pub async fn list(args: ListArgs) -> Result<()> {
         listing(&client, &args.collection, args.partition.as_deref())
     };
     if args.start.is_some() || args.end.is_some() {
-        let start = args.start.map_or(Bound::Unbounded, Bound::Included);
-        let end = args.end.map_or(Bound::Unbounded, Bound::Excluded);
-        listing = listing.range((start, end));
+        listing = listing.range(sort_keys(args.start, args.end));
     }
     if args.reverse {
         listing = listing.reverse();
@@ -221,6 +219,11 @@ pub async fn list(args: ListArgs) -> Result<()> {
         count += 1;
     }
     Ok(())
+}
+
+/// The range of the flags `--start` and `--end`.
+pub(super) fn sort_keys(start: Option<String>, end: Option<String>) -> impl RangeBounds<String> {
+    (start.map_or(Bound::Unbounded, Bound::Included), end.map_or(Bound::Unbounded, Bound::Excluded))
 }
 
 fn matching(client: &Client, args: &ListArgs) -> Result<Listing<Json>> {

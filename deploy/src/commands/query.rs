@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::cli::QueryArgs;
 use crate::commands::client;
-use crate::commands::documents::COUNT_DEADLINE;
+use crate::commands::documents::{COUNT_DEADLINE, sort_keys};
 use crate::exit::{print, say};
 
 /// The warnings, the total and the plan of each page go to standard error.
@@ -48,6 +48,7 @@ fn search(client: &Client, args: &QueryArgs) -> Result<Search<Json>> {
         None => client.raw(&args.collection).search(),
         Some(id) => client.sorted(&args.collection).search_partition(id),
     };
+    let search = search.sort_keys(sort_keys(args.start.clone(), args.end.clone()));
     let mut search = search.deadline(COUNT_DEADLINE).filter(args.filter.as_deref().unwrap_or_default());
     for key in Criteria::parse("", args.order_by.as_deref().unwrap_or_default(), &[])?.order {
         search =

@@ -15,6 +15,14 @@ pub struct AggregateRequest {
     #[serde(default, deserialize_with = "super::query::condition", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 65536))]
     pub filter: Option<String>,
+    /// As in `:query`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 1024))]
+    pub start: Option<String>,
+    /// As in `:query`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 1024))]
+    pub end: Option<String>,
     /// Fields whose distinct values form the groups. Without it, all matches form one group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "openapi", schema(max_items = 8))]

@@ -16,6 +16,14 @@ pub struct QueryRequest {
     #[serde(default, deserialize_with = "condition", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 65536))]
     pub filter: Option<String>,
+    /// In a partition: only items from this sort key on. The range is read in place of an index.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 1024))]
+    pub start: Option<String>,
+    /// In a partition: only items before this sort key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 1024))]
+    pub end: Option<String>,
     /// Fields separated by commas, each optionally with `desc`. If no index serves them, the nodes sort the matches.
     #[serde(default, deserialize_with = "order", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]

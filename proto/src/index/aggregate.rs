@@ -55,8 +55,8 @@ impl Aggregate {
     /// # Errors
     /// `bad-parameter`, naming the member.
     pub fn new(request: AggregateRequest) -> Result<Self, FullProblem> {
-        let AggregateRequest { filter, group_by, select, scan, strict } = request;
-        let search = Search::new(QueryRequest { filter, scan, strict, ..Default::default() })?;
+        let AggregateRequest { filter, start, end, group_by, select, scan, strict } = request;
+        let search = Search::new(QueryRequest { filter, start, end, scan, strict, ..Default::default() })?;
         let mut aggregate = Self { search, group_by, measures: Vec::new(), outputs: Vec::new() };
         aggregate
             .select(select)

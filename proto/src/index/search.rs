@@ -9,6 +9,7 @@ mod doubts;
 mod fit;
 mod fold;
 mod guard;
+mod keys;
 mod masked;
 mod omission;
 mod scope;
@@ -141,6 +142,7 @@ impl Search {
             .into_iter()
             .map(|key| Key { path: key.field.into_owned(), descending: key.descending })
             .collect();
+        keys::check_range(&request).map_err(bad)?;
         request.fields.as_deref().map(Projection::new).transpose().map_err(bad)?;
         if request.page_size.is_some_and(|size| !(1..=PAGE_SIZE_MAX).contains(&size)) {
             let invalid = Invalid::new("pageSize", format!("must be a number from 1 to {PAGE_SIZE_MAX}"));
@@ -176,10 +178,13 @@ impl Search {
         {
             return Err(FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new("filter", detail)));
         }
+        if partition.is_none() {
+            self.forbid_range(collection)?;
+        }
         let timed = self.with_times(map, collection, partition).map_err(bad)?;
         let scope = Scope::new(timed.as_ref().unwrap_or(self), map, collection, partition);
         let terms = Terms::new(scope.search.filter.as_ref(), &self.order);
-        let (scan, token) = (self.request.scan == Some(true), self.request.page_token.as_deref());
+        let (scan, token) = (self.reads_by_key(), self.request.page_token.as_deref());
         let continued = token.and_then(decode).map(|(index, _)| index);
         let wants_index = !scan && !matches!(continued, Some(0 | SORTED));
         let best = wants_index.then(|| self.best(&scope, &terms, continued)).flatten();
@@ -228,7 +233,7 @@ impl Search {
                 }
             }
         };
-        if selection.scans() || (selection.sorts() && selection.ids.is_none()) {
+        if selection.scans() || (selection.sorts() && selection.ids.is_none() && !self.has_range()) {
             selection.advice = advice::remedy(&scope, &terms);
         }
         if let Some(token) = token {

@@ -79,7 +79,7 @@ pub async fn page(
         [("start", query.start.is_some()), ("end", query.end.is_some()), ("reverse", query.reverse)];
     if let Some((name, _)) = of_sort_keys.into_iter().find(|&(_, given)| given) {
         let detail = format!(
-            "{name} applies to sort keys and cannot be combined with a query; use filter and orderBy"
+            "{name} applies to sort keys and cannot be combined with a query in a URL; use POST :query"
         );
         return Err(Refusal::new(ProblemType::BadParameter, detail).field(name));
     }

@@ -159,7 +159,7 @@ impl<'a> Scope<'a> {
     /// Finds the matches in some order, for the nodes to sort.
     pub fn unordered(&self) -> Option<Selection> {
         let whole = Access::Scan { reverse: false };
-        if self.search.request.scan == Some(true) {
+        if self.search.reads_by_key() {
             let ids = self.ids(&Terms::new(self.search.filter.as_ref(), &[]));
             return Some(self.selection(ids.map_or(whole, Access::Ids), &[]));
         }
@@ -210,6 +210,7 @@ impl<'a> Scope<'a> {
             select
                 .choices
                 .push(wire::Choice { values: vec![row::partition_prefix(id).into()], ..Default::default() });
+            self.search.narrow_to_range(&mut scan);
         }
         if let Some(filter) = filter.as_ref().filter(|_| !fit.as_ref().is_some_and(|fit| fit.is_whole)) {
             let used: Vec<_> = index.into_iter().chain(used.iter().copied()).collect();
@@ -275,7 +276,10 @@ impl<'a> Scope<'a> {
         let keys = order.map(|key| wire::SortKey { descending: key.descending, ..self.sort_key(&key.path) });
         let sort = wire::Sort { keys: keys.collect(), ..Default::default() };
         let texts = [self.search.request.filter.as_deref(), self.partition].map(Option::unwrap_or_default);
-        let seed = xxh3_64_with_seed(&sort.encode_to_vec(), self.collection.id.into());
+        let mut seed = xxh3_64_with_seed(&sort.encode_to_vec(), self.collection.id.into());
+        if self.search.has_range() {
+            seed = xxh3_64_with_seed(&selection.scan.encode_to_vec(), seed);
+        }
         selection.fingerprint =
             texts.iter().fold(seed, |seed, text| xxh3_64_with_seed(text.as_bytes(), seed));
         selection.sort = Some(sort);
