@@ -123,7 +123,7 @@ impl<T> Query<T> {
         Listing::with_call(core, call, list)
     }
 
-    /// The exact number of matches in the collection. Without conditions it needs no index.
+    /// The exact number of matches. In a partition, or without conditions, it needs no index.
     ///
     /// # Errors
     /// Those of a read.

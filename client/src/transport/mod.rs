@@ -288,9 +288,15 @@ impl Transport {
 
     pub async fn count(&self, call: &Call, query: &ListQuery) -> Result<u64> {
         check_collection(&call.operation, &query.collection)?;
-        if query.partition.is_some() {
-            let detail = "counts span the collection; to count in a partition, filter on an index that starts with \"id\"";
-            return Err(Error::refused(&call.operation, ProblemType::BadParameter, detail));
+        if let Some(id) = query.partition.as_deref() {
+            let mut request = http_api::AggregateRequest::default();
+            request.filter.clone_from(&query.filter);
+            request.select.insert("count".to_owned(), http_api::Aggregation::count());
+            let reply = Box::pin(self.aggregate(call, &query.collection, Some(id), request)).await?;
+            crate::search::log(&reply.warnings);
+            let count = reply.items.first().and_then(|item| item.values.get("count"));
+            return serde_json::from_str(count.map_or("null", |count| count.get()))
+                .map_err(|source| Error::decode::<u64>(&call.operation, Outcome::NotApplied, source));
         }
         either!(self.count(call, &query.collection, query.filter.as_deref().unwrap_or_default()))
     }

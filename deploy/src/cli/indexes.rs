@@ -69,7 +69,10 @@ pub struct CreateIndexArgs {
 pub struct CountArgs {
     /// Collection name
     pub collection: String,
-    /// Count only matching documents, as in `list`. Needs an index
+    /// Count only the items with this id
+    #[arg(long, value_name = "ID", allow_hyphen_values = true)]
+    pub partition: Option<String>,
+    /// Count only matching documents, as in `list`. Needs an index or --partition
     #[arg(long)]
     pub filter: Option<String>,
     #[command(flatten)]

@@ -226,11 +226,15 @@ pub(super) fn sort_keys(start: Option<String>, end: Option<String>) -> impl Rang
     (start.map_or(Bound::Unbounded, Bound::Included), end.map_or(Bound::Unbounded, Bound::Excluded))
 }
 
+fn query_in(client: &Client, collection: &str, partition: Option<&str>) -> borough_client::Query<Json> {
+    match partition {
+        None => client.raw(collection).query(),
+        Some(id) => client.sorted(collection).query_partition(id),
+    }
+}
+
 fn matching(client: &Client, args: &ListArgs) -> Result<Listing<Json>> {
-    let query = match &args.partition {
-        None => client.raw(&args.collection).query(),
-        Some(id) => client.sorted(&args.collection).query_partition(id),
-    };
+    let query = query_in(client, &args.collection, args.partition.as_deref());
     let mut query = query.filter(args.filter.as_deref().unwrap_or_default());
     for key in Criteria::parse("", args.order_by.as_deref().unwrap_or_default(), &[])?.order {
         query =
@@ -244,8 +248,9 @@ fn matching(client: &Client, args: &ListArgs) -> Result<Listing<Json>> {
 /// # Errors
 /// When no index serves the filter, or a shard does not respond.
 pub async fn count(args: CountArgs) -> Result<()> {
-    let query = client(&args.target)?.raw(args.collection).query().deadline(COUNT_DEADLINE);
-    print_line(&query.filter(&args.filter.unwrap_or_default()).count().await?.to_string())
+    let query = query_in(&client(&args.target)?, &args.collection, args.partition.as_deref());
+    let query = query.deadline(COUNT_DEADLINE).filter(&args.filter.unwrap_or_default());
+    print_line(&query.count().await?.to_string())
 }
 
 fn print_line(text: &str) -> Result<()> {

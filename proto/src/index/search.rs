@@ -107,6 +107,8 @@ pub struct Selection {
     pub(crate) is_strict: bool,
     /// Set if the matches will be written, and a likely mistake that makes more documents match is refused.
     pub(crate) guard: Option<Guard>,
+    /// The filter has named the partition, and the request has not. Only on the first page.
+    pub(crate) is_partition_inferred: bool,
     /// Only on the first page.
     pub(crate) omission: Option<Omission>,
     /// The first page without an index, in case this one cannot give the same result.
@@ -163,11 +165,27 @@ impl Search {
         self.checks.extend(PathCheck::of(path, member, used));
     }
 
-    /// Of equally good indexes it takes the oldest. Later pages stay with the index of the first.
+    /// Of equally good indexes it takes the oldest. Later pages stay with the index of the first. Where nothing else
+    /// serves a filter on one id, it reads that partition.
     ///
     /// # Errors
     /// `no-index` with the definition that is needed, `index-building`, `bad-page-token` or `bad-parameter`.
     pub fn plan(
+        &self,
+        map: &ClusterMap,
+        collection: &wire::CollectionInfo,
+        partition: Option<&str>,
+    ) -> Result<Selection, FullProblem> {
+        // The collection comes first, because only there does the filter find the items that store the id as their own.
+        match self.plan_in(map, collection, partition) {
+            Err(problem) if partition.is_none() => {
+                self.plan_in_named_partition(map, collection).unwrap_or(Err(problem))
+            }
+            planned => planned,
+        }
+    }
+
+    fn plan_in(
         &self,
         map: &ClusterMap,
         collection: &wire::CollectionInfo,
@@ -341,6 +359,7 @@ impl Selection {
             text_times: Vec::new(),
             is_strict: false,
             guard: None,
+            is_partition_inferred: false,
             omission: None,
             sorted_instead: None,
             sort: None,

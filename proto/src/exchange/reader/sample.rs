@@ -3,9 +3,12 @@
 use tokio::time::{Instant, timeout_at};
 
 use super::{ReadContext, Reader};
-use crate::index::Expression;
+use crate::index::path::{self, Found};
 use crate::index::row::partition_prefix;
-use crate::index::search::{Omission, UrlPlan};
+use crate::index::search::{Omission, Selection, UrlPlan};
+use crate::index::value::Value;
+use crate::index::{Expression, Invalid};
+use crate::problem::{FullProblem, ProblemKind};
 use crate::wire;
 
 /// A sample divides these rows among the shards, so that it costs about as much as a page.
@@ -43,6 +46,22 @@ impl<C: ReadContext> Reader<'_, C> {
         self.check_nodes(Expression::parse(&omission.filter).ok()?.format()).ok()?;
         let select = wire::Select { filter: omission.filter.clone(), ..Default::default() };
         Some(!self.first_matches(collection, partition, select).await?.is_empty())
+    }
+
+    /// For a selection that has found nothing: the refusal if its filter named the partition, but may mean an `id` that
+    /// items of other partitions store.
+    pub(super) async fn refusal_for_own_ids(&mut self, selection: &Selection) -> Option<FullProblem> {
+        if !selection.is_partition_inferred {
+            return None;
+        }
+        let select = wire::Select { fields: vec!["id".to_owned()], ..Default::default() };
+        let found = self.first_matches(selection.scan.collection, None, select).await?;
+        found.iter().any(has_own_id).then(|| {
+            let detail = "tests the \"id\" that these items store, and not their key; to find it, create an index on \
+                          id or set \"scan\": true, and to read a partition, use /v1/{collection}/{id}:query";
+            let problem = FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new("filter", detail));
+            FullProblem { can_scan: true, ..problem }
+        })
     }
 
     /// Some matches of `select`, cut down to its fields. Empty if there is none, and `None` if a sample cannot tell.
@@ -87,4 +106,10 @@ impl<C: ReadContext> Reader<'_, C> {
         }
         Some(Vec::new())
     }
+}
+
+/// Whether it stores another string as its `id`. A stored number does not keep a string from finding the key.
+fn has_own_id(document: &wire::Document) -> bool {
+    let Found::Value(json) = path::find(&document.body, "id") else { return false };
+    matches!(Value::from_json(json), Some(Value::Text(own)) if own != document.id.as_str())
 }

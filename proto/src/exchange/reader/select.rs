@@ -243,6 +243,11 @@ impl<C: ReadContext> Reader<'_, C> {
                 let Some(ranges) = selection.ranges() else {
                     let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
                     let total = self.total(&mut run, false).await?.unwrap_or_default();
+                    if total == 0
+                        && let Some(problem) = Box::pin(self.refusal_for_own_ids(selection)).await
+                    {
+                        return Err(failure(ShardId(0), Why::Invalid, &problem.detail));
+                    }
                     return match self.review(selection, &run.checks, total > 0).await? {
                         Ok(warnings) => Ok(CountReply { count: total, warnings }),
                         Err(problem) => Err(failure(ShardId(0), Why::Invalid, &problem.detail)),
@@ -287,6 +292,11 @@ impl<C: ReadContext> Reader<'_, C> {
             && result.as_ref().is_err_and(is_too_costly)
         {
             result = Box::pin(self.select_as_planned(sorted)).await?;
+        }
+        if result.as_ref().is_ok_and(|selected| selected.found.documents.is_empty())
+            && let Some(problem) = Box::pin(self.refusal_for_own_ids(selection)).await
+        {
+            return Ok(Err(problem));
         }
         Ok(result)
     }

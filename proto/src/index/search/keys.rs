@@ -1,12 +1,14 @@
 //! What a search says about the keys of its matches.
 
-use super::{Search, bad};
+use super::terms::{Relation, Terms};
+use super::{Search, Selection, bad};
 use crate::http_api::QueryRequest;
 use crate::index::Invalid;
 use crate::index::filter::within;
-use crate::limits::SORT_BYTES_MAX;
+use crate::index::value::Value;
+use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
 use crate::problem::FullProblem;
-use crate::wire;
+use crate::{ClusterMap, wire};
 
 /// The members of `request` that bound its sort keys, each with its name.
 fn bounds(request: &QueryRequest) -> impl Iterator<Item = (&'static str, &str)> {
@@ -19,6 +21,31 @@ pub(super) fn check_range(request: &QueryRequest) -> Result<(), Invalid> {
 }
 
 impl Search {
+    /// Plans it in the partition that its filter names with `id = "..."`, if there is one.
+    pub(super) fn plan_in_named_partition(
+        &self,
+        map: &ClusterMap,
+        collection: &wire::CollectionInfo,
+    ) -> Option<Result<Selection, FullProblem>> {
+        let terms = Terms::new(self.filter.as_ref(), &[]);
+        let mut fields = map.indexes_of(collection.id).flat_map(|index| &index.fields);
+        let has_other_spellings = terms.says_time("id")
+            || fields.any(|field| {
+                field.path == "id" && (field.ignore_case || field.kind() == wire::FieldKind::Timestamp)
+            });
+        if !collection.sort_key || self.exact || has_other_spellings {
+            return None;
+        }
+        // A number asks for the items that store it as an id of their own.
+        let id = terms.on("id").find_map(|term| match (term.relation, term.values.as_slice()) {
+            (Relation::OneOf, [Value::Text(id)]) if id.len() <= ID_BYTES_MAX => Some(id.to_string()),
+            _ => None,
+        })?;
+        let is_partition_inferred = self.request.page_token.is_none();
+        let planned = self.plan_in(map, collection, Some(&id));
+        Some(planned.map(|selection| Selection { is_partition_inferred, ..selection }))
+    }
+
     pub(super) fn has_range(&self) -> bool {
         bounds(&self.request).next().is_some()
     }

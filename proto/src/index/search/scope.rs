@@ -258,6 +258,7 @@ impl<'a> Scope<'a> {
             text_times: Vec::new(),
             is_strict: false,
             guard: None,
+            is_partition_inferred: false,
             omission: None,
             sorted_instead: None,
             sort: None,

@@ -444,3 +444,25 @@ fn an_index_that_keeps_nulls_orders_a_partition_unless_another_narrows_it() {
         assert!(counted.sorted_instead.is_some_and(|sorted| sorted.sorts() && sorted.index.is_none()));
     }
 }
+
+#[test]
+fn a_filter_on_one_id_reads_that_partition_unless_the_collection_serves_it() {
+    let by_owner: wire::IndexInfo = IndexDefinition::new([IndexField::string("owner")]).into();
+    let map = current([of_partition(IndexField::string("status"), true), by_owner]);
+    for (request, expected) in [
+        (json!({"filter": r#"id = "a" AND status = "open""#}), Some((Some("a"), Some("i1")))),
+        (json!({"filter": r#"id IN ("a")"#, "orderBy": "n"}), Some((Some("a"), None))),
+        (json!({"filter": r#"id = "a" AND owner = "x""#, "end": "b"}), Some((Some("a"), None))),
+        (json!({"filter": r#"id = "a" AND owner = "x""#}), Some((None, Some("i2")))),
+        (json!({"filter": r#"id = "a""#, "scan": true}), Some((None, None))),
+        (json!({"filter": r#"id IN ("a", "b")"#}), None),
+        (json!({"filter": "id = 7"}), None),
+        (json!({"start": "b", "scan": true}), None),
+    ] {
+        let selection = planned(&map, None, request.clone()).ok();
+        let found = selection.as_ref().map(|selection| {
+            (selection.partition.as_deref(), selection.index.as_ref().map(|index| index.name.as_str()))
+        });
+        assert_eq!(found, expected, "{request}");
+    }
+}

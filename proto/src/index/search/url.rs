@@ -91,16 +91,20 @@ impl UrlPlan {
         }
     }
 
-    /// For a count that no index serves: reads by key, if `filter` lists the ids that can match.
+    /// For a count that no index serves: reads by key, if `filter` lists the ids that can match or names a partition.
     pub fn counting_by_key(
         map: &ClusterMap,
         collection: &wire::CollectionInfo,
         filter: &str,
     ) -> Option<Self> {
-        let request =
-            QueryRequest { filter: Some(filter.to_owned()), scan: Some(true), ..Default::default() };
-        let selection = Search::new(request).ok()?.plan(map, collection, None).ok()?;
-        selection.ids.is_some().then(|| Self::Selection(Box::new(selection)))
+        let scan = Some(!collection.sort_key);
+        let search =
+            Search::new(QueryRequest { filter: Some(filter.to_owned()), scan, ..Default::default() }).ok()?;
+        let selection = match search.plan_in_named_partition(map, collection) {
+            Some(planned) => planned.ok(),
+            None => search.plan(map, collection, None).ok().filter(|selection| selection.ids.is_some()),
+        };
+        Some(Self::Selection(Box::new(selection?)))
     }
 
     /// Continues from a page token.
