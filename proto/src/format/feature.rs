@@ -20,6 +20,8 @@ pub enum Feature {
     LongNumbers,
     /// A test of `id` or `sort` finds a number by its text, and the reverse.
     NumericKeys,
+    /// Ids of digits compare and sort as numbers, however their documents store them.
+    IdOrder,
     /// A time may end in one of Go's numeric zone names.
     NumericZones,
     /// `ILIKE` folds `İ` to `i`.
@@ -223,6 +225,7 @@ impl Feature {
             Self::KeptWhenIdle
             | Self::SeparateExpiry
             | Self::CodedHints
+            | Self::IdOrder
             | Self::IngestedSnapshots
             | Self::LocalSplits
             | Self::NullRows
@@ -305,6 +308,7 @@ pub(crate) const GAINS: [(u32, &[&str]); 4] = [
             "storing the advice in refused writes as codes, so that newer releases can improve its wording",
             "resuming the watch of a quiet collection after other collections' changes were trimmed",
             "splits on fjall that copy the data only once, within each node",
+            "ordering ids of digits as numbers, however they are stored",
             "new partition indexes that also order the items without their fields",
             "correcting the expiry of tokens in `borough cluster repair-time`",
         ],

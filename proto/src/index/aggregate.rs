@@ -152,7 +152,7 @@ impl AggregatePlan {
             let Output::Extreme(at) = *output else { return None };
             let text = groups.first()?.values.get(at)?.json.strip_prefix('"')?.strip_suffix('"')?;
             serde_json::from_str::<serde_json::Number>(text).ok()?;
-            let path = &self.request.measures.get(at)?.field.as_ref()?.path;
+            let path = &self.request.measures.get(at)?.field.as_ref().filter(|field| !field.by_id)?.path;
             let detail = format!(
                 r#"{path:?} is a string in the documents, so min and max compare it as text, where "9.50" comes after "100.00"; store numbers there"#
             );

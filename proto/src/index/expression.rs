@@ -16,6 +16,8 @@ use std::cmp::Ordering;
 
 use smallvec::SmallVec;
 
+pub(super) use self::keys::encode_id;
+
 use super::filter::Operator;
 use super::like::Pattern;
 use super::path::Lookup;
@@ -24,7 +26,7 @@ use super::value::Value;
 use super::{Invalid, case_folding, path};
 use crate::decimal::Decimal;
 use crate::format::{self, Feature};
-use crate::wire::FieldKind;
+use crate::wire::{FieldKind, IdOrder};
 use crate::work::{FOLDED_BYTE, TIME, Work};
 
 /// A parsed condition.
@@ -43,6 +45,8 @@ pub(super) struct Field {
     is_extended: bool,
     /// It is compared with a time whose spelling needs data format 5.
     has_new_time: bool,
+    /// A query chooses it. Otherwise the data format does.
+    id_order: Option<IdOrder>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -223,6 +227,7 @@ impl Expression {
             ignore_case: false,
             is_extended: path::is_extended(path),
             has_new_time: false,
+            id_order: None,
         });
         Self { root: Node::All(vec![root, test]), fields }
     }
@@ -417,9 +422,11 @@ impl Node {
             Self::All(nodes) => nodes.iter().all(|node| node.holds(found)),
             Self::Any(nodes) => nodes.iter().any(|node| node.holds(found)),
             Self::Not(node) => !node.holds(found),
-            Self::Test(field, test) => {
-                found.get(*field).is_some_and(|found| found.passes(test, false) || found.passes_as_key(test))
-            }
+            Self::Test(field, test) => found.get(*field).is_some_and(|found| {
+                found
+                    .passes_as_id(test)
+                    .unwrap_or_else(|| found.passes(test, false) || found.passes_as_key(test))
+            }),
         }
     }
 

@@ -504,7 +504,8 @@ impl Refinement {
                 .iter()
                 .filter(|check| path::mistakes::is_unusual(&check.path))
                 .count(),
-            filter: filter.map(|filter| filter.ignoring_case(&select.ignore_case)),
+            filter: filter
+                .map(|filter| filter.ignoring_case(&select.ignore_case).with_id_order(select.id_order())),
             projection: select.projects.then(|| Projection::new(&select.fields)).transpose()?,
         })
     }

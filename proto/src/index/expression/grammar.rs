@@ -166,6 +166,7 @@ impl<'a> Grammar<'a> {
             ignore_case: false,
             is_extended,
             has_new_time: false,
+            id_order: None,
         });
         Ok(self.fields.len() - 1)
     }

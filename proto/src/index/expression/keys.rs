@@ -1,9 +1,17 @@
 //! Lets a condition on `id` or `sort` find a document by the key that reads report, whichever way the document
 //! stores it. Data format 5.
+//!
+//! From format 6, the ids of an unsorted collection also have one order: those of digits by their number, then the
+//! others as text. Bounds follow it between two ids of digits. Elsewhere they still compare text, because
+//! `id >= "2026" AND id < "2027"` must keep finding `2026-03-01`, except for the bound with which a query pages by id.
 
-use super::{Found, Operator, Test, Value, compares, contains};
+use std::cmp::Ordering;
+
+use super::{Expression, Found, Operator, Test, Value, compares, contains};
 use crate::decimal::Decimal;
 use crate::format::Feature;
+use crate::limits::ID_BYTES_MAX;
+use crate::wire::IdOrder;
 
 /// The number that is written exactly like this key.
 fn integer(key: &str) -> Option<Value<'static>> {
@@ -11,7 +19,68 @@ fn integer(key: &str) -> Option<Value<'static>> {
     Decimal::parse(key).map(Value::Number)
 }
 
+/// The number of an id that consists of digits, perhaps after a minus sign. Unlike an [`integer`] it may start with
+/// zeros, so that `099` stays before `100`.
+fn number_of(id: &str) -> Option<i128> {
+    if id.len() > ID_BYTES_MAX || id.starts_with('+') { None } else { id.parse().ok() }
+}
+
+/// Appends bytes that sort in the order of ids.
+pub(in crate::index) fn encode_id(id: &str, out: &mut Vec<u8>) {
+    if let Some(number) = number_of(id).and_then(|number| Decimal::parse(&number.to_string())) {
+        Value::Number(number).encode(false, out);
+    }
+    Value::Text(id.into()).encode(false, out);
+}
+
+/// The operator and the string of a range.
+fn text_bound(test: &Test) -> Option<(Operator, &str)> {
+    match test {
+        Test::Compare(operator, Value::Text(bound)) if *operator != Operator::Equal => {
+            Some((*operator, bound.as_ref()))
+        }
+        _ => None,
+    }
+}
+
+impl Expression {
+    /// Whether its meaning depends on the order of ids.
+    pub(in crate::index) fn bounds_id(&self) -> bool {
+        self.tests().into_iter().any(|(path, test)| path == "id" && text_bound(test).is_some())
+    }
+
+    #[must_use]
+    pub(in crate::index) fn with_id_order(mut self, order: IdOrder) -> Self {
+        self.fields.iter_mut().for_each(|field| field.id_order = Some(order));
+        self
+    }
+}
+
 impl<'a> Found<'a, '_> {
+    /// The result of a bound on `id`, if the order of ids decides it.
+    pub(super) fn passes_as_id(&self, test: &Test) -> Option<bool> {
+        let document = self.subject.document;
+        if self.field.path != "id" || document.sort.is_some() {
+            return None;
+        }
+        let (operator, bound) = text_bound(test)?;
+        let by_format = || Feature::IdOrder.is_in(self.subject.format).then_some(IdOrder::Numeric);
+        let is_paging = match self.field.id_order.or_else(by_format)? {
+            IdOrder::Stored => return None,
+            IdOrder::Numeric => false,
+            // The first page may ask for `id > ""`.
+            IdOrder::Ascending => operator == Operator::Greater && !bound.is_empty(),
+            IdOrder::Descending => operator == Operator::Less && !bound.is_empty(),
+        };
+        let order = match (number_of(document.id), number_of(bound)) {
+            (Some(own), Some(other)) => own.cmp(&other).then_with(|| document.id.cmp(bound)),
+            (Some(_), None) if is_paging => Ordering::Less,
+            (None, Some(_)) if is_paging => Ordering::Greater,
+            _ => return None,
+        };
+        Some(operator.holds(order))
+    }
+
     /// The key as text if the field has a number, or as a number if the field has the id as text.
     pub(super) fn other_spelling(&self) -> Option<Value<'a>> {
         let (path, document) = (self.field.path.as_str(), self.subject.document);
@@ -52,7 +121,46 @@ impl<'a> Found<'a, '_> {
 mod tests {
     use super::super::{Expression, Source};
     use crate::document::DOCUMENT_ADD_ID;
-    use crate::format::{V4, V5};
+    use crate::format::{V4, V5, V6};
+    use crate::wire::IdOrder;
+
+    #[test]
+    fn bounds_and_order_agree_however_an_id_is_stored() {
+        let ids = ["-3", "0", "007", "7", "9", "10", "099", "100", "+1", "0a", "2026-03-01", "a"];
+        assert!(ids.is_sorted_by_key(|id| {
+            let mut encoded = Vec::new();
+            super::encode_id(id, &mut encoded);
+            encoded
+        }));
+        for (place, id) in ids.into_iter().enumerate() {
+            let mut bodies = vec![(DOCUMENT_ADD_ID, "{}".to_owned()), (0, format!(r#"{{"id":"{id}"}}"#))];
+            bodies.extend(super::integer(id).map(|_| (0, format!(r#"{{"id":{id}}}"#))));
+            for (flags, body) in bodies {
+                let document = Source { id, sort: None, flags, body: body.as_bytes() };
+                for (other, bound) in ids.into_iter().enumerate() {
+                    let holds = |operator: &str, order: IdOrder| {
+                        let parsed = Expression::parse(&format!(r#"id {operator} "{bound}""#)).unwrap();
+                        parsed.with_id_order(order).matches_stored(document)
+                    };
+                    let found = [holds(">", IdOrder::Ascending), holds("<", IdOrder::Descending)];
+                    assert_eq!(found, [place > other, place < other], "{id} in {body} and {bound}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn only_digits_compare_as_numbers_and_only_from_format_6() {
+        for (id, text, expected) in [
+            ("10", r#"id > "9""#, [false, true]),
+            ("2026-03-01", r#"id >= "2026" AND id < "2027""#, [true, true]),
+            ("10", r#"id > "" AND id < "a""#, [true, true]),
+        ] {
+            let document = Source { id, sort: None, flags: DOCUMENT_ADD_ID, body: b"{}" };
+            let parsed = Expression::parse(text).unwrap();
+            assert_eq!([V5, V6].map(|format| parsed.matches_in_format(document, format)), expected, "{text}");
+        }
+    }
 
     #[test]
     fn a_reported_key_finds_its_document_from_format_5() {

@@ -1,14 +1,17 @@
 //! What a search says about the keys of its matches.
 
+use super::scope::Scope;
 use super::terms::{Relation, Terms};
 use super::{Search, Selection, bad};
+use crate::ClusterMap;
+use crate::format::Feature;
 use crate::http_api::QueryRequest;
-use crate::index::Invalid;
 use crate::index::filter::within;
 use crate::index::value::Value;
+use crate::index::{Expression, Invalid};
 use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
 use crate::problem::FullProblem;
-use crate::{ClusterMap, wire};
+use crate::wire::{self, IdOrder, IndexState};
 
 /// The members of `request` that bound its sort keys, each with its name.
 fn bounds(request: &QueryRequest) -> impl Iterator<Item = (&'static str, &str)> {
@@ -74,6 +77,29 @@ impl Search {
         } else {
             (scan.start, scan.end) =
                 (start.clone().unwrap_or_default().into(), end.clone().unwrap_or_default().into());
+        }
+    }
+}
+
+impl Scope<'_> {
+    /// How its ids compare and sort. An index that has them as text decides, even where it is not used.
+    pub(super) fn id_order(&self) -> IdOrder {
+        let has_text = |index: &&wire::IndexInfo| {
+            let is_in_condition = || {
+                !index.condition.is_empty()
+                    && Expression::parse(&index.condition).is_ok_and(|own| own.bounds_id())
+            };
+            index.state() == IndexState::Ready
+                && (index.has_field("id", wire::FieldKind::String) || is_in_condition())
+        };
+        // In a sorted collection, a stored id need not be the key.
+        if self.collection.sort_key || !self.map.has(Feature::IdOrder) || self.usable.iter().any(has_text) {
+            return IdOrder::Stored;
+        }
+        match self.search.order.first().filter(|key| key.path == "id") {
+            Some(key) if key.descending => IdOrder::Descending,
+            Some(_) => IdOrder::Ascending,
+            None => IdOrder::Numeric,
         }
     }
 }

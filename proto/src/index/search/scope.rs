@@ -93,12 +93,14 @@ impl<'a> Scope<'a> {
     }
 
     pub fn sort_key(&self, path: &str) -> wire::SortKey {
+        let as_time = self.usable.iter().any(|index| index.says_time(path))
+            || self.search.filter.as_ref().is_some_and(|filter| filter.says_time(path));
         wire::SortKey {
             path: path.to_owned(),
             descending: false,
             ignore_case: self.ignores_case(&[], path),
-            as_time: self.usable.iter().any(|index| index.says_time(path))
-                || self.search.filter.as_ref().is_some_and(|filter| filter.says_time(path)),
+            as_time,
+            by_id: path == "id" && !as_time && self.id_order() != wire::IdOrder::Stored,
         }
     }
 
@@ -230,6 +232,9 @@ impl<'a> Scope<'a> {
         // token. The choice has no values yet: the reader fills in the ids of each shard (`exchange/reader/walk.rs`).
         if ids.is_some() {
             select.choices.push(wire::Choice { rank: Some(0), ..Default::default() });
+        }
+        if filter.as_ref().is_some_and(Expression::bounds_id) {
+            select.set_id_order(self.id_order());
         }
         select.checks.clone_from(&self.search.checks);
         for check in &mut select.checks {

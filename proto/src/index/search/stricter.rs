@@ -4,11 +4,14 @@ use super::scope::Scope;
 use crate::index::Expression;
 use crate::index::expression::Test;
 use crate::index::filter::Operator;
-use crate::wire::FieldKind;
+use crate::wire::{FieldKind, IdOrder};
 
 /// Whether the filter may leave out a document for which the same text holds as an `if`.
 pub(super) fn than_if(scope: &Scope<'_>, text: &str) -> bool {
     let Ok(filter) = Expression::parse(text) else { return true };
+    if filter.bounds_id() && !scope.collection.sort_key && scope.id_order() != IdOrder::Numeric {
+        return true;
+    }
     let tests = filter.signed_tests();
     let is_reinterpreted = |field: usize| {
         let path = filter.fields.get(field).map(|field| &field.path);
