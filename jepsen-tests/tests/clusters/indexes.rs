@@ -13,6 +13,7 @@ mod global;
 mod long;
 mod paths;
 mod queries;
+mod results;
 mod search;
 mod sorting;
 mod times;

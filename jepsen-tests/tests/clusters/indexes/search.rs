@@ -36,6 +36,9 @@ async fn contract() -> Result<()> {
     cases.run("aggregates, and the shapes that scan", super::aggregate::run(http)).await;
     cases.run("nodes sort, and read ids and branches", super::sorting::articles(http)).await;
     cases.run("partial and new indexes", super::sorting::partial_and_new_indexes(http)).await;
+    cases.run("an index or a range changes only a partition's cost", super::results::partitions(http)).await;
+    cases.run("an order that leaves out documents says so", super::results::omissions(http)).await;
+    cases.run("ids have one order, however they are stored", super::results::ids(http)).await;
     cases.run("a feed reads little more than its page", feed(http)).await;
     cases.run("a node merges its shards, from a cache that follows writes", super::cost::run(cluster)).await;
     cases.run("GET and :count take IN and elements", in_urls(http)).await;

@@ -1,0 +1,121 @@
+//! A query's result depends neither on the indexes nor on how its documents store their keys.
+
+use anyhow::{Result, ensure};
+use borough_proto::error::ProblemType;
+use borough_proto::problem::ProblemKind;
+use jepsen_tests::http::Http;
+use jepsen_tests::{check_eq, indexes};
+use serde_json::{Value, json};
+
+use super::search::{pages, query};
+use super::{indexed, load, members, read, walk};
+use crate::transfer::borough;
+
+const TICKETS: u64 = 100;
+
+/// The sort keys of all pages.
+async fn sorts(http: &Http, path: &str, body: &Value) -> Result<Vec<Value>> {
+    Ok(pages(http, path, body.clone()).await?.iter().map(|item| item["sort"].clone()).collect())
+}
+
+pub async fn partitions(http: &Http) -> Result<()> {
+    http.create_collection("tickets", &json!({"sortKey": true})).await?;
+    let put = |n: u64| {
+        let ticket = json!({"closed": n % 2 == 1, "due": (n > 2).then_some(n)});
+        json!({"put": {"id": "acme", "sort": format!("{n:02}"), "document": ticket}})
+    };
+    let writes: Vec<_> = (0..TICKETS).map(put).collect();
+    http.post("/v1/tickets:batchWrite", &json!({"writes": writes})).expect(200).await?;
+    http.put("/v1/tickets/other/10", &json!({"closed": false})).expect(201).await?;
+
+    let newest = json!({"filter": "closed != true", "orderBy": "due desc", "pageSize": 5, "explain": true});
+    let oldest = json!({"orderBy": "due", "pageSize": 40});
+    let before = [sorts(http, "tickets/acme", &newest).await?, sorts(http, "tickets/acme", &oldest).await?];
+    check_eq!([before[0].len(), before[1].len()], [50, 100]);
+    let by_due = json!({"fields": [{"field": "due", "type": "number"}], "scope": "partition"});
+    indexes::create(http, "tickets", "byDue", &by_due).await?;
+    check_eq!(sorts(http, "tickets/acme", &newest).await?, before[0]);
+    check_eq!(sorts(http, "tickets/acme", &oldest).await?, before[1]);
+    check_eq!(walk(http, "/v1/tickets/acme?orderBy=due", "sort").await?, before[1]);
+    let plan = query(http, "tickets/acme", &newest).await?["plan"].clone();
+    check_eq!(plan, json!({"index": "byDue", "shards": 1, "rowsRead": 10}));
+
+    ranges(http).await?;
+    filters_on_one_id(http).await
+}
+
+async fn ranges(http: &Http) -> Result<()> {
+    for (body, expected) in [
+        (json!({"start": "10", "end": "13", "pageSize": 2}), json!(["10", "11", "12"])),
+        (json!({"end": "02", "orderBy": "sort desc", "pageSize": 1}), json!(["01", "00"])),
+        (
+            json!({"start": "96", "filter": "due < 99", "orderBy": "due desc", "pageSize": 2}),
+            json!(["98", "97", "96"]),
+        ),
+        (json!({"end": ""}), json!([])),
+        (json!({"start": "13", "end": "10"}), json!([])),
+    ] {
+        check_eq!(json!(sorts(http, "tickets/acme", &body).await?), expected, "{body}");
+    }
+    let mut range = json!({"start": "10", "end": "13", "explain": true});
+    check_eq!(query(http, "tickets/acme", &range).await?["plan"]["rowsRead"], 3);
+    range["scan"] = json!(true);
+    http.post("/v1/tickets:query", &range).refused(ProblemType::BadParameter).await?;
+    let counted =
+        borough(http, "aggregate tickets --partition acme --start 10 --end 13 --select count", "", 0).await?;
+    check_eq!(counted.out, "{\"group\":{},\"values\":{\"count\":3}}\n");
+    Ok(())
+}
+
+async fn filters_on_one_id(http: &Http) -> Result<()> {
+    let late = json!({"filter": r#"id = "acme" AND due > 97"#, "pageSize": 1});
+    check_eq!(sorts(http, "tickets", &late).await?, ["98", "99"]);
+    check_eq!(query(http, "tickets", &json!({"filter": r#"id = "none""#})).await?["items"], json!([]));
+    check_eq!(read(http, r#"/v1/tickets:count?filter=id="acme" AND closed=true"#, "count").await?, 50);
+    check_eq!(
+        borough(http, "count tickets --partition acme --filter closed=false", "", 0).await?.out,
+        "50\n"
+    );
+
+    // A stored id wins, so its partition cannot answer for it.
+    http.create_collection("replies", &json!({"sortKey": true})).await?;
+    http.put("/v1/replies/acme/1", &json!({"id": "r1"})).expect(201).await?;
+    let mut own = json!({"filter": r#"id = "r1""#});
+    http.post("/v1/replies:query", &own).refused(ProblemKind::NO_INDEX).await?;
+    own["scan"] = json!(true);
+    check_eq!(sorts(http, "replies", &own).await?, ["1"]);
+    Ok(())
+}
+
+pub async fn omissions(http: &Http) -> Result<()> {
+    indexed(http, "wares", &json!({"fields": [{"field": "price", "type": "number"}]})).await?;
+    load(http, "wares", (0..5).map(|price| json!({"price": price}))).await?;
+    let mut body = json!({"orderBy": "price", "pageSize": 2, "strict": true});
+    check_eq!(query(http, "wares", &body).await?["warnings"], Value::Null);
+    http.put("/v1/wares/free", &json!({})).expect(201).await?;
+    let posted = query(http, "wares", &body).await?["warnings"].clone();
+    ensure!(posted.to_string().contains("leaves out"), "{posted}");
+    check_eq!(read(http, "/v1/wares?orderBy=price", "warnings").await?, posted);
+    body["filter"] = json!("price != null");
+    check_eq!(query(http, "wares", &body).await?["warnings"], Value::Null);
+    Ok(())
+}
+
+pub async fn ids(http: &Http) -> Result<()> {
+    http.create_collection("invoices", &json!({})).await?;
+    let spelled = |n: usize| [json!({"id": n}), json!({"id": n.to_string()}), json!({})][n % 3].clone();
+    load(http, "invoices", (0..12).map(spelled)).await?;
+    let highest = json!({"select": {"id": {"max": "id"}}, "strict": true});
+    let found = http.post("/v1/invoices:aggregate", &highest).expect(200).await?.json()?;
+    check_eq!(found["items"][0]["values"]["id"], "11");
+
+    http.put("/v1/invoices/0a", &json!({})).expect(201).await?;
+    let all: Vec<_> = (0..12).map(|n| json!(n.to_string())).chain([json!("0a")]).collect();
+    let mut body = json!({"orderBy": "id", "scan": true, "pageSize": 5});
+    for expected in all.chunks(5).chain([&all[..0]]) {
+        check_eq!(members(&query(http, "invoices", &body).await?, "id"), expected, "{body}");
+        body["filter"] = json!(format!("id > {}", json!(expected.last())));
+    }
+    let update = json!({"add": {"n": 1}, "if": r#"id > "9""#});
+    http.post("/v1/invoices/11:update", &update).expect(200).await.map(drop)
+}
