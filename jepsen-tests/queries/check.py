@@ -1,6 +1,10 @@
-"""Compares the results of generated queries with those of PostgreSQL, while shards split and merge between pages."""
+"""Compares the results of generated queries with those of PostgreSQL, while shards split and merge between pages.
+
+Afterwards, it repeats each query without an index, and with each fitting index alone.
+"""
 
 import argparse
+import functools
 import json
 import re
 import sys
@@ -9,18 +13,22 @@ import threading
 import time
 import urllib.parse
 from collections import Counter
+from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
-from itertools import cycle
+from dataclasses import replace
+from itertools import count, cycle
 from pathlib import Path
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 import data
 import meaning
+import variants
 from cluster import Response, call, dev
 from exact import dumps, loads
 from expected import Expected, Result, expect
 from generate import Generator
+from ids import with_ids
 from model import Collection, Document, Index, Junction, Key, Query, Time, comparisons, filter_text, order_text, steps
 from psql import Sql, postgres
 from times import with_times
@@ -45,6 +53,7 @@ COVERED = [
     *["implied time", "sorted by time", "first and last time", "dotted I"],
     *["aggregate", "group", "distinct", "select count", "select sum", "select avg", "select min", "select max"],
     *["paged across a split", "paged across a merge", "sorted across a split", "aggregate during a split"],
+    *["paged by id", "ordered partition", "one partition", "key range", "without an index", "with one index"],
     *["reported id", "right spelling shown", "corruptions noticed"],
 ]
 
@@ -52,6 +61,7 @@ COVERED = [
 class Borough:
     def __init__(self, url: str) -> None:
         self.url = url
+        self.index_numbers = count()
 
     def send(self, method: str, path: str, body: object = None, escape: bool = False) -> Response:
         """Repeats the request while the cluster is too busy. All requests here are idempotent."""
@@ -88,7 +98,7 @@ class Borough:
                 raise RuntimeError(f"writing to {collection.name}: {failed[0]}")
 
     def create_index(self, collection: Collection, index: Index) -> str:
-        path = f"/admin/v1/collections/{collection.name}/indexes/i{collection.indexes.index(index)}"
+        path = f"/admin/v1/collections/{collection.name}/indexes/i{next(self.index_numbers)}"
         fields = [
             {"field": f.path, "type": f.type, "array": f.array, "descending": f.descending, "ignoreCase": f.ignore_case}
             for f in index.fields
@@ -97,6 +107,24 @@ class Borough:
         where = {"where": filter_text(Junction("AND", index.where))} if index.where else {}
         self.require("PUT", path, {"fields": fields, "unique": index.unique, "scope": scope, **where})
         return path
+
+    def delete(self, path: str) -> None:
+        response = self.send("DELETE", path)
+        if response.status not in (204, 404):
+            raise RuntimeError(f"DELETE {path}: {response.text}")
+
+    def set_indexes(self, collection: Collection, kept: int) -> None:
+        """Keeps the `kept` oldest indexes, which the collection starts with, and replaces the others."""
+        path = f"/admin/v1/collections/{collection.name}/indexes"
+        old = [f"{path}/{index['name']}" for index in self.require("GET", path)["items"][kept:]]
+        with ThreadPoolExecutor(max(len(old), 1)) as pool:
+            deletions = [pool.submit(self.delete, index) for index in old]
+            # Beside many old indexes, the limits may leave no room.
+            futures.wait(deletions if len(old) > 1 else [])
+            for created in [self.create_index(collection, index) for index in collection.indexes[kept:]]:
+                self.wait(created, "ready")
+        for deletion in deletions:
+            deletion.result()
 
 
 def load(borough: Borough, sql: Sql, random: Random) -> list[Collection]:
@@ -132,7 +160,7 @@ class Reader:
         self.token: str | None = None
         self.pages = 0
         self.error: Response | None = None
-        # What happened to the shards while it read.
+        # What happened to the shards while it read, or which indexes it had.
         self.events: list[str] = []
 
     def request(self) -> tuple[str, str, object]:
@@ -141,6 +169,8 @@ class Reader:
         members: dict[str, object] = {
             "filter": query.filter and filter_text(query.filter),
             "orderBy": order_text(query.order),
+            "start": query.start,
+            "end": query.end,
             "pageSize": query.route in ("query", "get") and self.page_size,
             "pageToken": self.token,
             "fields": list(query.fields),
@@ -282,16 +312,51 @@ def repeat(cases: list[tuple[Reader, Expected]], done: threading.Event) -> list[
     return repeated
 
 
+class Varied(NamedTuple):
+    reader: Reader
+    expected: Expected
+    when: str
+
+
+def expect_in(collection: Collection, query: Query, sql: Sql) -> Expected:
+    return expect(with_ids(with_times(query, collection), collection), sql)
+
+
+def vary_indexes(borough: Borough, sql: Sql, collection: Collection, queries: list[Query]) -> list[Varied]:
+    """Takes away all indexes that serve queries, and then gives the collection one of them at a time."""
+    declared, results = variants.declarations(collection), []
+    for index in [None, *collection.indexes]:
+        sent = [variants.with_index(query, index) if index else variants.without_index(query) for query in queries]
+        if not any(sent):
+            continue
+        changed = replace(collection, indexes=[*declared, index] if index else declared)
+        borough.set_indexes(changed, kept=len(declared) if index else 0)
+        for query in filter(None, sent):
+            expected = expect_in(changed, query, sql)
+            reader = Reader(borough, expected.query, min(len(expected.ranks) // 2 + 50, PAGE_SIZE_MAX))
+            reader.events.append("with one index" if index else "without an index")
+            reader.read(PAGES_MAX)
+            # Mentioning an index's field is not enough to fit it.
+            if not (query.refusable and reader.pages == 0 and reader.error and reader.error.status == 400):
+                results.append(Varied(reader, expected, f"with only {index}" if index else "without an index"))
+    return results
+
+
 def compare(borough: Borough, sql: Sql, random: Random, queries: int, report: Report) -> None:
     """Each round starts its queries, reads a page of each during a split or merge, and finishes them after it."""
     generators = [Generator(random, collection) for collection in load(borough, sql, random)]
+    asked: dict[str, list[Query]] = {generator.collection.name: [] for generator in generators}
+    # A query with other indexes mostly has the same SQL.
+    sql = functools.cache(sql)
     # The generated collections have the hard cases.
     weights = [10 if generator.collection.name in data.GENERATED else 1 for generator in generators]
     for step in RESHARDING:
         change = step.partition(":")[2]
         cases = []
         for generator in random.choices(generators, weights, k=queries // len(RESHARDING)):
-            expected = expect(with_times(generator.query(), generator.collection), sql)
+            query = generator.query()
+            asked[query.collection].append(query)
+            expected = expect_in(generator.collection, query, sql)
             page_size = min(len(expected.ranks) // random.choice([1, 2, 3, 6]) + random.randrange(2), PAGE_SIZE_MAX)
             reader = Reader(borough, expected.query, max(page_size, 1))
             cases.append((reader, expected))
@@ -315,13 +380,19 @@ def compare(borough: Borough, sql: Sql, random: Random, queries: int, report: Re
                 reader.events += [f"paged across a {change}"] + [f"sorted across a {change}"] * is_sorted(reader.query)
             reader.read(PAGES_MAX)
             report.add(reader, expected, f"at {step}")
+    # Each collection mostly waits for its builds.
+    with ThreadPoolExecutor(len(generators)) as pool:
+        runs = [pool.submit(vary_indexes, borough, sql, g.collection, asked[g.collection.name]) for g in generators]
+    for run in runs:
+        for varied in run.result():
+            report.add(*varied)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("borough", type=Path, help="the binary under test")
     parser.add_argument("--seed", type=int, default=Random().randrange(10**6), help="default: a random one")
-    parser.add_argument("--queries", type=int, default=1000, help="default: %(default)s")
+    parser.add_argument("--queries", type=int, default=500, help="default: %(default)s")
     parser.add_argument("--engine", choices=["sled", "fjall"], default="sled")
     arguments = parser.parse_args()
     repeatable = f"--seed {arguments.seed} --queries {arguments.queries} --engine {arguments.engine}"

@@ -191,7 +191,7 @@ class Generator:
         aims = ["time index"] * any(isinstance(value, Time) for term in terms for value in term.values)
         aims += ["dotted index"] * any(term.path.startswith(".") for term in terms)
         patterns: list[Comparison] = []
-        if route == "query" and free and free[0].type == "string" and not free[0].array and self.chance(0.4):
+        if route == "query" and free and free[0].type == "string" and not free[0].array and self.chance(0.7):
             # `ILIKE` need not narrow an index, because its prefix may have other spellings.
             operator = random.choice(["LIKE", "LIKE", "ILIKE"])
             (terms if operator == "LIKE" else patterns).append(self.pattern(free[0].path, operator, document, True))
@@ -284,6 +284,27 @@ class Generator:
         term = Not(term) if self.chance(0.5) else term
         return Query(self.collection.name, "query", term, scan=True, aims=("reported id",))
 
+    def paged_by_id(self) -> Query:
+        """Continues after an id, in the order of ids."""
+        field = Field("id", descending=self.chance(0.5))
+        term = Comparison("id", "<" if field.descending else ">", (self.random.choice(self.keys)[0],))
+        return Query(self.collection.name, "query", term, (field,), scan=True, aims=("paged by id",))
+
+    def in_partition(self) -> Query:
+        """Needs no index, whether the path or the filter names the partition."""
+        random, partition = self.random, self.random.choice(self.keys)[0]
+        firsts = [index.fields[0] for index in self.collection.indexes if not index.fields[0].array]
+        order = (replace(random.choice(firsts), descending=self.chance(0.5)),) * self.chance(0.8)
+        operands: list[Filter] = [self.filter(1)] * self.chance(0.6)
+        if self.chance(0.3):
+            term = Junction("AND", (Comparison("id", "=", (partition,)), *operands))
+            return Query(self.collection.name, "query", term, order, aims=("one partition",))
+        query = Query(self.collection.name, "query", operands[0] if operands else None, order, partition)
+        if self.chance(0.6):
+            return replace(query, aims=("ordered partition",) * bool(order))
+        start, end = sorted(random.choice(self.keys)[1] for _ in range(2))
+        return replace(query, start=random.choice([start, None]), end=end, aims=("key range",))
+
     def misspelled(self) -> Query:
         """Reaches into an array as JavaScript, JSONPath or MongoDB would."""
         random, query = self.random, Query(self.collection.name, "query", None, scan=True, aims=("misspelled path",))
@@ -366,6 +387,8 @@ class Generator:
             return self.timed() if self.chance(0.7) else self.dotted_i()
         if self.chance(0.04):
             return self.reported_ids()
+        if self.chance(0.15 if self.collection.sorted else 0.04):
+            return self.in_partition() if self.collection.sorted else self.paged_by_id()
         if SKUS.path in self.arrays and self.chance(0.05):
             return self.misspelled()
         match random.randrange(16):

@@ -5,6 +5,7 @@
 # has 40 digits.
 
 import re
+from dataclasses import replace
 
 from exact import Number, dumps
 from model import Comparison, Field, Filter, Junction, Measure, Not, Operand, Query, Step, Time, steps
@@ -91,8 +92,25 @@ def compare_key(path: str, operator: str, literal: Operand) -> str:
     return f"({stored} = 'number' AND {as_text})"
 
 
+def id_number(id_: str) -> str:
+    """NULL unless the id consists of digits."""
+    return f"CASE WHEN {id_} ~ '^-?[0-9]+$' THEN ({id_})::numeric END"
+
+
+def bound_id(term: Comparison) -> str:
+    """Ids of digits come first, in the order of their numbers."""
+    sides = ["id", text(str(term.values[0])) + "::text"]
+    numbers = [id_number(side) for side in sides]
+    ranks = [f'({n} IS NULL, coalesce({n}, 0), {side} COLLATE "C")' for n, side in zip(numbers, sides, strict=True)]
+    applies = "true" if term.id_bound == "paging" else " AND ".join(f"{n} IS NOT NULL" for n in numbers)
+    otherwise = condition(replace(term, id_bound=None))
+    return f"CASE WHEN {applies} THEN {ranks[0]} {term.operator} {ranks[1]} ELSE {otherwise} END"
+
+
 def condition(term: Filter) -> str:
     match term:
+        case Comparison() if term.id_bound:
+            return bound_id(term)
         case Comparison(path, "!=", values, ignore_case):
             return condition(Not(Comparison(path, "=", values, ignore_case)))
         case Comparison(path, "IN", values, ignore_case):
@@ -119,7 +137,9 @@ def key(field: Field) -> str:
     value = value_at(field.path)
     instant = f"to_jsonb(extract(epoch FROM {typed(value, 'timestamp')}) * 1000000), " * (field.type == "timestamp")
     folded = f"to_jsonb({typed(value, 'string', True)}), " * field.ignore_case
-    return f"coalesce({instant}{folded}{value})"
+    content = f"({value} #>> '{{}}')"
+    number = f"to_jsonb({id_number(content)}), " * (field.type == "id")
+    return f"coalesce({instant}{folded}{number}{value})"
 
 
 def sort_keys(value: str, descending: bool = False) -> str:
@@ -144,9 +164,12 @@ def matches(query: Query) -> str:
     conditions = [f"collection = {text(query.collection)}"]
     if query.partition is not None:
         conditions.append(f"id = {text(query.partition)}")
+    for operator, bound in ((">=", query.start), ("<", query.end)):
+        if bound is not None:
+            conditions.append(f'sort COLLATE "C" {operator} {text(bound)}')
     if query.filter is not None:
         conditions.append(f"({condition(query.filter)})")
-    elif query.order and not query.scan:
+    elif query.order and not query.scan and query.partition is None:
         conditions.append(f"jsonb_typeof({value_at(query.order[0].path)}) <> 'null'")
     return f"documents WHERE {' AND '.join(conditions)}"
 

@@ -21,7 +21,7 @@ STEP = re.compile(r'\.(\w+)|\.?\[(\d*|"(?:[^"\\]|\\.)*")\]')
 @dataclass(frozen=True)
 class Field:
     path: str
-    type: Literal["string", "number", "boolean", "timestamp"] = "string"
+    type: Literal["string", "number", "boolean", "timestamp", "id"] = "string"
     array: bool = False
     descending: bool = False
     ignore_case: bool = False
@@ -71,6 +71,8 @@ class Comparison:
     operator: str
     values: tuple[Operand, ...]
     ignore_case: bool = False
+    # It compares two ids of digits as numbers. When `paging`, it follows the order of ids throughout.
+    id_bound: Literal["numeric", "paging"] | None = None
 
 
 @dataclass(frozen=True)
@@ -101,6 +103,9 @@ class Query:
     filter: Filter | None
     order: tuple[Field, ...] = ()
     partition: str | None = None
+    # Of the sort keys.
+    start: str | None = None
+    end: str | None = None
     fields: tuple[str, ...] = ()
     skip: int = 0
     total: bool = False

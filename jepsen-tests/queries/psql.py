@@ -2,6 +2,7 @@
 
 import contextlib
 import subprocess
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from typing import TypeAlias
 
@@ -14,6 +15,7 @@ Sql: TypeAlias = Callable[[str], str]
 @contextlib.contextmanager
 def postgres(settings: Sequence[str] = ("fsync = off", "jit = off")) -> Iterator[Sql]:
     command = [str(programs() / "psql"), "-XAtq", "-v", "ON_ERROR_STOP=1"]
+    turn = threading.Lock()
     with (
         Server(*settings) as server,
         subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, **server.options) as psql,
@@ -22,8 +24,9 @@ def postgres(settings: Sequence[str] = ("fsync = off", "jit = off")) -> Iterator
         def run(sql: str) -> str:
             assert psql.stdin is not None
             assert psql.stdout is not None
-            print(f"{sql};", file=psql.stdin, flush=True)
-            line: str = psql.stdout.readline()
+            with turn:
+                print(f"{sql};", file=psql.stdin, flush=True)
+                line: str = psql.stdout.readline()
             if not line:
                 raise RuntimeError(f"psql failed on: {sql[:2000]}")
             return line
