@@ -34,6 +34,8 @@ const ASKING_LASTS: Duration = Duration::from_secs(60);
 pub struct Renewable {
     /// The time that most members' clocks agree on.
     pub now_ms: u64,
+    /// Whether a quorum is in touch. Otherwise this node may have missed removals and revocations.
+    pub is_current: bool,
     pub certificates: Vec<Certificate>,
 }
 
@@ -289,6 +291,7 @@ impl Register {
         let renewable = self.entries.values().filter(|entry| entry.is_renewable());
         Renewable {
             now_ms: agreed_ms,
+            is_current: true,
             certificates: renewable.map(|entry| entry.certificate.clone()).collect(),
         }
     }
@@ -300,9 +303,14 @@ impl Register {
         let members = map.nodes().iter().filter(|info| info.state() != wire::NodeState::Removed).count();
         let asking: Vec<_> =
             self.asking.keys().filter_map(|&node| self.entries.get(&Holder::Member(node))).collect();
-        let renewable = asking.iter().filter(|entry| entry.is_renewable());
+        let renewable =
+            asking.iter().filter(|entry| entry.is_renewable() && entry.certificate.not_after_ms < own_ms);
         let certificates = renewable.map(|entry| entry.certificate.clone()).collect();
-        ((asking.len() + 1) * 2 > members).then_some(Renewable { now_ms: own_ms, certificates })
+        ((asking.len() + 1) * 2 > members).then_some(Renewable {
+            now_ms: own_ms,
+            is_current: false,
+            certificates,
+        })
     }
 
     /// Of the callers with `role`, the one that loses its access first.

@@ -134,6 +134,7 @@ fn after_expiry_it_takes_the_clocks_of_a_majority() {
     register.note_asking(&members[4].key(), now_ms + 1000, now_ms);
     let renewable = register.renewable_after_expiry(&map, now_ms).unwrap();
     assert_eq!(keys(&renewable), [members[1].key(), members[4].key()]);
+    assert!(!renewable.is_current && register.renewable(&map, now_ms).is_current);
 }
 
 #[test]

@@ -30,6 +30,12 @@ impl PublicKeyData for PublicKey {
 /// The CA's own signature proves the key, the role and the names, so `old` may come from anybody. Whether it is revoked
 /// is the caller's to know. The start date stays, so the renewal is valid even if `now_ms` is too late.
 pub fn sign(dir: &Path, old: &Certificate, now_ms: u64) -> Result<Certificate> {
+    sign_for(dir, old, now_ms, RENEWAL_MS)
+}
+
+/// [`sign`], for a renewal that expires `lasts_ms` after `now_ms`.
+#[doc(hidden)]
+pub fn sign_for(dir: &Path, old: &Certificate, now_ms: u64, lasts_ms: u64) -> Result<Certificate> {
     let (ca_key, ca) = read_ca(dir)?;
     ensure!(old.is_signed_by(&ca), "the CA in {} has not issued it", dir.display());
     ensure!(
@@ -40,7 +46,7 @@ pub fn sign(dir: &Path, old: &Certificate, now_ms: u64) -> Result<Certificate> {
     let time = |ms: u64| UNIX_EPOCH + Duration::from_millis(ms);
     let mut params = params(&old.subject, old.names.clone(), 0)?;
     params.not_before = time(old.not_before_ms).into();
-    params.not_after = time(now_ms + RENEWAL_MS).into();
+    params.not_after = time(now_ms + lasts_ms).into();
     let key = PublicKey(old.public_key().context("its key is malformed")?);
     let signed = sign_as(role, params, &key, ca_key)?;
     let renewal = Certificate::parse(signed.der()).filter(|renewal| renewal.extends(old));
@@ -97,6 +103,8 @@ mod tests {
         let new = sign(dir.path(), &old, later_ms).unwrap();
         assert_eq!((&new.names, new.key(), new.not_before_ms), (&old.names, old.key(), old.not_before_ms));
         assert_eq!(new.not_after_ms / 1000, (later_ms + RENEWAL_MS) / 1000);
+        let short = sign_for(dir.path(), &old, later_ms, DAY_MS).unwrap();
+        assert_eq!(short.not_after_ms / 1000, (later_ms + DAY_MS) / 1000);
         let cas = read(&dir, "ca.crt");
         assert!(new.renews(&old, &cas) && !old.renews(&new, &cas));
         verify(&[new], &cas, Role::Node).unwrap();

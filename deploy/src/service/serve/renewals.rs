@@ -1,7 +1,7 @@
 //! Keeps a machine's certificates current. With the CA's key, it also signs the renewals of the whole cluster.
 //!
 //! A machine signs its own renewal by its own clock, because it could not reach the others without it. It signs all
-//! others by the time that the node gives it.
+//! others by the time that the node gives it. Only with a quorum does it sign for the full term.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -10,9 +10,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use borough_launch::ca;
 use borough_node::{Config, InProcess, identity, map};
+use borough_proto::conditions::certificate::DAY_MS;
 use borough_proto::exchange::channel::ChannelSettings;
 use borough_proto::http_api::format_time;
 use borough_proto::metrics::recorder;
+use borough_proto::tls::renewal::RENEWAL_MS;
 use borough_proto::tls::{BACKUP_ROLE, Certificate, ClusterTls, ClusterTlsConfig, Role};
 use borough_proto::token::now_ms;
 use borough_proto::wire::{NodeInfo, NodeState};
@@ -26,20 +28,22 @@ use crate::renewal::{Held, ask};
 const EVERY: Duration = Duration::from_secs(1);
 /// After all machines were off, the one with the CA's key must start first.
 const START_WAITS_MAX: Duration = Duration::from_secs(15);
+/// How long a renewal lasts that is signed without a quorum, and so by a map that may lack a removal or a revocation.
+const PROVISIONAL_MS: u64 = 7 * DAY_MS;
 
 /// Renews the machine's certificate before its node starts. If that fails, the start says what is wrong with it.
 pub(super) fn at_start(dir: &Directory, node: &Config) {
     recorder::note_takes_renewals();
     let Some(own) = Held::read(&dir.certs().0, Role::Node.name()) else { return };
+    let map = map::peek(&dir.node()).unwrap_or_default();
+    if is_excluded(dir, &map, &own) {
+        return;
+    }
     // Its file may have been unwritable when the renewal arrived.
     for stored in borough_node::stored_certificates(&dir.node()) {
         own.adopt(&stored);
     }
-    let map = map::peek(&dir.node()).unwrap_or_default();
-    let mut outcomes = Vec::new();
-    if own.current().is_due(now_ms()) {
-        outcomes.push(sign_own(dir, &map, &own));
-    }
+    let mut outcomes = vec![sign_own(dir, &own)];
     // A clock that is beyond the CA's life is wrong, or nobody can sign.
     if own.has_expired() && own.cas.iter().any(|ca| ca.check_dates().is_ok()) {
         outcomes.push(block_on(Box::pin(wait_for_renewal(&own, node.channel(), &peers(dir, &map)))));
@@ -95,7 +99,7 @@ struct Round {
 
 fn round(dir: &Directory, map: &ClusterMap, local: &InProcess) -> Round {
     let certs = dir.certs();
-    let own = Held::read(&certs.0, Role::Node.name());
+    let own = Held::read(&certs.0, Role::Node.name()).filter(|own| !is_excluded(dir, map, own));
     // The guide leaves admin.crt behind without its key. That is no reason to keep the key valid.
     let roles = [Role::Admin.name(), BACKUP_ROLE].into_iter();
     let usable = roles.filter(|role| certs.file(&format!("{role}.key")).exists());
@@ -104,10 +108,13 @@ fn round(dir: &Directory, map: &ClusterMap, local: &InProcess) -> Round {
         local.keep_certificate(held.current());
     }
     let mut outcomes = Vec::new();
-    outcomes.extend(own.as_ref().filter(|own| own.has_expired()).map(|own| sign_own(dir, map, own)));
+    outcomes.extend(own.as_ref().map(|own| sign_own(dir, own)));
     if let Some(renewable) = certs.has_ca_key().then(|| local.renewable_certificates()).flatten() {
+        let lasts_ms = if renewable.is_current { RENEWAL_MS } else { PROVISIONAL_MS };
         for old in renewable.certificates.iter().filter(|old| old.is_due(renewable.now_ms)) {
-            outcomes.push(sign(dir, old, renewable.now_ms).map(|renewal| local.offer_renewal(&renewal)));
+            outcomes.push(
+                sign(dir, old, renewable.now_ms, lasts_ms).map(|renewal| local.offer_renewal(&renewal)),
+            );
         }
     }
     for held in own.iter().chain(&kept) {
@@ -119,8 +126,8 @@ fn round(dir: &Directory, map: &ClusterMap, local: &InProcess) -> Round {
     Round { outcomes, expired: own.filter(Held::has_expired) }
 }
 
-fn sign(dir: &Directory, old: &Certificate, now_ms: u64) -> Result<Certificate> {
-    let renewal = ca::renewal::sign(&dir.certs().0, old, now_ms)
+fn sign(dir: &Directory, old: &Certificate, now_ms: u64, lasts_ms: u64) -> Result<Certificate> {
+    let renewal = ca::renewal::sign_for(&dir.certs().0, old, now_ms, lasts_ms)
         .with_context(|| format!("cannot renew the certificate {:?}", old.subject))?;
     let (action, object, until) =
         ("renew certificate", old.subject.as_str(), format_time(renewal.not_after_ms));
@@ -128,13 +135,19 @@ fn sign(dir: &Directory, old: &Certificate, now_ms: u64) -> Result<Certificate> 
     Ok(renewal)
 }
 
-fn sign_own(dir: &Directory, map: &ClusterMap, own: &Held) -> Result<()> {
-    let record = own_id(dir).and_then(|id| map.node(id));
-    let is_removed = record.is_some_and(|record| record.state() == NodeState::Removed);
-    if dir.certs().has_ca_key() && !is_removed && !is_listed(map, &own.current()) {
-        own.adopt(&sign(dir, &own.current(), now_ms())?);
+/// Keeps the machine's certificate valid until a quorum renews it.
+fn sign_own(dir: &Directory, own: &Held) -> Result<()> {
+    let (current, now_ms) = (own.current(), now_ms());
+    if current.not_after_ms < now_ms + PROVISIONAL_MS / 2 && dir.certs().has_ca_key() {
+        own.adopt(&sign(dir, &current, now_ms, PROVISIONAL_MS)?);
     }
     Ok(())
+}
+
+/// Whether `map` says that this machine was removed or its key revoked. The signer may not know that yet.
+fn is_excluded(dir: &Directory, map: &ClusterMap, own: &Held) -> bool {
+    let record = own_id(dir).and_then(|id| map.node(id));
+    record.is_some_and(|record| record.state() == NodeState::Removed) || is_listed(map, &own.current())
 }
 
 fn store(dir: &Directory, held: &Held) -> Result<()> {

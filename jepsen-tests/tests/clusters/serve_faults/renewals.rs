@@ -86,6 +86,14 @@ async fn a_cluster_that_was_off_past_its_expiry_renews_itself_and_its_backup_job
     let _machines = later.start_on_day(400).await?;
     for (file, old) in files.iter().zip(&old) {
         later.renewed(file, old).await?;
+        until(LIMIT, "a quorum to renew for the full term", || async {
+            ensure!(
+                certificate(&later.site, file)?.not_after_ms > old.not_after_ms + 365 * 86_400_000,
+                "{file}"
+            );
+            Ok(())
+        })
+        .await?;
     }
     later.ok("backup run --to ~/backups --cert-dir ~/worker --nodes @1:7070").await?;
     later.renewed("state/backup.crt", &certificate(&later.site, "worker/backup.crt")?).await
