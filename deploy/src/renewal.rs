@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use borough_launch::ca;
+use borough_proto::conditions::certificate::DAY_MS;
 use borough_proto::exchange::channel::ChannelSettings;
 use borough_proto::metrics::recorder;
 use borough_proto::tls::{Certificate, ClusterTls, renewal};
@@ -44,6 +45,11 @@ impl Held {
 
     pub fn has_expired(&self) -> bool {
         self.current().not_after_ms < now_ms()
+    }
+
+    /// An admin or a backup job that was given less than a year is meant to lose its access.
+    pub fn is_meant_to_last(&self) -> bool {
+        self.stored.not_after_ms.saturating_sub(self.stored.not_before_ms) >= 365 * DAY_MS
     }
 
     /// Makes this process use `offered`, if that renews the current one. Returns whether it does.

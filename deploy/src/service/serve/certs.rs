@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, anyhow};
 use borough_launch::ca;
+use borough_proto::conditions::certificate::DAY_MS;
 use borough_proto::http_api::format_time;
 use borough_proto::tls::{BACKUP_ROLE, Certificate, Role, key_digest, parse_pem};
 use borough_proto::token::now_ms;
@@ -19,7 +20,8 @@ use super::directory::{Stage, State, create_private, update};
 use super::invitation::{Invitation, Kind, hex};
 use super::{NODE_PORT, with_port};
 use crate::cli::CERTIFICATE_DAYS;
-use crate::exit::Failure;
+use crate::exit::{Failure, warn};
+use crate::renewal::Held;
 use crate::text;
 
 const CA_DAYS: u32 = 3650;
@@ -38,6 +40,9 @@ pub struct Cluster {
     /// Hosts that were invited, and have since been removed, moved or revoked.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     gone: BTreeSet<String>,
+    /// Digests of this folder's admin and backup keys, if they were revoked. The cluster forgets that in time.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    revoked: BTreeSet<String>,
 }
 
 impl Cluster {
@@ -131,7 +136,7 @@ impl Certs {
             Ok(_) | Err(_) => state.seeds.clone(),
         };
         let nodes = [own.to_owned()].into_iter().chain(others.into_iter().filter(|node| node != own));
-        self.record(nodes.collect(), state.port, |_| false)
+        self.record(nodes.collect(), state.port, &[], |_| false)
     }
 
     /// Records the members in `map`, beginning with the one at the gRPC address `first`.
@@ -142,17 +147,31 @@ impl Certs {
         nodes.sort_by_key(|node| (node != first, node.clone()));
         // A machine and its replacement may have one address.
         nodes.dedup();
-        self.record(nodes, self.recorded()?.port, |host| {
+        self.record(nodes, self.recorded()?.port, &map.security().revoked, |host| {
             removed.iter().any(|node| is_at(&node.addr, host))
                 || map.security().revoked.iter().any(|certificate| certificate.subject == host)
         })
     }
 
-    fn record(&self, nodes: Vec<String>, port: u16, has_left: impl Fn(&str) -> bool) -> Result<()> {
+    fn record(
+        &self,
+        nodes: Vec<String>,
+        port: u16,
+        listed: &[wire::RevokedCertificate],
+        has_left: impl Fn(&str) -> bool,
+    ) -> Result<()> {
         let old = self.recorded().unwrap_or_default();
         let mut gone: BTreeSet<String> = self.invited().into_iter().collect();
         gone.retain(|host| !has_host(&nodes, host) && (old.knows(host) || has_left(host)));
-        update(&self.file(CLUSTER), &toml::to_string(&Cluster { nodes, port, gone })?, ca::PUBLIC)
+        let held = [Role::Admin.name(), BACKUP_ROLE].into_iter().filter_map(|role| Held::read(&self.0, role));
+        let revoked = held
+            .map(|held| held.current().key())
+            .filter(|key| {
+                old.revoked.contains(&hex(key)) || listed.iter().any(|listed| *listed.key_sha256 == *key)
+            })
+            .map(|key| hex(&key))
+            .collect();
+        update(&self.file(CLUSTER), &toml::to_string(&Cluster { nodes, port, gone, revoked })?, ca::PUBLIC)
     }
 
     fn recorded(&self) -> Result<Cluster> {
@@ -240,12 +259,46 @@ impl Certs {
     /// As [`Self::issue`].
     pub fn renew_roles(&self, renewal: &mut Invitation, days: u32) -> Result<()> {
         let days = days.max(CERTIFICATE_DAYS);
-        let extend = |role: &str| {
-            self.file(&format!("{role}.key")).exists().then(|| ca::extend(&self.0, role, days)).transpose()
-        };
-        renewal.admin_cert = extend(Role::Admin.name())?;
-        renewal.backup_cert = extend(BACKUP_ROLE)?;
+        renewal.admin_cert = self.renew_role(Role::Admin.name(), days)?;
+        renewal.backup_cert = self.renew_role(BACKUP_ROLE, days)?;
         Ok(())
+    }
+
+    /// The PEM of the certificate of `role`, which then lasts at least `days`. `None` if it must not be renewed.
+    fn renew_role(&self, role: &str, days: u32) -> Result<Option<String>> {
+        if !self.file(&format!("{role}.key")).exists() {
+            return Ok(None);
+        }
+        let revoked = self.recorded().unwrap_or_default().revoked;
+        let held = Held::read(&self.0, role)
+            .filter(|held| held.is_meant_to_last() && !revoked.contains(&hex(&held.current().key())));
+        let Some(held) = held else {
+            warn(&format!(
+                "{role}.crt was not renewed: it is unreadable, revoked, from another issuer or for less than a year; \
+                 `borough cert {role} --force` replaces it"
+            ));
+            return Ok(None);
+        };
+        let (old, now_ms, lasts_ms) = (held.current(), now_ms(), u64::from(days) * DAY_MS);
+        // A clock that was ahead has issued it, so only an earlier start makes it valid.
+        if old.not_before_ms > now_ms {
+            return ca::extend(&self.0, role, days).map(Some);
+        }
+        // A certificate's dates are whole seconds.
+        if old.not_after_ms / 1000 >= (now_ms + lasts_ms) / 1000 {
+            return Ok(Some(old.pem()));
+        }
+        match ca::renewal::sign_for(&self.0, &old, now_ms, lasts_ms) {
+            Ok(renewal) => {
+                ca::write(&held.path, &renewal.pem(), ca::PUBLIC)?;
+                Ok(Some(renewal.pem()))
+            }
+            // The machine's own renewal is still of use.
+            Err(error) => {
+                warn(&format!("{role}.crt was not renewed: {error:#}"));
+                Ok(None)
+            }
+        }
     }
 
     /// Writes the certificates and the key of `file`.
@@ -284,4 +337,31 @@ fn only_certificates(pem: &str) -> String {
     let blocks = pem.split_inclusive(END).filter(|block| block.ends_with(END));
     let blocks = blocks.filter_map(|block| block.get(block.rfind("-----BEGIN CERTIFICATE-----")?..));
     blocks.fold(String::new(), |all, block| format!("{all}{}\n", block.replace('\r', "")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_role_keeps_its_start_and_is_not_renewed_if_revoked_or_short_lived() {
+        let dir = tempfile::tempdir().unwrap();
+        let certs = Certs(dir.path().join("certs"));
+        certs.found().unwrap();
+        let read = || Held::read(&certs.0, BACKUP_ROLE).unwrap().current();
+        let old = read();
+        assert!(certs.renew_role(BACKUP_ROLE, 700).unwrap().is_some());
+        assert!(read().extends(&old) && read().not_before_ms == old.not_before_ms);
+
+        let revoked =
+            wire::RevokedCertificate { key_sha256: old.key().to_vec().into(), ..Default::default() };
+        certs.record(Vec::new(), 1, &[revoked], |_| false).unwrap();
+        certs.record(Vec::new(), 1, &[], |_| false).unwrap();
+        assert_eq!(certs.renew_role(BACKUP_ROLE, 800).unwrap(), None);
+
+        for (days, is_renewed) in [(7, false), (365, true)] {
+            ca::issue_backup(&certs.0, days, true).unwrap();
+            assert_eq!(certs.renew_role(BACKUP_ROLE, 800).unwrap().is_some(), is_renewed);
+        }
+    }
 }
