@@ -358,5 +358,14 @@ async fn a_renewal_that_doctor_advises_is_taken_without_a_restart() -> Result<()
         Ok(())
     })
     .await?;
+    let own = borough_launch::ca::read_certificates(&site.path("a/certs/node.crt"))?.remove(0);
+    for (node, is_offered) in [("@1:7070", true), ("@2:7070", false)] {
+        use borough_proto::wire::{RenewalRequest, renewals_client::RenewalsClient};
+        let channel =
+            borough_launch::init::channel(&site.expand(node), Some(site.path("a/certs").as_path()))?;
+        let request = RenewalRequest { key_sha256: own.key().to_vec().into(), clock_ms: 0 };
+        let reply = RenewalsClient::new(channel).fetch(request).await?.into_inner();
+        ensure!(reply.der.is_empty() != is_offered, "{node}");
+    }
     site.ok(&format!("put users 1 {{}} --router https://@2:{PORT}")).await.map(drop)
 }

@@ -60,7 +60,9 @@ impl wire::renewals_server::Renewals for CertificatesService {
         let clock_ms = token::now_ms();
         let mut register = node.map.reports.certificates.lock();
         register.note_asking(&key, request.clock_ms, clock_ms);
-        let der = register.newest(&key).filter(|_| !revoked).map(|newest| newest.der.to_vec());
+        // Whoever has a leaked key could otherwise fetch a certificate that was renewed by hand.
+        let is_offered = node.config.renew_certificates && !revoked;
+        let der = register.newest(&key).filter(|_| is_offered).map(|newest| newest.der.to_vec());
         Ok(Response::new(wire::RenewalReply { der: der.unwrap_or_default().into(), revoked, clock_ms }))
     }
 }
