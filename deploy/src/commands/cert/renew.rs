@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use borough_launch::ca;
+use borough_launch::shell::quoted;
 use borough_proto::conditions::certificate::DAY_MS;
 use borough_proto::http_api::format_time;
 use borough_proto::tls::renewal::RENEWAL_MS;
@@ -48,6 +49,12 @@ pub async fn run(nodes: Vec<String>, cert_dir: Option<&Path>) -> Result<()> {
         format!("{} lacks an admin.crt and admin.key from `borough cert admin`", dir.display())
     })?;
     if admin.has_expired() {
+        ensure!(
+            admin.is_meant_to_last(),
+            "admin.crt has expired, and is not renewed because it was issued for less than a year; replace it with \
+             `borough cert admin --force --dir {}`",
+            quoted(&dir.to_string_lossy())
+        );
         admin.adopt(&ca::renewal::sign(dir, &admin.current(), now_ms()).context("cannot renew admin.crt")?);
     }
 

@@ -100,6 +100,20 @@ async fn a_cluster_that_was_off_past_its_expiry_renews_itself_and_its_backup_job
 }
 
 #[tokio::test]
+async fn an_expired_admin_certificate_for_a_week_is_not_renewed() -> Result<()> {
+    let site = Site::new()?;
+    site.ok("cert ca --dir ~/laptop").await?;
+    site.ok("cert admin --dir ~/laptop --days 7").await?;
+    let clock = Shim::create(preload::library()?, &site.path("shim"), &site.path("none"), false)?;
+    clock.set(Word::WallOffsetNs, 8 * DAY_NS)?;
+    let later = Later { site, clock };
+    let refused =
+        later.ok("cert renew --cert-dir ~/laptop --node @1:7070").await.err().context("it was renewed")?;
+    ensure!(refused.to_string().contains("cert admin --force"), "{refused}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_new_key_keeps_the_names_and_is_refused_once_revoked() -> Result<()> {
     let site = Site::new()?;
     let _first = site.serve("a", &format!("--address @1 --port {PORT} --name {NAME}")).await?;
