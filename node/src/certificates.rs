@@ -20,7 +20,7 @@ use tokio::time::Instant;
 pub(crate) const FILE: &str = "certificates.bin";
 /// Keys other than the members' (I8).
 const KEYS_MAX: usize = 256;
-/// How long an entry outlives its last use, and so how long an expiry is reported.
+/// How long after its certificate in use has expired a key is still reported and signed again.
 const GRACE_MS: u64 = 30 * DAY_MS;
 /// An admin or a backup job that was given less is meant to lose its access.
 const LASTING_MS: u64 = 365 * DAY_MS;
@@ -135,9 +135,14 @@ impl Entry {
                 .node(NodeId(self.facts.node))
                 .is_some_and(|info| info.state() != wire::NodeState::Removed);
         }
-        // A renewal that nobody fetches does not prolong this, so an abandoned key ends.
+        // Its holder may come for a renewal for as long as that is valid.
+        agreed_ms.is_none_or(|now_ms| now_ms < self.certificate.not_after_ms || !self.is_abandoned(now_ms))
+    }
+
+    /// A renewal that nobody fetches does not delay this, so such a key ends with that renewal.
+    fn is_abandoned(&self, now_ms: u64) -> bool {
         let needed_ms = self.facts.used_until_ms.max(self.facts.kept_ms.saturating_add(DAY_MS));
-        agreed_ms.is_none_or(|now_ms| now_ms < needed_ms.saturating_add(GRACE_MS.min(self.lifetime_ms())))
+        self.facts.node == 0 && now_ms >= needed_ms.saturating_add(GRACE_MS.min(self.lifetime_ms()))
     }
 
     fn is_renewable(&self) -> bool {
@@ -257,7 +262,7 @@ impl Register {
         }
     }
 
-    /// Forgets removed members, revoked keys, and keys that nobody uses any more.
+    /// Forgets removed members, revoked keys, and abandoned keys whose last renewal has expired.
     pub(crate) fn prune(&mut self, map: &ClusterMap, agreed_ms: Option<u64>) {
         self.entries.retain(|_, entry| entry.is_live(map, agreed_ms));
         self.asking.retain(|_, asked_at| asked_at.elapsed() < ASKING_LASTS);
@@ -288,7 +293,8 @@ impl Register {
     /// What may be signed again by the cluster's agreed time.
     pub(crate) fn renewable(&mut self, map: &ClusterMap, agreed_ms: u64) -> Renewable {
         self.prune(map, Some(agreed_ms));
-        let renewable = self.entries.values().filter(|entry| entry.is_renewable());
+        let renewable =
+            self.entries.values().filter(|entry| entry.is_renewable() && !entry.is_abandoned(agreed_ms));
         Renewable {
             now_ms: agreed_ms,
             is_current: true,
@@ -317,7 +323,8 @@ impl Register {
     pub(crate) fn first_to_expire(&self, role: &str, now_ms: u64) -> Option<diagnostics::Certificate> {
         let with_role =
             |entry: &&Entry| entry.facts.node == 0 && caller_role(&entry.certificate) == Some(role);
-        let callers: Vec<_> = self.entries.values().filter(with_role).collect();
+        let callers: Vec<_> =
+            self.entries.values().filter(with_role).filter(|entry| !entry.is_abandoned(now_ms)).collect();
         let needed = callers.iter().filter(|entry| !callers.iter().any(|other| entry.is_replaced_by(other)));
         let first = needed.min_by_key(|entry| entry.expires_ms(now_ms))?;
         let mut described = first.certificate.describe(role);

@@ -159,7 +159,7 @@ fn a_caller_is_announced_while_it_uses_the_old_certificate() {
 }
 
 #[test]
-fn a_key_that_nobody_uses_or_keeps_is_forgotten_with_its_renewal() {
+fn a_key_that_nobody_uses_or_keeps_is_not_signed_again_and_ends_with_its_renewal() {
     let (ca, key, map) = (Ca::ours(), new_key(), map(1, &[], &[]));
     let (mut register, kept) = (Register::default(), ca.issue("admin", &new_key(), 365));
     register.note_caller(&ca.issue("admin", &key, 365), HERE, DAY_MS);
@@ -167,6 +167,11 @@ fn a_key_that_nobody_uses_or_keeps_is_forgotten_with_its_renewal() {
     register.note_kept(kept.clone(), 390 * DAY_MS);
     assert_eq!(register.renewable(&map, 390 * DAY_MS).certificates.len(), 2);
     assert_eq!(keys(&register.renewable(&map, 400 * DAY_MS)), [kept.key()]);
+    let idle = ca.issue("admin", &key, 365).key();
+    for (day, is_waiting) in [(699, true), (700, false)] {
+        register.prune(&map, Some(day * DAY_MS));
+        assert_eq!(register.newest(&idle).is_some(), is_waiting);
+    }
 }
 
 #[test]
