@@ -75,6 +75,13 @@ pub(super) fn own_certificate(
                 dir.renewal_advice(address)
             )));
         }
+        None if certs.own(address).is_some_and(|own| !own.is_from_borough()) => {
+            return Err(Failure::Security(format!(
+                "{}: it lacks a name of --name, and is from another issuer. Get a certificate with that name from \
+                 the issuer, or leave out --name",
+                certs.file("node.crt").display()
+            )));
+        }
         None if certs.has_ca_key() => {
             let names = [&certs.own_names(address)[..], names].concat();
             let (mut renewal, _) = certs.issue(address, &names, CERTIFICATE_DAYS, "own")?;
