@@ -1,8 +1,9 @@
 //! The conditions of long-lived tokens that expire soon, or have just expired.
 //!
-//! Whoever may see the status sees these, so they show a token's name and times, but not what it allows.
+//! Whoever may see the status sees these, so they show a token's name and times, but not what it allows. They are never
+//! errors: nobody may need the token, and an error makes `borough doctor` fail.
 
-use super::{Condition, Kind, Severity, text};
+use super::{Condition, Kind, text};
 use crate::http_api::format_time;
 use crate::wire::TokenInfo;
 
@@ -11,8 +12,6 @@ const DAY_MS: u64 = 86_400_000;
 const SHORT_LIFE_MS_MAX: u64 = 7 * DAY_MS;
 /// A full month, also if an alert takes a while to be read. At most half of a token's life is spent in warnings.
 const NOTICE_MS_MAX: u64 = 35 * DAY_MS;
-/// As in the alert `TokenExpires`.
-const URGENT_MS: u64 = 2 * DAY_MS;
 /// If nobody has acted this long after its expiry, nobody needs the token.
 const FORGOTTEN_AFTER_MS: u64 = 7 * DAY_MS;
 /// More would crowd out the other conditions and events.
@@ -47,19 +46,15 @@ pub fn of_tokens(tokens: &[TokenInfo], now_ms: u64) -> Vec<Condition> {
         .collect();
     due.sort_by_key(|token| (token.expires_ms.abs_diff(now_ms), token.name));
     let mut found: Vec<_> = due.iter().take(NAMED_MAX).map(|token| token.condition(now_ms)).collect();
-    if let Some(severity) = due.iter().skip(NAMED_MAX).map(|token| token.severity(now_ms)).max() {
+    if due.len() > NAMED_MAX {
         let message = format!("{} tokens in all expire soon or have just expired", due.len());
         let remedy = "find them with `borough token list`, and replace or revoke them";
-        found.push(Condition { severity, ..Kind::TOKEN_EXPIRING.warning("cluster", message, remedy) });
+        found.push(Kind::TOKEN_EXPIRING.warning("cluster", message, remedy));
     }
     found
 }
 
 impl LongLived<'_> {
-    fn severity(&self, now_ms: u64) -> Severity {
-        if self.expires_ms.saturating_sub(now_ms) < URGENT_MS { Severity::Error } else { Severity::Warning }
-    }
-
     fn condition(&self, now_ms: u64) -> Condition {
         let (name, time) = (self.name, format_time(self.expires_ms));
         let message = match self.expires_ms.saturating_sub(now_ms) {
@@ -74,15 +69,14 @@ impl LongLived<'_> {
              limits that `borough token list` shows, and switch to the new token; then run `borough token revoke {name}`",
             self.life_ms.div_ceil(DAY_MS)
         );
-        let warning = Kind::TOKEN_EXPIRING.warning(format!("token {name}"), message, remedy);
-        Condition { severity: self.severity(now_ms), ..warning }
+        Kind::TOKEN_EXPIRING.warning(format!("token {name}"), message, remedy)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Severity::{Error, Warning};
     use super::*;
+    use crate::conditions::Severity::Warning;
 
     /// Created on day 0.
     fn token(name: &str, life_days: u64) -> TokenInfo {
@@ -94,9 +88,8 @@ mod tests {
         for (life_days, day, expected) in [
             (90, 54, None),
             (90, 55, Some(Warning)),
-            (90, 88, Some(Warning)),
-            (90, 89, Some(Error)),
-            (90, 96, Some(Error)),
+            (90, 89, Some(Warning)),
+            (90, 96, Some(Warning)),
             (90, 97, None),
             (30, 14, None),
             (30, 15, Some(Warning)),
@@ -120,12 +113,12 @@ mod tests {
     }
 
     #[test]
-    fn many_tokens_give_few_conditions_and_hide_no_error() {
+    fn many_tokens_give_few_conditions() {
         let mut tokens: Vec<_> = (0..500).map(|number| token(&number.to_string(), 93)).collect();
         tokens.push(token("expired", 85));
         let found = of_tokens(&tokens, 90 * DAY_MS);
         assert_eq!(found.len(), NAMED_MAX + 1);
         let rest = found.last().unwrap();
-        assert!(rest.severity == Error && rest.message.starts_with("501 tokens"), "{rest:?}");
+        assert!(rest.severity == Warning && rest.message.starts_with("501 tokens"), "{rest:?}");
     }
 }

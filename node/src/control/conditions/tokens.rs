@@ -1,8 +1,8 @@
 //! Long-lived tokens near their expiry, as conditions and in the meta leader's log.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
-use borough_proto::conditions::{self, Condition, Kind, Severity};
+use borough_proto::conditions::{self, Condition, Kind};
 
 use super::Facts;
 
@@ -13,22 +13,22 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     security.map(|security| conditions::of_tokens(&security.tokens, facts.now_ms)).unwrap_or_default()
 }
 
-/// Logs each of these conditions once a day, and again when it becomes an error.
+/// Logs each of these conditions once a day.
 #[derive(Default)]
 pub(crate) struct TokenLog {
     day: u64,
-    /// By subject, what was logged on that day.
-    logged: BTreeMap<String, Severity>,
+    /// The subjects that were logged on that day.
+    logged: BTreeSet<String>,
 }
 
 impl TokenLog {
     pub(crate) fn write(&mut self, raised: &[Condition], now_ms: u64) {
         let (day, before) = (now_ms / DAY_MS, std::mem::take(&mut self.logged));
         for found in raised.iter().filter(|found| found.is(Kind::TOKEN_EXPIRING)) {
-            if day != self.day || before.get(&found.subject) != Some(&found.severity) {
+            if day != self.day || !before.contains(&found.subject) {
                 tracing::warn!("{}; {}", found.message, found.remedy);
             }
-            self.logged.insert(found.subject.clone(), found.severity);
+            self.logged.insert(found.subject.clone());
         }
         self.day = day;
     }
