@@ -164,13 +164,25 @@ fn renew(args: &ServeArgs, dir: &Directory, renewal: &Invitation) -> Result<(), 
         )));
     }
     let moves = *own != renewal.address;
+    let mut names = dir.certs().own_names(own);
+    names.retain(|name| name != own);
+    let dropped: Vec<&str> =
+        names.iter().filter(|&name| !new.names.contains(name)).map(String::as_str).collect();
+    // `borough invite` knows no names for a new address or in a new CA's folder, so nobody chose to drop these.
+    if !dropped.is_empty() && (moves || dir.certs().own(own).is_some_and(|old| old.issuer != new.issuer)) {
+        return Err(Failure::Security(format!(
+            "this renewal lacks the machine's names {0}; repeat `borough invite` with `--name {1}`. To drop a name, \
+             renew again afterwards with only the --name flags that remain, or with `--name {2}` if none does",
+            dropped.join(", "),
+            names.join(" --name "),
+            renewal.address
+        )));
+    }
     let _lock = if moves { dir.lock()? } else { None };
     if let Some(state) = state.clone().filter(|_| moves) {
         let moved = State { address: Some(renewal.address.clone()), ..state };
         check_ports(dir, &settings::load(args, dir, &moved)?, &moved)?;
     }
-    let mut dropped = dir.certs().own_names(own);
-    dropped.retain(|name| !new.names.contains(name));
     install::run(dir, renewal)?;
     if !dropped.is_empty() {
         warn(&format!(

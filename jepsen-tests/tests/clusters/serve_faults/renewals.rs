@@ -120,6 +120,9 @@ async fn a_new_key_keeps_the_names_and_is_refused_once_revoked() -> Result<()> {
     let kept = site.invite("@1 --renew --out ~/renewal").await?;
     let issued = read_certificates(Path::new(&site.expand(&kept)))?;
     ensure!(issued.iter().all(|issued| issued.names.iter().any(|name| name == NAME)), "{issued:?}");
+    site.invite("@5 --renew --out ~/moved").await?;
+    site.fails("serve --data-dir ~/a --address @5 --install ~/moved", 78, &format!("`--name {NAME}`"))
+        .await?;
     site.ok(&format!("cert revoke {kept} --node @1:7070")).await?;
     until(LIMIT, "the revocation to be stored", || async {
         let stored = std::fs::read(site.path("a/node/map.bin"))?;
