@@ -319,12 +319,27 @@ impl Register {
         })
     }
 
-    /// Of the callers with `role`, the one that loses its access first.
-    pub(crate) fn first_to_expire(&self, role: &str, now_ms: u64) -> Option<diagnostics::Certificate> {
+    /// Of the callers with `role`, the one that loses its access first. Those of a former CA have none to lose.
+    pub(crate) fn first_to_expire(
+        &self,
+        role: &str,
+        cas: &[Certificate],
+        now_ms: u64,
+    ) -> Option<diagnostics::Certificate> {
         let with_role =
             |entry: &&Entry| entry.facts.node == 0 && caller_role(&entry.certificate) == Some(role);
-        let callers: Vec<_> =
-            self.entries.values().filter(with_role).filter(|entry| !entry.is_abandoned(now_ms)).collect();
+        // Another issuer may be an intermediate CA, which `cas` lacks.
+        let is_trusted = |entry: &&Entry| {
+            !entry.certificate.is_from_borough()
+                || cas.iter().any(|ca| ca.subject == entry.certificate.issuer)
+        };
+        let callers: Vec<_> = self
+            .entries
+            .values()
+            .filter(with_role)
+            .filter(is_trusted)
+            .filter(|entry| !entry.is_abandoned(now_ms))
+            .collect();
         let needed = callers.iter().filter(|entry| !callers.iter().any(|other| entry.is_replaced_by(other)));
         let first = needed.min_by_key(|entry| entry.expires_ms(now_ms))?;
         let mut described = first.certificate.describe(role);

@@ -8,7 +8,7 @@ use std::net::{IpAddr, TcpListener};
 use std::sync::Arc;
 
 use anyhow::anyhow;
-use borough_launch::git;
+use borough_launch::{ca, git};
 use borough_node::identity::{self, DataDir};
 use borough_proto::metrics::recorder;
 use borough_router::SettingsSource;
@@ -193,8 +193,12 @@ fn renew(args: &ServeArgs, dir: &Directory, renewal: &Invitation) -> Result<(), 
     let when =
         if moves { "the next start uses that address" } else { "a running server uses it within 10 seconds" };
     print(&format!("installed the certificate of {}, valid until {expires}; {when}\n", renewal.address))?;
-    if dir.backup().exists() && renewal.backup_cert.is_some() {
-        print(&format!("copy {} to your backup workers again\n", dir.backup().join("backup.crt").display()))?;
+    let backup = dir.backup().join("backup.crt");
+    let offered = renewal.backup_cert.as_deref().map(certs::leaf).transpose()?;
+    let held = ca::read_certificates(&backup).unwrap_or_default();
+    // One for another key, as from a new CA, was not taken.
+    if offered.zip(held.first()).is_some_and(|(offered, held)| offered.key() == held.key()) {
+        print(&format!("copy {} to your backup workers again\n", backup.display()))?;
     }
     Ok(())
 }

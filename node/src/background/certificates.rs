@@ -80,7 +80,8 @@ fn update(node: &Node) {
     }
     register.note_connections(now_ms);
     register.prune(&map, agreed_ms);
-    let firsts = caller_roles().map(|role| (role, register.first_to_expire(role, now_ms)));
+    let cas = loaded.as_ref().map(|loaded| loaded.cas()).unwrap_or_default();
+    let firsts = caller_roles().map(|role| (role, register.first_to_expire(role, cas, now_ms)));
     drop(register);
     for (role, first) in firsts {
         recorder::note_caller_certificate(role, first);

@@ -142,7 +142,7 @@ fn a_caller_is_announced_while_it_uses_the_old_certificate() {
     let (ca, key, mut register) = (Ca::ours(), new_key(), Register::default());
     let (old, renewal) = (ca.issue("backup", &key, 365), ca.issue("backup", &key, 700));
     let first = |register: &Register| {
-        let first = register.first_to_expire("backup", 330 * DAY_MS).unwrap();
+        let first = register.first_to_expire("backup", &ca.own, 330 * DAY_MS).unwrap();
         (first.expires_ms / DAY_MS, first.is_renewed)
     };
     let connection = register.note_caller(&old, HERE, DAY_MS);
@@ -156,6 +156,9 @@ fn a_caller_is_announced_while_it_uses_the_old_certificate() {
     drop(connection);
     register.note_caller(&ca.issue("backup", &new_key(), 800), HERE, 331 * DAY_MS);
     assert_eq!(first(&register), (800, false), "it has changed its key");
+    let former = Ca::new(&format!("{CA_NAME}0"));
+    register.note_caller(&former.issue("backup", &new_key(), 365), HERE, 332 * DAY_MS);
+    assert_eq!(first(&register), (800, false), "its CA has been replaced");
 }
 
 #[test]

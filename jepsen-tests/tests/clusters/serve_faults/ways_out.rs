@@ -121,7 +121,8 @@ async fn the_ca_key_and_the_admin_token_are_lost() -> Result<()> {
     fs::copy(site.path("m2/certs/cluster.toml"), site.path("new/cluster.toml"))?;
     for (name, number) in [("a", 1), ("m2", 2)] {
         site.invite(&format!("@{number} --renew --cert-dir ~/new --out ~/{number}.renewal")).await?;
-        site.ok(&format!("serve --install ~/{number}.renewal --data-dir ~/{name}")).await?;
+        let said = site.ok(&format!("serve --install ~/{number}.renewal --data-dir ~/{name}")).await?;
+        ensure!(!said.contains("backup workers"), "backup.crt is still the old CA's: {said}");
     }
     reloaded(2).await?;
     trust(&new)?;
