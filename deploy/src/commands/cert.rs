@@ -13,7 +13,8 @@ mod revoke;
 mod show;
 
 /// The keys that these commands write. Their folder may have the user's files too.
-const KEYS: [&str; 6] = ["/ca.key", "/node.key", "/router.key", "/admin.key", "/backup.key", "/client-*.key"];
+pub(super) const KEYS: [&str; 6] =
+    ["/ca.key", "/node.key", "/router.key", "/admin.key", "/backup.key", "/client-*.key"];
 
 /// Prints the paths that it has written.
 pub async fn run(command: CertCommand) -> Result<()> {

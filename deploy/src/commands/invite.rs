@@ -4,8 +4,8 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use borough_launch::ca;
 use borough_launch::shell::quoted;
+use borough_launch::{ca, git};
 use borough_proto::http_api::format_time;
 
 use crate::cli::{DATA_DIR, InviteArgs};
@@ -121,6 +121,8 @@ fn issue(args: &InviteArgs, certs: &Certs, dir: Option<&Directory>) -> Result<(I
         "{folder} has no ca.key; run this on the first machine, or with --cert-dir where you have moved the key. \
          {IF_KEY_IS_LOST}"
     );
+    // The folder may be a copy, without the data directory's `.gitignore`.
+    git::ignore(&certs.0, &super::cert::KEYS);
     let mut cluster = certs.cluster()?;
     let known = cluster.nodes.len();
     cluster.nodes.retain(|node| !is_at(node, address));

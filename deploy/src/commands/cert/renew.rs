@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use borough_launch::ca;
 use borough_launch::shell::quoted;
+use borough_launch::{ca, git};
 use borough_proto::conditions::certificate::DAY_MS;
 use borough_proto::http_api::format_time;
 use borough_proto::tls::renewal::RENEWAL_MS;
@@ -41,6 +41,10 @@ pub async fn run(nodes: Vec<String>, cert_dir: Option<&Path>) -> Result<()> {
     let dir = cert_dir.context("pass the folder with ca.key with --cert-dir")?;
     let certs = Certs(dir.to_owned());
     ensure!(certs.has_ca_key(), "{} has no ca.key; run this where the CA's key is", dir.display());
+    owner::act_as(dir, || {
+        git::ignore(dir, &super::KEYS);
+        Ok(())
+    })?;
     let nodes = if nodes.is_empty() && certs.knows_cluster() { certs.cluster()?.nodes } else { nodes };
     ensure!(!nodes.is_empty(), "pass the gRPC address of a node with --node");
     let role = Role::Admin.name();

@@ -170,6 +170,7 @@ async fn invitations_name_the_members_at_their_ports() -> Result<()> {
     first.kill()?;
 
     site.invite("@4 --cert-dir ~/laptop --out ~/4").await?;
+    has_line(&site, "laptop/.gitignore", "/ca.key").await?;
     has_line(&site, "4", r#"seeds = ["@1:17070", "@2:17070", "@3:17071"]"#).await?;
     let _fourth = site.serve("m4", "--join ~/4").await?;
     site.ok(&format!("cluster remove @1 --wait --router https://@2:{PORT}")).await?;
