@@ -44,8 +44,11 @@ export interface Group<T, S, G extends readonly string[]> {
 }
 
 export function aggregate<T, R>(core: Core, collection: string, options: AggregateOptions<T, unknown, unknown>): Promise<R[]> {
-  const taken = [...READ, ...RANGE, "where", "groupBy", "select", "scan", "partition", "strict"];
-  checkOptions("aggregate", options, [taken, [...SELECTORS, "limit"], RANGE]);
+  checkOptions("aggregate", options, [
+    [...READ, ...RANGE, "where", "groupBy", "select", "scan", "partition", "strict"],
+    [...SELECTORS, "limit"],
+    RANGE,
+  ]);
   const { where, start, end, groupBy, select, scan, strict } = options;
   return send(readCall(core, `aggregate ${collection}`, options), {
     method: "POST",

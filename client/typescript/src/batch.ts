@@ -5,10 +5,10 @@ import { BoroughError, fromProblem, invalid, isBoroughError, isFinal, isRetryabl
 import { isObject, stringifyJson } from "./json.js";
 import { BATCH_BYTES_MAX, BATCH_ITEMS_MAX, PARALLEL_READS } from "./limits.js";
 import { batchText, checkOps, toResult, type Op } from "./op.js";
-import { checkOptions, EXPIRY, GUARDS, KEYED, READ } from "./options.js";
+import { checkOptions, EXPIRY, GUARDS, KEYED, RANGE, READ } from "./options.js";
 import { readCall, readHeaders, send, writeCall, type Reply } from "./transport.js";
 import type { DeleteAllOptions, KeyedOptions, ReadOptions } from "./types.js";
-import { expect, isDots, itemsOf, segment } from "./wire.js";
+import { byteLength, expect, isDots, itemsOf, segment } from "./wire.js";
 
 /** At least one write of a batch failed. */
 export class BatchError extends BoroughError {
@@ -18,9 +18,8 @@ export class BatchError extends BoroughError {
 
   /** @internal */
   constructor(call: Call, results: unknown[], errors: BoroughError[]) {
-    const counts = `${errors.length} of ${results.length} writes failed`;
     const known = errors.length < results.length ? "partial" : "not-applied";
-    super("batch-failed", `${counts}; the first: ${errors[0]?.message}`, {
+    super("batch-failed", `${errors.length} of ${results.length} writes failed; the first: ${errors[0]?.message}`, {
       outcome: errors.some((error) => error.outcome === "unknown") ? "unknown" : known,
       idempotencyKey: call.key,
       cause: errors[0],
@@ -50,7 +49,7 @@ function itemResults(call: Call, ops: readonly Op[], { body }: Reply): unknown[]
 /** The results of a request that is of no use unless all its items succeed. */
 function allResults(call: Call, ops: readonly Op[], reply: Reply): unknown[] {
   const results = itemResults(call, ops, reply);
-  for (const result of results) if (result instanceof BoroughError) throw result;
+  for (const result of results) if (isBoroughError(result)) throw result;
   return results;
 }
 
@@ -102,10 +101,10 @@ interface Part {
 function split(ops: readonly Op[]): Part[] {
   const parts: Part[] = [];
   const open = new Map<string, Part>();
-  const encoder = new TextEncoder();
   for (const [position, op] of ops.entries()) {
-    const [text, document] = [batchText(op, position), documentOf(op)];
-    const bytes = encoder.encode(text).length + 1;
+    const text = batchText(op, position);
+    const document = documentOf(op);
+    const bytes = byteLength(text) + 1;
     let part = open.get(op.collection);
     const full = part && (part.writes.length === BATCH_ITEMS_MAX || part.bytes + bytes > BATCH_BYTES_MAX);
     if (!part || full || part.documents.has(document)) {
@@ -145,21 +144,17 @@ async function writePart(call: Call, part: Part, key: string | undefined): Promi
     decode: (reply: Reply) => itemResults(call, ops, reply),
   };
   const items = ops.map((): Progress => ({}));
-  for (let again = true; again; ) {
+  for (;;) {
     const answer = await send(call, request).catch((error: unknown) => error as BoroughError);
     for (const [position, item] of items.entries()) {
       if (item.settled) continue;
-      item.result = Array.isArray(answer) ? answer[position] : copy(answer);
-      item.settled = !(item.result instanceof BoroughError) || isFinal(item.result);
-      if (item.result instanceof BoroughError) {
-        const { outcome } = call.fail(item.result, item.unknown || call.unknown);
-        item.unknown = outcome === "unknown";
-      }
+      const result = (item.result = Array.isArray(answer) ? answer[position] : copy(answer));
+      item.settled = !isBoroughError(result) || isFinal(result);
+      if (isBoroughError(result)) item.unknown = call.fail(result, item.unknown || call.unknown).outcome === "unknown";
     }
     const retry = ({ result }: Progress) => isRetryable(result) && result.code !== "internal";
-    again = Array.isArray(answer) && items.some(retry) && (await call.pause());
+    if (!(Array.isArray(answer) && items.some(retry) && (await call.pause()))) return items.map(({ result }) => result);
   }
-  return items.map(({ result }) => result);
 }
 
 /** Each item needs its own error, because their outcomes can differ. */
@@ -169,7 +164,6 @@ function copy(error: BoroughError): BoroughError {
 
 /** Returns each write's result or error. `renew` gives a write that is sent again a deadline of its own. */
 export async function writeAll(call: Call, ops: readonly Op[], renew = () => call): Promise<unknown[]> {
-  checkOps(ops);
   const results: unknown[] = [];
   const repeated = call.unknown;
   const lastWrite = new Map(ops.map((op, position) => [documentOf(op), position]));
@@ -177,31 +171,28 @@ export async function writeAll(call: Call, ops: readonly Op[], renew = () => cal
   const parts = split(ops);
   for (const [number, part] of parts.entries()) {
     call.unknown = repeated;
-    const notSent = () => {
-      const message = `${call.operation}: not sent, because an earlier write is unresolved`;
-      return call.fail(new BoroughError("not-sent", message));
-    };
+    const notSent = () =>
+      call.fail(new BoroughError("not-sent", `${call.operation}: not sent, because an earlier write is unresolved`));
     const done: unknown[] = stopped
       ? part.writes.map(notSent)
       : await writePart(call, part, call.partKey(number));
     for (const [n, write] of part.writes.entries()) {
-      results[write.position] = done[n];
+      const { op, position } = write;
+      let result = done[n];
       // The writes shared a budget of work. The refusal is stored with the key, so no earlier attempt can still apply.
-      if (part.writes.length === 1 || !isBoroughError(done[n], "write-too-costly")) continue;
-      const again = renew();
-      again.unknown = repeated;
-      // The key depends on no other write's result, so a repeat of the batch uses the same one.
-      const key = again.partKey(parts.length + write.position);
-      [results[write.position]] = await writePart(again, { ...part, writes: [write] }, key);
-    }
-    // Later writes must not overtake one that is still on its way, or that the caller will repeat.
-    stopped ||= part.writes.some(({ op, position }) => {
-      const result = results[position];
-      if (!(result instanceof BoroughError)) return false;
+      if (part.writes.length > 1 && isBoroughError(result, "write-too-costly")) {
+        const again = renew();
+        again.unknown = repeated;
+        // The key depends on no other write's result, so a repeat of the batch uses the same one.
+        [result] = await writePart(again, { ...part, writes: [write] }, again.partKey(parts.length + position));
+      }
+      results[position] = result;
+      if (!isBoroughError(result)) continue;
       // Every repeat would get the same refusal, so it holds up only a batch that writes its document again.
       const harmless = result.problem !== undefined && lastWrite.get(documentOf(op)) === position;
-      return result.retryable || (result.outcome === "unknown" && !harmless);
-    });
+      // Later writes must not overtake one that is still on its way, or that the caller will repeat.
+      stopped ||= result.retryable || (result.outcome === "unknown" && !harmless);
+    }
   }
   return results;
 }
@@ -218,7 +209,7 @@ export async function batchWrite(core: Core, ops: readonly Op[], options?: Keyed
   checkWrites("batchWrite", ops, options);
   const call = writeCall(core, "batchWrite", options);
   const results = await writeAll(call, ops);
-  const errors = results.filter((result) => result instanceof BoroughError);
+  const errors = results.filter((result) => isBoroughError(result));
   if (errors.length === 0) return results;
   if (errors.length < results.length) call.doubt();
   throw new BatchError(call, results, errors);
@@ -252,7 +243,7 @@ export async function transact(core: Core, ops: readonly Op[], options?: KeyedOp
 
 /** `scope` is a collection, or `partitions` for all of them. */
 export async function deleteAll(core: Core, scope: string, id: string, options?: DeleteAllOptions) {
-  checkOptions("deleteAll", options, [[...KEYED, "erase"], [...GUARDS, "start", "end", "limit"]]);
+  checkOptions("deleteAll", options, [[...KEYED, "erase"], [...GUARDS, ...RANGE, "limit"]]);
   const path = `/v1/${scope}/${segment(id)}:deleteAll`;
   const call = writeCall(core, `deleteAll ${scope}`, options);
   const repeated = call.unknown;
@@ -264,13 +255,12 @@ export async function deleteAll(core: Core, scope: string, id: string, options?:
   for (let part = 0, total = 0; ; part++) {
     call.unknown = repeated;
     try {
-      const changes = [{ key: { id } }];
-      const step = await send(call, { method: "POST", path, body, key: call.partKey(part), changes, decode });
+      const step = await send(call, { method: "POST", path, body, key: call.partKey(part), changes: [{ key: { id } }], decode });
       total += step.deleted;
       if (step.done) return total;
     } catch (error) {
       // A step that deleted no document may still have erased copies.
-      if ((body ? part : total) > 0 && error instanceof BoroughError && error.outcome === "not-applied") {
+      if ((body ? part : total) > 0 && isBoroughError(error) && error.outcome === "not-applied") {
         error.outcome = "partial";
         call.doubt();
       }

@@ -33,7 +33,8 @@ interface Entry extends Stamp, Stored {
   lifetimeMs: number;
 }
 
-export type Lookup = { hit: Stored } | { hit?: undefined; old: Stored | undefined; stamp: Stamp };
+/** Without a `stamp`, `old` is fresh enough and needs no request. */
+export type Lookup = { old: Stored; stamp?: undefined } | { old: Stored | undefined; stamp: Stamp };
 
 /** No token or collection has a line break, and the length tells an id from its sort key. */
 function nameOf({ collection = "", key: { id, sort = "" } }: Scope): string {
@@ -69,7 +70,9 @@ export class Cache {
   }
 
   lookUp(token: string | undefined, scope: Scope, boundMs: number): Lookup {
-    const [now, wall, name] = [performance.now(), Date.now(), nameOf(scope)];
+    const now = performance.now();
+    const wall = Date.now();
+    const name = nameOf(scope);
     const written = Math.max(
       this.#writes.get(name) ?? -Infinity,
       this.#writes.get(nameOf({ key: scope.key })) ?? -Infinity,
@@ -82,7 +85,7 @@ export class Cache {
       const age = Math.max(now - old.sent, wall - old.sentWall);
       if (age + old.lagMs < boundMs && age < old.lifetimeMs && old.sent - old.lagMs > written) {
         renew(this.#entries, key, old);
-        return { hit: old };
+        return { old };
       }
     }
     const seconds = Math.min(Math.floor(Math.min(boundMs / 2, now - written) / 1000), LAG_SECONDS_MAX);
@@ -110,8 +113,8 @@ export class Cache {
   /** Call it when a write has ended, however it did. Without `scopes`, any document may have changed. */
   wrote(scopes?: readonly Scope[]): void {
     const now = performance.now();
-    if (!scopes) this.#forgotten = now;
-    for (const scope of scopes ?? []) renew(this.#writes, nameOf(scope), now);
+    if (scopes) for (const scope of scopes) renew(this.#writes, nameOf(scope), now);
+    else this.#forgotten = now;
     while (this.#writes.size > CACHE_WRITES_MAX) {
       this.#forgotten = Math.max(this.#forgotten, shift(this.#writes));
     }

@@ -2,7 +2,7 @@
 
 import { onAbort } from "./abort.js";
 import { BoroughError, invalid, isFinal } from "./error.js";
-import { KEY_PREFIX_MAX, PAUSE_MAX_MS, PAUSE_MIN_MS } from "./limits.js";
+import { DOUBTED_KEYS_MAX, KEY_PREFIX_MAX, PAUSE_MAX_MS, PAUSE_MIN_MS } from "./limits.js";
 import type { Seen } from "./session.js";
 import type { Revive } from "./stored.js";
 import type { Transport } from "./transport.js";
@@ -37,18 +37,18 @@ export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
 export class Call {
   /** Whether an attempt of the current write may have taken effect. */
   unknown = false;
+  /** Set for writes only. */
+  key: string | undefined;
   /** That of the latest attempt. */
   token: string | undefined;
   #pauses = 0;
   readonly #deadline: number;
 
-  /** `key` is set for writes only. */
   constructor(
     readonly core: Core,
     readonly operation: string,
     readonly timeoutMs: number,
     readonly signal: AbortSignal | undefined,
-    public key?: string,
   ) {
     this.#deadline = performance.now() + checkTimeout(timeoutMs);
   }
@@ -67,16 +67,12 @@ export class Call {
 
   /** Why the call cannot go on, if it cannot. `cause` is the last attempt's error. */
   ended(cause?: BoroughError): BoroughError | undefined {
-    if (this.signal?.aborted) {
-      const reason: unknown = this.signal.reason;
-      return new BoroughError("aborted", `${this.operation}: aborted`, { cause: reason });
-    }
+    if (this.signal?.aborted) return new BoroughError("aborted", `${this.operation}: aborted`, { cause: this.signal.reason });
     return this.leftMs < 1 ? this.timeout(cause) : undefined;
   }
 
   timeout(cause?: BoroughError): BoroughError {
-    const message = `${this.operation}: no result within ${this.timeoutMs} ms`;
-    return new BoroughError("timeout", message, { cause });
+    return new BoroughError("timeout", `${this.operation}: no result within ${this.timeoutMs} ms`, { cause });
   }
 
   /** Backs off before a retry. Returns false at once if the deadline leaves no time for one. */
@@ -118,6 +114,9 @@ export class Call {
 
   /** Remembers that the call may have changed something, which a refused repeat must not deny. */
   doubt(): void {
-    if (this.key !== undefined) this.core.transport.doubt(this.key);
+    if (this.key === undefined) return;
+    const { doubted } = this.core.transport;
+    const [oldest = ""] = doubted.add(this.key);
+    if (doubted.size > DOUBTED_KEYS_MAX) doubted.delete(oldest);
   }
 }

@@ -53,8 +53,8 @@ export class Borough {
   }
 
   /** Applies up to 1,000 writes, all or none, or reads up to 1,000 documents at one moment. */
-  async transact<const Ops extends readonly Op[]>(ops: Ops, options?: KeyedOptions) {
-    return (await transact(this.#core, ops, options)) as Results<Ops>;
+  transact<const Ops extends readonly Op[]>(ops: Ops, options?: KeyedOptions) {
+    return transact(this.#core, ops, options) as Promise<Results<Ops>>;
   }
 
   /**
@@ -66,16 +66,16 @@ export class Borough {
   }
 
   /** Reads any number of documents from any collections, but not at one moment. */
-  async batchGet<const Ops extends readonly Op[]>(ops: Ops, options?: ReadOptions) {
-    return (await batchGet(this.#core, ops, options)) as Results<Ops>;
+  batchGet<const Ops extends readonly Op[]>(ops: Ops, options?: ReadOptions) {
+    return batchGet(this.#core, ops, options) as Promise<Results<Ops>>;
   }
 
   /**
    * Applies any number of writes, each by itself, and those to one document in order. If any fails,
    * it throws a `BatchError` with all results.
    */
-  async batchWrite<const Ops extends readonly Op[]>(ops: Ops, options?: KeyedOptions) {
-    return (await batchWrite(this.#core, ops, options)) as Results<Ops>;
+  batchWrite<const Ops extends readonly Op[]>(ops: Ops, options?: KeyedOptions) {
+    return batchWrite(this.#core, ops, options) as Promise<Results<Ops>>;
   }
 
   /** Deletes an id's documents in every collection, and returns their number. */

@@ -4,7 +4,7 @@ import { aggregate, type AggregateOptions, type Group, type GroupBy, type Select
 import { batchGet, deleteAll, writeAll } from "./batch.js";
 import type { Cache } from "./cache.js";
 import type { Call, Core } from "./call.js";
-import { BoroughError, invalid, isBoroughError, notFound } from "./error.js";
+import { invalid, isBoroughError, isConflict, notFound } from "./error.js";
 import { filterText, needsQuery, type Filter } from "./filter.js";
 import { isObject, parseJson, randomKey, stringifyJson } from "./json.js";
 import { deleteMany, updateMany, type ManyOptions } from "./many.js";
@@ -54,7 +54,8 @@ function etagOf({ headers }: Reply): string | undefined {
 }
 
 function version(key: KeyParts, reply: Reply): KeyParts & { etag: string; expires?: Date } {
-  const [etag, expires] = [etagOf(reply), reply.headers.get("borough-expires")];
+  const etag = etagOf(reply);
+  const expires = reply.headers.get("borough-expires");
   expect(etag);
   // V8 is slow to add fields to an object that began with a spread.
   return Object.assign(keyOf(key), expires === null ? { etag } : { etag, expires: new Date(expires) });
@@ -258,16 +259,15 @@ export class Collection<T> {
     const filter = filterText(where);
     checkOptions("count", options, [[...READ, ...RANGE, "partition"], [...RANGE, ...(where ? [] : ["where"])], RANGE]);
     const { partition, start, end, timeoutMs, signal, maxStaleMs } = options ?? {};
+    const shared = { where, timeoutMs, signal, maxStaleMs };
     if ((partition ?? false) !== false) {
-      const select = { n: { count: true } } as const;
-      const [group] = await this.aggregate({ where, partition, start, end, select, timeoutMs, signal, maxStaleMs });
+      const [group] = await this.aggregate({ ...shared, partition, start, end, select: { n: { count: true } } });
       return group?.values.n ?? 0;
     }
     if ((start ?? end ?? false) !== false) throw invalid("`start` and `end` need a `partition`");
     warnOfNoPartition(`count ${this.name}`, options);
     if (filter && needsQuery(filter)) {
-      const counted = this.query({ where, fields: [], limit: 0, totalSize: true, timeoutMs, signal, maxStaleMs });
-      return (await counted.page()).totalSize ?? 0;
+      return (await this.query({ ...shared, fields: [], limit: 0, totalSize: true }).page()).totalSize ?? 0;
     }
     return send(readCall(this.#core, `count ${this.name}`, options), {
       method: "GET",
@@ -313,8 +313,7 @@ export class Collection<T> {
 
   #get<D>(call: Call, key: KeyParts, search: string, headers: Record<string, string>, read: Read) {
     const decode = (reply: Reply) => found<D>(call, key, reply, read);
-    const path = this.#path(key) + search;
-    return send(call, { method: "GET", path, headers, decode }).catch(nullIfMissing);
+    return send(call, { method: "GET", path: this.#path(key) + search, headers, decode }).catch(nullIfMissing);
   }
 
   async #getCached(call: Call, cache: Cache, key: KeyParts, boundMs: number): Promise<Doc<T> | null> {
@@ -322,14 +321,12 @@ export class Collection<T> {
     const token = await this.#core.transport.token(call);
     const ended = call.ended();
     if (ended) throw call.fail(ended);
-    const cached = cache.lookUp(token, scope, boundMs);
-    if (cached.hit) {
-      const { text, etag, expires } = cached.hit;
-      const doc: Doc<T> = { ...key, etag, data: revived(parseJson(text) as T, this.#core.revive) };
-      if (expires < Infinity) doc.expires = new Date(expires);
-      return doc;
+    const { old, stamp } = cache.lookUp(token, scope, boundMs);
+    if (!stamp) {
+      const { text, etag, expires } = old;
+      const doc = { ...key, etag, data: revived(parseJson(text) as T, this.#core.revive) };
+      return expires < Infinity ? { ...doc, expires: new Date(expires) } : doc;
     }
-    const { old, stamp } = cached;
     const headers = stamp.lagMs ? readHeaders({ maxStaleMs: stamp.lagMs }) : { "cache-control": "no-cache" };
     if (old) headers["if-none-match"] = old.etag;
     const decode = (reply: Reply) => {
@@ -375,10 +372,12 @@ export class Collection<T> {
       return await this.#write(call, "POST", key, ":update", guarded(body, tails), options, stringifyJson(body));
     } catch (error) {
       // Without a condition of the caller's, the one that failed is the guard of the typed arrays.
-      if (!isBoroughError(error, "precondition-failed") || error.field !== "if" || "if" in changes) throw error;
+      if (!isConflict(error) || error.field !== "if" || "if" in changes) throw error;
       const paths = tails.map((tail) => tail.replace(/\.\d+$/, ""));
-      const message = `a merge cannot shorten the typed array ${paths.join(" or ")}; use an update with a function`;
-      throw invalid(`${call.operation}: ${message}`, paths[0]);
+      throw invalid(
+        `${call.operation}: a merge cannot shorten the typed array ${paths.join(" or ")}; use an update with a function`,
+        paths[0],
+      );
     }
   }
 
@@ -393,7 +392,8 @@ export class Collection<T> {
     const call = readCall(this.#core, `update ${this.name}`, options);
     const { revive } = this.#core;
     for (;;) {
-      [call.key, call.unknown] = [undefined, false];
+      call.key = undefined;
+      call.unknown = false;
       const old = await this.getText(call, key);
       const read = old && opened(old.data, revive, key);
       // `change` may modify its argument, and may run again.
@@ -401,13 +401,13 @@ export class Collection<T> {
       if (start === undefined) throw notFound(call.operation);
       const data = checkDocument(await call.within(change(start)));
       const document = read ? read.rewritten(data as Data) : data;
-      [call.key, call.unknown] = [randomKey(), false];
+      call.key = randomKey();
+      call.unknown = false;
       try {
         if (old && ttlMs === undefined) return { ...(await this.#replace(call, key, document, old)), data };
-        const rule = { ifMatch: old?.etag, ifAbsent: !old, ttlMs };
-        return await this.#write(call, "PUT", key, "", document, rule);
+        return await this.#write(call, "PUT", key, "", document, { ifMatch: old?.etag, ifAbsent: !old, ttlMs });
       } catch (error) {
-        if (!isBoroughError(error, "precondition-failed")) throw error;
+        if (!isConflict(error)) throw error;
         if (!(await call.pause())) throw call.timeout(error);
       }
     }
@@ -415,10 +415,9 @@ export class Collection<T> {
 
   /** A `PUT` would reset the expiry time, whereas a restored record keeps it exactly. */
   async #replace(call: Call, key: KeyParts, document: unknown, { etag, expires }: Doc<unknown>) {
-    const record = { ...key, expires, document };
-    const op = new Op(this.name, key, "restore", record, { ifMatch: etag });
+    const op = new Op(this.name, key, "restore", { ...key, expires, document }, { ifMatch: etag });
     const [result] = await writeAll(call, [op]);
-    if (result instanceof BoroughError) throw result;
+    if (isBoroughError(result)) throw result;
     return { ...(result as Written), ...(expires && { expires }) };
   }
 }

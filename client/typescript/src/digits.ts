@@ -1,7 +1,8 @@
 /** Gives the numbers of a changed document their stored digits back, and refuses where that would be a guess. */
 
 import { invalid } from "./error.js";
-import { isObject, Spelling } from "./json.js";
+import { hasMembers, isObject, Spelling } from "./json.js";
+import { TELLING_DIGITS } from "./limits.js";
 import type { Data } from "./types.js";
 import { defineGetter, getterOf } from "./values.js";
 
@@ -24,9 +25,6 @@ const sources = new WeakMap<object, unknown>();
 /** A member that `{ ...element }` copies and JSON leaves out. Its value is a key of `sources`. */
 const ORIGIN = Symbol("stored digits");
 
-/** A program does not arrive by chance at a stored number that reads with this many digits. */
-const TELLING_DIGITS = 15;
-
 const isNumber = (stored: unknown) => typeof stored === "number" || stored instanceof Spelling;
 const textOf = (number: StoredNumber) => (number instanceof Spelling ? number.text : `${number}`);
 const step = (parent: unknown, name: string) => (Array.isArray(parent) ? "[]" : JSON.stringify(name));
@@ -48,7 +46,7 @@ function numbersOf(elements: unknown[], taken?: Set<unknown>, flat?: boolean): M
       numbers.set(key, alike).set(place, alike);
       alike.all.push(stored);
       if (free) alike.free.push(stored);
-    } else if (typeof stored === "object" && stored !== null) {
+    } else if (hasMembers(stored)) {
       for (const [name, member] of Object.entries(stored)) collect(member, flat ? "" : place + step(stored, name), free);
     }
   }
@@ -61,7 +59,7 @@ const differ = (alike: Alike) => (alike.differ ??= vary(alike.all, exact));
 
 /** Notes the stored form of what a program is about to get. Only elements with look-alike numbers show a trace of it. */
 export function remember(value: unknown, stored: unknown): void {
-  if (typeof value !== "object" || value === null) return;
+  if (!hasMembers(value)) return;
   sources.set(value, stored);
   for (const [name, member] of Object.entries(value)) remember(member, (stored as Data)[name]);
   if (!Array.isArray(stored)) return;

@@ -82,9 +82,12 @@ export class BoroughError extends Error {
   /** Whether the same call may succeed later. Unless `outcome` is `not-applied`, keep its key. */
   get retryable(): boolean {
     const { code, status = 0 } = this;
-    if (["timeout", "connection", "token", "bad-response", "not-sent"].includes(code)) return true;
-    if (code === "not-borough" && (status < 400 || status === 404 || status === 408)) return true;
-    return status === 429 || (status >= 500 && status !== 507);
+    return (
+      ["timeout", "connection", "token", "bad-response", "not-sent"].includes(code) ||
+      (code === "not-borough" && (status < 400 || status === 404 || status === 408)) ||
+      status === 429 ||
+      (status >= 500 && status !== 507)
+    );
   }
 }
 
@@ -97,6 +100,11 @@ export function isBoroughError<Code extends ErrorCode>(
 ): error is BoroughError & { code: Code };
 export function isBoroughError(error: unknown, ...codes: ErrorCode[]): boolean {
   return error instanceof BoroughError && (codes.length === 0 || codes.includes(error.code));
+}
+
+/** Whether a write's condition failed, as it does when somebody else wrote first. */
+export function isConflict(error: unknown): error is BoroughError & { code: "precondition-failed" } {
+  return isBoroughError(error, "precondition-failed");
 }
 
 export function isRetryable(error: unknown): error is BoroughError {

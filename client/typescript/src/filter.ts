@@ -123,9 +123,6 @@ export function path(member: string, ...steps: (string | number | typeof each)[]
   return `.${texts.join("")}`;
 }
 
-const ALWAYS = "id NOT IN ()";
-const NEVER = "id IN ()";
-
 function plainEntries(value: unknown, what: string): [string, unknown][] {
   // A Map or a promise has no entries, and would otherwise match every document.
   if (kindOf(value) === "Object") return Object.entries(value as object);
@@ -149,7 +146,7 @@ export function needsQuery(text: string): boolean {
 
 /** The text of a condition that is always sent, even if it is always true. */
 export function conditionText(filter: unknown): string {
-  return terms(filter).join(" AND ") || ALWAYS;
+  return terms(filter).join(" AND ") || "id NOT IN ()";
 }
 
 /** The text of a query's filter, or `undefined` if it matches everything. */
@@ -163,7 +160,7 @@ export function and<T = AnyDocument>(...filters: Filter<NoInfer<T>>[]): Conditio
 
 /** Without any filter, it matches nothing. */
 export function or<T = AnyDocument>(...filters: Filter<NoInfer<T>>[]): Condition<T> {
-  return new Condition([filters.length ? `(${filters.map(conditionText).join(" OR ")})` : NEVER]);
+  return new Condition([filters.length ? `(${filters.map(conditionText).join(" OR ")})` : "id IN ()"]);
 }
 
 export function not<T = AnyDocument>(filter: Filter<NoInfer<T>>): Condition<T> {

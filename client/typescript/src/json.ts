@@ -89,7 +89,7 @@ export function stringifyAt(place: string, root: unknown): string {
     if (loss) throw invalid(`cannot write ${pathTo(name) || "the value"} as JSON: it is ${loss}`, pathTo(name));
     // With an exponent it is read back as a `number`.
     if (typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER) return verbatim(value.toExponential());
-    if (typeof value === "object" && value !== null) open.push({ value, name });
+    if (hasMembers(value)) open.push({ value, name });
     return value;
   }
   try {
@@ -106,6 +106,11 @@ function unboxed(value: unknown): unknown {
   return ["Number", "String", "Boolean", "BigInt"].includes(kindOf(value)) ? value.valueOf() : value;
 }
 
+/** An object or an array. */
+export function hasMembers(value: unknown): value is object {
+  return typeof value === "object" && value !== null;
+}
+
 export function isObject(value: unknown): value is Record<string, unknown> {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
+  return hasMembers(value) && !Array.isArray(value);
 }

@@ -25,6 +25,8 @@ export const TAILS_MAX = 16;
 export const PAGE_SIZE_MAX = 1000;
 /** A request may update 60 MiB in one shard, and a document may have 1 MiB. */
 export const WRITE_PAGE_SIZE = 50;
+/** A program does not arrive by chance at a stored number that reads with this many digits. */
+export const TELLING_DIGITS = 15;
 
 // The cache
 export const CACHE_WRITES_MAX = 10_000;

@@ -5,7 +5,7 @@
 
 import { documentOf, transact, writeAll } from "./batch.js";
 import type { Call, Core } from "./call.js";
-import { invalid, isBoroughError, type BoroughError } from "./error.js";
+import { invalid, isBoroughError, isConflict, type BoroughError } from "./error.js";
 import { and, conditionText, filterText, type Filter } from "./filter.js";
 import { snapshot } from "./json.js";
 import { WRITE_PAGE_SIZE } from "./limits.js";
@@ -41,7 +41,8 @@ export function updateMany<T>(core: Core, name: string, where: Filter<T>, change
   checkOptions("updateMany", body, [[], ["orCreate"]]);
   // Their guard's failure would look like a document that no longer matches.
   if (tailsOf(body.merge).length > 0) throw invalid("a merge cannot shorten a typed array; use `set`", "merge");
-  const [value, ttl] = [snapshot(body), ttlText(options.ttlMs)];
+  const value = snapshot(body);
+  const ttl = ttlText(options.ttlMs);
   const filter = own === undefined ? where : and<T>(where, changes.if as Filter<T>);
   return writeMany(core, name, filter, options, (key, guard) => new Op(name, key, "update", value, { ...guard, ttl }));
 }
@@ -84,9 +85,9 @@ async function writeMany<T>(core: Core, name: string, where: Filter<T>, options:
     for (const [position, op] of ops.entries()) {
       let result = results[position];
       // Only an `if` can catch a document that keeps changing.
-      if (isBoroughError(result, "precondition-failed") && outdated.has(documentOf(op)) && !page.plan?.stricterThanIf) {
+      if (isConflict(result) && outdated.has(documentOf(op)) && !page.plan?.stricterThanIf) {
         // The query may match where the `if` is false.
-        const keepConflict = (error: unknown) => (isBoroughError(error, "precondition-failed") ? result : error);
+        const keepConflict = (error: unknown) => (isConflict(error) ? result : error);
         result = await transact(core, [write(op.key, { ifMatch: "*", if: condition })], limits).catch(keepConflict);
       }
       if (result === null || isBoroughError(result, "document-not-found")) continue;
@@ -94,7 +95,7 @@ async function writeMany<T>(core: Core, name: string, where: Filter<T>, options:
         result.stoppedAt = op.key;
         unknown ||= result.outcome === "unknown";
         outdated.add(documentOf(op));
-        if (result.code === "precondition-failed") conflict = result;
+        if (isConflict(result)) conflict = result;
         else failure ??= result;
       } else {
         done.add(documentOf(op));

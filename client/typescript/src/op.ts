@@ -9,7 +9,7 @@ import { revived, toStored, type Revive } from "./stored.js";
 import type { Changes, Doc, Fields, Item, Key, Patch } from "./types.js";
 import type { Preconditions, Projected, Ttl, Written } from "./types.js";
 import { isTypedArray } from "./values.js";
-import { expect, keyOf, splitKey, toDoc, ttlText, withData } from "./wire.js";
+import { byteLength, expect, keyOf, splitKey, toDoc, ttlText, withData } from "./wire.js";
 import type { KeyParts, WireItem } from "./wire.js";
 
 type Action = "get" | "put" | "patch" | "update" | "delete" | "check" | "restore";
@@ -66,17 +66,18 @@ export function tailsOf(patch: unknown, path = "", outer: unknown[] = []): strin
   if (!isObject(patch) || typeof patch.toJSON === "function" || outer.includes(patch)) return [];
   if (isTypedArray(patch)) {
     const tail = `${path}${patch.length}`;
-    return new TextEncoder().encode(tail).length <= PATH_BYTES_MAX ? [tail] : [];
+    return byteLength(tail) <= PATH_BYTES_MAX ? [tail] : [];
   }
-  const members = Object.entries(patch).filter(([name]) => /^[^.\p{Cc}]+$/u.test(name));
-  const tails = members.flatMap(([name, value]) => tailsOf(value, `${path}${name}.`, [...outer, patch]));
-  return tails.slice(0, TAILS_MAX);
+  return Object.entries(patch)
+    .filter(([name]) => /^[^.\p{Cc}]+$/u.test(name))
+    .flatMap(([name, value]) => tailsOf(value, `${path}${name}.`, [...outer, patch]))
+    .slice(0, TAILS_MAX);
 }
 
 /** An update's body or an operation's options, whose `if` also requires that the document has none of these tails. */
 export function guarded(members: Record<string, unknown>, tails: string[]): Record<string, unknown> {
-  const own = typeof members.if === "string" ? [members.if] : [];
-  return { ...members, if: [...own, ...tails.map((tail) => conditionText({ [tail]: null }))].join(" AND ") };
+  const absent = tails.map((tail) => conditionText({ [tail]: null })).join(" AND ");
+  return { ...members, if: typeof members.if === "string" ? `${members.if} AND ${absent}` : absent };
 }
 
 /** The body of an `:update`. Unknown members stay in it, so that the router refuses them. */
@@ -97,7 +98,6 @@ export function changesBody<T>(changes: Changes<T>): Record<string, unknown> {
   };
 }
 
-const READ_OPTIONS: OptionNames = [["fields", "if"]];
 const WRITE_OPTIONS: OptionNames = [
   ["if", "ifMatch", "ifAbsent", "ifExists", "return", "ttlMs"],
   [...GUARDS, ...EXPIRY, "orCreate"],
@@ -153,10 +153,14 @@ export class Ops<T> {
   }
 
   #op<R>(key: Key, action: Action, value: unknown, all: OpOptions<T> & Ttl = {}): Op<R> {
-    checkOptions(`op.${action}`, all, action === "get" ? READ_OPTIONS : WRITE_OPTIONS);
+    checkOptions(`op.${action}`, all, action === "get" ? [["fields", "if"]] : WRITE_OPTIONS);
     const { ttlMs, ifAbsent, ...rest } = all;
-    const condition = "if" in rest ? conditionText(rest.if) : undefined;
-    const options = { ...rest, ifAbsent: ifAbsent || undefined, if: condition, ttl: ttlText(ttlMs) };
+    const options = {
+      ...rest,
+      ifAbsent: ifAbsent || undefined,
+      if: "if" in rest ? conditionText(rest.if) : undefined,
+      ttl: ttlText(ttlMs),
+    };
     return new Op(this.#collection, splitKey(key), action, value, options, this.#revive);
   }
 }
@@ -175,9 +179,8 @@ export function batchText({ action, key, value, options }: Op, position: number)
   if (action === "restore") return stringifyAt(place, { restore: { record: value, ...options } });
   const members = { put: { document: value }, patch: { merge: value }, update: value, delete: {} };
   const { ifMatch, ifAbsent, ttl } = options;
-  const write = { ifMatch, ifAbsent, ttl, ...(members[action] as object), ...key };
   // A stray `sort` among an update's changes must not name another document.
-  return stringifyAt(place, { [action]: { ...write, sort: key.sort } });
+  return stringifyAt(place, { [action]: { ifMatch, ifAbsent, ttl, ...(members[action] as object), ...key, sort: key.sort } });
 }
 
 /** The result of an item that succeeded, or found no document. */

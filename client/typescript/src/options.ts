@@ -70,8 +70,7 @@ export function checkOptions(call: string, options: unknown, [taken, refused = [
     if (["etag", "expires"].includes(name) && options.etag && (options.id ?? options.ifMatch)) continue;
     const fits = (known: string) => Object(options[name]) !== options[name] || COMPOUND.includes(known);
     const isChecked = (known: string) => isStrict || !(LENIENT.includes(known) || lenient.includes(known));
-    const checked = taken.filter((known) => options[known] === undefined && isChecked(known));
-    const meant = checked.find((known) => fits(known) && resembles(name, known));
+    const meant = taken.find((known) => options[known] === undefined && isChecked(known) && fits(known) && resembles(name, known));
     const guard = refused.includes("if") && /^if[A-Z_-]/.test(name);
     if (meant || guard || refused.some((known) => letters(name) === letters(known))) {
       throw invalid(`${call} takes no option \`${name}\`${meant ? `; did you mean \`${meant}\`?` : ""}`, name);

@@ -12,7 +12,7 @@ import type { Doc, Item, ReadOptions, StoredOption } from "./types.js";
 import { expect, itemsOf, queryString, segment, toDoc, toItem, warn, type WireItem } from "./wire.js";
 
 const PAGE = [...READ, "partition", "limit", "pageSize", "pageToken"];
-export const SELECTORS = ["where", "filter", "start", "end", "skip", "offset", "orderBy", "order", "reverse", "stored"];
+export const SELECTORS = ["where", "filter", ...RANGE, "skip", "offset", "orderBy", "order", "reverse", "stored"];
 
 /** The deadline applies to each page. */
 export interface PageOptions extends ReadOptions {
@@ -154,13 +154,13 @@ export function scope(collection: string, options: { partition?: string }): stri
 }
 
 export function list<T>(core: Core, collection: string, options: ListOptions): Cursor<Item<T>> {
-  checkOptions("list", options, [[...PAGE, "start", "end", "reverse", "stored"], SELECTORS]);
+  checkOptions("list", options, [[...PAGE, ...RANGE, "reverse", "stored"], SELECTORS]);
   const { start, end, reverse, stored } = options;
   const path = scope(collection, options) + ("partition" in options ? ":list" : "");
   const fixed = { keys: true, start, end, reverse: reverse || undefined, view: stored ? "stored" : undefined };
   const toStoredItem = (item: WireItem) => {
-    const { data, ...key } = toItem(item, undefined);
-    return { ...key, data: fromStored(stringifyJson(data), core.revive) as T };
+    const exact = toItem(item, undefined);
+    return { ...exact, data: fromStored(stringifyJson(exact.data), core.revive) as T };
   };
   const load: Load<Item<T>> = (pageSize, pageToken) =>
     send(readCall(core, `list ${collection}`, options), {
@@ -179,12 +179,14 @@ export function query<T, R>(
   options: QueryOptions<T, unknown>,
   headers?: Record<string, string>,
 ): Cursor<Doc<R>> {
-  const taken = [...PAGE, ...RANGE, "where", "orderBy", "fields", "skip", "totalSize", "scan", "explain", "strict"];
-  checkOptions("query", options, [taken, SELECTORS, RANGE]);
+  checkOptions("query", options, [
+    [...PAGE, ...RANGE, "where", "orderBy", "fields", "skip", "totalSize", "scan", "explain", "strict"],
+    SELECTORS,
+    RANGE,
+  ]);
   const { where, start, end, orderBy, fields, skip, totalSize, scan, explain, strict } = options;
   const path = `${scope(collection, options)}:query`;
-  const order = orderText(orderBy);
-  const fixed = { filter: filterText(where), start, end, orderBy: order, fields, skip, scan, explain, strict };
+  const fixed = { filter: filterText(where), start, end, orderBy: orderText(orderBy), fields, skip, scan, explain, strict };
   const load: Load<Doc<R>> = (pageSize, pageToken, first) =>
     send(readCall(core, `query ${collection}`, options), {
       method: "POST",

@@ -16,14 +16,16 @@ export class Seen {
 
   absorb(token: string): void {
     if (token === this.token || this.token === EVERYTHING) return;
+    const indexes = this.#indexes;
     const other = decode(token);
-    const [own, others] = [this.#indexes.get(CLUSTER), other?.get(CLUSTER)];
-    if (own !== undefined && others !== undefined && own !== others) this.#indexes.clear();
+    const own = indexes.get(CLUSTER);
+    const others = other?.get(CLUSTER);
+    if (own !== undefined && others !== undefined && own !== others) indexes.clear();
     for (const [shard, index] of other ?? []) {
-      this.#indexes.set(shard, Math.max(index, this.#indexes.get(shard) ?? 0));
+      indexes.set(shard, Math.max(index, indexes.get(shard) ?? 0));
     }
-    if (this.#indexes.size > SESSION_SHARDS_MAX) this.#indexes.delete(CLUSTER);
-    this.token = other && this.#indexes.size <= SESSION_SHARDS_MAX ? encode(this.#indexes) : EVERYTHING;
+    if (indexes.size > SESSION_SHARDS_MAX) indexes.delete(CLUSTER);
+    this.token = other && indexes.size <= SESSION_SHARDS_MAX ? encode(indexes) : EVERYTHING;
   }
 }
 
@@ -43,7 +45,9 @@ function decode(token: string): Map<number, number> | undefined {
     if (!Number.isSafeInteger(value) || (shard === undefined && value > CLUSTER)) return undefined;
     if (byte >= 128) continue;
     if (shard !== undefined) indexes.set(shard, value);
-    [shard, value, weight] = [shard === undefined ? value : undefined, 0, 1];
+    shard = shard === undefined ? value : undefined;
+    value = 0;
+    weight = 1;
   }
   // This also rejects other versions and leftover bytes.
   return encode(indexes) === token ? indexes : undefined;

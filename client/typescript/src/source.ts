@@ -25,8 +25,15 @@ export abstract class Source extends Interruptible {
   readonly readableObjectMode = true;
   /** @internal */
   destroyed = false;
+  /** That of the latest iteration. */
+  #left: AbortController | undefined;
   #listeners: [event: string, listener: Listener][] = [];
   #reader: { items: AsyncGenerator<unknown, void>; ready?: unknown; busy?: boolean } | undefined;
+
+  /** @internal */
+  protected override interruptible<T>(start: (left: AbortController) => AsyncGenerator<T, void>): AsyncGenerator<T, void> {
+    return super.interruptible((left) => start((this.#left = left)));
+  }
 
   /** @internal */
   on(event: string, listener: Listener): this {
@@ -97,7 +104,7 @@ export abstract class Source extends Interruptible {
     [this.#listeners, this.#reader, this.destroyed] = [[], undefined, true];
     // Unless Node sees this right after `destroy`, it marks the object as destroyed for good.
     queueMicrotask(() => (this.destroyed = false));
-    this.left?.abort();
+    this.#left?.abort();
     for (const name of new Set([last, "close"])) {
       for (const [event, listener] of listeners) if (event === name) listener(error);
     }

@@ -40,7 +40,8 @@ function stateOf(document: Data, name: string): unknown {
     if (typeof value !== "bigint" && !lossOf(this[name], value)) return value;
     if (kind === "Set" || kind === "Map") return { [`\0${kind}`]: [...(this[name] as Set<unknown>)] };
     if (["Date", "Number", "BigInt"].includes(kind)) return `\0${kind}${String(value)}`;
-    throw new TypeError("its content is hidden");
+    // Its content is hidden.
+    throw new TypeError();
   }
   try {
     // A field that could not be revived has a getter.
@@ -64,7 +65,8 @@ interface Opened {
  * `data` has the members of `key`, like any read. They are not written, or they would stay behind when the document moves.
  */
 export function opened(text: string, revive: Revive, key: object = {}): Opened {
-  const [stored, plain] = [parseExact(text) as Data, parseJson(text) as Data];
+  const stored = parseExact(text) as Data;
+  const plain = parseJson(text) as Data;
   const rounded = stringifyJson(stored) !== seen(stored);
   if (rounded) remember(plain, stored);
   const added = Object.entries(key).filter(([name]) => !Object.hasOwn(stored, name));

@@ -1,7 +1,7 @@
 /** The requests of a subscription's workers. Delivery is at least once, so none needs a key. */
 
 import type { Core } from "./call.js";
-import { BoroughError } from "./error.js";
+import { isBoroughError } from "./error.js";
 import { stringifyJson } from "./json.js";
 import { EVENTS_MAX } from "./limits.js";
 import { CALL, checkOptions } from "./options.js";
@@ -128,7 +128,7 @@ export class Subscription<T> {
         if (failed.length > 0 && !(await call.pause())) break;
       } catch (error) {
         const untouched = !call.unknown && leases.every(({ doubt }) => !doubt);
-        if (untouched || !(error instanceof BoroughError)) throw error;
+        if (untouched || !isBoroughError(error)) throw error;
         break;
       }
     }

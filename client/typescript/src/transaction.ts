@@ -3,7 +3,7 @@
 import { documentOf, transact } from "./batch.js";
 import type { Call, Core } from "./call.js";
 import type { Collection } from "./collection.js";
-import { invalid, isBoroughError, notFound, type BoroughError } from "./error.js";
+import { invalid, isBoroughError, isConflict, notFound, type BoroughError } from "./error.js";
 import { snapshot } from "./json.js";
 import { Op } from "./op.js";
 import { CALL, checkOptions, EXPIRY, GUARDS } from "./options.js";
@@ -32,8 +32,8 @@ function ttlOf(options?: Ttl): Ttl {
 
 /** A copy that later changes to the program's objects do not reach. */
 function withOptions(op: Op, more: object): Op {
-  const { collection, key, action, value, options, revive, unguarded } = op;
-  return new Op(collection, key, action, snapshot(value), { ...options, ...more }, revive, unguarded && withOptions(unguarded, more));
+  const unguarded = op.unguarded && withOptions(op.unguarded, more);
+  return new Op(op.collection, op.key, op.action, snapshot(op.value), { ...op.options, ...more }, op.revive, unguarded);
 }
 
 function toOp({ check, read, write }: Use): Op {
@@ -124,11 +124,11 @@ export async function transaction<R>(core: Core, work: (tx: Transaction) => R | 
     } catch (error) {
       if (!isBoroughError(error) || error.outcome !== "not-applied" || error.retryable) throw error;
       conflict = error;
-      if (error.code !== "precondition-failed" || error.field === "if" || !uses[error.op ?? -1]?.reading) {
+      if (!isConflict(error) || error.field === "if" || !uses[error.op ?? -1]?.reading) {
         // The cluster names only the first fault, which may follow from a stale read.
         const reads = uses.filter(({ read }) => read !== undefined).map((use) => ({ ...use, write: undefined }));
         conflict = await commit(reads).then(() => error, (other: unknown) => call.fail(other as BoroughError));
-        if (conflict === error || conflict.code !== "precondition-failed") throw conflict;
+        if (conflict === error || !isConflict(conflict)) throw conflict;
       }
       if (!(await call.pause())) throw call.timeout(conflict);
     }

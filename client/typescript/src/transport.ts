@@ -10,7 +10,7 @@ import { Call, checkTimeout, type Core } from "./call.js";
 import { BoroughError, fromProblem, invalid } from "./error.js";
 import { BodyFailed, exchangeOf, type Exchange, type Fetch, type Incoming } from "./exchange.js";
 import { parseJson, randomKey } from "./json.js";
-import { ATTEMPT_MIN_MS, DOUBTED_KEYS_MAX, ROUTER_TIMEOUT_MAX_MS, SHUN_MS } from "./limits.js";
+import { ATTEMPT_MIN_MS, ROUTER_TIMEOUT_MAX_MS, SHUN_MS } from "./limits.js";
 import { UNFOLLOW_MS, WRONG_SERVER_ATTEMPTS } from "./limits.js";
 import { checkOptions } from "./options.js";
 import type { CallOptions, KeyedOptions, ReadOptions } from "./types.js";
@@ -69,7 +69,6 @@ interface Router {
 const NO_CONNECTION = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/;
 const NO_TLS = /CERT_|_CERT|^UNABLE_TO_VERIFY_LEAF_SIGNATURE$|^ERR_SSL_WRONG_VERSION_NUMBER$/;
 const UNKNOWN_CA = /^UNABLE_TO_(VERIFY|GET_ISSUER)|SELF_SIGNED/;
-const CA_REMEDY = "; to trust a private CA, use nodeFetch() with its path in BOROUGH_CA, or its PEM text as `ca`";
 
 const utf8 = new TextDecoder("utf-8", { fatal: true });
 
@@ -83,10 +82,10 @@ export function readCall(core: Core, operation: string, options: CallOptions = {
 }
 
 export function writeCall(core: Core, operation: string, options: KeyedOptions = {}): Call {
-  const { idempotencyKey: given } = options;
+  const given = options.idempotencyKey;
   const call = readCall(core, operation, options);
   call.key = given === undefined ? randomKey() : checkHeader("idempotencyKey", given);
-  call.unknown = given !== undefined && core.transport.doubts(given);
+  call.unknown = given !== undefined && core.transport.doubted.has(given);
   return call;
 }
 
@@ -98,9 +97,9 @@ export function readHeaders({ maxStaleMs }: ReadOptions = {}): Record<string, st
 }
 
 export function send<R>(call: Call, request: Request<R>): Promise<R> {
-  const { transport } = call.core;
-  const sent = transport.send(call, request);
-  return request.changes && transport.cache ? sent.finally(() => transport.cache?.wrote(request.changes)) : sent;
+  const { cache } = call.core.transport;
+  const sent = call.core.transport.send(call, request);
+  return request.changes && cache ? sent.finally(() => cache.wrote(request.changes)) : sent;
 }
 
 function environment(name: string): string | undefined {
@@ -117,29 +116,29 @@ function normalised(text: string): string {
   }
 }
 
-function checkUrl(text: string): string {
-  const url = normalised(text);
-  if (url) return url;
+function toRouter(text: string): Router {
+  const url = normalised(text.trim());
+  if (url) return { url, shunnedUntil: 0 };
   // It may contain a password, so the message does not quote it.
   throw invalid("a router's URL must be http or https, without credentials or a query");
 }
 
 /** The system's code of a failed `fetch`, which wraps it. */
 function systemCode(error: unknown): string {
-  const { code, cause } = (error ?? {}) as { code?: unknown; cause?: { code?: unknown } };
-  const found = cause?.code ?? code;
+  const failure = error as { code?: unknown; cause?: { code?: unknown } } | undefined;
+  const found = failure?.cause?.code ?? failure?.code;
   return typeof found === "string" ? found : "";
 }
 
 export class Transport {
   readonly timeoutMs: number;
   readonly cache: Cache | undefined;
+  /** Keys of writes that ended as unknown or partial. A repeat that is refused does not settle them. */
+  readonly doubted = new Set<string>();
   readonly #routers: Router[];
   readonly #token: ClientOptions["token"];
   readonly #exchange: Exchange;
-  readonly #follows: boolean;
-  /** Keys of writes that ended as unknown or partial. A repeat that is refused does not settle them. */
-  readonly #doubted = new Set<string>();
+  readonly #follows: boolean | undefined;
   #turn: number;
   /** The leader that a response named last, and that response's shard. */
   #leader: { url: string; shard: string | null } | undefined;
@@ -149,7 +148,7 @@ export class Transport {
     checkOptions("Borough", options, [["url", "token", "timeoutMs", "fetch", "cacheBytes", "cacheEntries", "followLeader"]]);
     const { url, token, timeoutMs = 10_000, fetch, cacheBytes = 0, cacheEntries = 10_000 } = options;
     const urls = url ?? (environment("BOROUGH_ROUTER") ?? "http://127.0.0.1:8080").split(",");
-    this.#routers = [urls].flat().map((url) => ({ url: checkUrl(url.trim()), shunnedUntil: 0 }));
+    this.#routers = [urls].flat().map(toRouter);
     if (this.#routers.length === 0) throw invalid("url must name at least one router");
     this.#turn = Math.floor(Math.random() * this.#routers.length);
     // The environment's token belongs to the environment's router.
@@ -157,11 +156,11 @@ export class Transport {
     if (typeof this.#token === "string") this.#token = checkHeader("token", this.#token.trim());
     this.timeoutMs = checkTimeout(timeoutMs);
     this.#exchange = exchangeOf(fetch ?? ((url, init) => globalThis.fetch(url, init)));
-    this.#follows = options.followLeader ?? false;
+    this.#follows = options.followLeader;
     if (!(cacheBytes >= 0 && cacheEntries >= 1)) {
       throw invalid("cacheBytes must not be negative, and cacheEntries must be at least 1");
     }
-    this.cache = cacheBytes > 0 ? new Cache(cacheBytes, cacheEntries) : undefined;
+    if (cacheBytes > 0) this.cache = new Cache(cacheBytes, cacheEntries);
   }
 
   /** The token that an attempt would have now. */
@@ -169,18 +168,9 @@ export class Transport {
     return typeof this.#token === "function" ? provide(call, this.#token, refresh) : this.#token;
   }
 
-  doubt(key: string): void {
-    const [oldest = ""] = this.#doubted.add(key);
-    if (this.#doubted.size > DOUBTED_KEYS_MAX) this.#doubted.delete(oldest);
-  }
-
-  doubts(key: string): boolean {
-    return this.#doubted.has(key);
-  }
-
   async send<R>(call: Call, request: Request<R>): Promise<R> {
     const routers = this.#routers.length;
-    let [wrongServers, refresh, refreshed] = [0, false, false];
+    let wrongServers = 0, refresh = false, refreshed = false;
     let last: BoroughError | undefined;
     for (let attempt = 1; ; attempt++) {
       let token = this.token(call, refresh);
@@ -221,7 +211,8 @@ export class Transport {
   }
 
   #noteLeader(text: string, shard: string | null): void {
-    const [url, before] = [normalised(text), this.#leader];
+    const url = normalised(text);
+    const before = this.#leader;
     // If the shards have different leaders, no router is the best.
     if (before && before.url !== url && before.shard !== shard) this.#unfollow();
     this.#leader = { url, shard };
@@ -258,24 +249,24 @@ export class Transport {
       "borough-timeout-ms": String(Math.max(Math.floor(routerMs), 1)),
       ...request.headers,
     };
-    const key = request.key ?? call.key;
+    const { method, path, body, key = call.key } = request;
     if (key !== undefined) headers["idempotency-key"] = key;
-    if (request.body !== undefined) headers["content-type"] = "application/json";
+    if (body !== undefined) headers["content-type"] = "application/json";
     if (token !== undefined) headers.authorization = `Bearer ${token}`;
     if (core.seen?.token) headers["borough-session"] = core.seen.token;
 
     let response: Incoming;
     try {
-      const outgoing = { method: request.method, headers, body: request.body, signal };
-      response = await this.#exchange(router.url, request.path, outgoing, Math.ceil(budgetMs) + 1);
+      response = await this.#exchange(router.url, path, { method, headers, body, signal }, Math.ceil(budgetMs) + 1);
     } catch (thrown) {
       const cause = thrown instanceof BodyFailed ? thrown.cause : thrown;
       const code = systemCode(cause);
       const unsent = cause === thrown && (NO_CONNECTION.test(code) || NO_TLS.test(code));
-      const remedy = UNKNOWN_CA.test(code) ? CA_REMEDY : "";
+      const remedy = UNKNOWN_CA.test(code)
+        ? "; to trust a private CA, use nodeFetch() with its path in BOROUGH_CA, or its PEM text as `ca`"
+        : "";
       const message = `${call.operation}: no response from ${router.url} (${code || String(cause)})${remedy}`;
-      const outcome = unsent ? "not-applied" : "unknown";
-      throw new BoroughError("connection", message, { cause, outcome });
+      throw new BoroughError("connection", message, { cause, outcome: unsent ? "not-applied" : "unknown" });
     }
     const leader = this.#follows && response.headers.get("borough-leader");
     if (leader) this.#noteLeader(leader, response.headers.get("borough-shard"));
@@ -288,8 +279,9 @@ async function provide(call: Call, provider: TokenProvider, refresh: boolean) {
     const token = await call.within(provider({ refresh }));
     return token === undefined ? token : checkHeader("token", token.trim());
   } catch (cause) {
-    const message = `${call.operation}: cannot get a token: ${String(cause)}`;
-    throw call.fail(call.ended() ?? new BoroughError("token", message, { cause }));
+    throw call.fail(
+      call.ended() ?? new BoroughError("token", `${call.operation}: cannot get a token: ${String(cause)}`, { cause }),
+    );
   }
 }
 
@@ -300,7 +292,7 @@ function interpret<R>(
   { status, headers, bytes }: Incoming,
 ): R {
   const fromRouter = (headers.get("borough-node") ?? headers.get("borough-shard")) !== null;
-  const session = call.core.seen && headers.get("borough-session");
+  const session = headers.get("borough-session");
   if (session) call.core.seen?.absorb(session);
   let error: BoroughError | undefined, cause: unknown;
   try {
@@ -328,7 +320,8 @@ function interpret<R>(
   if (error.code === "malformed-json" && /\\ud[89a-f]/.test(request.body ?? "")) {
     error.message += "; a string has half a character, as `slice` can leave of an emoji";
   }
-  const [requestId, seconds] = [headers.get("x-request-id"), Number(headers.get("retry-after"))];
+  const requestId = headers.get("x-request-id");
+  const seconds = Number(headers.get("retry-after"));
   if (requestId) error.requestId = requestId;
   if (seconds > 0) error.retryAfterMs = seconds * 1000;
   throw error;

@@ -49,8 +49,9 @@ function objectLoss(value: object): string | undefined {
     return names.includes("message") ? undefined : "an Error; store its message";
   }
   const hidden = names.length === 0 && (kind !== "Object" || hasPrivateFields(value));
-  if (!hidden && !(value instanceof Map || value instanceof Set)) return undefined;
-  return `an instance of ${kind === "Object" ? value.constructor.name : kind}, whose content JSON leaves out`;
+  return hidden || value instanceof Map || value instanceof Set
+    ? `an instance of ${kind === "Object" ? value.constructor.name : kind}, whose content JSON leaves out`
+    : undefined;
 }
 
 /**
@@ -58,17 +59,10 @@ function objectLoss(value: object): string | undefined {
  * `undefined` and functions hold no data, so they are no loss.
  */
 export function lossOf(own: unknown, value: unknown): string | undefined {
-  switch (typeof value) {
-    case "number":
-      return Number.isFinite(value) ? undefined : `${value}`;
-    case "symbol":
-      return "a symbol";
-    case "object":
-      if (value !== null) return objectLoss(value);
-      return kindOf(own) === "Date" ? "an invalid Date" : undefined;
-    default:
-      return undefined;
-  }
+  if (typeof value === "number" && !Number.isFinite(value)) return `${value}`;
+  if (typeof value === "symbol") return "a symbol";
+  if (value === null) return kindOf(own) === "Date" ? "an invalid Date" : undefined;
+  return typeof value === "object" ? objectLoss(value) : undefined;
 }
 
 /** A deep copy with the same JSON, which `structuredClone` does not give: it drops `toJSON`, and a `Buffer`'s class. */

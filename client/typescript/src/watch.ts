@@ -137,11 +137,10 @@ export class Watch<T> extends Source implements AsyncIterable<Change<T>> {
   /** `left` aborts when the consumer leaves. The watch's own signal is passed on to it. */
   async #next(left: AbortController): Promise<Batch<T> | undefined> {
     const { signal, onError } = this.#options;
-    const leave = () => left.abort();
     const ended = () => left.signal.aborted || signal?.aborted;
     while (!ended()) {
       if (this.#batch) return this.#batch;
-      const forget = onAbort(signal, leave);
+      const forget = onAbort(signal, () => left.abort());
       try {
         this.#batch = await this.#poll(this.#token, left.signal);
       } catch (error) {

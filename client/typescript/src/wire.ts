@@ -23,6 +23,8 @@ export function checkText(text: unknown, what = "key"): string {
   return text;
 }
 
+export const byteLength = (text: string) => new TextEncoder().encode(text).length;
+
 function checkKey(text: unknown): string {
   if (text === "") throw invalid("a key must not be empty");
   return checkText(text);
@@ -112,10 +114,12 @@ export function toDoc<T>(item: WireItem, revive: Revive): Doc<T> {
 /** A write that returned no document still succeeded, so only reading its `data` fails. */
 export function withData<W extends object>(written: W, data: unknown): W & { data: never } {
   const missing = () => {
-    const message = "the write was applied, but returned no document: the token cannot read, or the stored response is gone";
-    throw new BoroughError("body-dropped", message, { outcome: "applied" });
+    throw new BoroughError(
+      "body-dropped",
+      "the write was applied, but returned no document: the token cannot read, or the stored response is gone",
+      { outcome: "applied" },
+    );
   };
-  if (data === undefined) Object.defineProperty(written, "data", { get: missing });
-  else Object.assign(written, { data });
-  return written as W & { data: never };
+  const result = data === undefined ? Object.defineProperty(written, "data", { get: missing }) : Object.assign(written, { data });
+  return result as W & { data: never };
 }

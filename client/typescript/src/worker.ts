@@ -42,8 +42,10 @@ export async function runWorker<T>(
   handler: (job: Job<T>) => unknown,
   options: WorkerOptions<T>,
 ): Promise<void> {
-  const { concurrency = 10, leaseMs = 30_000, signal } = options;
   const {
+    concurrency = 10,
+    leaseMs = 30_000,
+    signal,
     // Leaves out the causes of the client's own errors, such as a parser's, because they quote documents.
     onError = (error) =>
       console.error(
@@ -79,8 +81,7 @@ export async function runWorker<T>(
     const byId = new Map<string, Lease<T>[]>();
     for (const delivery of deliveries) {
       const lost = new AbortController();
-      const retryAfter = (delayMs: number) => void (lease.delayMs = delayMs);
-      const job = { ...delivery, signal: lost.signal, retryAfter };
+      const job = { ...delivery, signal: lost.signal, retryAfter: (delayMs: number) => void (lease.delayMs = delayMs) };
       const lease: Lease<T> = { job, lost, until: performance.now() + leaseMs };
       held.add(lease);
       byId.set(job.id, [...(byId.get(job.id) ?? []), lease]);
@@ -138,8 +139,7 @@ export async function runWorker<T>(
     const leases = [...held];
     const ackIds = leases.map(({ job }) => job.ackId);
     try {
-      const options = { timeoutMs: leaseMs };
-      const statuses = await subscription.extendLease(ackIds, leaseMs, options);
+      const statuses = await subscription.extendLease(ackIds, leaseMs, { timeoutMs: leaseMs });
       for (const [position, lease] of leases.entries()) {
         if (statuses[position] === "ok") lease.until = Math.max(lease.until, sent + leaseMs);
         if (statuses[position] === "expired") lose(lease);
@@ -154,14 +154,13 @@ export async function runWorker<T>(
     lease.lost.abort(new BoroughError("lease-expired", "the job's lease has ended"));
   }
 
-  const waitMs = signal ? STOPPABLE_WAIT_MS : POLL_WAIT_MS;
   // An extension that waits for an unavailable shard does not delay the next one.
   const timer = setInterval(() => void extend(), leaseMs / 3);
   try {
     while (!signal?.aborted) {
       const max = Math.min(concurrency - busy, EVENTS_MAX);
       try {
-        start(await subscription.pull({ max, leaseMs, waitMs }));
+        start(await subscription.pull({ max, leaseMs, waitMs: signal ? STOPPABLE_WAIT_MS : POLL_WAIT_MS }));
       } catch (error) {
         if (signal?.aborted) break;
         if (!isRetryable(error)) throw error;
