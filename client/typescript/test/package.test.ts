@@ -64,9 +64,9 @@ test("import and require share one copy of the client, in Node.js and in bundles
   }
 });
 
-test("the client bundles for browsers in under 21 kB", () => {
+test("the client bundles for browsers in under 20 kB", () => {
   const bytes = gzippedBytes();
-  assert.ok(bytes < 21_000, `${bytes} bytes`);
+  assert.ok(bytes < 20_000, `${bytes} bytes`);
 });
 
 test("the README's code runs", async (t) => {
