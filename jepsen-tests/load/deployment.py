@@ -177,8 +177,8 @@ class Deployment:
             (self.founder / name).unlink()
 
     def options(self, host: str) -> list[object]:
-        # The application leaves a machine before it stops, so a delay would only take time.
-        settings = [f"admin-listen={host}:{ADMIN_PORT}", "router.drain-delay=0s"]
+        # For quicker restarts: the application leaves a machine before it stops, and a start reads a whole segment.
+        settings = [f"admin-listen={host}:{ADMIN_PORT}", "router.drain-delay=0s", "log.segment-bytes=1MiB"]
         return ["--data-dir", self.directory / host, *(f"--set={text}" for text in settings)]
 
     def spawn(self, name: str, arguments: Sequence[object], folder: Path, variables: Mapping[str, str]) -> None:

@@ -306,6 +306,8 @@ def run_variant(variant: str, options: argparse.Namespace) -> None:
         except (Failure, OSError, subprocess.TimeoutExpired) as failure:
             sys.exit(f"{deployment.log_ends()}\n{variant}, day {deployment.clock.day()}: FAILED: {failure}")
         finally:
+            # A signal to the whole process group arrives again through the parent.
+            signal.signal(signal.SIGTERM, signal.SIG_IGN)
             deployment.kill_all()
             if options.logs:
                 deployment.copy_logs(options.logs / variant)
