@@ -44,6 +44,8 @@ TOKEN_GAUGE = "borough_cluster_token_expiry_timestamp_seconds"
 OWN_GAUGE = 'borough_tls_certificate_expiry_timestamp_seconds{{use="{}"}}'
 CALLER_GAUGE = 'borough_tls_caller_certificate_expiry_timestamp_seconds{{role="{}"}}'
 CERTIFICATE_WARNING = "certificate.* (expires in|expires within|has expired)"
+# A full backup that a jump of the clock interrupts seems to take weeks, so the cluster stops holding changes for it.
+BACKUP_FAILURE = "backup failed(?!.*dropped changes made during the full backup)"
 
 
 @dataclass(frozen=True)
@@ -276,7 +278,7 @@ class Trial:
         """A warning or a failure may have come and gone between two looks."""
         for name, log in self.deployment.logs.items():
             for line in log.lines():
-                if "backup failed" in line or (self.has_key and re.search(CERTIFICATE_WARNING, line)):
+                if re.search(BACKUP_FAILURE, line) or (self.has_key and re.search(CERTIFICATE_WARNING, line)):
                     raise Failure(f"{name} logged: {line}")
 
     def run(self, upgrade_to: Path | None, new_host: str) -> None:
