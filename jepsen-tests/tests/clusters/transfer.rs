@@ -21,7 +21,7 @@ const LIMIT: Duration = Duration::from_secs(180);
 
 pub struct Printed {
     pub out: String,
-    err: String,
+    pub err: String,
 }
 
 impl Printed {
