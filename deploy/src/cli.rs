@@ -515,7 +515,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 103, "a command was added or lost");
+        assert_eq!(count, 104, "a command was added or lost");
     }
 
     #[test]
