@@ -35,7 +35,7 @@ async fn contract() -> Result<()> {
     cases.run("every kind of change", delivery::kinds(http)).await;
     cases.run("seeks", delivery::seeks(http)).await;
     cases.run("definitions", definitions::lifecycle(http)).await;
-    cases.run("bad input", definitions::bad_input(http)).await;
+    cases.run("bad input", Box::pin(definitions::bad_input(http))).await;
     cases.run("commands", definitions::commands(http)).await;
     cases.run("the example", job_queue::run(client)).await;
     cases.run("workers", worker::run(http, client)).await;
