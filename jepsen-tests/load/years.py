@@ -159,9 +159,9 @@ class Trial:
 
     def attend(self) -> None:
         """Checks that today's renewals and warnings come, and does what the warnings say."""
-        if self.has_key and any(self.ends_within(found, RENEWAL_DAYS) for found in self.certificates()):
+        if self.has_key:
+            # Even if no file is due: one that was just renewed is used only seconds later, and a jump takes weeks.
             self.wait_for_renewals()
-            self.say("the cluster has renewed its certificates")
         credentials = {found.subject: found for found in [self.token(), *self.certificates()]}
         for credential in credentials.values():
             if self.is_known(credential) and self.ends_within(credential, credential.notice_days):
