@@ -30,7 +30,7 @@ const UNCHANGED_DOCUMENTS: usize = 20_000;
 /// Together they write 1,000 times a second, or as often as the build under test answers. They are enough for
 /// that rate at a latency of a fifth of a second.
 const WRITERS: u64 = 200;
-/// Only these go on during the merges, whose journal cannot catch up with writes that keep all CPUs busy.
+/// These go on alone during the merges, at the same rate in all. Fewer writes in flight let the journal catch up.
 const MERGE_WRITERS: u64 = 40;
 const WRITE_EVERY: Duration = Duration::from_millis(WRITERS);
 /// The documents that each writer overwrites in turn.
@@ -73,7 +73,7 @@ async fn run(cluster: &mut Cluster) -> Result<()> {
     let (acknowledged, shrunk) = (&AtomicU64::new(0), &CancellationToken::new());
     let stop_of = |number| if number < MERGE_WRITERS { stop } else { shrunk };
     let writing = try_join_all(
-        (0..WRITERS).map(|number| write(http, format!("w{number}"), acknowledged, stop_of(number))),
+        (0..WRITERS).map(|number| write(http, format!("w{number}"), acknowledged, shrunk, stop_of(number))),
     );
     let backing_up = async {
         while !stop.is_cancelled() {
@@ -190,11 +190,15 @@ async fn write(
     http: &Http,
     name: String,
     acknowledged: &AtomicU64,
+    shrunk: &CancellationToken,
     stop: &CancellationToken,
 ) -> Result<Writer> {
     let mut writer = Writer { name, writes: 0, documents: BTreeMap::new() };
     let mut ticks = tokio::time::interval(WRITE_EVERY);
     while !stop.is_cancelled() {
+        if shrunk.is_cancelled() && ticks.period() == WRITE_EVERY {
+            ticks = tokio::time::interval(Duration::from_millis(MERGE_WRITERS));
+        }
         ticks.tick().await;
         let n = writer.writes;
         let (id, expires) = (writer.id(n), (n % SLOTS).is_multiple_of(2));
