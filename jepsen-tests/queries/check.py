@@ -392,7 +392,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("borough", type=Path, help="the binary under test")
     parser.add_argument("--seed", type=int, default=Random().randrange(10**6), help="default: a random one")
-    parser.add_argument("--queries", type=int, default=500, help="default: %(default)s")
+    parser.add_argument("--queries", type=int, default=1000, help="default: %(default)s")
     parser.add_argument("--engine", choices=["sled", "fjall"], default="sled")
     arguments = parser.parse_args()
     repeatable = f"--seed {arguments.seed} --queries {arguments.queries} --engine {arguments.engine}"
