@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use borough_proto::conditions::certificate::CA_NAME;
-use borough_proto::tls::{BACKUP_ROLE, Certificate, Role, parse_pem};
+use borough_proto::tls::{BACKUP_ROLE, Certificate, Role, key_digest, parse_pem};
 use borough_proto::{reload, token};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -144,12 +144,24 @@ pub fn named_node_pair(dir: &Path, host: &str, names: &[String], days: u32) -> R
 
 /// Replaces `ROLE.crt` with a certificate for the same key, and returns its PEM.
 pub fn extend(dir: &Path, role: &str, days: u32) -> Result<String> {
+    let pem = sign(dir, role, role, &[], days, &read_key(dir, role)?)?.pem();
+    write(&dir.join(format!("{role}.crt")), &pem, PUBLIC)?;
+    Ok(pem)
+}
+
+/// What [`Certificate::key`] is for every certificate of `ROLE.key`.
+#[doc(hidden)]
+pub fn digest_of_key(dir: &Path, role: &str) -> Result<token::Digest> {
+    let key = read_key(dir, role)?;
+    // It is never stored, and only gives the key the encoding that it has in a certificate.
+    let carrier = params(role, Vec::new(), 0)?.self_signed(&key)?;
+    Ok(key_digest(carrier.der()))
+}
+
+fn read_key(dir: &Path, role: &str) -> Result<KeyPair> {
     let path = dir.join(format!("{role}.key"));
     let key = KeyPair::from_pem(&String::from_utf8_lossy(&reload::read(&path).map_err(anyhow::Error::msg)?));
-    let key = key.ok().with_context(|| format!("{} is not a key from `borough cert`", path.display()))?;
-    let pem = sign(dir, role, role, &[], days, &key)?.pem();
-    write(&path.with_extension("crt"), &pem, PUBLIC)?;
-    Ok(pem)
+    key.ok().with_context(|| format!("{} is not a key from `borough cert`", path.display()))
 }
 
 fn sign(

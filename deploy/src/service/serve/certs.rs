@@ -12,7 +12,7 @@ use borough_launch::ca;
 use borough_proto::conditions::certificate::DAY_MS;
 use borough_proto::http_api::format_time;
 use borough_proto::tls::{BACKUP_ROLE, Certificate, Role, key_digest, parse_pem};
-use borough_proto::token::now_ms;
+use borough_proto::token::{Digest, now_ms};
 use borough_proto::{ClusterMap, wire};
 use serde::{Deserialize, Serialize};
 
@@ -163,15 +163,21 @@ impl Certs {
         let old = self.recorded().unwrap_or_default();
         let mut gone: BTreeSet<String> = self.invited().into_iter().collect();
         gone.retain(|host| !has_host(&nodes, host) && (old.knows(host) || has_left(host)));
-        let held = [Role::Admin.name(), BACKUP_ROLE].into_iter().filter_map(|role| Held::read(&self.0, role));
-        let revoked = held
-            .map(|held| held.current().key())
+        let revoked = [Role::Admin.name(), BACKUP_ROLE]
+            .into_iter()
+            .flat_map(|role| self.keys_of(role))
             .filter(|key| {
                 old.revoked.contains(&hex(key)) || listed.iter().any(|listed| *listed.key_sha256 == *key)
             })
             .map(|key| hex(&key))
             .collect();
         update(&self.file(CLUSTER), &toml::to_string(&Cluster { nodes, port, gone, revoked })?, ca::PUBLIC)
+    }
+
+    /// The digests of the key of `role`, from its certificate and from its key file. Either file may be missing.
+    fn keys_of(&self, role: &str) -> Vec<Digest> {
+        let certified = Held::read(&self.0, role).map(|held| held.current().key());
+        certified.into_iter().chain(ca::digest_of_key(&self.0, role).ok()).collect()
     }
 
     fn recorded(&self) -> Result<Cluster> {
@@ -270,11 +276,16 @@ impl Certs {
             return Ok(None);
         }
         let revoked = self.recorded().unwrap_or_default().revoked;
-        let held = Held::read(&self.0, role)
-            .filter(|held| held.is_meant_to_last() && !revoked.contains(&hex(&held.current().key())));
+        let is_revoked = self.keys_of(role).iter().any(|key| revoked.contains(&hex(key)));
+        let is_lost =
+            ca::read_certificates(&self.file(&format!("{role}.crt"))).unwrap_or_default().is_empty();
+        if is_lost && !is_revoked {
+            return ca::extend(&self.0, role, days).map(Some);
+        }
+        let held = Held::read(&self.0, role).filter(|held| held.is_meant_to_last() && !is_revoked);
         let Some(held) = held else {
             warn(&format!(
-                "{role}.crt was not renewed: it is unreadable, revoked, from another issuer or for less than a year; \
+                "{role}.crt was not renewed: it is revoked, from another issuer or for less than a year; \
                  `borough cert {role} --force` replaces it"
             ));
             return Ok(None);
@@ -362,6 +373,31 @@ mod tests {
         for (days, is_renewed) in [(7, false), (365, true)] {
             ca::issue_backup(&certs.0, days, true).unwrap();
             assert_eq!(certs.renew_role(BACKUP_ROLE, 800).unwrap().is_some(), is_renewed);
+        }
+    }
+
+    #[test]
+    fn a_lost_certificate_is_made_again_from_its_key_unless_that_is_revoked() {
+        let dir = tempfile::tempdir().unwrap();
+        let certs = Certs(dir.path().join("certs"));
+        certs.found().unwrap();
+        for role in [Role::Admin.name(), BACKUP_ROLE] {
+            let path = certs.file(&format!("{role}.crt"));
+            let read = || Held::read(&certs.0, role).unwrap().current();
+            let key = read().key();
+            fs::remove_file(&path).unwrap();
+            assert!(certs.renew_role(role, 365).unwrap().is_some());
+            fs::write(&path, "damaged").unwrap();
+            assert!(certs.renew_role(role, 365).unwrap().is_some());
+            assert_eq!(read().key(), key);
+
+            // The revocation is both learned and remembered without the certificate.
+            fs::remove_file(&path).unwrap();
+            let revoked = wire::RevokedCertificate { key_sha256: key.to_vec().into(), ..Default::default() };
+            certs.record(Vec::new(), 1, &[revoked], |_| false).unwrap();
+            certs.record(Vec::new(), 1, &[], |_| false).unwrap();
+            assert_eq!(certs.renew_role(role, 365).unwrap(), None);
+            assert!(!path.exists());
         }
     }
 }
