@@ -63,16 +63,7 @@ pub async fn run(nodes: Vec<String>, cert_dir: Option<&Path>) -> Result<()> {
     }
 
     let Listing { addr, time_ms, renewable } = list(&nodes, dir).await?;
-    // A second run on the same day signs nothing again.
-    let renewed_ms = time_ms + RENEWAL_MS - DAY_MS;
-    let mut renewals = Vec::new();
-    for old in renewable {
-        let is_renewed = old.not_after_ms >= renewed_ms;
-        match if is_renewed { Ok(old.clone()) } else { ca::renewal::sign(dir, &old, time_ms) } {
-            Ok(renewal) => renewals.push(renewal),
-            Err(error) => warn(&format!("cannot renew the certificate {:?}: {error:#}", old.subject)),
-        }
-    }
+    let renewals = sign(dir, &renewable, time_ms);
     // `borough cert ca --renew` may have renewed the CA.
     call(&addr, dir, &[&renewals[..], &admin.cas[..]].concat()).await?;
     for held in [role, BACKUP_ROLE].into_iter().filter_map(|name| Held::read(dir, name)) {
@@ -85,7 +76,35 @@ pub async fn run(nodes: Vec<String>, cert_dir: Option<&Path>) -> Result<()> {
         let until = format_time(renewal.not_after_ms);
         print(&format!("renewed the certificate {:?} until {until}\n", renewal.subject))?;
     }
-    report(&delivered(&addr, dir).await?, renewed_ms)
+    let mut reply = delivered(&addr, dir).await?;
+    // A machine may only now have found the key that `borough serve --install` gave it.
+    let listed = reply.renewable.iter().filter_map(|der| Certificate::from_der(der));
+    let is_new = |found: &Certificate| renewable.iter().all(|old| old.key() != found.key());
+    let installed: Vec<Certificate> =
+        listed.filter(|found| found.roles().contains(&Role::Node) && is_new(found)).collect();
+    if !installed.is_empty() {
+        call(&addr, dir, &sign(dir, &installed, time_ms)).await?;
+        reply = delivered(&addr, dir).await?;
+    }
+    report(&reply.members, renewed_until_ms(time_ms))
+}
+
+/// A certificate that lasts until then counts as renewed, so that a second run on the same day signs nothing again.
+fn renewed_until_ms(time_ms: u64) -> u64 {
+    time_ms + RENEWAL_MS - DAY_MS
+}
+
+/// The renewals of those of `renewable` that the CA in `dir` can renew.
+fn sign(dir: &Path, renewable: &[Certificate], time_ms: u64) -> Vec<Certificate> {
+    let mut renewals = Vec::new();
+    for old in renewable {
+        let is_renewed = old.not_after_ms >= renewed_until_ms(time_ms);
+        match if is_renewed { Ok(old.clone()) } else { ca::renewal::sign(dir, old, time_ms) } {
+            Ok(renewal) => renewals.push(renewal),
+            Err(error) => warn(&format!("cannot renew the certificate {:?}: {error:#}", old.subject)),
+        }
+    }
+    renewals
 }
 
 async fn call(addr: &str, dir: &Path, renewals: &[Certificate]) -> Result<wire::RenewReply> {
@@ -127,14 +146,14 @@ fn newest_ms(known: &wire::KnownCertificate) -> u64 {
     Certificate::from_der(&known.der).map_or(0, |newest| newest.not_after_ms)
 }
 
-/// The members, once all use their newest certificates or the time for that is over.
-async fn delivered(addr: &str, dir: &Path) -> Result<Vec<wire::MemberCertificate>> {
+/// The node's reply, once all members use their newest certificates or the time for that is over.
+async fn delivered(addr: &str, dir: &Path) -> Result<wire::RenewReply> {
     let deadline = Instant::now() + DELIVERY_MAX;
     loop {
-        let members = call(addr, dir, &[]).await?.members;
-        let mut all = members.iter().filter_map(|member| member.known.as_ref());
+        let reply = call(addr, dir, &[]).await?;
+        let mut all = reply.members.iter().filter_map(|member| member.known.as_ref());
         if all.all(|known| known.used_until_ms >= newest_ms(known)) || Instant::now() >= deadline {
-            return Ok(members);
+            return Ok(reply);
         }
         sleep(POLL).await;
     }

@@ -163,4 +163,24 @@ mod long {
         })
         .await
     }
+
+    #[tokio::test]
+    #[ignore = "run by .ci/full: the machines reload their certificates only every ten seconds"]
+    async fn a_key_that_was_just_installed_is_renewed() -> Result<()> {
+        let site = Site::new()?;
+        let _first = site.first().await?;
+        let old = certificate(&site, "a/certs/node.crt")?.der;
+        until(LIMIT, "the cluster to know the old key", || async {
+            let stored = std::fs::read(site.path("a/node/certificates.bin"))?;
+            ensure!(stored.windows(old.len()).any(|bytes| *bytes == *old));
+            Ok(())
+        })
+        .await?;
+        site.invite("@1 --renew --out ~/renewal").await?;
+        site.ok("serve --data-dir ~/a --install ~/renewal").await?;
+        let installed = certificate(&site, "a/certs/node.crt")?;
+        site.ok("cert renew").await?;
+        ensure!(certificate(&site, "a/certs/node.crt")?.extends(&installed));
+        Ok(())
+    }
 }
