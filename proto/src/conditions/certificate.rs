@@ -87,6 +87,10 @@ fn own(name: &str, certificate: &Certificate, tls: &Exposure, when: &str, now_ms
     let (subject, what) = match machine {
         Some(address) => (name.to_owned(), format!("the certificate of {name} ({address})")),
         None if purpose == "rest" => (format!("HTTPS of {name}"), format!("the rest certificate of {name}")),
+        // Its files and the command that issues it are named after the role.
+        None if matches!(certificate.role.as_str(), "admin" | "backup") => {
+            (name.to_owned(), format!("the {} certificate of {name}", certificate.role))
+        }
         None => (name.to_owned(), format!("the {purpose} certificate of {name}")),
     };
     Kind::CERTIFICATE_EXPIRING.warning(
@@ -206,6 +210,18 @@ mod tests {
         let with = |days| only(&[certificate("cluster", "node", 300), public(days)], &[]);
         assert_eq!(with(31), None);
         check(with(30), "HTTPS of node 1", Warning, "from its issuer");
+    }
+
+    #[test]
+    fn a_job_names_its_certificate_by_its_role() {
+        for role in ["admin", "backup"] {
+            let certificates = vec![certificate("cluster", role, 10)];
+            let tls = Exposure { certificates, takes_renewals: true, ..Default::default() };
+            let found = of_process("this process", &tls, 0).pop().unwrap();
+            let start = format!("the {role} certificate of this process expires");
+            assert!(found.message.starts_with(&start), "{found:?}");
+            assert!(found.remedy.contains(&format!("`borough cert {role} --force`")), "{found:?}");
+        }
     }
 
     #[test]
