@@ -236,11 +236,13 @@ async fn deleting_and_growing_work_on_fjall() -> Result<()> {
     drill.fill(80 * MIB, "its reserve is low").await?;
     good(http, &["collection", "delete", "more", "--yes"]).await?;
     let operator = Operator::at(http.base());
-    operator.finds("too little room to free the space of deleted data").await?;
+    let of_node = operator.finds("too little room to free the space of deleted data").await?.fix;
+    ensure!(of_node.contains("`borough invite ADDRESS`"), "it does not fit `serve`: {of_node}");
     // The doctor has that from the node itself. The meta leader, which chooses this remedy, hears it with the next report.
     until(HEAL_LIMIT, "a remedy that works", || async {
         let remedy = operator.finds("shards refuse writes").await?.fix;
         ensure!(remedy.starts_with("grow the volumes") && !remedy.contains("collection delete"), "{remedy}");
+        ensure!(remedy.contains("`borough invite ADDRESS`"), "it does not fit `serve`: {remedy}");
         Ok(())
     })
     .await?;

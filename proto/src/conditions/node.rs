@@ -4,7 +4,8 @@ use super::{Condition, Kind, text};
 use crate::diagnostics::{APPLY_DELAY_MAX, IdempotencyKeys, NodeDiagnostics, OpenFiles};
 use crate::limits::IDEMPOTENCY_RETENTION;
 
-const ADD_ROOM: &str = "grow the volume, or add a node with `borough node --join ADDR`";
+const ADD_ROOM: &str = "grow the volume, or add a node: with `borough invite ADDRESS` if you run \
+                        `borough serve`, or else with `borough node --join ADDR`";
 const CONVERT: &str = "run `borough cluster set-engine fjall`";
 /// The most data, in bytes, that a node holds comfortably on sled. Its start reads what was written since the last
 /// one, which takes 10 s to a minute at this size. Much more would outlast `raft.down-after`.

@@ -7,10 +7,12 @@ use borough_proto::wire::DiskLevel;
 use super::Facts;
 use crate::placement::disks::full_groups;
 
-const WAYS_OUT: &str = "grow the volumes, add a node with `borough node --join ADDR`, or delete data with \
-                        `borough collection delete NAME`; writes then resume by themselves";
-const ADD_ROOM: &str = "grow the volumes, or add a node with `borough node --join ADDR`; there is too little room \
-                        to free the space of deleted data";
+const WAYS_OUT: &str = "grow the volumes, delete data with `borough collection delete NAME`, or add a node: \
+                        with `borough invite ADDRESS` if you run `borough serve`, or else with \
+                        `borough node --join ADDR`; writes then resume by themselves";
+const ADD_ROOM: &str = "grow the volumes, or add a node: with `borough invite ADDRESS` if you run \
+                        `borough serve`, or else with `borough node --join ADDR`; there is too little room to \
+                        free the space of deleted data";
 
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let full = full_groups(facts.map, facts.observed);
