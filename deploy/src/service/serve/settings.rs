@@ -6,11 +6,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use borough_launch::ca;
 use borough_node::config::PlacementConfig;
 use borough_node::identity::ENGINE_DIR;
 use borough_proto::tls::{ClusterTlsConfig, Role, is_reachable};
 
 use super::directory::{Directory, Stage, State};
+use super::variables::verifiable_url;
 use super::{NODE_PORT, with_port};
 use crate::cli::ServeArgs;
 use crate::exit::Failure;
@@ -87,10 +89,20 @@ fn first_split_bytes(placement: &PlacementConfig) -> Option<u64> {
 
 /// The URL of the API, if the machine has an address.
 pub(super) fn url(state: &State, loaded: &NodeSettings) -> Option<String> {
-    let own = with_port(state.address.as_ref()?, loaded.router.as_ref()?.listen.port());
+    let (address, router) = (state.address.as_ref()?, loaded.router.as_ref()?);
+    let own = format!("https://{}", with_port(address, router.listen.port()));
     Some(match &loaded.advertise {
         Advertise::Url(url) => url.clone(),
-        Advertise::Auto | Advertise::Never => format!("https://{own}"),
+        // The machine's own certificate may have yet to be issued for this address.
+        Advertise::Auto | Advertise::Never if router.tls.cert == loaded.node.cluster_tls.cert => own,
+        Advertise::Auto | Advertise::Never => {
+            // If it is unusable, the router says why.
+            let chain = ca::read_certificates(&router.tls.cert).unwrap_or_default();
+            let mut names = chain.first().map(|leaf| leaf.names.clone()).unwrap_or_default();
+            // On another machine, a local name would mean another router.
+            names.retain(|name| name == address || !ca::LOCAL_NAMES.contains(&name.as_str()));
+            verifiable_url(&own, address, &names)
+        }
     })
 }
 

@@ -55,7 +55,7 @@ fn with_choices(text: &str, lines: &[String]) -> String {
 
 /// `url`, unless it has the machine's `address` and the router's certificate is only for other `names`. A public CA's
 /// usually names no IP address.
-fn verifiable_url(url: &str, address: &str, names: &[String]) -> String {
+pub(super) fn verifiable_url(url: &str, address: &str, names: &[String]) -> String {
     let wildcard = address.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
     let is_named =
         names.iter().any(|name| name.eq_ignore_ascii_case(address) || name.eq_ignore_ascii_case(&wildcard));

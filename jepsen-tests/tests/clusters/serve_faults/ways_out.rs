@@ -199,6 +199,23 @@ async fn admin_env_fits_a_public_certificate_and_keeps_corrections() -> Result<(
 }
 
 #[tokio::test]
+async fn a_machine_advertises_the_name_in_its_public_certificate() -> Result<()> {
+    let site = Site::new()?;
+    site.first().await?.kill()?;
+    site.ok("cert ca --dir ~/public").await?;
+    site.ok("cert router db1.example.com --dir ~/public").await?;
+    let flags = "--set router.tls.cert=~/public/router.crt --set router.tls.key=~/public/router.key";
+    let mut server = site.spawn("a", flags)?;
+    let (url, said) = (format!("https://db1.example.com:{PORT}"), server.line("ready: ", LIMIT).await?);
+    ensure!(said == url, "{said}");
+    ensure!(site.variables().contains(&("BOROUGH_ROUTER".to_owned(), url.clone())));
+    // The other routers send this one as `Borough-Leader`.
+    let is_announced = |line: &str| line.contains("runs inside the node") && line.contains(&url);
+    ensure!(server.stderr().lines().any(is_announced), "{}", server.log_tail(20));
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_snapshot_that_starts_among_silent_peers_does_not_lock_out_its_machine() -> Result<()> {
     // If the pause costs the leader its term, nothing exposes the snapshot.
     for _ in 0..5 {
