@@ -133,6 +133,19 @@ async fn a_new_key_keeps_the_names_and_is_refused_once_revoked() -> Result<()> {
     site.fails("serve --data-dir ~/a --install ~/renewal", 78, "this renewal was revoked").await
 }
 
+#[tokio::test]
+async fn a_further_name_does_not_replace_the_certificate_of_another_issuer() -> Result<()> {
+    let site = Site::new()?;
+    site.first().await?.kill()?;
+    let (path, other) =
+        (site.path("a/certs/node.crt"), rcgen::generate_simple_self_signed([site.expand("@1")])?);
+    std::fs::write(&path, other.cert.pem())?;
+    site.fails(&format!("serve --data-dir ~/a --address @1 --name {NAME}"), 78, "is from another issuer")
+        .await?;
+    ensure!(std::fs::read_to_string(&path)? == other.cert.pem(), "it was replaced");
+    Ok(())
+}
+
 mod long {
     use super::*;
 
