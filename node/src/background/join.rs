@@ -72,7 +72,8 @@ pub(crate) async fn until_admitted(node: &Arc<Node>) -> Result<(), Refusal> {
 /// before it, or the current directory would be refused too. The check at the start is not enough: it accepts silence.
 async fn check_log(node: &Node, identity: &Identity) {
     // A leader that is silent for so long is replaced, and its successor has no proof. At the recorded address, a node
-    // with a dead peer must not restart so slowly.
+    // with a dead peer must not restart so slowly. Nor would waiting protect the current directory: the other leaders
+    // already replicate to this one, and what it acknowledges outdates every other copy.
     let patience = if node.has_moved() { node.config.raft.election_timeout_max * 2 } else { Duration::ZERO };
     let mut answered: BTreeSet<NodeId> = BTreeSet::new();
     let mut last_round_at: Option<Instant> = None;

@@ -12,8 +12,10 @@
 //! - A copy starts while the original runs and reaches some peers, but neither the copy nor the meta leader.
 //! - A volume without file locking is mounted twice while the first process is unreachable.
 //!
-//! An outdated copy can still supersede the current directory before it is refused, if the only leader that could expose
-//! it stays silent while the other nodes admit it, and then returns in the same term.
+//! While the only leader that could expose an outdated copy is silent, the copy looks exactly like the node restarting
+//! beside a dead peer. That node must vote and acknowledge entries, or the others might have no quorum, so the copy does
+//! too, even before it is admitted. If the leader then returns, each directory lacks something that the other has
+//! acknowledged. Accepting either could lose writes, so both are refused, and the refusal says how to replace the node.
 //!
 //! A copy of most nodes that starts while the live cluster is stopped counts as a move, and the remaining
 //! live nodes may join it.
@@ -62,9 +64,15 @@ pub enum Refusal {
     SecondCluster { addr: String },
 }
 
-const REPLACE: &str = "Start the node from its current directory if that still exists, or else with an empty \
-                       one: the cluster then rebuilds its replicas. If you are restoring the whole cluster \
-                       from snapshots, start it once with --take-identity";
+/// The node's original directory can get this too, once a copy has run in its place. An empty directory alone would make
+/// `borough serve` create a second cluster.
+const REPLACE: &str = "If the node has another directory that the cluster accepts, start it from that. Otherwise \
+                       replace the node, even if this is its original directory: check that `borough cluster \
+                       status` shows no unavailable shard, move the data directory aside, and join with an empty \
+                       one. With `borough serve`, that takes `borough invite ADDRESS --out FILE` where the CA's \
+                       key is, and then here `borough serve --join FILE`. Finally, run `borough cluster remove ID \
+                       --wait` with the old node's id. If you are restoring the whole cluster from snapshots, \
+                       start it once with --take-identity instead";
 
 /// False only under the planted defect that the chaos harness must catch.
 pub fn is_enabled() -> bool {

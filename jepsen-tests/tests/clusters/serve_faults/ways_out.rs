@@ -248,6 +248,40 @@ async fn a_snapshot_that_starts_among_silent_peers_does_not_lock_out_its_machine
 }
 
 #[tokio::test]
+async fn a_machine_that_a_copy_has_superseded_returns_as_its_refusal_says() -> Result<()> {
+    let site = Site::new()?;
+    let _peers = pair(&site).await?;
+    let mut real = join(&site, 3, "").await?;
+    site.settled("@1", &[1, 2, 3]).await?;
+    real.terminate(LIMIT).await?;
+    copy(&site.path("m3"), &site.path("copy"))?;
+    let mut copied = site.serve("copy", "").await?;
+    let runs: serde_json::Value = serde_json::from_slice(&fs::read(site.path("copy/node/runs.json"))?)?;
+    let current = runs.get("runs").and_then(|runs| runs.as_str()?.rsplit(',').next()).context("no run")?;
+    until(LIMIT, "the copy to be admitted", || async {
+        for file in ["a/node/map.bin", "m2/node/map.bin"] {
+            let stored = fs::read(site.path(file))?;
+            ensure!(stored.windows(current.len()).any(|bytes| bytes == current.as_bytes()), "{file}");
+        }
+        Ok(())
+    })
+    .await?;
+    succeeds(&site, "put users 2 {}").await?;
+    copied.terminate(LIMIT).await?;
+
+    for step in
+        ["`borough invite ADDRESS --out FILE`", "`borough serve --join FILE`", "`borough cluster remove ID"]
+    {
+        site.fails("serve --data-dir ~/m3", 74, step).await?;
+    }
+    fs::rename(site.path("m3"), site.path("aside"))?;
+    site.invite("@3 --out ~/again").await?;
+    let _new = site.serve("m3", "--join ~/again").await?;
+    site.ok("cluster remove 3 --wait").await?;
+    succeeds(&site, &format!("get users 2 --router https://@3:{PORT}")).await
+}
+
+#[tokio::test]
 async fn a_node_and_a_router_move_to_serve_with_their_tokens() -> Result<()> {
     let site = Site::new()?;
     for role in ["ca", "node", "admin", "router @1"] {
