@@ -27,8 +27,9 @@ impl Shard {
         deadline: Instant,
     ) -> Outcome {
         self.group.fresh_within(Duration::ZERO, deadline).await?;
-        let (range, rules) = self.machine.rules.load_full().for_read(range, 0);
-        let oldest = changes::oldest(&self.machine.header(), &rules, filter);
+        let header = self.machine.header();
+        let (range, rules) = self.machine.rules.load_full().for_read(range, header.changes_trimmed);
+        let oldest = changes::oldest(&header, &rules, filter);
         let applied = self.group.state.settle().await;
         let (position, last) = (self.open_header()?.end_of(applied), Some(range.last));
         Ok(oldest.map(|(oldest, _)| wire::ChangesPage { position, oldest, last, ..Default::default() }))
@@ -143,6 +144,7 @@ impl Shard {
             page = reading.await.map_err(|error| ReadError::NotFresh(error.to_string()))??.unwrap_or(page);
             header = self.header_after_scan(generation).await?;
             let stored = Rules::load(&self.group.state.space().space, &header)?;
+            let (_, stored) = stored.for_read(query.range, query.after.lowest(query.range));
             rules = Arc::new(rules.with_reserves_of(&stored));
         }
         drop(turn);

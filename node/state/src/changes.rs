@@ -3,6 +3,7 @@
 
 mod erase;
 mod history;
+mod lost_ids;
 mod read;
 mod reserve;
 mod retention;

@@ -77,7 +77,7 @@ pub enum Feature {
     RecordedImages,
     /// Each collection has a share of the space for change records.
     ChangeShares,
-    /// Trimming a collection's change records expires no position in another collection's feed.
+    /// Trimming notes which collections and ids lose change records, so that others' positions stay valid.
     SeparateExpiry,
     /// Subscriptions and their backlogs.
     Subscriptions,
@@ -306,7 +306,7 @@ pub(crate) const GAINS: [(u32, &[&str]); 4] = [
         V6,
         &[
             "storing the advice in refused writes as codes, so that newer releases can improve its wording",
-            "resuming the watch of a quiet collection after other collections' changes were trimmed",
+            "resuming the watch of a quiet collection or id after other changes were trimmed",
             "splits on fjall that copy the data only once, within each node",
             "ordering ids of digits as numbers, however they are stored",
             "new partition indexes that also order the items without their fields",

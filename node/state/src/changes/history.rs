@@ -2,6 +2,9 @@
 //!
 //! Each source counted its positions by itself. So after a merge, the positions below the merge do not compare across
 //! the old boundaries: reads take that history in parts, and it is trimmed as a whole.
+//!
+//! From format 6, each part notes what it has lost, and outlives its records. A watcher whose token is older than the
+//! merge can therefore resume if it has missed nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,12 +14,18 @@ use borough_proto::wire::{self, HashRange, Hold};
 use bytes::Bytes;
 use prost::Message;
 
+use super::lost_ids::LostIds;
+use super::reserve::{Mark, Reserves};
 use super::retention::Outline;
-use super::{Rule, Rules, decode, position_of};
+use super::{Rule, Rules, decode, hash_of, position_of};
 use crate::apply::{bytes_u64, subtract};
 use crate::size::Usage;
 use crate::store::StoreError;
 use crate::{Apply, Header, View};
+
+/// A source passes on at most this many parts whose records are gone. Otherwise they become one, in which all positions
+/// from before its merge have expired. All replicas must agree on this number.
+const KEPT_PARTS_MAX: usize = 8;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct History {
@@ -44,6 +53,33 @@ struct Part {
     collections: BTreeMap<u32, Rule>,
     #[prost(message, required, tag = "4")]
     all: Rule,
+    /// Which records up to the merge are lost. These reserves are empty. Format 6.
+    #[prost(message, optional, tag = "1712")]
+    lost: Option<Reserves>,
+}
+
+impl History {
+    /// The notes for the record under `key`, if it is from before the merge.
+    pub(super) fn notes_for(&mut self, key: &[u8]) -> Option<&mut Reserves> {
+        let hash = hash_of(key).filter(|_| position_of(key) <= self.position)?;
+        self.parts.iter_mut().find(|part| part.hashes.contains(hash))?.lost.as_mut()
+    }
+
+    /// Whether it is of use once the log is gone up to the position `trimmed`.
+    pub(super) fn is_needed(&self, trimmed: u64) -> bool {
+        self.position > trimmed || self.parts.iter().any(|part| part.lost.is_some())
+    }
+
+    /// Shares `count` notes of ids among the parts. `later` has the notes from after the merge.
+    pub(super) fn limit_ids(&mut self, count: usize, later: Option<&LostIds>) {
+        let share = count / self.parts.len().max(1);
+        for ids in self.parts.iter_mut().filter_map(|part| part.lost.as_mut()?.ids.as_mut()) {
+            if let Some(later) = later {
+                ids.drop_outdated(later, self.position);
+            }
+            ids.limit(share);
+        }
+    }
 }
 
 impl Rule {
@@ -74,6 +110,7 @@ impl Rules {
         else {
             return (range, self);
         };
+        let merge = self.history.as_ref().map_or(0, |history| history.position);
         let own =
             |id: u32, rule: Rule| part.collections.get(&id).map_or(rule, |&start| rule.not_before(start));
         let rules = Self {
@@ -81,26 +118,39 @@ impl Rules {
             all: self.all.map(|rule| rule.not_before(part.all)),
             trimmed: Some(part.trimmed),
             history: None,
-            reserves: None,
+            reserves: part.lost.as_ref().map(|lost| lost.followed_by(self.reserves.as_ref(), merge)),
             ..*self
         };
         (HashRange { last: range.last.min(part.hashes.last), ..range }, Arc::new(rules))
     }
 
     /// The parts of a source within `hashes`. Collections that only `joined` records start at `now` in these parts.
-    fn parts(self: &Arc<Self>, hashes: HashRange, trimmed: Rule, joined: &Self, now: Rule) -> Vec<Part> {
+    fn parts(
+        self: &Arc<Self>,
+        hashes: HashRange,
+        trimmed: Rule,
+        joined: &Self,
+        now: Rule,
+        notes_losses: bool,
+    ) -> Vec<Part> {
+        let has_few_parts =
+            self.history.as_ref().is_some_and(|history| history.parts.len() <= KEPT_PARTS_MAX);
+        let after = if notes_losses && has_few_parts { 0 } else { trimmed.since };
         let (mut parts, mut first) = (Vec::new(), Some(hashes.first));
         while let Some(rest) = first.and_then(|first| hashes.intersect(HashRange { first, last: u64::MAX })) {
-            let (hashes, own) = Arc::clone(self).for_read(rest, trimmed.since);
+            let (hashes, own) = Arc::clone(self).for_read(rest, after);
+            let trimmed = trimmed.not_before(own.trimmed.unwrap_or_default());
+            let mark = Mark { position: trimmed.since, time_ms: trimmed.since_ms };
             parts.push(Part {
                 hashes,
-                trimmed: trimmed.not_before(own.trimmed.unwrap_or_default()),
+                trimmed,
                 collections: joined
                     .collections
                     .keys()
                     .map(|id| (*id, *own.collections.get(id).unwrap_or(&now)))
                     .collect(),
                 all: own.all.unwrap_or(now),
+                lost: notes_losses.then(|| Reserves::of_source(own.reserves.as_ref(), mark, joined)),
             });
             first = hashes.last.checked_add(1);
         }
@@ -152,10 +202,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
         (self.header.changes_trimmed, self.header.changes_trimmed_ms) =
             sources.iter().map(trimmed).min().unwrap_or_default();
         let (mut joined, now) = (join(&inherited), self.rule_from_now());
-        let mut parts = Vec::new();
+        let (mut parts, notes_losses) = (Vec::new(), self.header.has(Feature::SeparateExpiry));
         for (source, rules) in sources.iter().zip(&inherited) {
             let Some(hashes) = source.hashes.and_then(|own| own.intersect(hashes)) else { continue };
-            parts.extend(rules.parts(hashes, Rule::default().starting_at(trimmed(source)), &joined, now));
+            let start = Rule::default().starting_at(trimmed(source));
+            parts.extend(rules.parts(hashes, start, &joined, now, notes_losses));
         }
         joined.history = match inherited.as_slice() {
             [split] => split.history.clone().map(|history| History { parts, ..history }),
@@ -167,7 +218,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             }),
         };
         if let [split] = inherited.as_slice()
-            && self.header.has(Feature::SeparateExpiry)
+            && notes_losses
         {
             joined.reserves = split.reserves.as_ref().map(|reserves| reserves.emptied(self.trimmed()));
         }

@@ -96,9 +96,11 @@ pub fn oldest(header: &Header, rules: &Rules, filter: &ChangeFilter) -> Result<(
         Some(collection) => *rules.collections.get(&collection).ok_or(Unreadable::NotRecorded)?,
         None => Rule::default(),
     };
-    let starts = rules.trimmed.iter().chain([&rule]).map(|rule| (rule.since, rule.since_ms));
-    let trimmed = rules.reserve_start(filter).unwrap_or((header.changes_trimmed, header.changes_trimmed_ms));
-    let (position, time_ms) = starts.fold(trimmed, Ord::max);
+    let part = rules.trimmed.unwrap_or_default();
+    let log = (header.changes_trimmed, header.changes_trimmed_ms).max((part.since, part.since_ms));
+    let own =
+        rules.reserve_start(filter).or_else(|| rules.id_start(filter).map(|position| (position, log.1)));
+    let (position, time_ms) = own.unwrap_or(log).max((rule.since, rule.since_ms));
     // A time repair leaves these times as they are.
     Ok((position, if header.repair == 0 { time_ms } else { time_ms.min(header.time_ms) }))
 }

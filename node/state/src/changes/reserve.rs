@@ -7,8 +7,8 @@
 //! Records move to a reserve because holds, backups and merges rely on one position below which the log is
 //! gone. Trimming each collection separately would need such a position for each.
 //!
-//! From format 6, even an empty reserve notes the last record that its collection has lost, and a split passes that on.
-//! A watcher of a quiet collection can therefore resume however far the log has been trimmed.
+//! From format 6, even an empty reserve notes the last record that its collection has lost, and splits and merges pass
+//! that on. A watcher of a quiet collection can therefore resume however far the log has been trimmed.
 
 use std::collections::BTreeMap;
 
@@ -17,9 +17,10 @@ use borough_proto::wire::{self, ChangeFilter};
 use bytes::Bytes;
 use prost::Message;
 
+use super::lost_ids::LostIds;
 use super::read::page_of;
 use super::retention::Outline;
-use super::{Query, Rules, decode, record_range};
+use super::{Query, Rules, decode, hash_of, record_range};
 use crate::apply::bytes_u64;
 use crate::store::{KeyRange, StoreError};
 use crate::{Apply, Header, View, keys};
@@ -40,6 +41,9 @@ pub(super) struct Reserves {
     pub floor: Mark,
     #[prost(btree_map = "uint32, message", tag = "2")]
     collections: BTreeMap<u32, Reserve>,
+    /// Reads of one id use no reserve, so a record counts here as soon as it leaves the log. Format 6.
+    #[prost(message, optional, tag = "1710")]
+    pub ids: Option<LostIds>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -53,17 +57,49 @@ struct Reserve {
     /// No record is left up to this position. Scans start there, past the engine's tombstones.
     #[prost(uint64, tag = "3")]
     cleared: u64,
+    /// The newest record that it has taken. Format 6.
+    #[prost(message, optional, tag = "1711")]
+    newest: Option<Mark>,
 }
 
 impl Reserves {
     /// Without their records, which all lie at or before `trimmed` and now count as lost.
     pub(super) fn emptied(&self, trimmed: Mark) -> Self {
         let emptied = |own: &Reserve| Reserve {
-            dropped: if own.bytes > 0 { trimmed } else { own.dropped },
+            dropped: if own.bytes > 0 { own.dropped.max(own.newest.unwrap_or(trimmed)) } else { own.dropped },
             ..Reserve::default()
         };
         let collections = self.collections.iter().map(|(&id, own)| (id, emptied(own))).collect();
-        Self { floor: self.floor, collections }
+        Self { floor: self.floor, collections, ids: self.ids.clone() }
+    }
+
+    /// What a source with the reserves `own` has lost of the collections in `joined`. Its log is gone up to `trimmed`.
+    pub(super) fn of_source(own: Option<&Self>, trimmed: Mark, joined: &Rules) -> Self {
+        let mut lost =
+            own.map_or_else(|| Self { floor: trimmed, ..Self::default() }, |own| own.emptied(trimmed));
+        lost.collections.retain(|id, _| joined.collections.contains_key(id));
+        lost.ids.get_or_insert_with(|| LostIds::unknown_through(trimmed.position));
+        lost
+    }
+
+    /// These losses from before the merge at the position `merge`, together with the `later` ones.
+    pub(super) fn followed_by(&self, later: Option<&Self>, merge: u64) -> Self {
+        let Some(mut all) = later.cloned() else { return self.clone() };
+        // A floor at the merge only stands for the losses before it.
+        all.floor = if all.floor.position > merge { all.floor.max(self.floor) } else { self.floor };
+        for (&id, own) in &self.collections {
+            all.note(id, own.dropped);
+        }
+        all.ids = all.ids.take().zip(self.ids.as_ref()).map(|(mut ids, earlier)| {
+            ids.extend_back(earlier, merge);
+            ids
+        });
+        all
+    }
+
+    fn note(&mut self, collection: u32, lost: Mark) {
+        let own = self.collections.entry(collection).or_default();
+        own.dropped = own.dropped.max(lost);
     }
 }
 
@@ -101,6 +137,12 @@ impl Rules {
         let dropped = reserves.collections.get(&collection).map(|own| own.dropped).unwrap_or_default();
         let start = dropped.max(reserves.floor);
         Some((start.position, start.time_ms))
+    }
+
+    /// If `filter` asks for one id, and its losses are noted: the position after which the log has all its records.
+    pub(super) fn id_start(&self, filter: &ChangeFilter) -> Option<u64> {
+        let id = filter.partition.as_deref().filter(|_| !filter.all)?;
+        Some(self.reserves.as_ref()?.ids.as_ref()?.start(id))
     }
 
     /// What each recorded collection keeps at least.
@@ -166,7 +208,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn shares_limit(&self) -> bool {
         self.header.has(Feature::ChangeShares)
             && self.rules.collections.len() > 1
-            && self.rules.history.is_none()
+            && self.rules.history.as_ref().is_none_or(|merge| merge.position <= self.header.changes_trimmed)
     }
 
     /// Takes the oldest record of the log as it is trimmed. Returns whether it is kept.
@@ -186,6 +228,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let fits = self.sizes.of(record.collection).changes_bytes + bytes <= self.rules.share();
         if fits {
             own.bytes += bytes;
+            own.newest = self.header.has(Feature::SeparateExpiry).then_some(record.mark());
             self.overlay.put(reserved_key(record.collection, key), Bytes::copy_from_slice(value));
         } else {
             own.dropped = record.mark();
@@ -195,7 +238,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Notes that the oldest record of the log is trimmed without being offered to a reserve.
     pub(super) fn note_lost(&self, reserves: &mut Option<Reserves>, record: &Outline) {
-        // Positions from before a merge are in no common order, so they all expire together.
+        // Positions from before a merge are in no common order, so only the parts of its history can note them.
         let merged = self
             .rules
             .history
@@ -206,11 +249,31 @@ impl<V: View + ?Sized> Apply<'_, V> {
         {
             let floor = self.trimmed().max(merged.unwrap_or_default());
             let reserves = reserves.get_or_insert_with(|| Reserves { floor, ..Reserves::default() });
-            if self.rules.collections.contains_key(&record.collection) {
-                reserves.collections.entry(record.collection).or_default().dropped = record.mark();
-            }
+            self.note_collection(reserves, record);
         } else if let Some(reserves) = reserves {
             reserves.floor = record.mark();
+        }
+    }
+
+    pub(super) fn note_collection(&self, reserves: &mut Reserves, record: &Outline) {
+        if self.rules.collections.contains_key(&record.collection) {
+            reserves.note(record.collection, record.mark());
+        }
+    }
+
+    /// Notes the id of the oldest record of the log, which is being trimmed and has the key `key`.
+    pub(super) fn note_id(&self, reserves: &mut Reserves, key: &[u8], record: &Outline) {
+        if !self.header.has(Feature::SeparateExpiry) {
+            return;
+        }
+        let merge = self.rules.history.as_ref().map_or(0, |merge| merge.position);
+        let ids = reserves
+            .ids
+            .get_or_insert_with(|| LostIds::unknown_through(self.header.changes_trimmed.max(merge)));
+        // No watcher misses what was recorded only for a backup.
+        let is_watched = record.images.is_some() || self.rules.collections.contains_key(&record.collection);
+        if let Some(hash) = hash_of(key).filter(|_| is_watched) {
+            ids.note(hash, record.mark().position);
         }
     }
 
@@ -246,6 +309,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                     bytes: own.bytes.saturating_sub(bytes),
                     dropped: own.dropped.max(mark),
                     cleared: mark.position,
+                    newest: own.newest,
                 };
                 removed.push(key);
             }

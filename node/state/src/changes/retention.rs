@@ -8,6 +8,7 @@ use borough_proto::wire::{self, Hold};
 use bytes::Bytes;
 use prost::Message;
 
+use super::lost_ids::{IDS_AS_WRITTEN_MAX, IDS_MAX};
 use super::reserve::{Mark, Reserves};
 use super::{Rules, decode, record_range};
 use crate::apply::{Apply, bytes_u64, subtract};
@@ -88,7 +89,7 @@ pub fn is_trim_due<V: View + ?Sized>(view: &V, header: Header, before_ms: u64) -
     let mut trial = begin(view, header);
     trial.rules = Rules::load(view, &header)?;
     let reserved = trial.rules.reserved_bytes();
-    trial.trim(before_ms, 1)?;
+    trial.trim(before_ms, 1, IDS_MAX)?;
     Ok(trial.header != header
         || trial.rules.reserved_bytes() != reserved
         || holds(view)?.iter().any(|(_, hold)| hold.until_ms <= header.time_ms))
@@ -139,7 +140,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 self.drop_hold(&name)?;
             }
         }
-        self.trim(before_ms, TRIM_BYTES_MAX)
+        self.trim(before_ms, TRIM_BYTES_MAX, IDS_MAX)
     }
 
     /// Called after every entry, with the size of the records before it.
@@ -156,11 +157,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
             return Ok(());
         }
         // Trim more than was added, so that an existing excess shrinks too.
-        self.trim(0, (bytes - bytes_before + step) * 2)
+        self.trim(0, (bytes - bytes_before + step) * 2, IDS_AS_WRITTEN_MAX)
     }
 
-    /// Removes the oldest records that are due, until `budget` bytes are gone.
-    fn trim(&mut self, before_ms: u64, budget: u64) -> Result<(), StoreError> {
+    /// Removes the oldest records that are due, until `budget` bytes are gone. Keeps notes of `ids_max` ids.
+    fn trim(&mut self, before_ms: u64, budget: u64, ids_max: usize) -> Result<(), StoreError> {
         if let Some(mut reserves) = self.rules.reserves.clone() {
             self.trim_reserves(&mut reserves, before_ms, budget)?;
             self.store_reserves(Some(reserves));
@@ -170,6 +171,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             return Ok(());
         };
         let (mut reserves, shares_limit) = (self.rules.reserves.clone(), self.shares_limit());
+        let mut history = self.rules.history.clone();
         let due = self.due_records(limits, before_ms, budget)?;
         for Due { key, value, record, why } in &due {
             let bytes = bytes_u64(key.len() + value.len());
@@ -177,10 +179,19 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 self.count_change(record.collection, -bytes.cast_signed());
             }
             let mut kept = false;
-            if shares_limit && *why != Why::Age {
+            let inherited = history.as_mut().and_then(|history| history.notes_for(key));
+            let notes = if let Some(notes) = inherited {
+                self.note_collection(notes, record);
+                Some(notes)
+            } else if shares_limit && *why != Why::Age {
                 kept = self.offer(&mut reserves, (key, value), record);
+                reserves.as_mut()
             } else {
                 self.note_lost(&mut reserves, record);
+                reserves.as_mut()
+            };
+            if let Some(notes) = notes {
+                self.note_id(notes, key, record);
             }
             match why {
                 Why::Age => self.swept.changes_aged += 1,
@@ -191,10 +202,19 @@ impl<V: View + ?Sized> Apply<'_, V> {
             (self.header.changes_trimmed, self.header.changes_trimmed_ms) =
                 (record.position, record.stamp_ms);
         }
+        if !due.is_empty() {
+            let mut ids = reserves.as_mut().and_then(|reserves| reserves.ids.as_mut());
+            if let Some(ids) = &mut ids {
+                ids.limit(ids_max);
+            }
+            if let Some(history) = &mut history {
+                history.limit_ids(ids_max, ids.as_deref());
+            }
+        }
         self.store_reserves(reserves);
-        if self.rules.history.as_ref().is_some_and(|history| history.position <= self.header.changes_trimmed)
-        {
-            self.edit_rules(|rules| rules.history = None);
+        let history = history.filter(|history| history.is_needed(self.header.changes_trimmed));
+        if history != self.rules.history {
+            self.edit_rules(|rules| rules.history = history);
         }
         for Due { key, value, .. } in due {
             self.overlay.remove(key);

@@ -35,7 +35,7 @@ pub struct Rules {
     pub all: Option<Rule>,
     #[prost(message, optional, tag = "4")]
     pub limits: Option<wire::ChangeLimits>,
-    /// Set while records from before a merge may be left.
+    /// Set while records from before a merge may be left. From format 6 it stays, to tell which are lost.
     #[prost(message, optional, tag = "5")]
     pub history: Option<History>,
     /// Set only by [`Self::for_read`]: where its part of that history was trimmed.

@@ -383,3 +383,67 @@ proptest! {
         }
     }
 }
+
+fn recording_in_format_6(bytes_max: u64) -> Vec<wire::Command> {
+    [recording(bytes_max), vec![wire::Command { format: format::V6, ..Default::default() }]].concat()
+}
+
+/// The positions that the watcher of `id` gets, or `None` if its position has expired.
+fn watch_id(shard: &Shard, id: &str, after: u64) -> Option<Vec<u64>> {
+    let filter = ChangeFilter { partition: Some(id.to_owned()), ..Default::default() };
+    let records = follow(shard, &mut query(after, 100, filter)).ok()?;
+    Some(records.iter().map(|record| record.position).collect())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn the_position_of_an_id_expires_only_with_a_record_of_that_id(
+        log in logs(recording_in_format_6(600)),
+        before_ms in 0..200_u64,
+    ) {
+        let mut shard = shard_after(log.clone());
+        let whole = shard_after([limits(u64::MAX, u64::MAX)].into_iter().chain(log.into_iter().skip(1)));
+        trim(&mut shard, 0, before_ms);
+        for record in follow(&whole, &mut query(0, 100, ChangeFilter::default())).unwrap() {
+            for after in [record.position - 1, record.position] {
+                let later = watch_id(&whole, &record.id, after).unwrap();
+                let is_kept = later.iter().all(|&position| position > shard.header().changes_trimmed);
+                prop_assert_eq!(watch_id(&shard, &record.id, after), is_kept.then_some(later));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_quiet_id_resumes_until_too_many_other_ids_have_lost_records() {
+    let mut shard = shard_after(recording_in_format_6(u64::MAX));
+    let start = end(&shard);
+    shard.op(1, put("gone", "{}"));
+    let created = end(&shard);
+    shard.op(1, delete("gone"));
+    (1..lost_ids::IDS_MAX).for_each(|id| drop(shard.op(1, put(&id.to_string(), "{}"))));
+    trim(&mut shard, 1000, 500);
+    assert_eq!(watch_id(&shard, "quiet", start), Some(vec![]));
+    assert_eq!(watch_id(&shard, "gone", created), None);
+
+    let later = end(&shard);
+    shard.op(1000, put("one more", "{}"));
+    trim(&mut shard, 2000, 1500);
+    assert_eq!(watch_id(&shard, "quiet", start), None, "it may be the id that was forgotten");
+    assert_eq!(watch_id(&shard, "gone", created), None);
+    assert_eq!(watch_id(&shard, "quiet", later), Some(vec![]));
+}
+
+#[test]
+fn writes_that_trim_keep_the_notes_small() {
+    let mut shard = shard_after(recording_in_format_6(600));
+    let start = end(&shard);
+    (0..100).for_each(|_| drop(shard.op(1, put("busy", "{}"))));
+    assert_eq!(["quiet", "busy"].map(|id| watch_id(&shard, id, start)), [Some(vec![]), None]);
+    (0..500).for_each(|id| drop(shard.op(1, put(&id.to_string(), "{}"))));
+    assert_eq!(watch_id(&shard, "0", start), None);
+    let rules = Rules::load(&shard.view, &shard.header()).unwrap();
+    assert!(rules.encoded_len() < 400, "{rules:?}");
+}

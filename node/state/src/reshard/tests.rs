@@ -2,6 +2,7 @@
 
 mod backlogs;
 mod seeds;
+mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
 use super::*;
-use crate::changes::{Query, Rules, Unreadable, read_page};
+use crate::changes::{Query, Rules, Unreadable, read_page, read_reserve};
 use crate::fault::defect::{Defect, PLANTED};
 use crate::subscriptions::Queues;
 use crate::tests::{Shard, command, dump, log_strategy, put, unit};
@@ -141,15 +142,26 @@ fn counters(shards: &[(HashRange, Shard)]) -> [u64; 6] {
 }
 
 /// Reads the feed of `range` in small pages, as a router does.
-fn feed(shard: &Shard, range: HashRange, mut after: Positions) -> Result<Vec<ChangeRecord>, Unreadable> {
+fn feed(shard: &Shard, range: HashRange, after: Positions) -> Result<Vec<ChangeRecord>, Unreadable> {
+    filtered_feed(shard, range, after, &ChangeFilter::default())
+}
+
+fn filtered_feed(
+    shard: &Shard,
+    range: HashRange,
+    mut after: Positions,
+    filter: &ChangeFilter,
+) -> Result<Vec<ChangeRecord>, Unreadable> {
     let (header, mut ranges, mut records) = (shard.header(), vec![range], Vec::new());
     while let Some(wanted) = ranges.pop() {
         let (range, rules) =
             Rules::load(&shard.view, &header).unwrap().for_read(wanted, after.lowest(wanted));
-        let (filter, through) = (ChangeFilter::default(), Positions::uniform(u64::MAX));
+        let (filter, through) = (filter.clone(), Positions::uniform(u64::MAX));
         let query = Query { range, filter, after: after.clone(), through, limit: 2, limit_bytes: usize::MAX };
-        query.check(&header, &rules, header.end_of(shard.index))?;
-        let page = read_page(&shard.view, &rules, &query, header.end_of(shard.index)).unwrap();
+        let end = header.end_of(shard.index);
+        query.check(&header, &rules, end)?;
+        let reserved = read_reserve(&shard.view, &header, &rules, &query, end).unwrap();
+        let page = reserved.unwrap_or_else(|| read_page(&shard.view, &rules, &query, end).unwrap());
         after.advance(range, page.position);
         ranges.extend((range.last < wanted.last).then(|| HashRange { first: range.last + 1, ..wanted }));
         ranges.extend(page.more.then_some(range));
