@@ -1,5 +1,6 @@
 //! Finds comparisons of an indexed array with a single value. They give the same result for every document, so
-//! `hiddenFrom != "kim"` would let everything pass.
+//! `hiddenFrom != "kim"` would let everything pass. Writes and definitions are refused for them. Queries get a warning
+//! from their documents instead, as they do without the index.
 
 use super::Expression;
 use super::expression::{Node, Test};

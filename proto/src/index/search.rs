@@ -46,13 +46,13 @@ use self::turns::Turn;
 use super::expression::Test;
 use super::filter::{Criteria, within, written_order};
 use super::path::{self, Found, Lookup, PerPath};
-use super::{Expression, Invalid, Projection, arrays, plan, row};
+use super::{Expression, Invalid, Projection, plan, row};
 use crate::ClusterMap;
 use crate::error::ProblemType;
 use crate::format::{self, Feature};
 use crate::http_api::{QueryPlan, QueryRequest};
 use crate::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
-use crate::problem::{FullProblem, ProblemKind};
+use crate::problem::FullProblem;
 use crate::wire::{self, IndexState, PathCheck, PathUse};
 use crate::work::Work;
 
@@ -191,11 +191,6 @@ impl Search {
         collection: &wire::CollectionInfo,
         partition: Option<&str>,
     ) -> Result<Selection, FullProblem> {
-        if let Some(detail) =
-            self.filter.as_ref().and_then(|filter| arrays::misuse(map, collection.id, filter))
-        {
-            return Err(FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new("filter", detail)));
-        }
         if partition.is_none() {
             self.forbid_range(collection)?;
         }

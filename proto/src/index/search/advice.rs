@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::fit::Fit;
 use super::scope::Scope;
-use super::terms::{Relation, Term, Terms};
+use super::terms::{Key, Relation, Term, Terms};
 use crate::format::Feature;
 use crate::http_api::{FieldType, Index};
 use crate::index::shape::{GUESSED_TYPES, suggested_name};
@@ -175,7 +175,9 @@ pub(super) fn hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
             }),
         }
     };
-    terms.list.iter().find_map(of_term).or_else(|| order_hint(scope, terms)).or_else(|| {
+    let of_key = |key: &&Key| indexed(scope, &key.path)?.array.then(|| arrays::explain(&key.path));
+    let of_order = || order_hint(scope, terms).or_else(|| terms.order.iter().find_map(of_key));
+    terms.list.iter().find_map(of_term).or_else(of_order).or_else(|| {
         let path = &terms.order.iter().find(|key| terms.has_element_of(&key.path))?.path;
         Some(format!("looks for an element of {path:?}, and an array has no order; remove it from orderBy"))
     })
@@ -183,14 +185,13 @@ pub(super) fn hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
 
 /// Likewise for an order, which would leave the documents unsorted.
 pub(super) fn order_hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
-    terms.order.iter().map(|key| key.path.as_str()).find_map(|path| match indexed(scope, path) {
-        Some(field) => field.array.then(|| arrays::explain(path)),
-        None => order_meant_by(path).map(|meant| {
-            format!(
-                "no index has a field named {path:?}; for a direction, write {meant:?}. \
-                 If the field really has that name, create an index on it"
-            )
-        }),
+    let paths = terms.order.iter().map(|key| key.path.as_str());
+    paths.filter(|path| indexed(scope, path).is_none()).find_map(|path| {
+        let meant = order_meant_by(path)?;
+        Some(format!(
+            "no index has a field named {path:?}; for a direction, write {meant:?}. \
+             If the field really has that name, create an index on it"
+        ))
     })
 }
 

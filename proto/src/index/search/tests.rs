@@ -25,7 +25,7 @@ fn in_url(filter: &str, order_by: &str) -> Result<UrlPlan, FullProblem> {
 }
 
 #[test]
-fn an_indexed_array_is_never_compared_with_a_value() {
+fn comparing_an_indexed_array_with_a_value_stops_a_write_but_no_query() {
     let (ready, building) = (map(IndexState::Ready), map(IndexState::Building));
     let wrong = r#"tags NOT IN ("kim"); tags != "kim"; tags = "kim"; NOT tags > "a"; tags:"a" AND tags != "b"
         (a = 1 OR tags IN (null, "kim"))"#;
@@ -34,18 +34,17 @@ fn an_indexed_array_is_never_compared_with_a_value() {
         for condition in conditions.split([';', '\n']) {
             let mut op = wire::Op::default();
             op.options.get_or_insert_default().condition = Some(condition.to_owned());
-            for refusal in [
-                posted(&ready, &format!(r#"board = "x" AND {condition}"#), "", false).err(),
-                posted(&ready, condition, "", true).err(),
-                check_conditions(&ready, std::slice::from_ref(&op)).err(),
-            ] {
-                let explained =
-                    refusal.map(|problem| (problem.status, problem.detail.contains("tags:VALUE")));
-                assert_eq!(explained, is_refused.then_some((400, true)), "{condition}");
-            }
-            assert!(posted(&building, condition, "", true).is_ok(), "{condition}");
+            let refusal = check_conditions(&ready, std::slice::from_ref(&op)).err();
+            let explained = refusal.map(|problem| (problem.status, problem.detail.contains("tags:VALUE")));
+            assert_eq!(explained, is_refused.then_some((400, true)), "{condition}");
+            assert!(check_conditions(&building, std::slice::from_ref(&op)).is_ok(), "{condition}");
+            let narrowed = posted(&ready, &format!(r#"board = "x" AND {condition}"#), "", false).unwrap();
+            assert!(!narrowed.select.filter.is_empty(), "{condition}");
+            assert!(posted(&ready, condition, "", true).is_ok(), "{condition}");
         }
     }
+    assert!(posted(&ready, "", "tags", true).unwrap().sorts());
+    assert!(posted(&ready, "", "tags", false).unwrap_err().detail.contains("tags:VALUE"));
 }
 
 #[test]
