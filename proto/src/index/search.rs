@@ -111,7 +111,7 @@ pub struct Selection {
     pub(crate) is_partition_inferred: bool,
     /// Only on the first page.
     pub(crate) omission: Option<Omission>,
-    /// The first page without an index, in case this one cannot give the same result.
+    /// The first page as the nodes would sort it, in case this one cannot give the same result.
     pub(crate) sorted_instead: Option<Box<Selection>>,
     /// The nodes sort the matches by these keys, and ranks are those of the sort.
     pub(crate) sort: Option<wire::Sort>,
@@ -262,8 +262,11 @@ impl Search {
         // A sort leaves out nothing, and may read more rows than `skip` or `totalSize` may read in an index.
         let may_differ = selection.omission.is_some() || selection.skip > 0 || selection.total_size;
         let is_ordered_by_index = selection.index.is_some() && selection.sort.is_none() && by_key.is_none();
-        if may_differ && is_ordered_by_index && partition.is_some() && token.is_none() {
-            selection.sorted_instead = scope.unordered().map(|found| {
+        if may_differ && is_ordered_by_index && token.is_none() {
+            // Outside a partition, the query works without this index only if something else finds its matches.
+            let index = selection.scan.index;
+            let other = scope.unordered().filter(|found| partition.is_some() || found.scan.index != index);
+            selection.sorted_instead = other.map(|found| {
                 let mut sorted = scope.sorted(found);
                 self.add_checks(&scope, &mut sorted);
                 Box::new(sorted)

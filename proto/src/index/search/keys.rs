@@ -31,7 +31,8 @@ impl Search {
         collection: &wire::CollectionInfo,
     ) -> Option<Result<Selection, FullProblem>> {
         let terms = Terms::new(self.filter.as_ref(), &[]);
-        let mut fields = map.indexes_of(collection.id).flat_map(|index| &index.fields);
+        let ready = map.indexes_of(collection.id).filter(|index| index.state() == IndexState::Ready);
+        let mut fields = ready.flat_map(|index| &index.fields);
         let has_other_spellings = terms.says_time("id")
             || fields.any(|field| {
                 field.path == "id" && (field.ignore_case || field.kind() == wire::FieldKind::Timestamp)

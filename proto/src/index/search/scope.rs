@@ -131,7 +131,8 @@ impl<'a> Scope<'a> {
 
     /// The only ids that can match. Only in an unsorted collection is a document's own `id` always its key.
     pub fn ids(&self, terms: &Terms<'_>) -> Option<BTreeSet<String>> {
-        let mut fields = self.usable.iter().flat_map(|index| &index.fields);
+        let ready = self.usable.iter().filter(|index| index.state() == IndexState::Ready);
+        let mut fields = ready.flat_map(|index| &index.fields);
         if self.collection.sort_key
             || self.partition.is_some()
             || self.search.exact

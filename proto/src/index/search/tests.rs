@@ -465,3 +465,25 @@ fn a_filter_on_one_id_reads_that_partition_unless_the_collection_serves_it() {
         assert_eq!(found, expected, "{request}");
     }
 }
+
+#[test]
+fn an_index_that_is_being_built_refuses_no_lookup_by_id() {
+    let index = wire::IndexInfo::from(IndexDefinition::new([IndexField::string("id").ignore_case()]));
+    let map = ClusterMap::try_from(wire::ClusterMap { indexes: vec![index], ..Default::default() }).unwrap();
+    assert!(posted(&map, r#"id = "a""#, "", false).unwrap().ids.is_some());
+    let items = planned(&map, None, json!({"filter": r#"id = "a""#})).unwrap();
+    assert_eq!(items.partition.as_deref(), Some("a"));
+}
+
+#[test]
+fn a_total_falls_back_on_the_index_that_served_it_before() {
+    let by_owner = wire::IndexInfo::from(IndexDefinition::new([IndexField::string("owner")]));
+    let ordered =
+        wire::IndexInfo::from(IndexDefinition::new([IndexField::string("owner"), IndexField::number("at")]));
+    for (indexes, expected) in [(vec![by_owner, ordered.clone()], Some(1)), (vec![ordered], None)] {
+        let request = json!({"filter": r#"owner = "a""#, "orderBy": "at", "totalSize": true});
+        let selection = planned(&current(indexes), None, request).unwrap();
+        assert!(!selection.sorts());
+        assert_eq!(selection.sorted_instead.map(|sorted| sorted.scan.index), expected);
+    }
+}
