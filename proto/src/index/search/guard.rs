@@ -47,7 +47,8 @@ impl Selection {
             guard.required = filter.paths_passed_by_null();
         }
         for field in KEY_FIELDS {
-            // Within one partition, a test of `id` can only be meant for the items' own.
+            // Within one partition, a test of `id` can only be meant for the items' own. If the filter has named the
+            // partition, no match stores another string there.
             if is_sorted && is_lenient(request) && (field == "sort" || partition.is_none()) {
                 let tests = filter.tests_of(field).into_iter();
                 guard.key_tests.extend(tests.map(|condition| KeyTest { field, condition }));
@@ -86,29 +87,27 @@ impl Guard {
 
 #[cfg_attr(not(feature = "exchange"), allow(dead_code))]
 impl KeyTest {
-    /// Items may have fields of their own with these names. One is taken for an old key only in an item that stores
-    /// both, which is what a read adds, or if another match has its key there.
+    /// An old key cannot be told from a field of the item's own, and a wrong refusal does less harm than a wrong deletion.
     fn copy_in<'a>(&self, page: &'a [wire::Document]) -> Option<&'a wire::Document> {
-        let holds_keys = page.iter().any(|item| {
-            let key = if self.field == "id" { Some(item.id.as_str()) } else { item.sort.as_deref() };
-            Source::from(item).added(self.field).is_some() || self.stored(item).as_deref() == key
-        });
         page.iter().find(|&item| {
             let source = Source::from(item);
-            // An item's own id often is its sort key.
-            self.stored(item).is_some_and(|text| item.sort.as_ref() != Some(&text))
-                && (holds_keys || item.flags & ADDS_KEY == 0)
+            // An item's own id often is its sort key. So is that of a copy with swapped keys, but its `sort` shows it.
+            let is_own = stored(item, "id") == item.sort
+                && (stored(item, "sort").is_none() || stored(item, "sort") == item.sort);
+            stored(item, self.field).is_some()
+                && !is_own
                 && self.condition.matches_stored(source)
                 && !self.condition.matches_stored(Source { flags: ADDS_KEY, ..source })
         })
     }
+}
 
-    /// A read adds only strings.
-    fn stored(&self, item: &wire::Document) -> Option<String> {
-        let Found::Value(json) = path::find(&item.body, self.field) else { return None };
-        let Value::Text(text) = Value::from_json(json)? else { return None };
-        Some(text.into_owned())
-    }
+/// A read adds only strings.
+#[cfg_attr(not(feature = "exchange"), allow(dead_code))]
+fn stored(item: &wire::Document, field: &str) -> Option<String> {
+    let Found::Value(json) = path::find(&item.body, field) else { return None };
+    let Value::Text(text) = Value::from_json(json)? else { return None };
+    Some(text.into_owned())
 }
 
 #[cfg(test)]
@@ -125,8 +124,10 @@ mod tests {
             (r#"sort IN ("1a") OR n = 1"#, r#"{"sort":"1a"} {}"#, true),
             (r#"sort > "1""#, r#"{"id":"acme","sort":"1a"}"#, false),
             (r#"sort = "3a" OR n = 1"#, r#"{"id":"acme","sort":"1a"}"#, false),
-            (r#"sort = "1a""#, r#"{"sort":"1a"}"#, false),
-            (r#"id = "other""#, r#"{"id":"other"}"#, false),
+            (r#"sort = "1a""#, r#"{"sort":"1a"}"#, true),
+            (r#"id = "other""#, r#"{"id":"other"}"#, true),
+            (r#"id = "2a""#, r#"{"id":"2a","sort":"acme"}"#, true),
+            (r#"id = "2a""#, r#"{"id":"2a"}"#, false),
             (r#"id = "2a""#, r#"{"id":"2a","sort":"2a"}"#, false),
             ("sort = 1", r#"{"id":"acme","sort":1}"#, false),
         ] {
