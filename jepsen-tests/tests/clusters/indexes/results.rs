@@ -84,6 +84,15 @@ async fn filters_on_one_id(http: &Http) -> Result<()> {
     http.post("/v1/replies:query", &own).refused(ProblemKind::NO_INDEX).await?;
     own["scan"] = json!(true);
     check_eq!(sorts(http, "replies", &own).await?, ["1"]);
+
+    // Nor can it once it has items, although it still answers for the ids that no other item stores.
+    http.put("/v1/replies/r1/2", &json!({})).expect(201).await?;
+    http.put("/v1/replies/other/3", &json!({})).expect(201).await?;
+    check_eq!(sorts(http, "replies", &own).await?.len(), 2);
+    own["scan"] = json!(false);
+    http.post("/v1/replies:query", &own).refused(ProblemKind::NO_INDEX).await?;
+    http.get(r#"/v1/replies:count?filter=id="r1""#).expect(400).await?;
+    check_eq!(sorts(http, "replies", &json!({"filter": r#"id = "other""#})).await?, ["3"]);
     Ok(())
 }
 

@@ -56,9 +56,7 @@ impl<C: ReadContext> Reader<'_, C> {
                 return Ok(Err(too_slow(&plan.selection)));
             }
         }
-        if groups.count() == 0
-            && let Some(problem) = Box::pin(self.refusal_for_own_ids(&plan.selection)).await
-        {
+        if let Some(problem) = Box::pin(self.refusal_for_own_ids(&plan.selection, groups.count() > 0)).await {
             return Ok(Err(problem));
         }
         let mut warnings = match self.review(&plan.selection, &walk.checks, groups.count() > 0).await? {

@@ -2,22 +2,28 @@
 
 use tokio::time::{Instant, timeout_at};
 
-use super::{ReadContext, Reader};
+use super::{ForwardError, ReadContext, Reader, Why, failure};
 use crate::index::path::{self, Found};
 use crate::index::row::partition_prefix;
 use crate::index::search::{Omission, Selection, UrlPlan};
 use crate::index::value::Value;
 use crate::index::{Expression, Invalid};
 use crate::problem::{FullProblem, ProblemKind};
-use crate::wire;
+use crate::{ShardId, wire};
 
 /// A sample divides these rows among the shards, so that it costs about as much as a page.
 const ROWS: usize = 256;
 const SHARD_ROWS_MIN: usize = 16;
 const SHARD_BYTES_MAX: u32 = 256 << 10;
-const SHARD_MATCHES_MAX: u32 = 8;
 /// It may take this part of the request's remaining time.
 const TIME_PART: u32 = 4;
+
+/// The matches among the first documents of some shards, cut down to the fields that were asked for.
+struct Sample {
+    matches: Vec<wire::Document>,
+    /// The shards have no further documents.
+    is_complete: bool,
+}
 
 impl<C: ReadContext> Reader<'_, C> {
     /// The warnings for the first page of a query that was given as URL parameters.
@@ -44,19 +50,32 @@ impl<C: ReadContext> Reader<'_, C> {
         omission: &Omission,
     ) -> Option<bool> {
         self.check_nodes(Expression::parse(&omission.filter).ok()?.format()).ok()?;
-        let select = wire::Select { filter: omission.filter.clone(), ..Default::default() };
-        Some(!self.first_matches(collection, partition, select).await?.is_empty())
+        let mut select = wire::Select { filter: omission.filter.clone(), ..Default::default() };
+        select.choices.extend(
+            partition
+                .map(|id| wire::Choice { values: vec![partition_prefix(id).into()], ..Default::default() }),
+        );
+        let shards = self.shards(partition).ok()?;
+        let sample = self.read_sample(collection, &shards, select).await?;
+        if sample.matches.is_empty() { sample.is_complete.then_some(false) } else { Some(true) }
     }
 
-    /// For a selection that has found nothing: the refusal if its filter named the partition, but may mean an `id` that
-    /// items of other partitions store.
-    pub(super) async fn refusal_for_own_ids(&mut self, selection: &Selection) -> Option<FullProblem> {
-        if !selection.is_partition_inferred {
-            return None;
-        }
+    /// For a selection whose filter has named the partition: the refusal if a scan may also find items of other
+    /// partitions, which store that `id`.
+    pub(super) async fn refusal_for_own_ids(
+        &mut self,
+        selection: &Selection,
+        has_matches: bool,
+    ) -> Option<FullProblem> {
+        let is_due = selection.is_partition_inferred && selection.after.is_none();
+        let id = selection.partition.as_deref().filter(|_| is_due)?;
+        // The query needs that shard anyway, and a large collection then involves no other.
+        let (home, mut shards) = (self.shard_of(id).ok()?, self.shards(None).ok()?);
+        shards.sort_by_key(|&shard| shard != home);
         let select = wire::Select { fields: vec!["id".to_owned()], ..Default::default() };
-        let found = self.first_matches(selection.scan.collection, None, select).await?;
-        found.iter().any(has_own_id).then(|| {
+        let sample = self.read_sample(selection.scan.collection, &shards, select).await?;
+        let mut own_ids = sample.matches.iter().filter_map(own_id);
+        own_ids.any(|own| own == id || !sample.is_complete || !has_matches).then(|| {
             let detail = "tests the \"id\" that these items store, and not their key; to find it, create an index on \
                           id or set \"scan\": true, and to read a partition, use /v1/{collection}/{id}:query";
             let problem = FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new("filter", detail));
@@ -64,52 +83,53 @@ impl<C: ReadContext> Reader<'_, C> {
         })
     }
 
-    /// Some matches of `select`, cut down to its fields. Empty if there is none, and `None` if a sample cannot tell.
-    async fn first_matches(
+    /// The same for a query that was given as URL parameters.
+    pub(super) async fn check_own_ids(
+        &mut self,
+        selection: &Selection,
+        has_matches: bool,
+    ) -> Result<(), ForwardError> {
+        let refusal = Box::pin(self.refusal_for_own_ids(selection, has_matches)).await;
+        refusal.map_or(Ok(()), |problem| Err(failure(ShardId(0), Why::Invalid, &problem.detail)))
+    }
+
+    /// `None` if a shard does not answer in time.
+    async fn read_sample(
         &mut self,
         collection: u32,
-        partition: Option<&str>,
+        shards: &[ShardId],
         mut select: wire::Select,
-    ) -> Option<Vec<wire::Document>> {
-        let shards = self.shards(partition).ok()?;
-        select.rows_max = u32::try_from((ROWS / shards.len().max(1)).max(SHARD_ROWS_MIN)).ok()?;
-        (select.bytes_max, select.projects) = (SHARD_BYTES_MAX, true);
-        select.choices.extend(
-            partition
-                .map(|id| wire::Choice { values: vec![partition_prefix(id).into()], ..Default::default() }),
-        );
+    ) -> Option<Sample> {
+        let rows = u32::try_from((ROWS / shards.len().max(1)).max(SHARD_ROWS_MIN)).ok()?;
+        (select.rows_max, select.bytes_max, select.projects) = (rows, SHARD_BYTES_MAX, true);
         let scan = wire::IndexScan {
             collection,
-            limit: SHARD_MATCHES_MAX,
+            limit: rows,
             limit_bytes: SHARD_BYTES_MAX,
             select: Some(Box::new(select)),
             ..Default::default()
         };
         let until = Instant::now() + self.deadline.saturating_duration_since(Instant::now()) / TIME_PART;
+        let mut sample = Sample { matches: Vec::new(), is_complete: true };
         // In a large collection, the first shard already has more than its part.
         let (first, others) = shards.split_at_checked(1)?;
         for asked in [first, others] {
             let scans: Vec<_> = asked.iter().map(|&shard| (shard, scan.clone())).collect();
-            if scans.is_empty() {
+            if scans.is_empty() || !sample.is_complete {
                 break;
             }
             let replies = timeout_at(until, self.scatter(&scans)).await.ok()?.ok()?;
-            let is_complete = replies.iter().all(|(_, reply)| reply.selected && reply.resume.is_none());
+            sample.is_complete = replies.iter().all(|(_, reply)| reply.selected && reply.resume.is_none());
             let items = replies.into_iter().flat_map(|(_, reply)| reply.items);
-            let found: Vec<_> = items.filter_map(|item| item.document).collect();
-            if !found.is_empty() {
-                return Some(found);
-            }
-            if !is_complete {
-                return None;
-            }
+            sample.matches.extend(items.filter_map(|item| item.document));
         }
-        Some(Vec::new())
+        Some(sample)
     }
 }
 
-/// Whether it stores another string as its `id`. A stored number does not keep a string from finding the key.
-fn has_own_id(document: &wire::Document) -> bool {
-    let Found::Value(json) = path::find(&document.body, "id") else { return false };
-    matches!(Value::from_json(json), Some(Value::Text(own)) if own != document.id.as_str())
+/// Another string that it stores as its `id`. A stored number does not keep a string from finding the key.
+fn own_id(document: &wire::Document) -> Option<String> {
+    let Found::Value(json) = path::find(&document.body, "id") else { return None };
+    let Value::Text(own) = Value::from_json(json)? else { return None };
+    (own != document.id.as_str()).then(|| own.into_owned())
 }

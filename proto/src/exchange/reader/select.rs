@@ -209,7 +209,15 @@ impl<C: ReadContext> Reader<'_, C> {
             UrlPlan::Range(plan) => self.page_of_range(plan, page_size).await,
             UrlPlan::Selection(selection) => {
                 selection.page_size = page_size;
-                self.page_after(&mut Run::new(selection), selection.after.clone()).await
+                let mut run = Run::new(selection);
+                let found = self.page_after(&mut run, selection.after.clone()).await?;
+                let checks = run.checks;
+                if selection.is_partition_inferred {
+                    self.check_own_ids(selection, !found.documents.is_empty()).await?;
+                    // No index vouches for the fields of its filter, so the warnings need what the documents have shown.
+                    selection.select.checks = checks;
+                }
+                Ok(found)
             }
         }
     }
@@ -243,11 +251,7 @@ impl<C: ReadContext> Reader<'_, C> {
                 let Some(ranges) = selection.ranges() else {
                     let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
                     let total = self.total(&mut run, false).await?.unwrap_or_default();
-                    if total == 0
-                        && let Some(problem) = Box::pin(self.refusal_for_own_ids(selection)).await
-                    {
-                        return Err(failure(ShardId(0), Why::Invalid, &problem.detail));
-                    }
+                    self.check_own_ids(selection, total > 0).await?;
                     return match self.review(selection, &run.checks, total > 0).await? {
                         Ok(warnings) => Ok(CountReply { count: total, warnings }),
                         Err(problem) => Err(failure(ShardId(0), Why::Invalid, &problem.detail)),
@@ -256,7 +260,8 @@ impl<C: ReadContext> Reader<'_, C> {
                 self.check_nodes(Feature::Queries.format())?;
                 let scan =
                     wire::IndexScan { collection, index: selection.scan.index, ranges, ..Default::default() };
-                self.sum(self.shards(selection.partition.as_deref())?, scan).await
+                let total = self.sum(self.shards(selection.partition.as_deref())?, scan).await?;
+                self.check_own_ids(selection, total > 0).await.map(|()| total)
             }
         };
         let count = count?;
@@ -293,8 +298,9 @@ impl<C: ReadContext> Reader<'_, C> {
         {
             result = Box::pin(self.select_as_planned(sorted)).await?;
         }
-        if result.as_ref().is_ok_and(|selected| selected.found.documents.is_empty())
-            && let Some(problem) = Box::pin(self.refusal_for_own_ids(selection)).await
+        let has_matches = result.as_ref().ok().map(|selected| !selected.found.documents.is_empty());
+        if let Some(has_matches) = has_matches
+            && let Some(problem) = Box::pin(self.refusal_for_own_ids(selection, has_matches)).await
         {
             return Ok(Err(problem));
         }
