@@ -71,6 +71,10 @@ async fn filters_on_one_id(http: &Http) -> Result<()> {
     let late = json!({"filter": r#"id = "acme" AND due > 97"#, "pageSize": 1});
     check_eq!(sorts(http, "tickets", &late).await?, ["98", "99"]);
     check_eq!(query(http, "tickets", &json!({"filter": r#"id = "none""#})).await?["items"], json!([]));
+    check_eq!(walk(http, "/v1/tickets?id=acme&pageSize=40", "sort").await?.len(), 100);
+    check_eq!(walk(http, "/v1/tickets?id=acme&due=10", "sort").await?, ["10"]);
+    check_eq!(walk(http, "/v1/tickets?id=other&orderBy=due", "sort").await?, ["10"]);
+    http.get("/v1/tickets?id=acme&limit=1").refused(ProblemType::BadParameter).await?;
     check_eq!(read(http, r#"/v1/tickets:count?filter=id="acme" AND closed=true"#, "count").await?, 50);
     check_eq!(
         borough(http, "count tickets --partition acme --filter closed=false", "", 0).await?.out,
@@ -91,6 +95,7 @@ async fn filters_on_one_id(http: &Http) -> Result<()> {
     check_eq!(sorts(http, "replies", &own).await?.len(), 2);
     own["scan"] = json!(false);
     http.post("/v1/replies:query", &own).refused(ProblemKind::NO_INDEX).await?;
+    http.get("/v1/replies?id=r1").expect(400).await?;
     http.get(r#"/v1/replies:count?filter=id="r1""#).expect(400).await?;
     check_eq!(sorts(http, "replies", &json!({"filter": r#"id = "other""#})).await?, ["3"]);
     Ok(())

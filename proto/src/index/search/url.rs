@@ -1,13 +1,15 @@
-//! Plans the queries of `GET` and `:count`, which one index must serve whole.
+//! Plans the queries of `GET` and `:count`, which one index must serve whole, unless they name a partition.
 //!
 //! Whatever a single range serves is planned as one. Nodes of every release can read that, and its tokens stay valid.
+
+use serde_json::json;
 
 use super::scope::Scope;
 use super::terms::Terms;
 use super::{Omission, Search, Selection, advice, bad, text_times};
 use crate::http_api::QueryRequest;
 use crate::index::expression::Test;
-use crate::index::filter::{Criteria, Operator};
+use crate::index::filter::{Comparison, Criteria, Operand, Operator};
 use crate::index::plan::{Plan, is_for_ranges};
 use crate::index::shape::Shape;
 use crate::index::value::Value;
@@ -25,11 +27,27 @@ pub enum UrlPlan {
 }
 
 impl UrlPlan {
-    /// `equal` has the `FIELD=VALUE` parameters.
+    /// `equal` has the `FIELD=VALUE` parameters. Where no index serves a filter on one id, it reads that partition.
     ///
     /// # Errors
     /// Those of [`Plan::new`].
     pub fn new(
+        map: &ClusterMap,
+        collection: &wire::CollectionInfo,
+        partition: Option<&str>,
+        (filter, order_by, equal): (&str, &str, &[(String, String)]),
+    ) -> Result<Self, FullProblem> {
+        let planned = Self::by_index(map, collection, partition, (filter, order_by, equal));
+        if planned.is_err()
+            && partition.is_none()
+            && let Some(selection) = in_named_partition(map, collection, filter, order_by, equal)
+        {
+            return Ok(Self::Selection(Box::new(selection)));
+        }
+        planned
+    }
+
+    fn by_index(
         map: &ClusterMap,
         collection: &wire::CollectionInfo,
         partition: Option<&str>,
@@ -117,6 +135,40 @@ impl UrlPlan {
             Self::Selection(selection) => selection.resume(token),
         }
     }
+}
+
+/// `None` if the query names no partition, or if the nodes would have to sort.
+fn in_named_partition(
+    map: &ClusterMap,
+    collection: &wire::CollectionInfo,
+    filter: &str,
+    order_by: &str,
+    equal: &[(String, String)],
+) -> Option<Selection> {
+    // The nodes test a filter's text, so the parameters become part of that.
+    let mut terms = Vec::new();
+    if !filter.trim().is_empty() {
+        if filter.len() > FILTER_BYTES_MAX || Expression::parse(filter).is_err() {
+            return None;
+        }
+        terms.push(format!("({filter})"));
+    }
+    for Comparison { field, operand, .. } in Criteria::parse("", "", equal).ok()?.comparisons {
+        let Operand::Parameter(text) = operand else { return None };
+        // Only an index tells a field from an unknown parameter, and gives it a type.
+        let indexed = map.indexes_of(collection.id).flat_map(|index| &index.fields);
+        let mut kinds = indexed.filter(|own| own.path == field && !own.array).map(wire::IndexField::kind);
+        let kind = kinds.find(|&kind| operand.as_kind(kind).is_some());
+        let value = match kind.or((field == "id").then_some(wire::FieldKind::String))? {
+            wire::FieldKind::String => json!(text).to_string(),
+            wire::FieldKind::Timestamp => format!("TIMESTAMP {}", json!(text)),
+            wire::FieldKind::Number | wire::FieldKind::Boolean => text.to_owned(),
+        };
+        terms.push(format!("{} = {value}", json!(field)));
+    }
+    let (filter, order_by) = (Some(terms.join(" AND ")), Some(order_by.to_owned()));
+    let search = Search::new(QueryRequest { filter, order_by, ..Default::default() }).ok()?;
+    search.plan_in_named_partition(map, collection)?.ok().filter(|selection| selection.sort.is_none())
 }
 
 fn is_no_index(problem: &FullProblem) -> bool {
