@@ -103,7 +103,7 @@ async fn filters_on_one_id(http: &Http) -> Result<()> {
 
 pub async fn omissions(http: &Http) -> Result<()> {
     indexed(http, "wares", &json!({"fields": [{"field": "price", "type": "number"}]})).await?;
-    load(http, "wares", (0..5).map(|price| json!({"price": price}))).await?;
+    load(http, "wares", (0..300).map(|price| json!({"price": price}))).await?;
     let mut body = json!({"orderBy": "price", "pageSize": 2, "strict": true});
     check_eq!(query(http, "wares", &body).await?["warnings"], Value::Null);
     http.put("/v1/wares/free", &json!({})).expect(201).await?;

@@ -1,4 +1,4 @@
-//! Reads a few documents to tell whether a plan misses matches that a scan would find.
+//! Reads a few documents, or counts them, to tell whether a plan misses matches that a scan would find.
 
 use tokio::time::{Instant, timeout_at};
 
@@ -8,6 +8,7 @@ use crate::index::row::partition_prefix;
 use crate::index::search::{Omission, Selection, UrlPlan};
 use crate::index::value::Value;
 use crate::index::{Expression, Invalid};
+use crate::limits::QUERY_ROWS_MAX;
 use crate::problem::{FullProblem, ProblemKind};
 use crate::{ShardId, wire};
 
@@ -42,7 +43,7 @@ impl<C: ReadContext> Reader<'_, C> {
         warnings
     }
 
-    /// Whether there is a document that `omission` leaves out. `None` if a sample cannot tell.
+    /// Whether there is a document that `omission` leaves out. `None` if it would cost too much to tell.
     pub(super) async fn omits(
         &mut self,
         collection: u32,
@@ -50,14 +51,30 @@ impl<C: ReadContext> Reader<'_, C> {
         omission: &Omission,
     ) -> Option<bool> {
         self.check_nodes(Expression::parse(&omission.filter).ok()?.format()).ok()?;
-        let mut select = wire::Select { filter: omission.filter.clone(), ..Default::default() };
-        select.choices.extend(
-            partition
-                .map(|id| wire::Choice { values: vec![partition_prefix(id).into()], ..Default::default() }),
-        );
+        let Some(id) = partition else {
+            let until = self.sample_deadline();
+            return timeout_at(until, Box::pin(self.lacks_rows(collection, omission))).await.ok()?;
+        };
+        let choices = vec![wire::Choice { values: vec![partition_prefix(id).into()], ..Default::default() }];
+        let select = wire::Select { filter: omission.filter.clone(), choices, ..Default::default() };
         let shards = self.shards(partition).ok()?;
         let sample = self.read_sample(collection, &shards, select).await?;
         if sample.matches.is_empty() { sample.is_complete.then_some(false) } else { Some(true) }
+    }
+
+    /// Whether the collection has more documents than the index orders. Shards store the first number, and remember most
+    /// of the second between counts. A concurrent write can make either answer wrong, which affects only a warning.
+    async fn lacks_rows(&mut self, collection: u32, omission: &Omission) -> Option<bool> {
+        let documents = self.count(collection, None).await.ok()?;
+        if documents > u64::from(QUERY_ROWS_MAX) {
+            return None;
+        }
+        let shards = self.shards(None).ok()?;
+        Some(self.sum(shards, (*omission.rows).clone()).await.ok()? < documents)
+    }
+
+    fn sample_deadline(&self) -> Instant {
+        Instant::now() + self.deadline.saturating_duration_since(Instant::now()) / TIME_PART
     }
 
     /// For a selection whose filter has named the partition: the refusal if a scan may also find items of other
@@ -109,7 +126,7 @@ impl<C: ReadContext> Reader<'_, C> {
             select: Some(Box::new(select)),
             ..Default::default()
         };
-        let until = Instant::now() + self.deadline.saturating_duration_since(Instant::now()) / TIME_PART;
+        let until = self.sample_deadline();
         let mut sample = Sample { matches: Vec::new(), is_complete: true };
         // In a large collection, the first shard already has more than its part.
         let (first, others) = shards.split_at_checked(1)?;

@@ -171,7 +171,7 @@ fn values_of(field: &IndexField, terms: &Terms<'_>) -> Option<Values> {
 }
 
 /// The positions of the values other than null that meet all of `ranges`.
-fn range(field: &IndexField, ranges: &[&Term<'_>]) -> (Vec<u8>, Vec<u8>) {
+pub(super) fn range(field: &IndexField, ranges: &[&Term<'_>]) -> (Vec<u8>, Vec<u8>) {
     let null = stored(field, encoded(&Value::Null, false));
     // No value starts with 0xff, inverted or not.
     let (mut start, mut end) =

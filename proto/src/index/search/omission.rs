@@ -2,20 +2,24 @@
 
 use serde_json::json;
 
+use super::fit;
 use crate::wire;
 
 /// Documents that a query leaves out only because an index serves it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Omission {
     /// Holds for those documents.
     pub filter: String,
+    /// Counts the other documents of a whole collection.
+    pub rows: Box<wire::IndexScan>,
     pub warning: String,
 }
 
 impl Omission {
     /// For a query that reads all of `index`. `None` if every document has a row there.
     pub(super) fn of(collection: &wire::CollectionInfo, index: &wire::IndexInfo) -> Option<Self> {
-        let path = index.fields.first()?.path.as_str();
+        let first = index.fields.first()?;
+        let path = first.path.as_str();
         if index.keeps_nulls || path == "id" || (path == "sort" && collection.sort_key) {
             return None;
         }
@@ -29,6 +33,13 @@ impl Omission {
             "orderBy without a filter leaves out any documents that lack {field}; to include them, {remedy}, \
              or if that is intended, give a :query the filter {field} != null"
         );
-        Some(Self { filter: format!("{field} = null"), warning })
+        let (start, end) = fit::range(first, &[]);
+        let rows = Box::new(wire::IndexScan {
+            collection: collection.id,
+            index: index.id,
+            ranges: vec![wire::PositionRange { start: start.into(), end: end.into() }],
+            ..Default::default()
+        });
+        Some(Self { filter: format!("{field} = null"), rows, warning })
     }
 }
