@@ -16,7 +16,7 @@ use std::cmp::Ordering;
 
 use smallvec::SmallVec;
 
-pub(super) use self::keys::encode_id;
+pub(super) use self::keys::{encode_id, number_of};
 
 use super::filter::Operator;
 use super::like::Pattern;

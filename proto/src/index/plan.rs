@@ -148,9 +148,10 @@ impl Plan {
     }
 }
 
-/// Whether a [`Plan`] may use it. Only a search can tell whether a partial index has all matches.
+/// Whether a [`Plan`] may use it. Only a search can tell whether a partial index has all matches, and
+/// knows the order of ids.
 pub(super) fn is_for_ranges(index: &wire::IndexInfo) -> bool {
-    index.is_plain() && index.condition.is_empty()
+    index.is_plain() && index.condition.is_empty() && !index.orders_ids
 }
 
 pub(super) fn building(index: &wire::IndexInfo) -> FullProblem {

@@ -12,6 +12,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
+use super::expression::encode_id;
 use super::global;
 use super::path::{Found, Lookup, PerPath, mistakes};
 use super::value::Value;
@@ -98,6 +99,11 @@ impl wire::IndexInfo {
     /// Whether its rows need claims, so that a write may involve other shards.
     pub fn has_claims(&self) -> bool {
         self.unique || self.global
+    }
+
+    /// Whether the rows have this field in the order of ids.
+    pub(super) fn has_ordered_ids(&self, field: &wire::IndexField) -> bool {
+        self.orders_ids && field.path == "id"
     }
 
     /// The most distinct elements of its array field.
@@ -195,7 +201,12 @@ pub fn rows_in<'a>(
             nulls += usize::from(value == Value::Null);
             for placed in &mut rows {
                 placed.row.complete = nulls == 0;
-                extend(placed, &|values| value.encode(field.ignore_case, values))?;
+                extend(placed, &|values| match &value {
+                    Value::Text(id) if index.has_ordered_ids(field) => {
+                        encode_id(id, field.ignore_case, values)
+                    }
+                    _ => value.encode(field.ignore_case, values),
+                })?;
             }
         }
     }

@@ -125,11 +125,25 @@ pub async fn ids(http: &Http) -> Result<()> {
 
     http.put("/v1/invoices/0a", &json!({})).expect(201).await?;
     let all: Vec<_> = (0..12).map(|n| json!(n.to_string())).chain([json!("0a")]).collect();
-    let mut body = json!({"orderBy": "id", "scan": true, "pageSize": 5});
-    for expected in all.chunks(5).chain([&all[..0]]) {
-        check_eq!(members(&query(http, "invoices", &body).await?, "id"), expected, "{body}");
-        body["filter"] = json!(format!("id > {}", json!(expected.last())));
-    }
+    page_by_id(http, "invoices", true, &all).await?;
+
+    indexed(http, "receipts", &json!({"fields": [{"field": "id"}]})).await?;
+    load(http, "receipts", (0..12).map(|_| json!({}))).await?;
+    http.put("/v1/receipts/0a", &json!({})).expect(201).await?;
+    page_by_id(http, "receipts", false, &all).await?;
+    check_eq!(walk(http, "/v1/receipts?orderBy=id&pageSize=5", "id").await?, all);
+    check_eq!(walk(http, "/v1/receipts?id=10", "id").await?, ["10"]);
+    check_eq!(read(http, "/v1/receipts:count?filter=id%3E=%229%22", "count").await?, 3);
+
     let update = json!({"add": {"n": 1}, "if": r#"id > "9""#});
     http.post("/v1/invoices/11:update", &update).expect(200).await.map(drop)
+}
+
+async fn page_by_id(http: &Http, collection: &str, scan: bool, all: &[Value]) -> Result<()> {
+    let mut body = json!({"orderBy": "id", "scan": scan, "pageSize": 5});
+    for expected in all.chunks(5).chain([&all[..0]]) {
+        check_eq!(members(&query(http, collection, &body).await?, "id"), expected, "{body}");
+        body["filter"] = json!(format!("id > {}", json!(expected.last())));
+    }
+    Ok(())
 }

@@ -40,7 +40,16 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> 
             let (state, round) = (IndexState::Building.into(), u32::from(map.has(Feature::BuildRounds)));
             let index_name = name(map, &wanted).filter(|_| map.has(Feature::NamedBuilds)).unwrap_or_default();
             let keeps_nulls = wanted.partition_scope && map.has(Feature::NullRows);
-            map.indexes.push(wire::IndexInfo { id, operation, state, round, keeps_nulls, ..wanted });
+            let orders_ids = wanted.may_order_ids(map);
+            map.indexes.push(wire::IndexInfo {
+                id,
+                operation,
+                state,
+                round,
+                keeps_nulls,
+                orders_ids,
+                ..wanted
+            });
             map.next_collection += 1;
             map.epoch += 1;
             let kind = OperationKind::Index.into();

@@ -162,9 +162,19 @@ fn is_ready(index: &IndexInfo) -> bool {
 }
 
 fn is_same_and_ready(index: &IndexInfo, wanted: &IndexInfo) -> bool {
-    let IndexInfo { id, collection, state, operation, round, keeps_nulls, .. } = *index;
+    let IndexInfo { id, collection, state, operation, round, keeps_nulls, orders_ids, .. } = *index;
     is_ready(wanted)
-        && *index == IndexInfo { id, collection, state, operation, round, keeps_nulls, ..wanted.clone() }
+        && *index
+            == IndexInfo {
+                id,
+                collection,
+                state,
+                operation,
+                round,
+                keeps_nulls,
+                orders_ids,
+                ..wanted.clone()
+            }
 }
 
 /// Creates those of the cut's indexes that are `due`, unless they exist.

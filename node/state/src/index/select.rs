@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 use borough_proto::index::row::{self, invert};
@@ -79,10 +79,15 @@ impl Selector {
             }
             combinations = longer;
         }
-        let runs = combinations
-            .into_iter()
-            .filter_map(|chosen| Run::new(&scan, chosen, select.after.as_ref()))
-            .collect();
+        let gap = select.gap.as_deref();
+        let spans =
+            [Some(&scan.start..gap.map_or(&scan.end, |gap| &gap.start)), gap.map(|gap| &gap.end..&scan.end)];
+        let mut runs = Vec::new();
+        for chosen in combinations {
+            let run =
+                |span: &Range<&Bytes>| Run::new(&scan, span.clone(), chosen.clone(), select.after.as_ref());
+            runs.extend(spans.iter().flatten().filter_map(run));
+        }
         select.rows_max = select.rows_max.min(QUERY_ROWS_MAX);
         select.bytes_max = select.bytes_max.min(QUERY_BYTES_MAX);
         let fold = Fold::of(&scan, &select)?;
@@ -94,7 +99,7 @@ impl Selector {
 
     /// A page of the rows from `scan.start` to `scan.end`.
     pub fn of_range(scan: wire::IndexScan) -> Self {
-        let runs = Run::new(&scan, Vec::new(), None).into_iter().collect();
+        let runs = Run::new(&scan, &scan.start..&scan.end, Vec::new(), None).into_iter().collect();
         let select = wire::Select { rows_max: u32::MAX, bytes_max: u32::MAX, ..Default::default() };
         Self {
             scan,
@@ -148,9 +153,10 @@ impl Selector {
 }
 
 impl Run {
-    /// `None` if nothing of it is left `after` that rank.
+    /// `span` is a part of the scan's range. `None` if nothing of it is left `after` that rank.
     fn new(
         scan: &wire::IndexScan,
+        span: Range<&Bytes>,
         mut chosen: Vec<(&wire::Choice, &Bytes)>,
         after: Option<&Bytes>,
     ) -> Option<Self> {
@@ -172,7 +178,7 @@ impl Run {
             rank.extend(value);
         }
         let key = |rest: &[u8]| Bytes::from([&prefix[..], &stored(rest, is_global)[..]].concat());
-        let (mut start, mut end) = (scan.start.to_vec(), (!scan.end.is_empty()).then(|| scan.end.to_vec()));
+        let (mut start, mut end) = (span.start.to_vec(), (!span.end.is_empty()).then(|| span.end.to_vec()));
         if let Some(after) = after {
             match after.strip_prefix(rank.as_slice()) {
                 Some(rest) if scan.reverse => {

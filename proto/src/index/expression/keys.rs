@@ -21,16 +21,28 @@ fn integer(key: &str) -> Option<Value<'static>> {
 
 /// The number of an id that consists of digits, perhaps after a minus sign. Unlike an [`integer`] it may start with
 /// zeros, so that `099` stays before `100`.
-fn number_of(id: &str) -> Option<i128> {
+pub(in crate::index) fn number_of(id: &str) -> Option<i128> {
     if id.len() > ID_BYTES_MAX || id.starts_with('+') { None } else { id.parse().ok() }
 }
 
 /// Appends bytes that sort in the order of ids.
-pub(in crate::index) fn encode_id(id: &str, out: &mut Vec<u8>) {
+pub(in crate::index) fn encode_id(id: &str, ignore_case: bool, out: &mut Vec<u8>) {
     if let Some(number) = number_of(id).and_then(|number| Decimal::parse(&number.to_string())) {
         Value::Number(number).encode(false, out);
     }
-    Value::Text(id.into()).encode(false, out);
+    Value::Text(id.into()).encode(ignore_case, out);
+}
+
+impl IdOrder {
+    /// Whether a query continues its order with this bound, which then follows the order of ids throughout.
+    pub(in crate::index) fn pages_with(self, operator: Operator, bound: &str) -> bool {
+        // The first page may ask for `id > ""`.
+        !bound.is_empty()
+            && matches!(
+                (self, operator),
+                (Self::Ascending, Operator::Greater) | (Self::Descending, Operator::Less)
+            )
+    }
 }
 
 /// The operator and the string of a range.
@@ -65,13 +77,8 @@ impl<'a> Found<'a, '_> {
         }
         let (operator, bound) = text_bound(test)?;
         let by_format = || Feature::IdOrder.is_in(self.subject.format).then_some(IdOrder::Numeric);
-        let is_paging = match self.field.id_order.or_else(by_format)? {
-            IdOrder::Stored => return None,
-            IdOrder::Numeric => false,
-            // The first page may ask for `id > ""`.
-            IdOrder::Ascending => operator == Operator::Greater && !bound.is_empty(),
-            IdOrder::Descending => operator == Operator::Less && !bound.is_empty(),
-        };
+        let id_order = self.field.id_order.or_else(by_format).filter(|&order| order != IdOrder::Stored)?;
+        let is_paging = id_order.pages_with(operator, bound);
         let order = match (number_of(document.id), number_of(bound)) {
             (Some(own), Some(other)) => own.cmp(&other).then_with(|| document.id.cmp(bound)),
             (Some(_), None) if is_paging => Ordering::Less,
@@ -129,7 +136,7 @@ mod tests {
         let ids = ["-3", "0", "007", "7", "9", "10", "099", "100", "+1", "0a", "2026-03-01", "a"];
         assert!(ids.is_sorted_by_key(|id| {
             let mut encoded = Vec::new();
-            super::encode_id(id, &mut encoded);
+            super::encode_id(id, false, &mut encoded);
             encoded
         }));
         for (place, id) in ids.into_iter().enumerate() {

@@ -1,19 +1,26 @@
 //! How one index serves a query: a set of values for each of its first fields, then a range and an order.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::terms::{Key, Relation, Term, Terms};
+use crate::index::expression::{encode_id, number_of};
 use crate::index::filter::Operator;
 use crate::index::plan::after;
 use crate::index::row::{claim_key, invert};
 use crate::index::value::Value;
 use crate::limits::{IN_VALUES_MAX, INDEX_FIELDS_MAX, INDEX_VALUE_BYTES_MAX};
-use crate::wire::{self, IndexField};
+use crate::wire::{self, IdOrder, IndexField};
 
 /// The encodings of the values that a field may have, in ascending order.
 type Values = BTreeSet<Vec<u8>>;
+
+/// The first bytes of the encodings of ids of digits, and of the other ids.
+const ID_TAGS: [u8; 2] = [4, 5];
+/// As text, every id of digits comes before this.
+const AFTER_DIGITS: &str = ":";
 
 pub(super) struct Fit<'a> {
     pub index: &'a wire::IndexInfo,
@@ -21,11 +28,15 @@ pub(super) struct Fit<'a> {
     /// The range of what follows the choices. An empty `end` is unbounded.
     pub start: Vec<u8>,
     pub end: Vec<u8>,
+    /// A part of that range without matches.
+    pub gap: Option<Range<Vec<u8>>>,
     pub reverse: bool,
     /// The filter excludes null in some field, so that every match has a row.
     pub narrows: bool,
-    /// Every row in the ranges matches.
+    /// It serves every term of the filter.
     pub is_whole: bool,
+    /// Every row in the ranges matches.
+    pub is_precise: bool,
     has_range: bool,
     /// The values of a lookup in a unique index.
     unique: Option<Vec<u8>>,
@@ -33,20 +44,30 @@ pub(super) struct Fit<'a> {
 
 impl<'a> Fit<'a> {
     pub fn new(index: &'a wire::IndexInfo, terms: &Terms<'_>) -> Option<Self> {
+        Self::with_id_order(index, terms, IdOrder::Numeric)
+    }
+
+    /// `ids` affects only the range.
+    pub fn with_id_order(index: &'a wire::IndexInfo, terms: &Terms<'_>, ids: IdOrder) -> Option<Self> {
         let terms = &terms.for_index(index);
         let (mut fixed, mut runs) = (Vec::new(), 1);
         for field in &index.fields {
-            let Some(values) = values_of(field, terms) else { break };
+            let Some(values) = values_of(field, terms, index.has_ordered_ids(field)) else { break };
             runs *= values.len().max(1);
             if runs > IN_VALUES_MAX {
                 break;
             }
             fixed.push((field, values));
         }
-        (0..=fixed.len()).rev().find_map(|count| Self::with(index, terms, fixed.get(..count)?))
+        (0..=fixed.len()).rev().find_map(|count| Self::with(index, terms, fixed.get(..count)?, ids))
     }
 
-    fn with(index: &'a wire::IndexInfo, terms: &Terms<'_>, fixed: &[(&IndexField, Values)]) -> Option<Self> {
+    fn with(
+        index: &'a wire::IndexInfo,
+        terms: &Terms<'_>,
+        fixed: &[(&IndexField, Values)],
+        ids: IdOrder,
+    ) -> Option<Self> {
         let free = index.fields.get(fixed.len()..)?;
         // Without an element to look for, a document has many rows or none.
         if free.iter().any(|field| field.array) {
@@ -80,7 +101,17 @@ impl<'a> Fit<'a> {
         // Unless the index keeps nulls, only some of the documents without the field have a row.
         let skips_nulls = !narrows && (!index.keeps_nulls || terms.excludes_null_from_order());
         let bounded = free.first().filter(|_| skips_nulls || !ranges.is_empty());
-        let (start, end) = bounded.map(|field| range(field, &ranges)).unwrap_or_default();
+        let (start, end, gap) = match bounded {
+            Some(field) if index.has_ordered_ids(field) && !ranges.is_empty() => {
+                let [first, second] = id_ranges(field, &ranges, ids);
+                (first.start, second.end, Some(first.end..second.start))
+            }
+            Some(field) => {
+                let (start, end) = range(field, &ranges, |_| false);
+                (start, end, None)
+            }
+            None => (Vec::new(), Vec::new(), None),
+        };
         let served = |(field, _): &(&IndexField, Values)| {
             if field.array {
                 1
@@ -104,15 +135,19 @@ impl<'a> Fit<'a> {
                 inverted: descending != field.descending,
             }
         };
+        let is_whole =
+            !terms.has_others && fixed.iter().map(served).sum::<usize>() + ranges.len() == terms.list.len();
+        let bounds_ids = index.orders_ids && terms.on("id").any(Term::is_range);
         Some(Self {
             index,
             choices: fixed.iter().enumerate().map(choice).collect(),
             start,
             end,
+            gap,
             reverse,
             narrows,
-            is_whole: !terms.has_others
-                && fixed.iter().map(served).sum::<usize>() + ranges.len() == terms.list.len(),
+            is_whole,
+            is_precise: is_whole && !bounds_ids,
             has_range: !ranges.is_empty(),
             unique: is_lookup
                 .then(|| fixed.iter().flat_map(|(_, values)| values).flatten().copied().collect()),
@@ -143,25 +178,35 @@ fn stored(field: &IndexField, mut value: Vec<u8>) -> Vec<u8> {
 }
 
 /// The values of `term` that are null or have the field's type. Others equal nothing.
-fn fitting(field: &IndexField, term: &Term<'_>) -> Values {
+fn fitting(field: &IndexField, term: &Term<'_>, as_ids: bool) -> Values {
     let values = term
         .values
         .iter()
         .filter(|value| term.is_time || value.kind().is_none_or(|kind| kind == field.kind()));
-    values.map(|value| encoded(value, field.ignore_case)).collect()
+    let encodings = values.map(|value| match value {
+        Value::Text(id) if as_ids => {
+            let mut bytes = Vec::new();
+            encode_id(id, field.ignore_case, &mut bytes);
+            bytes
+        }
+        _ => encoded(value, field.ignore_case),
+    });
+    encodings.collect()
 }
 
 /// `None` if the filter lists no values for the field.
-fn values_of(field: &IndexField, terms: &Terms<'_>) -> Option<Values> {
+fn values_of(field: &IndexField, terms: &Terms<'_>, as_ids: bool) -> Option<Values> {
     let relation = if field.array { Relation::Has } else { Relation::OneOf };
-    let mut values = fitting(field, terms.on(&field.path).find(|term| term.relation == relation)?);
+    let mut values = fitting(field, terms.on(&field.path).find(|term| term.relation == relation)?, as_ids);
     values.retain(|value| value.len() <= INDEX_VALUE_BYTES_MAX + 2 * INDEX_FIELDS_MAX);
     let null = encoded(&Value::Null, false);
     for term in terms.on(&field.path).filter(|_| !field.array) {
-        let others = fitting(field, term);
+        let others = fitting(field, term, as_ids);
         values.retain(|value| match term.relation {
             Relation::Has | Relation::Prefix => true,
             Relation::OneOf => others.contains(value),
+            // The nodes test it.
+            Relation::Range(_) if as_ids => *value != null,
             Relation::Range(operator) => {
                 *value != null && others.iter().any(|bound| operator.holds(value.cmp(bound)))
             }
@@ -170,8 +215,39 @@ fn values_of(field: &IndexField, terms: &Terms<'_>) -> Option<Values> {
     Some(values)
 }
 
-/// The positions of the values other than null that meet all of `ranges`.
-pub(super) fn range(field: &IndexField, ranges: &[&Term<'_>]) -> (Vec<u8>, Vec<u8>) {
+/// The positions of the ids of digits and of the other ids that may meet all of `ranges`, the lower ones first.
+fn id_ranges(field: &IndexField, ranges: &[&Term<'_>], order: IdOrder) -> [Range<Vec<u8>>; 2] {
+    let is_paging = |term: &Term<'_>| match (term.relation, term.values.as_slice()) {
+        (Relation::Range(operator), [Value::Text(bound)]) => order.pages_with(operator, bound),
+        _ => false,
+    };
+    // Ids of digits on both sides of any position can pass a comparison as text.
+    let bounds_digits = |term: &&Term<'_>| match (term.relation, term.values.as_slice()) {
+        (Relation::Range(Operator::Greater | Operator::AtLeast), [Value::Text(bound)]) => {
+            is_paging(term) || number_of(bound).is_some() || &**bound >= AFTER_DIGITS
+        }
+        _ => term.prefixes(field).iter().flatten().all(|prefix| prefix.as_str() >= AFTER_DIGITS),
+    };
+    let of_digits: Vec<_> = ranges.iter().copied().filter(bounds_digits).collect();
+    let within = |tag: u8, (start, end): (Vec<u8>, Vec<u8>)| {
+        let lowest = stored(field, vec![tag]);
+        let highest = after(&lowest);
+        let start = start.clamp(lowest, highest.clone());
+        let end = end.clamp(start.clone(), highest);
+        start..end
+    };
+    let [digits, others] = ID_TAGS;
+    let digits = within(digits, range(field, &of_digits, |_| true));
+    let others = within(others, range(field, ranges, is_paging));
+    if field.descending { [others, digits] } else { [digits, others] }
+}
+
+/// The positions of the values other than null that meet all of `ranges`. `is_id` says whose bounds are encoded as ids.
+pub(super) fn range(
+    field: &IndexField,
+    ranges: &[&Term<'_>],
+    is_id: impl Fn(&Term<'_>) -> bool,
+) -> (Vec<u8>, Vec<u8>) {
     let null = stored(field, encoded(&Value::Null, false));
     // No value starts with 0xff, inverted or not.
     let (mut start, mut end) =
@@ -188,7 +264,8 @@ pub(super) fn range(field: &IndexField, ranges: &[&Term<'_>]) -> (Vec<u8>, Vec<u
             start = start.max(one.min(other));
             continue;
         }
-        let (Relation::Range(operator), Some(bound)) = (term.relation, fitting(field, term).pop_first())
+        let (Relation::Range(operator), Some(bound)) =
+            (term.relation, fitting(field, term, is_id(term)).pop_first())
         else {
             return (end.clone(), end);
         };

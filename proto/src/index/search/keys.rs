@@ -82,16 +82,37 @@ impl Search {
     }
 }
 
+impl wire::IndexInfo {
+    /// Whether it gets rows in the order of ids, as a new index of `map`. Queries have one order of ids, so it follows
+    /// any index that has them as text. The catalog applies this (I5).
+    #[doc(hidden)]
+    pub fn may_order_ids(&self, map: &wire::ClusterMap) -> bool {
+        let mut siblings = map.indexes.iter().filter(|other| other.collection == self.collection);
+        map.has(Feature::IdOrder)
+            && self.has_field("id", wire::FieldKind::String)
+            && map.collections.iter().any(|info| info.id == self.collection && !info.sort_key)
+            && !siblings.any(Self::has_ids_as_text)
+    }
+
+    fn has_ids_as_text(&self) -> bool {
+        !self.orders_ids && self.has_field("id", wire::FieldKind::String)
+    }
+}
+
 impl Scope<'_> {
-    /// How its ids compare and sort. An index that has them as text decides, even where it is not used.
+    /// Whether the rows of `index` have all matches, in the right order, if ids compare like this.
+    pub(super) fn agrees_on_ids(&self, index: &wire::IndexInfo, order: IdOrder) -> bool {
+        !index.orders_ids || order != IdOrder::Stored
+    }
+
+    /// How its ids compare and sort. An index from before format 6 that has them as text decides, even where it is not used.
     pub(super) fn id_order(&self) -> IdOrder {
         let has_text = |index: &&wire::IndexInfo| {
             let is_in_condition = || {
                 !index.condition.is_empty()
                     && Expression::parse(&index.condition).is_ok_and(|own| own.bounds_id())
             };
-            index.state() == IndexState::Ready
-                && (index.has_field("id", wire::FieldKind::String) || is_in_condition())
+            index.state() == IndexState::Ready && (index.has_ids_as_text() || is_in_condition())
         };
         // In a sorted collection, a stored id need not be the key.
         if self.collection.sort_key || !self.map.has(Feature::IdOrder) || self.usable.iter().any(has_text) {

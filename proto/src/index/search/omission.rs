@@ -33,7 +33,7 @@ impl Omission {
             "orderBy without a filter leaves out any documents that lack {field}; to include them, {remedy}, \
              or if that is intended, give a :query the filter {field} != null"
         );
-        let (start, end) = fit::range(first, &[]);
+        let (start, end) = fit::range(first, &[], |_| false);
         let rows = Box::new(wire::IndexScan {
             collection: collection.id,
             index: index.id,

@@ -108,7 +108,9 @@ impl<'a> Scope<'a> {
     pub fn fits(&self, terms: &Terms<'_>) -> Vec<Fit<'a>> {
         let indexes =
             self.usable.iter().copied().filter(|index| index.partition_scope == self.partition.is_some());
-        let fits = indexes.filter_map(|index| Fit::new(index, terms));
+        let ids = self.id_order();
+        let indexes = indexes.filter(|index| self.agrees_on_ids(index, ids));
+        let fits = indexes.filter_map(|index| Fit::with_id_order(index, terms, ids));
         let mut fits: Vec<_> = fits.filter(|fit| terms.is_within(fit.index, &self.folded)).collect();
         // An inference must not change the case in which another index has served the query so far.
         let is_stated = |index: &IndexInfo| index.is_complete_for(self.search.filter.as_ref());
@@ -215,7 +217,7 @@ impl<'a> Scope<'a> {
                 .push(wire::Choice { values: vec![row::partition_prefix(id).into()], ..Default::default() });
             self.search.narrow_to_range(&mut scan);
         }
-        if let Some(filter) = filter.as_ref().filter(|_| !fit.as_ref().is_some_and(|fit| fit.is_whole)) {
+        if let Some(filter) = filter.as_ref().filter(|_| !fit.as_ref().is_some_and(|fit| fit.is_precise)) {
             let used: Vec<_> = index.into_iter().chain(used.iter().copied()).collect();
             let paths = filter.fields.iter().map(|field| field.path.clone());
             select.filter = request.filter.clone().unwrap_or_default();
@@ -225,6 +227,9 @@ impl<'a> Scope<'a> {
             (scan.index, scan.reverse) = (fit.index.id, fit.reverse);
             (scan.start, scan.end) = (fit.start.into(), fit.end.into());
             select.choices.extend(fit.choices);
+            select.gap = fit
+                .gap
+                .map(|gap| Box::new(wire::PositionRange { start: gap.start.into(), end: gap.end.into() }));
         }
         let fingerprint =
             xxh3_64_with_seed(&select.encode_to_vec(), xxh3_64_with_seed(&scan.encode_to_vec(), 0));

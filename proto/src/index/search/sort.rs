@@ -24,7 +24,7 @@ impl wire::SortKey {
         let json = if let Found::Value(json) = found { json } else { "" };
         let value = document.value_from(&self.path, || found);
         match value.or_else(|| Decimal::parse_to_compare(json).map(Value::Number)) {
-            _ if self.by_id => encode_id(document.id, out),
+            _ if self.by_id => encode_id(document.id, self.ignore_case, out),
             Some(value) => {
                 let instant = self.as_time.then(|| value.clone().indexed_as(wire::FieldKind::Timestamp));
                 instant.flatten().unwrap_or(value).encode(self.ignore_case, out);

@@ -487,3 +487,74 @@ fn a_total_falls_back_on_the_index_that_served_it_before() {
         assert_eq!(selection.sorted_instead.map(|sorted| sorted.scan.index), expected);
     }
 }
+
+/// As the catalog would add it to a collection of `map`.
+fn created(definition: IndexDefinition, sort_key: bool, map: &ClusterMap) -> wire::IndexInfo {
+    let collections = vec![wire::CollectionInfo { sort_key, ..Default::default() }];
+    let map = wire::ClusterMap { collections, ..map.wire().clone() };
+    let index = wire::IndexInfo::defined(definition, map.format);
+    wire::IndexInfo { orders_ids: index.may_order_ids(&map), ..index }
+}
+
+#[test]
+fn a_new_index_orders_ids_unless_another_has_them_as_text() {
+    let by_id = || IndexDefinition::new([IndexField::string("id")]);
+    let (empty, old) = (current([]), current([wire::IndexInfo::from(by_id())]));
+    assert!(created(by_id(), false, &empty).orders_ids);
+    assert!(!created(by_id(), true, &empty).orders_ids);
+    assert!(!created(by_id(), false, &old).orders_ids);
+    assert!(!created(by_id(), false, &map_of(&[])).orders_ids);
+    assert!(!posted(&old, "", "id", true).unwrap().sort.unwrap().keys[0].by_id);
+}
+
+#[test]
+fn an_index_on_id_gives_the_result_of_a_scan() {
+    let ids = ["-3", "0", "007", "7", "9", "10", "099", "100", "+1", "0a", "2026-03-01", "5a", "a"];
+    let document = |id: &str| wire::Document {
+        id: id.to_owned(),
+        flags: crate::document::DOCUMENT_ADD_ID,
+        body: Bytes::from_static(b"{}"),
+        ..Default::default()
+    };
+    let mut filters = vec![r#"id > """#.to_owned(), r#"id >= "10" AND id < "2027""#.to_owned()];
+    for id in ids {
+        filters.extend(["<", "<=", ">", ">="].map(|operator| format!(r#"id {operator} "{id}""#)));
+        filters.push(format!(r#"id LIKE "{id}%""#));
+        filters.push(format!(r#"id IN ("9", "10", "0a") AND id > "{id}""#));
+    }
+    for field in [IndexField::string("id"), IndexField::string("id").descending()] {
+        let map = current([created(IndexDefinition::new([field]), false, &current([]))]);
+        // The ids in the rows that the nodes read, in that order, each with whether they return it.
+        let read = |filter: &str, order_by: &str| -> Vec<(&'static str, bool)> {
+            let selection = posted(&map, filter, order_by, false).unwrap();
+            let (refinement, gap) =
+                (Refinement::new(&selection.select).unwrap(), selection.select.gap.as_deref());
+            let mut rows: Vec<_> =
+                ids.into_iter().filter_map(|id| Some((selection.rank_of(&document(id))?, id))).collect();
+            rows.retain(|(rank, _)| gap.is_none_or(|gap| !(&gap.start..&gap.end).contains(&rank)));
+            rows.sort();
+            if selection.scan.reverse {
+                rows.reverse();
+            }
+            rows.into_iter().map(|(_, id)| (id, refinement.matches(&document(id)))).collect()
+        };
+        for filter in &filters {
+            for order_by in ["id", "id desc"] {
+                let scanned =
+                    Refinement::new(&posted(&current([]), filter, order_by, true).unwrap().select).unwrap();
+                let mut expected: Vec<_> =
+                    ids.into_iter().filter(|id| scanned.matches(&document(id))).collect();
+                if order_by != "id" {
+                    expected.reverse();
+                }
+                let found: Vec<_> = read(filter, order_by)
+                    .into_iter()
+                    .filter_map(|(id, is_match)| is_match.then_some(id))
+                    .collect();
+                assert_eq!(found, expected, "{filter} by {order_by}");
+            }
+        }
+        assert_eq!(read(r#"id >= "9" AND id <= "10""#, "id"), [("9", true), ("10", true)]);
+        assert_eq!(read(r#"id > "5a""#, "id"), [("a", true)]);
+    }
+}
