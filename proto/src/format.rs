@@ -84,7 +84,8 @@ pub fn fallback(wanted: u32) -> Option<u32> {
 }
 
 /// What a new rule or index records as `defined_in`, in a cluster with this `format`. It is the last format that changed
-/// the meaning of definitions, so that a backup needs no newer cluster than its definitions do.
+/// the meaning of definitions, so that a backup needs no newer cluster than its definitions do. Only an index whose
+/// condition bounds `id` records a later one.
 pub(crate) fn of_new_definitions(format: u32) -> u32 {
     if Feature::VersionedDefinitions.is_in(format) { V5 } else { 0 }
 }

@@ -1,6 +1,6 @@
 //! Validation of index definitions, shared by routers and the catalog.
 
-use super::{Invalid, path, rules};
+use super::{Expression, Invalid, path, rules};
 use crate::format::Feature;
 use crate::http_api::{IndexDefinition, IndexField};
 use crate::limits::{
@@ -36,6 +36,9 @@ impl wire::IndexInfo {
         let has_doubtful = written().any(|path| !path::is_extended(path) && is_doubtful(path));
         let literal_paths = !has_doubtful && written().any(|path| is_doubtful(&path::canonical(path)));
         let index = Self::from(definition);
+        if Feature::IdOrder.is_in(format) && index.bounds_id() {
+            return Self { defined_in: Feature::IdOrder.format(), literal_paths, ..index };
+        }
         if Feature::VersionedDefinitions.is_in(format)
             && (has_doubtful || literal_paths || index.is_extended())
         {
@@ -43,6 +46,11 @@ impl wire::IndexInfo {
         } else {
             index
         }
+    }
+
+    /// Whether the meaning of its condition depends on the order of ids.
+    pub(super) fn bounds_id(&self) -> bool {
+        !self.condition.is_empty() && Expression::parse(&self.condition).is_ok_and(|own| own.bounds_id())
     }
 
     /// Whether it refuses the documents in which it would misread a field.

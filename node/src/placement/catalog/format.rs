@@ -97,6 +97,7 @@ fn features_of_index(index: &wire::IndexInfo) -> Vec<Feature> {
         (Feature::IndexOptions, !index.is_plain()),
         (Feature::ExtendedIndexes, index.is_extended()),
         (Feature::VersionedDefinitions, index.defined_in > 0),
+        (Feature::IdOrder, Feature::IdOrder.is_in(index.defined_in)),
     ])
 }
 

@@ -61,6 +61,14 @@ impl Expression {
         self.tests().into_iter().any(|(path, test)| path == "id" && text_bound(test).is_some())
     }
 
+    /// Whether it means something else in a query with this order than in a definition.
+    pub(in crate::index) fn pages_by_id(&self, order: IdOrder) -> bool {
+        let bounds = self.tests().into_iter().filter(|&(path, _)| path == "id");
+        bounds
+            .filter_map(|(_, test)| text_bound(test))
+            .any(|(operator, bound)| order.pages_with(operator, bound))
+    }
+
     #[must_use]
     pub(in crate::index) fn with_id_order(mut self, order: IdOrder) -> Self {
         self.fields.iter_mut().for_each(|field| field.id_order = Some(order));

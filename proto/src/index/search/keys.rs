@@ -102,16 +102,17 @@ impl wire::IndexInfo {
 impl Scope<'_> {
     /// Whether the rows of `index` have all matches, in the right order, if ids compare like this.
     pub(super) fn agrees_on_ids(&self, index: &wire::IndexInfo, order: IdOrder) -> bool {
-        !index.orders_ids || order != IdOrder::Stored
+        let has_numeric_bound = !self.collection.sort_key && Feature::IdOrder.is_in(index.defined_in);
+        if order == IdOrder::Stored {
+            return !index.orders_ids && !has_numeric_bound;
+        }
+        !has_numeric_bound || Expression::parse(&index.condition).is_ok_and(|own| !own.pages_by_id(order))
     }
 
     /// How its ids compare and sort. An index from before format 6 that has them as text decides, even where it is not used.
     pub(super) fn id_order(&self) -> IdOrder {
         let has_text = |index: &&wire::IndexInfo| {
-            let is_in_condition = || {
-                !index.condition.is_empty()
-                    && Expression::parse(&index.condition).is_ok_and(|own| own.bounds_id())
-            };
+            let is_in_condition = || !Feature::IdOrder.is_in(index.defined_in) && index.bounds_id();
             index.state() == IndexState::Ready && (index.has_ids_as_text() || is_in_condition())
         };
         // In a sorted collection, a stored id need not be the key.

@@ -558,3 +558,19 @@ fn an_index_on_id_gives_the_result_of_a_scan() {
         assert_eq!(read(r#"id > "5a""#, "id"), [("a", true)]);
     }
 }
+
+#[test]
+fn a_new_partial_index_bounds_ids_as_queries_do() {
+    let definition = IndexDefinition::new([IndexField::number("n")]).only_where(r#"id > "9""#);
+    let filter = r#"n = 1 AND id > "9""#;
+    let document = row::Source { id: "10", sort: None, flags: crate::document::DOCUMENT_ADD_ID, body: b"{}" };
+    for (defined_in, order) in [(format::V5, wire::IdOrder::Stored), (format::V6, wire::IdOrder::Numeric)] {
+        let index = wire::IndexInfo::defined(definition.clone(), defined_in);
+        assert_eq!(index.covers(document), order == wire::IdOrder::Numeric);
+        let map = current([index]);
+        assert_eq!(posted(&map, filter, "", true).unwrap().select.id_order(), order);
+        assert!(posted(&map, filter, "", false).is_ok());
+        // Paging would also find "0a", which the new index lacks.
+        assert_eq!(posted(&map, filter, "id", false).is_ok(), order == wire::IdOrder::Stored);
+    }
+}
