@@ -93,6 +93,7 @@ GENERATED_INDEXES = [
     (descending(NAME), AMOUNT),
     (LABELS,),
     (FLAG, descending(Field("id"))),
+    (Field("id"), TEXT),
 ]
 
 AT, DATES = Field("at", "timestamp"), Field("dates", "timestamp", array=True)

@@ -6,7 +6,7 @@ from dataclasses import replace
 from decimal import Decimal
 from random import Random
 
-from data import QUANTITY, SCALARS, SKUS, TIMES, VALUES, WORDS
+from data import QUANTITY, SCALARS, SKUS, TAGS, TIMES, VALUES, WORDS
 from exact import Json, Number, Scalar, number
 from model import (
     Collection,
@@ -147,12 +147,12 @@ class Generator:
         each = ... in steps(path)
         if operator == "IS":
             return Comparison(path, "IS", ("TIMESTAMP" if value in TIMES else random.choice(TYPES),))
-        if isinstance(value, str) and not each and path not in self.arrays and self.chance(0.4):
+        if isinstance(value, str) and not each and self.chance(0.4):
             return self.pattern(path, random.choice(["LIKE", "ILIKE"]), document, prefix=False)
         field = Field(path, "timestamp" if self.chance(0.8 if value in TIMES else 0.02) else "string")
         comparison = self.comparison(field, operator, document, SCALARS)
-        # An indexed array, or a path with `[]`, can be compared only with null.
-        if (each or path in self.arrays) and operator != ":" and comparison.values != (None,):
+        # A path with `[]` can be compared only with null.
+        if each and operator != ":" and comparison.values != (None,):
             return self.comparison(field, ":", document, SCALARS)
         return replace(comparison, operator="=") if each and operator == "IN" else comparison
 
@@ -298,7 +298,8 @@ class Generator:
         operands: list[Filter] = [self.filter(1)] * self.chance(0.6)
         if self.chance(0.3):
             term = Junction("AND", (Comparison("id", "=", (partition,)), *operands))
-            return Query(self.collection.name, "query", term, order, aims=("one partition",))
+            route: Route = "query" if order else random.choice(["query", "get"])
+            return Query(self.collection.name, route, term, order, aims=("one partition",))
         query = Query(self.collection.name, "query", operands[0] if operands else None, order, partition)
         if self.chance(0.6):
             return replace(query, aims=("ordered partition",) * bool(order))
@@ -337,6 +338,8 @@ class Generator:
 
     def ordered(self) -> Query:
         query, fields = self.unordered(), self.fields(self.random.choice([1, 1, 2, 3]))
+        # All arrays tie, whether or not they have an index.
+        fields = (TAGS,) * (TAGS.path in self.arrays and self.chance(0.1)) + fields
         order = tuple(replace(field, descending=self.chance(0.5)) for field in fields)
         return replace(query, order=order, aims=(*query.aims, "sorted scan" if query.scan else "sorted range"))
 

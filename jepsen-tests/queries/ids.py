@@ -7,8 +7,7 @@ from model import Collection, Comparison, Field, Filter, Junction, Not, Query, s
 
 def with_ids(query: Query, collection: Collection) -> Query:
     """Marks the fields and bounds that follow the order of ids. The request stays the same."""
-    fields = [field for index in collection.indexes for field in index.fields]
-    if collection.sorted or any((field.path, field.type) == ("id", "string") for field in fields):
+    if collection.sorted:
         return query
 
     def typed(field: Field) -> Field:

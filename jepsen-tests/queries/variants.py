@@ -10,13 +10,9 @@ UNUSED = Field("unused")
 
 
 def declarations(collection: Collection) -> list[Index]:
-    """Indexes that have only the documented effects of the collection's own: on case, times and the order of ids."""
+    """Indexes that have only the documented effects of the collection's own: on case and times."""
     fields = dict.fromkeys(replace(field, descending=False) for index in collection.indexes for field in index.fields)
-    return [
-        Index((UNUSED, field))
-        for field in fields
-        if field.ignore_case or field.type == "timestamp" or (field.path, field.type) == ("id", "string")
-    ]
+    return [Index((UNUSED, field)) for field in fields if field.ignore_case or field.type == "timestamp"]
 
 
 def without_index(query: Query) -> Query:
