@@ -48,9 +48,9 @@ export interface Size {
   maxBytes?: number;
 }
 
-/** A proxy that compresses responses weakens the tag. It still names the version, but would never match in a write. */
+/** A proxy that compresses responses adds `W/` or `-gzip` to the tag, which would then never match in a write. */
 function etagOf({ headers }: Reply): string | undefined {
-  return headers.get("etag")?.replace(/^W\//, "");
+  return headers.get("etag")?.replace(/^W\/|-\w+/g, "");
 }
 
 function version(key: KeyParts, reply: Reply): KeyParts & { etag: string; expires?: Date } {

@@ -102,11 +102,11 @@ test("concurrent updates with a function all count, and keep the expiry time", a
   await fails(cache.update("n", never, { signal: AbortSignal.timeout(200) }), "aborted");
 });
 
-test("versions still match behind a proxy that weakens ETags", async () => {
+test("versions still match behind a proxy that weakens ETags or adds the coding to them", async () => {
   const weakening: Fault = async (forward) => {
     const response = await forward();
     const [headers, etag] = [new Headers(response.headers), response.headers.get("etag")];
-    if (etag) headers.set("etag", `W/${etag}`);
+    if (etag) headers.set("etag", `W/${etag.slice(0, -1)}-gzip"`);
     return new Response(response.body, { status: response.status, headers });
   };
   const client = faulty(cluster.url, () => weakening);
