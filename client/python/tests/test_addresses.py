@@ -1,5 +1,6 @@
 """A router whose name has several addresses is reached although the first is silent or refuses."""
 
+import asyncio
 import socket
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -69,3 +70,20 @@ def test_addresses_share_the_deadline_and_a_failed_one_goes_last(
     assert tried == [silent, refusing, working]
     read(timeout=30)
     assert tried[3:] == [working]
+
+
+def test_asyncio_passes_silent_addresses_within_a_short_deadline(
+    cluster: Cluster, silent: int, monkeypatch: pytest.MonkeyPatch, id: str
+) -> None:
+    ports = [silent, silent, urlsplit(cluster.url).port]
+    found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", port)) for port in ports]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *arguments: found)
+
+    async def is_reached() -> bool:
+        async with borough.AsyncClient(f"http://localhost:{silent}", timeout=0.4) as db:
+            with suppress(borough.Unavailable):
+                return await db.collection("users").get(id) is None
+        return False
+
+    # A busy router may need several calls.
+    assert any(asyncio.run(is_reached()) for _ in range(100))

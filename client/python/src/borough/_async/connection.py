@@ -61,7 +61,9 @@ async def _connect_any(
     loop: asyncio.AbstractEventLoop, origin: Origin, deadline: float, options: dict[str, Any]
 ) -> tuple[asyncio.Transport, _Stream]:
     if isinstance(loop, asyncio.BaseEventLoop):
-        return await loop.create_connection(_Stream, origin.host, origin.port, happy_eyeballs_delay=0.25, **options)
+        # The usual delay before the next address could use up a short deadline.
+        delay = min(0.25, max(deadline - time.monotonic(), 0) / 8)
+        return await loop.create_connection(_Stream, origin.host, origin.port, happy_eyeballs_delay=delay, **options)
     # uvloop cannot try several addresses at once, and would wait for the first without end.
     addresses = Addresses(await loop.getaddrinfo(origin.host, origin.port, type=SOCK_STREAM), deadline)
     while True:
