@@ -35,8 +35,7 @@ const REPORT_MAX: Duration = Duration::from_secs(3);
 /// For learning early that a restore is not allowed.
 const RIGHT_CHECK_MAX: Duration = Duration::from_secs(5);
 const CHECK_MOUNT: &str = "if you expected earlier backups there, check the location and its mount";
-const KEEPS_LITTLE: &str = "--keep is shorter than the time between backups, so this job deletes every chain but the newest; \
-                            m means minutes, so write months in days, such as --keep 180d";
+const WRITE_MONTHS: &str = "m means minutes, so write months in days, such as --keep 180d";
 
 pub async fn run(command: BackupCommand) -> Result<()> {
     match command {
@@ -68,11 +67,21 @@ fn open(location: &str, bucket: &BucketArgs, create: bool) -> Result<Storage> {
     Storage::open(location, &options)
 }
 
+/// What `keep` is suspiciously shorter than. A job that cron starts has no `every` to compare with.
+fn longer_than_keep(keep: Duration, every: Option<Duration>) -> Option<&'static str> {
+    if every.is_some_and(|every| keep < every) {
+        return Some("the time between backups");
+    }
+    (60..3600).contains(&keep.as_secs()).then_some("an hour")
+}
+
 async fn back_up(args: &BackupArgs) -> Result<()> {
     let every = args.every.or(args.continuous.then_some(CONTINUOUS));
     // Not refused, because it is also a way to keep only the newest chain.
-    if args.keep.zip(every).is_some_and(|(keep, every)| keep < every) {
-        warn(KEEPS_LITTLE);
+    if let Some(limit) = args.keep.and_then(|keep| longer_than_keep(keep, every)) {
+        warn(&format!(
+            "--keep is shorter than {limit}, so only the newest chain of backups lasts; {WRITE_MONTHS}"
+        ));
     }
     let tasks = TaskTracker::new();
     let stop = shutdown::on_signal(&tasks)?;
