@@ -29,6 +29,8 @@ struct Mark {
     generation: Option<String>,
     /// The table's OID, which changes when it is restored from a dump.
     table: u32,
+    /// The database's OID. A copy that `CREATE DATABASE` makes of it keeps the table's.
+    database: u32,
     /// When the server started.
     server: String,
     /// Counts the rounds of all workers.
@@ -58,7 +60,8 @@ impl Witness {
             return Ok(None);
         }
         let query = format!(
-            "SELECT history::text, $2::text::regclass::oid, extract(epoch FROM pg_postmaster_start_time())::text
+            "SELECT history::text, $2::text::regclass::oid, extract(epoch FROM pg_postmaster_start_time())::text,
+                 (SELECT oid FROM pg_database WHERE datname = current_database())
              FROM {sinks} WHERE name = $1"
         );
         let Some(row) = session.query_opt(&query, &[&table.name, &table.quoted()]).await? else {
@@ -69,6 +72,7 @@ impl Witness {
         let next = Mark {
             generation: generation.or_else(|| stored.as_ref()?.generation.clone()),
             table: row.try_get(1)?,
+            database: row.try_get(3)?,
             server: row.try_get(2)?,
             round: stored.as_ref().map_or(0, |stored| stored.round.saturating_add(1)),
         };
@@ -82,7 +86,9 @@ impl Witness {
         let doubt = match (stored, &self.last) {
             (None, _) => Some(UNKNOWN),
             (Some(stored), _) if stored.generation != next.generation => Some(NEW_GENERATION),
-            (Some(stored), _) if stored.table != next.table => Some(REPLACED),
+            (Some(stored), _) if stored.table != next.table || stored.database != next.database => {
+                Some(REPLACED)
+            }
             (Some(stored), None) => (stored.server != next.server).then_some(RESTARTED),
             (Some(stored), Some(last)) if last.server == next.server => {
                 self.has_peers |= stored.round > last.round;
@@ -126,7 +132,7 @@ mod tests {
     use super::*;
 
     fn mark(server: &str, round: u64) -> Mark {
-        Mark { generation: Some("a".to_owned()), table: 1, server: server.to_owned(), round }
+        Mark { generation: Some("a".to_owned()), table: 1, database: 1, server: server.to_owned(), round }
     }
 
     /// A worker whose rounds on the first server were these.
@@ -159,6 +165,7 @@ mod tests {
             (Some(mark("first", 9)), None),
             (Some(mark("first", 4)), Some(LOST)),
             (Some(Mark { table: 2, ..mark("first", 5) }), Some(REPLACED)),
+            (Some(Mark { database: 2, ..mark("first", 5) }), Some(REPLACED)),
             (Some(Mark { generation: None, ..mark("first", 5) }), Some(NEW_GENERATION)),
             (None, Some(UNKNOWN)),
         ] {
