@@ -178,3 +178,11 @@ def test_constraints_added_since_the_plan_are_named(migration: Migration, databa
              "foreign key parent"]
     assert named(migration.status()) == added
     assert named(migration.run("cutover").stderr) == added
+
+
+def test_constraints_added_to_a_domain_are_named(migration: Migration, database: Database) -> None:
+    migration.follow("""CREATE DOMAIN amount AS int CHECK (VALUE < 9); CREATE DOMAIN price AS amount;
+        CREATE TABLE t (id int PRIMARY KEY, a price)""")
+    database.sql("ALTER DOMAIN amount ADD CONSTRAINT positive CHECK (VALUE > 0); ALTER DOMAIN price SET NOT NULL")
+    named = re.findall(r"not carried over: (.*) of the domain (?:public\.)?(\w+)", migration.status())
+    assert sorted(named) == [("NOT NULL", "price"), ("check positive", "amount")]

@@ -1,6 +1,6 @@
 -- What a migration of the tables in $1 does not carry over: the table, or 0 for the database; whether it needs a decision;
 -- and the comment. What can become a rule is left to `Declared`. It takes no lock on the tables.
-WITH parts AS (
+WITH RECURSIVE parts AS (
   SELECT c.oid, t.oid AS root, format('%s.%I', t.relnamespace::regnamespace, t.relname) AS root_name,
     CASE WHEN c.oid <> t.oid THEN format(' of partition %s', c.oid::regclass) END AS place
   FROM pg_class c JOIN pg_class t ON t.oid = coalesce(pg_partition_root(c.oid), c.oid)
@@ -11,6 +11,9 @@ WITH parts AS (
 ), columns AS (
   SELECT a.*, root, root_name FROM parts p JOIN pg_attribute a ON attrelid = p.oid
   WHERE p.oid = root AND attnum > 0 AND NOT attisdropped
+), types (root, oid) AS (
+  SELECT root, atttypid FROM columns
+  UNION SELECT root, typbasetype FROM types JOIN pg_type USING (oid) WHERE typtype = 'd'
 ), indexes AS (
   SELECT i.*, relname, relispartition, root, place, to_json(i) ->> 'indnullsnotdistinct' = 'true' AS nulls_are_equal
   FROM parts p JOIN pg_index i ON indrelid = p.oid JOIN pg_class x ON x.oid = indexrelid
@@ -33,6 +36,9 @@ WITH parts AS (
   UNION SELECT root, false, 'the limits of '
       || string_agg(format('%I %s', attname, format_type(atttypid, atttypmod)), ', ' ORDER BY attnum)
     FROM columns JOIN pg_type t ON t.oid = atttypid WHERE atttypmod <> -1 OR typtype IN ('d', 'e') GROUP BY root
+  UNION SELECT root, false, format('check %I of the domain %s', conname, contypid::regtype)
+    FROM types t JOIN pg_constraint ON contypid = t.oid WHERE contype = 'c'
+  UNION SELECT root, false, format('NOT NULL of the domain %s', oid::regtype) FROM types JOIN pg_type USING (oid) WHERE typnotnull
   UNION SELECT root, false, format('collation %s of %I', attcollation::regcollation, attname)
     FROM columns JOIN pg_collation c ON c.oid = attcollation WHERE collisdeterministic AND collname NOT IN ('default', 'C', 'POSIX')
   UNION SELECT root, indisunique, format('%sindex %I%s%s', CASE WHEN indisunique THEN 'unique ' END, relname, place,
