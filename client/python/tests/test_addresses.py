@@ -28,26 +28,28 @@ def refusing() -> Iterator[int]:
         yield bound.getsockname()[1]
 
 
-@pytest.mark.parametrize("kind", ["socket", "httpx", "uvloop"])
+@pytest.mark.parametrize("kind", ["socket", "httpx", "asyncio socket", "asyncio httpx", "uvloop socket"])
 def test_addresses_share_the_deadline_and_a_failed_one_goes_last(
     secure: Cluster, silent: int, refusing: int, kind: str, monkeypatch: pytest.MonkeyPatch, id: str
 ) -> None:
     working = urlsplit(secure.url).port
     tried: list[int] = []
+    runtime, _, transport = kind.rpartition(" ")
+    base: Any = uvloop.Loop if runtime == "uvloop" else asyncio.SelectorEventLoop
 
     def look_up(host: str, port: int, *rest: Any, **options: Any) -> list[Any]:
         # Only Linux has more than one loopback address, so these differ in their ports.
         ports = [silent, refusing, working] if host == "localhost" else [port]
-        tried.extend(ports if host != "localhost" else [])
+        tried.extend(ports if host != "localhost" and not runtime else [])
         return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", each)) for each in ports]
 
-    class Loop(uvloop.Loop):
+    class Loop(base):  # type: ignore[misc]
         async def getaddrinfo(self, *arguments: Any, **options: Any) -> Any:
             return look_up(*arguments)
 
-        async def create_connection(self, factory: Any, *address: Any, **options: Any) -> Any:  # type: ignore[override]
+        async def sock_connect(self, opened: socket.socket, address: Any) -> None:
             tried.append(address[1])
-            return await super().create_connection(factory, *address, **options)
+            await super().sock_connect(opened, address)
 
     async def read_async(url: str, **options: Any) -> None:
         async with borough.AsyncClient(url, **options) as db:
@@ -55,11 +57,11 @@ def test_addresses_share_the_deadline_and_a_failed_one_goes_last(
 
     def read(timeout: float) -> None:
         url, options = f"https://localhost:{silent}", {"timeout": timeout, "ca": secure.ca, "token": secure.token}
-        if kind == "uvloop":
+        if runtime:
             with closing(Loop()) as loop:
-                loop.run_until_complete(read_async(url, **options))
+                loop.run_until_complete(read_async(url, transport=transport, **options))
         else:
-            with borough.Client(url, transport=kind, **options) as db:
+            with borough.Client(url, transport=transport, **options) as db:
                 assert db.collection("users").get(id) is None
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
@@ -69,7 +71,8 @@ def test_addresses_share_the_deadline_and_a_failed_one_goes_last(
         read(timeout=4)
     assert tried == [silent, refusing, working]
     read(timeout=30)
-    assert tried[3:] == [working]
+    # On a busy machine, a race may go on to the others.
+    assert tried[3 : 4 if runtime else None] == [working]
 
 
 def test_asyncio_passes_silent_addresses_within_a_short_deadline(

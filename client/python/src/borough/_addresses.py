@@ -16,32 +16,29 @@ _failed_at: dict[Address, float] = {}
 
 
 class Addresses:
-    """Those of one connection. Connect to `take()`, then call `connected` or `failed`."""
+    """Those of one connection. Connect to `take()`, or race `waiting`, then call `connected` or `failed`."""
 
     def __init__(self, found: Iterable[tuple[Any, ...]], deadline: float) -> None:
         """`found` is a result of `getaddrinfo`."""
         failures, addresses = _recent_failures(), dict.fromkeys(_address(*entry[4]) for entry in found)
         if not addresses:
             raise OSError("the name has no address")
-        self._waiting = sorted(addresses, key=lambda address: failures.get(address, float("-inf")))
+        self.waiting = sorted(addresses, key=lambda address: failures.get(address, float("-inf")))
         self._deadline = deadline
 
     def take(self) -> tuple[Address, float]:
         """The next address and its seconds: half of what is left, or all for the last one."""
         if (left := self._deadline - time.monotonic()) <= 0:
             raise TimeoutError("timed out")
-        self._current = self._waiting.pop(0)
-        return self._current, left / 2 if self._waiting else left
+        return self.waiting.pop(0), left / 2 if self.waiting else left
 
-    def connected(self) -> None:
+    def connected(self, address: Address) -> None:
         global _failed_at
-        _failed_at = {address: at for address, at in _recent_failures().items() if address != self._current}
+        _failed_at = {other: at for other, at in _recent_failures().items() if other != address}
 
-    def failed(self) -> bool:
-        """Returns whether there is another address."""
+    def failed(self, address: Address) -> None:
         global _failed_at
-        _failed_at = _recent_failures() | {self._current: time.monotonic()}
-        return bool(self._waiting)
+        _failed_at = _recent_failures() | {address: time.monotonic()}
 
 
 def _recent_failures() -> dict[Address, float]:

@@ -6,18 +6,23 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
 import time
-from socket import SOCK_STREAM
-from typing import Any
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Any, TypeVar
 
 import anyio
 import httpx
 
-from .._addresses import Addresses
+from .._addresses import Address, Addresses
 from .._call import Broken
 from .._forks import Lineage
 from .._http import IDLE_SECONDS, Incoming, Origin, Outgoing, Reader, as_httpx, from_httpx, input_check, to_httpx
+
+T = TypeVar("T")
 
 
 class _Stream(asyncio.Protocol):
@@ -57,29 +62,69 @@ class _Stream(asyncio.Protocol):
             self.data_received(b"")
 
 
+async def _look_up(host: str, port: int) -> Sequence[tuple[Any, ...]]:
+    # A lookup waits for one of the loop's threads, and the program may be using them all.
+    with suppress(ValueError):
+        return [(0, 0, 0, "", (str(ip_address(host)), port))]
+    return await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+
+
 async def _connect_any(
-    loop: asyncio.AbstractEventLoop, origin: Origin, deadline: float, options: dict[str, Any]
-) -> tuple[asyncio.Transport, _Stream]:
-    if isinstance(loop, asyncio.BaseEventLoop):
-        # The usual delay before the next address could use up a short deadline.
-        delay = min(0.25, max(deadline - time.monotonic(), 0) / 8)
-        return await loop.create_connection(_Stream, origin.host, origin.port, happy_eyeballs_delay=delay, **options)
-    # uvloop cannot try several addresses at once, and would wait for the first without end.
-    addresses = Addresses(await loop.getaddrinfo(origin.host, origin.port, type=SOCK_STREAM), deadline)
-    while True:
-        address, seconds = addresses.take()
+    host: str,
+    port: int,
+    deadline: float,
+    connect: Callable[[Address], Awaitable[T]],
+    close: Callable[[T], Awaitable[None]],
+) -> T:
+    """Races the name's addresses. asyncio and anyio would forget which have failed, and uvloop cannot race."""
+    addresses = Addresses(await _look_up(host, port), deadline)
+    streams: list[T] = []
+    errors: list[OSError] = []
+
+    async def attempt(address: Address, ended: anyio.Event) -> None:
         try:
-            with anyio.fail_after(seconds):
-                connection = await loop.create_connection(_Stream, *address, **options)
-        except ssl.SSLError:
-            # The address has answered, and another one's error would hide this.
-            raise
-        except OSError:
-            if not addresses.failed():
-                raise
+            streams.append(await connect(address))
+        except OSError as error:
+            errors.append(error)
         else:
-            addresses.connected()
-            return connection
+            addresses.connected(address)
+            race.cancel_scope.cancel()
+        ended.set()
+
+    try:
+        async with anyio.create_task_group() as race:
+            for address in addresses.waiting:
+                race.start_soon(attempt, address, ended := anyio.Event())
+                # The usual delay before the next address could use up a short deadline.
+                with anyio.move_on_after(min(0.25, (deadline - time.monotonic()) / 8)):
+                    await ended.wait()
+                if streams:
+                    break
+                # A slow one stays in the race, and gets its place back if it wins.
+                addresses.failed(address)
+        if not streams:
+            raise errors[-1]
+        return streams.pop(0)
+    finally:
+        for stream in streams:
+            with anyio.CancelScope(shield=True):
+                await close(stream)
+
+
+async def _open_socket(address: Address) -> socket.socket:
+    # asyncio sets TCP_NODELAY only if the socket names its protocol.
+    opened = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET, proto=socket.IPPROTO_TCP)
+    try:
+        opened.setblocking(False)
+        await asyncio.get_running_loop().sock_connect(opened, address)
+    except BaseException:
+        opened.close()
+        raise
+    return opened
+
+
+async def _close_socket(opened: socket.socket) -> None:
+    opened.close()
 
 
 class SocketConnection:
@@ -126,13 +171,14 @@ class SocketConnection:
             options = {"ssl": self._tls, "server_hostname": origin.host}
         try:
             with anyio.move_on_after(deadline - time.monotonic()):
-                transport, stream = await _connect_any(loop, origin, deadline, options)
+                opened = await _connect_any(origin.host, origin.port, deadline, _open_socket, _close_socket)
+                transport, stream = await loop.create_connection(_Stream, sock=opened, **options)
                 self._stream = stream
                 if transport.is_closing():
                     raise ConnectionResetError("the server closed the connection before the request")
-                socket = transport.get_extra_info("socket")
-                self._lineage.opened(socket)
-                self._has_input = input_check(socket.fileno())
+                opened = transport.get_extra_info("socket")
+                self._lineage.opened(opened)
+                self._has_input = input_check(opened.fileno())
                 return stream
         except OSError as error:
             raise Broken(as_httpx(error, httpx.ConnectError, httpx.ConnectTimeout), sent=False) from error
@@ -153,8 +199,33 @@ class HttpxConnection:
     def __init__(self, router: str, tls: ssl.SSLContext) -> None:
         self._router, self._transport = router, httpx.AsyncHTTPTransport(verify=tls)
         self._lineage = Lineage()
+        self._deadline = 0.0
+        # httpx has no public way to choose an address. If its private one changes, it still connects by itself.
+        with suppress(AttributeError):
+            self._choose_addresses(self._transport._pool._network_backend)
+
+    def _choose_addresses(self, backend: Any) -> None:
+        # httpx has loaded it by now. At the top, it would slow every program's start.
+        from httpcore import ConnectError, ConnectTimeout
+
+        connect = backend.connect_tcp
+
+        async def connect_any(host: str, port: int, **options: Any) -> Any:
+            async def connect_one(address: Address) -> Any:
+                try:
+                    return await connect(*address, **options)
+                except (ConnectError, ConnectTimeout) as error:
+                    raise OSError(str(error)) from error
+
+            try:
+                return await _connect_any(host, port, self._deadline, connect_one, lambda stream: stream.aclose())
+            except OSError as error:
+                raise as_httpx(error, httpx.ConnectError, httpx.ConnectTimeout) from error
+
+        backend.connect_tcp = connect_any
 
     async def send(self, request: Outgoing, deadline: float) -> Incoming:
+        self._deadline = deadline
         message, sent = to_httpx(self._router, request), False
 
         async def trace(event: str, info: dict[str, Any]) -> None:

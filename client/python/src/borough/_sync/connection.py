@@ -40,10 +40,11 @@ def _connect_any(host: str, port: int, deadline: float, connect: Callable[[Addre
             stream = connect(address, seconds)
         # httpcore's errors have no other base class.
         except Exception:
-            if not addresses.failed():
+            addresses.failed(address)
+            if not addresses.waiting:
                 raise
         else:
-            addresses.connected()
+            addresses.connected(address)
             return stream
 
 
