@@ -74,6 +74,66 @@ class Ticket(BaseModel, ser_json_bytes="base64", val_json_bytes="base64"):
         return int(at.timestamp())
 
 
+class Rank(enum.IntEnum):
+    LOW = 1
+    TOP = 2
+
+
+Named = Annotated[
+    Rank,
+    pydantic.PlainSerializer(lambda rank: rank.name),
+    pydantic.BeforeValidator(lambda stored: Rank[stored] if isinstance(stored, str) else stored),
+]
+Cents = Annotated[
+    Decimal,
+    pydantic.PlainSerializer(lambda amount: int(amount * 100)),
+    pydantic.BeforeValidator(lambda stored: Decimal(stored) / 100 if isinstance(stored, int) else stored),
+]
+
+
+class Offer(BaseModel):
+    price: Decimal = Decimal(0)
+    shown: Annotated[Decimal, pydantic.PlainSerializer(lambda amount: f"{amount:.2f}")] = Decimal(0)
+    ratio: float = 0
+    prices: list[Decimal] = []
+    rank: Named = Rank.LOW
+    ranks: list[Named] = []
+    fees: list[Cents] = []
+
+
+def test_a_decimal_stays_a_number_and_is_removed_in_both_forms(
+    db: borough.Client, docs: Docs, id: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    offers, price = db.collection("docs", Offer), Decimal("1.10")
+    offers.put(id, Offer(prices=[price, Decimal(2)]))
+    numbers = dict.fromkeys(["price", "shown", "ratio"], Decimal("1.5"))
+    offers.edit(id, merge=numbers, append={"prices": [price]})
+    offers.edit(id, add=numbers, remove={"prices": [price]})
+    stored = docs.get_stored(id).data
+    assert [stored[name] for name in [*numbers, "prices"]] == [3, 3, 3, ["2"]]
+
+    borough._codec._log_once.cache_clear()
+    offers.edit(id, add_to_set={"ranks": [Rank.TOP], "fees": [price]})
+    assert not caplog.text
+    offers.edit(id, add_to_set={"prices": [price]})
+    assert "prices: `add_to_set`" in caplog.text
+    # Both forms of so many would be refused.
+    offers.edit(id, remove={"prices": [price] * 1000})
+    assert docs.get_stored(id).data["prices"] == ["2"]
+    assert "prices: `remove`" in caplog.text
+
+
+def test_the_serializer_of_an_enum_or_a_decimal_applies(db: borough.Client, docs: Docs, id: str) -> None:
+    offers = db.collection("docs", Offer)
+    docs.put(id, {"ranks": [1, "LOW"], "fees": [2]})
+    offers.patch(id, {"rank": Rank.TOP})
+    offers.edit(id, append={"ranks": [Rank.TOP], "fees": [Decimal(2)]})
+    assert docs.get_stored(id).data == {"rank": "TOP", "ranks": [1, "LOW", "TOP"], "fees": [2, 200]}
+    # The plain 1 is also `LOW`, but the plain 2 is two cents.
+    offers.edit(id, remove={"ranks": [Rank.LOW], "fees": [Decimal(2)]})
+    assert docs.get_stored(id).data == {"rank": "TOP", "ranks": ["TOP"], "fees": [2]}
+
+
 def test_each_field_is_stored_as_put_stores_it(db: borough.Client, docs: Docs, id: str) -> None:
     tickets = db.collection("docs", Ticket)
     values: dict[str, Any] = {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import json
 import logging
 import warnings
 from collections.abc import Callable, Mapping
@@ -12,8 +13,9 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, get_origin
 from ._aggregates import Aggregation, Group
 from ._errors import DecodeError, InvalidRequest, Outcome
 from ._filters import OrderBy, Where, numeric_paths
-from ._json import Decimals, Json, dumps, expect, is_json
+from ._json import Decimals, Form, Json, dumps, expect, is_json, is_plain
 from ._paths import steps
+from ._wire import ELEMENTS_MAX
 
 if TYPE_CHECKING:
     from ._models import Model, Patcher
@@ -43,17 +45,40 @@ class Codec(Generic[T]):
         return dumps(_object(value if self._type is None else self._model().write(value)))
 
     def members(self, members: Mapping[str, Any] | None, *, merges: bool = False) -> Any:
-        """A part of a document, with the model's own types in their stored form. JSON values stay as they are."""
-        if self._type is None or is_json(members):
-            return members
-        return _patcher(self._type, self._decimals).write((), members, merges=merges)
+        """A part of a document, with the model's own types in their stored form. JSON values stay as they are.
 
-    def at_paths(self, values: Mapping[str, Any] | None) -> Any:
+        A bare `Decimal` stays a number, because programs rely on that for `add`, sums and number indexes.
+        """
+        if self._type is None or is_plain(members):
+            return members
+        return _patcher(self._type, self._decimals).write((), members, merges=merges, form="number")
+
+    def at_paths(self, values: Mapping[str, Any] | None, form: Form = "number") -> Any:
         """The same for values, or lists of elements, by field path."""
-        if self._type is None or not isinstance(values, Mapping) or is_json(values):
+        if self._type is None or not isinstance(values, Mapping) or is_plain(values):
             return values
         write = _patcher(self._type, self._decimals).write
-        return {path: write(steps(str(path)), value, merges=False) for path, value in values.items()}
+        return {path: write(steps(str(path)), value, merges=False, form=form) for path, value in values.items()}
+
+    def to_remove(self, elements: Mapping[str, Any] | None) -> Any:
+        """An array can have an element as `put` stores it or as plain JSON, so this names both."""
+        if (as_put := self.at_paths(elements, "put")) is not elements:
+            for path, plain in self.at_paths(elements, "plain").items():
+                if isinstance(plain, (list, tuple)) and isinstance(as_put[path], list):
+                    as_put[path] = [*as_put[path], *_other_forms(plain, as_put[path])]
+                    if len(as_put[path]) > ELEMENTS_MAX:
+                        as_put[path] = self.at_paths(elements)[path]
+                        _log_once(f"{path}: `remove` matches both forms of only {ELEMENTS_MAX // 2} values; pass fewer")
+        return as_put
+
+    def to_add_to_set(self, elements: Mapping[str, Any] | None) -> Any:
+        """Only one form can be added, and the array may have the other."""
+        if (written := self.at_paths(elements)) is not elements:
+            for path, as_put in self.at_paths(elements, "put").items():
+                if isinstance(as_put, list) and _other_forms(written[path], as_put):
+                    reason = "`add_to_set` takes a Decimal for a number, which equals no string that `put` has stored"
+                    _log_once(f"{path}: {reason}; {_REMEDY}")
+        return written
 
     def decode(self, document: Json, name: str, outcome: Outcome = "not-applied") -> T:
         if self._type is None:
@@ -94,6 +119,14 @@ class Codec(Generic[T]):
 
     def _is_decimal(self, path: str) -> bool:
         return self._type is not None and self._model().is_decimal(steps(path))
+
+
+def _other_forms(elements: Any, known: list[Any]) -> list[Any]:
+    """The elements that differ in JSON from the one at their position in `known`."""
+    if not is_json([elements, known]) or len(elements) != len(known):
+        return []
+    pairs = zip(elements, known, strict=True)
+    return [one for one, other in pairs if json.loads(dumps(one)) != json.loads(dumps(other))]
 
 
 def warn_of_mistakes(reply: Json) -> None:

@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Callable, Mapping
 from decimal import Decimal
+from enum import Enum
 from functools import lru_cache
 from typing import Any, Literal, TypeVar
 
@@ -16,6 +17,13 @@ T = TypeVar("T")
 Json = dict[str, Any]
 Decimals = Literal["float", "exact", "number"]
 """A client reads fractions as floats, or exactly, or it also writes the `Decimal` of a model as a number."""
+Form = Literal["put", "number", "plain"]
+"""A value of `TWO_FORMS` is written as by `put`, or so unless a `Decimal` would become text, or as plain JSON.
+
+It stays a number or plain only where the model reads that as the same value.
+"""
+TWO_FORMS = (Decimal, Enum)
+"""`dumps` takes these, or some of them, but a model may store them in another form."""
 
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 # The standard encoder writes both keys of `{1: "a", "1": "b"}`, and a reader then gets only one value.
@@ -93,6 +101,17 @@ def is_json(value: Any) -> bool:
     except InvalidRequest:
         return False
     return True
+
+
+def is_plain(value: Any) -> bool:
+    """Whether it is JSON with no part of `TWO_FORMS`."""
+    if not is_json(value):
+        return False
+    parts = [value]
+    while parts and not isinstance(parts[-1], TWO_FORMS):
+        part = parts.pop()
+        parts += part.values() if isinstance(part, Mapping) else part if isinstance(part, (list, tuple)) else ()
+    return not parts
 
 
 def join(members: Mapping[str, bytes]) -> bytes:

@@ -164,8 +164,8 @@ class Ops(Generic[T]):
             atLeast=changes.get("at_least"),
             atMost=changes.get("at_most"),
             append=self._codec.at_paths(changes.get("append")),
-            addToSet=self._codec.at_paths(changes.get("add_to_set")),
-            remove=self._codec.at_paths(changes.get("remove")),
+            addToSet=self._codec.to_add_to_set(changes.get("add_to_set")),
+            remove=self._codec.to_remove(changes.get("remove")),
             **{"if": filter_text(changes.get("where"))},
         )
         self._codec.warn_of_text(changes.get("where"))

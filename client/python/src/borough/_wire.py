@@ -18,6 +18,8 @@ Duration = float | timedelta
 Ttl = Duration | Literal["none"]
 """`"none"` removes the expiry time, whatever the collection's default is."""
 
+ELEMENTS_MAX = 1000
+"""In one list of an edit."""
 BATCH_ITEMS_MAX = 100
 BATCH_BYTES_MAX = 8 << 20
 DOCUMENT_BYTES_MAX = 1 << 20

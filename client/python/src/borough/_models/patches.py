@@ -1,15 +1,16 @@
-"""Writes the values in a patch or an edit that JSON cannot hold, each as the model's field at its path would."""
+"""Writes the values in a patch or an edit that are not plain JSON, each as the model's field at its path would."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from decimal import Decimal
 from functools import cached_property
 from typing import Any, NamedTuple, cast
 
-from pydantic_core import SchemaSerializer, SchemaValidator
+from pydantic_core import SchemaSerializer, SchemaValidator, to_jsonable_python
 
 from .._errors import InvalidRequest
-from .._json import Decimals, Json, dumps, is_json
+from .._json import TWO_FORMS, Decimals, Form, Json, dumps, is_json, is_plain
 from .._paths import MISSING, Path, refusal, steps, value_at
 from .decimals import leaves
 from .model import Model
@@ -33,34 +34,35 @@ class Patcher:
         self._schema, self._decimals = model._schema, model._decimals
         self._parts: dict[tuple[int, str], Part] = {}
 
-    def write(self, path: Path, value: Any, *, merges: bool) -> Any:
+    def write(self, path: Path, value: Any, *, merges: bool, form: Form) -> Any:
         """Leaves a value that the model has no place for as it is, for the encoder to refuse."""
         slot: Slot | None = Slot(self._schema.root, "root", {})
         for step in path:
             slot = slot and self._member(self._container(slot, {}), step)
         try:
-            return self._write(slot, path, value, merges)
+            return self._write(slot, path, value, merges, form)
         except RecursionError as error:
             raise InvalidRequest("the value contains itself, or is nested too deeply") from error
 
-    def _write(self, slot: Slot | None, path: Path, value: Any, merges: bool) -> Any:
-        if slot is None or is_json(value):
+    def _write(self, slot: Slot | None, path: Path, value: Any, merges: bool, form: Form) -> Any:
+        if slot is None or is_plain(value):
             return value
         inside = self._container(slot, value)
         node = inside.node if inside else {"type": None}
         is_any = node["type"] == "any"
         if isinstance(value, Mapping) and (is_any or node["type"] in FIELD_LISTS or "values_schema" in node):
             if all(type(name) is str for name in value):
-                return {k: self._write(self._member(inside, k), (*path, k), v, merges) for k, v in value.items()}
+                return {k: self._write(self._member(inside, k), (*path, k), v, merges, form) for k, v in value.items()}
         elif type(value) in (list, tuple) and (is_any or "items_schema" in node):
             # A merge replaces an array whole.
-            return [self._write(self._member(inside, n), (*path, n), item, False) for n, item in enumerate(value)]
+            return [self._write(self._member(inside, n), (*path, n), item, False, form) for n, item in enumerate(value)]
         if not path:
             # The model's own serializer, or a union of models, needs a whole document.
             return value
         if (key := (id(slot.node), slot.name)) not in self._parts:
             self._parts[key] = Part(self._schema, slot, self._decimals)
-        return self._parts[key].write_at(path, value, merges=merges)
+        part = self._parts[key]
+        return part.choose_form(value, form) if is_json(value) else part.write_at(path, value, merges=merges)
 
     def _container(self, slot: Slot, value: Any) -> Slot | None:
         """Looks through what only wraps the slot's type. Returns `None` if its members have no places of their own."""
@@ -116,6 +118,26 @@ class Part(Model):
             reason = str(error).removeprefix(f"{error.field}: ")
             raise refusal((*path, *steps(error.field or "")[1:]), reason) from error.__cause__
         return document[_ALIAS]
+
+    def choose_form(self, value: Any, form: Form) -> Any:
+        """For a value that JSON can hold. It is never refused, because release 0.5 sent it as it is."""
+        items = value if isinstance(value, (list, tuple)) else [value]
+        if not all(isinstance(item, TWO_FORMS) for item in items):
+            # Its other parts are in their stored form already.
+            return value
+        try:
+            written = self.write_at((), value, merges=False)
+        except InvalidRequest:
+            return value
+        if form == "put" or (form == "number" and not all(isinstance(item, Decimal) for item in items)):
+            return written
+        if form == "number" and type(written) in (int, float) and isinstance(value, Decimal):
+            # The serializer may have a unit of its own, such as cents.
+            return value if written == float(value) else written
+        is_same = written == to_jsonable_python(value) or (
+            self._try_reread({_ALIAS: value}) == self._try_reread({_ALIAS: written})
+        )
+        return value if is_same else written
 
     def _refuse_lost_nulls(self, document: Json, depth: int) -> None:
         """A merge removes a field that is null, which then reads as its default or not at all."""
