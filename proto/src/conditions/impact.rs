@@ -31,6 +31,8 @@ fn of(id: Id, severity: Severity) -> Impact {
         Id::REPAIR_BLOCKED => Impact::Cluster("a damaged replica cannot be rebuilt"),
         Id::REPLICAS_DIFFER => Impact::Cluster("replicas differ"),
         Id::PROMOTION_UNFINISHED => Impact::Cluster("its promotion is unfinished"),
+        // Its log is complete, so it can win the next election, and every write would then wait for it.
+        Id::SHARDS_BEHIND => Impact::Cluster("a node applies writes too slowly"),
 
         Id::NODE_DOWN => Impact::Node("is out of service"),
         Id::NODE_STARTING => Impact::Node("is starting"),
@@ -42,7 +44,6 @@ fn of(id: Id, severity: Severity) -> Impact {
             // It has restored them.
             Severity::Warning => Impact::None,
         },
-        Id::SHARDS_BEHIND => Impact::Node("applies writes too slowly"),
         Id::LINK_SLOW => Impact::Node("has a slow link"),
         // It would take over connections and replicas from the node that fails.
         Id::OPEN_FILES_HIGH => Impact::Node("is near its limit on open files"),

@@ -112,12 +112,13 @@ fn the_status_promises_nothing_that_rests_on_a_troubled_node() {
     let witness = wire::DamagedReplica { replica: 3, voting: true, ..Default::default() };
     assert_eq!(status(fine()).spare_nodes, Some(1));
     assert_eq!(status(wire::NodeReport { unreachable: vec![9], ..fine() }).spare_nodes, Some(1));
+    let slow = status(diagnosed(|node| node.shards_behind = vec![0])).survives.unwrap();
+    assert_eq!(slow, "while a node applies writes too slowly, the cluster cannot spare a node");
     for (report, reason) in [
         (wire::NodeReport { disk_full: true, ..fine() }, "has a full disk"),
         (wire::NodeReport { damaged: vec![witness], lost: vec![3], ..fine() }, "has a damaged replica"),
         (diagnosed(|node| node.ignored_clock_offset_seconds = Some(60)), "has a wrong clock"),
         (diagnosed(|node| node.lost_files = Some(LostFiles::default())), "lacks files"),
-        (diagnosed(|node| node.shards_behind = vec![0]), "applies writes too slowly"),
         (wire::NodeReport { certificate_invalid: true, ..fine() }, "has an expired or revoked certificate"),
         (wire::NodeReport { leaving: true, ..fine() }, "is stopping"),
         (wire::NodeReport { catching_up: true, ..fine() }, "is catching up"),
