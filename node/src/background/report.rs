@@ -209,7 +209,11 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         voting: node.groups.voter(replica).is_some(),
     });
     let unreachable = node.unreachable.lock().keys().map(|peer| peer.get()).collect();
-    let catching_up = !node.behind.lock().is_empty();
+    // A voter that was cut off for long needs a snapshot without having restarted, and commits nothing until it has it.
+    let is_copied_voter =
+        |group: &Group| group.state.copy_restarts().is_some() && group.state.is_voter(group.replica);
+    let gets_snapshot = node.groups.all().iter().any(|group| is_copied_voter(group));
+    let catching_up = gets_snapshot || !node.behind.lock().is_empty();
     wire::NodeReport {
         certificate_invalid: has_invalid_certificate(node),
         catching_up,

@@ -50,7 +50,7 @@ fn of(id: Id, severity: Severity) -> Impact {
         // It judges certificates by that clock, and could not be outvoted with one right clock fewer.
         Id::CLOCK_WRONG => Impact::Node("has a wrong clock"),
 
-        // The promise counts each group's voters itself.
+        // The promise counts each group's voters itself, without those that are catching up.
         Id::SHARDS_UNDER_REPLICATED | Id::LOW_REDUNDANCY | Id::COPY_RESTARTED => Impact::None,
         // These callers fare the same whether or not a node fails.
         Id::QUOTA_FULL
