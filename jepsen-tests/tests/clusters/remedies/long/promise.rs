@@ -19,28 +19,28 @@ use crate::monitoring::env;
 use crate::slow::damage::{block_repair, lost_files};
 use crate::slow::remedies::{Operator, admin, back_up, open_files, restart, tokens};
 
-/// Only the unit tests in `node/src/control/conditions/survival/` cover these.
-const NOT_PROVOKED: [Kind; 15] = [
-    // They take hours, or much data or load.
-    Kind::OPERATION_STUCK,
-    Kind::SCRUB_OVERDUE,
-    Kind::DISK_FILLING,
-    Kind::ENGINE_OUTGROWN,
-    Kind::SHARDS_BEHIND,
-    Kind::KEYS_REFUSED,
-    Kind::JOBS_HELD_BACK,
-    Kind::JOBS_AT_RISK,
-    Kind::SPLIT_LACKS_ROOM,
-    // They need a certain history of operations.
-    Kind::COPY_RESTARTED,
-    Kind::CONVERSION_UNFINISHED,
-    Kind::SHARDS_EXCESS,
-    // A standby takes no writes.
-    Kind::STANDBY_BEHIND,
-    Kind::PROMOTION_UNFINISHED,
-    // These clusters have no TLS.
-    Kind::CERTIFICATE_EXPIRING,
+mod callers;
+mod certificates;
+mod hours;
+mod lagging;
+mod reshaping;
+mod standby;
+
+/// The kinds that the tests in those modules provoke. Each test checks its own list.
+const IN_MODULES: [&[Kind]; 9] = [
+    callers::JOBS,
+    callers::KEYS,
+    certificates::KINDS,
+    hours::KINDS,
+    lagging::APPLY,
+    lagging::COPY,
+    reshaping::CONVERSION,
+    reshaping::SPLITS,
+    standby::KINDS,
 ];
+/// It needs over 5 GiB on sled, which takes several times that on each node's disk. `ENGINE_CACHE_SMALL` compares the
+/// same size with a setting, and is provoked.
+const TOO_LARGE: Kind = Kind::ENGINE_OUTGROWN;
 const BACK_UP: &str = "`borough backup run --to LOCATION`";
 const FULL_DISK_FREE_BYTES: u64 = 200 << 20;
 
@@ -54,12 +54,12 @@ struct Trial<'a> {
 #[ignore = "run by .ci/full: kills nodes under each health condition"]
 async fn writes_succeed_after_the_failures_that_the_doctor_allows() -> Result<()> {
     let mut untested = Kind::ALL.to_vec();
-    untested.retain(|kind| !NOT_PROVOKED.contains(kind));
+    untested.retain(|kind| *kind != TOO_LARGE && !IN_MODULES.iter().any(|kinds| kinds.contains(kind)));
     Box::pin(five_replicas(&mut untested)).await?;
     Box::pin(damage(&mut untested)).await?;
     Box::pin(differing_replicas(&mut untested)).await?;
     Box::pin(too_few_nodes(&mut untested)).await?;
-    ensure!(untested.is_empty(), "provoke these, or list them in NOT_PROVOKED: {untested:?}");
+    ensure!(untested.is_empty(), "provoke these: {untested:?}");
     Ok(())
 }
 
@@ -77,12 +77,53 @@ impl<'a> Trial<'a> {
         Ok(Self { cluster: Box::pin(Cluster::start(options)).await?, untested })
     }
 
+    /// Starts a cluster whose last node leads, so that the first does not, and a kill causes an election.
+    async fn led_by_last(
+        nodes: usize,
+        replicas: u32,
+        settings: &[(&str, &str)],
+        untested: &'a mut Vec<Kind>,
+    ) -> Result<Self> {
+        let zones = ["a", "b", "c", "d", "e"];
+        let leader_zone = ("BOROUGH_PLACEMENT__LEADER_ZONES", *zones.get(nodes - 1).context("no zone")?);
+        let options = Options { nodes, replicas, zones: zones.map(str::to_owned).to_vec(), ..preloaded()? };
+        let settings = [settings, &[leader_zone]].concat();
+        let trial = Box::pin(Self::start(options, &settings, untested)).await?;
+        trial.last_leads().await?;
+        Ok(trial)
+    }
+
+    async fn last_leads(&self) -> Result<()> {
+        let last = Some(u64::try_from(self.cluster.nodes.len())?);
+        let waiting = until(HEAL_LIMIT, "the last node to lead", || async {
+            let shards = self.cluster.status().await?.shards;
+            ensure!(shards.iter().all(|shard| shard.leader == last), "{shards:?}");
+            Ok(())
+        });
+        Box::pin(waiting).await
+    }
+
+    fn finish(self) -> Result<()> {
+        ensure!(self.untested.is_empty(), "provoke these: {:?}", self.untested);
+        Ok(())
+    }
+
     fn operator(&self) -> Operator {
         Operator::at(self.cluster.router.http.base())
     }
 
     fn first(&mut self) -> Result<&mut Node> {
         self.cluster.nodes.first_mut().context("no node")
+    }
+
+    fn last(&mut self) -> Result<&mut Node> {
+        self.cluster.nodes.last_mut().context("no node")
+    }
+
+    /// Sets the wall clocks of all servers ahead.
+    fn set_clocks(&self, offset_ns: u64) -> Result<()> {
+        self.cluster.router.shim()?.set(Word::WallOffsetNs, offset_ns)?;
+        self.cluster.nodes.iter().try_for_each(|node| node.shim()?.set(Word::WallOffsetNs, offset_ns))
     }
 
     fn set_links(&self, ends: &[(End, End)], rule: Rule) -> Result<()> {
@@ -109,12 +150,29 @@ impl<'a> Trial<'a> {
             .with_context(|| format!("{expected:?} with {kinds:?}: {}", self.cluster.logs(10)))
     }
 
-    /// Tries the promise, and starts the killed nodes again.
-    async fn holds(&mut self, kinds: &[Kind], expected: RangeInclusive<usize>) -> Result<()> {
+    /// Waits until the doctor gives only this reason for a smaller promise.
+    async fn limited_by(&self, reason: &str) -> Result<()> {
+        let (operator, words) = (self.operator(), format!("redundancy: while {reason}, "));
+        let waiting = until(HEAL_LIMIT, reason, || async {
+            let (_, printed, _) = operator.run("doctor").await?;
+            ensure!(printed.contains(&words), "{printed}");
+            Ok(())
+        });
+        Box::pin(waiting).await.with_context(|| self.cluster.logs(10))
+    }
+
+    /// [`Self::promised`], which also counts the kinds as tested.
+    async fn provoked(&mut self, kinds: &[Kind], expected: RangeInclusive<usize>) -> Result<usize> {
         let failures = self.promised(kinds, expected).await?;
         self.untested.retain(|kind| !kinds.contains(kind));
+        Ok(failures)
+    }
+
+    /// Kills as many nodes as the doctor allows, and writes. Returns their number.
+    async fn survives(&mut self, kinds: &[Kind], expected: RangeInclusive<usize>) -> Result<usize> {
+        let failures = self.provoked(kinds, expected).await?;
         if failures == 0 {
-            return Ok(());
+            return Ok(0);
         }
         self.cluster.nodes.iter_mut().rev().take(failures).try_for_each(|node| node.kill())?;
         let (http, document) = (self.cluster.http(), json!({}));
@@ -124,6 +182,12 @@ impl<'a> Trial<'a> {
             Ok(())
         });
         Box::pin(writing).await.with_context(|| format!("{kinds:?}: {}", self.cluster.logs(10)))?;
+        Ok(failures)
+    }
+
+    /// Tries the promise, and starts the killed nodes again.
+    async fn holds(&mut self, kinds: &[Kind], expected: RangeInclusive<usize>) -> Result<()> {
+        let failures = self.survives(kinds, expected).await?;
         for node in self.cluster.nodes.iter_mut().rev().take(failures) {
             node.launch().await?;
             node.wait_ready().await?;
