@@ -287,7 +287,8 @@ class Generator:
     def paged_by_id(self) -> Query:
         """Continues after an id, in the order of ids."""
         field = Field("id", descending=self.chance(0.5))
-        term = Comparison("id", "<" if field.descending else ">", (self.random.choice(self.keys)[0],))
+        operator = ("<" if field.descending else ">") + "=" * self.chance(0.3)
+        term = Comparison("id", operator, (self.random.choice(self.keys)[0],))
         return Query(self.collection.name, "query", term, (field,), scan=True, aims=("paged by id",))
 
     def in_partition(self) -> Query:

@@ -5,6 +5,31 @@ from dataclasses import replace
 from model import Collection, Comparison, Field, Filter, Junction, Not, Query, steps
 
 
+def comparisons(term: Filter) -> list[Comparison]:
+    match term:
+        case Not(operand):
+            return comparisons(operand)
+        case Junction(_, operands):
+            return [found for operand in operands for found in comparisons(operand)]
+        case Comparison():
+            return [term]
+
+
+def paging_operators(query: Query) -> set[str]:
+    """Those whose bounds on `id` continue the query's order."""
+    tests, paths = comparisons(query.filter) if query.filter else [], [steps(field.path) for field in query.order]
+    if ["id"] not in paths:
+        return set()
+    place, tested = paths.index(["id"]), [steps(test.path) for test in tests]
+    if any(path not in tested for path in paths[:place]):
+        return set()
+    used = {test.operator for test in tests if steps(test.path) == ["id"] and all(type(v) is str for v in test.values)}
+    is_range = ">=" in used and bool(used & {"<", "<="})
+    if query.order[place].descending:
+        return set() if is_range else {"<", "<="}
+    return {">"} if is_range else {">", ">="}
+
+
 def with_ids(query: Query, collection: Collection) -> Query:
     """Marks the fields and bounds that follow the order of ids. The request stays the same."""
     if collection.sorted:
@@ -13,7 +38,7 @@ def with_ids(query: Query, collection: Collection) -> Query:
     def typed(field: Field) -> Field:
         return replace(field, type="id") if steps(field.path) == ["id"] and field.type != "timestamp" else field
 
-    paging = next(("<" if f.descending else ">" for f in query.order[:1] if steps(f.path) == ["id"]), None)
+    paging = paging_operators(query)
 
     def marked(term: Filter) -> Filter:
         match term:
@@ -24,7 +49,7 @@ def with_ids(query: Query, collection: Collection) -> Query:
             case Comparison(path, operator, values):
                 if steps(path) != ["id"] or operator[0] not in "<>" or not isinstance(values[0], str):
                     return term
-                return replace(term, id_bound="paging" if operator == paging and values[0] else "numeric")
+                return replace(term, pages_by_id=operator in paging and bool(values[0]))
 
     return replace(
         query,

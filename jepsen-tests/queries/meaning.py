@@ -102,14 +102,14 @@ def bound_id(term: Comparison) -> str:
     sides = ["id", text(str(term.values[0])) + "::text"]
     numbers = [id_number(side) for side in sides]
     ranks = [f'({n} IS NULL, coalesce({n}, 0), {side} COLLATE "C")' for n, side in zip(numbers, sides, strict=True)]
-    applies = "true" if term.id_bound == "paging" else " AND ".join(f"{n} IS NOT NULL" for n in numbers)
-    otherwise = condition(replace(term, id_bound=None))
+    applies = " OR ".join(f"{n} IS NOT NULL" for n in numbers)
+    otherwise = condition(replace(term, pages_by_id=False))
     return f"CASE WHEN {applies} THEN {ranks[0]} {term.operator} {ranks[1]} ELSE {otherwise} END"
 
 
 def condition(term: Filter) -> str:
     match term:
-        case Comparison() if term.id_bound:
+        case Comparison() if term.pages_by_id:
             return bound_id(term)
         case Comparison(path, "!=", values, ignore_case):
             return condition(Not(Comparison(path, "=", values, ignore_case)))

@@ -71,8 +71,8 @@ class Comparison:
     operator: str
     values: tuple[Operand, ...]
     ignore_case: bool = False
-    # It compares two ids of digits as numbers. When `paging`, it follows the order of ids throughout.
-    id_bound: Literal["numeric", "paging"] | None = None
+    # It follows the order of ids.
+    pages_by_id: bool = False
 
 
 @dataclass(frozen=True)

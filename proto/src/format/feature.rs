@@ -20,7 +20,7 @@ pub enum Feature {
     LongNumbers,
     /// A test of `id` or `sort` finds a number by its text, and the reverse.
     NumericKeys,
-    /// Ids of digits compare and sort as numbers, however their documents store them, also in new indexes.
+    /// Ids of digits sort and page as numbers, however their documents store them, also in new indexes.
     IdOrder,
     /// A time may end in one of Go's numeric zone names.
     NumericZones,

@@ -48,7 +48,7 @@ impl wire::IndexInfo {
         }
     }
 
-    /// Whether the meaning of its condition depends on the order of ids.
+    /// Whether its condition may mean something else in a query that pages by id.
     pub(super) fn bounds_id(&self) -> bool {
         !self.condition.is_empty() && Expression::parse(&self.condition).is_ok_and(|own| own.bounds_id())
     }

@@ -45,7 +45,7 @@ pub(super) struct Field {
     is_extended: bool,
     /// It is compared with a time whose spelling needs data format 5.
     has_new_time: bool,
-    /// A query chooses it. Otherwise the data format does.
+    /// Only a query has one.
     id_order: Option<IdOrder>,
 }
 

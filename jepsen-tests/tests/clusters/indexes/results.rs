@@ -133,9 +133,9 @@ pub async fn ids(http: &Http) -> Result<()> {
     page_by_id(http, "receipts", false, &all).await?;
     check_eq!(walk(http, "/v1/receipts?orderBy=id&pageSize=5", "id").await?, all);
     check_eq!(walk(http, "/v1/receipts?id=10", "id").await?, ["10"]);
-    check_eq!(read(http, "/v1/receipts:count?filter=id%3E=%229%22", "count").await?, 3);
+    check_eq!(read(http, "/v1/receipts:count?filter=id%3E=%229%22", "count").await?, 1);
 
-    let update = json!({"add": {"n": 1}, "if": r#"id > "9""#});
+    let update = json!({"add": {"n": 1}, "if": r#"id > 9 AND id < "9""#});
     http.post("/v1/invoices/11:update", &update).expect(200).await.map(drop)
 }
 

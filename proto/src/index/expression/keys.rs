@@ -2,8 +2,8 @@
 //! stores it. Data format 5.
 //!
 //! From format 6, the ids of an unsorted collection also have one order: those of digits by their number, then the
-//! others as text. Bounds follow it between two ids of digits. Elsewhere they still compare text, because
-//! `id >= "2026" AND id < "2027"` must keep finding `2026-03-01`, except for the bound with which a query pages by id.
+//! others as text. Only the bound with which a query pages by id follows it. Other bounds compare the id as it is
+//! stored, because `id >= "2026" AND id < "2027"` must keep finding `20260301`.
 
 use std::cmp::Ordering;
 
@@ -40,7 +40,9 @@ impl IdOrder {
         !bound.is_empty()
             && matches!(
                 (self, operator),
-                (Self::Ascending, Operator::Greater) | (Self::Descending, Operator::Less)
+                (Self::After | Self::Ascending, Operator::Greater)
+                    | (Self::Ascending, Operator::AtLeast)
+                    | (Self::Descending, Operator::Less | Operator::AtMost)
             )
     }
 }
@@ -56,17 +58,21 @@ fn text_bound(test: &Test) -> Option<(Operator, &str)> {
 }
 
 impl Expression {
-    /// Whether its meaning depends on the order of ids.
-    pub(in crate::index) fn bounds_id(&self) -> bool {
-        self.tests().into_iter().any(|(path, test)| path == "id" && text_bound(test).is_some())
+    /// Its comparisons of `id` with a string, other than for equality.
+    pub(in crate::index) fn id_bounds(&self) -> Vec<(Operator, &str)> {
+        let tests = self.tests().into_iter().filter(|&(path, _)| path == "id");
+        tests.filter_map(|(_, test)| text_bound(test)).collect()
     }
 
-    /// Whether it means something else in a query with this order than in a definition.
-    pub(in crate::index) fn pages_by_id(&self, order: IdOrder) -> bool {
-        let bounds = self.tests().into_iter().filter(|&(path, _)| path == "id");
-        bounds
-            .filter_map(|(_, test)| text_bound(test))
-            .any(|(operator, bound)| order.pages_with(operator, bound))
+    /// Whether its meaning may depend on the order of ids.
+    pub(in crate::index) fn bounds_id(&self) -> bool {
+        !self.id_bounds().is_empty()
+    }
+
+    /// The first bound that continues this order.
+    pub(in crate::index) fn id_cursor(&self, order: IdOrder) -> Option<&str> {
+        let mut bounds = self.id_bounds().into_iter();
+        bounds.find_map(|(operator, bound)| order.pages_with(operator, bound).then_some(bound))
     }
 
     #[must_use]
@@ -84,14 +90,14 @@ impl<'a> Found<'a, '_> {
             return None;
         }
         let (operator, bound) = text_bound(test)?;
-        let by_format = || Feature::IdOrder.is_in(self.subject.format).then_some(IdOrder::Numeric);
-        let id_order = self.field.id_order.or_else(by_format).filter(|&order| order != IdOrder::Stored)?;
-        let is_paging = id_order.pages_with(operator, bound);
+        if !self.field.id_order?.pages_with(operator, bound) {
+            return None;
+        }
         let order = match (number_of(document.id), number_of(bound)) {
             (Some(own), Some(other)) => own.cmp(&other).then_with(|| document.id.cmp(bound)),
-            (Some(_), None) if is_paging => Ordering::Less,
-            (None, Some(_)) if is_paging => Ordering::Greater,
-            _ => return None,
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (None, None) => return None,
         };
         Some(operator.holds(order))
     }
@@ -159,15 +165,18 @@ mod tests {
                     };
                     let found = [holds(">", IdOrder::Ascending), holds("<", IdOrder::Descending)];
                     assert_eq!(found, [place > other, place < other], "{id} in {body} and {bound}");
+                    let found = [holds(">=", IdOrder::Ascending), holds("<=", IdOrder::Descending)];
+                    assert_eq!(found, [place >= other, place <= other], "{id} in {body} and {bound}");
                 }
             }
         }
     }
 
     #[test]
-    fn only_digits_compare_as_numbers_and_only_from_format_6() {
+    fn conditions_compare_ids_as_text_in_every_format() {
         for (id, text, expected) in [
-            ("10", r#"id > "9""#, [false, true]),
+            ("10", r#"id > "9""#, [false, false]),
+            ("20260301", r#"id >= "2026" AND id < "2027""#, [true, true]),
             ("2026-03-01", r#"id >= "2026" AND id < "2027""#, [true, true]),
             ("10", r#"id > "" AND id < "a""#, [true, true]),
         ] {

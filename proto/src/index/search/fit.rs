@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::terms::{Key, Relation, Term, Terms};
-use crate::index::expression::{encode_id, number_of};
+use crate::index::expression::encode_id;
 use crate::index::filter::Operator;
 use crate::index::plan::after;
 use crate::index::row::{claim_key, invert};
@@ -44,7 +44,7 @@ pub(super) struct Fit<'a> {
 
 impl<'a> Fit<'a> {
     pub fn new(index: &'a wire::IndexInfo, terms: &Terms<'_>) -> Option<Self> {
-        Self::with_id_order(index, terms, IdOrder::Numeric)
+        Self::with_id_order(index, terms, IdOrder::Stored)
     }
 
     /// `ids` affects only the range.
@@ -223,8 +223,9 @@ fn id_ranges(field: &IndexField, ranges: &[&Term<'_>], order: IdOrder) -> [Range
     };
     // Ids of digits on both sides of any position can pass a comparison as text.
     let bounds_digits = |term: &&Term<'_>| match (term.relation, term.values.as_slice()) {
-        (Relation::Range(Operator::Greater | Operator::AtLeast), [Value::Text(bound)]) => {
-            is_paging(term) || number_of(bound).is_some() || &**bound >= AFTER_DIGITS
+        (Relation::Range(operator), [Value::Text(bound)]) => {
+            let is_lower = matches!(operator, Operator::Greater | Operator::AtLeast);
+            is_paging(term) || (is_lower && &**bound >= AFTER_DIGITS)
         }
         _ => term.prefixes(field).iter().flatten().all(|prefix| prefix.as_str() >= AFTER_DIGITS),
     };

@@ -2,13 +2,13 @@
 
 use super::scope::Scope;
 use super::terms::{Relation, Terms};
-use super::{Search, Selection, bad};
+use super::{Search, Selection, bad, guard};
 use crate::ClusterMap;
 use crate::format::Feature;
 use crate::http_api::QueryRequest;
-use crate::index::filter::within;
+use crate::index::Invalid;
+use crate::index::filter::{Operator, within};
 use crate::index::value::Value;
-use crate::index::{Expression, Invalid};
 use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
 use crate::problem::FullProblem;
 use crate::wire::{self, IdOrder, IndexState};
@@ -102,27 +102,38 @@ impl wire::IndexInfo {
 impl Scope<'_> {
     /// Whether the rows of `index` have all matches, in the right order, if ids compare like this.
     pub(super) fn agrees_on_ids(&self, index: &wire::IndexInfo, order: IdOrder) -> bool {
-        let has_numeric_bound = !self.collection.sort_key && Feature::IdOrder.is_in(index.defined_in);
-        if order == IdOrder::Stored {
-            return !index.orders_ids && !has_numeric_bound;
-        }
-        !has_numeric_bound || Expression::parse(&index.condition).is_ok_and(|own| !own.pages_by_id(order))
+        if self.orders_by_id() { order == IdOrder::Stored || !index.bounds_id() } else { !index.orders_ids }
     }
 
-    /// How its ids compare and sort. An index from before format 6 that has them as text decides, even where it is not used.
-    pub(super) fn id_order(&self) -> IdOrder {
+    /// Whether it has the order of ids. An index from before format 6 that has them as text decides, even where it is not used.
+    pub(super) fn orders_by_id(&self) -> bool {
         let has_text = |index: &&wire::IndexInfo| {
             let is_in_condition = || !Feature::IdOrder.is_in(index.defined_in) && index.bounds_id();
             index.state() == IndexState::Ready && (index.has_ids_as_text() || is_in_condition())
         };
         // In a sorted collection, a stored id need not be the key.
-        if self.collection.sort_key || !self.map.has(Feature::IdOrder) || self.usable.iter().any(has_text) {
-            return IdOrder::Stored;
-        }
-        match self.search.order.first().filter(|key| key.path == "id") {
-            Some(key) if key.descending => IdOrder::Descending,
-            Some(_) => IdOrder::Ascending,
-            None => IdOrder::Numeric,
-        }
+        !self.collection.sort_key && self.map.has(Feature::IdOrder) && !self.usable.iter().any(has_text)
+    }
+
+    /// Which bounds on `id` follow that order. None of a write does, so that its matches never depend on its order.
+    pub(super) fn id_order(&self) -> IdOrder {
+        let Search { request, filter, order, .. } = self.search;
+        let by_id = order.iter().enumerate().find(|(_, key)| key.path == "id");
+        let Some((filter, (place, key))) = filter.as_ref().zip(by_id) else { return IdOrder::Stored };
+        // To continue an order, a filter must test the fields that come before the id.
+        let mut earlier = order.iter().take(place);
+        let may_page = earlier.all(|other| filter.fields.iter().any(|field| field.path == other.path));
+        let bounds = filter.id_bounds();
+        let has = |wanted: Operator| bounds.iter().any(|&(operator, _)| operator == wanted);
+        // That is how programs ask for a prefix.
+        let is_range = has(Operator::AtLeast) && (has(Operator::Less) || has(Operator::AtMost));
+        let paging = match (key.descending, is_range) {
+            (false, false) => IdOrder::Ascending,
+            (false, true) => IdOrder::After,
+            (true, false) => IdOrder::Descending,
+            (true, true) => IdOrder::Stored,
+        };
+        let pages = may_page && filter.id_cursor(paging).is_some() && !guard::is_write(request);
+        if pages && self.orders_by_id() { paging } else { IdOrder::Stored }
     }
 }

@@ -100,7 +100,7 @@ impl<'a> Scope<'a> {
             descending: false,
             ignore_case: self.ignores_case(&[], path),
             as_time,
-            by_id: path == "id" && !as_time && self.id_order() != wire::IdOrder::Stored,
+            by_id: path == "id" && !as_time && self.orders_by_id(),
         }
     }
 

@@ -9,7 +9,7 @@ use crate::wire::{FieldKind, IdOrder};
 /// Whether the filter may leave out a document for which the same text holds as an `if`.
 pub(super) fn than_if(scope: &Scope<'_>, text: &str) -> bool {
     let Ok(filter) = Expression::parse(text) else { return true };
-    if filter.bounds_id() && !scope.collection.sort_key && scope.id_order() != IdOrder::Numeric {
+    if scope.id_order() != IdOrder::Stored {
         return true;
     }
     let tests = filter.signed_tests();

@@ -554,23 +554,47 @@ fn an_index_on_id_gives_the_result_of_a_scan() {
                 assert_eq!(found, expected, "{filter} by {order_by}");
             }
         }
-        assert_eq!(read(r#"id >= "9" AND id <= "10""#, "id"), [("9", true), ("10", true)]);
+        assert_eq!(read(r#"id <= "0""#, "id desc"), [("0", true), ("-3", true)]);
         assert_eq!(read(r#"id > "5a""#, "id"), [("a", true)]);
     }
 }
 
 #[test]
-fn a_new_partial_index_bounds_ids_as_queries_do() {
+fn a_partial_index_that_bounds_ids_serves_no_paging_by_id() {
     let definition = IndexDefinition::new([IndexField::number("n")]).only_where(r#"id > "9""#);
     let filter = r#"n = 1 AND id > "9""#;
     let document = row::Source { id: "10", sort: None, flags: crate::document::DOCUMENT_ADD_ID, body: b"{}" };
-    for (defined_in, order) in [(format::V5, wire::IdOrder::Stored), (format::V6, wire::IdOrder::Numeric)] {
+    for defined_in in [format::V5, format::V6] {
         let index = wire::IndexInfo::defined(definition.clone(), defined_in);
-        assert_eq!(index.covers(document), order == wire::IdOrder::Numeric);
+        assert!(!index.covers(document));
         let map = current([index]);
-        assert_eq!(posted(&map, filter, "", true).unwrap().select.id_order(), order);
         assert!(posted(&map, filter, "", false).is_ok());
-        // Paging would also find "0a", which the new index lacks.
-        assert_eq!(posted(&map, filter, "id", false).is_ok(), order == wire::IdOrder::Stored);
+        // Paging would also find "10". An older index keeps the ids as text instead.
+        assert_eq!(posted(&map, filter, "id", false).is_ok(), defined_in == format::V5);
     }
+}
+
+#[test]
+fn only_a_bound_that_continues_the_order_follows_it() {
+    let (map, year) = (current([]), r#"id >= "2026" AND id < "2027""#);
+    for (filter, order_by, id, expected) in [
+        (r#"n > 1 OR id > "204815""#, "n, id", "0a1f3c", true),
+        (r#"id >= "0a1f3c""#, "id", "204815", false),
+        (r#"id <= "10""#, "id desc", "9", true),
+        (r#"id >= "1" AND id < "a" AND id > "9""#, "id", "10", true),
+        (r#"id >= "2027""#, "", "20250301", false),
+        (r#"id >= "2027""#, "n, id", "20250301", false),
+        (year, "", "20260301", true),
+        (year, "id", "20250301", false),
+        (year, "id desc", "20260301", true),
+    ] {
+        let (flags, body) = (crate::document::DOCUMENT_ADD_ID, Bytes::from_static(b"{}"));
+        let document = wire::Document { id: id.to_owned(), flags, body, ..Default::default() };
+        let refinement = Refinement::new(&posted(&map, filter, order_by, true).unwrap().select).unwrap();
+        assert_eq!(refinement.matches(&document), expected, "{filter} by {order_by} on {id}");
+    }
+    let (filter, order_by) = (Some(r#"id >= "2027""#.to_owned()), Some("id".to_owned()));
+    let deletion = QueryRequest { filter, order_by, scan: Some(true), deletes: true, ..Default::default() };
+    let selection = Search::new(deletion).unwrap().plan(&map, &wire::CollectionInfo::default(), None);
+    assert_eq!(selection.unwrap().select.id_order(), wire::IdOrder::Stored);
 }
