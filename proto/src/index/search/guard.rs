@@ -2,8 +2,10 @@
 //! that a copied item still stores.
 
 use super::{Search, Selection, is_lenient};
+use crate::decimal::Decimal;
 use crate::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use crate::http_api::QueryRequest;
+use crate::index::expression::number_of;
 use crate::index::path::{self, Found};
 use crate::index::row::Source;
 use crate::index::value::Value;
@@ -87,27 +89,60 @@ impl Guard {
 
 #[cfg_attr(not(feature = "exchange"), allow(dead_code))]
 impl KeyTest {
-    /// An old key cannot be told from a field of the item's own, and a wrong refusal does less harm than a wrong deletion.
     fn copy_in<'a>(&self, page: &'a [wire::Document]) -> Option<&'a wire::Document> {
         page.iter().find(|&item| {
             let source = Source::from(item);
-            // An item's own id often is its sort key. So is that of a copy with swapped keys, but its `sort` shows it.
-            let is_own = stored(item, "id") == item.sort
-                && (stored(item, "sort").is_none() || stored(item, "sort") == item.sort);
-            stored(item, self.field).is_some()
-                && !is_own
-                && self.condition.matches_stored(source)
+            self.condition.matches_stored(source)
                 && !self.condition.matches_stored(Source { flags: ADDS_KEY, ..source })
+                && self.has_old_key(item, page)
         })
+    }
+
+    /// Items may have fields of their own with these names. One is taken for an old key only in an item that stores
+    /// both as a read adds them, or if the original is among the matches.
+    fn has_old_key(&self, item: &wire::Document, page: &[wire::Document]) -> bool {
+        let (field, other) = (self.field, if self.field == "id" { "sort" } else { "id" });
+        let Some(old) = stored(item, field).filter(|_| !reports_key(item, field)) else { return false };
+        let stores_id = |key: Option<&str>| stored(item, "id").is_some_and(|id| is_key(&id, key));
+        // An item's own id often is its sort key. So is that of a copy with swapped keys, but its `sort` shows it.
+        if stores_id(item.sort.as_deref()) && reports_key(item, "sort") {
+            return false;
+        }
+        let was_read = matches!(old, Value::Text(_))
+            && stored(item, other)
+                .is_some_and(|value| matches!(value, Value::Text(_)) || reports_key(item, other));
+        let is_original = |found: &wire::Document| {
+            is_key(&old, key_of(found, field))
+                && reports_key(found, field)
+                && (found.id == item.id || stores_id(Some(found.id.as_str())))
+        };
+        was_read || page.iter().any(is_original)
     }
 }
 
-/// A read adds only strings.
-#[cfg_attr(not(feature = "exchange"), allow(dead_code))]
-fn stored(item: &wire::Document, field: &str) -> Option<String> {
+fn key_of<'a>(item: &'a wire::Document, field: &str) -> Option<&'a str> {
+    if field == "id" { Some(item.id.as_str()) } else { item.sort.as_deref() }
+}
+
+/// Whether it stores no other key in that field.
+fn reports_key(item: &wire::Document, field: &str) -> bool {
+    stored(item, field).is_none_or(|value| is_key(&value, key_of(item, field)))
+}
+
+fn is_key(value: &Value<'_>, key: Option<&str>) -> bool {
+    key.is_some_and(|key| match value {
+        Value::Text(text) => &**text == key,
+        Value::Number(number) => {
+            number_of(key).and_then(|own| Decimal::parse(&own.to_string())).is_some_and(|own| own == *number)
+        }
+        Value::Null | Value::Boolean(_) => false,
+    })
+}
+
+/// What it stores in that field, if that could be a key.
+fn stored<'a>(item: &'a wire::Document, field: &'a str) -> Option<Value<'a>> {
     let Found::Value(json) = path::find(&item.body, field) else { return None };
-    let Value::Text(text) = Value::from_json(json)? else { return None };
-    Some(text.into_owned())
+    Value::from_json(json).filter(|value| matches!(value, Value::Text(_) | Value::Number(_)))
 }
 
 #[cfg(test)]
@@ -116,26 +151,34 @@ mod tests {
 
     #[test]
     fn a_copy_is_told_from_an_item_with_fields_of_its_own() {
-        // The bodies of a page's items, which all have the key `acme/2a`.
+        // The bodies of a page's items, each after its key, unless that is `acme/2a`.
         for (filter, bodies, is_refused) in [
             (r#"sort LIKE "1%""#, r#"{"id":"acme","sort":"1a"}"#, true),
             (r#"sort NOT LIKE "2%""#, r#"{"id":"acme","sort":"1a"}"#, true),
             (r#"id = "other""#, r#"{"id":"other","sort":"2a"}"#, true),
-            (r#"sort IN ("1a") OR n = 1"#, r#"{"sort":"1a"} {}"#, true),
+            (r#"sort IN ("1a") OR n = 1"#, r#"{"sort":"1a"} acme/1a{}"#, true),
             (r#"sort > "1""#, r#"{"id":"acme","sort":"1a"}"#, false),
             (r#"sort = "3a" OR n = 1"#, r#"{"id":"acme","sort":"1a"}"#, false),
-            (r#"sort = "1a""#, r#"{"sort":"1a"}"#, true),
-            (r#"id = "other""#, r#"{"id":"other"}"#, true),
+            (r#"sort = "1a""#, r#"{"sort":"1a"}"#, false),
+            (r#"id = "other""#, r#"{"id":"other"}"#, false),
+            (r#"id = "other""#, r#"{"id":"other","sort":3}"#, false),
+            (r#"id = "other""#, r#"{"id":"other"} other/2a{}"#, true),
+            ("id = 1", r#"1/7{"id":1,"sort":7}"#, false),
+            ("id = 1", r#"1/7{"id":1,"sort":7} 2/7{"id":1,"sort":7}"#, true),
+            ("sort = 7", r#"5/007{"sort":7} 5/008{"sort":7}"#, true),
+            ("sort > 0", r#"5/1{"sort":2} 5/2{"sort":1}"#, false),
             (r#"id = "2a""#, r#"{"id":"2a","sort":"acme"}"#, true),
             (r#"id = "2a""#, r#"{"id":"2a"}"#, false),
             (r#"id = "2a""#, r#"{"id":"2a","sort":"2a"}"#, false),
             ("sort = 1", r#"{"id":"acme","sort":1}"#, false),
         ] {
-            let item = |body: &'static str| {
+            let item = |text: &'static str| {
+                let (key, body) = text.split_at(text.find('{').unwrap());
+                let (id, sort) = key.split_once('/').unwrap_or(("acme", "2a"));
                 let added = |name: &str, flag: u32| if body.contains(name) { 0 } else { flag };
                 wire::Document {
-                    id: "acme".to_owned(),
-                    sort: Some("2a".to_owned()),
+                    id: id.to_owned(),
+                    sort: Some(sort.to_owned()),
                     flags: added("id", DOCUMENT_ADD_ID) | added("sort", DOCUMENT_ADD_SORT),
                     body: body.into(),
                     ..Default::default()
