@@ -84,6 +84,7 @@ impl WriteMany {
                 count: 0,
                 done: HashSet::new(),
                 outdated: HashSet::new(),
+                warned: HashSet::new(),
                 stopped_at: None,
             }),
         }
@@ -116,6 +117,8 @@ struct Progress {
     done: HashSet<ItemKey>,
     /// The documents that others changed first, and that have not been written since.
     outdated: HashSet<ItemKey>,
+    /// The warnings that were logged, which later pages may repeat.
+    warned: HashSet<String>,
     stopped_at: Option<ItemKey>,
 }
 
@@ -143,6 +146,7 @@ impl Progress {
         mut only_outdated: bool,
     ) -> Result<Option<String>> {
         let mut page = Box::pin(search.clone().page()).await?;
+        page.warnings.retain(|warning| self.warned.insert(warning.clone()));
         crate::search::log(&page.warnings);
         let (next, until) = (page.next.take(), Instant::now() + search.call.deadline);
         while let Some((key, conflict)) = self.write(page, only_outdated).await? {

@@ -105,6 +105,8 @@ pub struct Selection {
     pub(crate) text_times: Vec<TextTime>,
     /// A likely mistake is refused, and not only reported.
     pub(crate) is_strict: bool,
+    /// The matches will be written.
+    pub(crate) is_write: bool,
     /// Set if the matches will be written, and a likely mistake that makes more documents match is refused.
     pub(crate) guard: Option<Guard>,
     /// The filter has named the partition, and the request has not. Only on the first page.
@@ -281,11 +283,17 @@ impl Search {
         if let Some(filter) = self.request.filter.as_ref().filter(|_| self.request.explain == Some(true)) {
             selection.is_stricter_than_if = stricter::than_if(scope, filter);
         }
-        // A later page is never doubted, since the caller may have deleted the documents that suited the filter.
-        if let Some(filter) = scope.search.filter.as_ref().filter(|_| token.is_none()) {
-            selection.doubts = doubts::of(scope, filter);
-            let written = self.filter.as_ref().unwrap_or(filter);
-            selection.text_times = text_times::of(written, filter, is_lenient(&self.request));
+        selection.is_write = guard::is_write(&self.request);
+        if let Some(filter) = &scope.search.filter {
+            // Before a later page, the caller may have deleted the documents that suited the filter.
+            if token.is_none() {
+                selection.doubts = doubts::of(scope, filter);
+            }
+            // The earlier pages of a write may have had no time.
+            if token.is_none() || selection.is_write {
+                let written = self.filter.as_ref().unwrap_or(filter);
+                selection.text_times = text_times::of(written, filter, is_lenient(&self.request));
+            }
         }
         selection.is_strict = self.request.strict == Some(true);
         selection.guard_write(self, scope.collection.sort_key, scope.partition);
@@ -356,6 +364,7 @@ impl Selection {
             doubts: Vec::new(),
             text_times: Vec::new(),
             is_strict: false,
+            is_write: false,
             guard: None,
             is_partition_inferred: false,
             omission: None,

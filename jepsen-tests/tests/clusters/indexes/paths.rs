@@ -147,6 +147,7 @@ async fn first_day(http: &Http) -> Result<()> {
         (r#""my tags" != "a""#, true),
         (r#"user_id != "7""#, true),
         (r#"active != "true""#, true),
+        (r#"a != true AND b != true AND c != true AND d != true AND user_id != "7""#, true),
         (r#"Status != "paid""#, true),
         (r#"ci.status != "ok" AND userId != 7"#, true),
         ("total-cost != 0", true),
@@ -197,6 +198,24 @@ async fn guarded_writes(http: &Http) -> Result<()> {
         ensure!(page["nextPageToken"].is_string() && !members(&page, "id").contains(&json!("0")), "{page}");
         query["pageToken"] = page["nextPageToken"].clone();
     }
+
+    // The first page shows neither mistake.
+    http.create_collection("passes", &json!({"sortKey": true})).await?;
+    http.put("/v1/passes/a/1", &json!({})).expect(201).await?;
+    http.put("/v1/passes/a/2", &json!({})).expect(201).await?;
+    let mut first =
+        json!({"filter": r#"paid_at = null AND NOT until > "31/12/2040""#, "fields": [], "pageSize": 1});
+    let page =
+        http.post("/v1/passes/a:query", &first).header("prefer", "any-order").expect(200).await?.json()?;
+    http.put("/v1/passes/a/2", &json!({"paidAt": 1, "until": "2030-01-05T10:00:00Z"})).send().await?;
+    let mut second = first.clone();
+    second["pageToken"] = page["nextPageToken"].clone();
+    let page =
+        http.post("/v1/passes/a:query", &second).header("prefer", "any-order").expect(200).await?.json()?;
+    check_eq!(page["warnings"].as_array().map(Vec::len), Some(2), "{page}");
+    first["filter"] = json!(r#"until = null OR until < "31/12/2024""#);
+    let refused = http.post("/v1/passes/a:query", &first).header("prefer", "any-order, deletion");
+    shows(refused, ProblemType::BadParameter, "the year first").await?;
 
     for (filter, is_refused) in [
         (r#"stauts != "paid""#, true),

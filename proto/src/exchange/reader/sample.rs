@@ -51,12 +51,23 @@ impl<C: ReadContext> Reader<'_, C> {
         omission: &Omission,
     ) -> Option<bool> {
         self.check_nodes(Expression::parse(&omission.filter).ok()?.format()).ok()?;
-        let Some(id) = partition else {
-            let until = self.sample_deadline();
-            return timeout_at(until, Box::pin(self.lacks_rows(collection, omission))).await.ok()?;
-        };
-        let choices = vec![wire::Choice { values: vec![partition_prefix(id).into()], ..Default::default() }];
-        let select = wire::Select { filter: omission.filter.clone(), choices, ..Default::default() };
+        if partition.is_some() {
+            return self.finds_in_sample(collection, partition, omission.filter.clone()).await;
+        }
+        let until = self.sample_deadline();
+        timeout_at(until, Box::pin(self.lacks_rows(collection, omission))).await.ok()?
+    }
+
+    /// Whether a document meets `filter`. `None` if a sample cannot tell.
+    pub(super) async fn finds_in_sample(
+        &mut self,
+        collection: u32,
+        partition: Option<&str>,
+        filter: String,
+    ) -> Option<bool> {
+        let choice = partition
+            .map(|id| wire::Choice { values: vec![partition_prefix(id).into()], ..Default::default() });
+        let select = wire::Select { filter, choices: choice.into_iter().collect(), ..Default::default() };
         let shards = self.shards(partition).ok()?;
         let sample = self.read_sample(collection, &shards, select).await?;
         if sample.matches.is_empty() { sample.is_complete.then_some(false) } else { Some(true) }

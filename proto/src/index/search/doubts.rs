@@ -11,8 +11,6 @@ use crate::index::value::Value;
 use crate::index::{Expression, spelling};
 use crate::wire::FieldKind;
 
-/// Each doubt may cost two scans.
-const DOUBTS_MAX: usize = 8;
 const VALUES_MAX: usize = 20;
 const VALUE_BYTES_MAX: usize = 60;
 
@@ -64,7 +62,6 @@ pub(super) fn of(scope: &Scope<'_>, filter: &Expression) -> Vec<Doubt> {
             is_negated,
         }));
     }
-    doubts.truncate(DOUBTS_MAX);
     doubts
 }
 

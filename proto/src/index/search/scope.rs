@@ -268,6 +268,7 @@ impl<'a> Scope<'a> {
             doubts: Vec::new(),
             text_times: Vec::new(),
             is_strict: false,
+            is_write: false,
             guard: None,
             is_partition_inferred: false,
             omission: None,

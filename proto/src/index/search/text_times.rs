@@ -9,7 +9,6 @@ use crate::index::value::Value;
 use crate::time::Time;
 use crate::wire::{FieldKind, IndexInfo};
 
-const TIMES_MAX: usize = 8;
 const TIME_BYTES_MAX: usize = 64;
 /// A date and the mark before its time of day.
 const DATE_BYTES: usize = 11;
@@ -43,7 +42,7 @@ pub(super) fn of(written: &Expression, timed: &Expression, is_lenient: bool) -> 
         let is_timed = Time::parse(text).is_some() && !timed.times_as_text().contains(&path.as_str());
         Some(TextTime { path, text: text.to_string(), is_bound, is_lookup, is_timed })
     };
-    written.signed_tests().into_iter().filter_map(time).take(TIMES_MAX).collect()
+    written.signed_tests().into_iter().filter_map(time).collect()
 }
 
 /// Those of a single range of `index`.
@@ -58,7 +57,7 @@ pub(super) fn of_range(criteria: &Criteria<'_>, index: &IndexInfo) -> Vec<TextTi
             is_timed: index.has_field(&comparison.field, FieldKind::Timestamp),
         })
     });
-    times.take(TIMES_MAX).collect()
+    times.collect()
 }
 
 /// Also `20240105`, and `01/05/2024`, whose order of day and month is unknown.

@@ -15,8 +15,8 @@ use crate::index::search::{Doubt, Search, Selection, UrlPlan};
 use crate::problem::FullProblem;
 use crate::wire::{PathCheck, PathUse};
 
-/// The documents that are read for a stored time, if the query itself has read none.
-const SAMPLE_SIZE: u32 = 8;
+/// Each doubt or time may cost two scans. A guarded write tries them all, as far as its filter's size and its deadline allow.
+const SEARCHES_MAX: usize = 8;
 /// Each suspect path may cost a scan.
 const SUSPECTS_MAX: usize = 4;
 /// A finished query waits this part of its remaining time for warnings, which may need shards that it did not.
@@ -94,7 +94,7 @@ impl<C: ReadContext> Reader<'_, C> {
             || !selection.doubts.is_empty()
             || !selection.text_times.is_empty();
         // Before a later page, the caller may have deleted the documents that suited the query. A write is still
-        // guarded there, because the first page may have had no document with the field that was meant.
+        // checked there, because the first page may have had no document with the field that was meant.
         let is_first = selection.after.is_none();
         if may_guess && (is_first || query.is_guarded()) {
             Box::pin(self.guess(query, true, &mut guesses)).await?;
@@ -105,7 +105,7 @@ impl<C: ReadContext> Reader<'_, C> {
         if let Some(invalid) = guesses.drain(..).next() {
             return Ok(Err(overridable(selection, invalid)));
         }
-        if may_guess && is_first {
+        if may_guess && (is_first || (selection.is_write && query.has_matches)) {
             // The query has its result, which a slow or failed search for advice must not take away.
             let wait = self.deadline.saturating_duration_since(Instant::now()) / ADVICE_PART;
             let _ = Box::pin(timeout(wait, self.guess(query, false, &mut guesses))).await;
@@ -170,13 +170,21 @@ impl<C: ReadContext> Reader<'_, C> {
         let Reviewed { selection, checks, has_matches, has_more } = query;
         let (is_strict, is_guarded) = (selection.is_strict && selection.after.is_none(), query.is_guarded());
         let is_due = |widens: bool| refusing == (is_strict || (is_guarded && widens));
-        let guards_write = refusing && is_guarded;
+        let (guards_write, is_first) = (refusing && is_guarded, selection.after.is_none());
+        let (collection, partition) = (selection.scan.collection, selection.partition.as_deref());
+        let mut searches_left = if guards_write { usize::MAX } else { SEARCHES_MAX };
         for check in checks
             .iter()
             .filter(|check| check.is_suspect() && !check.is_expression && is_due(check.excludes_value))
             .take(if guards_write { checks.len() } else { SUSPECTS_MAX })
         {
-            if !Box::pin(self.is_present(selection, check)).await? {
+            let is_present = if refusing || is_first {
+                Box::pin(self.is_present(selection, check)).await?
+            } else {
+                // A scan for each page would slow a long write down too much for a warning.
+                Box::pin(self.finds_in_sample(collection, partition, check.presence())).await == Some(true)
+            };
+            if !is_present {
                 guesses.push(check.invalid());
             }
         }
@@ -186,8 +194,10 @@ impl<C: ReadContext> Reader<'_, C> {
                 continue;
             };
             let is_suited = time.is_lookup && has_matches;
-            let stored = if check.kind.is_none() && !is_suited && time.is_unusual() {
-                Box::pin(self.sample(selection, check)).await?
+            let may_search = is_first && searches_left > 0 && check.kind.is_none();
+            let stored = if may_search && !is_suited && time.is_unusual() {
+                searches_left -= 1;
+                Box::pin(self.probe(collection, partition, check)).await?.time
             } else {
                 check.time.clone()
             };
@@ -199,13 +209,14 @@ impl<C: ReadContext> Reader<'_, C> {
                 // Later pages have no doubts, so a write cannot wait for them to show the field's type.
                 let differs = |check: &PathCheck| match check.kind {
                     Some(_) => check.kind() != *kind,
-                    None => guards_write && has_more,
+                    None => selection.is_write && has_more,
                 };
                 checks.iter().any(|check| check.path == *path && differs(check))
             });
-            if !is_raised || !is_due(*is_negated) {
+            if !is_raised || !is_due(*is_negated) || searches_left == 0 {
                 continue;
             }
+            searches_left -= 1;
             // A collection that is too large to search must not lose the guard.
             if let Some(written) = written
                 && Box::pin(self.exists(selection, written)).await?.unwrap_or(!guards_write)
@@ -217,17 +228,6 @@ impl<C: ReadContext> Reader<'_, C> {
             }
         }
         Ok(())
-    }
-
-    /// The time that the first documents have at the path of `check`. Empty if they have none.
-    async fn sample(&mut self, selection: &Selection, check: &PathCheck) -> Result<String, ForwardError> {
-        let planned =
-            self.plan_one(selection.scan.collection, selection.partition.as_deref(), "id != null", true);
-        let Some(mut planned) = planned else { return Ok(String::new()) };
-        (planned.page_size, planned.select.checks) = (SAMPLE_SIZE, vec![check.clone()]);
-        let mut run = Run::new(&planned);
-        self.page_after(&mut run, None).await?;
-        Ok(run.checks.pop().map(|check| check.time).unwrap_or_default())
     }
 
     /// Whether a document in the collection or partition of `selection` meets `filter`. `None` if one page cannot tell.
