@@ -69,6 +69,8 @@ pub struct Search {
     order: Vec<Key>,
     /// The index must serve the whole filter.
     exact: bool,
+    /// The filter is a rule or the `where` of an index, whose meaning no index changes.
+    is_definition: bool,
     /// The `FIELD=VALUE` of a URL, which `filter` has and its text lacks.
     parameters: Vec<(String, Test)>,
     checks: Vec<PathCheck>,
@@ -159,7 +161,20 @@ impl Search {
         }
         let ordered = written_order(request.order_by.as_deref().unwrap_or_default());
         checks.extend(ordered.iter().filter_map(|path| PathCheck::of(path, "orderBy", PathUse::AnyValue)));
-        Ok(Self { request, filter, order, exact: false, parameters: Vec::new(), checks })
+        Ok(Self {
+            request,
+            filter,
+            order,
+            exact: false,
+            is_definition: false,
+            parameters: Vec::new(),
+            checks,
+        })
+    }
+
+    /// Takes its filter as a rule or an index would.
+    pub(crate) fn into_definition(self) -> Self {
+        Self { is_definition: true, ..self }
     }
 
     /// Also checks this path of the request against the matches.

@@ -182,10 +182,9 @@ async fn doubt_rules(call: &Call<'_>, name: &str, options: &CollectionPatch) -> 
     let Some(mut reader) = advising_reader(call, &map, info) else { return warnings };
     let before = info.rules_by_name();
     for (rule, condition) in rules.iter().take(RULES_MAX) {
-        if before.get(rule) != Some(condition)
-            && let Some(advice) = reader.check_condition(info.id, condition).await
-        {
-            warnings.push(format!("rule {rule}: {advice}"));
+        if before.get(rule) != Some(condition) {
+            let found = reader.check_condition(info.id, condition).await;
+            warnings.extend(found.into_iter().map(|advice| format!("rule {rule}: {advice}")));
         }
     }
     warnings

@@ -242,7 +242,7 @@ async fn guarded_writes(http: &Http) -> Result<()> {
 async fn doubted_definitions(http: &Http) -> Result<()> {
     const PATH: &str = "/admin/v1/collections/logins";
     http.create_collection("logins", &json!({})).await?;
-    load(http, "logins", [json!({"userName": "a", "deleted": false})]).await?;
+    load(http, "logins", [json!({"userName": "a", "deleted": false, "at": "2030-01-06T10:00:00Z"})]).await?;
     for (name, definition, advice) in [
         ("a", json!({"fields": [{"field": "user_name"}]}), Some("as in userName")),
         ("b", json!({"fields": [{"field": "userName"}], "where": "deleted = 0"}), Some("as false")),
@@ -251,6 +251,11 @@ async fn doubted_definitions(http: &Http) -> Result<()> {
         let index = http.put(&format!("{PATH}/indexes/{name}"), &definition).expect(202).await?.json()?;
         ensure!(index["warnings"].to_string().contains(advice.unwrap_or("null")), "{index}");
     }
+    let by_time = json!({"fields": [{"field": "at", "type": "timestamp"}]});
+    jepsen_tests::indexes::create(http, "logins", "byTime", &by_time).await?;
+    let late = json!({"rules": {"late": r#"at > "2030-01-05 12:00" OR deleted = 0"#}});
+    let changed = http.patch(PATH, &late).expect(200).await?.json()?;
+    check_eq!(changed["warnings"].as_array().map(Vec::len), Some(2), "{changed}");
     let rules = json!({"rules": {"kept": "Deleted != true", "named": "userName IS STRING"}});
     let changed = http.patch(PATH, &rules).expect(200).await?.json()?;
     check_eq!(changed["warnings"].as_array().map(Vec::len), Some(1), "{changed}");

@@ -62,7 +62,8 @@ impl<'a> Scope<'a> {
         partition: Option<&'a str>,
     ) -> Self {
         let filter = search.filter.as_ref();
-        let (mut usable, mut folded): (Vec<_>, _) = (map.indexes_of(collection.id).collect(), Vec::new());
+        let (mut usable, mut folded): (Vec<_>, _) =
+            (map.indexes_of(collection.id).filter(|_| !search.is_definition).collect(), Vec::new());
         if usable.iter().any(|index| !index.condition.is_empty()) {
             let terms = Terms::new(filter, &[]);
             let branches: Vec<_> =

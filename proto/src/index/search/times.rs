@@ -48,6 +48,9 @@ impl Search {
         let Some((text, filter)) = self.request.filter.as_deref().zip(self.filter.as_ref()) else {
             return Ok(None);
         };
+        if self.is_definition {
+            return Ok(None);
+        }
         let mut paths = filter.times_as_text();
         paths.retain(|path| {
             filter.says_time(path) || map.indexes_of(collection.id).any(|index| index.says_time(path))

@@ -175,7 +175,8 @@ impl<C: ReadContext> Reader<'_, C> {
         let mut searches_left = if guards_write { usize::MAX } else { SEARCHES_MAX };
         for check in checks
             .iter()
-            .filter(|check| check.is_suspect() && !check.is_expression && is_due(check.excludes_value))
+            .filter(|check| check.is_suspect() && !check.is_certain && !check.is_expression)
+            .filter(|check| is_due(check.excludes_value))
             .take(if guards_write { checks.len() } else { SUSPECTS_MAX })
         {
             let is_present = if refusing || is_first {
@@ -278,23 +279,39 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(Some(self.probe(collection, None, &check).await?).filter(PathCheck::is_suspect))
     }
 
-    /// The first warning that a query would get for a rule or for the `where` of an index. `None` also if the
-    /// documents cannot be read in time.
+    /// The warnings that a query would get for a rule or for the `where` of an index, as far as the documents can be
+    /// read in time.
     #[doc(hidden)]
-    pub async fn check_condition(&mut self, collection: u32, condition: &str) -> Option<String> {
+    pub async fn check_condition(&mut self, collection: u32, condition: &str) -> Vec<String> {
         let request = QueryRequest {
             filter: Some(condition.to_owned()),
             scan: Some(true),
             // A query for keys alone is doubted less.
             fields: Some(vec!["id".to_owned()]),
-            // A refusal may take the whole time, and a warning only a part.
-            strict: Some(true),
             ..QueryRequest::default()
         };
-        let info = self.map.collection_by_id(CollectionId(collection))?;
-        let selection = Box::new(Search::new(request).ok()?.plan(self.map, info, None).ok()?);
-        let refusal = Box::pin(self.select(&selection)).await.ok()?.err()?;
-        Some(refusal.detail.trim_start_matches("filter: ").to_owned())
+        let planned = self.map.collection_by_id(CollectionId(collection)).and_then(|info| {
+            Search::new(request).ok()?.into_definition().plan(self.map, info, None).ok().map(Box::new)
+        });
+        let mut guesses = Vec::new();
+        if let Some(selection) = planned {
+            let _ = Box::pin(self.guess_about_definition(&selection, &mut guesses)).await;
+        }
+        let mut warnings: Vec<_> = guesses.into_iter().map(|invalid| invalid.detail).collect();
+        warnings.dedup();
+        warnings
+    }
+
+    async fn guess_about_definition(
+        &mut self,
+        selection: &Selection,
+        guesses: &mut Vec<Invalid>,
+    ) -> Result<(), ForwardError> {
+        let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
+        let has_matches = !self.page_after(&mut run, None).await?.documents.is_empty();
+        guesses.extend(run.checks.iter().filter(|check| check.is_certain).map(PathCheck::invalid));
+        let query = Reviewed { selection, checks: &run.checks, has_matches, has_more: false };
+        Box::pin(self.guess(query, false, guesses)).await
     }
 
     /// Scans for one document that has the path, as far as one page of a query may.
