@@ -143,6 +143,6 @@ export async function showIndexes(collection, suggested) {
     const definition = { fields: split(fields).map(parseField), unique: Boolean(unique), scope, where: where || undefined };
     const index = await admin("PUT", `${base}/${encodeURIComponent(name)}`, definition);
     toast(index.state === "ready" ? `${name} is ready.` : `Building ${name}. Operations shows the progress.`);
-    if (index.warnings) dialog(`${name} disagrees with another index`, index.warnings.map(warning));
+    if (index.warnings) dialog(`Warnings about ${name}`, index.warnings.map(warning));
   });
 }
