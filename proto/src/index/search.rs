@@ -115,7 +115,7 @@ pub struct Selection {
     pub(crate) is_partition_inferred: bool,
     /// Only on the first page.
     pub(crate) omission: Option<Omission>,
-    /// The first page as the nodes would sort it, in case this one cannot give the same result.
+    /// The first page as it would be ordered otherwise, in case this one leaves out documents or costs too much.
     pub(crate) sorted_instead: Option<Box<Selection>>,
     /// The nodes sort the matches by these keys, and ranks are those of the sort.
     pub(crate) sort: Option<wire::Sort>,
@@ -216,16 +216,27 @@ impl Search {
         let terms = Terms::new(scope.search.filter.as_ref(), &self.order);
         let (scan, token) = (self.reads_by_key(), self.request.page_token.as_deref());
         let continued = token.and_then(decode).map(|(index, _)| index);
-        let wants_index = !scan && !matches!(continued, Some(0 | SORTED));
-        let best = wants_index.then(|| self.best(&scope, &terms, continued)).flatten();
-        let best = best.filter(|fit| self.exact || !terms.is_misordered_by(fit.index));
-        let by_key = match (self.order.as_slice(), partition) {
-            _ if self.exact => None,
-            ([], _) => (scan || partition.is_some() || self.filter.is_none()).then_some(false),
-            ([key], Some(_)) => {
-                (key.path == "sort" && !scope.sort_key("sort").as_time).then_some(key.descending)
+        let key_order = match (self.order.as_slice(), partition) {
+            ([key], Some(_)) if !self.exact && key.path == "sort" && !scope.sort_key("sort").as_time => {
+                Some(key.descending)
             }
             _ => None,
+        };
+        // Such a bound tests the stored numbers, so only their order lets it page.
+        let bounds_number =
+            terms.on("sort").any(|term| term.is_range() && term.kinds().contains(&wire::FieldKind::Number));
+        // An index has the order of the stored field, which need not be that of the keys.
+        let needs_keys = key_order.is_some()
+            && !bounds_number
+            && continued.is_none()
+            && !scope.sort_key("sort").ignore_case;
+        let wants_index = !scan && !needs_keys && !matches!(continued, Some(0 | SORTED));
+        let best = wants_index.then(|| self.best(&scope, &terms, continued)).flatten();
+        let best = best.filter(|fit| self.exact || !terms.is_misordered_by(fit.index));
+        let by_key = if self.order.is_empty() && !self.exact {
+            (scan || partition.is_some() || self.filter.is_none()).then_some(false)
+        } else {
+            key_order.filter(|_| !bounds_number || continued == Some(0))
         };
         let mut selection = match (best, by_key) {
             (Some(fit), _) if fit.index.state() == IndexState::Ready => {
@@ -275,6 +286,12 @@ impl Search {
         self.add_checks(&scope, &mut selection);
         if self.filter.is_none() && token.is_none() {
             selection.omission = selection.index.as_ref().and_then(|index| Omission::of(collection, index));
+        }
+        // Too many items to sort still come in the order of their keys.
+        if let Some(reverse) = key_order.filter(|_| selection.sorts() && token.is_none()) {
+            let mut in_key_order = scope.selection(Access::Scan { reverse }, &[]);
+            self.add_checks(&scope, &mut in_key_order);
+            selection.sorted_instead = Some(Box::new(in_key_order));
         }
         // A sort leaves out nothing, and may read more rows than `skip` or `totalSize` may read in an index.
         let may_differ = selection.omission.is_some() || selection.skip > 0 || selection.total_size;

@@ -598,3 +598,15 @@ fn only_a_bound_that_continues_the_order_follows_it() {
     let selection = Search::new(deletion).unwrap().plan(&map, &wire::CollectionInfo::default(), None);
     assert_eq!(selection.unwrap().select.id_order(), wire::IdOrder::Stored);
 }
+
+#[test]
+fn an_index_orders_a_partition_by_sort_only_where_a_scan_orders_by_that_field() {
+    let (plain, indexed) = (current([]), current([of_partition(IndexField::number("sort"), true)]));
+    for (filter, is_by_field) in [("", false), ("sort != null", false), ("sort > 4", true)] {
+        let plan =
+            |map: &ClusterMap| planned(map, Some("p"), json!({"filter": filter, "orderBy": "sort"})).unwrap();
+        let (without, with) = (plan(&plain), plan(&indexed));
+        assert_eq!([without.sorts(), with.index.is_some()], [is_by_field; 2], "{filter}");
+        assert_eq!(without.sorted_instead.is_some_and(|other| !other.sorts()), is_by_field, "{filter}");
+    }
+}
