@@ -9,6 +9,7 @@ mod doubts;
 mod fit;
 mod fold;
 mod guard;
+mod key_doubt;
 mod keys;
 mod masked;
 mod omission;
@@ -32,6 +33,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(crate) use self::doubts::Doubt;
 pub use self::fold::Fold;
+pub(crate) use self::key_doubt::KeyDoubt;
 pub(crate) use self::omission::Omission;
 #[cfg(feature = "exchange")]
 pub(crate) use self::sort::{Best, rounded_up};
@@ -105,6 +107,7 @@ pub struct Selection {
     is_stricter_than_if: bool,
     pub(crate) doubts: Vec<Doubt>,
     pub(crate) text_times: Vec<TextTime>,
+    pub(crate) key_doubt: Option<Box<KeyDoubt>>,
     /// A likely mistake is refused, and not only reported.
     pub(crate) is_strict: bool,
     /// The matches will be written.
@@ -327,6 +330,7 @@ impl Search {
                 selection.text_times = text_times::of(written, filter, is_lenient(&self.request));
             }
         }
+        selection.key_doubt = KeyDoubt::of(scope, selection).map(Box::new);
         selection.is_strict = self.request.strict == Some(true);
         selection.guard_write(self, scope.collection.sort_key, scope.partition);
     }
@@ -395,6 +399,7 @@ impl Selection {
             is_stricter_than_if: false,
             doubts: Vec::new(),
             text_times: Vec::new(),
+            key_doubt: None,
             is_strict: false,
             is_write: false,
             guard: None,

@@ -135,6 +135,20 @@ pub async fn ids(http: &Http) -> Result<()> {
     check_eq!(walk(http, "/v1/receipts?id=10", "id").await?, ["10"]);
     check_eq!(read(http, "/v1/receipts:count?filter=id%3E=%229%22", "count").await?, 1);
 
+    http.put("/v1/receipts/20250301", &json!({})).expect(201).await?;
+    http.create_collection("lines", &json!({"sortKey": true})).await?;
+    http.put("/v1/lines/1/2", &json!({"id": 1, "sort": 2})).expect(201).await?;
+    http.put("/v1/lines/1/10", &json!({"sort": 10})).expect(201).await?;
+    for (path, body, is_doubtful) in [
+        ("receipts", json!({"filter": r#"id >= "2027""#, "orderBy": "id"}), true),
+        ("receipts", json!({"filter": r#"id > "9""#, "orderBy": "id"}), false),
+        ("lines/1", json!({"orderBy": "sort", "strict": true}), true),
+        ("lines/1", json!({"filter": "sort > 0", "orderBy": "sort"}), false),
+        ("lines", json!({"orderBy": "id", "scan": true}), true),
+    ] {
+        check_eq!(query(http, path, &body).await?["warnings"].is_array(), is_doubtful, "{body}");
+    }
+
     let update = json!({"add": {"n": 1}, "if": r#"id > 9 AND id < "9""#});
     http.post("/v1/invoices/11:update", &update).expect(200).await.map(drop)
 }

@@ -312,7 +312,10 @@ impl<C: ReadContext> Reader<'_, C> {
         selection: &Selection,
     ) -> Result<Result<Selected, FullProblem>, ForwardError> {
         if let Some(sort) = &selection.sort {
-            let sorted = Box::pin(self.sorted(selection, sort)).await?;
+            let mut sorted = Box::pin(self.sorted(selection, sort)).await?;
+            if let Ok(selected) = &mut sorted {
+                Box::pin(self.review_order(selection, selected)).await;
+            }
             return Ok(sorted.and_then(|selected| selected.checked_for_copies(selection)));
         }
         let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
@@ -345,6 +348,7 @@ impl<C: ReadContext> Reader<'_, C> {
             Ok(warnings) => warnings,
             Err(problem) => return Ok(Err(problem)),
         };
+        Box::pin(self.review_order(selection, &mut selected)).await;
         selected.plan = QueryPlan {
             shards: u32::try_from(run.asked.len()).unwrap_or(u32::MAX),
             rows_read: run.rows_read,

@@ -268,6 +268,7 @@ impl<'a> Scope<'a> {
             is_stricter_than_if: false,
             doubts: Vec::new(),
             text_times: Vec::new(),
+            key_doubt: None,
             is_strict: false,
             is_write: false,
             guard: None,

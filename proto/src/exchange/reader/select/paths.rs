@@ -11,7 +11,7 @@ use crate::CollectionId;
 use crate::error::ProblemType;
 use crate::http_api::QueryRequest;
 use crate::index::Invalid;
-use crate::index::search::{Doubt, Search, Selection, UrlPlan};
+use crate::index::search::{Doubt, KeyDoubt, Search, Selection, UrlPlan};
 use crate::problem::FullProblem;
 use crate::wire::{PathCheck, PathUse};
 
@@ -133,6 +133,38 @@ impl<C: ReadContext> Reader<'_, C> {
             }
         };
         reviewed.ok().and_then(Result::ok).unwrap_or_default()
+    }
+
+    /// Warns if a page's order by key may disagree with the bounds of a filter.
+    pub(in crate::exchange::reader) async fn review_order(
+        &mut self,
+        selection: &Selection,
+        selected: &mut Selected,
+    ) {
+        let Some(doubt) = selection.key_doubt.as_deref() else { return };
+        let Some(warning) = doubt.raised_by(&selected.found.documents) else { return };
+        if let KeyDoubt::Cursor { bound, number, .. } = doubt {
+            let wait = self.deadline.saturating_duration_since(Instant::now()) / ADVICE_PART;
+            if !matches!(
+                Box::pin(timeout(wait, self.is_prefix(selection, bound, *number))).await,
+                Ok(Ok(true))
+            ) {
+                return;
+            }
+        }
+        selected.warnings.push(warning);
+    }
+
+    /// Whether a bound is no document's id, and some id comes before it only as text.
+    async fn is_prefix(
+        &mut self,
+        selection: &Selection,
+        bound: &str,
+        number: i128,
+    ) -> Result<bool, ForwardError> {
+        let (own, misplaced) = (format!("id = {bound:?}"), format!("id < {bound:?} AND NOT id <= {number}"));
+        Ok(self.exists(selection, &own).await? == Some(false)
+            && self.exists(selection, &misplaced).await? == Some(true))
     }
 
     async fn is_present(&mut self, selection: &Selection, check: &PathCheck) -> Result<bool, ForwardError> {
