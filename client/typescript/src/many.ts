@@ -65,13 +65,14 @@ async function writeMany<T>(core: Core, name: string, where: Filter<T>, options:
   const done = new Set<string>();
   /** The documents that others changed first, and that have not been written since. */
   const outdated = new Set<string>();
+  const warned = new Set<string>();
   let unknown = false;
 
   /** Writes a page until nothing in it is outdated, and returns the token of the next. */
   async function finishPage(pageToken: string | undefined, onlyOutdated: boolean, first?: Call) {
     const keys = { ...limits, ...scope, where, fields: [], pageSize: WRITE_PAGE_SIZE, pageToken, explain: true };
     // Without the session, which would let a follower leave out recent documents.
-    const page = await query({ transport: core.transport }, name, keys, { prefer }).page();
+    const page = await query({ transport: core.transport }, name, keys, { prefer }, warned).page();
     const found = new Map<string, Op>();
     for (const item of page.items) {
       const op = write(keyOf(item), { ifMatch: item.etag });

@@ -140,9 +140,9 @@ export class Cursor<I> implements AsyncIterable<I> {
   }
 }
 
-function toPage<I>(body: unknown, convert: (item: WireItem) => I): Page<I> {
+function toPage<I>(body: unknown, convert: (item: WireItem) => I, warned?: Set<string>): Page<I> {
   const page = { ...(body as Page<I>), items: itemsOf(body).map(convert) };
-  warn(page);
+  warn(page, warned);
   expect(page.nextPageToken === undefined || typeof page.nextPageToken === "string");
   return page;
 }
@@ -178,6 +178,7 @@ export function query<T, R>(
   collection: string,
   options: QueryOptions<T, unknown>,
   headers?: Record<string, string>,
+  warned?: Set<string>,
 ): Cursor<Doc<R>> {
   checkOptions("query", options, [
     [...PAGE, ...RANGE, "where", "orderBy", "fields", "skip", "totalSize", "scan", "explain", "strict"],
@@ -193,7 +194,7 @@ export function query<T, R>(
       path,
       headers: headers ?? readHeaders(options),
       body: stringifyJson({ ...fixed, pageSize, pageToken, totalSize: first && totalSize }),
-      decode: ({ body }) => toPage(body, (item) => toDoc<R>(item, core.revive)),
+      decode: ({ body }) => toPage(body, (item) => toDoc<R>(item, core.revive), warned),
     });
   return new Cursor(load, options);
 }

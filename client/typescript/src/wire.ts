@@ -91,9 +91,12 @@ export function itemsOf<I = WireItem>(body: unknown, count?: number): I[] {
   return body.items as I[];
 }
 
-/** Shows the likely mistakes that the cluster has found in a query. */
-export function warn(body: unknown): void {
-  for (const warning of (body as { warnings?: string[] } | undefined)?.warnings ?? []) console.warn(`borough: ${warning}`);
+/** Shows the likely mistakes that the cluster has found in a query, except those that are in `warned`. */
+export function warn(body: unknown, warned = new Set<string>()): void {
+  for (const warning of (body as { warnings?: string[] } | undefined)?.warnings ?? []) {
+    if (!warned.has(warning)) console.warn(`borough: ${warning}`);
+    warned.add(warning);
+  }
 }
 
 export function keyOf({ id, sort }: KeyParts): KeyParts {
