@@ -228,13 +228,16 @@ impl Search {
         // Such a bound tests the stored numbers, so only their order lets it page.
         let bounds_number =
             terms.on("sort").any(|term| term.is_range() && term.kinds().contains(&wire::FieldKind::Number));
-        // An index has the order of the stored field, which need not be that of the keys.
-        let needs_keys = key_order.is_some()
-            && !bounds_number
-            && continued.is_none()
-            && !scope.sort_key("sort").ignore_case;
-        let wants_index = !scan && !needs_keys && !matches!(continued, Some(0 | SORTED));
+        let wants_index = !scan && !matches!(continued, Some(0 | SORTED));
         let best = wants_index.then(|| self.best(&scope, &terms, continued)).flatten();
+        let best = match key_order.filter(|_| wants_index && !bounds_number) {
+            Some(reverse) if !scope.sort_key("sort").ignore_case => {
+                // An index on `sort` has the order of the stored field, which need not be that of the keys. One from
+                // before format 6 still serves, so that an upgrade slows no query down.
+                best.filter(|fit| !fit.index.keeps_nulls).or_else(|| scope.in_key_order(continued, reverse))
+            }
+            _ => best,
+        };
         let best = best.filter(|fit| self.exact || !terms.is_misordered_by(fit.index));
         let by_key = if self.order.is_empty() && !self.exact {
             (scan || partition.is_some() || self.filter.is_none()).then_some(false)

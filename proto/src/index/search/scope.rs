@@ -132,6 +132,19 @@ impl<'a> Scope<'a> {
         fits
     }
 
+    /// A ready index in which the filter leaves one value for each field. Rows with equal values are in key order.
+    pub fn in_key_order(&self, continued: Option<u32>, reverse: bool) -> Option<Fit<'a>> {
+        let is_one_run = |fit: &Fit<'_>| {
+            fit.index.state() == IndexState::Ready
+                && fit.choices.len() == fit.index.fields.len()
+                && fit.choices.iter().all(|choice| choice.values.len() == 1)
+        };
+        let fits = self.fits(&Terms::new(self.search.filter.as_ref(), &[])).into_iter().filter(is_one_run);
+        let mut fit = fits.min_by_key(|fit| Reverse((continued == Some(fit.index.id), fit.merit())))?;
+        fit.reverse = reverse;
+        Some(fit)
+    }
+
     /// The only ids that can match. Only in an unsorted collection is a document's own `id` always its key.
     pub fn ids(&self, terms: &Terms<'_>) -> Option<BTreeSet<String>> {
         let ready = self.usable.iter().filter(|index| index.state() == IndexState::Ready);

@@ -610,3 +610,22 @@ fn an_index_orders_a_partition_by_sort_only_where_a_scan_orders_by_that_field() 
         assert_eq!(without.sorted_instead.is_some_and(|other| !other.sorts()), is_by_field, "{filter}");
     }
 }
+
+#[test]
+fn a_partition_in_key_order_uses_an_index_that_cannot_change_that_order() {
+    let with_sort = |keeps_nulls| {
+        let mut index = of_partition(IndexField::string("status"), keeps_nulls);
+        index.fields.push(wire::IndexField { path: "sort".to_owned(), ..Default::default() });
+        index
+    };
+    let without_sort = of_partition(IndexField::string("status"), true);
+    for (index, serves) in [(without_sort, true), (with_sort(true), false), (with_sort(false), true)] {
+        let query = json!({"filter": "status = \"open\"", "orderBy": "sort desc"});
+        let plan = planned(&current([index.clone()]), Some("p"), query).unwrap();
+        assert_eq!(
+            (plan.index.is_some(), plan.scan.reverse, plan.sorts()),
+            (serves, true, false),
+            "{index:?}"
+        );
+    }
+}
