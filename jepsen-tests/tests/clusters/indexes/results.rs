@@ -127,21 +127,21 @@ pub async fn ids(http: &Http) -> Result<()> {
     let all: Vec<_> = (0..12).map(|n| json!(n.to_string())).chain([json!("0a")]).collect();
     page_by_id(http, "invoices", true, &all).await?;
 
-    indexed(http, "receipts", &json!({"fields": [{"field": "id"}]})).await?;
-    load(http, "receipts", (0..12).map(|_| json!({}))).await?;
-    http.put("/v1/receipts/0a", &json!({})).expect(201).await?;
-    page_by_id(http, "receipts", false, &all).await?;
-    check_eq!(walk(http, "/v1/receipts?orderBy=id&pageSize=5", "id").await?, all);
-    check_eq!(walk(http, "/v1/receipts?id=10", "id").await?, ["10"]);
-    check_eq!(read(http, "/v1/receipts:count?filter=id%3E=%229%22", "count").await?, 1);
+    indexed(http, "vouchers", &json!({"fields": [{"field": "id"}]})).await?;
+    load(http, "vouchers", (0..12).map(|_| json!({}))).await?;
+    http.put("/v1/vouchers/0a", &json!({})).expect(201).await?;
+    page_by_id(http, "vouchers", false, &all).await?;
+    check_eq!(walk(http, "/v1/vouchers?orderBy=id&pageSize=5", "id").await?, all);
+    check_eq!(walk(http, "/v1/vouchers?id=10", "id").await?, ["10"]);
+    check_eq!(read(http, "/v1/vouchers:count?filter=id%3E=%229%22", "count").await?, 1);
 
-    http.put("/v1/receipts/20250301", &json!({})).expect(201).await?;
+    http.put("/v1/vouchers/20250301", &json!({})).expect(201).await?;
     http.create_collection("lines", &json!({"sortKey": true})).await?;
     http.put("/v1/lines/1/2", &json!({"id": 1, "sort": 2})).expect(201).await?;
     http.put("/v1/lines/1/10", &json!({"sort": 10})).expect(201).await?;
     for (path, body, is_doubtful) in [
-        ("receipts", json!({"filter": r#"id >= "2027""#, "orderBy": "id"}), true),
-        ("receipts", json!({"filter": r#"id > "9""#, "orderBy": "id"}), false),
+        ("vouchers", json!({"filter": r#"id >= "2027""#, "orderBy": "id"}), true),
+        ("vouchers", json!({"filter": r#"id > "9""#, "orderBy": "id"}), false),
         ("lines/1", json!({"orderBy": "sort", "strict": true}), true),
         ("lines/1", json!({"filter": "sort > 0", "orderBy": "sort"}), false),
         ("lines", json!({"orderBy": "id", "scan": true}), true),
