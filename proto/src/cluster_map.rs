@@ -138,7 +138,15 @@ impl ClusterMap {
 
     /// The indexes of a collection, oldest first.
     pub fn indexes_of(&self, collection: u32) -> impl Iterator<Item = &wire::IndexInfo> + Clone {
-        self.wire.indexes.iter().filter(move |index| index.collection == collection)
+        let own = self.wire.indexes.iter().filter(move |index| index.collection == collection);
+        own.filter(|index| index.reference.is_none())
+    }
+
+    /// The references that a collection declares, oldest first.
+    #[doc(hidden)]
+    pub fn references_of(&self, collection: u32) -> impl Iterator<Item = &wire::IndexInfo> + Clone {
+        let own = self.wire.indexes.iter().filter(move |index| index.collection == collection);
+        own.filter(|index| index.reference.is_some())
     }
 
     /// The map for a process that knows data formats up to `format`. Before format 4, it would drop what is new in an

@@ -18,6 +18,7 @@ mod index;
 mod object;
 mod query;
 mod record;
+mod reference;
 mod replicas;
 mod size;
 mod start;
@@ -42,6 +43,7 @@ pub use index::{Count, CountReply, FieldType, Index, IndexDefinition, IndexField
 pub use object::Object;
 pub use query::{BatchGetKeysRequest, QueryItem, QueryPage, QueryPlan, QueryRequest, ReadKey};
 pub use record::{BatchRestore, Record, parse_time};
+pub use reference::{OnDelete, Reference, ReferenceDefinition, ReferenceList};
 pub use replicas::SetReplicas;
 pub use size::Size;
 pub use start::StartProgress;

@@ -14,6 +14,8 @@ mod like;
 pub mod path;
 pub mod plan;
 mod projection;
+#[doc(hidden)]
+pub mod reference;
 pub mod row;
 pub mod rules;
 pub mod search;

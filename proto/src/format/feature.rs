@@ -55,6 +55,12 @@ pub enum Feature {
     Quotas,
     /// Conditions that every document of a collection must meet.
     Rules,
+    /// References between collections, and their enforcement within a partition.
+    References,
+    /// Word search, with its Unicode tables, and word indexes.
+    Words,
+    /// An aggregate can group by the elements of an array.
+    ElementGroups,
     /// Secondary indexes, and the definitions that shards keep of them.
     Indexes,
     /// Global indexes, and array or descending fields.
@@ -229,6 +235,9 @@ impl Feature {
             | Self::IngestedSnapshots
             | Self::LocalSplits
             | Self::NullRows
+            | Self::References
+            | Self::Words
+            | Self::ElementGroups
             | Self::TokenTimeRepair => V6,
         }
     }

@@ -28,7 +28,9 @@ impl wire::IndexInfo {
 
     /// The oldest data format whose nodes, routers and backup jobs understand it.
     pub fn format(&self) -> u32 {
-        if self.is_extended() {
+        if self.reference.is_some() {
+            Feature::References.format()
+        } else if self.is_extended() {
             Feature::ExtendedIndexes.format()
         } else if self.is_plain() {
             Feature::Indexes.format()

@@ -1,0 +1,100 @@
+//! JSON types of references.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The body of `PUT /admin/v1/collections/{name}/references/{reference}`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ReferenceDefinition {
+    /// The field that holds a target's id, or an array of them. For a sorted target, it holds sort keys under the
+    /// document's own id. `id` and `sort` stand for the document's key.
+    pub field: String,
+    /// The target collection.
+    pub to: String,
+    /// Enforces the reference, and says what deleting a target does. Without it, the reference only serves `expand`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub on_delete: Option<OnDelete>,
+}
+
+impl ReferenceDefinition {
+    pub fn new(field: impl Into<String>, to: impl Into<String>) -> Self {
+        Self { field: field.into(), to: to.into(), on_delete: None }
+    }
+
+    /// Enforces the reference.
+    #[must_use]
+    pub fn on_delete(self, action: OnDelete) -> Self {
+        Self { on_delete: Some(action), ..self }
+    }
+}
+
+/// What deleting a target does: `restrict` refuses while a document refers to it, `cascade` deletes those documents,
+/// and `unset` removes the field or the array's element.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum OnDelete {
+    Restrict,
+    Cascade,
+    Unset,
+}
+
+impl fmt::Display for OnDelete {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// A reference and the state of its enforcement.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Reference {
+    pub name: String,
+    pub field: String,
+    pub to: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub on_delete: Option<OnDelete>,
+    /// `declared` without `onDelete`. Otherwise `checking`, and `enforced` once the existing documents have passed.
+    pub state: String,
+    /// The id of the operation that checks the existing documents, and lists the orphans.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub operation: Option<String>,
+    /// Only in the response to a `PUT`: likely mistakes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+impl Reference {
+    /// Whether its existing documents are still being checked.
+    pub fn is_checking(&self) -> bool {
+        self.state == "checking"
+    }
+
+    pub fn definition(&self) -> ReferenceDefinition {
+        ReferenceDefinition { field: self.field.clone(), to: self.to.clone(), on_delete: self.on_delete }
+    }
+}
+
+/// The references of a collection, oldest first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ReferenceList {
+    pub items: Vec<Reference>,
+}
+
+impl FromIterator<Reference> for ReferenceList {
+    fn from_iter<I: IntoIterator<Item = Reference>>(items: I) -> Self {
+        Self { items: items.into_iter().collect() }
+    }
+}

@@ -1,0 +1,89 @@
+//! The targets that a document names in the field of a reference. Apply uses this, so it is part of data format 6.
+
+use std::borrow::Cow;
+
+use super::path::{self, Found, Lookup};
+use super::row::Source;
+use super::value::Value;
+use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
+use crate::wire::{self, reference::OnDelete};
+
+/// What one value refers to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Target<'a> {
+    /// Null, or a missing field.
+    Nothing,
+    /// The target's id, or its sort key if its collection is sorted.
+    Key(Cow<'a, str>),
+    /// No document can have this key, such as an object or an empty string.
+    Impossible,
+}
+
+/// What a document's field refers to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Targets<'a> {
+    One(Target<'a>),
+    /// One for each element of an array.
+    Many(Vec<Target<'a>>),
+}
+
+impl<'a> Targets<'a> {
+    pub fn as_slice(&self) -> &[Target<'a>] {
+        match self {
+            Self::One(target) => std::slice::from_ref(target),
+            Self::Many(targets) => targets,
+        }
+    }
+}
+
+impl wire::Reference {
+    /// The key of the target `key`, as a document with the id `own_id` names it.
+    pub fn key_of(&self, own_id: &str, key: &str) -> wire::DocumentKey {
+        let (id, sort) = if self.is_target_sorted { (own_id, Some(key.to_owned())) } else { (key, None) };
+        wire::DocumentKey { collection: self.target, id: id.to_owned(), sort }
+    }
+
+    fn target_in<'a>(&self, json: &'a str) -> Target<'a> {
+        let key = match Value::from_json(json) {
+            Some(Value::Null) => return Target::Nothing,
+            Some(Value::Text(text)) => text,
+            // As in a filter on `id`.
+            Some(Value::Number(number)) if number.fits_counter() => number.to_string().into(),
+            _ => return Target::Impossible,
+        };
+        let bytes_max = if self.is_target_sorted { SORT_BYTES_MAX } else { ID_BYTES_MAX };
+        if (1..=bytes_max).contains(&key.len()) { Target::Key(key) } else { Target::Impossible }
+    }
+}
+
+impl wire::IndexInfo {
+    /// Its reference, if shards check that.
+    pub fn enforced(&self) -> Option<&wire::Reference> {
+        self.reference.as_ref().filter(|reference| reference.on_delete() != OnDelete::Unenforced)
+    }
+
+    /// The path of its reference's field.
+    pub fn reference_path(&self) -> &str {
+        self.fields.first().map_or("", |field| field.path.as_str())
+    }
+}
+
+/// What `document`, whose body `lookup` has, names for the reference `info`.
+///
+/// The fields `id` and `sort` stand for the document's key, whatever it stores under those names. So an item cannot
+/// name an owner in another partition.
+pub fn targets<'a>(info: &wire::IndexInfo, document: Source<'a>, lookup: &Lookup<'a, '_>) -> Targets<'a> {
+    let Some(reference) = &info.reference else { return Targets::One(Target::Nothing) };
+    let json = match (info.reference_path(), document.sort) {
+        ("id", _) => return Targets::One(Target::Key(document.id.into())),
+        ("sort", Some(sort)) => return Targets::One(Target::Key(sort.into())),
+        (path, _) => match lookup.find_all(&[path]).first() {
+            Some(&Found::Value(json)) => json,
+            _ => return Targets::One(Target::Nothing),
+        },
+    };
+    match json.starts_with('[').then(|| path::array(json.as_bytes())).flatten() {
+        Some(elements) => Targets::Many(elements.into_iter().map(|json| reference.target_in(json)).collect()),
+        None => Targets::One(reference.target_in(json)),
+    }
+}
