@@ -25,6 +25,8 @@ pub struct ClusterMap {
     nodes: BTreeMap<NodeId, usize>,
     collections: HashMap<String, Arc<wire::CollectionInfo>>,
     collection_ids: HashMap<CollectionId, Arc<wire::CollectionInfo>>,
+    /// The ids of references, by their target.
+    referrers: BTreeMap<u32, Vec<u32>>,
 }
 
 /// Why a map or an update cannot be used.
@@ -62,7 +64,13 @@ impl TryFrom<wire::ClusterMap> for ClusterMap {
         let collections = all.iter().map(|info| (info.name.clone(), Arc::clone(info))).collect();
         let collection_ids = all.into_iter().map(|info| (CollectionId(info.id), info)).collect();
         let newest_shard = ShardId(wire.shards.iter().map(|shard| shard.id).max().unwrap_or(0));
-        Ok(Self { wire, shards, newest_shard, nodes, collections, collection_ids })
+        let mut referrers = BTreeMap::<u32, Vec<u32>>::new();
+        for info in &wire.indexes {
+            if let Some(reference) = &info.reference {
+                referrers.entry(reference.target).or_default().push(info.id);
+            }
+        }
+        Ok(Self { wire, shards, newest_shard, nodes, collections, collection_ids, referrers })
     }
 }
 
@@ -147,6 +155,12 @@ impl ClusterMap {
     pub fn references_of(&self, collection: u32) -> impl Iterator<Item = &wire::IndexInfo> + Clone {
         let own = self.wire.indexes.iter().filter(move |index| index.collection == collection);
         own.filter(|index| index.reference.is_some())
+    }
+
+    /// The references that have a collection as their target, oldest first.
+    #[doc(hidden)]
+    pub fn references_to(&self, target: u32) -> impl Iterator<Item = &wire::IndexInfo> + Clone {
+        self.referrers.get(&target).into_iter().flatten().filter_map(|&id| self.index(id))
     }
 
     /// The map for a process that knows data formats up to `format`. Before format 4, it would drop what is new in an

@@ -84,6 +84,8 @@ pub const INDEXES_MAX: usize = 16;
 pub const UNIQUE_INDEXES_MAX: usize = 8;
 /// Most global indexes of a collection. One of them can have an array field.
 pub const GLOBAL_INDEXES_MAX: usize = 4;
+/// Most references of a collection.
+pub const REFERENCES_MAX: usize = 8;
 /// Most fields of an index.
 pub const INDEX_FIELDS_MAX: usize = 4;
 /// Longest index name, in bytes.

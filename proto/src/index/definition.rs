@@ -1,5 +1,9 @@
 //! Validation of index definitions, shared by routers and the catalog.
 
+mod reference;
+
+#[doc(hidden)]
+pub use self::reference::{cascades_of, check_expiry, check_reference};
 use super::{Expression, Invalid, path, rules};
 use crate::format::Feature;
 use crate::http_api::{IndexDefinition, IndexField};
@@ -71,17 +75,21 @@ impl wire::IndexInfo {
 /// # Errors
 /// The first member of the definition that is wrong.
 pub fn validate(index: &wire::IndexInfo, map: &wire::ClusterMap) -> Result<(), Invalid> {
+    if index.reference.is_some() {
+        return check_reference(map, index);
+    }
     validate_name(&index.name, "index")?;
     validate_fields(&index.fields)?;
     let Some(collection) = map.collections.iter().find(|info| info.id == index.collection) else {
         return Err(Invalid::new("collection", "does not exist"));
     };
+    let siblings =
+        map.indexes.iter().filter(|other| other.collection == index.collection && other.reference.is_none());
     if !index.condition.is_empty() {
         rules::parse(&index.condition, "where")?;
-        let siblings = map.indexes.iter().filter(|other| other.collection == index.collection);
         // Repeating a definition succeeds, whatever was created since.
         if siblings.clone().all(|other| other.name != index.name) {
-            let ready = siblings.filter(|other| other.state() == wire::IndexState::Ready);
+            let ready = siblings.clone().filter(|other| other.state() == wire::IndexState::Ready);
             rules::check_arrays(ready.chain([index]), &index.condition, "where")?;
         }
     }
@@ -91,8 +99,7 @@ pub fn validate(index: &wire::IndexInfo, map: &wire::ClusterMap) -> Result<(), I
     if index.partition_scope && !collection.sort_key {
         return Err(Invalid::new("scope", "\"partition\" needs a sorted collection"));
     }
-    let others =
-        map.indexes.iter().filter(|other| other.collection == index.collection && other.name != index.name);
+    let others = siblings.filter(|other| other.name != index.name);
     if others.clone().count() >= INDEXES_MAX {
         let detail = format!("a collection can have at most {INDEXES_MAX} indexes");
         return Err(Invalid::new("index", detail).limit(INDEXES_MAX));

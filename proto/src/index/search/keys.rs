@@ -87,8 +87,12 @@ impl wire::IndexInfo {
     /// any index that has them as text. The catalog applies this (I5).
     #[doc(hidden)]
     pub fn may_order_ids(&self, map: &wire::ClusterMap) -> bool {
-        let mut siblings = map.indexes.iter().filter(|other| other.collection == self.collection);
+        let mut siblings = map
+            .indexes
+            .iter()
+            .filter(|other| other.collection == self.collection && other.reference.is_none());
         map.has(Feature::IdOrder)
+            && self.reference.is_none()
             && self.has_field("id", wire::FieldKind::String)
             && map.collections.iter().any(|info| info.id == self.collection && !info.sort_key)
             && !siblings.any(Self::has_ids_as_text)
