@@ -43,7 +43,7 @@ pub use index::{Count, CountReply, FieldType, Index, IndexDefinition, IndexField
 pub use object::Object;
 pub use query::{BatchGetKeysRequest, QueryItem, QueryPage, QueryPlan, QueryRequest, ReadKey};
 pub use record::{BatchRestore, Record, parse_time};
-pub use reference::{OnDelete, Reference, ReferenceDefinition, ReferenceList};
+pub use reference::{OnDelete, REFERENCE_INFIX, Reference, ReferenceDefinition, ReferenceList};
 pub use replicas::SetReplicas;
 pub use size::Size;
 pub use start::StartProgress;

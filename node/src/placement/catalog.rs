@@ -7,6 +7,7 @@
 
 use borough_proto::format::Feature;
 use borough_proto::http_api::valid_collection_name;
+use borough_proto::index::definition::check_expiry;
 use borough_proto::index::rules::{check_format, check_room};
 use borough_proto::{GroupId, ShardId, key, limits, wire};
 use wire::catalog_command::Change;
@@ -20,6 +21,7 @@ pub mod format;
 pub mod indexes;
 pub mod operations;
 pub(crate) mod purges;
+mod references;
 pub(crate) mod replicas;
 pub mod reshard;
 mod security;
@@ -281,6 +283,12 @@ fn put_collection(catalog: &mut wire::Catalog, wanted: wire::CollectionInfo) -> 
             return refuse(invalid.to_string());
         }
     }
+    if wanted.default_ttl_ms.is_some()
+        && let Some(current) = map.collections.iter().find(|info| info.name == wanted.name)
+        && let Err(invalid) = check_expiry(map, map.indexes.iter(), current.id, "defaultTtl")
+    {
+        return refuse(invalid.to_string());
+    }
     if let Some(info) = map.collections.iter_mut().find(|info| info.name == wanted.name) {
         if info.sort_key != wanted.sort_key {
             return refuse("sortKey: cannot be changed after the collection was created");
@@ -327,6 +335,9 @@ fn with_limits(wanted: wire::CollectionInfo, current: &wire::CollectionInfo) -> 
 
 fn delete_collection(catalog: &mut wire::Catalog, name: &str) -> wire::CatalogReply {
     let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
+    if let Some(reason) = references::keeping(map, name) {
+        return refuse(reason);
+    }
     let before = map.collections.len();
     map.collections.retain(|info| info.name != name);
     if map.collections.len() == before {

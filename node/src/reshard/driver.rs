@@ -95,8 +95,8 @@ impl Driver<'_> {
         let map = self.node.map.get();
         unconfirmed_deletion(map.wire()).map_or(Ok(()), Err)?;
         // No index becomes ready meanwhile. The targets build the others once they serve.
-        let indexes =
-            map.wire().indexes.iter().filter(|index| index.state() == IndexState::Ready).cloned().collect();
+        let ready = map.wire().indexes.iter().filter(|index| index.state() == IndexState::Ready);
+        let indexes = ready.filter(|index| index.is_in_shards()).cloned().collect();
         Ok(wire::CreateTarget { indexes })
     }
 

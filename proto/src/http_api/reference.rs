@@ -4,6 +4,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+/// Stands between the collection and the reference in the name of the operation that checks it. The catalog stores it.
+#[doc(hidden)]
+pub const REFERENCE_INFIX: &str = "/references/";
+
 /// The body of `PUT /admin/v1/collections/{name}/references/{reference}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

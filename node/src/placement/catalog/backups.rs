@@ -3,7 +3,7 @@
 use borough_proto::format::Feature;
 use borough_proto::wire::{self, backup_change::Action};
 
-use super::{changed, put_collection, refuse, standby, subscriptions};
+use super::{changed, put_collection, references, refuse, standby, subscriptions};
 
 /// Chains, leases and restores, each (I8).
 const COUNT_MAX: usize = 16;
@@ -29,8 +29,8 @@ pub(super) fn apply(catalog: &mut wire::Catalog, change: wire::BackupChange) -> 
             }
             Ok(())
         }
-        Some(Action::BeginRestore(begin)) => begin_restore(catalog, name, begin),
-        Some(Action::FinishRestore(id)) => finish_restore(catalog, id),
+        Some(Action::BeginRestore(begin)) => begin_restore(catalog, name, begin, stamp_ms),
+        Some(Action::FinishRestore(id)) => finish_restore(catalog, id, stamp_ms),
         Some(Action::BeginRound(begin)) => standby::begin_round(catalog, name, begin, stamp_ms),
         Some(Action::AdvanceStandby(advance)) => standby::advance(catalog, &advance, stamp_ms),
         Some(Action::ForcePromotion(round)) => standby::force_promotion(catalog, round),
@@ -92,6 +92,7 @@ fn begin_restore(
     catalog: &mut wire::Catalog,
     name: String,
     mut begin: wire::BeginRestore,
+    stamp_ms: u64,
 ) -> Result<(), String> {
     let mut map = catalog.map.clone().ok_or("the cluster is not initialised")?;
     if let Some(earlier) = map.restores.iter().find(|restore| restore.name == name) {
@@ -127,16 +128,20 @@ fn begin_restore(
         let restore = draft.map.as_mut().and_then(|map| map.restores.last_mut());
         restore.ok_or("the cluster is not initialised")?.subscriptions.push(id);
     }
+    let maps = catalog.map.as_ref().zip(draft.map.as_ref());
+    let moved = maps.map(|(old, new)| references::retargeted(old, new)).transpose()?.unwrap_or_default();
     catalog.map = draft.map;
+    references::check_again(catalog, moved, stamp_ms);
     Ok(())
 }
 
-fn finish_restore(catalog: &mut wire::Catalog, id: u64) -> Result<(), String> {
+fn finish_restore(catalog: &mut wire::Catalog, id: u64, stamp_ms: u64) -> Result<(), String> {
     let map = catalog.map.as_mut().ok_or("the cluster is not initialised")?;
     let Some(restore) = map.restores.iter().find(|restore| restore.id == id) else { return Ok(()) };
     if remaining(restore, &map.collections) < restore.collections.len() {
         return Err("a collection was deleted during the restore; run it again".to_owned());
     }
+    let held = map.indexes.iter().filter(|info| references::awaits(info, restore)).cloned().collect();
     // Older replicas would drop it (I5).
     if let Some(standby) = restore.standby.clone().filter(|_| map.has(Feature::RecordedPromotion)) {
         map.promoted =
@@ -146,6 +151,7 @@ fn finish_restore(catalog: &mut wire::Catalog, id: u64) -> Result<(), String> {
     map.epoch += 1;
     // Installed documents leave no change records, so the next incremental backup would lack them.
     catalog.chain_expires_ms.clear();
+    references::check_again(catalog, held, stamp_ms);
     Ok(())
 }
 

@@ -94,6 +94,7 @@ fn features_of_collection(info: &wire::CollectionInfo) -> Vec<Feature> {
 
 fn features_of_index(index: &wire::IndexInfo) -> Vec<Feature> {
     used([
+        (Feature::References, index.reference.is_some()),
         (Feature::IndexOptions, !index.is_plain()),
         (Feature::ExtendedIndexes, index.is_extended()),
         (Feature::VersionedDefinitions, index.defined_in > 0),

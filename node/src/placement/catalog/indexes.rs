@@ -1,16 +1,16 @@
-//! Index definitions in the catalog, kept in step with the operations that build them.
+//! Indexes and references in the catalog, kept in step with the operations that build them.
 
 use borough_proto::format::Feature;
+use borough_proto::http_api::REFERENCE_INFIX;
 use borough_proto::index::{definition, rules};
 use borough_proto::wire::{self, IndexState, OperationKind, OperationState};
 
-use super::{changed, operations, refuse};
+use super::{changed, operations, references, refuse};
 
 pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> wire::CatalogReply {
     let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
     let wanted = change.index.unwrap_or_default();
-    let is_named =
-        |index: &wire::IndexInfo| index.collection == wanted.collection && index.name == wanted.name;
+    let is_named = |index: &wire::IndexInfo| index.is_named_like(&wanted);
     let existing = map.indexes.iter().find(|index| is_named(index));
     match existing {
         Some(_) if change.delete => {
@@ -22,12 +22,14 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> 
         Some(index)
             if (&index.fields, index.unique, index.partition_scope, index.global)
                 == (&wanted.fields, wanted.unique, wanted.partition_scope, wanted.global)
+                && index.reference == wanted.reference
                 && rules::is_same(&index.condition, &wanted.condition) =>
         {
             wire::CatalogReply { operation: index.operation, ..Default::default() }
         }
         Some(index) => refuse(format!(
-            "index {} exists with another definition; create the new one under another name, then delete this one",
+            "{} {} exists with another definition; create the new one under another name, then delete this one",
+            index.noun(),
             index.name
         )),
         None => {
@@ -36,41 +38,42 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> 
             if let Err(invalid) = definition::validate(&wanted, map).and(has_room).and(is_known) {
                 return refuse(invalid.to_string());
             }
-            let (id, operation) = (map.next_collection, catalog.next_operation.max(1));
-            let (state, round) = (IndexState::Building.into(), u32::from(map.has(Feature::BuildRounds)));
-            let index_name = name(map, &wanted).filter(|_| map.has(Feature::NamedBuilds)).unwrap_or_default();
-            let keeps_nulls = wanted.partition_scope && map.has(Feature::NullRows);
-            let orders_ids = wanted.may_order_ids(map);
-            map.indexes.push(wire::IndexInfo {
-                id,
-                operation,
-                state,
-                round,
-                keeps_nulls,
-                orders_ids,
-                ..wanted
-            });
-            map.next_collection += 1;
-            map.epoch += 1;
-            let kind = OperationKind::Index.into();
-            operations::add(
-                catalog,
-                wire::Operation {
-                    kind,
-                    index: id,
-                    index_name,
-                    started_ms: change.stamp_ms,
-                    ..Default::default()
-                },
-            )
+            add(catalog, wanted, change.stamp_ms)
         }
     }
 }
 
-/// `COLLECTION/INDEX`.
+/// Adds a valid definition under a new id, and starts its build if it needs one.
+pub(super) fn add(catalog: &mut wire::Catalog, wanted: wire::IndexInfo, stamp_ms: u64) -> wire::CatalogReply {
+    let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
+    let (id, operation) = (map.next_collection, catalog.next_operation.max(1));
+    map.next_collection += 1;
+    map.epoch += 1;
+    if !wanted.is_in_shards() {
+        map.indexes.push(wire::IndexInfo { id, operation: 0, state: IndexState::Ready.into(), ..wanted });
+        return changed();
+    }
+    let (state, round) = (IndexState::Building.into(), u32::from(map.has(Feature::BuildRounds)));
+    let index_name = name(map, &wanted).filter(|_| map.has(Feature::NamedBuilds)).unwrap_or_default();
+    let keeps_nulls = wanted.partition_scope && wanted.reference.is_none() && map.has(Feature::NullRows);
+    let orders_ids = wanted.may_order_ids(map);
+    // Its targets are still being installed. The end of their restore starts another check.
+    let is_held = map.restores.iter().any(|restore| references::awaits(&wanted, restore));
+    map.indexes.push(wire::IndexInfo { id, operation, state, round, keeps_nulls, orders_ids, ..wanted });
+    let kind = OperationKind::Index.into();
+    let build = wire::Operation { kind, index: id, index_name, started_ms: stamp_ms, ..Default::default() };
+    let reply = operations::add(catalog, build);
+    if let Some(build) = catalog.operations.last_mut().filter(|_| is_held) {
+        build.set_state(OperationState::Paused);
+    }
+    reply
+}
+
+/// `COLLECTION/INDEX`, or `COLLECTION/references/REFERENCE`.
 pub(crate) fn name(map: &wire::ClusterMap, index: &wire::IndexInfo) -> Option<String> {
     let collection = map.collections.iter().find(|info| info.id == index.collection)?;
-    Some(format!("{}/{}", collection.name, index.name))
+    let infix = if index.reference.is_some() { REFERENCE_INFIX } else { "/" };
+    Some(format!("{}{infix}{}", collection.name, index.name))
 }
 
 /// A change that is late or repeated does nothing.

@@ -115,11 +115,8 @@ fn define(
     let id_in_backup = |wanted: &wire::RestoredSubscription| wanted.info.as_ref().map_or(0, |info| info.id);
     ids.retain(|old, _| begin.collections.iter().any(|wanted| wanted.id == *old));
     queues.retain(|old, _| begin.subscriptions.iter().any(|wanted| id_in_backup(wanted) == *old));
-    let is_wanted = |index: &IndexInfo| {
-        begin.indexes.iter().any(|wanted| {
-            ids.get(&wanted.collection) == Some(&index.collection) && is_same_and_ready(index, wanted)
-        })
-    };
+    let kept: Vec<_> = begin.indexes.iter().filter_map(|index| localize(index.clone(), &ids)).collect();
+    let is_wanted = |index: &IndexInfo| kept.iter().any(|wanted| is_same_and_ready(index, wanted));
     let map = map_of(catalog)?;
     map.collections.retain(|info| ids.values().any(|&id| id == info.id));
     map.subscriptions.retain(|info| queues.values().any(|&id| id == info.id));
@@ -145,8 +142,7 @@ fn define(
         queues.entry(old).or_insert(map.epoch + 1);
         accepted(subscriptions::put(catalog, wanted))?;
     }
-    let localize = |index: IndexInfo| Some(IndexInfo { collection: *ids.get(&index.collection)?, ..index });
-    standby.indexes = begin.indexes.into_iter().filter_map(localize).collect();
+    standby.indexes = begin.indexes.into_iter().filter_map(|index| localize(index, &ids)).collect();
     // An existing collection may violate a new index until the round is installed.
     create_indexes(catalog, standby, stamp_ms, |index| is_ready(index) && index.collection >= first_new)?;
 
@@ -157,24 +153,24 @@ fn define(
     Ok(())
 }
 
+/// `index` with the standby's `ids` in place of the backup's. `None` if it lacks one of its collections.
+fn localize(mut index: IndexInfo, ids: &BTreeMap<u32, u32>) -> Option<IndexInfo> {
+    index.collection = *ids.get(&index.collection)?;
+    if let Some(reference) = &mut index.reference {
+        reference.target = *ids.get(&reference.target)?;
+    }
+    Some(index)
+}
+
 fn is_ready(index: &IndexInfo) -> bool {
     index.state() == IndexState::Ready
 }
 
 fn is_same_and_ready(index: &IndexInfo, wanted: &IndexInfo) -> bool {
-    let IndexInfo { id, collection, state, operation, round, keeps_nulls, orders_ids, .. } = *index;
+    let IndexInfo { id, state, operation, round, keeps_nulls, orders_ids, .. } = *index;
     is_ready(wanted)
-        && *index
-            == IndexInfo {
-                id,
-                collection,
-                state,
-                operation,
-                round,
-                keeps_nulls,
-                orders_ids,
-                ..wanted.clone()
-            }
+        && index.is_named_like(wanted)
+        && *index == IndexInfo { id, state, operation, round, keeps_nulls, orders_ids, ..wanted.clone() }
 }
 
 /// Creates those of the cut's indexes that are `due`, unless they exist.
@@ -233,8 +229,8 @@ pub(crate) fn abandon_round(map: &mut wire::ClusterMap) {
     let standby = restore.standby.get_or_insert_default();
     let partial = standby.phase() == Phase::Installing;
     if partial {
-        // Only the documents' states at the cut have claims, and the others may share a unique value.
-        map.indexes.retain(|index| !index.has_claims());
+        // Only the documents' states at the cut have claims, and the others may share a unique value or be orphans.
+        map.indexes.retain(|index| !index.has_claims() && index.enforced().is_none());
     }
     standby.forced = Some(wire::ForcedPromotion { partial, abandoned_cut });
     standby.set_phase(Phase::Promoting);

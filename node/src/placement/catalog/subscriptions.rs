@@ -120,6 +120,12 @@ fn check_source(map: &wire::ClusterMap, wanted: &SubscriptionInfo) -> Result<(),
 /// A dead letter is written in its event's shard alone, so it cannot take a claim.
 fn check_dead_letters(map: &wire::ClusterMap, wanted: &SubscriptionInfo) -> Result<(), String> {
     let id = wanted.dead_letters;
+    if let Some(info) = map.indexes.iter().find(|info| info.collection == id && info.enforced().is_some()) {
+        return Err(format!(
+            "deadLetters cannot have the enforced {}, which could refuse a letter",
+            info.label(map)
+        ));
+    }
     let usable = id != wanted.collection
         && map.collections.iter().any(|info| info.id == id && info.sort_key)
         && !map.indexes.iter().any(|index| index.collection == id && index.has_claims());
@@ -145,6 +151,14 @@ pub(super) fn refusal(map: &wire::ClusterMap, change: &Change) -> Option<wire::C
             sends_to(index.collection)?,
             "keeps its dead letters in this collection, which rules out unique indexes and global indexes",
         ),
+        Change::Index(wire::IndexChange { index: Some(index), delete: false, .. })
+            if index.enforced().is_some() =>
+        {
+            (
+                sends_to(index.collection)?,
+                "keeps its dead letters in this collection, which rules out enforced references",
+            )
+        }
         _ => return None,
     };
     Some(refuse(format!("subscription {:?} {reason}; delete the subscription first", info.name)))

@@ -64,6 +64,12 @@ impl IndexInfo {
         }
     }
 
+    /// Whether shards build and maintain it, which they do unless it is a reference that is only declared.
+    #[doc(hidden)]
+    pub fn is_in_shards(&self) -> bool {
+        self.reference.is_none() || self.enforced().is_some()
+    }
+
     /// What messages call it.
     #[doc(hidden)]
     pub fn noun(&self) -> &'static str {
@@ -99,7 +105,7 @@ fn name_of(map: &wire::ClusterMap, id: u32) -> &str {
 pub fn check_reference(map: &wire::ClusterMap, info: &IndexInfo) -> Result<(), Invalid> {
     validate_name(&info.name, "reference")?;
     let (reference, field) = (info.reference.unwrap_or_default(), info.reference_path());
-    if path::is_extended(field) {
+    if path::is_extended(field) || path::has_subscript(field) {
         let detail =
             format!("{field:?} is not a plain path such as order.customer; for an array, name it without []");
         return Err(Invalid::new("field", detail));
@@ -251,6 +257,7 @@ mod tests {
             ("users id users", Some("field")),
             ("votes sort votes", Some("field")),
             ("tickets .tags[] votes", Some("field")),
+            ("tickets tags[] votes", Some("field")),
             ("tickets a..b votes", Some("field")),
             ("tickets 1st votes", Some("reference")),
         ] {
