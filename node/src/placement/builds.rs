@@ -148,8 +148,14 @@ fn violations(map: &wire::ClusterMap, index: &wire::IndexInfo, reports: &[&Index
             text = format!("{text}; {what} {fields}: {}", names.join(", "));
         }
     };
+    let misfits = match index.reference {
+        Some(_) => {
+            format!("orphans, with no target in {} for the field", index.shown_reference(map).to)
+        }
+        None => "wrong type or size of".to_owned(),
+    };
     name("duplicate", |shard| &shard.duplicates);
-    name("wrong type or size of", |shard| &shard.bad_values);
+    name(&misfits, |shard| &shard.bad_values);
     if reports.iter().any(|shard| !shard.duplicates.is_empty()) {
         text += "; one more document has each duplicate value, and it may be the newer one";
     }
@@ -229,6 +235,23 @@ mod tests {
             record(catalog, Some(Change::Index(wire::IndexChange { index, delete: true, stamp_ms: 0 })));
             assert_eq!(names(catalog), if format == format::V5 { named } else { BTreeMap::new() });
         }
+    }
+
+    #[test]
+    fn a_check_is_named_as_a_reference_and_lists_its_orphans() {
+        let mut map = building(format::V6).map.unwrap();
+        let reference = Some(wire::Reference { target: 1, ..Default::default() });
+        let info = wire::IndexInfo { reference, ..map.indexes.remove(0) };
+        let shard = IndexProgress { violations: 1, bad_values: vec!["ada".into()], ..Default::default() };
+        let text = violations(&map, &info, &[&shard]).unwrap();
+        assert_eq!(
+            text,
+            "1 document needs repair; orphans, with no target in users for the field name: users/ada"
+        );
+        assert_eq!(borough_proto::conditions::without_ids(&text), "1 document needs repair");
+        let operation = OperationStatus { id: "1".into(), kind: "index".into(), ..Default::default() };
+        let names = BTreeMap::from([("1".to_owned(), indexes::name(&map, &info).unwrap())]);
+        assert_eq!(operation.title(&names), "reference users/main");
     }
 
     #[test]

@@ -136,7 +136,10 @@ fn stuck(
         "repair" | "time" => first,
         _ => format!("{first}, or run `borough cluster cancel {id}`"),
     };
-    let index = index_builds.get(id).map(|name| format!(" ({name})")).unwrap_or_default();
-    let message = format!("{kind} {id}{index} has not finished after {hours} h: {reason}");
+    let title = match operation.built(index_builds) {
+        Some((kind, name)) => format!("{kind} {id} ({name})"),
+        None => format!("{kind} {id}"),
+    };
+    let message = format!("{title} has not finished after {hours} h: {reason}");
     Some(Kind::OPERATION_STUCK.warning(format!("operation {id}"), message, remedy))
 }

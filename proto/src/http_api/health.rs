@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterStatus, Growth, OperationStatus, StartProgress};
+use super::{ClusterStatus, Growth, OperationStatus, REFERENCE_INFIX, StartProgress};
 use crate::age::seconds_since;
 use crate::conditions::{self, Condition, Severity, text};
 use crate::wire::{self, standby::Phase};
@@ -76,10 +76,17 @@ impl ClusterDetails {
 }
 
 impl OperationStatus {
-    /// The kind, followed by the index if [`ClusterDetails::index_builds`] names one.
+    /// The kind, followed by the index or reference if [`ClusterDetails::index_builds`] names one.
     #[doc(hidden)]
     pub fn title(&self, index_builds: &BTreeMap<String, String>) -> String {
-        index_builds.get(&self.id).map_or_else(|| self.kind.clone(), |name| format!("{} {name}", self.kind))
+        self.built(index_builds).map_or_else(|| self.kind.clone(), |(kind, name)| format!("{kind} {name}"))
+    }
+
+    /// Whether it builds an index or checks a reference, and the `COLLECTION/NAME` of that.
+    pub(crate) fn built(&self, index_builds: &BTreeMap<String, String>) -> Option<(&str, String)> {
+        let name = index_builds.get(&self.id)?;
+        let kind = if name.contains(REFERENCE_INFIX) { "reference" } else { self.kind.as_str() };
+        Some((kind, name.replace(REFERENCE_INFIX, "/")))
     }
 }
 

@@ -43,6 +43,7 @@ function operationRow(operation) {
   const details = async () => dialog(`Operation ${id}`, detailTable((await admin("GET", path)).moves ?? []));
   const toggle = state === "paused" ? "Resume" : "Pause";
   let effect = kind === "index" ? `The index${index ? ` ${index}` : ""} is deleted.` : "Finished moves stay. Moves in progress are rolled back.";
+  if (String(index).includes("/references/")) effect = `The reference ${String(index).replace("/references/", "/")} is deleted.`;
   if (kind === "replicas") effect = "The shards return to the previous replica count.";
   if (kind === "engine") effect = "Converted replicas stay as they are.";
   if (kind === "purge") effect = "Deleted data stays in files until the next purge.";

@@ -1,4 +1,4 @@
-//! Index builds that wait for documents to be repaired, and definitions whose paths look mistaken. Neither ends by itself.
+//! Index builds and checks of references that wait for documents to be repaired, and definitions whose paths look mistaken. Neither ends by itself.
 
 use borough_proto::conditions::{Condition, Kind};
 use borough_proto::index::rules;
@@ -14,8 +14,17 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
             1 => "1 document has".to_owned(),
             count => format!("{count} documents have"),
         };
-        let collection = facts.map.collections.iter().find(|info| info.id == index.collection)?;
-        let subject = format!("index {}/{}", collection.name, index.name);
+        let subject = index.label(facts.map);
+        if index.reference.is_some() {
+            let to = index.shown_reference(facts.map).to;
+            let message = format!("{subject} is not enforced, because {documents} no target in {to}");
+            let remedy = format!(
+                "write the missing targets, or change or delete the orphans that `borough cluster status` lists; to \
+                 delete the reference, run `borough cluster cancel {}`",
+                index.operation
+            );
+            return Some(Kind::INDEX_BLOCKED.warning(subject, message, remedy));
+        }
         let fault = if index.unique { "a duplicate value, or the wrong" } else { "the wrong" };
         let message = format!(
             "the build of {subject} is blocked, so it serves no queries: {documents} {fault} type or size"
@@ -34,7 +43,7 @@ pub(super) fn suspect_paths(facts: &Facts<'_>) -> Vec<Condition> {
     let mut doubts = Vec::new();
     for info in &facts.map.collections {
         for index in facts.map.indexes.iter().filter(|index| index.collection == info.id) {
-            doubts.extend(index.doubt().map(|doubt| (format!("index {}/{}", info.name, index.name), doubt)));
+            doubts.extend(index.doubt().map(|doubt| (index.label(facts.map), doubt)));
         }
         for (name, condition) in info.rules_by_name() {
             doubts
