@@ -32,6 +32,7 @@ mod indexes;
 mod parameters;
 mod problems;
 mod queries;
+mod references;
 mod subscriptions;
 mod tokens;
 mod updates;
@@ -89,6 +90,7 @@ fn description() -> serde_json::Value {
         queries::Routes::openapi(),
         watch::Routes::openapi(),
         indexes::Routes::openapi(),
+        references::Routes::openapi(),
         subscriptions::Routes::openapi(),
         admin::Routes::openapi(),
         tokens::Routes::openapi(),
@@ -115,7 +117,7 @@ fn description() -> serde_json::Value {
             (414) and more than 100 headers or about 400 KiB of headers (431) are rejected with a new request id, and the \
             connection is closed. If tokens are required, reads need the right `read`, writes `write` and admin calls `admin`. \
             `monitor` is enough to read the status, operations, findings, events and backlogs, and `schema` for the definitions \
-            of collections, indexes and subscriptions, except to delete a collection. `backup` reads only the status here. \
+            of collections, indexes, references and subscriptions, except to delete a collection. `backup` reads only the status here. \
             Without `read`, a patch does not return the document. Browsers on other origins need `cors.origins`.",
         license(name = "Apache-2.0", identifier = "Apache-2.0"),
     ),

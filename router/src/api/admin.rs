@@ -190,8 +190,11 @@ async fn doubt_rules(call: &Call<'_>, name: &str, options: &CollectionPatch) -> 
     warnings
 }
 
-/// Checks the rules, and that every node knows the options.
+/// Checks the default TTL and the rules, and that every node knows the options.
 async fn check_options(call: &Call<'_>, name: &str, options: &CollectionPatch) -> Result<(), Refusal> {
+    if matches!(options.default_ttl, Some(Some(_))) {
+        Box::pin(super::references::check_default_ttl(call, name)).await?;
+    }
     let Some(needed) = needed_feature(options) else { return Ok(()) };
     let map = call.map().await?;
     if let Some(rules) = rules_of(options) {

@@ -10,7 +10,7 @@ use super::preconditions::{check_batch, check_post, check_unversioned};
 use super::watcher::Subject;
 use super::{
     admin, batch_get, batch_write, delete_all, diagnostics, document, health, indexes, list, operations,
-    query, subscriptions, tokens, transact, unused_body, watch, write,
+    query, references, subscriptions, tokens, transact, unused_body, watch, write,
 };
 use crate::http::answer::plain;
 use crate::http::path::{SLASH_HINT, Target};
@@ -100,6 +100,8 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
         Target::AdminCollection { name } => Box::pin(admin::one(call, body, name)).await,
         Target::Indexes { name } => Box::pin(indexes::list(call, name)).await,
         Target::Index { name, index } => Box::pin(indexes::one(call, body, name, index)).await,
+        Target::References { name } => Box::pin(references::list(call, name)).await,
+        Target::Reference { name, reference } => Box::pin(references::one(call, body, name, reference)).await,
         Target::Subscriptions => Box::pin(subscriptions::list(call)).await,
         Target::Subscription { name } => Box::pin(subscriptions::one(call, body, name)).await,
         Target::Seek { name } => Box::pin(subscriptions::seek(call, body, name)).await,

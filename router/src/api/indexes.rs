@@ -1,4 +1,4 @@
-//! Index definitions: `/admin/v1/collections/{name}/indexes`.
+//! Index definitions: `/admin/v1/collections/{name}/indexes`. References are found, created and deleted here too.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -27,6 +27,20 @@ use crate::http::refusal::Refusal;
 /// Shards that are asked at the same time whether a collection is empty. Each may send a document.
 const SHARDS_AT_ONCE_MAX: usize = 8;
 
+/// The index or reference that a path names.
+#[derive(Clone, Copy)]
+pub(super) struct Named<'a> {
+    pub info: &'a CollectionInfo,
+    pub name: &'a str,
+    pub is_reference: bool,
+}
+
+impl<'a> Named<'a> {
+    fn index(info: &'a CollectionInfo, name: &'a str) -> Self {
+        Self { info, name, is_reference: false }
+    }
+}
+
 /// Lists a collection's indexes.
 ///
 /// # Errors
@@ -52,16 +66,16 @@ pub async fn one(
     match call.head.method {
         Method::GET | Method::HEAD => {
             let info = call.collection(collection).await?;
-            Ok(json_value(StatusCode::OK, &Index::from(&find(call, &info, name).await?)))
+            Ok(json_value(StatusCode::OK, &Index::from(&find(call, Named::index(&info, name)).await?)))
         }
         Method::PUT => put(call, body, &*call.collection(collection).await?, name).await,
-        Method::DELETE => delete(call, &*call.collection(collection).await?, name).await,
+        Method::DELETE => delete(call, Named::index(&*call.collection(collection).await?, name)).await,
         _ => Err(Refusal::method("GET, HEAD, PUT, DELETE", "indexes do not support this method")),
     }
 }
 
-async fn delete(call: &Call<'_>, info: &CollectionInfo, name: &str) -> Result<Response, Refusal> {
-    let (subject, found) = (unconfirmed::index(&info.name, name), find(call, info, name).await);
+pub(super) async fn delete(call: &Call<'_>, named: Named<'_>) -> Result<Response, Refusal> {
+    let (subject, found) = (unconfirmed::index(&named.info.name, named.name), find(call, named).await);
     let has_claims = found.as_ref().is_ok_and(wire::IndexInfo::has_claims);
     match found {
         Ok(index) => drop(change(call, index, true).await?),
@@ -83,19 +97,25 @@ fn end_of_waiting(call: &Call<'_>) -> Instant {
 }
 
 /// Refreshes the map unless the index is ready, so that the answer agrees with the state of its operation.
-async fn find(call: &Call<'_>, info: &CollectionInfo, name: &str) -> Result<wire::IndexInfo, Refusal> {
-    if let Some(index) = known(call, info, name).filter(|index| index.state() == wire::IndexState::Ready) {
+pub(super) async fn find(call: &Call<'_>, named: Named<'_>) -> Result<wire::IndexInfo, Refusal> {
+    if let Some(index) = known(call, named).filter(|index| index.state() == wire::IndexState::Ready) {
         return Ok(index);
     }
     call.app.catalog.catch_up(call.arrived, call.deadline).await?;
-    known(call, info, name).ok_or_else(|| {
-        Refusal::new(ProblemType::NotFound, format!("collection {:?} has no index {name:?}", info.name))
-            .field("index")
+    known(call, named).ok_or_else(|| {
+        let noun = if named.is_reference { "reference" } else { "index" };
+        let detail = format!("collection {:?} has no {noun} {:?}", named.info.name, named.name);
+        Refusal::new(ProblemType::NotFound, detail).field(noun)
     })
 }
 
-fn known(call: &Call<'_>, info: &CollectionInfo, name: &str) -> Option<wire::IndexInfo> {
-    call.app.forwarder.watch().map().indexes_of(info.id).find(|index| index.name == name).cloned()
+pub(super) fn known(call: &Call<'_>, named: Named<'_>) -> Option<wire::IndexInfo> {
+    let is_named = |index: &&wire::IndexInfo| {
+        index.collection == named.info.id
+            && index.name == named.name
+            && index.reference.is_some() == named.is_reference
+    };
+    call.app.forwarder.watch().map().wire().indexes.iter().find(is_named).cloned()
 }
 
 async fn put(
@@ -116,30 +136,50 @@ async fn put(
     // An older meta leader would drop the options that it does not know.
     format::check_nodes_for(map.wire(), wanted.format())
         .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
-    let is_new = known(call, info, name).is_none();
+    let named = Named::index(info, name);
+    let is_new = known(call, named).is_none();
     let doubts = if is_new {
         Box::pin(check_definition(call, &map, info, &written, &wanted.condition)).await?
     } else {
         Vec::new()
     };
-    let until = end_of_waiting(call);
-    let is_built = known(call, info, name).is_some_and(|index| index.state() == wire::IndexState::Ready);
-    let is_quick = async { Ok(!is_built && is_empty(call, &map, info, until).await) };
-    let (reply, is_quick) = tokio::try_join!(change(call, wanted.clone(), false), is_quick)?;
-    if is_quick {
-        wait_for_build(call, info, name, until).await;
-    }
-    let index = known(call, info, name).unwrap_or(wire::IndexInfo { operation: reply.operation, ..wanted });
-    let status = if reply.changed { StatusCode::ACCEPTED } else { StatusCode::OK };
+    let (reply, index) = create(call, &map, named, wanted).await?;
     let mut shown = with_warnings(&index, &call.app.forwarder.watch().map());
     shown.warnings.extend(if doubts.is_empty() { Vec::from_iter(index.doubt()) } else { doubts });
-    let mut response = json_value(status, &shown);
+    Ok(with_status(&reply, json_value(StatusCode::OK, &shown)))
+}
+
+/// Creates `wanted` unless it exists, and returns it with its state. On an empty collection, it waits for the build.
+pub(super) async fn create(
+    call: &Call<'_>,
+    map: &ClusterMap,
+    named: Named<'_>,
+    wanted: wire::IndexInfo,
+) -> Result<(wire::CatalogReply, wire::IndexInfo), Refusal> {
+    let until = end_of_waiting(call);
+    let is_built = !wanted.is_in_shards()
+        || known(call, named).is_some_and(|index| index.state() == wire::IndexState::Ready);
+    let is_quick = async { Ok(!is_built && is_empty(call, map, named.info, until).await) };
+    let (reply, is_quick) = tokio::try_join!(change(call, wanted.clone(), false), is_quick)?;
+    if is_quick {
+        wait_for_build(call, named, until).await;
+    }
+    let index = known(call, named).unwrap_or(wire::IndexInfo { operation: reply.operation, ..wanted });
+    Ok((reply, index))
+}
+
+/// Makes `response` a 202 if something was created, and names its operation if it has one.
+pub(super) fn with_status(reply: &wire::CatalogReply, mut response: Response) -> Response {
+    if reply.changed {
+        *response.status_mut() = StatusCode::ACCEPTED;
+    }
     if reply.changed
+        && reply.operation != 0
         && let Ok(location) = HeaderValue::try_from(format!("/admin/v1/operations/{}", reply.operation))
     {
         response.headers_mut().insert(LOCATION, location);
     }
-    Ok(response)
+    response
 }
 
 /// Compares a new index with the stored documents. It refuses a certain mistake in a field, and returns warnings for
@@ -200,12 +240,11 @@ async fn is_empty(call: &Call<'_>, map: &ClusterMap, info: &CollectionInfo, unti
 }
 
 /// Waits until the build has ended or cannot end soon, because it is paused or a split or merge runs.
-async fn wait_for_build(call: &Call<'_>, info: &CollectionInfo, name: &str, until: Instant) {
+async fn wait_for_build(call: &Call<'_>, named: Named<'_>, until: Instant) {
     let watch = call.app.forwarder.watch();
     loop {
         let epoch = watch.map().epoch();
-        let is_building =
-            known(call, info, name).is_some_and(|index| index.state() == wire::IndexState::Building);
+        let is_building = known(call, named).is_some_and(|index| index.state() == wire::IndexState::Building);
         let is_held = watch.map().wire().running_reshard().is_some();
         if !is_building || is_held || !watch.reached(epoch + 1, until).await {
             return;
@@ -221,7 +260,7 @@ async fn change(
     if let Some(header) =
         [IF_MATCH, IF_NONE_MATCH].iter().find(|header| call.head.headers.contains_key(*header))
     {
-        let detail = format!("the {header} header is not supported here; PUT never replaces an index");
+        let detail = format!("the {header} header is not supported here; PUT never replaces a definition");
         return Err(Refusal::new(ProblemType::BadRequest, detail).field(header.as_str()));
     }
     let change = wire::IndexChange { index: Some(index), delete, stamp_ms: 0 };

@@ -112,6 +112,15 @@ pub enum Target<'a> {
         name: Cow<'a, str>,
         index: Cow<'a, str>,
     },
+    /// `/admin/v1/collections/{name}/references`
+    References {
+        name: Cow<'a, str>,
+    },
+    /// `/admin/v1/collections/{name}/references/{reference}`
+    Reference {
+        name: Cow<'a, str>,
+        reference: Cow<'a, str>,
+    },
     /// `/v1/{collection}:pull`, `:acknowledge`, `:extendLease`
     Worker {
         collection: Cow<'a, str>,
@@ -347,6 +356,11 @@ impl<'a> Target<'a> {
             [name, "indexes", index] => {
                 Ok(Self::Index { name: decode(name, "collection")?, index: decode(index, "index")? })
             }
+            [name, "references"] => Ok(Self::References { name: decode(name, "collection")? }),
+            [name, "references", reference] => Ok(Self::Reference {
+                name: decode(name, "collection")?,
+                reference: decode(reference, "reference")?,
+            }),
             _ => Err(no_such_path(path)),
         }
     }

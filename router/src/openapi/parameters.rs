@@ -174,6 +174,14 @@ pub struct OfIndex {
 }
 
 #[derive(IntoParams)]
+#[into_params(parameter_in = Path)]
+pub struct OfReference {
+    /// A reference's name.
+    #[param(pattern = "^[A-Za-z][A-Za-z0-9_-]{0,63}$")]
+    reference: String,
+}
+
+#[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct Filter {
     /// Comparisons (`=`, `<`, `<=`, `>`, `>=`, `IN`, `:`) with JSON literals, joined by `AND`: `tenant="acme" AND price<20`.

@@ -68,6 +68,8 @@ const CALLS: &[(&str, &str, &str, &str)] = &[
     ("POST", "/v1:transact", r#"{"ops":[{"collection":"users","id":"a","get":true}]}"#, "read"),
     ("GET", "/admin/v1/collections/users/indexes", "", "admin"),
     ("PUT", "/admin/v1/collections/users/indexes/byName", "{}", "admin"),
+    ("GET", "/admin/v1/collections/users/references", "", "admin"),
+    ("PUT", "/admin/v1/collections/users/references/owner", "{}", "admin"),
     ("GET", "/admin/v1/cluster", "", "admin"),
     ("GET", "/admin/v1/collections", "", "admin"),
     ("GET", "/admin/v1/collections/users", "", "admin"),

@@ -28,6 +28,7 @@ async fn every_described_path_serves_exactly_the_methods_described() {
         // Operations and nodes are numbers.
         let id = if path.starts_with("/admin") { "7" } else { "a" };
         let path = path.replace("{id}", id).replace("{sort}", "s").replace("{index}", "byName");
+        let path = path.replace("{reference}", "owner");
         let described = |method: &str| {
             let method = if method == "HEAD" { "GET" } else { method };
             item.get(method.to_lowercase()).is_some()

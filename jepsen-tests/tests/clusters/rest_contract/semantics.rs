@@ -162,6 +162,7 @@ async fn examples(http: &Http) -> anyhow::Result<()> {
             // Later examples need the documents of `example`.
             let id = if path.ends_with(":deleteAll") { "erased" } else { "example" };
             let path = path.replace("{id}", id).replace("{sort}", "a").replace("{index}", "byEmail");
+            let path = path.replace("{reference}", "customer");
             // A healthy cluster has nothing to repair.
             let path = path.replace(":repairTime", ":repairTime?validateOnly=true");
             let bodies = item[method.as_str().to_lowercase()]["requestBody"]["content"].as_object();

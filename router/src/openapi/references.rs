@@ -1,0 +1,45 @@
+//! Calls on the definitions of references.
+
+#![expect(dead_code, reason = "only their descriptions are used")]
+
+use borough_proto::http_api::{Reference, ReferenceDefinition, ReferenceList};
+
+use super::parameters::{OfName, OfReference, Timeout};
+use super::problems::{BodyProblems, CallProblems, Problem, ReadProblems};
+
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(list_references, get_reference, put_reference, delete_reference))]
+pub struct Routes;
+
+/// List a collection's references
+#[utoipa::path(get, path = "/admin/v1/collections/{name}/references", operation_id = "listReferences", tag = "admin",
+    params(OfName, Timeout),
+    responses((status = 200, description = "The references, oldest first.", body = ReferenceList), ReadProblems, CallProblems))]
+fn list_references() {}
+
+/// Show a reference
+#[utoipa::path(get, path = "/admin/v1/collections/{name}/references/{reference}", operation_id = "getReference", tag = "admin",
+    params(OfName, OfReference, Timeout),
+    responses((status = 200, description = "Its definition and state.", body = Reference), ReadProblems, CallProblems))]
+fn get_reference() {}
+
+/// Declare a reference, and optionally enforce it
+///
+/// `onDelete` needs a sorted target or the field `id`, and a target without a TTL. Enforcement starts once an operation has
+/// found no orphans among the existing documents; on an empty collection, the response waits for that. Deleting a target
+/// then needs the right to write every collection that its cascades and unsets can reach.
+#[utoipa::path(put, path = "/admin/v1/collections/{name}/references/{reference}", operation_id = "putReference", tag = "admin",
+    params(OfName, OfReference, Timeout),
+    request_body(content = ReferenceDefinition, example = json!({"field": "customer", "to": "users"})),
+    responses((status = 202, description = "Created. With `onDelete`, `Location` names the operation that checks it.", body = Reference),
+        (status = 200, description = "It exists with this definition.", body = Reference),
+        (status = 409, response = Problem), BodyProblems, ReadProblems, CallProblems))]
+fn put_reference() {}
+
+/// Delete a reference
+///
+/// No document changes.
+#[utoipa::path(delete, path = "/admin/v1/collections/{name}/references/{reference}", operation_id = "deleteReference", tag = "admin",
+    params(OfName, OfReference, Timeout),
+    responses((status = 204, description = "Deleted."), ReadProblems, CallProblems))]
+fn delete_reference() {}
