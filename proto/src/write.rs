@@ -24,6 +24,7 @@ use crate::error::ProblemType;
 use crate::etags::Tags;
 use crate::http_api::{AddRequest, UpdateRequest, parse_ttl, valid_collection_name};
 use crate::idempotency::{Key, position_of};
+use crate::index::definition;
 use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
 use crate::problem::FullProblem;
 use crate::wire::{self, CollectionInfo, op::Action};
@@ -233,6 +234,22 @@ pub fn require_precondition(info: &CollectionInfo, given: bool, field: &str) -> 
         let detail =
             format!("writes to collection {:?} need a precondition (If-Match or If-None-Match)", info.name);
         return Err(FullProblem::new(ProblemType::PreconditionRequired, detail).at(field));
+    }
+    Ok(())
+}
+
+/// Checks that no operation makes the target of an enforced reference expire. Its shard checks that too.
+///
+/// # Errors
+/// 400 naming the reference.
+#[doc(hidden)]
+pub fn check_ttls(map: &ClusterMap, ops: &[wire::Op]) -> Result<(), FullProblem> {
+    for op in ops {
+        let creates_with_ttl =
+            matches!(&op.action, Some(Action::Update(update)) if update.create_ttl_ms.is_some());
+        if op.ttl_ms.is_some() || creates_with_ttl {
+            definition::check_expiry(map.wire(), map.references_to(op.collection), op.collection, "ttl")?;
+        }
     }
     Ok(())
 }

@@ -136,7 +136,7 @@ impl Transaction {
         wire::Unit {
             ops,
             idempotency: self.unit.idempotency.clone().filter(|_| shard == self.home),
-            step: None,
+            ..Default::default()
         }
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::status::{Item, Refused};
-use super::{Change, Write, check_item, precondition, raw_bytes, shard_of, ttl};
+use super::{Change, Write, check_item, check_ttls, precondition, raw_bytes, shard_of, ttl};
 use crate::http_api::{
     AddRequest, BatchAdd, BatchDelete, BatchPatch, BatchPut, BatchRestore, BatchUpdate, Object,
 };
@@ -129,6 +129,7 @@ impl<'a> Batch<'a> {
             let mut item = Item::new(id, sort, kind);
             let unit = write.into_unit(info, position, key.map(|(key, _)| key));
             let unit = unit.and_then(|unit| update::check_conditions(map, &unit.ops).map(|()| unit));
+            let unit = unit.and_then(|unit| check_ttls(map, &unit.ops).map(|()| unit));
             let unit = unit.map_err(|problem| problem.within(&format!("writes[{position}].{kind}")));
             match unit.and_then(|unit| Ok((shard_of(map, &item.id)?, unit))) {
                 Ok((shard, unit)) => {

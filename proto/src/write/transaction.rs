@@ -1,7 +1,7 @@
 //! Transactions that write. The leader of the first operation's shard coordinates the others.
 
 use super::status::{Item, Named, Refused};
-use super::{Change, Write, check_key, check_sort, collection, precondition, raw_bytes, ttl};
+use super::{Change, Write, check_key, check_sort, check_ttls, collection, precondition, raw_bytes, ttl};
 use crate::document::present;
 use crate::error::ProblemType;
 use crate::http_api::{AddRequest, TransactionOp};
@@ -174,6 +174,7 @@ fn plan(map: &ClusterMap, op: TransactionOp) -> Result<wire::Op, FullProblem> {
     }
     (write.options.if_exists, write.options.returns) = (op.if_exists, op.returns);
     let op = Write { precondition, ttl_ms, ..write }.into_op(info)?;
+    check_ttls(map, std::slice::from_ref(&op))?;
     update::check_conditions(map, std::slice::from_ref(&op)).map(|()| op)
 }
 

@@ -14,7 +14,7 @@ use http::StatusCode;
 
 use super::batch_get::{check_count, put_problem};
 use super::call::Call;
-use super::exact_expiry;
+use super::{cascades, exact_expiry};
 use crate::auth::Right;
 use crate::http::answer::{Items, json, put_json};
 use crate::http::json::{BatchWriteBody, Object, parse};
@@ -53,6 +53,12 @@ pub async fn batch_write(
     let mut batch = check_request(body.len(), call.deadline, plan).await?;
     // Its documents have been copied, and the writes may take long.
     drop(body);
+    for (positions, units) in batch.parts.values_mut() {
+        for (position, unit) in positions.iter().zip(units) {
+            let locate = |refusal: Refusal, _: usize| refusal.within(&format!("writes[{position}].delete"));
+            cascades::authorize(call, &map, unit, locate)?;
+        }
+    }
     call.claim(info.id, batch.claim.take()).await?;
     let mut trace = call.trace();
     let writes = std::mem::take(&mut batch.parts).into_iter().map(async |(shard, (positions, units))| {

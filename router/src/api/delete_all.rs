@@ -9,6 +9,7 @@ use http::StatusCode;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 
 use super::call::Call;
+use super::cascades;
 use crate::auth::Right;
 use crate::http::answer::json_value;
 use crate::http::json::parse;
@@ -60,7 +61,8 @@ pub async fn delete_all(
             Scope::Known
         }
     };
-    let (shard, unit) = delete_all::unit_with(&map, scope, id, call.key()?.as_ref(), request)?;
+    let (shard, mut unit) = delete_all::unit_with(&map, scope, id, call.key()?.as_ref(), request)?;
+    cascades::authorize(call, &map, &mut unit, |refusal, _| refusal)?;
     let mut answer = call.app.forwarder.write(shard, vec![unit], call.deadline).await?;
     let mut trace = call.trace();
     trace.note_write(&answer);

@@ -16,7 +16,7 @@ use http::{HeaderValue, StatusCode};
 use super::batch_get::check_count_within;
 use super::batch_write::render;
 use super::call::{Call, shard_of};
-use super::snapshot;
+use super::{cascades, snapshot};
 use crate::auth::Right;
 use crate::http::answer::json;
 use crate::http::json::{Object, TransactBody, parse};
@@ -47,7 +47,10 @@ pub async fn transact(
     let mut transaction = check_request(body.len(), call.deadline, plan).await??;
     // Its documents have been copied, and the write may take long.
     drop(body);
-    let unit = std::mem::take(&mut transaction.unit);
+    let mut unit = std::mem::take(&mut transaction.unit);
+    cascades::authorize(call, &map, &mut unit, |refusal, position| {
+        refusal.detail(&format!("ops[{position}]")).op(position)
+    })?;
     let (collection, id) = unit.ops.first().map_or((0, ""), |op| (op.collection, &op.id));
     let shard = shard_of(&map, id)?;
     call.claim(collection, transaction.claim.take()).await?;

@@ -11,13 +11,14 @@ use borough_proto::update::check_conditions;
 use borough_proto::wire::{self, CollectionInfo, op::Action};
 use borough_proto::write::create::{self, Create};
 use borough_proto::write::status::{Named, is_body_dropped};
-use borough_proto::write::{Change, Write, require_precondition};
+use borough_proto::write::{Change, Write, check_ttls, require_precondition};
 use bytes::Bytes;
 use http::header::{CONTENT_LOCATION, HeaderValue, LOCATION};
 use http::{Method, StatusCode};
 use uuid::Uuid;
 
 use super::call::{Call, shard_of};
+use super::cascades;
 use crate::auth::Right;
 use crate::http::answer::{Trace, empty, json, put_etag, put_expires};
 use crate::http::headers::Conditions;
@@ -135,7 +136,12 @@ struct Sent {
 }
 
 async fn send(call: &Call<'_>, mut unit: wire::Unit, named: &Named<'_>) -> Result<Sent, Refusal> {
-    let shard = shard_of(&*call.map().await?, named.id)?;
+    let shard = {
+        let map = call.map().await?;
+        check_ttls(&map, &unit.ops)?;
+        cascades::authorize(call, &map, &mut unit, |refusal, _| refusal)?;
+        shard_of(&map, named.id)?
+    };
     let put = match unit.ops.first().and_then(|op| op.action.as_ref()) {
         Some(Action::Put(put)) => Some(put.clone()),
         _ => None,

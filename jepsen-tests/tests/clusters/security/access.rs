@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, bail};
 use jepsen_tests::cluster::{Cluster, Router};
-use jepsen_tests::http::{Call, Method};
+use jepsen_tests::http::{Call, Http, Method};
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 
@@ -64,9 +64,10 @@ fn admin_need(method: &str, path: &str) -> Need {
         ("get", "cluster") => Status,
         ("get", "diagnostics" | "findings" | "events" | "operations" | "query-shapes") => Monitor,
         ("get", "operations/{id}" | "subscriptions" | "subscriptions/{name}") => Progress,
-        ("get", "collections" | "collections/{name}/indexes")
+        ("get", "collections" | "collections/{name}/indexes" | "collections/{name}/references")
         | ("get" | "put" | "patch", "collections/{name}")
         | ("get" | "put" | "delete", "collections/{name}/indexes/{index}")
+        | ("get" | "put" | "delete", "collections/{name}/references/{reference}")
         | ("put" | "delete", "subscriptions/{name}") => Schema,
         _ => Admin,
     }
@@ -177,7 +178,7 @@ async fn callers(admin: &Shell) -> Result<Vec<Caller>> {
 /// Replaces the placeholders of `text`, which belongs to the operation at `path`.
 fn fill(text: &str, path: &str, [plain, sorted]: [&str; 2]) -> String {
     let text = text.replace("{collection}", if path.contains("{sort}") { sorted } else { plain });
-    ["{sort}", "{name}", "{index}"]
+    ["{sort}", "{name}", "{index}", "{reference}"]
         .iter()
         .fold(text.replace("{id}", "42"), |text, name| text.replace(name, "spare"))
 }
@@ -258,7 +259,37 @@ async fn a_user_stays_in_their_own_partition() -> Result<()> {
     let ops = ["42", "43"].map(|id| json!({"collection": "users", "id": id, "delete": true}));
     assert_eq!(own(http.post("/v1:transact", &json!({"ops": ops}))).expect(403).await?.json()?["op"], 1);
     own(http.get("/v1/users/42")).expect(200).await?;
-    Ok(())
+    Box::pin(a_deletion_needs_the_rights_of_its_cascades(&cluster.http(), http)).await
+}
+
+/// The user 42 has the post `a`, and may not write `reviews`.
+async fn a_deletion_needs_the_rights_of_its_cascades(open: &Http, http: &Http) -> Result<()> {
+    let own = |call| by("42", &["member"], call);
+    let cascade = |field: &str, to: &str| json!({"field": field, "to": to, "onDelete": "cascade"});
+    let (owner, post) =
+        ("/admin/v1/collections/posts/references/owner", "/admin/v1/collections/reviews/references/post");
+    open.put(owner, &cascade("id", "users")).expect(202).await?;
+    open.put(post, &cascade("post", "posts")).expect(202).await?;
+    until(LIMIT, "the router to know the reference", || own(http.delete("/v1/posts/42/none")).expect(403))
+        .await?;
+    for call in [
+        http.delete("/v1/users/42"),
+        http.post("/v1/users/42:deleteAll", &json!({})),
+        http.post("/v1/users:batchWrite", &json!({"writes": [{"delete": {"id": "42"}}]})),
+        http.post("/v1/partitions/42:transact", &json!({"ops": [{"collection": "users", "delete": true}]})),
+    ] {
+        let refused = own(call).expect(403).await?.to_string();
+        assert!(refused.contains("reference reviews/post"), "{refused}");
+    }
+    open.delete(post).expect(204).await?;
+    until(LIMIT, "the enforcement", || async {
+        let found = open.get(owner).expect(200).await?.json()?;
+        anyhow::ensure!(found.get("state") == Some(&json!("enforced")), "{found}");
+        Ok(())
+    })
+    .await?;
+    until(LIMIT, "the deletion", || own(http.delete("/v1/users/42")).expect(204)).await?;
+    open.get("/v1/posts/42/a").expect(404).await.map(drop)
 }
 
 #[tokio::test]

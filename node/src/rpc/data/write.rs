@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use borough_proto::exchange::costly::check_request;
+use borough_proto::index::definition::cascades_of;
 use borough_proto::limits::PAGE_BYTES_MAX;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::subscription_call::Call;
@@ -40,6 +41,7 @@ pub(super) async fn serve_write(
     if command.map_epoch > map.epoch() {
         return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
     }
+    command.units.iter_mut().try_for_each(|unit| check_cascades(&leader.shard, unit))?;
     if let Some(needed) = format::rise_for(map, leader.id(), &command.units) {
         Box::pin(raise_format(node, needed, deadline)).await?;
     }
@@ -68,6 +70,33 @@ pub(super) async fn serve_write(
         reply.omit_merged_documents();
     }
     Ok((Answer::Write(reply), index))
+}
+
+/// Refuses a deletion whose router has checked the caller's rights by other references than the shard has.
+fn check_cascades(shard: &Shard, unit: &mut wire::Unit) -> Result<(), Fault> {
+    let Some(checked) = unit.checked_cascades.take() else { return Ok(()) };
+    let indexes = shard.machine.indexes.load();
+    // In an odd round of its check, a reference is not about to be enforced.
+    let is_active = |info: &&wire::IndexInfo| {
+        info.enforced().is_some() && (info.state() == wire::IndexState::Ready || info.round.is_multiple_of(2))
+    };
+    let active: Vec<_> =
+        indexes.all().filter(|index| !index.dropped).map(|index| &index.info).filter(is_active).collect();
+    let references_to = |target: u32| {
+        active.iter().copied().filter(move |info| info.reference.is_some_and(|own| own.target == target))
+    };
+    for op in &unit.ops {
+        let is_checked = |info: &&wire::IndexInfo| {
+            info.collection == op.collection || checked.collections.contains(&info.collection)
+        };
+        if matches!(op.action, Some(Action::Delete(_) | Action::DeleteAll(_)))
+            && !cascades_of(op.collection, references_to).iter().all(is_checked)
+        {
+            let detail = "a reference has changed since the router checked the rights of this deletion";
+            return Err(Fault::new(FaultCode::WrongEpoch, detail));
+        }
+    }
+    Ok(())
 }
 
 /// Brings the collections of a `:deleteAll` up to date with the leader's map, and into the order of their deletion.

@@ -1,0 +1,43 @@
+//! The rights of a deletion: it needs `write` wherever the cascades and unsets of references can reach.
+//!
+//! They stay within the deleted document's id. References that are still being checked count too, because they can become
+//! enforced before the deletion arrives.
+
+use borough_proto::index::definition::cascades_of;
+use borough_proto::wire::{self, op::Action};
+use borough_proto::{ClusterMap, CollectionId};
+
+use super::call::Call;
+use crate::auth::Right;
+use crate::http::refusal::Refusal;
+
+/// Checks the deletions of `unit`, and records that in it for the leader, which may know other references than `map`.
+/// `locate` gets the position of the operation that is refused.
+///
+/// # Errors
+/// 403.
+pub(super) fn authorize(
+    call: &Call<'_>,
+    map: &ClusterMap,
+    unit: &mut wire::Unit,
+    locate: impl Fn(Refusal, usize) -> Refusal,
+) -> Result<(), Refusal> {
+    for (position, op) in unit.ops.iter().enumerate() {
+        let deletes = matches!(op.action, Some(Action::Delete(_) | Action::DeleteAll(_)));
+        if !deletes || call.caller.writes_everywhere(&op.id) {
+            continue;
+        }
+        let checked = unit.checked_cascades.get_or_insert_default();
+        for info in cascades_of(op.collection, |id| map.references_to(id)) {
+            let Some(source) = map.collection_by_id(CollectionId(info.collection)) else { continue };
+            call.may_access(Right::Write, &source.name, &op.id).map_err(|refusal| {
+                let why = format!("this deletion can write there, through {}", info.label(map.wire()));
+                locate(refusal.detail(&why), position)
+            })?;
+            if !checked.collections.contains(&source.id) {
+                checked.collections.push(source.id);
+            }
+        }
+    }
+    Ok(())
+}
