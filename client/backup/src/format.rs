@@ -30,7 +30,7 @@
 //! # Versions
 //!
 //! Each file is written in the oldest format that can hold it, and every release reads all earlier formats.
-//! Release 0.2 writes format 1, release 0.3 added format 2, and release 0.4 added format 3. A cluster below
+//! Release 0.2 writes format 1, and releases 0.3, 0.4 and 0.6 added formats 2, 3 and 4. A cluster below
 //! data format 3 still writes format 1, so that its backups stay usable after a rollback.
 //!
 //! # Encryption
@@ -50,6 +50,7 @@
 
 mod collection;
 pub mod data;
+mod reference;
 mod sealed;
 mod subscription;
 
@@ -65,12 +66,13 @@ use serde_json::value::RawValue;
 
 pub use collection::{Collection, Index};
 pub use data::DataFile;
+pub(crate) use reference::Reference;
 pub(crate) use sealed::NOT_ENCRYPTED;
 pub use subscription::Subscription;
 
 /// The newest format. Formats 2 and 3 add the definitions of data formats 3 and 4, 2 also subscriptions, and 3
-/// also encryption.
-pub const VERSION: u32 = 3;
+/// also encryption. Format 4 adds references.
+pub const VERSION: u32 = 4;
 /// No file is larger, compressed or not.
 pub const FILE_BYTES_MAX: u64 = 80 << 20;
 /// Follows the cluster's id in the head of an encrypted chain. Releases up to 0.3 would answer a head in a newer format
@@ -264,6 +266,7 @@ impl Content for Head {
 impl Content for Cut {
     fn format(&self) -> u32 {
         match self.data_format() {
+            _ if self.collections.iter().any(|collection| !collection.references.is_empty()) => 4,
             _ if self.is_sealed() => 3,
             needed if Feature::Rules.is_in(needed) => 3,
             needed if Feature::IndexOptions.is_in(needed) => 2,

@@ -1,7 +1,8 @@
 //! Restores a cut: verifies its files, splits shards, creates closed collections, installs the records, builds the
-//! indexes, and opens the collections and their subscriptions. Every step can be repeated, and the cluster keeps the
-//! progress.
+//! indexes, checks the references, and opens the collections and their subscriptions. Every step can be repeated, and
+//! the cluster keeps the progress.
 
+mod references;
 mod shards;
 mod subscriptions;
 
@@ -12,7 +13,7 @@ use anyhow::{Context as _, Result, ensure};
 use borough_proto::exchange::backup::BackupClient;
 use borough_proto::format::{self, Feature};
 use borough_proto::positions::HashRange;
-use borough_proto::wire;
+use borough_proto::{ClusterMap, wire};
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -24,6 +25,8 @@ use crate::verify::visit_files;
 use crate::{Event, Observer, Phase, Point, Storage, cluster_time_ms, versions};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
+/// The documents that are named for one index.
+const NAMED_MAX: usize = 20;
 
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
@@ -226,6 +229,9 @@ impl Job<'_> {
         for subscription in &self.subscriptions {
             (self.observer)(Event::Notice(subscriptions::report(subscription, &restore.subscriptions, &map)));
         }
+        for text in references::unchecked(&map, &restore) {
+            (self.observer)(Event::Notice(text));
+        }
         Ok(())
     }
 
@@ -309,29 +315,65 @@ impl Job<'_> {
             }
             for index in &collection.indexes {
                 self.client.create_index(index.info(id)).await?;
-                required.extend(index.ready.then_some((id, &index.name)));
+                required.extend(index.ready.then(|| index.info(id)));
             }
         }
+        required.extend(Box::pin(self.create_references(restore)).await?);
         (self.observer)(Event::Phase(Phase::Indexes, required.len()));
-        for (collection, name) in required {
-            wait_for_index(self.client, collection, name).await?;
+        for info in required {
+            match info.reference {
+                Some(_) => wait_unless_blocked(self.client, &info).await?,
+                None => wait_for_index(self.client, &info).await?,
+            }
             (self.observer)(Event::Step);
         }
         Ok(self.client.finish_restore(restore.id).await?)
     }
 }
 
-pub(crate) async fn wait_for_index(client: &BackupClient, collection: u32, name: &str) -> Result<()> {
+/// The index or reference with the name of `wanted`.
+fn find<'m>(map: &'m ClusterMap, wanted: &wire::IndexInfo) -> Result<&'m wire::IndexInfo> {
+    let found = map.wire().indexes.iter().find(|index| index.is_named_like(wanted));
+    found.with_context(|| format!("{} {} was deleted", wanted.noun(), wanted.name))
+}
+
+pub(crate) async fn wait_for_index(client: &BackupClient, wanted: &wire::IndexInfo) -> Result<()> {
     loop {
         let map = client.map().await?;
-        let index = map.indexes_of(collection).find(|index| index.name == name);
-        let index = index.with_context(|| format!("index {name} was deleted"))?;
+        let index = find(&map, wanted)?;
         match index.state() {
             wire::IndexState::Ready => return Ok(()),
             wire::IndexState::Building => sleep(POLL_EVERY).await,
             wire::IndexState::Paused => {
-                anyhow::bail!("index {name} is paused; run `borough cluster resume {}`", index.operation)
+                let (noun, name) = (index.noun(), &index.name);
+                anyhow::bail!("{noun} {name} is paused; run `borough cluster resume {}`", index.operation)
             }
         }
     }
+}
+
+/// Also returns once documents block the build. Nobody can repair them until their collection is open.
+pub(crate) async fn wait_unless_blocked(client: &BackupClient, wanted: &wire::IndexInfo) -> Result<()> {
+    let id = find(&*client.map().await?, wanted)?.id;
+    let blocked = async {
+        loop {
+            sleep(POLL_EVERY * 5).await;
+            if violations(client, id).await?.is_some() {
+                return anyhow::Ok(());
+            }
+        }
+    };
+    tokio::select! {
+        result = Box::pin(wait_for_index(client, wanted)) => result,
+        result = Box::pin(blocked) => result,
+    }
+}
+
+/// How many documents block an index, and the keys of some. `None` until all are read, or if none does.
+pub(crate) async fn violations(client: &BackupClient, index: u32) -> Result<Option<(u64, Vec<String>)>> {
+    let shards = client.index_progress(index).await?;
+    let count: u64 = shards.iter().map(|shard| shard.violations).sum();
+    let is_blocked = count > 0 && shards.iter().all(|shard| shard.built);
+    let keys = shards.into_iter().flat_map(|shard| [shard.duplicates, shard.bad_values].concat());
+    Ok(is_blocked.then(|| (count, keys.take(NAMED_MAX).collect())))
 }

@@ -290,7 +290,7 @@ impl<'a> Standby<'a> {
     async fn wait_for_claims(&self) -> Result<()> {
         let Some(View { map, .. }) = self.view().await? else { return Ok(()) };
         for index in map.wire().indexes.iter().filter(|index| index.has_claims()) {
-            wait_for_index(self.client, index.collection, &index.name).await?;
+            wait_for_index(self.client, index).await?;
         }
         Ok(())
     }
@@ -352,7 +352,7 @@ impl<'a> Standby<'a> {
         }
         for name in cut.restoring.iter().filter(|name| !self.lacking.contains(name)) {
             (self.observer)(Event::Notice(format!(
-                "cut {} lacks collection {name}, which the primary was restoring; after a promotion, restore it from an earlier cut",
+                "cut {} lacks collection {name}, which the primary was restoring; after a promotion, restore it from an earlier cut, and create any references to it again",
                 cut.number
             )));
         }

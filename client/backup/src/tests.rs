@@ -253,7 +253,7 @@ fn every_bit_of_a_json_file_is_checked_and_a_newer_format_is_named() {
         bad[bit / 8] ^= 1 << (bit % 8);
         assert!(decode_json::<Cut>("f", &bad).is_err(), "bit {bit}");
     }
-    assert!(decode_json::<Cut>("f", br#"{"format":4}"#).unwrap_err().problem.contains("upgrade"));
+    assert!(decode_json::<Cut>("f", br#"{"format":5}"#).unwrap_err().problem.contains("upgrade"));
 }
 
 #[test]
@@ -266,6 +266,23 @@ fn a_cut_keeps_the_meaning_of_rules_and_indexes() {
     let json = serde_json::to_string(&Collection::new(&info, &map)).unwrap();
     let read: Collection = serde_json::from_str(&json).unwrap();
     assert_eq!((read.info(), read.indexes[0].info(0), read.data_format()), (info, index, 5));
+}
+
+#[test]
+fn a_cut_keeps_references_apart_from_indexes_and_needs_format_4() {
+    use borough_proto::http_api::{OnDelete, ReferenceDefinition};
+
+    use crate::format::Content as _;
+    let source = wire::CollectionInfo { id: 1, name: "comments".into(), ..Default::default() };
+    let target = wire::CollectionInfo { id: 2, name: "tickets".into(), sort_key: true, ..Default::default() };
+    let definition = ReferenceDefinition::new("ticket", "tickets").on_delete(OnDelete::Unset);
+    let indexes = vec![wire::IndexInfo::of_reference("ticket", &definition, &source, &target)];
+    let map = wire::ClusterMap { collections: vec![source.clone(), target], indexes, ..Default::default() };
+    let json = serde_json::to_string(&Collection::new(&source, &map)).unwrap();
+    let read: Collection = serde_json::from_str(&json).unwrap();
+    assert_eq!(Vec::from_iter(read.definitions()), map.indexes);
+    assert_eq!((read.indexes.len(), &read.references[0].definition, read.data_format()), (0, &definition, 6));
+    assert_eq!(Cut { collections: vec![read], ..Cut::default() }.format(), 4);
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod failures;
 mod fixture;
 mod lost_history;
 mod queues;
+mod references;
 mod round_trip;
 mod s3;
 mod standby;
@@ -41,6 +42,7 @@ async fn commands() -> Result<()> {
     cases.run("interrupted commands resume", failures::interrupted(target)).await;
     cases.run("encrypted backups need their keys", Box::pin(encrypted::keys(source, target))).await;
     cases.run("a restore creates the shards that it needs", Box::pin(round_trip::splits(target))).await;
+    cases.run("references are checked again", Box::pin(references::run(source))).await;
     cases.finish().with_context(|| target.logs(10))
 }
 

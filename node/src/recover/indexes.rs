@@ -1,5 +1,5 @@
 //! Finds the documents that would keep a restore from building an index. Shards that end at different moments can give
-//! one unique value to two documents.
+//! one unique value to two documents. References are left to the check that follows their restore.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -25,7 +25,7 @@ impl IndexCheck {
     /// `claims` is an empty space.
     pub fn new(definitions: &wire::ClusterMap, claims: Arc<dyn Space>) -> Self {
         let ready = definitions.indexes.iter().filter(|index| index.state() == wire::IndexState::Ready);
-        Self { ready: ready.cloned().collect(), claims }
+        Self { ready: ready.filter(|index| index.reference.is_none()).cloned().collect(), claims }
     }
 
     /// Documents that have expired by `time_ms` are not restored.
@@ -56,7 +56,7 @@ impl IndexCheck {
         Ok(())
     }
 
-    /// Marks the indexes with conflicts as unfinished, so that a restore does not wait for them.
+    /// Marks the indexes with conflicts and the enforced references as unfinished, so that a restore does not wait for them.
     pub fn finish(self, definitions: &mut wire::ClusterMap, report: &mut Report) -> Result<()> {
         let (mut blocked, mut owners) = (BTreeSet::new(), Vec::new());
         let mut close = |claim: &wire::DocumentKey, owners: Vec<Bytes>| {
@@ -80,6 +80,13 @@ impl IndexCheck {
             owners.push(key);
         }
         close(&current, owners);
+        // Damage and unfinished rounds of a standby can take a target from its documents.
+        for info in definitions.indexes.iter().filter(|info| info.enforced().is_some()) {
+            report
+                .notes
+                .push(format!("{} may have orphans, so a restore checks it again", info.label(definitions)));
+            blocked.insert(info.id);
+        }
         for index in definitions.indexes.iter_mut().filter(|index| blocked.contains(&index.id)) {
             index.set_state(wire::IndexState::Building);
         }

@@ -210,6 +210,7 @@ fn check_caller(map: &wire::ClusterMap, format: u32) -> Result<(), Fault> {
     let index = map.indexes.iter().chain(planned).find(|index| index.format() > known);
     let collection = map.collections.iter().find(|info| !Feature::Rules.is_in(format) && info.has_rules());
     let unknown = match (index, collection) {
+        (Some(index), _) if index.reference.is_some() => format!("the cluster has {}", index.label(map)),
         (Some(index), _) if !index.is_extended() => {
             format!("index {} is global or has an array or descending field", index.name)
         }

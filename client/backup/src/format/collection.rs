@@ -7,6 +7,8 @@ use borough_proto::http_api::{self, IndexDefinition};
 use borough_proto::wire;
 use serde::{Deserialize, Serialize};
 
+use super::Reference;
+
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
@@ -31,6 +33,8 @@ pub struct Collection {
     rules_defined_in: Vec<u32>,
     changes: Option<Images>,
     pub indexes: Vec<Index>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) references: Vec<Reference>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -80,12 +84,18 @@ impl Index {
 }
 
 impl Collection {
-    /// The oldest data format that has its rules and indexes.
+    /// Its indexes and references, with the ids of the chain's records.
+    pub(crate) fn definitions(&self) -> impl Iterator<Item = wire::IndexInfo> {
+        let references = self.references.iter().map(|reference| reference.info(self.id, reference.target));
+        self.indexes.iter().map(|index| index.info(self.id)).chain(references)
+    }
+
+    /// The oldest data format that has its rules, indexes and references.
     pub(crate) fn data_format(&self) -> u32 {
         let least = if self.rules.is_empty() { Feature::Backups } else { Feature::Rules };
         let defined =
             self.indexes.iter().filter_map(|index| index.defined_in).chain(self.rules_defined_in.clone());
-        let formats = self.indexes.iter().map(|index| index.info(self.id).format());
+        let formats = self.definitions().map(|info| info.format());
         formats.chain(defined).fold(least.format(), u32::max)
     }
 
@@ -108,7 +118,9 @@ impl Collection {
             wire::Images::After => Images::After,
             wire::Images::Both => Images::Both,
         });
-        let indexes = map.indexes.iter().filter(|index| index.collection == id).map(Index::new).collect();
+        let own = map.indexes.iter().filter(|index| index.collection == id);
+        let references = own.clone().filter_map(|index| Reference::new(index, map)).collect();
+        let indexes = own.filter(|index| index.reference.is_none()).map(Index::new).collect();
         Self {
             id,
             name,
@@ -122,6 +134,7 @@ impl Collection {
             rules_defined_in: rules.map(|rules| rules.defined_in).unwrap_or_default(),
             changes,
             indexes,
+            references,
         }
     }
 

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{NO_STANDBY, Standby, View, mark, rounds};
 use crate::format::Subscription;
-use crate::restore::wait_for_index;
+use crate::restore::{violations, wait_for_index, wait_unless_blocked};
 use crate::{Event, Restored, Storage, age, cluster_time_ms, versions};
 
 /// How long a running worker gets to finish its round.
@@ -20,8 +20,6 @@ const ROUND_WAIT_MAX: Duration = Duration::from_secs(3);
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// A primary whose cut is younger is probably alive. A continuous backup takes one every 10 seconds.
 const RECENT: Duration = Duration::from_secs(15);
-/// The documents that are named for one index.
-const NAMED_MAX: usize = 20;
 
 /// The result of a promotion.
 #[derive(Debug, Clone, Serialize)]
@@ -64,8 +62,8 @@ impl Standby<'_> {
         let mut caveats = standby.caveats();
         if standby.is_partial() {
             for index in map.wire().indexes.iter().filter(|index| index.state() != IndexState::Ready) {
-                let violations = self.violations(index.id).await.ok().flatten();
-                caveats.push(unready(&map, index, violations));
+                let blocking = violations(self.client, index.id).await.ok().flatten();
+                caveats.push(unready(&map, index, blocking));
             }
         }
         let restored = Restored {
@@ -151,37 +149,15 @@ impl Standby<'_> {
         if standby.forced.is_some() {
             self.client.build_standby_indexes().await?;
         }
-        let map = self.client.map().await?;
         for index in standby.indexes.iter().filter(|index| index.state() == IndexState::Ready) {
-            let own = map.indexes_of(index.collection).find(|own| own.name == index.name);
-            let ready = wait_for_index(self.client, index.collection, &index.name);
-            match own.filter(|_| standby.is_partial()) {
-                // Nobody can repair the documents until their collection is open.
-                Some(own) => tokio::select! {
-                    result = ready => result?,
-                    result = self.wait_until_blocked(own.id) => result?,
-                },
-                None => ready.await?,
+            if standby.is_partial() || index.reference.is_some() {
+                wait_unless_blocked(self.client, index).await?;
+            } else {
+                wait_for_index(self.client, index).await?;
             }
         }
         self.client.finish_restore(restore.id).await?;
         Ok(standby)
-    }
-
-    async fn wait_until_blocked(&self, index: u32) -> Result<()> {
-        while self.violations(index).await?.is_none() {
-            sleep(POLL_EVERY * 5).await;
-        }
-        Ok(())
-    }
-
-    /// How many documents block an index, and the keys of some. `None` until all are read, or if none does.
-    async fn violations(&self, index: u32) -> Result<Option<(u64, Vec<String>)>> {
-        let shards = self.client.index_progress(index).await?;
-        let count: u64 = shards.iter().map(|shard| shard.violations).sum();
-        let is_blocked = count > 0 && shards.iter().all(|shard| shard.built);
-        let keys = shards.into_iter().flat_map(|shard| [shard.duplicates, shard.bad_values].concat());
-        Ok(is_blocked.then(|| (count, keys.take(NAMED_MAX).collect())))
     }
 
     async fn report_losses(&mut self, storage: &Storage, round: &StandbyRound) -> Result<()> {
@@ -234,11 +210,22 @@ async fn refuse_other_primary(storage: &Storage, round: &StandbyRound) -> Result
     Ok(())
 }
 
-fn unready(map: &ClusterMap, index: &wire::IndexInfo, violations: Option<(u64, Vec<String>)>) -> String {
+fn unready(map: &ClusterMap, index: &wire::IndexInfo, blocking: Option<(u64, Vec<String>)>) -> String {
     let collection = map.wire().collections.iter().find(|info| info.id == index.collection);
     let (name, collection) = (&index.name, collection.map_or("", |info| &info.name));
-    let Some((count, keys)) = violations else {
-        return format!("index {name} of {collection} serves no queries until its build has finished");
+    let (effect, work, repair) = match index.reference {
+        Some(_) => {
+            ("is not enforced", "check", "write the targets of its orphans, or change or delete those")
+        }
+        None => (
+            "serves no queries",
+            "build",
+            "change or delete the documents that share a unique value with another, or have a wrong type",
+        ),
+    };
+    let start = format!("{} {name} of {collection} {effect} until", index.noun());
+    let Some((count, keys)) = blocking else {
+        return format!("{start} its {work} has finished");
     };
     let mut named: Vec<_> = keys.iter().map(|key| format!("{collection}/{key}")).collect();
     named.extend(
@@ -246,9 +233,5 @@ fn unready(map: &ClusterMap, index: &wire::IndexInfo, violations: Option<(u64, V
             .filter(|&more| more > 0)
             .map(|more| format!("{more} more")),
     );
-    format!(
-        "index {name} of {collection} serves no queries until you change or delete the documents that share a \
-         unique value with another, or have a wrong type: {}",
-        named.join(", ")
-    )
+    format!("{start} you {repair}: {}", named.join(", "))
 }

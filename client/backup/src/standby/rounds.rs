@@ -88,8 +88,7 @@ pub async fn plan(storage: &Storage, chains: &[Chain], round: &StandbyRound) -> 
 /// What the cluster needs to know of a round.
 pub fn begin(round: StandbyRound, plan: &Plan, now_ms: u64) -> wire::BeginRound {
     let cut = &plan.cut;
-    let indexes =
-        cut.collections.iter().flat_map(|found| found.indexes.iter().map(|index| index.info(found.id)));
+    let indexes = cut.collections.iter().flat_map(Collection::definitions);
     let changes = cut.collections.iter().filter_map(|found| Some((found.id, found.changes()?.into())));
     wire::BeginRound {
         round: Some(StandbyRound {

@@ -31,7 +31,8 @@ impl Storage {
         }
         let (plain, keys) = (Cut { bridge: head.bridge_checksum(), ..cut.clone() }, Arc::clone(&self.keys));
         let sealed = spawn_blocking(move || plain.seal(&keys)).await??;
-        let bytes = encode_json_as(sealed.format(), &sealed)?;
+        // Sealing has hidden the definitions, which may need a newer reader.
+        let bytes = encode_json_as(sealed.format().max(cut.format()), &sealed)?;
         let pin = Some(sha256(&bytes));
         self.write(&file, bytes).await?;
         Ok(CutSummary { keys: sealed.keys, pin, ..CutSummary::from(cut) })

@@ -18,6 +18,8 @@ use crate::subscriptions::{Queue, numbers};
 /// In the folder of an encrypted backup. It protects nothing else.
 const KEY: &str = "test.key";
 const FIRST_ENCRYPTED: u32 = 3;
+/// From format 4 on.
+const REFERENCE: &str = "/admin/v1/collections/threads/references/parent";
 
 fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/backup-format-{name}"))
@@ -40,6 +42,9 @@ pub async fn restore(cluster: &Cluster) -> Result<()> {
         check_eq!(state(http).await?, expected);
         if name != "1" {
             check_eq!(numbers(&Queue::at(http, "outbox").take(2).await?), [2, 3]);
+        }
+        if !name.starts_with(['1', '2', '3']) {
+            check_eq!(http.get(REFERENCE).expect(200).await?.json()?["state"], "enforced");
         }
     }
     Ok(())
@@ -72,6 +77,9 @@ async fn write_one(name: &str) -> Result<()> {
     // A cut has the newest format only if it needs it.
     shell.ok("collection rules notes --set written=text!=null").await?;
     shell.ok("index create drafts open --field title --where closed=null --wait").await?;
+    http.create_collection("threads", &json!({"sortKey": true})).await?;
+    let parent = json!({"field": "parent", "to": "threads", "onDelete": "cascade"});
+    check_eq!(http.put(REFERENCE, &parent).expect(202).await?.json()?["state"], "enforced");
     queue.acknowledge(&queue.take(1).await?).await?;
     queue.add("a", 3).await?;
     shell.ok("backup run --to @").await?;

@@ -1,0 +1,44 @@
+//! References as a cut file defines them. Backup format 4.
+
+use borough_proto::http_api::ReferenceDefinition;
+use borough_proto::wire;
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Reference {
+    pub name: String,
+    /// Its `to` is empty if the cut lacks the target, which was being restored.
+    pub definition: ReferenceDefinition,
+    /// The target's id in the chain's records.
+    pub target: u32,
+    is_target_sorted: bool,
+    /// The cut has no orphans, or it is not enforced.
+    pub ready: bool,
+}
+
+impl Reference {
+    /// `None` for an index.
+    pub fn new(info: &wire::IndexInfo, map: &wire::ClusterMap) -> Option<Self> {
+        let wire::Reference { target, is_target_sorted, .. } = info.reference?;
+        Some(Self {
+            name: info.name.clone(),
+            definition: info.shown_reference(map).definition(),
+            target,
+            is_target_sorted,
+            ready: info.state() == wire::IndexState::Ready,
+        })
+    }
+
+    /// Its definition between the collections with these ids.
+    pub fn info(&self, source: u32, target: u32) -> wire::IndexInfo {
+        let source = wire::CollectionInfo { id: source, ..Default::default() };
+        let target =
+            wire::CollectionInfo { id: target, sort_key: self.is_target_sorted, ..Default::default() };
+        let state = if self.ready { wire::IndexState::Ready } else { wire::IndexState::Building }.into();
+        wire::IndexInfo {
+            state,
+            ..wire::IndexInfo::of_reference(&self.name, &self.definition, &source, &target)
+        }
+    }
+}
