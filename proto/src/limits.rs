@@ -150,6 +150,8 @@ pub const GROUPS_MAX: usize = 10_000;
 pub const AGGREGATE_BYTES_MAX: usize = 16 << 20;
 /// Longest JSON of a value that an aggregate groups by or compares.
 pub const AGGREGATE_VALUE_BYTES_MAX: usize = 16 << 10;
+/// What one document may add to the groups of its array's elements. Each repeats the document's other values.
+pub const ELEMENT_GROUPS_BYTES_MAX: usize = 1 << 20;
 /// Places on either side of the point that the terms of a sum may use. Every double fits.
 pub const SUM_PLACES_MAX: i32 = 400;
 /// Most indexes of a collection that have an array field.

@@ -24,7 +24,7 @@ pub struct AggregateArgs {
     /// As in `borough query`
     #[arg(long)]
     pub filter: Option<String>,
-    /// Form a group for each distinct value of this field. Repeat it for more fields
+    /// Form a group for each distinct value of this field, or for each element with '.tags[]'. Repeat it for more fields
     #[arg(long, value_name = "FIELD")]
     pub group_by: Vec<String>,
     /// Compute count, sum:FIELD, avg:FIELD, min:FIELD or max:FIELD, optionally after NAME=. Repeat it for more values

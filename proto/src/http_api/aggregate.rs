@@ -23,7 +23,8 @@ pub struct AggregateRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 1024))]
     pub end: Option<String>,
-    /// Fields whose distinct values form the groups. Without it, all matches form one group.
+    /// Fields whose distinct values form the groups. Without it, all matches form one group. One may have `[]`, as in
+    /// `.tags[]`: a document then counts once for each distinct element, or as null if it has none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "openapi", schema(max_items = 8))]
     pub group_by: Vec<String>,

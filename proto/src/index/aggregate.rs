@@ -70,8 +70,10 @@ impl Aggregate {
         }
         within("groupBy", self.group_by.len(), GROUP_FIELDS_MAX, "fields")?;
         within("select", select.len(), AGGREGATE_SELECT_MAX, "members")?;
+        let arrays = self.group_by.iter().filter(|field| path::has_each(field)).count();
+        within("groupBy", arrays, 1, "paths with []")?;
         for field in &self.group_by {
-            path::validate_single(field, "groupBy")?;
+            path::validate(field, "groupBy")?;
             self.search.check(field, "groupBy", wire::PathUse::AnyValue);
         }
         for (name, Aggregation { count, sum, avg, min, max }) in select {
@@ -123,6 +125,15 @@ impl Aggregate {
         partition: Option<&str>,
     ) -> Result<AggregatePlan, FullProblem> {
         let key = |field: &str| self.search.sort_key(map, collection, partition, &path::canonical(field));
+        let group = |field: &str| {
+            let mut own = key(field);
+            // An index on `tags` decides how a filter compares the elements, so `.tags[]` must group them alike.
+            if let Some(array) = field.strip_suffix("[]").filter(|_| path::is_extended(field)).map(key) {
+                own.ignore_case |= array.ignore_case;
+                own.as_time |= array.as_time;
+            }
+            own
+        };
         let measures = self
             .measures
             .iter()
@@ -130,7 +141,7 @@ impl Aggregate {
         Ok(AggregatePlan {
             selection: self.search.plan(map, collection, partition)?,
             request: wire::Aggregate {
-                group_by: self.group_by.iter().map(|field| key(field)).collect(),
+                group_by: self.group_by.iter().map(|field| group(field)).collect(),
                 measures: measures.collect(),
             },
             group_by: self.group_by.clone(),

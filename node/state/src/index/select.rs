@@ -93,7 +93,7 @@ impl Selector {
         let fold = Fold::of(&scan, &select)?;
         let paths = fold.as_ref().map(Fold::paths).unwrap_or_default();
         let refinement = Refinement::new(&select)?;
-        let passes = refinement.passes() + paths.len() / 2;
+        let passes = refinement.passes() + paths.len() / 2 + fold.as_ref().map_or(0, Fold::passes);
         Ok(Self { refinement, scan, select, fold, paths, passes, runs, is_range: false })
     }
 

@@ -8,6 +8,7 @@ use super::{ForwardError, ReadContext, Reader, Why, failure};
 use crate::ShardId;
 use crate::error::ProblemType;
 use crate::exchange::memory::Limit;
+use crate::format::Feature;
 use crate::http_api::{AggregateItem, AggregateReply};
 use crate::index::Invalid;
 use crate::index::aggregate::{AggregatePlan, Groups};
@@ -28,6 +29,9 @@ impl<C: ReadContext> Reader<'_, C> {
         plan: &AggregatePlan,
     ) -> Result<Result<AggregateReply, FullProblem>, ForwardError> {
         let (mut groups, mut reserved) = (Groups::new(plan.request.clone()), 0);
+        if groups.has_elements() {
+            self.check_nodes(Feature::ElementGroups.format())?;
+        }
         let mut walk = self.walk(&plan.selection)?;
         let mut pace = Pace::new(Instant::now(), self.deadline);
         let ask = |select: &mut wire::Select| select.aggregate = Some(plan.request.clone());

@@ -14,7 +14,10 @@ use crate::index::filter::within;
 use crate::index::path::{self, Found};
 use crate::index::row::Source;
 use crate::index::value::Value;
-use crate::limits::{AGGREGATE_SELECT_MAX, AGGREGATE_VALUE_BYTES_MAX, GROUP_FIELDS_MAX, SUM_PLACES_MAX};
+use crate::limits::{
+    AGGREGATE_SELECT_MAX, AGGREGATE_VALUE_BYTES_MAX, ELEMENT_GROUPS_BYTES_MAX, GROUP_FIELDS_MAX,
+    SUM_PLACES_MAX,
+};
 use crate::wire::{self, AggregateGroup, MeasureKind, PartialValue};
 
 /// A node ends its reply at this size, and the reader asks for the rest.
@@ -23,11 +26,15 @@ const REPLY_BYTES_MAX: usize = 1 << 20;
 const DEPTH_MAX: usize = 16;
 /// About the size of a [`PartialValue`]. It is fixed, so that a result within the limits stays so in later versions.
 const VALUE_BYTES: usize = 88;
+/// Grouping by the elements of an array can cost as much as reading it this often.
+const ELEMENT_PASSES: usize = 16;
 
 /// Partial results, in the order of their keys.
 #[derive(Debug, Clone)]
 pub struct Groups {
     request: wire::Aggregate,
+    /// The position of the path with `[]` among those that form the groups.
+    array: Option<usize>,
     groups: BTreeMap<Bytes, AggregateGroup>,
     bytes: usize,
     /// Why a document could not be added.
@@ -38,7 +45,8 @@ pub struct Groups {
 
 impl Groups {
     pub fn new(request: wire::Aggregate) -> Self {
-        Self { request, groups: BTreeMap::new(), bytes: 0, refusal: None, key: Vec::new() }
+        let array = request.group_by.iter().position(|key| path::has_each(&key.path));
+        Self { request, array, groups: BTreeMap::new(), bytes: 0, refusal: None, key: Vec::new() }
     }
 
     /// For a request from another process.
@@ -51,8 +59,22 @@ impl Groups {
             return Err(Invalid::new("select", "has a value that this node cannot compute"));
         }
         let groups = Self::new(request.clone());
-        groups.paths().iter().try_for_each(|field| path::validate_single(field, "select"))?;
+        for (position, field) in groups.paths().iter().enumerate() {
+            let validate =
+                if groups.array == Some(position) { path::validate } else { path::validate_single };
+            validate(field, "select")?;
+        }
         Ok(groups)
+    }
+
+    /// Whether it groups by the elements of an array.
+    pub(crate) fn has_elements(&self) -> bool {
+        self.array.is_some()
+    }
+
+    /// About how often [`Self::add`] may read a document.
+    pub(crate) fn passes(&self) -> usize {
+        if self.has_elements() { ELEMENT_PASSES } else { 0 }
     }
 
     /// What [`Self::add`] needs of each document.
@@ -77,9 +99,56 @@ impl Groups {
 
     /// `found` is what the document has at each of [`Self::paths`].
     pub fn add(&mut self, document: Source<'_>, found: &[Found<'_>]) {
-        if let Err(refusal) = self.try_add(document, found) {
+        let added = match self.array {
+            Some(array) => self.add_elements(array, document, found),
+            None => self.try_add(document, found),
+        };
+        if let Err(refusal) = added {
             self.refusal = Some(refusal);
         }
+    }
+
+    /// Adds the document once for each distinct element of the array at this position, or as null if it has none.
+    fn add_elements(
+        &mut self,
+        array: usize,
+        document: Source<'_>,
+        found: &[Found<'_>],
+    ) -> Result<(), String> {
+        let Self { request, key: encoded, .. } = self;
+        let (Some(key), Some(&whole)) = (request.group_by.get(array), found.get(array)) else {
+            return Ok(());
+        };
+        let measured = request.measures.iter().filter_map(|measure| measure.field.as_ref());
+        let mut other_bytes = 0;
+        for (position, (key, &found)) in request.group_by.iter().chain(measured).zip(found).enumerate() {
+            if position != array {
+                other_bytes += VALUE_BYTES + Field { key, document, found }.json().len();
+            }
+        }
+        let (mut distinct, mut bytes) = (BTreeMap::<Vec<u8>, &str>::new(), 0);
+        for json in path::elements(whole, &key.path).unwrap_or_default() {
+            let element = Field { key, document, found: Found::Value(json) };
+            encoded.clear();
+            element.encode(encoded)?;
+            if let Some(kept) = distinct.get_mut(encoded.as_slice()) {
+                *kept = json.min(*kept);
+                continue;
+            }
+            bytes += VALUE_BYTES + json.len() + other_bytes;
+            if bytes > ELEMENT_GROUPS_BYTES_MAX {
+                return Err(element.refusal(&format!("more than {ELEMENT_GROUPS_BYTES_MAX} bytes of groups")));
+            }
+            distinct.insert(encoded.clone(), json);
+        }
+        let (mut values, null) = (found.to_vec(), distinct.is_empty().then_some(Found::Nothing));
+        for element in distinct.into_values().map(Found::Value).chain(null) {
+            if let Some(value) = values.get_mut(array) {
+                *value = element;
+            }
+            self.try_add(document, &values)?;
+        }
+        Ok(())
     }
 
     fn try_add(&mut self, document: Source<'_>, found: &[Found<'_>]) -> Result<(), String> {

@@ -119,6 +119,44 @@ fn groups_ascend_and_equal_values_share_one() {
 }
 
 #[test]
+fn a_document_counts_once_for_each_distinct_element() {
+    let documents = [
+        r#"{"n":1,"tags":["b","a","b",null]}"#,
+        r#"{"n":2,"tags":["a",1.0,1]}"#,
+        r#"{"n":4,"tags":[]}"#,
+        r#"{"n":8,"tags":"a"}"#,
+        r#"{"n":16}"#,
+    ];
+    let expected = [("null", 3, 28), ("1", 1, 2), (r#""a""#, 2, 3), (r#""b""#, 1, 1)];
+    assert_eq!(
+        items(
+            json!({"groupBy": [".tags[]"], "select": {"n": {"count": true}, "s": {"sum": "n"}}}),
+            &documents
+        ),
+        expected
+            .map(|(tag, n, s)| format!(r#"{{"group":{{".tags[]":{tag}}},"values":{{"n":{n},"s":{s}}}}}"#))
+    );
+    assert_eq!(
+        items(json!({"groupBy": ["k", ".i[].sku"]}), &[r#"{"k":1,"i":[{"sku":"y"},{},{"sku":"x"}]}"#]),
+        ["x", "y"].map(|sku| format!(r#"{{"group":{{".i[].sku":"{sku}","k":1}},"values":{{}}}}"#))
+    );
+}
+
+#[test]
+fn the_groups_of_one_document_are_bounded() {
+    let plan = plan(json!({"groupBy": [".tags[]"], "select": {"m": {"max": "text"}}})).unwrap();
+    assert!(Groups::checked(&plan.request).unwrap().has_elements());
+    let is_refused = |tags: Vec<usize>, text_bytes: usize| {
+        let document = json!({"tags": tags, "text": "x".repeat(text_bytes)}).to_string();
+        reply(&plan, &[document.as_str()]).refusal.is_some()
+    };
+    assert!(!is_refused((0..1000).collect(), 1));
+    assert!(!is_refused(vec![7; 10_000], 10_000));
+    assert!(is_refused((0..1000).collect(), 10_000));
+    assert!(is_refused((0..10_000).collect(), 1));
+}
+
+#[test]
 fn values_skip_what_they_cannot_use_and_times_compare_as_instants() {
     let documents = [
         r#"{"n":1, "at":"2026-03-01T09:00:00+02:00"}"#,
@@ -181,6 +219,7 @@ fn what_is_malformed_or_too_large_is_refused() {
         (json!({"select": {"n": {"count": true, "sum": "a"}}}), "select.n"),
         (json!({"select": {"n": {"sum": ".a[].b"}}}), "select.n"),
         (json!({"groupBy": vec!["a"; GROUP_FIELDS_MAX + 1]}), "groupBy"),
+        (json!({"groupBy": [".a[]", ".b[]"]}), "groupBy"),
         (json!({"groupBy": ["a"], "filter": "a ="}), "filter"),
     ] {
         assert_eq!(plan(request).unwrap_err().field.as_deref(), Some(field));

@@ -38,7 +38,7 @@ impl Meant {
         match self {
             Self::Path(path) if has_each(path) => format!(
                 "write {path}, which is an array: a condition finds an element with {path}:VALUE, an index needs \
-                 \"array\": true, and an order, an aggregate or an update needs a position, as in {}",
+                 \"array\": true, and an order, a sum or an update needs a position, as in {}",
                 path.replace("[]", "[0]")
             ),
             Self::Path(path) => format!("write it as in {}", parsable(path)),

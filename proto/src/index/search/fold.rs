@@ -37,6 +37,14 @@ impl Fold {
         }
     }
 
+    /// About how often it may read a match, beyond finding its fields.
+    pub fn passes(&self) -> usize {
+        match self {
+            Self::Sort(_) => 0,
+            Self::Aggregate(groups) => groups.passes(),
+        }
+    }
+
     /// Whether the document at this position among the keys makes no difference, so that it need not be read.
     pub fn skips(&self, position: &[u8]) -> bool {
         match self {
