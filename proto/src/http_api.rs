@@ -12,6 +12,7 @@ mod aggregate;
 mod changes;
 mod collection_patch;
 mod engine;
+mod expand;
 mod growth;
 mod health;
 mod index;
@@ -35,6 +36,7 @@ pub use aggregate::{AggregateItem, AggregateReply, AggregateRequest, Aggregation
 pub use changes::{ChangeOptions, CollectionDetails, Images};
 pub use collection_patch::CollectionPatch;
 pub use engine::{SetEngine, StorageEngine};
+pub use expand::Expand;
 pub use growth::Growth;
 pub use health::{
     ClusterDetails, ClusterEvent, ClusterEventList, EVENTS_MAX, EmbeddedRouter, LastBackup, StandbyInfo,

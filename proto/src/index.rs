@@ -6,6 +6,8 @@ mod case_folding;
 mod checks;
 pub mod conflict;
 pub mod definition;
+#[doc(hidden)]
+pub mod expansion;
 mod expression;
 pub mod filter;
 pub mod global;

@@ -128,6 +128,10 @@ pub const CONDITION_BYTES_MAX: usize = 4096;
 pub const CLUSTER_CONDITIONS_BYTES_MAX: usize = 4 << 20;
 /// Most `fields` of a read.
 pub const PROJECTION_FIELDS_MAX: usize = 64;
+/// Most targets that the documents of one response may name for `expand`, counting repeats and nulls.
+pub const EXPAND_TARGETS_MAX: usize = 10_000;
+/// The JSON of those targets.
+pub const EXPAND_BYTES_MAX: usize = 16 << 20;
 /// Rows after which a `:query` ends its page, or refuses its `skip` or `totalSize`.
 pub const QUERY_ROWS_MAX: u32 = 100_000;
 /// Likewise, the bytes of documents. A document counts once for each field of a filter that is tested on it.

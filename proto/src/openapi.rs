@@ -1,6 +1,8 @@
 //! Schemas of what no struct of the contract describes: documents, which travel as raw JSON, and texts with fixed values.
 
-use utoipa::openapi::schema::{AdditionalProperties, Object, ObjectBuilder, Schema, Type};
+use utoipa::openapi::schema::{
+    AdditionalProperties, ArrayBuilder, Object, ObjectBuilder, OneOfBuilder, Schema, Type,
+};
 use utoipa::openapi::{RefOr, schema::SchemaType};
 use utoipa::{PartialSchema, ToSchema};
 
@@ -23,6 +25,44 @@ impl PartialSchema for Document {
 }
 
 impl ToSchema for Document {}
+
+/// The member `expand` of a read.
+#[doc(hidden)]
+pub struct Expand;
+
+impl PartialSchema for Expand {
+    fn schema() -> RefOr<Schema> {
+        let fields = ArrayBuilder::new().items(String::schema());
+        let each: RefOr<Schema> =
+            RefOr::T(Schema::OneOf(OneOfBuilder::new().item(bool::schema()).item(fields).build()));
+        ObjectBuilder::new()
+            .schema_type(SchemaType::Type(Type::Object))
+            .description(Some("For the name of each reference to expand: `true`, or the fields to return."))
+            .additional_properties(Some(each))
+            .examples([serde_json::json!({"author": ["name"], "ticket": true})])
+            .into()
+    }
+}
+
+impl ToSchema for Expand {}
+
+/// The member `expanded` of an item.
+#[doc(hidden)]
+pub struct Expanded;
+
+impl PartialSchema for Expanded {
+    fn schema() -> RefOr<Schema> {
+        let description = "For each reference in `expand`: its target, or an array of them if the field is an array. \
+            Null stands for a null or missing field, a missing target, and one outside the caller's ids.";
+        ObjectBuilder::new()
+            .schema_type(SchemaType::Type(Type::Object))
+            .description(Some(description))
+            .additional_properties(Some(AdditionalProperties::FreeForm(true)))
+            .into()
+    }
+}
+
+impl ToSchema for Expanded {}
 
 /// A change of one document, as a CloudEvent 1.0.
 #[derive(ToSchema)]

@@ -69,7 +69,7 @@ pub async fn check_request<T>(
 
 /// Does `each` for the items in order, until it returns false. If that is costly, it takes turns on blocking threads,
 /// and stops at the deadline.
-async fn read<T: Send + 'static>(
+pub(super) async fn read<T: Send + 'static>(
     mut items: Vec<T>,
     effort: usize,
     deadline: Instant,

@@ -8,9 +8,11 @@ use tokio::time::Instant;
 
 use super::{Answer, ForwardError, Forwarder, Why};
 use crate::error::Outcome;
+use crate::problem::FullProblem;
 use crate::{ClusterMap, ShardId, wire};
 
 mod aggregate;
+mod expand;
 mod pace;
 mod query;
 mod sample;
@@ -19,6 +21,8 @@ mod snapshot;
 mod sort;
 mod walk;
 
+#[doc(hidden)]
+pub use expand::Referrer;
 pub use query::Found;
 pub use select::Selected;
 
@@ -26,6 +30,24 @@ pub use select::Selected;
 pub trait ReadContext: Send + Sync {
     /// How fresh a read of `shard` must be; `None` is linearizable.
     fn freshness(&self, shard: ShardId) -> Option<wire::Freshness>;
+
+    /// Likewise for a read that follows from earlier answers. In a session, it must not go back behind those.
+    #[doc(hidden)]
+    fn later_freshness(&self, shard: ShardId) -> Option<wire::Freshness> {
+        self.freshness(shard)
+    }
+
+    /// Whether the caller may see a target of `expand`.
+    #[doc(hidden)]
+    fn may_read(&self, _collection: &str, _id: &str) -> bool {
+        true
+    }
+
+    /// Counts one batch of such targets against the caller's limits.
+    #[doc(hidden)]
+    fn admit_batch(&self, _is_first: bool) -> Result<(), FullProblem> {
+        Ok(())
+    }
 
     /// The shards that may hold a document that the request's session has seen. By default, all of them.
     fn seen_shards(&self, map: &ClusterMap) -> Vec<ShardId> {

@@ -1,8 +1,11 @@
 //! JSON types of `:query` and `/v1:batchGet`.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
+use super::Expand;
 use crate::document::{etag, present};
 use crate::wire;
 
@@ -44,6 +47,10 @@ pub struct QueryRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false, max_items = 64))]
     pub fields: Option<Vec<String>>,
+    /// Also returns the targets of these references. They count towards the size of the page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = crate::openapi::Expand, required = false))]
+    pub expand: Option<BTreeMap<String, Expand>>,
     /// Also counts the matches of all pages.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
@@ -126,6 +133,9 @@ pub struct QueryItem {
     pub etag: String,
     #[cfg_attr(feature = "openapi", schema(value_type = crate::openapi::Document))]
     pub document: Box<RawValue>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = crate::openapi::Expanded, required = false))]
+    pub expanded: Option<Box<RawValue>>,
 }
 
 impl TryFrom<wire::Document> for QueryItem {
@@ -135,7 +145,7 @@ impl TryFrom<wire::Document> for QueryItem {
         wire::Document { id, sort, version, flags, body, .. }: wire::Document,
     ) -> serde_json::Result<Self> {
         let document = serde_json::from_slice(&present(&id, sort.as_deref(), flags, &body))?;
-        Ok(Self { id, sort, etag: etag(version), document })
+        Ok(Self { id, sort, etag: etag(version), document, expanded: None })
     }
 }
 
@@ -200,11 +210,15 @@ pub struct ReadKey {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false, max_items = 64))]
     pub fields: Option<Vec<String>>,
+    /// Also returns the targets of these references. If one cannot be read, the whole batch fails.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = crate::openapi::Expand, required = false))]
+    pub expand: Option<BTreeMap<String, Expand>>,
 }
 
 impl ReadKey {
     pub fn new(collection: impl Into<String>, id: impl Into<String>) -> Self {
-        Self { collection: collection.into(), id: id.into(), sort: None, fields: None }
+        Self { collection: collection.into(), id: id.into(), sort: None, fields: None, expand: None }
     }
 
     #[must_use]
@@ -215,5 +229,12 @@ impl ReadKey {
     #[must_use]
     pub fn fields(self, fields: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self { fields: Some(fields.into_iter().map(Into::into).collect()), ..self }
+    }
+
+    /// Also returns the targets of a reference.
+    #[must_use]
+    pub fn expand(mut self, reference: impl Into<String>, targets: Expand) -> Self {
+        self.expand.get_or_insert_default().insert(reference.into(), targets);
+        self
     }
 }

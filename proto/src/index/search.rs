@@ -122,6 +122,8 @@ pub struct Selection {
     pub(crate) sorted_instead: Option<Box<Selection>>,
     /// The nodes sort the matches by these keys, and ranks are those of the sort.
     pub(crate) sort: Option<wire::Sort>,
+    /// `expand` may end its page after any document.
+    pub(crate) expands: bool,
     /// The data format that nodes must know for its filter and fields.
     pub(crate) format: u32,
     /// Ties page tokens to the query.
@@ -395,6 +397,7 @@ impl Selection {
             page_size: PAGE_SIZE_DEFAULT,
             skip: 0,
             total_size: false,
+            expands: false,
             advice: None,
             ids: None,
             branches: Vec::new(),

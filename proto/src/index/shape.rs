@@ -140,7 +140,7 @@ fn meant_by(parameter: &str, collection: &str) -> Option<String> {
     match parameter {
         "limit" => Some("use pageSize to limit the number of items".to_owned()),
         "offset" | "skip" => Some(format!("use pageToken for the next page, or {}", in_query("skip"))),
-        "fields" | "totalSize" | "explain" | "scan" => Some(in_query(parameter)),
+        "fields" | "expand" | "totalSize" | "explain" | "scan" => Some(in_query(parameter)),
         _ => None,
     }
 }

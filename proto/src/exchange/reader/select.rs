@@ -37,6 +37,8 @@ pub struct Selected {
     pub plan: QueryPlan,
     /// Likely mistakes in the query.
     pub warnings: Vec<String>,
+    /// Only for `expand`: the token of the page that would follow each document, if a page can end there.
+    pub(super) tokens: Vec<Option<String>>,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -66,6 +68,8 @@ struct Run<'a> {
     is_strict: bool,
     /// What the documents so far show about the query's paths.
     checks: Vec<wire::PathCheck>,
+    /// See [`Selected::tokens`].
+    tokens: Vec<Option<String>>,
 }
 
 impl<'a> Run<'a> {
@@ -79,6 +83,7 @@ impl<'a> Run<'a> {
             homes: Vec::new(),
             is_strict: false,
             checks: selection.select.checks.clone(),
+            tokens: Vec::new(),
         }
     }
 
@@ -185,6 +190,8 @@ enum Wanted {
 struct Merged {
     count: u32,
     documents: Vec<wire::Document>,
+    /// Those of the documents, if the selection expands.
+    ranks: Vec<Bytes>,
     /// Where the next ones start. `None` at the end.
     after: Option<Bytes>,
 }
@@ -330,6 +337,7 @@ impl<C: ReadContext> Reader<'_, C> {
         }
         if selection.skip == 0 || after.is_some() {
             selected.found = self.page_after(&mut run, after).await?;
+            selected.tokens = std::mem::take(&mut run.tokens);
         }
         if selection.total_size {
             selected.total_size = if selection.after.is_none() && selected.found.next_page_token.is_none() {
@@ -367,6 +375,7 @@ impl<C: ReadContext> Reader<'_, C> {
     async fn page_after(&mut self, run: &mut Run<'_>, after: Option<Bytes>) -> Result<Found, ForwardError> {
         let selection = run.selection;
         let merged = self.merge(run, after, selection.page_size, false).await?;
+        run.tokens = merged.ranks.iter().map(|rank| Some(selection.token(rank))).collect();
         Ok(Found {
             documents: merged.documents,
             next_page_token: merged
@@ -387,7 +396,7 @@ impl<C: ReadContext> Reader<'_, C> {
         let selection = run.selection;
         if selection.claim.is_some() {
             let documents: Vec<_> = self.look_up(run).await?.into_iter().collect();
-            return Ok(Merged { count: u32::from(!documents.is_empty()), documents, after: None });
+            return Ok(Merged { count: u32::from(!documents.is_empty()), documents, ..Merged::default() });
         }
         if selection.index.as_ref().is_some_and(|index| index.global)
             && let Some(merged) = Box::pin(self.merge_global(run, after.clone(), wanted)).await?
@@ -426,6 +435,9 @@ impl<C: ReadContext> Reader<'_, C> {
                 let (rank, document) = row.remove_entry();
                 merged.count += 1;
                 bytes += document.as_ref().map_or(0, |document| document.body.len());
+                if selection.expands && document.is_some() {
+                    merged.ranks.push(rank.clone());
+                }
                 merged.documents.extend(document);
                 if merged.count == wanted || bytes >= PAGE_BYTES_MAX as usize {
                     merged.after = (!rows.is_empty() || !pending.is_empty()).then_some(rank);

@@ -39,11 +39,19 @@ impl<C: ReadContext> Reader<'_, C> {
             }
             if count > skip || after.is_none() {
                 // A document that moved in the index during the pass may have been seen with two ranks.
-                let mut seen = BTreeSet::new();
-                let page = rows.into_values().skip(skip as usize).flatten();
-                selected.found.documents = page
-                    .filter(|document| seen.insert((document.id.clone(), document.sort.clone())))
-                    .collect();
+                let (mut seen, mut ranks) = (BTreeSet::new(), Vec::new());
+                for (rank, document) in rows.into_iter().skip(skip as usize) {
+                    if let Some(document) = document
+                        && seen.insert((document.id.clone(), document.sort.clone()))
+                    {
+                        selected.found.documents.push(document);
+                        ranks.extend(selection.expands.then_some(rank));
+                    }
+                }
+                for (rank, next) in ranks.iter().zip(ranks.iter().skip(1)) {
+                    let end = rounded_up(rank);
+                    selected.tokens.push((end < *next).then(|| selection.token(&end)));
+                }
                 selected.found.next_page_token = after.map(|rank| selection.token(&rank));
                 return Ok(Ok(selected));
             }
@@ -110,7 +118,7 @@ fn too_many_rows(selection: &Selection) -> FullProblem {
     FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, invalid)
 }
 
-fn too_long() -> FullProblem {
+pub(super) fn too_long() -> FullProblem {
     let detail = format!(
         "the page ends between values whose first {SORT_RANK_BYTES_MAX} bytes are equal; order by a shorter field"
     );

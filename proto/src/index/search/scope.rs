@@ -274,6 +274,7 @@ impl<'a> Scope<'a> {
             page_size: request.page_size.unwrap_or(PAGE_SIZE_DEFAULT),
             skip: request.skip.unwrap_or(0),
             total_size: request.total_size == Some(true),
+            expands: request.expand.is_some(),
             advice: None,
             ids,
             branches: Vec::new(),

@@ -101,7 +101,7 @@ impl<C: ReadContext> Reader<'_, C> {
                 let missing =
                     (wanted as usize).saturating_sub(candidates.matches.keys().filter(is_known).count());
                 if missing == 0 || through.is_none() {
-                    return Ok(Some(candidates.page(run.selection.scan.reverse, wanted, through.is_some())));
+                    return Ok(Some(candidates.page(run.selection, wanted, through.is_some())));
                 }
                 if later.is_empty() {
                     break;
@@ -208,14 +208,17 @@ impl<C: ReadContext> Reader<'_, C> {
 
 impl Candidates {
     /// Takes the first `wanted` matches.
-    fn page(&mut self, reverse: bool, wanted: u32, has_more_rows: bool) -> Merged {
-        let mut merged = Merged::default();
+    fn page(&mut self, selection: &Selection, wanted: u32, has_more_rows: bool) -> Merged {
+        let (mut merged, reverse) = (Merged::default(), selection.scan.reverse);
         while merged.count < wanted
             && let Some((rank, document)) =
                 if reverse { self.matches.pop_last() } else { self.matches.pop_first() }
         {
             merged.count += 1;
             merged.documents.push(document);
+            if selection.expands {
+                merged.ranks.push(rank.clone());
+            }
             merged.after = Some(rank);
         }
         merged.after.take_if(|_| !has_more_rows && self.matches.is_empty());

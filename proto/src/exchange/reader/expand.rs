@@ -1,0 +1,395 @@
+//! Loads the targets of references for `expand`, and writes each document's member `expanded`.
+//!
+//! Distinct targets are read in the order in which they are first named, with one message to each node. Their sizes are
+//! not known beforehand, so one read takes no more keys than a `:batchGet`. Another follows only while the response has
+//! room (I8).
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use tokio::time::Instant;
+
+use super::snapshot::READ_KEYS_MAX;
+use super::sort::too_long;
+use super::{ForwardError, ReadContext, Reader, Selected, Why, failure};
+use crate::document::put_presented;
+use crate::exchange::costly;
+use crate::exchange::memory::{self, Limit};
+use crate::index::expansion::{Expansion, Named};
+use crate::index::{Invalid, Projection};
+use crate::limits::{
+    BATCH_ITEMS_MAX, DOCUMENT_BYTES_MAX, EXPAND_BYTES_MAX, EXPAND_TARGETS_MAX, PAGE_BYTES_MAX,
+    QUERY_BYTES_MAX,
+};
+use crate::problem::{FullProblem, ProblemKind};
+use crate::work::Work;
+use crate::{ShardId, wire};
+
+/// Finding the keys in a document can cost as much as reading it this often.
+const NAMING_PASSES: usize = 8;
+/// A key is held as it is named, among the distinct ones, and as a target.
+const KEY_COPIES: usize = 3;
+
+/// An item of a response. It is expanded if it has both of these.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub struct Referrer<'a> {
+    pub document: Option<&'a wire::Document>,
+    pub expansion: Option<&'a Expansion>,
+}
+
+impl<'a> Referrer<'a> {
+    fn id(self) -> &'a str {
+        self.document.map_or("", |document| document.id.as_str())
+    }
+
+    fn bytes(self) -> usize {
+        self.document.map_or(0, |document| document.body.len())
+    }
+
+    fn is_expanded(self) -> bool {
+        self.document.is_some() && self.expansion.is_some()
+    }
+
+    fn too_costly(self, limit: usize, unit: &str) -> FullProblem {
+        let sort = self.document.and_then(|document| document.sort.as_deref());
+        let detail = format!(
+            "document {:?}{} takes the request past {limit} {unit}; expand fewer documents, references or fields",
+            self.id(),
+            sort.map(|sort| format!("/{sort:?}")).unwrap_or_default()
+        );
+        FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, Invalid::new("expand", detail).limit(limit))
+    }
+}
+
+/// A document to read, and what to show of it.
+struct Target<'a> {
+    key: wire::DocumentKey,
+    projection: Option<&'a Projection>,
+}
+
+/// One member of an `expanded`.
+struct Member<'a> {
+    name: &'a str,
+    is_array: bool,
+    /// Positions among the targets. `None` is null.
+    positions: Vec<Option<usize>>,
+}
+
+/// The distinct targets of one request.
+#[derive(Default)]
+struct Targets<'a> {
+    all: Vec<Target<'a>>,
+    /// The JSON of the first ones, which have been read. `None` if one is missing.
+    shown: Vec<Option<Bytes>>,
+    /// Of the stored documents.
+    bytes_read: usize,
+    /// Of `shown`, and of the referring documents.
+    bytes_held: usize,
+}
+
+impl Targets<'_> {
+    fn json(&self, position: Option<usize>) -> &[u8] {
+        let shown = position.and_then(|position| self.shown.get(position)?.as_deref());
+        shown.unwrap_or(b"null".as_slice())
+    }
+
+    /// The object with these members, of at most `bytes`. The name of a reference needs no escapes.
+    fn render(&self, members: &[Member<'_>], bytes: usize) -> Bytes {
+        let mut out = BytesMut::with_capacity(bytes);
+        out.put_u8(b'{');
+        for (nth, member) in members.iter().enumerate() {
+            let [open, close] = if member.is_array { ["[", "]"] } else { ["", ""] };
+            for part in [if nth == 0 { "\"" } else { ",\"" }, member.name, "\":", open] {
+                out.put_slice(part.as_bytes());
+            }
+            for (element, &position) in member.positions.iter().enumerate() {
+                if element > 0 {
+                    out.put_u8(b',');
+                }
+                out.put_slice(self.json(position));
+            }
+            out.put_slice(close.as_bytes());
+        }
+        out.put_u8(b'}');
+        assert!(out.len() <= bytes, "{} bytes were expanded, but {bytes} reserved", out.len());
+        out.freeze()
+    }
+}
+
+/// The result for the first items of a response.
+struct Prefix {
+    expanded: Vec<Option<Bytes>>,
+    /// Why the next item cannot be expanded.
+    refusal: Option<FullProblem>,
+}
+
+impl<C: ReadContext> Reader<'_, C> {
+    /// The JSON of each item's `expanded`, or the problem if they are past a limit.
+    ///
+    /// # Errors
+    /// The first error of a shard.
+    #[doc(hidden)]
+    pub async fn expand(
+        &mut self,
+        referrers: &[Referrer<'_>],
+    ) -> Result<Result<Vec<Option<Bytes>>, FullProblem>, ForwardError> {
+        let Prefix { expanded, refusal } = self.expand_prefix(referrers, usize::MAX).await?;
+        Ok(refusal.map_or(Ok(expanded), Err))
+    }
+
+    /// The same for a page, which ends early at a limit. Only its first document can be refused.
+    ///
+    /// # Errors
+    /// The first error of a shard.
+    #[doc(hidden)]
+    pub async fn expand_page(
+        &mut self,
+        selected: &mut Selected,
+        expansion: &Expansion,
+    ) -> Result<Result<Vec<Option<Bytes>>, FullProblem>, ForwardError> {
+        let Selected { found, tokens, .. } = selected;
+        let mut referrers = Vec::with_capacity(found.documents.len());
+        for document in &found.documents {
+            referrers.push(Referrer { document: Some(document), expansion: Some(expansion) });
+        }
+        let Prefix { expanded, refusal } = self.expand_prefix(&referrers, PAGE_BYTES_MAX as usize).await?;
+        if let Some(problem) = refusal.filter(|_| expanded.is_empty()) {
+            return Ok(Err(problem));
+        }
+        if expanded.len() < found.documents.len() {
+            let token = expanded.len().checked_sub(1).and_then(|last| tokens.get_mut(last)?.take());
+            let Some(token) = token else { return Ok(Err(too_long())) };
+            found.documents.truncate(expanded.len());
+            found.next_page_token = Some(token);
+        }
+        if let Some(fields) = expansion.own_fields.as_deref() {
+            let wanted: Vec<_> = std::iter::repeat(fields).zip(&mut found.documents).collect();
+            costly::project(wanted, self.deadline).await?;
+        }
+        Ok(Ok(expanded))
+    }
+
+    /// Expands items until one is past a limit, or they and their targets have `page_bytes_max`.
+    async fn expand_prefix(
+        &mut self,
+        referrers: &[Referrer<'_>],
+        page_bytes_max: usize,
+    ) -> Result<Prefix, ForwardError> {
+        let named = find_keys(referrers, self.deadline).await?;
+        let mut refusal =
+            referrers.get(named.len()).map(|next| next.too_costly(EXPAND_TARGETS_MAX, "targets"));
+        let document_bytes: usize = referrers.iter().copied().map(Referrer::bytes).sum();
+        let mut targets = Targets { bytes_held: document_bytes, ..Targets::default() };
+        let members = self.list_targets(referrers, named, &mut targets.all)?;
+        // Clients accept no larger response than that of a batch of the largest documents.
+        let bytes_max =
+            EXPAND_BYTES_MAX.min((BATCH_ITEMS_MAX * DOCUMENT_BYTES_MAX).saturating_sub(document_bytes));
+        let (mut sizes, mut bytes, mut page_bytes) = (Vec::with_capacity(members.len()), 0, 0);
+        for (&referrer, own) in referrers.iter().zip(&members) {
+            let size = match self.load(referrer, own, &mut targets, bytes_max - bytes).await? {
+                Ok(size) if bytes + size <= bytes_max => size,
+                failed => {
+                    refusal = failed.err().or(Some(referrer.too_costly(bytes_max, "bytes of targets")));
+                    break;
+                }
+            };
+            sizes.push(size);
+            bytes += size;
+            page_bytes += referrer.bytes() + size;
+            if page_bytes >= page_bytes_max {
+                break;
+            }
+        }
+        // They are copied once more, into the response.
+        self.reserve_more(2 * bytes)?;
+        let mut expanded = Vec::with_capacity(sizes.len());
+        for ((referrer, own), size) in referrers.iter().zip(&members).zip(sizes) {
+            expanded.push(referrer.is_expanded().then(|| targets.render(own, size)));
+        }
+        Ok(Prefix { expanded, refusal })
+    }
+
+    /// Adds to `targets` the distinct ones that the caller may read, and returns the members of each item.
+    fn list_targets<'a>(
+        &self,
+        referrers: &[Referrer<'a>],
+        named: Vec<Vec<Named>>,
+        targets: &mut Vec<Target<'a>>,
+    ) -> Result<Vec<Vec<Member<'a>>>, ForwardError> {
+        let mut key_bytes = 0;
+        for (referrer, named) in referrers.iter().zip(&named) {
+            for key in named.iter().flat_map(|own| &own.keys).flatten() {
+                key_bytes += size_of::<Target<'_>>() + referrer.id().len() + key.len();
+            }
+        }
+        self.reserve_more(KEY_COPIES * key_bytes)?;
+        let (mut all, mut known) = (Vec::with_capacity(named.len()), BTreeMap::new());
+        for (referrer, named) in referrers.iter().zip(named) {
+            let links = referrer.expansion.into_iter().flat_map(|expansion| expansion.links.iter());
+            let mut members = Vec::with_capacity(named.len());
+            for (link, Named { is_array, keys }) in links.zip(named) {
+                let position = |key: Option<String>| {
+                    let key = link.info.reference.as_ref()?.key_of(referrer.id(), &key?);
+                    if !self.context.may_read(&link.target, &key.id) {
+                        return None;
+                    }
+                    Some(*known.entry((key.clone(), link.fields_hash)).or_insert_with(|| {
+                        targets.push(Target { key, projection: link.projection.as_ref() });
+                        targets.len() - 1
+                    }))
+                };
+                let positions = keys.into_iter().map(position).collect();
+                members.push(Member { name: &link.info.name, is_array, positions });
+            }
+            all.push(members);
+        }
+        Ok(all)
+    }
+
+    /// Reads what one item still lacks, and returns the size of its `expanded`. It stops once that is past `bytes_max`.
+    async fn load(
+        &mut self,
+        referrer: Referrer<'_>,
+        members: &[Member<'_>],
+        targets: &mut Targets<'_>,
+        bytes_max: usize,
+    ) -> Result<Result<usize, FullProblem>, ForwardError> {
+        let mut bytes = if referrer.is_expanded() { "{}".len() } else { 0 };
+        for member in members {
+            bytes += member.name.len() + r#","":[]"#.len();
+            for &position in &member.positions {
+                if bytes > bytes_max {
+                    return Ok(Ok(bytes));
+                }
+                if position == Some(targets.shown.len()) {
+                    if targets.bytes_read >= QUERY_BYTES_MAX as usize {
+                        return Ok(Err(referrer.too_costly(QUERY_BYTES_MAX as usize, "bytes read")));
+                    }
+                    if let Err(problem) = self.context.admit_batch(targets.shown.is_empty()) {
+                        return Ok(Err(problem));
+                    }
+                    Box::pin(self.load_batch(targets)).await?;
+                }
+                bytes += targets.json(position).len() + ",".len();
+            }
+        }
+        Ok(Ok(bytes))
+    }
+
+    async fn load_batch(&mut self, targets: &mut Targets<'_>) -> Result<(), ForwardError> {
+        let Targets { all, shown, bytes_read, bytes_held } = targets;
+        if !shown.is_empty() {
+            memory::keep_at_most(*bytes_held);
+        }
+        let rest = all.get(shown.len()..).unwrap_or_default();
+        let due = rest.get(..BATCH_ITEMS_MAX).unwrap_or(rest);
+        let mut documents = self.read_targets(due).await?;
+        let mut projected = Vec::new();
+        for (target, document) in due.iter().zip(&mut documents) {
+            *bytes_read += document.as_ref().map_or(0, |document| document.body.len());
+            projected.extend(target.projection.zip(document.as_mut()));
+        }
+        costly::project(projected, self.deadline).await?;
+        for (Target { key, .. }, document) in due.iter().zip(documents) {
+            // Always a copy, because a slice would keep the whole message in memory.
+            shown.push(document.map(|document| {
+                let key_bytes = key.id.len() + key.sort.as_ref().map_or(0, String::len);
+                let mut json = BytesMut::with_capacity(document.body.len() + key_bytes + 24);
+                put_presented(&mut json, &key.id, key.sort.as_deref(), document.flags, &document.body);
+                *bytes_held += json.len();
+                json.freeze()
+            }));
+        }
+        Ok(())
+    }
+
+    /// The documents in the order of `targets`, with one message to each node.
+    async fn read_targets(
+        &mut self,
+        targets: &[Target<'_>],
+    ) -> Result<Vec<Option<wire::Document>>, ForwardError> {
+        let mut keys = Vec::with_capacity(targets.len());
+        for target in targets {
+            keys.push((self.shard_of(&target.key.id)?, &target.key));
+        }
+        // Targets can differ in their fields alone.
+        keys.sort_unstable();
+        keys.dedup();
+        let parts: Vec<_> = keys
+            .chunk_by(|one, other| one.0 == other.0)
+            .flat_map(|same| same.chunks(READ_KEYS_MAX))
+            .collect();
+        let shards: Vec<_> = parts
+            .iter()
+            .filter_map(|part| part.first())
+            .map(|&(shard, _)| (shard, self.context.later_freshness(shard)))
+            .collect();
+        let keys_of = |place: usize| {
+            parts.get(place).copied().unwrap_or_default().iter().map(|&(_, key)| key.clone()).collect()
+        };
+        let answers = self.forwarder.read_many(&shards, keys_of, self.deadline).await;
+        let (mut found, mut reply_bytes) = (BTreeMap::new(), 0);
+        for (part, answer) in parts.iter().zip(answers) {
+            let answer = answer.map_err(explain)?;
+            self.context.observe(&answer);
+            for (&(_, key), item) in part.iter().zip(answer.body.items) {
+                let Some(document) = item.document else { continue };
+                reply_bytes += document.body.len();
+                found.insert(key, document);
+            }
+        }
+        let documents: Vec<_> = targets.iter().map(|target| found.get(&target.key).cloned()).collect();
+        let bytes: usize = documents.iter().flatten().map(|document| document.body.len()).sum();
+        // The memory of a reply covers only one version of each document.
+        self.reserve_more(2 * (bytes - reply_bytes))?;
+        Ok(documents)
+    }
+
+    fn reserve_more(&self, bytes: usize) -> Result<(), ForwardError> {
+        if bytes == 0 || self.context.reserve_bytes(bytes) {
+            return Ok(());
+        }
+        Err(failure(ShardId(0), Why::Overloaded, &Limit::Memory.to_string()))
+    }
+}
+
+/// An item whose keys may be looked for on another thread.
+struct Naming {
+    document: Option<wire::Document>,
+    expansion: Option<Expansion>,
+    named: Option<Vec<Named>>,
+}
+
+/// What the first items name, as far as one request may have targets.
+async fn find_keys(referrers: &[Referrer<'_>], deadline: Instant) -> Result<Vec<Vec<Named>>, ForwardError> {
+    let (mut items, mut effort) = (Vec::with_capacity(referrers.len()), 0);
+    for referrer in referrers {
+        effort += NAMING_PASSES * referrer.bytes();
+        items.push(Naming {
+            document: referrer.document.cloned(),
+            expansion: referrer.expansion.cloned(),
+            named: None,
+        });
+    }
+    let left = AtomicUsize::new(EXPAND_TARGETS_MAX);
+    let items = costly::read(items, effort, deadline, move |item: &mut Naming, work: &Work| {
+        item.named = match (&item.document, &item.expansion) {
+            (Some(document), Some(expansion)) => expansion.named_by(document, left.load(Relaxed), work),
+            _ => Some(Vec::new()),
+        };
+        left.fetch_sub(item.named.iter().flatten().map(|own| own.keys.len()).sum(), Relaxed);
+        item.named.is_some()
+    });
+    Ok(items.await?.into_iter().map_while(|item| item.named).collect())
+}
+
+/// Otherwise the caller would take the error to be about the collection that it has named.
+fn explain(error: ForwardError) -> ForwardError {
+    if error.why == Why::UnknownCollection {
+        let detail = "expand: a target collection was deleted during the request".to_owned();
+        return ForwardError { why: Why::Invalid, detail, ..error };
+    }
+    ForwardError { detail: format!("expand: cannot read a target: {}", error.detail), ..error }
+}
