@@ -36,6 +36,8 @@ const DECAY_PARTS: u32 = 4;
 const NODE_IDLE: Duration = Duration::from_secs(60);
 /// A client that sends at most this fraction of an equal share is never shed.
 const SPARED_PARTS: f64 = 8.0;
+/// This many requests in flight are light load, however low `limits.queue-length-min` is.
+pub const LIGHT_LOAD_MIN: usize = 8;
 
 /// A token, or an address without one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -50,6 +52,11 @@ impl Client {
 
 fn table<T: Default>() -> Box<[T]> {
     std::iter::repeat_with(T::default).take(1 << ROW_BITS).collect()
+}
+
+/// A router with so few requests is not the cause of a node's queue.
+pub fn is_light_load(in_flight: usize, queue_length_min: usize) -> bool {
+    in_flight <= (queue_length_min / 8).max(LIGHT_LOAD_MIN)
 }
 
 /// Whether a limit of `max` allows `total`, for a client that has `own` of it.

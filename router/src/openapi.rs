@@ -226,6 +226,7 @@ impl Modify for AddedMembers {
         }
         if let Some(RefOr::T(Schema::Object(item))) = schemas.get_mut("BatchItem") {
             item.properties.insert("record".to_owned(), Ref::from_schema_name("Record").into());
+            item.properties.insert("expanded".to_owned(), Ref::from_schema_name("Expanded").into());
         }
     }
 }

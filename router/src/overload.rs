@@ -8,21 +8,17 @@ use borough_proto::exchange::admission::sheds;
 use tokio::time::Instant;
 
 use crate::api::call::{Call, overloaded};
-use crate::fair::window::LOAD_MIN;
+use crate::fair::window::{LOAD_MIN, MANY_FACTOR};
+use crate::fair::{LIGHT_LOAD_MIN, is_light_load};
 use crate::http::refusal::Refusal;
 use crate::metrics::Route;
 use crate::patience::{CHECK_EVERY, Hangup};
 use crate::routes::Spec;
 
-/// This many requests in flight are light load, however low `limits.queue-length-min` is.
-const LIGHT_LOAD_MIN: usize = 8;
-
 /// A body of this size weighs as much as another request.
 const WEIGHT_BYTES: u64 = 4 << 10;
 /// What the largest body weighs. A request may announce any length.
 const WEIGHT_MAX: u64 = borough_proto::limits::BATCH_BYTES_MAX as u64 / WEIGHT_BYTES;
-/// In the window, a request for many documents weighs this many times as much.
-const MANY_FACTOR: usize = 8;
 
 /// Decides on a request before its body is read, and waits for its turn.
 ///
@@ -54,9 +50,7 @@ fn window_weight(route: Route, weight: u32) -> usize {
 fn shed(call: &Call<'_>, spec: &Spec<'_>, weight: u32) -> Result<(), Refusal> {
     let (route, id) = (spec.label, spec.id);
     let (app, in_flight) = (call.app, call.app.in_flight());
-    let limits = &app.config.limits;
-    // A router with few requests is not the cause of a node's queue.
-    if in_flight <= (limits.queue_length_min / 8).max(LIGHT_LOAD_MIN) {
+    if is_light_load(in_flight, app.config.limits.queue_length_min) {
         return Ok(());
     }
     let any_replica = route == Route::Get && id.is_some_and(|id| may_be_stale(call, id));

@@ -7,16 +7,19 @@ use axum::response::Response;
 use borough_proto::document::put_presented;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::costly;
+use borough_proto::exchange::reader::Referrer;
 use borough_proto::http_api::{BatchKey, ReadKey, Record};
 use borough_proto::index::Projection;
+use borough_proto::index::expansion::Expansion;
 use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, TRANSACTION_OPS_MAX};
 use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::write::{check_item, status::Named};
 use borough_proto::{ShardId, problem::FullProblem};
-use bytes::{BufMut as _, BytesMut};
+use bytes::{BufMut as _, Bytes, BytesMut};
 use http::StatusCode;
 
 use super::call::{Call, shard_of};
+use super::expand::{self, put_expanded};
 use crate::auth::Right;
 use crate::http::answer::{Items, json, put_etag_json, put_json};
 use crate::http::json::{BatchGetBody, BatchGetKeysBody, KeyBody, Object, parse};
@@ -58,7 +61,7 @@ pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) 
             if is_id(&refusal) { refusal.field(&place) } else { refusal.within(&place) }
         })?;
         let key = wire::DocumentKey { collection: info.id, id, sort };
-        wanted.push(Wanted { collection: &info.name, key, projection: None });
+        wanted.push(Wanted { collection: &info.name, key, projection: None, expansion: None });
     }
     read(call, &wanted, &query).await
 }
@@ -82,13 +85,19 @@ pub async fn across_collections(call: &Call<'_>, body: &mut Body) -> Result<Resp
         call.may_access(Right::Read, &key.collection, &key.id).map_err(|refusal| at(position, refusal))?;
     }
     let mut wanted = Vec::with_capacity(request.keys.len());
-    for (position, Object(ReadKey { collection, id, sort, fields, .. })) in request.keys.iter().enumerate() {
+    for (position, Object(asked)) in request.keys.iter().enumerate() {
+        let ReadKey { collection, id, sort, fields, .. } = asked;
         let info = call.collection(collection).await.map_err(|refusal| at(position, refusal))?;
         check_item(&info, id, sort.as_deref()).map_err(|problem| at(position, problem.into()))?;
         let projection = fields.as_deref().map(Projection::new).transpose();
         let projection = projection.map_err(|invalid| at(position, invalid.into()))?;
         let key = wire::DocumentKey { collection: info.id, id: id.clone(), sort: sort.clone() };
-        wanted.push(Wanted { collection, key, projection });
+        let mut expansion = None;
+        if let Some(names) = &asked.expand {
+            let checked = Box::pin(expand::check(call, &info, names)).await;
+            expansion = Some(checked.map_err(|refusal| at(position, refusal))?);
+        }
+        wanted.push(Wanted { collection, key, projection, expansion });
     }
     read(call, &wanted, &query).await
 }
@@ -97,9 +106,14 @@ struct Wanted<'a> {
     collection: &'a str,
     key: wire::DocumentKey,
     projection: Option<Projection>,
+    expansion: Option<Expansion>,
 }
 
 async fn read(call: &Call<'_>, keys: &[Wanted<'_>], query: &Query) -> Result<Response, Refusal> {
+    let expands = keys.iter().any(|wanted| wanted.expansion.is_some());
+    if expands {
+        expand::admit(call).await?;
+    }
     let map = call.map().await?;
     let mut shards: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
     for (position, wanted) in keys.iter().enumerate() {
@@ -144,6 +158,16 @@ async fn read(call: &Call<'_>, keys: &[Wanted<'_>], query: &Query) -> Result<Res
             }
         }
     }
+    let mut expanded = Vec::new();
+    // Before the documents lose the fields of their references.
+    if expands {
+        let mut referrers = Vec::with_capacity(keys.len());
+        for (wanted, got) in keys.iter().zip(&got) {
+            let document = if let Got::Document(document) = got { Some(document) } else { None };
+            referrers.push(Referrer { document, expansion: wanted.expansion.as_ref() });
+        }
+        expanded = Box::pin(expand::load(call, &referrers, &mut trace)).await?;
+    }
     let mut projected = Vec::new();
     for (wanted, got) in keys.iter().zip(&mut got) {
         if let (Some(projection), Got::Document(document)) = (&wanted.projection, got) {
@@ -153,9 +177,10 @@ async fn read(call: &Call<'_>, keys: &[Wanted<'_>], query: &Query) -> Result<Res
     costly::project(projected, call.deadline).await?;
     let bytes =
         got.iter().map(|got| if let Got::Document(document) = got { document.body.len() + 128 } else { 64 });
-    let mut items = Items::new(bytes.sum());
-    for (wanted, got) in keys.iter().zip(got) {
-        items.push(|out| put_item(out, wanted.collection, &wanted.key, got, query));
+    let mut items = Items::new(bytes.sum::<usize>() + expand::bytes_of(&expanded));
+    for (position, (wanted, got)) in keys.iter().zip(got).enumerate() {
+        let own = expanded.get(position).and_then(Option::as_ref);
+        items.push(|out| put_item(out, wanted.collection, &wanted.key, got, own, query));
     }
     let mut response = json(StatusCode::OK, items.finish(None));
     trace.write(response.headers_mut());
@@ -167,6 +192,7 @@ pub(super) fn put_item(
     collection: &str,
     key: &wire::DocumentKey,
     got: Got,
+    expanded: Option<&Bytes>,
     query: &Query,
 ) {
     out.put_slice(b"{\"id\":");
@@ -187,6 +213,7 @@ pub(super) fn put_item(
                 let flags = if query.stored { 0 } else { document.flags };
                 put_presented(out, &key.id, key.sort.as_deref(), flags, &document.body);
             }
+            put_expanded(out, expanded);
         }
         Got::Absent => {
             let named = Named::new(collection, &key.id, key.sort.as_deref());

@@ -10,13 +10,13 @@ use http::{HeaderValue, StatusCode};
 
 use super::call::{Call, shard_of};
 use super::list::OF_PARTITION;
-use super::refresh;
+use super::{expand, refresh};
 use crate::http::answer::{empty, json, put_cache_status, put_etag, put_expires};
 use crate::http::headers::Conditions;
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 
-const PARAMS: &[Param] = &[Param::View, Param::RefreshAhead];
+const PARAMS: &[Param] = &[Param::View, Param::RefreshAhead, Param::Expand];
 
 /// 200, 304, 404, or 412 when `If-Match` fails. No JSON is parsed on the way.
 ///
@@ -31,6 +31,9 @@ pub async fn get(
     let query = Query::parse(call.head.uri.query(), PARAMS);
     let query =
         query.map_err(|refusal| if sort.is_none() { no_partition(info, refusal) } else { refusal })?;
+    if query.expand.is_some() {
+        return Box::pin(expand::get(call, info, id, sort)).await;
+    }
     let conditions = Conditions::read(&call.head.headers)?;
     let shard = shard_of(&*call.map().await?, id)?;
     let key = wire::DocumentKey { collection: info.id, id: id.to_owned(), sort: sort.map(str::to_owned) };

@@ -11,6 +11,7 @@ mod diagnostics;
 pub mod dispatch;
 pub mod document;
 mod exact_expiry;
+mod expand;
 pub mod health;
 pub mod indexes;
 pub mod list;

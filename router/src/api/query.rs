@@ -30,6 +30,22 @@ impl ReadContext for Reading<'_> {
         self.call.freshness(shard)
     }
 
+    fn later_freshness(&self, shard: ShardId) -> Option<wire::Freshness> {
+        let mut freshness = self.call.freshness(shard)?;
+        if self.call.seen().is_some() {
+            freshness.min_index = freshness.min_index.max(self.trace.index_of(shard));
+        }
+        Some(freshness)
+    }
+
+    fn may_read(&self, collection: &str, id: &str) -> bool {
+        self.call.caller.can_read(collection, id)
+    }
+
+    fn admit_batch(&self, is_first: bool) -> Result<(), FullProblem> {
+        super::expand::count_batch(self.call, is_first).map_err(Refusal::into_problem)
+    }
+
     fn seen_shards(&self, map: &ClusterMap) -> Vec<ShardId> {
         self.call.seen().map(|seen| seen.shards_in(map)).unwrap_or_default()
     }

@@ -9,11 +9,12 @@ use borough_proto::http_api::{AggregateRequest, QueryRequest};
 use borough_proto::index::aggregate::Aggregate;
 use borough_proto::index::search::Search;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
-use borough_proto::wire::CollectionInfo;
-use bytes::{BufMut as _, Bytes};
+use borough_proto::wire::{self, CollectionInfo};
+use bytes::{BufMut as _, Bytes, BytesMut};
 use http::StatusCode;
 
 use super::call::Call;
+use super::expand::{self, put_expanded};
 use super::query::{Planner, reader};
 use crate::http::answer::{Items, json, put_etag_json, put_json};
 use crate::http::json::parse;
@@ -42,6 +43,13 @@ pub async fn query(
         }
     }
     let explain = request.explain == Some(true);
+    let mut expansion = None;
+    if let Some(wanted) = &request.expand {
+        let mut checked = Box::pin(expand::check(call, info, wanted)).await?;
+        checked.widen(&mut request.fields)?;
+        expand::admit(call).await?;
+        expansion = Some(checked);
+    }
     let search = Search::new(request)?;
     let plan = || search.plan(&call.app.forwarder.watch().map(), info, partition);
     let planner = Planner { call, info, plan };
@@ -50,8 +58,12 @@ pub async fn query(
     let mut reader = reader(call, &map);
     let selected = reader.select(&selection).await;
     record(call, search.shape(&info.name, &selection), reader.context.rows_read);
-    let selected = selected.map_err(|error| planner.explain(error))??;
-    let mut response = json(StatusCode::OK, page(&selected, explain));
+    let mut selected = selected.map_err(|error| planner.explain(error))??;
+    let expanded = match &expansion {
+        Some(expansion) => Box::pin(reader.expand_page(&mut selected, expansion)).await??,
+        None => Vec::new(),
+    };
+    let mut response = json(StatusCode::OK, page(&selected, &expanded, explain));
     reader.context.trace.write(response.headers_mut());
     Ok(response)
 }
@@ -96,23 +108,29 @@ fn record(call: &Call<'_>, shape: Option<QueryShape>, rows_read: u64) {
     }
 }
 
-fn page(selected: &Selected, explain: bool) -> Bytes {
+/// Appends a document with its key and its ETag.
+pub(super) fn put_match(out: &mut BytesMut, document: &wire::Document, expanded: Option<&Bytes>) {
+    out.put_slice(b"{\"id\":");
+    put_json(out, &document.id);
+    if let Some(sort) = &document.sort {
+        out.put_slice(b",\"sort\":");
+        put_json(out, sort);
+    }
+    out.put_slice(b",\"etag\":");
+    put_etag_json(out, document.version);
+    out.put_slice(b",\"document\":");
+    put_presented(out, &document.id, document.sort.as_deref(), document.flags, &document.body);
+    put_expanded(out, expanded);
+    out.put_u8(b'}');
+}
+
+/// `expanded` is empty without `expand`.
+fn page(selected: &Selected, expanded: &[Option<Bytes>], explain: bool) -> Bytes {
     let documents = &selected.found.documents;
-    let mut items = Items::new(documents.iter().map(|document| document.body.len() + 96).sum());
-    for document in documents {
-        items.push(|out| {
-            out.put_slice(b"{\"id\":");
-            put_json(out, &document.id);
-            if let Some(sort) = &document.sort {
-                out.put_slice(b",\"sort\":");
-                put_json(out, sort);
-            }
-            out.put_slice(b",\"etag\":");
-            put_etag_json(out, document.version);
-            out.put_slice(b",\"document\":");
-            put_presented(out, &document.id, document.sort.as_deref(), document.flags, &document.body);
-            out.put_u8(b'}');
-        });
+    let bytes: usize = documents.iter().map(|document| document.body.len() + 96).sum();
+    let mut items = Items::new(bytes + expand::bytes_of(expanded));
+    for (position, document) in documents.iter().enumerate() {
+        items.push(|out| put_match(out, document, expanded.get(position).and_then(Option::as_ref)));
     }
     items.finish_with(selected.found.next_page_token.as_deref(), |out| {
         if let Some(total) = selected.total_size {
@@ -128,7 +146,7 @@ fn page(selected: &Selected, explain: bool) -> Bytes {
 }
 
 /// The last member of a page, if there are any.
-pub(super) fn put_warnings(out: &mut bytes::BytesMut, warnings: &[String]) {
+pub(super) fn put_warnings(out: &mut BytesMut, warnings: &[String]) {
     if !warnings.is_empty() {
         out.put_slice(b",\"warnings\":");
         put_json(out, &warnings);

@@ -39,7 +39,7 @@ pub async fn read(
         Items::new(documents.iter().map(|found| found.as_ref().map_or(0, |it| it.body.len()) + 128).sum());
     for ((op, key), document) in ops.iter().zip(&keys).zip(documents) {
         let got = document.map_or(Got::Absent, Got::Document);
-        items.push(|out| put_item(out, &op.collection, key, got, &Query::default()));
+        items.push(|out| put_item(out, &op.collection, key, got, None, &Query::default()));
     }
     let mut response = json(StatusCode::OK, items.finish(None));
     reader.context.trace.write(response.headers_mut());

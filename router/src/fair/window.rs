@@ -28,6 +28,8 @@ mod tests;
 
 /// Less weight in flight than this turns the window on for nobody.
 pub const LOAD_MIN: usize = 64;
+/// A request for many documents weighs this many times as much.
+pub const MANY_FACTOR: usize = 8;
 /// A client is light while it has at most this fraction of the average client's weight in flight.
 const AVERAGE_PARTS: usize = 4;
 /// How long the window stays on after a light client's request, so that its next one finds no queue. Scheduled jobs

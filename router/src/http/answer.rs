@@ -55,6 +55,11 @@ impl Trace {
         }
     }
 
+    /// The latest log index of `shard` that the session has seen, if it knows one.
+    pub fn index_of(&self, shard: ShardId) -> Option<u64> {
+        self.session.min_index(shard).filter(|&index| index > 0)
+    }
+
     /// A part of the request that has no answer.
     pub fn note_failed(&mut self, error: &ForwardError) {
         self.add(error.shard, error.node);

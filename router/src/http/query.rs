@@ -14,6 +14,7 @@ use super::watch_query::{self, WatchQuery};
 pub enum Param {
     Ttl,
     RefreshAhead,
+    Expand,
     View,
     Source,
     Keys,
@@ -39,6 +40,7 @@ impl Param {
         match self {
             Self::Ttl => "ttl",
             Self::RefreshAhead => "refreshAhead",
+            Self::Expand => "expand",
             Self::View => "view",
             Self::Source => "source",
             Self::PageSize => "pageSize",
@@ -67,6 +69,8 @@ pub struct Query {
     pub ttl_ms: Option<u64>,
     /// How long before its expiry a document should be refreshed, in milliseconds.
     pub refresh_ahead_ms: Option<u64>,
+    /// The references to expand, as in `ticket,author.name`.
+    pub expand: Option<String>,
     /// Documents exactly as they were imported, without `id` and `sort` added.
     pub stored: bool,
     /// The cluster status comes from this router instead of the meta leader.
@@ -99,6 +103,7 @@ impl Default for Query {
         Self {
             ttl_ms: None,
             refresh_ahead_ms: None,
+            expand: None,
             stored: false,
             from_router: false,
             keys: false,
@@ -199,6 +204,7 @@ impl Query {
             Param::PageToken => self.page_token = Some(value).filter(|token| !token.is_empty()),
             Param::Start => self.start = Some(bound("start", value)?),
             Param::End => self.end = Some(bound("end", value)?),
+            Param::Expand => self.expand = Some(value),
             Param::Filter => self.filter = value,
             Param::OrderBy => self.order_by = value,
             Param::Keys => self.keys = boolean("keys", &value)?,

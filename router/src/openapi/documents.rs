@@ -6,8 +6,8 @@ use borough_proto::http_api::AddRequest;
 use borough_proto::openapi::Document;
 
 use super::parameters::{
-    Conditions, Filter, Freshness, Full, Idempotency, InCollection, NewTtl, OfId, OfSort, OrderBy, Paging,
-    RefreshAhead, Session, SortRange, Timeout, Ttl, View,
+    Conditions, Expand, Filter, Freshness, Full, Idempotency, InCollection, NewTtl, OfId, OfSort, OrderBy,
+    Paging, RefreshAhead, Session, SortRange, Timeout, Ttl, View,
 };
 use super::problems::{BodyProblems, CallProblems, ConditionProblems, Problem, ReadProblems, WriteProblems};
 
@@ -38,7 +38,7 @@ fn create_document() {}
 ///
 /// In a sorted collection it returns a `Page` of the partition, like `listPartition`. The parameters of pages apply only there.
 #[utoipa::path(get, path = "/v1/{collection}/{id}", operation_id = "getDocument", tag = "documents",
-    params(InCollection, OfId, Conditions, View, RefreshAhead, SortRange, Paging, Full, Freshness, Session, Timeout, Filter, OrderBy),
+    params(InCollection, OfId, Conditions, View, RefreshAhead, Expand, SortRange, Paging, Full, Freshness, Session, Timeout, Filter, OrderBy),
     responses((status = 200, description = "The document.", body = Document),
         (status = 304, description = "Not modified."), (status = 412, response = Problem), ReadProblems, CallProblems))]
 fn get_document() {}
@@ -68,7 +68,7 @@ fn delete_document() {}
 
 /// Read an item of a sorted collection
 #[utoipa::path(get, path = "/v1/{collection}/{id}/{sort}", operation_id = "getItem", tag = "documents",
-    params(InCollection, OfId, OfSort, Conditions, View, RefreshAhead, Freshness, Session, Timeout),
+    params(InCollection, OfId, OfSort, Conditions, View, RefreshAhead, Expand, Freshness, Session, Timeout),
     responses((status = 200, description = "The item.", body = Document),
         (status = 304, description = "Not modified."), (status = 412, response = Problem), ReadProblems, CallProblems))]
 fn get_item() {}

@@ -112,6 +112,15 @@ pub struct RefreshAhead {
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
+pub struct Expand {
+    /// One document only: the references to expand, each optionally with a field, as in `ticket,author.name,author.email`.
+    /// The response is then a `QueryItem` with `expanded`. It has no `ETag` header, and is never 304.
+    #[param(required = false)]
+    expand: String,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
 pub struct View {
     /// `stored`: documents exactly as they were sent, without `id` and `sort` added.
     #[param(value_type = Shown, inline, required = false)]

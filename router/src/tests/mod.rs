@@ -7,6 +7,7 @@ mod connections;
 mod console;
 mod description;
 mod documents;
+mod expand;
 mod fake;
 mod headers;
 mod lists;
