@@ -86,7 +86,7 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for BatchGet<T> {
     }
 }
 
-/// Like a [`BatchGet`], in any collections and optionally of some fields only.
+/// Like a [`BatchGet`], in any collections and optionally of some fields only or with the targets of references.
 #[derive(Debug, Clone)]
 #[must_use = "nothing happens until it is awaited"]
 pub struct BatchGetKeys<T> {
@@ -128,7 +128,8 @@ pub(crate) fn read_item<T: DeserializeOwned>(call: &Call, item: BatchItem) -> Re
         let json = Bytes::from(String::from(Box::<str>::from(document)));
         let etag = item.etag.map_or_else(|| Etag::from_version(0), Etag::from);
         let raw = RawDoc { json, etag, expires: None, cache_hit: None };
-        return raw.typed(&call.operation, item.id, item.sort, Outcome::NotApplied).map(Some);
+        let found = raw.typed::<T>(&call.operation, item.id, item.sort, Outcome::NotApplied)?;
+        return Ok(Some(found.with_expanded(item.expanded)));
     }
     match failed(call, item.status, item.etag, item.problem) {
         Error::NotFound(_) => Ok(None),

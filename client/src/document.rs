@@ -87,6 +87,8 @@ pub struct Doc<T> {
     pub expires: Option<SystemTime>,
     /// Whether the read was served from a node's cache or the client's. `None` for writes and batches.
     pub cache_hit: Option<bool>,
+    /// The JSON object with the targets of its references.
+    pub(crate) expanded: Option<Box<str>>,
 }
 
 impl<T> Doc<T> {
@@ -165,7 +167,15 @@ impl RawDoc {
     ) -> Result<Doc<T>> {
         let value = crate::json::from_slice(&self.json)
             .map_err(|source| Error::decode::<T>(operation, outcome, source))?;
-        Ok(Doc { value, id, sort, etag: self.etag, expires: self.expires, cache_hit: self.cache_hit })
+        Ok(Doc {
+            value,
+            id,
+            sort,
+            etag: self.etag,
+            expires: self.expires,
+            cache_hit: self.cache_hit,
+            expanded: None,
+        })
     }
 }
 

@@ -26,6 +26,7 @@
 //! # Features
 //!
 //! - **Queries, counts and aggregates** ([`Query`], [`Search`]), and **counters** ([`Add`]).
+//! - **References**, whose targets are loaded in the same request ([`Search::expand`], [`Doc::expanded`]).
 //! - **Transactions** as a list of operations ([`Client::transact`]) or as a function ([`Client::transaction`]).
 //! - **Updates** of fields, counters and arrays in one write, with a condition or an upsert ([`Edit`]).
 //! - **Change feeds** as a stream ([`Watch`]).
@@ -51,6 +52,7 @@ mod counter;
 mod delete_all;
 mod document;
 mod error;
+mod expand;
 mod indexes;
 mod json;
 mod listing;
@@ -74,6 +76,7 @@ pub use borough_proto::conditions::{Condition, Severity};
 pub use borough_proto::doctor::{Finding, Level, Report};
 pub use borough_proto::error::{Outcome, Problem, ProblemType};
 pub use borough_proto::http_api;
+pub use borough_proto::http_api::Expand;
 pub use borough_proto::problem::ProblemKind;
 pub use borough_proto::secret::Secret;
 pub use borough_proto::session::BadToken;

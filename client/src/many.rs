@@ -41,6 +41,7 @@ pub struct WriteMany {
 impl WriteMany {
     pub(crate) fn new<T>(search: Search<T>, edit: Option<Edit>) -> Self {
         let mut search = search.fields::<Value>(Vec::<String>::new()).page_size(PAGE_SIZE).explain();
+        search.request.expand = None;
         search.request.any_order = true;
         search.request.deletes = edit.is_none();
         // A follower could leave out recent documents.

@@ -1,10 +1,12 @@
 //! Calls on one document, as builders: set what differs from the default, then `.await`.
 
+use std::collections::BTreeMap;
 use std::future::IntoFuture;
 use std::marker::PhantomData;
 use std::time::Duration;
 
 use borough_proto::error::Outcome;
+use borough_proto::http_api::Expand;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::Serialize;
@@ -100,13 +102,14 @@ pub struct Get<T> {
     core: Core,
     call: Call,
     key: Key,
+    expand: BTreeMap<String, Expand>,
     kind: PhantomData<fn() -> T>,
 }
 
 impl<T> Get<T> {
     pub(crate) fn new(core: Core, key: Key) -> Self {
         let call = core.read(named("get", &key));
-        Self { core, call, key, kind: PhantomData }
+        Self { core, call, key, expand: BTreeMap::new(), kind: PhantomData }
     }
 
     call_options!();
@@ -119,6 +122,13 @@ impl<T> Get<T> {
         self.call.cache = None;
         self
     }
+
+    /// Also loads the targets of a reference, for [`Doc::expanded`]. The read is then a batch of one key: it bypasses the
+    /// client's cache, and [`Doc::expires`] is not set.
+    pub fn expand(mut self, reference: impl Into<String>, targets: Expand) -> Self {
+        self.expand.insert(reference.into(), targets);
+        self
+    }
 }
 
 impl<T: DeserializeOwned + Send + 'static> IntoFuture for Get<T> {
@@ -126,7 +136,10 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for Get<T> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { core, call, key, .. } = self;
+        let Self { core, call, key, expand, .. } = self;
+        if !expand.is_empty() {
+            return Box::pin(crate::expand::get::<T>(core, call, key, expand));
+        }
         Box::pin(async move {
             let Some(raw) = core.data().get(&call, &key).await? else { return Ok(None) };
             raw.typed(&call.operation, key.id, key.sort, Outcome::NotApplied).map(Some)

@@ -338,10 +338,11 @@ impl<T: DeserializeOwned + Send + 'static> Search<T> {
         request.filter = self.condition()?;
         let page =
             self.core.data().search(&self.call, &self.collection, self.partition.as_deref(), request).await?;
-        let typed = |QueryItem { id, sort, etag, document, .. }: QueryItem| {
+        let typed = |QueryItem { id, sort, etag, document, expanded, .. }: QueryItem| {
             let json = Bytes::from(String::from(Box::<str>::from(document)));
             let raw = RawDoc { json, etag: etag.into(), expires: None, cache_hit: None };
-            raw.typed(&self.call.operation, id, sort, Outcome::NotApplied)
+            raw.typed::<T>(&self.call.operation, id, sort, Outcome::NotApplied)
+                .map(|found| found.with_expanded(expanded))
         };
         let items = page.items.into_iter().map(typed).collect::<Result<_>>()?;
         Ok(SearchPage {

@@ -100,7 +100,15 @@ mod tests {
                     504 => Some(FullProblem::new(ProblemType::DeadlineExceeded, "")),
                     _ => None,
                 };
-                BatchItem { id: id.to_owned(), sort: None, status, etag: None, document: None, problem }
+                BatchItem {
+                    id: id.to_owned(),
+                    sort: None,
+                    status,
+                    etag: None,
+                    document: None,
+                    expanded: None,
+                    problem,
+                }
             };
             let replies: Vec<_> = writes.iter().map(reply).collect();
             let due: Vec<_> = (0..replies.len()).filter(|&position| is_due(&replies, position)).collect();

@@ -17,5 +17,6 @@ pub(crate) struct BatchItem {
     pub status: u16,
     pub etag: Option<String>,
     pub document: Option<Json>,
+    pub expanded: Option<Json>,
     pub problem: Option<FullProblem>,
 }

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::costly;
+use borough_proto::exchange::reader::Referrer;
 use borough_proto::http_api::{BatchKey, ReadKey};
 use borough_proto::index::Projection;
+use borough_proto::index::expansion::Expansion;
 use borough_proto::problem::FullProblem;
 use borough_proto::write::batch::Batch;
 use borough_proto::write::check_item;
@@ -27,27 +29,33 @@ impl Direct {
         let collection = way.collection(collection, sorted).await?.id;
         let keys: Vec<wire::DocumentKey> =
             keys.into_iter().map(|key| document_key(collection, key)).collect();
-        Self::read_keys(&way, &keys, &[]).await
+        Self::read_keys(&way, &keys, &[], &[]).await
     }
 
     pub async fn batch_get_keys(&self, call: &Call, wanted: &[ReadKey]) -> Result<BatchReply> {
         let mut way = self.way(call).await?;
-        let (mut keys, mut projections) = (Vec::new(), Vec::new());
-        for ReadKey { collection, id, sort, fields, .. } in wanted {
+        let (mut keys, mut projections, mut expansions) = (Vec::new(), Vec::new(), Vec::new());
+        for ReadKey { collection, id, sort, fields, expand, .. } in wanted {
             let info = way.any_collection(collection).await?;
             check_item(&info, id, sort.as_deref()).map_err(|problem| call.refused(problem))?;
             let projection = fields.as_deref().map(Projection::new).transpose();
             projections.push(projection.map_err(|invalid| call.refused(FullProblem::from(invalid)))?);
+            let expansion = match expand {
+                Some(names) => Some(way.plan(|map| Expansion::new(map, &info, names)).await?),
+                None => None,
+            };
+            expansions.push(expansion);
             keys.push(wire::DocumentKey { collection: info.id, id: id.clone(), sort: sort.clone() });
         }
-        Self::read_keys(&way, &keys, &projections).await
+        Self::read_keys(&way, &keys, &projections, &expansions).await
     }
 
-    /// `projections` are those of the keys at the same positions.
+    /// `projections` and `expansions` are those of the keys at the same positions.
     async fn read_keys(
         way: &Way<'_>,
         keys: &[wire::DocumentKey],
         projections: &[Option<Projection>],
+        expansions: &[Option<Expansion>],
     ) -> Result<BatchReply> {
         let mut shards: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
         for (position, key) in keys.iter().enumerate() {
@@ -65,6 +73,24 @@ impl Direct {
             None => Vec::new(),
         };
         let mut answers = way.read_many(&asked, part).await;
+        let mut expanded = Vec::new();
+        // Before the documents lose the fields of their references.
+        if expansions.iter().any(Option::is_some) {
+            let mut referrers: Vec<_> = expansions
+                .iter()
+                .map(|expansion| Referrer { document: None, expansion: expansion.as_ref() })
+                .collect();
+            for ((_, positions), answer) in parts.iter().zip(&answers) {
+                let Ok(answer) = answer else { continue };
+                for (&position, item) in positions.iter().zip(&answer.body.items) {
+                    if let Some(referrer) = referrers.get_mut(position) {
+                        referrer.document = item.document.as_ref();
+                    }
+                }
+            }
+            let loaded = Box::pin(way.reader().expand(&referrers)).await;
+            expanded = way.expanded(loaded)?;
+        }
         let mut projected = Vec::new();
         for ((_, positions), answer) in parts.iter().zip(&mut answers) {
             let Ok(answer) = answer else { continue };
@@ -76,6 +102,9 @@ impl Direct {
         costly::project(projected, way.until).await.map_err(|error| way.failed(error))?;
         let mut items: Vec<BatchItem> =
             keys.iter().map(|key| blank(key.id.clone(), key.sort.clone())).collect();
+        for (item, expanded) in items.iter_mut().zip(expanded) {
+            item.expanded = expanded;
+        }
         for ((_, positions), answer) in parts.iter().zip(answers) {
             let mut answers = answer.map(|answer| answer.body.items.into_iter());
             for &position in *positions {
@@ -138,7 +167,7 @@ fn document_key(collection: u32, key: BatchKey) -> wire::DocumentKey {
 }
 
 pub(super) fn blank(id: String, sort: Option<String>) -> BatchItem {
-    BatchItem { id, sort, status: 0, etag: None, document: None, problem: None }
+    BatchItem { id, sort, status: 0, etag: None, document: None, expanded: None, problem: None }
 }
 
 pub(super) fn found(item: &mut BatchItem, document: wire::Document, way: &Way<'_>) -> Result<()> {

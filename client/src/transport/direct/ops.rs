@@ -95,6 +95,6 @@ impl From<Item> for BatchItem {
         };
         let etag = tag(version).map(|etag| etag.as_str().to_owned());
         let document = item.document.and_then(|document| serde_json::from_slice(&document).ok());
-        Self { id: item.id, sort: item.sort, status, etag, document, problem }
+        Self { id: item.id, sort: item.sort, status, etag, document, expanded: None, problem }
     }
 }

@@ -1,18 +1,21 @@
 //! Queries, aggregates, counts and sizes, run by the same planner and reader as in a router.
 
 use borough_proto::error::ProblemType;
-use borough_proto::exchange::Answer;
 use borough_proto::exchange::reader::{ReadContext, Reader};
+use borough_proto::exchange::{Answer, ForwardError};
 use borough_proto::http_api::{
     AggregateReply, AggregateRequest, Page, QueryItem, QueryPage, QueryRequest, Size,
 };
 use borough_proto::index::aggregate::Aggregate;
+use borough_proto::index::expansion::Expansion;
 use borough_proto::index::search::{Search, UrlPlan};
 use borough_proto::problem::FullProblem;
 use borough_proto::{ClusterMap, ShardId, wire};
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{Direct, NEW_COLLECTION, Way};
+use crate::document::Json;
 use crate::error::{Error, Result};
 use crate::transport::{Call, ListQuery};
 
@@ -46,18 +49,32 @@ impl Direct {
         call: &Call,
         collection: &str,
         partition: Option<&str>,
-        request: QueryRequest,
+        mut request: QueryRequest,
     ) -> Result<QueryPage> {
         let explain = request.explain == Some(true);
-        let search = Search::new(request).map_err(|problem| call.refused(problem))?;
         let mut way = self.way(call).await?;
         let info = way.any_collection(collection).await?;
+        let mut expansion = None;
+        if let Some(wanted) = &request.expand {
+            let mut checked = way.plan(|map| Expansion::new(map, &info, wanted)).await?;
+            checked.widen(&mut request.fields).map_err(|problem| call.refused(problem))?;
+            expansion = Some(checked);
+        }
+        let search = Search::new(request).map_err(|problem| call.refused(problem))?;
         let selection = way.plan(|map| search.plan(map, &info, partition)).await?;
         let selected = way.reader().select(&selection).await.map_err(|error| way.failed(error))?;
-        let selected = selected.map_err(|problem| call.refused(problem))?;
+        let mut selected = selected.map_err(|problem| call.refused(problem))?;
+        let mut expanded = Vec::new();
+        if let Some(expansion) = &expansion {
+            let loaded = Box::pin(way.reader().expand_page(&mut selected, expansion)).await;
+            expanded = way.expanded(loaded)?;
+        }
         let mut page = QueryPage::default();
         for document in selected.found.documents {
             page.items.push(QueryItem::try_from(document).map_err(|_| way.misanswered())?);
+        }
+        for (item, expanded) in page.items.iter_mut().zip(expanded) {
+            item.expanded = expanded;
         }
         (page.next_page_token, page.total_size) = (selected.found.next_page_token, selected.total_size);
         (page.plan, page.warnings) = (explain.then_some(selected.plan), selected.warnings);
@@ -124,8 +141,22 @@ impl Way<'_> {
         Reader { forwarder: self.forwarder, map: &self.map, deadline: self.until, context: Reading(self) }
     }
 
-    /// Waits briefly for an index that may be new, and until the deadline for one that is being built.
-    async fn plan<P>(&mut self, plan: impl Fn(&ClusterMap) -> Result<P, FullProblem>) -> Result<P> {
+    /// Each item's `expanded`, from what the reader has loaded.
+    pub(super) fn expanded(
+        &self,
+        loaded: Result<Result<Vec<Option<Bytes>>, FullProblem>, ForwardError>,
+    ) -> Result<Vec<Option<Json>>> {
+        let loaded =
+            loaded.map_err(|error| self.failed(error))?.map_err(|problem| self.call.refused(problem))?;
+        let parse = |json: Bytes| serde_json::from_slice::<Json>(&json).map_err(|_| self.misanswered());
+        loaded.into_iter().map(|json| json.map(parse).transpose()).collect()
+    }
+
+    /// Waits briefly for an index or a reference that may be new, and until the deadline for an index that is being built.
+    pub(super) async fn plan<P>(
+        &mut self,
+        plan: impl Fn(&ClusterMap) -> Result<P, FullProblem>,
+    ) -> Result<P> {
         let (watch, briefly) = (self.forwarder.watch(), self.until.min(Instant::now() + NEW_COLLECTION));
         loop {
             let problem = match plan(&self.map) {
