@@ -179,6 +179,9 @@ pub struct WriteArgs {
 pub struct GetArgs {
     #[command(flatten)]
     pub key: Key,
+    /// Also print the targets of these references, such as ticket,author.name. The output is then as in `borough query`
+    #[arg(long, value_name = "REFERENCES")]
+    pub expand: Vec<String>,
     #[command(flatten)]
     pub target: Target,
 }

@@ -104,6 +104,9 @@ pub struct QueryArgs {
     /// Print only these fields, separated by commas
     #[arg(long)]
     pub fields: Option<Vec<String>>,
+    /// Also print the targets of these references, such as ticket,author.name
+    #[arg(long, value_name = "REFERENCES")]
+    pub expand: Vec<String>,
     /// Leave out the first matches
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     pub skip: u32,

@@ -17,7 +17,7 @@ use futures::TryStreamExt;
 use crate::cli::{
     CountArgs, DeleteAllArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, UpdateArgs,
 };
-use crate::commands::client;
+use crate::commands::{client, query};
 use crate::exit::print;
 use crate::{terminal, text};
 
@@ -33,19 +33,22 @@ const PAGE: u32 = 1000;
 pub async fn get(args: GetArgs) -> Result<()> {
     let client = client(&args.target)?;
     let Key { collection, id, sort } = &args.key;
-    let found = match sort {
-        None => match client.raw(collection).get(id).await {
-            // No document, but perhaps a page: an id names a partition where items are sorted.
-            Err(Error::Decode { .. }) if has_partition(&client, collection, id).await => {
-                bail!(
-                    "{collection} is sorted: add --sort, or use `borough list {collection} --partition {id}`"
-                )
-            }
-            found => found?,
-        },
-        Some(sort) => client.sorted::<Json>(collection).get(id, sort).await?,
+    let mut get = match sort {
+        None => client.raw(collection).get(id),
+        Some(sort) => client.sorted::<Json>(collection).get(id, sort),
+    };
+    for (reference, targets) in query::references(&args.expand) {
+        get = get.expand(reference, targets);
+    }
+    let found = match get.await {
+        // No document, but perhaps a page: an id names a partition where items are sorted.
+        Err(Error::Decode { .. }) if sort.is_none() && has_partition(&client, collection, id).await => {
+            bail!("{collection} is sorted: add --sort, or use `borough list {collection} --partition {id}`")
+        }
+        found => found?,
     };
     match found {
+        Some(document) if !args.expand.is_empty() => print(&query::line(&document)),
         Some(document) => print_line(document.value.get()),
         None => bail!("no such document: {}", name(&args.key)),
     }

@@ -1,7 +1,9 @@
 //! `borough query`: prints the matches of any filter with their keys and ETags.
 
+use std::collections::BTreeMap;
+
 use anyhow::Result;
-use borough_client::{Client, Doc, Json, Search};
+use borough_client::{Client, Doc, Expand, Json, Search};
 use borough_proto::index::filter::Criteria;
 use borough_proto::index::path;
 use borough_proto::limits::PAGE_SIZE_MAX;
@@ -58,6 +60,9 @@ fn search(client: &Client, args: &QueryArgs) -> Result<Search<Json>> {
         let fields: Vec<String> = lists.iter().map(String::as_str).flat_map(paths).collect();
         search = search.fields(fields);
     }
+    for (reference, targets) in references(&args.expand) {
+        search = search.expand(reference, targets);
+    }
     if args.total_size {
         search = search.total_size();
     }
@@ -68,6 +73,11 @@ fn search(client: &Client, args: &QueryArgs) -> Result<Search<Json>> {
         search = search.explain();
     }
     Ok(search.skip(args.skip))
+}
+
+/// What the options `--expand` ask for.
+pub(crate) fn references(lists: &[String]) -> BTreeMap<String, Expand> {
+    if lists.is_empty() { BTreeMap::new() } else { Expand::parse_list(&lists.join(",")) }
 }
 
 /// Splits at the commas outside quoted names.
@@ -83,11 +93,13 @@ fn paths(mut list: &str) -> Vec<String> {
     found
 }
 
-fn line(item: &Doc<Json>) -> String {
+pub(crate) fn line(item: &Doc<Json>) -> String {
     let [id, etag] = [item.id.as_str(), item.etag.as_str()].map(Value::from);
     let sort =
         item.sort.as_deref().map(|sort| format!(",\"sort\":{}", Value::from(sort))).unwrap_or_default();
-    format!("{{\"id\":{id}{sort},\"etag\":{etag},\"document\":{}}}\n", one_line(item.value.get()))
+    let expanded =
+        item.expanded_json().map(|json| format!(",\"expanded\":{}", one_line(json))).unwrap_or_default();
+    format!("{{\"id\":{id}{sort},\"etag\":{etag},\"document\":{}{expanded}}}\n", one_line(item.value.get()))
 }
 
 #[cfg(test)]

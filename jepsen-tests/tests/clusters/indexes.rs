@@ -9,6 +9,7 @@ mod builds;
 mod client;
 mod commands;
 mod cost;
+mod expand;
 mod global;
 mod long;
 mod paths;

@@ -50,6 +50,7 @@ async fn contract() -> Result<()> {
     cases.run("the command line", commands(http)).await;
     cases.run("all indexes match their documents", super::commands::check(http)).await;
     cases.run("rows follow a split, a TTL and a restore", lifecycle(cluster)).await;
+    cases.run("expand, and groups by elements", Box::pin(super::expand::run(cluster))).await;
     cases.run("a sort is right or refused", super::sorting::large_documents(http)).await;
     cases.finish().with_context(|| cluster.logs(10))
 }
