@@ -7,6 +7,7 @@
 
 import { Cache, type Scope } from "./cache.js";
 import { Call, checkTimeout, type Core } from "./call.js";
+import { diagnose } from "./diagnosis.js";
 import { BoroughError, fromProblem, invalid } from "./error.js";
 import { BodyFailed, exchangeOf, type Exchange, type Fetch, type Incoming } from "./exchange.js";
 import { parseJson, randomKey } from "./json.js";
@@ -65,11 +66,6 @@ interface Router {
   shunnedUntil: number;
 }
 
-/** Node's codes for failures before a request is sent. Browsers give none. */
-const NO_CONNECTION = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/;
-const NO_TLS = /CERT_|_CERT|^UNABLE_TO_VERIFY_LEAF_SIGNATURE$|^ERR_SSL_WRONG_VERSION_NUMBER$/;
-const UNKNOWN_CA = /^UNABLE_TO_(VERIFY|GET_ISSUER)|SELF_SIGNED/;
-
 const utf8 = new TextDecoder("utf-8", { fatal: true });
 
 export function checkHeader(name: string, value: string): string {
@@ -121,13 +117,6 @@ function toRouter(text: string): Router {
   if (url) return { url, shunnedUntil: 0 };
   // It may contain a password, so the message does not quote it.
   throw invalid("a router's URL must be http or https, without credentials or a query");
-}
-
-/** The system's code of a failed `fetch`, which wraps it. */
-function systemCode(error: unknown): string {
-  const failure = error as { code?: unknown; cause?: { code?: unknown } } | undefined;
-  const found = failure?.cause?.code ?? failure?.code;
-  return typeof found === "string" ? found : "";
 }
 
 export class Transport {
@@ -199,7 +188,7 @@ export class Transport {
         continue;
       }
       const wrongServer = code === "not-borough" && (status < 400 || status === 404);
-      if (wrongServer || NO_TLS.test(systemCode(last.cause))) wrongServers++;
+      if (wrongServer || diagnose(last.cause).noTls) wrongServers++;
       // The same bug would answer a write in the same way.
       const broken = code === "internal" && call.key !== undefined;
       if (!last.retryable || broken || wrongServers >= WRONG_SERVER_ATTEMPTS * routers) {
@@ -260,13 +249,9 @@ export class Transport {
       response = await this.#exchange(router.url, path, { method, headers, body, signal }, Math.ceil(budgetMs) + 1);
     } catch (thrown) {
       const cause = thrown instanceof BodyFailed ? thrown.cause : thrown;
-      const code = systemCode(cause);
-      const unsent = cause === thrown && (NO_CONNECTION.test(code) || NO_TLS.test(code));
-      const remedy = UNKNOWN_CA.test(code)
-        ? "; to trust a private CA, use nodeFetch() with its path in BOROUGH_CA, or its PEM text as `ca`"
-        : "";
-      const message = `${call.operation}: no response from ${router.url} (${code || String(cause)})${remedy}`;
-      throw new BoroughError("connection", message, { cause, outcome: unsent ? "not-applied" : "unknown" });
+      const { reason, unsent } = diagnose(cause);
+      const outcome = unsent && cause === thrown ? "not-applied" : "unknown";
+      throw new BoroughError("connection", `${call.operation}: no response from ${router.url} ${reason}`, { cause, outcome });
     }
     const leader = this.#follows && response.headers.get("borough-leader");
     if (leader) this.#noteLeader(leader, response.headers.get("borough-shard"));
