@@ -16,7 +16,10 @@ export type Select<T> = Record<string, Aggregation<T>>;
 
 export interface AggregateOptions<T, S = Select<T>, G = GroupBy<T>> extends ReadOptions, SortRange {
   where?: Filter<T>;
-  /** Alone, it gives the distinct values. Without it, there is one group. */
+  /**
+   * Alone, it gives the distinct values. Without it, there is one group. With one path such as `.tags[]`, a document
+   * counts once for each distinct element, or for `null` if it has none.
+   */
   groupBy?: G;
   /** What to compute for each group, under names of your choice. */
   select?: S;
@@ -29,6 +32,12 @@ export interface AggregateOptions<T, S = Select<T>, G = GroupBy<T>> extends Read
 }
 
 type ValueAt<T, P> = [At<T, P>] extends [never] ? Scalar : Exclude<Stored<At<T, P>>, undefined> | null;
+type ElementOf<V> = V extends readonly (infer Element)[] ? Element : never;
+type GroupValue<T, P> = P extends `.${infer Field}[]`
+  ? [ElementOf<At<T, Field>>] extends [never]
+    ? Scalar
+    : Stored<ElementOf<At<T, Field>>> | null
+  : ValueAt<T, P>;
 type Result<T, A> = A extends { count: true }
   ? number
   : A extends { min: infer P } | { max: infer P }
@@ -37,7 +46,7 @@ type Result<T, A> = A extends { count: true }
 
 /** Values are in their stored form. A missing field is `null`, and so is a sum or average of no numbers. */
 export interface Group<T, S, G extends readonly string[]> {
-  group: { [P in G[number]]: ValueAt<T, P> };
+  group: { [P in G[number]]: GroupValue<T, P> };
   values: { -readonly [Name in keyof S]: Result<T, S[Name]> };
   /** For each sum or average that left out values other than numbers and null: how many, or `null` if an old node cannot tell. */
   skipped?: { -readonly [Name in keyof S]?: number | null };

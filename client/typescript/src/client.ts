@@ -3,6 +3,7 @@
 import { batchGet, batchWrite, deleteAll, transact } from "./batch.js";
 import type { Core } from "./call.js";
 import { Collection } from "./collection.js";
+import type { AnyReferences } from "./expand.js";
 import type { Op, Results } from "./op.js";
 import { checkOptions } from "./options.js";
 import { Seen } from "./session.js";
@@ -27,7 +28,11 @@ export class Borough {
     return this.#core;
   }
 
-  collection<T extends object = Data>(name: string, options?: ReviveOptions<NoInfer<T>>): Collection<T> {
+  /** `R` has the types of what `expand` loads, by reference, as in `{ author: Member; tags: Tag[] }`. */
+  collection<T extends object = Data, R extends object = AnyReferences>(
+    name: string,
+    options?: ReviveOptions<NoInfer<T>>,
+  ): Collection<T, R> {
     return new Collection(this.#reviving("collection", options), name);
   }
 

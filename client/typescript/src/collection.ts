@@ -5,6 +5,7 @@ import { batchGet, deleteAll, writeAll } from "./batch.js";
 import type { Cache } from "./cache.js";
 import type { Call, Core } from "./call.js";
 import { invalid, isBoroughError, isConflict, notFound } from "./error.js";
+import type { AnyReferences, Expand, Expanded } from "./expand.js";
 import { filterText, needsQuery, type Filter } from "./filter.js";
 import { isObject, parseJson, randomKey, stringifyJson } from "./json.js";
 import { deleteMany, updateMany, type ManyOptions } from "./many.js";
@@ -90,11 +91,14 @@ function nullIfMissing(error: unknown): null {
   throw error;
 }
 
-/** A collection whose documents are of type `T`. The type is not checked at run time. */
-export class Collection<T> {
+/**
+ * A collection whose documents are of type `T`. `R` has the targets' types by reference, as in
+ * `{ author: Member; tags: Tag[] }`. The types are not checked at run time.
+ */
+export class Collection<T, R = AnyReferences> {
   readonly name: string;
   /** Builds operations for `batchGet`, `batchWrite` and `transact`. */
-  readonly op: Ops<T>;
+  readonly op: Ops<T, R>;
   readonly #core: Core;
 
   /** @internal */
@@ -105,15 +109,26 @@ export class Collection<T> {
   }
 
   /** The items of one id in a sorted collection. A missing id throws `invalid-argument`. */
-  partition(id: string): Partition<T> {
+  partition(id: string): Partition<T, R> {
     return new Partition(this, id);
   }
 
+  /** The document with the targets of its references, or `null`. It bypasses the client's cache, and has no `expires`. */
+  get<const X extends Expand<R> | undefined>(
+    key: Key,
+    options: ReadOptions & { expand: X },
+  ): Promise<(Doc<T> & Expanded<R, X>) | null>;
   /** The document, or `null` if a router says that there is none. */
-  async get(key: Key, options: GetOptions = {}): Promise<(Doc<T> & { refresh?: true }) | null> {
-    checkOptions("get", options, [[...READ, "refreshAheadMs", "stored"]]);
+  get(key: Key, options?: GetOptions): Promise<(Doc<T> & { refresh?: true }) | null>;
+  async get(key: Key, options: GetOptions & { expand?: Expand<R> } = {}): Promise<unknown> {
+    checkOptions("get", options, [[...READ, "refreshAheadMs", "stored", "expand"]]);
+    const { maxStaleMs = -1, refreshAheadMs, stored, expand } = options;
+    if (expand) {
+      checkOptions("a get with `expand`", options, [[], ["refreshAheadMs", "stored"]]);
+      // Unlike a query string, a batch can name any field.
+      return (await batchGet(this.#core, [this.op.get(key, { expand })], options))[0];
+    }
     const call = readCall(this.#core, `get ${this.name}`, options);
-    const { maxStaleMs = -1, refreshAheadMs, stored } = options;
     const { seen, transport } = this.#core;
     // The cache does not know what a session has seen, and only the cluster can choose the reader that refreshes.
     if (transport.cache && maxStaleMs >= 0 && !seen && !stored && refreshAheadMs === undefined) {
@@ -125,13 +140,14 @@ export class Collection<T> {
   }
 
   /** Reads any number of documents. The results are in the order of the keys. */
-  async batchGet<const F extends Fields<T> | undefined = undefined>(
+  async batchGet<const F extends Fields<T> | undefined = undefined, const X extends Expand<R> | undefined = undefined>(
     keys: Iterable<Key>,
-    options: ReadOptions & { fields?: F } = {},
-  ): Promise<(Doc<Projected<T, F>> | null)[]> {
-    checkOptions("batchGet", options, [[...READ, "fields"]]);
-    const ops = Array.from(keys, (key) => this.op.get(key, { fields: options.fields }));
-    return (await batchGet(this.#core, ops, options)) as (Doc<Projected<T, F>> | null)[];
+    options: ReadOptions & { fields?: F; expand?: X } = {},
+  ): Promise<((Doc<Projected<T, F>> & Expanded<R, X>) | null)[]> {
+    checkOptions("batchGet", options, [[...READ, "fields", "expand"]]);
+    const { fields, expand } = options;
+    const ops = Array.from(keys, (key) => this.op.get(key, { fields, expand }));
+    return (await batchGet(this.#core, ops, options)) as ((Doc<Projected<T, F>> & Expanded<R, X>) | null)[];
   }
 
   /** Stores a new document under its `id` (and `sort`), or else under a generated id. */
@@ -238,10 +254,10 @@ export class Collection<T> {
   }
 
   /** The documents that match. An index must narrow the filter, unless you give `scan` or `partition`. */
-  query<const F extends Fields<T> | undefined = undefined>(
-    options: QueryOptions<T, F>,
-  ): Cursor<Doc<Projected<T, F>>> {
-    return query(this.#core, this.name, options);
+  query<const F extends Fields<T> | undefined = undefined, const X extends Expand<R> | undefined = undefined>(
+    options: QueryOptions<T, F, X>,
+  ): Cursor<Doc<Projected<T, F>> & Expanded<R, X>> {
+    return query(this.#core, this.name, options) as Cursor<Doc<Projected<T, F>> & Expanded<R, X>>;
   }
 
   /** Computes `select` for each group of the matches, in ascending order of the groups. It needs an index as `query` does. */
@@ -252,7 +268,7 @@ export class Collection<T> {
   }
 
   /**
-   * Counts documents. One index must serve the whole filter, or narrow one that only `query` takes, as with `ne` or `or`.
+   * Counts documents. One index must serve the whole filter, or narrow one that only `query` takes, as with `ne`, `or` or `matches`.
    * A `partition` needs no index.
    */
   async count(where?: Filter<T>, options?: CountOptions): Promise<number> {

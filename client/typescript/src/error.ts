@@ -27,6 +27,7 @@ export type ErrorCode =
   | ("precondition-failed" | "unique-violation" | "out-of-bounds" | "invalid-merge" | "index-value")
   | ("not-a-number" | "not-an-array" | "collection-quota-exceeded" | "partition-quota-exceeded")
   | ("changes-not-recorded" | "position-expired" | "lease-expired" | "rule-violation")
+  | ("missing-reference" | "still-referenced" | "cascade-too-large")
   // The cluster
   | ("too-many-requests" | "internal" | "unavailable" | "overloaded" | "contended")
   | ("index-building" | "restoring" | "changes-full" | "deadline-exceeded" | "outdated-node")
@@ -142,5 +143,6 @@ export function isFinal(error: BoroughError): boolean {
   return [
     ...["document-not-found", "already-exists", "precondition-failed", "unique-violation"],
     ...["out-of-bounds", "invalid-merge", "not-a-number", "not-an-array", "bad-id", "rule-violation"],
+    ...["missing-reference", "still-referenced", "cascade-too-large"],
   ].includes(error.code);
 }

@@ -6,7 +6,7 @@
 import { invalid } from "./error.js";
 import { stringifyJson } from "./json.js";
 import { checkOptions } from "./options.js";
-import type { At, DottedPath, Path } from "./types.js";
+import type { At, DottedPath, Fields, Path } from "./types.js";
 import { kindOf } from "./values.js";
 import { checkText } from "./wire.js";
 
@@ -22,7 +22,7 @@ export class Test<V> {
   constructor(readonly text: string) {}
 }
 
-/** The result of {@link and}, {@link or} or {@link not}. */
+/** The result of {@link and}, {@link or}, {@link not} or {@link matches}. */
 export class Condition<T> {
   declare protected readonly document: (document: T) => void;
   /** @internal All of `terms` must hold. */
@@ -51,8 +51,8 @@ export type Filter<T> =
 // eslint-disable-next-line @typescript-eslint/no-explicit-any
 type AnyDocument = any;
 
-/** Fields in the order of their priority, each with its direction. */
-export type OrderBy<T> = Partial<Record<Path<T> | "id" | "sort", "asc" | "desc">>;
+/** Fields in the order of their priority, each with its direction. `MATCH: "desc"` puts the best of {@link matches} first. */
+export type OrderBy<T> = Partial<Record<Path<T> | "id" | "sort" | "MATCH", "asc" | "desc">>;
 
 function literal(value: unknown): string {
   if (value === null || ["string", "number", "bigint", "boolean"].includes(typeof value)) {
@@ -141,7 +141,7 @@ function terms(filter: unknown): string[] {
 
 /** Whether a filter's text has an operator that only `:query` takes. */
 export function needsQuery(text: string): boolean {
-  return /\b(NOT|OR|I?LIKE|IS|TIMESTAMP)\b|!=/.test(text.replace(/"(?:[^"\\]+|\\.)*"/g, ""));
+  return /\b(NOT|OR|I?LIKE|IS|TIMESTAMP|MATCH)\b|!=/.test(text.replace(/"(?:[^"\\]+|\\.)*"/g, ""));
 }
 
 /** The text of a condition that is always sent, even if it is always true. */
@@ -167,11 +167,21 @@ export function not<T = AnyDocument>(filter: Filter<NoInfer<T>>): Condition<T> {
   return new Condition([`NOT (${conditionText(filter)})`]);
 }
 
+/**
+ * Every word of `text` occurs in one of up to four fields, and the last may be a prefix. No character is special, so
+ * `text` may come straight from a search box. Without any word, it matches nothing.
+ */
+export function matches<T = AnyDocument>(fields: Fields<NoInfer<T>>, text: string): Condition<T> {
+  // Half a character, as a length limit can leave of an emoji, is no word, and a router could not read it.
+  const whole = typeof text === "string" ? text.replace(/\p{Surrogate}/gu, " ") : text;
+  return new Condition([`WORDS${list(fields)} MATCH ${literal(checkText(whole, "search"))}`]);
+}
+
 export function orderText(order: unknown): string | undefined {
   if (order === undefined) return undefined;
   const fields = plainEntries(order, "orderBy").map(([field, direction]) => {
     if (direction !== "asc" && direction !== "desc") throw invalid('orderBy takes "asc" or "desc"');
-    return `${JSON.stringify(field)} ${direction}`;
+    return `${field === "MATCH" ? field : JSON.stringify(field)} ${direction}`;
   });
   return fields.join(", ") || undefined;
 }

@@ -7,8 +7,9 @@ export type { Collection, CountOptions, GetOptions, ModifyOptions, Size } from "
 export { BoroughError, isBoroughError } from "./error.js";
 export type { ErrorCode, Outcome, Problem } from "./error.js";
 export type { Fetch, FetchResponse } from "./exchange.js";
+export type { Expand, Expanded } from "./expand.js";
 export { and, gt, gte, has, lt, lte, ne, noneOf, not, oneOf, or } from "./filter.js";
-export { containsText, each, endsWith, ilike, isType, like, path, startsWith } from "./filter.js";
+export { containsText, each, endsWith, ilike, isType, like, matches, path, startsWith } from "./filter.js";
 export type { Condition, Filter, OrderBy, Scalar, Test, TextOptions } from "./filter.js";
 export { parseJson, stringifyJson } from "./json.js";
 export type { ManyOptions } from "./many.js";

@@ -1,6 +1,7 @@
 /** Operations for batches and transactions. Building one sends nothing. */
 
 import { invalid } from "./error.js";
+import type { AnyReferences, Expand, Expanded } from "./expand.js";
 import { conditionText, type Filter } from "./filter.js";
 import { isObject, stringifyAt } from "./json.js";
 import { PATH_BYTES_MAX, TAILS_MAX } from "./limits.js";
@@ -103,7 +104,7 @@ const WRITE_OPTIONS: OptionNames = [
   [...GUARDS, ...EXPIRY, "orCreate"],
 ];
 
-export class Ops<T> {
+export class Ops<T, R = AnyReferences> {
   readonly #collection: string;
   readonly #revive: Revive;
 
@@ -113,11 +114,11 @@ export class Ops<T> {
     this.#revive = revive;
   }
 
-  /** A read for `batchGet` or a transaction of reads. Only `batchGet` takes `fields`, and only a transaction `if`. */
-  get<const F extends Fields<T> | undefined = undefined>(
+  /** A read for `batchGet` or a transaction of reads. Only `batchGet` takes `fields` and `expand`, and only a transaction `if`. */
+  get<const F extends Fields<T> | undefined = undefined, const X extends Expand<R> | undefined = undefined>(
     key: Key,
-    options: { fields?: F; if?: Filter<T> } = {},
-  ): Op<Doc<Projected<T, F>> | null> {
+    options: { fields?: F; expand?: X; if?: Filter<T> } = {},
+  ): Op<(Doc<Projected<T, F>> & Expanded<R, X>) | null> {
     return this.#op(key, "get", true, options);
   }
 
@@ -152,8 +153,8 @@ export class Ops<T> {
     return this.#op<OtherResult<T, O>>(key, "check", true, options);
   }
 
-  #op<R>(key: Key, action: Action, value: unknown, all: OpOptions<T> & Ttl = {}): Op<R> {
-    checkOptions(`op.${action}`, all, action === "get" ? [["fields", "if"]] : WRITE_OPTIONS);
+  #op<Result>(key: Key, action: Action, value: unknown, all: OpOptions<T> & Ttl = {}): Op<Result> {
+    checkOptions(`op.${action}`, all, action === "get" ? [["fields", "expand", "if"]] : WRITE_OPTIONS);
     const { ttlMs, ifAbsent, ...rest } = all;
     const options = {
       ...rest,

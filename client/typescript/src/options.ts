@@ -21,11 +21,12 @@ export const EXPIRY = ["ttlMs", "expires", "expiresIn", "expiresAt"];
 /** A name like one of these may be the program's own, such as `timeout` or `stores`, and ignoring it does no harm. */
 const LENIENT = [
   ...[...READ, "refreshAheadMs", "waitMs", "pageSize", "concurrency", "onError", "explain", "stored", "strict"],
-  ...["fetch", "cacheBytes", "cacheEntries", "followLeader"],
+  ...["expand", "fetch", "cacheBytes", "cacheEntries", "followLeader"],
 ];
 /** The options that can hold an object or a function. */
 const COMPOUND = [
-  "where", "if", "orderBy", "fields", "groupBy", "select", "orCreate", "document", "url", "token", "slice", "revive", "userOf",
+  ...["where", "if", "orderBy", "fields", "expand", "groupBy", "select", "orCreate", "document"],
+  ...["url", "token", "slice", "revive", "userOf"],
 ];
 
 let isStrict = false;

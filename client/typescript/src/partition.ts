@@ -3,6 +3,7 @@
 import type { AggregateOptions, Group, GroupBy, Select } from "./aggregate.js";
 import type { Collection, CountOptions, GetOptions, ModifyOptions, Size } from "./collection.js";
 import { invalid } from "./error.js";
+import type { AnyReferences, Expand, Expanded } from "./expand.js";
 import type { Filter } from "./filter.js";
 import type { ManyOptions } from "./many.js";
 import { checkOptions } from "./options.js";
@@ -14,19 +15,24 @@ import { segment } from "./wire.js";
 type Within<Options> = Omit<Options, "partition">;
 
 /** The items of one id, such as a tenant's. Each method is the collection's, with a sort key in place of a key. */
-export class Partition<T> {
+export class Partition<T, R = AnyReferences> {
   readonly id: string;
-  readonly #collection: Collection<T>;
+  readonly #collection: Collection<T, R>;
 
   /** @internal */
-  constructor(collection: Collection<T>, id: string) {
+  constructor(collection: Collection<T, R>, id: string) {
     // It refuses what is no id.
     segment(id);
     this.id = id;
     this.#collection = collection;
   }
 
-  get(sort: string, options?: GetOptions): Promise<(Doc<T> & { refresh?: true }) | null> {
+  get<const X extends Expand<R> | undefined>(
+    sort: string,
+    options: ReadOptions & { expand: X },
+  ): Promise<(Doc<T> & Expanded<R, X>) | null>;
+  get(sort: string, options?: GetOptions): Promise<(Doc<T> & { refresh?: true }) | null>;
+  get(sort: string, options?: GetOptions): Promise<unknown> {
     return this.#collection.get([this.id, sort], options);
   }
 
@@ -64,8 +70,10 @@ export class Partition<T> {
     return this.#collection.list(this.#within(options));
   }
 
-  query<const F extends Fields<T> | undefined = undefined>(options?: Within<QueryOptions<T, F>>): Cursor<Doc<Projected<T, F>>> {
-    return this.#collection.query<F>(this.#within(options));
+  query<const F extends Fields<T> | undefined = undefined, const X extends Expand<R> | undefined = undefined>(
+    options?: Within<QueryOptions<T, F, X>>,
+  ): Cursor<Doc<Projected<T, F>> & Expanded<R, X>> {
+    return this.#collection.query<F, X>(this.#within(options));
   }
 
   async aggregate<const S extends Select<T> = Record<never, never>, const G extends GroupBy<T> = []>(

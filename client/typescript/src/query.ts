@@ -39,11 +39,13 @@ export interface ListOptions extends PageOptions, SortRange, StoredOption {
   reverse?: boolean | undefined;
 }
 
-export interface QueryOptions<T, F> extends PageOptions, SortRange {
+export interface QueryOptions<T, F, X = undefined> extends PageOptions, SortRange {
   where?: Filter<T>;
   orderBy?: OrderBy<T>;
   /** Returns only these fields. */
   fields?: F;
+  /** Loads the targets of these references into each item's `expanded`. */
+  expand?: X;
   /** Leaves out this many matches. */
   skip?: number | undefined;
   /** The first page also counts the matches of all pages. */
@@ -176,18 +178,18 @@ export function list<T>(core: Core, collection: string, options: ListOptions): C
 export function query<T, R>(
   core: Core,
   collection: string,
-  options: QueryOptions<T, unknown>,
+  options: QueryOptions<T, unknown, unknown>,
   headers?: Record<string, string>,
   warned?: Set<string>,
 ): Cursor<Doc<R>> {
   checkOptions("query", options, [
-    [...PAGE, ...RANGE, "where", "orderBy", "fields", "skip", "totalSize", "scan", "explain", "strict"],
+    [...PAGE, ...RANGE, "where", "orderBy", "fields", "expand", "skip", "totalSize", "scan", "explain", "strict"],
     SELECTORS,
     RANGE,
   ]);
-  const { where, start, end, orderBy, fields, skip, totalSize, scan, explain, strict } = options;
+  const { where, start, end, orderBy, fields, expand, skip, totalSize, scan, explain, strict } = options;
   const path = `${scope(collection, options)}:query`;
-  const fixed = { filter: filterText(where), start, end, orderBy: orderText(orderBy), fields, skip, scan, explain, strict };
+  const fixed = { filter: filterText(where), start, end, orderBy: orderText(orderBy), fields, expand, skip, scan, explain, strict };
   const load: Load<Doc<R>> = (pageSize, pageToken, first) =>
     send(readCall(core, `query ${collection}`, options), {
       method: "POST",

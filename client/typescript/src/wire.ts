@@ -76,6 +76,7 @@ export interface WireItem extends KeyParts {
   status?: number;
   etag?: string;
   document?: unknown;
+  expanded?: object;
   problem?: unknown;
 }
 
@@ -110,8 +111,9 @@ export function toItem<T>(item: WireItem, revive: Revive): Item<T> {
 }
 
 export function toDoc<T>(item: WireItem, revive: Revive): Doc<T> {
-  expect(typeof item.etag === "string");
-  return { ...toItem<T>(item, revive), etag: item.etag };
+  const { etag, expanded } = item;
+  expect(typeof etag === "string");
+  return { ...toItem<T>(item, revive), etag, ...(expanded && { expanded }) };
 }
 
 /** A write that returned no document still succeeded, so only reading its `data` fails. */
