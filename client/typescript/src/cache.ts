@@ -10,6 +10,8 @@ import type { KeyParts } from "./wire.js";
 export interface Scope {
   collection?: string;
   key: KeyParts;
+  /** A `delete` covers all of its id too, because references may cascade from it. */
+  action?: string;
 }
 
 /** When a read was sent, and how stale its replica may have been. */
@@ -113,8 +115,8 @@ export class Cache {
   /** Call it when a write has ended, however it did. Without `scopes`, any document may have changed. */
   wrote(scopes?: readonly Scope[]): void {
     const now = performance.now();
-    if (scopes) for (const scope of scopes) renew(this.#writes, nameOf(scope), now);
-    else this.#forgotten = now;
+    for (const scope of scopes ?? []) renew(this.#writes, nameOf(scope.action === "delete" ? { key: scope.key } : scope), now);
+    if (!scopes) this.#forgotten = now;
     while (this.#writes.size > CACHE_WRITES_MAX) {
       this.#forgotten = Math.max(this.#forgotten, shift(this.#writes));
     }

@@ -227,7 +227,7 @@ export class Collection<T, R = AnyReferences> {
       method: "DELETE",
       path: this.#path(splitKey(key)),
       headers: preconditions(options),
-      changes: [{ collection: this.name, key: splitKey(key) }],
+      changes: [{ key: splitKey(key), action: "delete" }],
       decode: () => true,
     }).catch(nullIfMissing);
     return deleted ?? false;

@@ -26,7 +26,7 @@ function setUp(t: TestContext, options: ClientOptions = {}) {
     await docs.get(id, { maxStaleMs });
     return state.asked[0]?.["cache-control"];
   }
-  return { state, docs, asks };
+  return { state, client, docs, asks };
 }
 
 test("its age and the replica's stay within the bound", async (t) => {
@@ -87,4 +87,16 @@ test("callers get copies, and refreshAheadMs asks the cluster", async (t) => {
   }
   await docs.get("a", { maxStaleMs: 1000, refreshAheadMs: 1000 });
   assert.equal(state.asked.length, 2);
+});
+
+test("a delete outdates all of its id, because it may have cascaded", async (t) => {
+  const { state, client, asks } = setUp(t);
+  const owners = client.collection("owners");
+  for (const id of ["a", "b", "c"]) await asks(id);
+  await owners.delete("a");
+  await owners.put("b", {});
+  // A transaction counts however it ends, and this router never answers one properly.
+  await assert.rejects(client.transact([owners.op.delete("c")], { timeoutMs: 2 }));
+  state.steady = 1;
+  assert.deepEqual([await asks("a"), await asks("b"), await asks("c")], ["no-cache", undefined, "no-cache"]);
 });
