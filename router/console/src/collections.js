@@ -1,9 +1,9 @@
-// Lists, measures, creates and deletes collections, and manages their quotas and indexes.
+// Lists, measures, creates and deletes collections, and manages their quotas, indexes and references.
 import { admin, get, may, query, session } from "./api.js";
 import { target } from "./store.js";
 import {
-  amount, ask, badge, button, bytes, capitalized, card, checkbox, code, dialog, div, field, form, h, labelled, muted, replace, split, submit,
-  table, toast, warning,
+  amount, ask, badge, button, bytes, capitalized, card, checkbox, code, dialog, div, field, form, h, labelled, message, muted, replace, split,
+  submit, table, toast, warning,
 } from "./ui.js";
 
 /** @param {string} name */
@@ -107,6 +107,9 @@ const SCOPES = [
   ["global", "Global: faster queries by the first field, slower writes"],
 ];
 
+/** @param {string} label @param {string} name @param {string[][]} options Each has a value and a text. */
+const choice = (label, name, options) => labelled(label, h("select", { name }, options.map(([value, text]) => h("option", { value }, text))));
+
 /** For example `byCityAge`. @param {IndexField[]} fields */
 const nameFor = (fields) =>
   `by${fields.flatMap((part) => part.field.match(/[a-z0-9]+/gi) ?? []).map(capitalized).join("")}`.slice(0, 64);
@@ -135,14 +138,55 @@ export async function showIndexes(collection, suggested) {
       field("Fields", "fields", {
         required: true, placeholder: "name:ignore-case, tags:array, at:timestamp:desc", value: suggested?.map(spelled).join(", "),
       })),
-    suggested && muted("A field without a type is a string. Check the types against your documents."),
+    muted(suggested
+      ? "A field without a type is a string. Check the types against your documents."
+      : "For word search, list up to four fields like this: subject:words, body:words"),
     field("Only documents where", "where", { placeholder: "deletedAt = null" }),
     checkbox("Unique", "unique"),
-    labelled("Scope", h("select", { name: "scope" }, SCOPES.map(([value, label]) => h("option", { value }, label)))),
+    choice("Scope", "scope", SCOPES),
   ], submit("Create index"), async ({ name, fields, unique, scope, where }) => {
     const definition = { fields: split(fields).map(parseField), unique: Boolean(unique), scope, where: where || undefined };
     const index = await admin("PUT", `${base}/${encodeURIComponent(name)}`, definition);
     toast(index.state === "ready" ? `${name} is ready.` : `Building ${name}. Operations shows the progress.`);
     if (index.warnings) dialog(`Warnings about ${name}`, index.warnings.map(warning));
+  });
+}
+
+const ON_DELETE = [
+  ["", "Nothing: the reference is not enforced"],
+  ["restrict", "Restrict: refuse while documents refer to it"],
+  ["cascade", "Cascade: delete the documents that refer to it"],
+  ["unset", "Unset: remove the field or the array's element"],
+];
+
+/** @param {string} collection */
+export async function showReferences(collection) {
+  const base = `${path(collection)}/references`;
+  const list = div("card");
+  /** What a check waits for lists the orphans. @param {string} [id] */
+  const waits = (id) => admin("GET", `operations/${id}`).then((operation) => operation.waits, message);
+  /** @param {Reference} reference */
+  const row = async ({ name, field: source, to, onDelete, state, operation }) => [
+    name, div("wrap", code(`${source} → ${to}`), onDelete && ` (${onDelete})`),
+    [badge(state), state === "checking" && div("muted wrap", await waits(operation))],
+    button("Delete…", () => ask(`Delete reference ${name}?`, "It is no longer enforced, and reads that expand it will fail.",
+      submit("Delete", "danger"), () => admin("DELETE", `${base}/${name}`).then(load))),
+  ];
+  async function load() {
+    const rows = await Promise.all((await admin("GET", base)).items.map(row));
+    replace(list, table("References", ["Name", "Field and target", "State", "Actions"], rows, "No references."));
+  }
+  await load();
+  ask(`References of ${collection}`, [
+    list,
+    div("fields",
+      field("Name", "name", { required: true, placeholder: "author" }),
+      field("Field", "field", { required: true, placeholder: "authorId" }),
+      field("Target collection", "to", { required: true, placeholder: "users" })),
+    choice("When a target is deleted", "onDelete", ON_DELETE),
+  ], submit("Create reference"), async ({ name, onDelete, ...definition }) => {
+    const { state, warnings } = await admin("PUT", `${base}/${encodeURIComponent(name)}`, { ...definition, onDelete: onDelete || undefined });
+    toast(state === "checking" ? `Checking ${name}. References lists any orphans.` : `${name} is ${state}.`);
+    if (warnings) dialog(`Warnings about ${name}`, warnings.map(warning));
   });
 }

@@ -1,20 +1,25 @@
 // The documents page. The collection and the search are in the URL, so that they can be shared.
 import { ApiError, may, session } from "./api.js";
 import {
-  collectionPicker, createCollection, deleteCollection, editQuotas, editRules, link, listCollections, showIndexes, sizeBadges,
+  collectionPicker, createCollection, deleteCollection, editQuotas, editRules, link, listCollections, showIndexes, showReferences,
+  sizeBadges,
 } from "./collections.js";
 import { createDocument, deleteItems } from "./editor.js";
 import { groups, results, SCAN_BYTES_MAX } from "./results.js";
 import { badge, button, bytes, card, checkbox, code, div, empty, failure, field, form, h, heading, replace, submit } from "./ui.js";
 
 /** @param {Collection} collection @param {Values} search */
-function searchFields({ sortKey }, { id, filter, orderBy, start, end, reverse, fields, scan, groupBy, select }) {
+function searchFields({ sortKey }, { id, filter, orderBy, start, end, reverse, fields, scan, groupBy, select, words, within, expand }) {
   return [
     div("fields",
       field("Filter", "filter", { id: "search", value: filter, placeholder: 'city IN ("London", "Paris") AND age>=30' }, "grow"),
       field("Order by", "orderBy", { value: orderBy, placeholder: "age desc" }),
       field("Id", "id", { value: id }),
       submit("Search", "")),
+    div("fields",
+      field("Words", "words", { value: words }, "grow"),
+      field("Words in", "within", { value: within, placeholder: "subject, body" }),
+      field("Expand", "expand", { value: expand, placeholder: "ticket, author.name" })),
     div("fields",
       field("Show only", "fields", { value: fields, placeholder: "name, address.city" }),
       field("Group by", "groupBy", { value: groupBy }),
@@ -25,6 +30,14 @@ function searchFields({ sortKey }, { id, filter, orderBy, start, end, reverse, f
       field("Before sort key", "end", { value: end }),
       checkbox("Descending", "reverse", Boolean(reverse))),
   ];
+}
+
+/** Makes the words part of the filter, and by default puts the best matches first. @param {Values} search @returns {Values} */
+function withWords(search) {
+  const { filter, orderBy, words, within } = search;
+  if (!words) return search;
+  const condition = `WORDS(${within}) MATCH ${JSON.stringify(words)}`;
+  return { ...search, filter: filter ? `(${filter}) AND ${condition}` : condition, orderBy: orderBy || "MATCH desc" };
 }
 
 /** Shows a missing index with the console's own remedies, and any other error as it is. @param {string} name @param {unknown} error @param {Action} scan */
@@ -63,9 +76,10 @@ function browser(collection, params) {
   function run(search) {
     history.replaceState(null, "", link(name, search));
     if (!may("read")) return;
+    if (search.words && !search.within) return replace(output, div("pad", failure("Enter the fields to search in “Words in”.")));
     const canDelete = may("write") && sortKey !== false && Boolean(search.id);
     replace(ofId, canDelete && button("Delete all items…", () => deleteItems(name, search.id, () => reload())));
-    const found = (search.groupBy || search.select ? groups : results)(collection, search, (error) => refusal(name, error, scan));
+    const found = (search.groupBy || search.select ? groups : results)(collection, withWords(search), (error) => refusal(name, error, scan));
     replace(output, found.element);
     const measure = async () => {
       const badges = await sizeBadges(name, search.id);
@@ -85,6 +99,7 @@ function browser(collection, params) {
     defaultTtl && badge("", `TTL ${defaultTtl}`),
     may("schema") && [
       button("Indexes", () => showIndexes(name)),
+      button("References", () => showReferences(name)),
       button("Quotas", () => editQuotas(collection, () => reload())),
       button("Rules", () => editRules(collection)),
       may("admin") && button("Delete collection…", () => deleteCollection(name)),

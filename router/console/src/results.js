@@ -10,7 +10,7 @@ const COLUMNS_MAX = 12;
 export const SCAN_BYTES_MAX = 10 * 1024 ** 2;
 
 /** Such a search uses `:query`; others are listings. @param {Values} search */
-const isQuery = ({ filter, orderBy, fields }) => Boolean(filter || orderBy || fields);
+const isQuery = ({ filter, orderBy, fields, expand }) => Boolean(filter || orderBy || fields || expand);
 
 /** A query that looks mistaken is left out, because a scan would hide the advice. @param {unknown} error */
 const lacksIndex = (error) =>
@@ -48,9 +48,23 @@ async function countMatches(collection, search) {
   return search.filter || search.orderBy ? total().catch(count) : count();
 }
 
+/** Reads a list such as `ticket, author.name`, as `borough query --expand` does. @param {string} text */
+function expansion(text) {
+  const paths = split(text);
+  /** @param {string} name */
+  const fieldsOf = (name) => paths.filter((path) => path.startsWith(`${name}.`)).map((path) => path.slice(name.length + 1));
+  return Object.fromEntries(paths.map((path) => path.split(".")[0]).map((name) => [name, paths.includes(name) || fieldsOf(name)]));
+}
+
+/** Targets come first, so that the limit on columns does not hide them. @param {Map<string, string>} item */
+const columnsOf = (item) => new Map([
+  ...[...members(item.get("expanded") ?? "{}")].map(([name, text]) => /** @type {const} */ ([`→ ${name}`, text])),
+  ...members(item.get("document") ?? "{}"),
+]);
+
 /** @param {Collection} info @param {Values} search @param {Ask} ask @param {string} [pageToken] @returns {Promise<Rows>} */
 async function fetchPage({ name: collection, sortKey }, search, ask, pageToken) {
-  const { id, filter, orderBy, start, end, reverse } = search;
+  const { id, filter, orderBy, start, end, reverse, expand } = search;
   if (isQuery(search) && (start || end || reverse)) throw new Error('In a query, filter and order by the field "sort" instead.');
   if (!id && (start || end || reverse)) throw new Error("Enter an id to list a range of its sort keys.");
   if (id && !sortKey && !isQuery(search)) {
@@ -65,12 +79,12 @@ async function fetchPage({ name: collection, sortKey }, search, ask, pageToken) 
   if (id === "." || id === "..") throw new Error(`Browsers cannot put "${id}" in a path. Clear the id to list its documents.`);
   const params = query({ keys: "true", view: "stored", pageSize: "50", pageToken, start, end, reverse });
   const text = await (isQuery(search)
-    ? runQuery(ask, search, { pageSize: 50, pageToken, explain: true })
+    ? runQuery(ask, search, { pageSize: 50, pageToken, explain: true, expand: expand ? expansion(expand) : undefined })
     : get(`${target(collection, id)}?${params}`));
   const page = JSON.parse(text);
   const rows = items(text).map((item, index) => ({
     key: { collection, id: page.items[index].id, sort: page.items[index].sort ?? undefined },
-    fields: members(members(item).get("document") ?? "{}"),
+    fields: columnsOf(members(item)),
   }));
   return { rows, next: page.nextPageToken, plan: page.plan, warnings: page.warnings };
 }

@@ -7,8 +7,8 @@ export * from "./format.js";
 
 const ROWS_MAX = 500;
 const TONES = {
-  good: ["up", "healthy", "done", "ready"],
-  info: ["moving", "running", "copying", "starting", "draining", "building", "standby"],
+  good: ["up", "healthy", "done", "ready", "enforced"],
+  info: ["moving", "running", "copying", "starting", "draining", "building", "checking", "standby"],
   warn: ["suspect", "underReplicated", "paused", "undoing", "warning"],
   bad: ["down", "unavailable", "failed", "expired", "error"],
 };

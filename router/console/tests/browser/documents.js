@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { execSync } from "node:child_process";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { setUp, visit } from "../browser.js";
 import { AUTH, TOKEN } from "../cluster.js";
 
@@ -234,6 +235,73 @@ test("rules, partial indexes on times, and removing a TTL", async (t) => {
   await user.dialogsClosed();
   await user.press("Indexes");
   await user.seesRow(/a,b:c.*:timestamp where balance > 0/);
+});
+
+test("a reference lists its orphans, is enforced once they are repaired, and expands", async (t) => {
+  for (const name of ["boards", "cards"]) await cluster.call("PUT", `/admin/v1/collections/${name}`, { sortKey: true });
+  await cluster.call("PUT", "/v1/boards/acme/b1", { title: MARKUP, owner: "hidden" });
+  await cluster.call("PUT", "/v1/cards/acme/kept", { board: "b1" });
+  await cluster.call("PUT", "/v1/cards/acme/stray", { board: "gone" });
+  /** @param {string} path @param {RegExp} pattern */
+  async function until(path, pattern) {
+    for (const deadline = Date.now() + 60_000; !pattern.test(await cluster.call("GET", path)); await sleep(50)) {
+      assert.ok(Date.now() < deadline, `${path} lacks ${pattern}`);
+    }
+  }
+  const user = await visit(t, cluster, { hash: "#documents?collection=cards" });
+  await user.signIn();
+  await user.press("References");
+  await user.top.getByRole("combobox").selectOption("cascade");
+  await user.submit({ Name: "board", Field: "board", "Target collection": "nowhere" }, "Create reference");
+  await user.top.getByRole("alert").waitFor();
+  await user.submit({ "Target collection": "boards" }, "Create reference");
+  await user.dialogsClosed();
+  await until("/admin/v1/operations", /stray/);
+  await user.press("References");
+  await user.seesRow(/board → boards \(cascade\) checking.*stray/);
+  await user.screenshot("orphans");
+  await user.press("Close");
+
+  await user.submit({ Expand: "board.title" }, "Search");
+  await user.seesRow(/stray null .*gone/);
+  await user.sees(JSON.stringify({ title: MARKUP }));
+  assert.equal(await user.page.locator("i").count(), 0);
+  await user.submit({ Id: "acme", Expand: "board" }, "Search");
+  await user.seesRow(/kept .*hidden/);
+  await user.press("acme / kept");
+  assert.deepEqual(JSON.parse(await user.field("Document").inputValue()), { board: "b1" });
+  await user.press("Close");
+
+  await cluster.call("DELETE", "/v1/cards/acme/stray");
+  await until("/admin/v1/collections/cards/references/board", /"enforced"/);
+  await user.press("References");
+  await user.seesRow(/\(cascade\) enforced/);
+  for (const button of ["Delete…", "Delete"]) await user.press(button);
+  await user.sees("No references.");
+});
+
+test("a word search takes any text, and uses a word index created in the console", async (t) => {
+  await cluster.call("PUT", "/admin/v1/collections/notes", {});
+  const notes = { a: { title: "Slow", body: "The café logs", n: 1 }, b: { title: "Cafe log", n: 2 }, c: { title: "Tea", n: 3 } };
+  for (const [id, note] of Object.entries(notes)) await cluster.call("PUT", `/v1/notes/${id}`, note);
+  const user = await visit(t, cluster, { hash: "#documents?collection=notes&fields=n" });
+  await user.signIn();
+  await user.submit({ Words: '"cafe" \\ (log' }, "Search");
+  await user.sees("Enter the fields to search");
+  await user.submit({ "Words in": "title, body" }, "Search");
+  await user.sees("2 documents");
+  await user.sees("Read 3 rows without an index");
+  assert.deepEqual(await user.top.getByRole("cell").allTextContents(), ["b", "2", "a", "1"]);
+  await user.press("Indexes");
+  await user.submit({ Name: "byWords", Fields: "title:words, body:words" }, "Create index");
+  await user.press("Operations", "link");
+  await user.seesRow(/index notes\/byWords done/);
+  await user.page.goBack();
+  await user.submit({ Filter: "n = 1 OR n = 3" }, "Search");
+  await user.sees("1 document");
+  await user.sees("of byWords");
+  await user.press("Indexes");
+  await user.seesRow(/byWords title:words, body:words ready/);
 });
 
 test("sizes are shown, and a quota refuses a document", async (t) => {
