@@ -19,6 +19,11 @@ def synchronous(db: borough.Client) -> None:
     assert_type(users.query().select("name").all(), list[borough.Document[borough.Json]])
     assert_type(next(users.watch()).document, User | None)
     assert_type(users.partition("a").query(limit=1).first(), borough.Document[User] | None)
+    [found] = users.partition("a").query(borough.matches("name", "a"), expand={"boss": True, "friends": ["name"]}).all()
+    assert_type(found.target("boss", User), User | None)
+    assert_type(found.targets("friends", User), list[User | None])
+    assert_type(users.get("a", expand={"boss": True}), borough.Document[User] | None)
+    users.get("a", expand=["boss"])  # type: ignore[arg-type]
     users.partition("a").query(partition="b")  # type: ignore[call-arg]
     users.put("a", {"name": 1})  # type: ignore[typeddict-item]
     users.edit("a", marge={})  # type: ignore[call-arg]

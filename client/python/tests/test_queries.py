@@ -86,6 +86,30 @@ def test_text_paths_and_times_stay_values(db: borough.Client, id: str) -> None:
     assert (numbers(page.items), page.plan["sorted"]) == ([5, 4], True)
 
 
+def test_word_search_takes_any_text_and_orders_by_match(db: borough.Client, id: str) -> None:
+    notes = db.collection("notes").partition(id)
+    documents = [{"title": "Printer", "body": "café login"}, {"title": "Café log"}, {"title": "Cafe logs"}]
+    documents += [{"title": "not or", "a, b)": "odd"}]
+    for n, document in enumerate(documents):
+        notes.put(str(n), {"n": n, **document})
+    search = borough.matches(["title", Field("body")], "CAFE log")
+    assert numbers(notes.query(search, order_by=[borough.BEST_MATCH, "n"], page_size=2)) == [1, 2, 0]
+    assert numbers(notes.query(search & (Field("n") != 1), order_by="n")) == [0, 2]
+    assert (notes.query(search).count(), numbers(notes.query(~search))) == (3, [3])
+    for text, expected in [('" OR NOT "', [3]), ("\\", []), ("", []), ("\x00not\n%", [3]), ('not") OR (n = "1', [])]:
+        assert numbers(notes.query(borough.matches("title", text))) == expected, text
+    assert numbers(notes.query(borough.matches("a, b)", "odd \ud83d"))) == [3]
+
+
+def test_groups_by_the_elements_of_an_array(db: borough.Client, id: str) -> None:
+    items = db.collection("items").partition(id)
+    for n, tags in enumerate([["a", "b", "a"], ["a"], []]):
+        items.put(str(n), {"tags": tags})
+    for tag in (".tags[]", borough.path("tags", ...)):
+        groups = items.aggregate(group_by=[tag], select={"n": {"count": True}})
+        assert [(group.group[tag], group.values["n"]) for group in groups] == [(None, 1), ("a", 2), ("b", 1)]
+
+
 def test_aggregates_set_and_no_ttl(db: borough.Client, docs: Docs, id: str) -> None:
     db.batch_write(docs.ops.put(f"{id}-{n}", {"group": id, "n": n, "odd": n % 2 == 1}) for n in range(5))
     groups = docs.aggregate({"group": id}, group_by=["odd"], select={"n": {"count": True}, "sum": {"sum": "n"}})
@@ -110,6 +134,9 @@ def test_mistakes_in_conditions_are_refused() -> None:
     for misuse in [lambda: a.like(None), lambda: a.is_type("number OR a = 1"), lambda: borough.path("a", True)]:
         with pytest.raises(borough.InvalidRequest):
             misuse()
+    for fields, text in [([], "a"), ("a", None), ([1], "a")]:
+        with pytest.raises(borough.InvalidRequest):
+            borough.matches(fields, text)
 
 
 @pytest.mark.filterwarnings("error")

@@ -13,6 +13,7 @@ from ._errors import (
     BatchError,
     BodyDropped,
     BoroughError,
+    CascadeTooLarge,
     CollectionNotFound,
     Conflict,
     ConnectionFailed,
@@ -22,6 +23,7 @@ from ._errors import (
     Forbidden,
     IdempotencyKeyReused,
     InvalidRequest,
+    MissingReference,
     NoIndex,
     NotBorough,
     NotFound,
@@ -34,12 +36,13 @@ from ._errors import (
     RateLimited,
     RetryAfter,
     RuleViolation,
+    StillReferenced,
     TooLarge,
     Unauthorized,
     Unavailable,
     UniqueViolation,
 )
-from ._filters import Condition, Field, Order, path
+from ._filters import BEST_MATCH, Condition, Field, Order, matches, path
 from ._json import Json
 from ._ops import Op, Ops, Ref
 from ._results import Change, Document, Item, Job, Page, Size, Written
@@ -50,9 +53,10 @@ from ._sync.partition import Partition
 from ._sync.subscription import Subscription
 from ._sync.transaction import Transaction
 from ._sync.watch import Watch
-from ._wire import Duration, Key, Ttl
+from ._wire import Duration, Expand, Key, Ttl
 
 __all__ = [
+    "BEST_MATCH",
     "Aggregation",
     "AlreadyExists",
     "AsyncClient",
@@ -66,6 +70,7 @@ __all__ = [
     "BatchError",
     "BodyDropped",
     "BoroughError",
+    "CascadeTooLarge",
     "Change",
     "Client",
     "Collection",
@@ -78,6 +83,7 @@ __all__ = [
     "Document",
     "DocumentNotFound",
     "Duration",
+    "Expand",
     "Field",
     "Forbidden",
     "Group",
@@ -87,6 +93,7 @@ __all__ = [
     "Job",
     "Json",
     "Key",
+    "MissingReference",
     "NoIndex",
     "NotBorough",
     "NotFound",
@@ -108,6 +115,7 @@ __all__ = [
     "RetryAfter",
     "RuleViolation",
     "Size",
+    "StillReferenced",
     "Subscription",
     "TooLarge",
     "Transaction",
@@ -117,5 +125,6 @@ __all__ = [
     "UniqueViolation",
     "Watch",
     "Written",
+    "matches",
     "path",
 ]

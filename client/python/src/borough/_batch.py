@@ -155,8 +155,10 @@ class Reads:
         self.request = Request("batch get", "POST", "/v1:batchGet", self._read, self._body(), headers)
 
     def _body(self) -> bytes:
-        refs = self._missing.values()
-        keys = [encoded(collection=ref.collection, id=ref.id, sort=ref.sort, fields=ref._fields) for ref in refs]
+        keys = [
+            encoded(collection=ref.collection, id=ref.id, sort=ref.sort, fields=ref._fields, expand=ref._expand)
+            for ref in self._missing.values()
+        ]
         return envelope("batch get", "keys", list(map(join, keys)))
 
     def _read(self, reply: Reply) -> list[Document[Json] | None]:

@@ -115,6 +115,18 @@ class OutOfBounds(Conflict):
     """The counter `field` would pass its bound."""
 
 
+class MissingReference(Conflict):
+    """The document names a target that does not exist."""
+
+
+class StillReferenced(Conflict):
+    """A document refers to the one to delete, by a reference whose `onDelete` is `restrict`."""
+
+
+class CascadeTooLarge(Conflict):
+    """The deletion would change too much at once. The message says which documents to delete first."""
+
+
 class QuotaExceeded(BoroughError):
     """The collection or the partition is full."""
 
@@ -173,14 +185,17 @@ class RetryAfter(Exception):
 _PREFIX = "urn:borough:problem:"
 _BY_TYPE: dict[str, type[BoroughError]] = {
     "already-exists": AlreadyExists,
+    "cascade-too-large": CascadeTooLarge,
     "collection-not-found": CollectionNotFound,
     "deadline-exceeded": DeadlineExceeded,
     "document-not-found": DocumentNotFound,
     "idempotency-key-reused": IdempotencyKeyReused,
+    "missing-reference": MissingReference,
     "no-index": NoIndex,
     "out-of-bounds": OutOfBounds,
     "position-expired": PositionExpired,
     "rule-violation": RuleViolation,
+    "still-referenced": StillReferenced,
     "unique-violation": UniqueViolation,
 }
 _BY_STATUS: dict[int, type[BoroughError]] = {
@@ -198,13 +213,16 @@ _BY_STATUS: dict[int, type[BoroughError]] = {
 REMEMBERED = frozenset(
     {
         "already-exists",
+        "cascade-too-large",
         "document-not-found",
         "invalid-merge",
+        "missing-reference",
         "not-a-number",
         "not-an-array",
         "out-of-bounds",
         "precondition-failed",
         "rule-violation",
+        "still-referenced",
         "unique-violation",
     }
 )

@@ -24,7 +24,7 @@ _NEEDS_QUOTES = re.compile(r"[.\[(*]|->| [-+/] |^$|" + _CONTROL.pattern)
 
 @dataclass(frozen=True)
 class Condition:
-    """A test of a document, made with `Field`. Combine conditions with `&`, `|` and `~`."""
+    """A test of a document, made with `Field` or `matches`. Combine conditions with `&`, `|` and `~`."""
 
     _text: str
     _operator: str | None = None
@@ -55,10 +55,14 @@ class Condition:
 
 @dataclass(frozen=True)
 class Order:
-    """A field in descending order, made with `Field.desc`."""
+    """A field in descending order, made with `Field.desc`, or `BEST_MATCH`."""
 
     _text: str
     _path: str = field(default="", repr=False, compare=False)
+
+
+BEST_MATCH = Order("MATCH desc")
+"""For the `order_by` of a query with `matches`: whole words before prefixes, and earlier fields before later ones."""
 
 
 class Field:
@@ -147,6 +151,20 @@ class Field:
 
 Where = Condition | Mapping[str, Scalar]
 OrderBy = str | Field | Order | Sequence[str | Field | Order]
+
+
+def matches(fields: str | Field | Iterable[str | Field], text: str) -> Condition:
+    """Each word of `text` occurs in one of up to four fields, and the last word may be a prefix.
+
+    Case and accents do not matter. The text has no operators, so pass a search box as it is.
+    """
+    given = [fields] if isinstance(fields, (str, Field)) else fields
+    names = [(one if isinstance(one, Field) else Field(one))._name for one in given]
+    if not names:
+        raise InvalidRequest("`matches` needs a field to search")
+    # Half a surrogate pair, as a form can leave of an emoji, is no word, and JSON cannot carry it.
+    whole = re.sub(r"[\ud800-\udfff]", " ", _string(text))
+    return Condition(f"WORDS({', '.join(names)}) MATCH {_literal(whole)}")
 
 
 def path(first: str, /, *steps: str | int | EllipsisType) -> str:

@@ -12,7 +12,7 @@ from ._codec import PLAIN, Codec
 from ._errors import InvalidRequest
 from ._filters import Where, condition_text, filter_text
 from ._json import Json, encoded, join
-from ._wire import Key, Ttl
+from ._wire import Expand, Key, Ttl
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -83,6 +83,7 @@ class Ref:
     _fields: list[str] | None = field(repr=False, compare=False)
     _where: str | None = field(repr=False, compare=False)
     _codec: Codec[Any] = field(repr=False, compare=False)
+    _expand: Expand | None = field(default=None, repr=False, compare=False)
 
 
 class Ops(Generic[T]):

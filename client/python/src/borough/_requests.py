@@ -8,7 +8,7 @@ from urllib.parse import unquote
 
 from . import _wire as wire
 from ._aggregates import Group
-from ._cache import Found, Miss, Name
+from ._cache import Found, Miss, Name, Scope
 from ._call import Reply, Request
 from ._codec import Codec, warn_of_mistakes
 from ._errors import InvalidRequest, TooLarge
@@ -64,8 +64,9 @@ def get_for_cache(name: Name, miss: Miss) -> Request[Found]:
     return Request(plain.operation, plain.method, plain.target, read, headers=plain.headers)
 
 
-def changed_by(ops: Iterable[Op]) -> list[Name]:
-    return [(op.collection, op.id, op.sort) for op in ops if op.action != "check"]
+def changed_by(ops: Iterable[Op]) -> list[Scope]:
+    """A deletion can cascade to any document with its id."""
+    return [op.id if op.action == "delete" else (op.collection, op.id, op.sort) for op in ops if op.action != "check"]
 
 
 def _written(reply: Reply, id: str, sort: str | None, document: Json | None, codec: Codec[T]) -> Written[T]:
@@ -180,6 +181,8 @@ def transact(ops: Sequence[Op]) -> Request[list[Written[Any]]]:
 def snapshot(refs: Sequence[Ref]) -> Request[list[Document[Json] | None]]:
     if any(ref._fields is not None for ref in refs):
         raise InvalidRequest("a snapshot reads whole documents; `fields` needs batch_get")
+    if any(ref._expand for ref in refs):
+        raise InvalidRequest("a snapshot reads only the documents that it names; `expand` needs batch_get")
     ops = [encoded(collection=ref.collection, id=ref.id, sort=ref.sort, get=True, **{"if": ref._where}) for ref in refs]
 
     def read(reply: Reply) -> list[Document[Json] | None]:

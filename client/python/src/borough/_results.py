@@ -8,11 +8,12 @@ from functools import cached_property
 from typing import Any, Generic, TypeVar, cast
 
 from ._codec import Codec
-from ._errors import BodyDropped
+from ._errors import BodyDropped, InvalidRequest
 from ._json import Json, expect
 from ._wire import Key, read_etag, read_time
 
 T = TypeVar("T")
+M = TypeVar("M")
 
 
 @dataclass(frozen=True)
@@ -39,9 +40,32 @@ class Document(Item[T]):
 
     etag: str
     expires: datetime | None = None
-    """Only `get` reports it."""
+    """Only a `get` without `expand` reports it."""
     refresh: bool = False
     """With `refresh_ahead`: this reader was chosen to write a new version."""
+    expanded: Json = field(default_factory=dict, repr=False, compare=False)
+    """For each reference in `expand`: its target, `None` without one, or a list of those for an array."""
+
+    def target(self, reference: str, model: type[M]) -> M | None:
+        """The document that an expanded reference names, as an instance of `model`."""
+        if isinstance(found := self._found(reference), list):
+            raise InvalidRequest(f"reference {reference!r} of {self.id!r} holds an array; call `targets`")
+        return self.targets(reference, model)[0] if found is not None else None
+
+    def targets(self, reference: str, model: type[M]) -> list[M | None]:
+        """The documents that an expanded array names, in its order. A field that is null or missing has none."""
+        found, codec = self._found(reference), Codec(model)
+        documents = [] if found is None else found if isinstance(found, list) else [found]
+        return [None if one is None else codec.decode(one, str(one.get("id", reference))) for one in documents]
+
+    def _found(self, reference: str) -> Any:
+        if reference not in self.expanded:
+            raise InvalidRequest(f"reference {reference!r} was not loaded; name it in `expand`")
+        return self.expanded[reference]
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        # A document that release 0.5 has pickled lacks `expanded`.
+        vars(self).update({"expanded": {}, **state})
 
 
 @dataclass(frozen=True)
@@ -147,11 +171,14 @@ def change_fields(event: Json, codec: Codec[Any]) -> dict[str, Any]:
 
 
 def read_document(item: Json) -> Document[Json]:
-    return Document(expect(str, item["id"]), item.get("sort"), expect(dict, item["document"]), read_etag(item["etag"]))
+    id, data, etag = expect(str, item["id"]), expect(dict, item["document"]), read_etag(item["etag"])
+    return Document(id, item.get("sort"), data, etag, expanded=expect(dict, item.get("expanded", {})))
 
 
 def typed(document: Document[Json], codec: Codec[T]) -> Document[T]:
     data: Any = codec.decode(document.data, document.id)
     if data is document.data:
         return cast("Document[T]", document)
-    return Document(document.id, document.sort, data, document.etag, document.expires, document.refresh)
+    return Document(
+        document.id, document.sort, data, document.etag, document.expires, document.refresh, document.expanded
+    )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta, timezone
 from typing import Literal
 from urllib.parse import quote, urlencode
@@ -17,6 +17,8 @@ Duration = float | timedelta
 """A number counts seconds."""
 Ttl = Duration | Literal["none"]
 """`"none"` removes the expiry time, whatever the collection's default is."""
+Expand = Mapping[str, bool | Sequence[str]]
+"""For the name of each reference to load: `True` for whole documents, or the field paths to return."""
 
 ELEMENTS_MAX = 1000
 """In one list of an edit."""
@@ -85,6 +87,17 @@ def names(fields: Iterable[str] | None) -> list[str] | None:
     if isinstance(fields, str):
         raise InvalidRequest("`fields` takes a list of field paths, not one string")
     return None if fields is None else list(fields)
+
+
+def expansions(expand: Expand | None) -> Expand | None:
+    """A copy without the references that are `False`, or `None` if that leaves none."""
+    if expand is None:
+        return None
+    if not isinstance(expand, Mapping) or any(
+        isinstance(fields, str) or not isinstance(fields, (bool, Sequence)) for fields in expand.values()
+    ):
+        raise InvalidRequest('`expand` takes a mapping such as {"ticket": True, "author": ["name"]}')
+    return {name: fields is True or list(fields) for name, fields in expand.items() if fields is not False} or None
 
 
 def header_name(name: str) -> str:

@@ -17,7 +17,7 @@ from .._filters import OrderBy, Where, condition_text, filter_text, order_text
 from .._json import ExactFloat, Json, encoded, expect, join, lossless, parser
 from .._ops import Changes, Edits, Numbers, Op, Ops, Ref
 from .._results import Document, Item, Size, Written, typed
-from .._wire import Duration, Key, Ttl
+from .._wire import Duration, Expand, Key, Ttl
 from .many import PAGE_SIZE, Many
 from .pages import AsyncListing, AsyncPages, AsyncQuery, Paging
 from .partition import AsyncPartition
@@ -41,6 +41,7 @@ class AsyncCollection(Generic[T]):
     Common arguments:
         timeout: The deadline of the call, including its retries.
         max_stale: Lets any replica that is at most this stale serve the read, and for `get` the client's cache.
+        expand: Also loads the targets of these references, into each document's `expanded`.
         idempotency_key: Repeating the write with this key returns the first result and changes nothing.
         if_match: Writes only at this ETag, or with `"*"`, only if the document exists.
         partition: Only the items of this id. `None` means every id, and logs a warning.
@@ -59,17 +60,20 @@ class AsyncCollection(Generic[T]):
         """The items of one id in a sorted collection. A missing id raises `InvalidRequest`."""
         return AsyncPartition(self, id)
 
-    def ref(self, key: Key, *, fields: Iterable[str] | None = None, where: Where | None = None) -> Ref:
-        """Names a document for the client's `batch_get`, which takes `fields`, or `snapshot`, which takes `where`."""
+    def ref(
+        self, key: Key, *, fields: Iterable[str] | None = None, expand: Expand | None = None, where: Where | None = None
+    ) -> Ref:
+        """Names a document for the client's `batch_get`, with `fields` and `expand`, or `snapshot`, with `where`."""
         codec = self._codec if fields is None else PLAIN
         condition = condition_text(where)
         self._codec.warn_of_text(where)
-        return Ref(self.name, *wire.split(key), wire.names(fields), condition, codec)
+        return Ref(self.name, *wire.split(key), wire.names(fields), condition, codec, wire.expansions(expand))
 
     async def get(
         self,
         key: Key,
         *,
+        expand: Expand | None = None,
         max_stale: Duration | None = None,
         refresh_ahead: Duration | None = None,
         timeout: Duration | None = None,
@@ -77,7 +81,13 @@ class AsyncCollection(Generic[T]):
         """Reads a document. `None` means that Borough itself says there is none.
 
         Once the document expires within `refresh_ahead`, one reader gets it with `refresh` set.
+        With `expand`, it neither uses nor fills the client's cache.
         """
+        if wire.expansions(expand):
+            if refresh_ahead is not None:
+                raise errors.InvalidRequest("`refresh_ahead` cannot be combined with `expand`")
+            # Unlike a URL, the body of a batch can name any field.
+            return (await self.batch_get([key], expand=expand, max_stale=max_stale, timeout=timeout))[0]
         sender, cache = self._sender, self._sender.settings.cache
         # The cache does not know what a session has seen, and only the cluster can choose the reader that refreshes.
         if cache and max_stale is not None and sender.session is None and refresh_ahead is None:
@@ -102,12 +112,17 @@ class AsyncCollection(Generic[T]):
             return None
 
     async def batch_get(
-        self, keys: Iterable[Key], *, max_stale: Duration | None = None, timeout: Duration | None = None
+        self,
+        keys: Iterable[Key],
+        *,
+        expand: Expand | None = None,
+        max_stale: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> builtins.list[Document[T] | None]:
         """Reads any number of documents, in the order given."""
         if isinstance(keys, str):
             raise errors.InvalidRequest("batch_get takes a list of keys, not one string")
-        return await self._sender.batch_get([self.ref(key) for key in keys], max_stale, timeout)
+        return await self._sender.batch_get([self.ref(key, expand=expand) for key in keys], max_stale, timeout)
 
     async def create(
         self,
@@ -331,6 +346,7 @@ class AsyncCollection(Generic[T]):
         where: Where | None = None,
         *,
         order_by: OrderBy | None = None,
+        expand: Expand | None = None,
         partition: str | None = OMITTED,
         start: str | None = None,
         end: str | None = None,
@@ -351,7 +367,8 @@ class AsyncCollection(Generic[T]):
         paging = Paging(self._sender, self._path(partition), limit, page_size, wire.freshness(max_stale), timeout)
         members = encoded(filter=filter_text(where), orderBy=order_text(order_by), skip=skip, scan=scan, strict=strict)
         self._codec.warn_of_text(where, order_by)
-        return AsyncQuery(paging, members | encoded(start=start, end=end), self._codec)
+        members |= encoded(start=start, end=end, expand=wire.expansions(expand))
+        return AsyncQuery(paging, members, self._codec)
 
     def list(
         self,
@@ -418,6 +435,7 @@ class AsyncCollection(Generic[T]):
     ) -> builtins.list[Group]:
         """Computes the values of `select` for each group of matches, in the groups' order. Without `group_by`, one.
 
+        A path such as `.tags[]` in `group_by` counts a document once for each distinct element.
         It needs an index as `query` does. Fractions are exact only if the client has `decimals=True`. A sum or
         an average that skips values of a model's `Decimal` field raises `InvalidRequest`. For others, see `skipped`.
         """

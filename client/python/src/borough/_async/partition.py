@@ -10,7 +10,7 @@ from .._aggregates import Aggregation, Group
 from .._filters import OrderBy, Where
 from .._ops import Changes, Edits, Numbers
 from .._results import Document, Item, Size, Written
-from .._wire import Duration, Ttl
+from .._wire import Duration, Expand, Ttl
 from .pages import AsyncPages, AsyncQuery
 from .runtime import Deferred
 
@@ -48,6 +48,7 @@ class _List(_Paged, total=False):
 
 class _Query(_Paged, total=False):
     order_by: OrderBy | None
+    expand: Expand | None
     skip: int | None
     scan: bool
     strict: bool
@@ -91,9 +92,14 @@ class AsyncPartition(Generic[T]):
         return self._id
 
     async def get(
-        self, sort: str, *, refresh_ahead: Duration | None = None, **options: Unpack[_Read]
+        self,
+        sort: str,
+        *,
+        expand: Expand | None = None,
+        refresh_ahead: Duration | None = None,
+        **options: Unpack[_Read],
     ) -> Document[T] | None:
-        return await self._collection.get((self._id, sort), refresh_ahead=refresh_ahead, **options)
+        return await self._collection.get((self._id, sort), expand=expand, refresh_ahead=refresh_ahead, **options)
 
     async def put(self, sort: str, value: T, *, if_absent: bool = False, **options: Unpack[_Write]) -> Written[T]:
         return await self._collection.put((self._id, sort), value, if_absent=if_absent, **options)

@@ -123,7 +123,7 @@ class Query(Pages[Document[T]]):
 
     def count(self) -> int:
         """The number of matches, whatever `skip` and `limit` are. It can read about 100,000 rows."""
-        members = {name: value for name, value in self._members.items() if name != "skip"}
+        members = {name: value for name, value in self._members.items() if name not in ("skip", "expand")}
         page = Query(self._paging, members, PLAIN).select()._fetch(None, 1, totalSize=True)
         return expect(int, page.total_size)
 

@@ -11,7 +11,7 @@ from .._aggregates import Aggregation, Group
 from .._filters import OrderBy, Where
 from .._ops import Changes, Edits, Numbers
 from .._results import Document, Item, Size, Written
-from .._wire import Duration, Ttl
+from .._wire import Duration, Expand, Ttl
 from .pages import Pages, Query
 from .runtime import Deferred
 
@@ -49,6 +49,7 @@ class _List(_Paged, total=False):
 
 class _Query(_Paged, total=False):
     order_by: OrderBy | None
+    expand: Expand | None
     skip: int | None
     scan: bool
     strict: bool
@@ -92,9 +93,14 @@ class Partition(Generic[T]):
         return self._id
 
     def get(
-        self, sort: str, *, refresh_ahead: Duration | None = None, **options: Unpack[_Read]
+        self,
+        sort: str,
+        *,
+        expand: Expand | None = None,
+        refresh_ahead: Duration | None = None,
+        **options: Unpack[_Read],
     ) -> Document[T] | None:
-        return self._collection.get((self._id, sort), refresh_ahead=refresh_ahead, **options)
+        return self._collection.get((self._id, sort), expand=expand, refresh_ahead=refresh_ahead, **options)
 
     def put(self, sort: str, value: T, *, if_absent: bool = False, **options: Unpack[_Write]) -> Written[T]:
         return self._collection.put((self._id, sort), value, if_absent=if_absent, **options)
