@@ -92,9 +92,11 @@ def check(example: Example, folder: Path, router: str) -> bool:
 def reset(router: str) -> None:
     """Leaves only an empty `users`, as in a new cluster. That is much faster than starting one."""
     admin = f"{router}/admin/v1"
+    # A collection cannot be deleted while another refers to it.
+    references = [f"collections/{item['name']}/references" for item in call(f"{admin}/collections").json()["items"]]
     responses = [
         call(f"{admin}/{kind}/{item['name']}", "DELETE")
-        for kind in ("subscriptions", "collections")
+        for kind in ("subscriptions", *references, "collections")
         for item in call(f"{admin}/{kind}").json()["items"]
     ]
     for response in [*responses, call(f"{admin}/collections/users", "PUT", {})]:

@@ -144,7 +144,14 @@ impl Dev {
         for subscription in admin.subscriptions().await? {
             admin.delete_subscription(&subscription.name).await?;
         }
-        for collection in admin.collections().await? {
+        let collections = admin.collections().await?;
+        // A collection cannot be deleted while another refers to it.
+        for collection in &collections {
+            for reference in admin.references(&collection.name).await? {
+                admin.delete_reference(&collection.name, &reference.name).await?;
+            }
+        }
+        for collection in collections {
             admin.delete_collection(&collection.name).await?;
         }
         http.create_collection("users", &json!({})).await
