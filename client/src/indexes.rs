@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::request::encode;
 use crate::transport::rest::{Outgoing, segment};
 
-const POLL_EVERY: Duration = Duration::from_millis(200);
+pub(crate) const POLL_EVERY: Duration = Duration::from_millis(200);
 
 impl Admin {
     /// Creates an index unless it exists. It is built in the background by [`Index::operation`].

@@ -60,6 +60,7 @@ mod many;
 mod optimistic;
 mod partition;
 mod query;
+mod references;
 mod request;
 mod search;
 mod session;

@@ -40,7 +40,7 @@ pub(super) fn classify(call: &Call, out: &Outgoing, endpoint: &Endpoint, answer:
     };
     let kind = problem.problem_type();
     let missing_data = matches!(kind, Some(ProblemType::DocumentNotFound | ProblemType::CollectionNotFound));
-    let missing_named = matches!(problem.field.as_deref(), Some("index" | "subscription"));
+    let missing_named = matches!(problem.field.as_deref(), Some("index" | "reference" | "subscription"));
     let missing_other = problem.status == 404 && !missing_data && !missing_named;
     // A wrong prefix such as `/v1` can turn a request into a valid one for another collection.
     if missing_other || endpoint.has_prefix {

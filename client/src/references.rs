@@ -1,0 +1,82 @@
+//! Creating, listing and deleting references.
+
+use borough_proto::error::Outcome;
+use borough_proto::http_api::{Reference, ReferenceDefinition, ReferenceList};
+use http::Method;
+
+use crate::admin::{Admin, collection_target};
+use crate::error::{Error, Result};
+use crate::indexes::POLL_EVERY;
+use crate::request::encode;
+use crate::transport::rest::{Outgoing, segment};
+
+impl Admin {
+    /// Creates a reference unless it exists. With `on_delete`, it is enforced once [`Reference::operation`] has checked
+    /// the existing documents.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] when it cannot be enforced; [`Error::Conflict`] when the name has another definition, or a
+    /// node is too old.
+    pub async fn create_reference(
+        &self,
+        collection: &str,
+        name: &str,
+        definition: &ReferenceDefinition,
+    ) -> Result<Reference> {
+        let (operation, target) = reference_target("create", collection, name)?;
+        let out = Outgoing::write(Method::PUT, target).repeatable().json(encode(&operation, definition)?);
+        self.typed(operation, out, Outcome::Applied).await
+    }
+
+    /// A reference and its state.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], or when the request fails or times out.
+    pub async fn reference(&self, collection: &str, name: &str) -> Result<Reference> {
+        let (operation, target) = reference_target("get", collection, name)?;
+        self.typed(operation, Outgoing::read(Method::GET, target), Outcome::NotApplied).await
+    }
+
+    /// Waits until the existing documents have been checked. There is no overall timeout, and a check waits as long as
+    /// documents name a missing target.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] when the check is cancelled.
+    pub async fn wait_for_reference(&self, collection: &str, name: &str) -> Result<()> {
+        while self.reference(collection, name).await?.is_checking() {
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+        Ok(())
+    }
+
+    /// The references that a collection declares, oldest first.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] with status 404 from a router before release 0.6, or when the request fails or times out.
+    pub async fn references(&self, collection: &str) -> Result<Vec<Reference>> {
+        let operation = format!("list references of {collection}");
+        let out = Outgoing::read(Method::GET, collection_target(&operation, collection)? + "/references");
+        Ok(self.typed::<ReferenceList>(operation, out, Outcome::NotApplied).await?.items)
+    }
+
+    /// Deletes a reference. Returns whether it existed.
+    ///
+    /// # Errors
+    /// When the request fails or times out.
+    pub async fn delete_reference(&self, collection: &str, name: &str) -> Result<bool> {
+        let (operation, target) = reference_target("delete", collection, name)?;
+        match self.send(operation, Outgoing::write(Method::DELETE, target).repeatable()).await {
+            Ok(_) => Ok(true),
+            Err(Error::NotFound(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The call's name for errors, and its path.
+fn reference_target(verb: &str, collection: &str, name: &str) -> Result<(String, String)> {
+    let operation = format!("{verb} reference {name} of {collection}");
+    let target =
+        format!("{}/references/{}", collection_target(&operation, collection)?, segment(&operation, name)?);
+    Ok((operation, target))
+}
