@@ -13,6 +13,7 @@ pub(crate) mod help;
 mod indexes;
 mod migrate;
 mod operations;
+mod references;
 mod security;
 mod serve;
 mod service;
@@ -38,6 +39,7 @@ pub use diagnose::{DoctorArgs, EventsArgs, HotArgs};
 pub use generate::{GenerateCommand, Service};
 pub use indexes::{CountArgs, CreateIndexArgs, IndexCommand, QueryArgs};
 pub use migrate::{MigrateCommand, MigrationArgs};
+pub use references::{CreateReferenceArgs, ReferenceCommand};
 pub use security::{AuthCommand, CertCommand, CertDir, CertFiles, CreateTokenArgs, IssueArgs, TokenCommand};
 pub(crate) use serve::{CERTIFICATE_DAYS, DATA_DIR};
 pub use serve::{InviteArgs, ServeArgs};
@@ -123,10 +125,11 @@ pub enum Command {
     /// Changes nothing. Each finding says what is wrong and how to fix it. Exits with 1 if there is an error;
     /// warnings do not count.
     Doctor(DoctorArgs),
-    /// Make collections, indexes and subscriptions match a file
+    /// Make collections, indexes, references and subscriptions match a file
     ///
-    /// The file has the members of the admin API under `collections.NAME`, `collections.NAME.indexes.NAME` and
-    /// `subscriptions.NAME`. The command prints the difference, applies it and waits until the indexes are ready.
+    /// The file has the members of the admin API under `collections.NAME`, `collections.NAME.indexes.NAME`,
+    /// `collections.NAME.references.NAME` and `subscriptions.NAME`. The command prints the difference, applies it and
+    /// waits until the indexes are ready and the references are checked.
     /// An option that the file leaves out keeps its value, and `false` removes it. Collections are never deleted.
     Apply(ApplyArgs),
     /// Create, inspect and delete collections
@@ -135,6 +138,9 @@ pub enum Command {
     /// Create, list and delete indexes
     #[command(subcommand, after_help = "Example:\n  borough index list users")]
     Index(IndexCommand),
+    /// Create, list and delete references between collections
+    #[command(subcommand, after_help = "Example:\n  borough reference list comments")]
+    Reference(ReferenceCommand),
     /// Manage subscriptions, which share a collection's changes among workers
     #[command(subcommand, after_help = "Example:\n  borough subscription show mailer")]
     Subscription(SubscriptionCommand),
@@ -515,7 +521,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 104, "a command was added or lost");
+        assert_eq!(count, 108, "a command was added or lost");
     }
 
     #[test]
@@ -614,6 +620,7 @@ mod tests {
             "borough bench --seconds 10 --connections 64 --mix get=95,put=5 --value-bytes 300 --keys 10000 --json",
             "borough bench --rate 500 --zipf 0.99 --collection c --router http://r,http://s --token t",
             "borough get users -1",
+            "borough reference create comments author --field author --to members --on-delete unset --wait",
         ] {
             if let Err(error) = Cli::try_parse_from(line.split(' ')) {
                 panic!("{line}: {error}");
@@ -628,6 +635,7 @@ mod tests {
             "borough cluster init --node a:1 --start-small --shards 1",
             "borough dev --shards 1 --start-small",
             "borough bench --seconds 0",
+            "borough reference create comments author --field author --to members --on-delete null",
             "borough bench --collection c --requests f.json",
         ] {
             let error = Cli::try_parse_from(line.split(' ')).unwrap_err();

@@ -32,6 +32,7 @@ pub mod migrate;
 pub mod operations;
 pub mod pid1;
 pub mod query;
+pub mod references;
 pub(crate) mod repair_time;
 pub mod rollback;
 pub mod sink;

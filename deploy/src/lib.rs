@@ -31,8 +31,8 @@ pub use borough_launch::{local_cluster, process};
 use cli::{Cli, ClusterCommand, Command};
 use commands::{
     aggregate, apply, backup, bench, cert, check, cluster, collections, dev, doctor, documents, events,
-    generate, hot_keys, import, indexes, operations, pid1, query, rollback, sink, status, subscriptions,
-    tokens, watch,
+    generate, hot_keys, import, indexes, operations, pid1, query, references, rollback, sink, status,
+    subscriptions, tokens, watch,
 };
 use exit::Failure;
 use service::{open_files, reload, serve, telemetry};
@@ -191,6 +191,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Apply(args) => failing(apply::run(args)),
         Command::Collection(command) => failing(collections::run(command)),
         Command::Index(command) => failing(indexes::run(command)),
+        Command::Reference(command) => failing(references::run(command)),
         Command::Subscription(command) => failing(subscriptions::run(command)),
         Command::Query(args) => failing(query::run(args)),
         Command::Count(args) => failing(documents::count(args)),

@@ -15,7 +15,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
         "Read and write documents",
         &["get", "put", "patch", "update", "delete", "delete-all", "list", "query", "count", "aggregate"],
     ),
-    ("Define collections", &["apply", "collection", "index"]),
+    ("Define collections", &["apply", "collection", "index", "reference"]),
     ("Follow changes and run jobs", &["watch", "subscription", "sink"]),
     ("Move data in and out", &["import", "export", "migrate"]),
     ("Operate a cluster", &["cluster", "doctor", "bench", "settings"]),
