@@ -179,15 +179,15 @@ fn column(text: &str) -> Result<(String, ColumnType), &'static str> {
 /// Write a collection, or all collections, to standard output
 ///
 /// By default each line is one document, with its key added if the document lacks it. That form omits expiry times,
-/// collection options and indexes. To keep them use --full or --all, which `borough import` restores exactly. No export
-/// contains subscriptions.
+/// collection options, indexes and references. To keep them use --full or --all, which `borough import` restores
+/// exactly. No export contains subscriptions.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  borough export posts --full > posts.export")]
 pub struct ExportArgs {
     /// Collection to export
     #[arg(required_unless_present = "all")]
     pub collection: Option<String>,
-    /// Include keys, exact bytes, expiry times, collection options and index definitions
+    /// Include keys, exact bytes, expiry times, collection options, indexes and references
     #[arg(long, conflicts_with_all = ["id", "sort"])]
     pub full: bool,
     /// Export every collection; implies --full

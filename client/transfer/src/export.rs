@@ -17,7 +17,7 @@ mod output;
 mod plain;
 
 pub use census::Census;
-use format::{Line, NamedIndex};
+use format::{Line, NamedIndex, References};
 use output::Output;
 pub use plain::one_line;
 
@@ -57,6 +57,29 @@ fn pages(client: &Client, collection: &str, args: &ExportArgs) -> Listing<Json> 
     if args.stale { pages.max_stale(Duration::MAX) } else { pages }
 }
 
+/// A collection of a full export.
+struct Section<'a> {
+    details: &'a CollectionDetails,
+    indexes: Vec<NamedIndex>,
+    references: References,
+}
+
+/// An import into collections whose references are already enforced then has to send few rows twice.
+fn targets_first(mut left: Vec<Section<'_>>) -> Vec<Section<'_>> {
+    let mut ordered = Vec::new();
+    while !left.is_empty() {
+        let is_left = |name: &str| left.iter().any(|section| section.details.base.name == name);
+        let is_free = |section: &Section<'_>| {
+            let mut enforced = section.references.values().filter(|reference| reference.on_delete.is_some());
+            enforced.all(|reference| reference.to == section.details.base.name || !is_left(&reference.to))
+        };
+        // A cycle can start anywhere.
+        let next = left.iter().position(is_free).unwrap_or_default();
+        ordered.push(left.remove(next));
+    }
+    ordered
+}
+
 async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Result<()> {
     let census = Census::take(&client.admin()).await;
     let collections = match &args.collection {
@@ -76,14 +99,16 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
         anyhow::bail!(borough_proto::standby::NO_COPY);
     }
     // The census would be out of date after a long export of an earlier collection.
-    let mut all_indexes = Vec::new();
+    let mut sections = Vec::new();
     for details in &collections {
-        all_indexes.push(indexes(client, details, &census).await?);
+        let indexes = indexes(client, details, &census).await?;
+        let references = references(client, &details.base.name, &census).await?;
+        sections.push(Section { details, indexes, references });
     }
     let mut write = |line: Line| out.line(&serde_json::to_string(&line)?);
     write(Line::BoroughExport { version: format::VERSION, all: args.all })?;
     let mut documents = 0;
-    for (details, indexes) in collections.iter().zip(all_indexes) {
+    for Section { details, indexes, references } in targets_first(sections) {
         let CollectionDetails { base: collection, changes, .. } = details;
         write(Line::Collection {
             name: collection.name.clone(),
@@ -92,6 +117,7 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
             quotas: format::Quotas::of(details),
             rules: details.rules.clone(),
             indexes,
+            references,
         })?;
         let mut records = pages(client, &collection.name, args).deadline(PAGE_DEADLINE).records();
         while let Some(record) = records.try_next().await.map_err(explain)? {
@@ -122,6 +148,17 @@ async fn indexes(client: &Client, details: &CollectionDetails, census: &Census) 
         .into_iter()
         .map(|index| NamedIndex { definition: index.definition(), name: index.name })
         .collect())
+}
+
+async fn references(client: &Client, collection: &str, census: &Census) -> Result<References> {
+    let references = census.references(&client.admin(), collection).await?;
+    for reference in references.iter().filter(|reference| reference.is_checking()) {
+        say(&format!(
+            "warning: reference {} of {collection} is not enforced yet; documents that block its check will block it after an import too",
+            reference.name
+        ));
+    }
+    Ok(references.iter().map(|reference| (reference.name.clone(), reference.definition())).collect())
 }
 
 /// Whether a router rejected a request because its version has no `full=true` and no `restore`.

@@ -1,8 +1,8 @@
 //! `borough import`: loads a file in parallel requests, in bounded memory, and can resume.
 //!
 //! A blocking thread [`read`]s the input into windows of [`rows`]. The [`pump`] splits each window into [`requests`] and
-//! [`send`]s them, in the order that [`unique`] values need. The [`report`] counts the results and saves the
-//! [`progress`].
+//! [`send`]s them, in the order that [`unique`] values need. Rows that come before their targets are [`deferred`].
+//! The [`report`] counts the results and saves the [`progress`].
 //!
 //! Every format is streamed, so an array or a gzip file of 1 GiB takes less than 400 MiB of memory.
 
@@ -26,10 +26,12 @@ use crate::stdio::{print, say};
 mod advice;
 pub(crate) mod collections;
 mod compare;
+mod deferred;
 mod indexes;
 mod progress;
 mod pump;
 mod read;
+mod references;
 mod report;
 pub(crate) mod requests;
 pub(crate) mod rows;
@@ -91,7 +93,7 @@ pub async fn run(args: ImportArgs, stop: CancellationToken) -> Result<()> {
     let resumable = result.is_err();
     if result.is_ok() {
         let findings = reader.await.context("the reader thread failed")?;
-        let conclude = conclude(&client, &args, findings, &report);
+        let conclude = Box::pin(conclude(&client, &args, findings, &report));
         result = stop.run_until_cancelled(conclude).await.context("interrupted").flatten();
     }
     report.finish(result, resumable)
@@ -113,13 +115,16 @@ async fn conclude(client: &Client, args: &ImportArgs, findings: Findings, report
                     report.note(&note);
                 }
             }
-            indexes::restore(&client.admin(), args, &findings.indexes, report).await
+            // Created first, so that a build that needs an operator does not keep them out.
+            let checks = references::restore(&client.admin(), args, &findings.references, report).await?;
+            indexes::restore(&client.admin(), args, &findings.indexes, report).await?;
+            references::wait(&client.admin(), checks, report).await
         }
         Err(error) if findings.sorted_export == Resemblance::RepeatedId => {
             Err(anyhow!("{error:#}. {}", advice::after_repeated_id(args, target)))
         }
         Err(error) if findings.full_export && !args.dry_run && !args.verify => {
-            Err(anyhow!("{error:#}; the export's indexes, rules and quotas were not created"))
+            Err(anyhow!("{error:#}; the export's references, indexes, rules and quotas were not created"))
         }
         Err(error) => Err(error),
     }

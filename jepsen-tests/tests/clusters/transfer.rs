@@ -13,6 +13,7 @@ use serde_json::json;
 
 mod indexes;
 mod memory;
+mod references;
 mod round_trip;
 mod servers;
 mod upgrade;
@@ -64,6 +65,7 @@ async fn export_and_import() -> Result<()> {
     cases.run("unique values go as if rows were written one by one", indexes::input_order(&http)).await;
     cases.run("a token without `admin` hands unique values over", indexes::without_admin(&cluster)).await;
     cases.run("generated ids survive a rerun", generated_ids(&http)).await;
+    cases.run("references are restored, and rows come in any order", references::any_order(&http)).await;
     cases.finish()
 }
 

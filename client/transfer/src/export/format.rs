@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use borough_proto::http_api::{
     ChangeOptions, Collection, CollectionDetails, CollectionOptions, IndexDefinition, Record,
+    ReferenceDefinition,
 };
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +18,8 @@ pub const VERSION: u64 = 1;
 
 /// Conditions by name.
 pub type Rules = BTreeMap<String, String>;
+/// Definitions by name.
+pub type References = BTreeMap<String, ReferenceDefinition>;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -38,6 +41,8 @@ pub enum Line {
         /// Oldest first, because the oldest index that fits serves a query.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         indexes: Vec<NamedIndex>,
+        #[serde(default, skip_serializing_if = "References::is_empty")]
+        references: References,
     },
     Record(Record),
     End {

@@ -4,13 +4,15 @@ use borough_client::{Client, Error};
 
 use super::format::Quotas;
 
-/// The options and indexes that a plain export of `name` omits, as phrases. "Any" marks what could not be checked.
+/// The options, indexes and references that a plain export of `name` omits, as phrases. "Any" marks what could not be checked.
 pub async fn settings(client: &Client, name: &str) -> Vec<String> {
     let found = match client.admin().describe_collection(name).await {
         Ok(Some(found)) => found,
         Ok(None) => return Vec::new(),
         // Reading them needs the `admin` right, which a plain export does not.
-        Err(_) => return vec!["any collection options".to_owned(), "any indexes".to_owned()],
+        Err(_) => {
+            return ["any collection options", "any indexes", "any references"].map(str::to_owned).into();
+        }
     };
     let mut omitted = Vec::new();
     if found.base.sort_key || found.base.default_ttl.is_some() || found.base.require_preconditions {
@@ -34,6 +36,11 @@ pub async fn settings(client: &Client, name: &str) -> Vec<String> {
         Ok(1) => omitted.push("1 index".to_owned()),
         Ok(count) => omitted.push(format!("{count} indexes")),
         Err(_) => omitted.push("any indexes".to_owned()),
+    }
+    match client.admin().references(name).await.map_or(0, |references| references.len()) {
+        0 => {}
+        1 => omitted.push("1 reference".to_owned()),
+        count => omitted.push(format!("{count} references")),
     }
     omitted
 }
@@ -91,7 +98,7 @@ mod tests {
     #[tokio::test]
     async fn a_read_only_token_is_told_what_may_be_missing() {
         let client = serve(Router::new(), ProblemType::Forbidden).await;
-        assert_eq!(settings(&client, "c").await, ["any collection options", "any indexes"]);
+        assert_eq!(settings(&client, "c").await, ["any collection options", "any indexes", "any references"]);
         assert_eq!(subscriptions(&client, Some("c")).await, None);
     }
 

@@ -54,17 +54,14 @@ pub async fn restore(
     Ok(())
 }
 
-async fn wait(admin: &Admin, operation: &str) -> Result<()> {
+pub async fn wait(admin: &Admin, operation: &str) -> Result<()> {
     let (mut bytes, mut progressed) = (0, Instant::now());
     loop {
         let build = admin.operation(operation).await?;
         match (build.state.as_str(), build.waits) {
             ("done", _) => return Ok(()),
             ("running", Some(reason)) if build.bytes_done == bytes => {
-                ensure!(
-                    progressed.elapsed() < BLOCKED_MAX,
-                    "its build continues once this is resolved: {reason}"
-                );
+                ensure!(progressed.elapsed() < BLOCKED_MAX, "it continues once this is resolved: {reason}");
             }
             ("running", _) => (bytes, progressed) = (build.bytes_done, Instant::now()),
             (state, _) => bail!("operation {operation} is {state}"),

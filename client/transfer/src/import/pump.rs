@@ -1,7 +1,7 @@
 //! Keeps requests in flight, within limits on their number and bytes.
 //!
 //! Two rows with the same key are never in flight together, so the result is that of writing them in input order.
-//! [`Order`] does the same for unique values.
+//! [`Order`] does the same for unique values. Only a row that comes before its target is [`Deferred`].
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -14,8 +14,9 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::deferred::Deferred;
 use super::report::Report;
-use super::rows::{Destination, Document, RowWindow, Status};
+use super::rows::{Batch, Destination, Document, RowWindow, Status};
 use super::send::Sender;
 use super::unique::Order;
 use super::{collections, requests, schema};
@@ -60,6 +61,7 @@ async fn pump(
     // Once set, nothing new is sent, but requests in flight still count.
     let mut failure = None;
     let (mut input_ended, mut warned_of_race) = (false, false);
+    let mut deferred = Deferred::default();
     let mut save = tokio::time::interval(SAVE_EVERY);
     loop {
         if failure.is_none() {
@@ -75,7 +77,13 @@ async fn pump(
             });
         }
         if in_flight.is_empty() && (failure.is_some() || input_ended) {
-            return failure.map_or(Ok(()), Err);
+            if failure.is_none() {
+                (queue.held, queue.is_repeating) = (deferred.next_window()?, true);
+            }
+            if failure.is_some() || queue.held.is_none() {
+                return failure.map_or(Ok(()), Err);
+            }
+            continue;
         }
         tokio::select! {
             window = windows.recv(), if failure.is_none() && !input_ended && queue.wants_window() => {
@@ -96,7 +104,14 @@ async fn pump(
                 {
                     report.note(RACE_WARNING);
                 }
-                report.request(&destination.name, results)?;
+                let mut finished = Vec::new();
+                for (document, status) in results {
+                    if let Some(earlier) = deferred.supersede(&document, &status, args.if_absent) {
+                        report.row(earlier, if args.if_absent { Status::Kept } else { Status::Replaced })?;
+                    }
+                    finished.extend(deferred.settle(&destination, document, status)?);
+                }
+                report.request(&destination.name, finished)?;
                 failure = result.err().or(failure);
             }
             _ = save.tick() => report.save(),
@@ -104,8 +119,6 @@ async fn pump(
         }
     }
 }
-
-type Batch = (Arc<Destination>, Vec<Document>);
 
 #[derive(Default)]
 struct Queue {
@@ -118,6 +131,8 @@ struct Queue {
     /// Hashes of the keys that are ready or in flight.
     keys: HashSet<u64>,
     bytes_in_flight: usize,
+    /// Whether the windows are those of deferred rows, whose collections are already prepared.
+    is_repeating: bool,
 }
 
 impl Queue {
@@ -141,7 +156,10 @@ impl Queue {
         };
         let Some((destination, documents)) = self.held.take_if(may_start) else { return Ok(()) };
         if self.destination.as_ref() != Some(&destination) {
-            collections::prepare(client, args, &destination).await?.iter().for_each(|note| report.note(note));
+            if !self.is_repeating {
+                let note = collections::prepare(client, args, &destination).await?;
+                note.iter().for_each(|note| report.note(note));
+            }
             self.order = if args.verify || is_sequential(args) {
                 Order::default()
             } else {

@@ -11,7 +11,7 @@ use borough_proto::limits::DOCUMENT_BYTES_MAX;
 
 use super::schema::Schema;
 use crate::cli::{Format, ImportArgs};
-use crate::export::format::{NamedIndex, Quotas, Rules};
+use crate::export::format::{NamedIndex, Quotas, References, Rules};
 
 mod columns;
 mod csv;
@@ -47,9 +47,10 @@ pub struct Findings {
     pub full_export: bool,
     /// A full export's indexes, each with the name of its collection.
     pub indexes: Vec<(String, NamedIndex)>,
-    /// Likewise, its quotas and rules.
+    /// Likewise, its quotas, rules and references.
     pub quotas: Vec<(String, Quotas)>,
     pub rules: Vec<(String, Rules)>,
+    pub references: Vec<(String, References)>,
 }
 
 /// Reads `input` to its end, or until the windows' receiver is gone.

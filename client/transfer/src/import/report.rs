@@ -13,6 +13,9 @@ use crate::cli::ImportArgs;
 use crate::stdio::say;
 
 const ERRORS_SHOWN: u64 = 20;
+const DANGLING_ADVICE: &str = "note: some rows name a missing target. Import the targets, and then repeat this import. \
+    If rows refer to each other in a cycle, run `borough reference delete`, repeat this import, and create the \
+    reference again";
 
 pub struct Report<'a> {
     args: &'a ImportArgs,
@@ -21,6 +24,7 @@ pub struct Report<'a> {
     error_file: Option<BufWriter<File>>,
     started: Instant,
     save_failed: bool,
+    has_dangling: bool,
     /// Errors, documents written and their bytes, in this run only.
     errors: u64,
     written: u64,
@@ -45,6 +49,7 @@ impl<'a> Report<'a> {
             error_file,
             started,
             save_failed: false,
+            has_dangling: false,
             errors: 0,
             written: 0,
             bytes: 0,
@@ -61,6 +66,7 @@ impl<'a> Report<'a> {
     }
 
     pub fn row(&mut self, place: Place, status: Status) -> Result<()> {
+        self.has_dangling |= matches!(status, Status::Dangling(_));
         let progress = &mut self.progress;
         progress.done.insert(place.row);
         let (count, error) = match status {
@@ -71,7 +77,9 @@ impl<'a> Report<'a> {
             Status::Valid => (&mut progress.valid, None),
             Status::Missing(error) => (&mut progress.missing, Some(error)),
             Status::Different(error) => (&mut progress.different, Some(error)),
-            Status::Rejected(error) | Status::Taken(error) => (&mut progress.rejected, Some(error)),
+            Status::Rejected(error) | Status::Taken(error) | Status::Dangling(error) => {
+                (&mut progress.rejected, Some(error))
+            }
         };
         *count += 1;
         let Some(error) = error else { return Ok(()) };
@@ -90,7 +98,7 @@ impl<'a> Report<'a> {
     pub fn request(&mut self, collection: &str, results: Vec<(Document, Status)>) -> Result<()> {
         let mut stored = false;
         for (document, status) in results {
-            stored |= matches!(status, Status::Created | Status::Replaced | Status::Kept);
+            stored |= status.is_stored();
             if matches!(status, Status::Created | Status::Replaced) {
                 self.written += 1;
                 self.bytes += document.item.text().len() as u64 + 1;
@@ -123,6 +131,9 @@ impl<'a> Report<'a> {
                 None => "--errors FILE lists them all".to_owned(),
             };
             say(&format!("and {} ({hint})", counted(self.errors - ERRORS_SHOWN, "more error")));
+        }
+        if self.has_dangling {
+            say(DANGLING_ADVICE);
         }
         if self.args.generate_ids.is_some() && self.progress.replaced + self.progress.kept > 0 {
             say(&format!(

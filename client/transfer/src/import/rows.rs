@@ -5,9 +5,10 @@ use std::sync::Arc;
 use borough_client::Json;
 use borough_proto::http_api::{ChangeOptions, CollectionOptions};
 use indicatif::HumanCount;
+use serde::{Deserialize, Serialize};
 
 /// Where a row is in the input.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Place {
     /// From 0.
     pub row: u64,
@@ -16,14 +17,14 @@ pub struct Place {
 }
 
 /// A valid document with its key.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Item {
     pub id: String,
     pub sort: Option<String>,
     pub body: Body,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub enum Body {
     /// Gets the collection's default TTL.
     Plain(Json),
@@ -58,7 +59,7 @@ impl Item {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Document {
     pub place: Place,
     /// Hash of the collection name and the key.
@@ -76,6 +77,9 @@ pub struct Destination {
     pub restore: bool,
     pub indexes: Vec<crate::export::format::NamedIndex>,
 }
+
+/// Rows and where they go.
+pub type Batch = (Arc<Destination>, Vec<Document>);
 
 /// Consecutive rows for one collection. No key appears twice.
 #[derive(Debug, Default)]
@@ -102,6 +106,15 @@ pub enum Status {
     Rejected(String),
     /// Rejected because another document has one of its unique values.
     Taken(String),
+    /// Rejected because it names a missing target of an enforced reference.
+    Dangling(String),
+}
+
+impl Status {
+    /// Whether the collection now has a document with the row's key.
+    pub fn is_stored(&self) -> bool {
+        matches!(self, Self::Created | Self::Replaced | Self::Kept)
+    }
 }
 
 /// "1 row", "2,000 rows".

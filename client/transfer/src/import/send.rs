@@ -172,6 +172,11 @@ impl<'a> Sender<'a> {
                 task.status = Some(Status::Rejected(reason));
             }
             Err(error @ Error::Taken { .. }) => task.status = Some(Status::Taken(error.to_string())),
+            Err(error)
+                if error.problem().and_then(ProblemKind::of) == Some(ProblemKind::MISSING_REFERENCE) =>
+            {
+                task.status = Some(Status::Dangling(error.to_string()));
+            }
             Err(error) => {
                 let mistyped = error.problem().and_then(ProblemKind::of) == Some(ProblemKind::INDEX_VALUE);
                 let hint =

@@ -347,3 +347,15 @@ fn duplicate_keys_get_advice_that_fits_the_collection_and_the_format() {
     let warning = warnings(&export.repeat(2), "", Target::Unsorted);
     assert!(warning.contains("1 duplicate key") && !warning.contains("--sort"), "{warning}");
 }
+
+#[test]
+fn a_renamed_collection_still_refers_to_itself_and_to_other_targets() {
+    let export = r#"{"boroughExport":{"version":1,"all":false}}
+{"collection":{"name":"a","options":{},"references":{"own":{"field":"f","to":"a"},"other":{"field":"g","to":"b"}}}}
+{"end":{"collections":1,"documents":0}}
+"#;
+    let found = findings(export, &read::tests::arguments("c -")).0;
+    found.result.unwrap();
+    let (collection, references) = &found.references[0];
+    assert_eq!([collection, &references["own"].to, &references["other"].to], ["c", "c", "b"]);
+}

@@ -50,7 +50,10 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
         complete = matches!(line, Line::End { .. });
         match (line, &mut open) {
             (Line::BoroughExport { all, .. }, None) => open = Some(Export { all, ..Export::default() }),
-            (Line::Collection { name, options, changes, quotas, rules, indexes }, Some(export)) => {
+            (
+                Line::Collection { name, options, changes, quotas, rules, indexes, mut references },
+                Some(export),
+            ) => {
                 let target = args.collection().unwrap_or(&name).to_owned();
                 export.collections += 1;
                 export.selected = !export.all || target == name;
@@ -63,6 +66,11 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
                     sink.indexes.extend(indexes.iter().cloned().map(|index| (target.clone(), index)));
                     sink.quotas.extend((!quotas.is_empty()).then(|| (target.clone(), quotas)));
                     sink.rules.extend((!rules.is_empty()).then(|| (target.clone(), rules)));
+                    // A collection that is imported under another name still refers to itself.
+                    for reference in references.values_mut().filter(|reference| reference.to == name) {
+                        reference.to.clone_from(&target);
+                    }
+                    sink.references.extend((!references.is_empty()).then(|| (target.clone(), references)));
                     sink.start_collection(Destination {
                         name: target,
                         options,

@@ -15,7 +15,7 @@ use super::ids::{self, Ids};
 use super::mongodb::Wrappers;
 use super::{Findings, fields};
 use crate::cli::ImportArgs;
-use crate::export::format::{NamedIndex, Quotas, Rules};
+use crate::export::format::{NamedIndex, Quotas, References, Rules};
 use crate::import::progress::RowSet;
 use crate::import::rows::{Body, Destination, Document, Item, Place, RowWindow, Status, counted};
 
@@ -48,6 +48,7 @@ pub struct Sink {
     pub(super) indexes: Vec<(String, NamedIndex)>,
     pub(super) quotas: Vec<(String, Quotas)>,
     pub(super) rules: Vec<(String, Rules)>,
+    pub(super) references: Vec<(String, References)>,
 }
 
 impl Sink {
@@ -86,6 +87,7 @@ impl Sink {
             indexes: Vec::new(),
             quotas: Vec::new(),
             rules: Vec::new(),
+            references: Vec::new(),
         }
     }
 
@@ -200,6 +202,7 @@ impl Sink {
             indexes: self.indexes,
             quotas: self.quotas,
             rules: self.rules,
+            references: self.references,
         }
     }
 

@@ -1,0 +1,203 @@
+//! Keeps the rows that name a missing target, which may come later in the input.
+//!
+//! They wait in a temporary file. After the input, they are sent in **passes** until one stores nothing. Their refusals
+//! are then final. A waiting row is not finished, so a resumed import reads it again.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{BufReader, BufWriter, Seek as _};
+use std::iter::Peekable;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use serde::{Deserialize, Serialize};
+use serde_json::de::IoRead;
+use serde_json::{Deserializer, StreamDeserializer};
+
+use super::rows::{Batch, Destination, Document, Place, Status};
+
+/// Their keys take about 50 MB. Further rows are rejected at once.
+const WAITING_MAX: usize = 1_000_000;
+const WINDOW_ROWS_MAX: usize = 50_000;
+const WINDOW_BYTES_MAX: usize = 16 << 20;
+const FILE: &str = "keep the rows that wait for their targets in a temporary file (see TMPDIR)";
+
+#[derive(Serialize, Deserialize)]
+struct Row {
+    /// A position in [`Deferred::destinations`].
+    destination: usize,
+    document: Document,
+}
+
+type Pass = Peekable<StreamDeserializer<'static, IoRead<BufReader<File>>, Row>>;
+
+#[derive(Default)]
+pub struct Deferred {
+    destinations: Vec<Arc<Destination>>,
+    /// The row that waits for each key hash. The files can also have rows that were superseded.
+    waiting: HashMap<u64, Place>,
+    pass: Option<Pass>,
+    next_pass: Option<BufWriter<File>>,
+    /// The number of rows when this pass began.
+    previous: usize,
+    is_last_pass: bool,
+    /// Alternates, so that a chain of rows takes few passes whichever way it points.
+    is_backwards: bool,
+}
+
+impl Deferred {
+    /// The waiting row, if any, that this row's result finishes. It must not overwrite this row later.
+    pub fn supersede(&mut self, document: &Document, status: &Status, if_absent: bool) -> Option<Place> {
+        let wins = status.is_stored() || (matches!(status, Status::Dangling(_)) && !if_absent);
+        if wins && !self.is_waiting(document) { self.waiting.remove(&document.key_hash) } else { None }
+    }
+
+    /// Takes the result of a row, after [`Self::supersede`]. Returns both, unless the row will be sent again.
+    pub fn settle(
+        &mut self,
+        destination: &Arc<Destination>,
+        document: Document,
+        status: Status,
+    ) -> Result<Option<(Document, Status)>> {
+        if self.is_waiting(&document) {
+            self.waiting.remove(&document.key_hash);
+        }
+        if !matches!(status, Status::Dangling(_)) || self.is_last_pass || self.waiting.len() >= WAITING_MAX {
+            return Ok(Some((document, status)));
+        }
+        // With `--if-absent`, the first row of a key wins.
+        if self.waiting.contains_key(&document.key_hash) {
+            return Ok(Some((document, Status::Kept)));
+        }
+        self.waiting.insert(document.key_hash, document.place);
+        let known = self.destinations.iter().rposition(|known| Arc::ptr_eq(known, destination));
+        let row = Row { destination: known.unwrap_or(self.destinations.len()), document };
+        self.destinations.extend(known.is_none().then(|| Arc::clone(destination)));
+        let file = match self.next_pass.take() {
+            Some(file) => file,
+            None => BufWriter::new(tempfile::tempfile().context(FILE)?),
+        };
+        serde_json::to_writer(self.next_pass.insert(file), &row).context(FILE)?;
+        Ok(None)
+    }
+
+    /// The rows to send again, once the input has ended and no row is in flight.
+    pub fn next_window(&mut self) -> Result<Option<Batch>> {
+        if let Some(window) = self.read()? {
+            return Ok(Some(window));
+        }
+        let Some(file) = self.next_pass.take() else { return Ok(None) };
+        let mut file = file.into_inner().context(FILE)?;
+        file.rewind().context(FILE)?;
+        self.pass = Some(Deserializer::from_reader(BufReader::new(file)).into_iter::<Row>().peekable());
+        self.is_last_pass = self.previous == self.waiting.len();
+        (self.previous, self.is_backwards) = (self.waiting.len(), !self.is_backwards);
+        self.read()
+    }
+
+    fn read(&mut self) -> Result<Option<Batch>> {
+        let (mut current, mut documents, mut bytes) = (None::<usize>, Vec::new(), 0);
+        while documents.len() < WINDOW_ROWS_MAX && bytes < WINDOW_BYTES_MAX {
+            let fits = move |row: &serde_json::Result<Row>| match (row, current) {
+                (Ok(row), Some(current)) => row.destination == current,
+                _ => true,
+            };
+            let Some(row) = self.pass.as_mut().and_then(|pass| pass.next_if(fits)) else { break };
+            let Row { destination, document } = row.context(FILE)?;
+            if self.is_waiting(&document) {
+                current = Some(destination);
+                bytes += document.item.bytes();
+                documents.push(document);
+            }
+        }
+        documents.sort_by_key(|document| document.place.row);
+        if self.is_backwards {
+            documents.reverse();
+        }
+        let destination = current.and_then(|current| self.destinations.get(current));
+        Ok(destination.map(|destination| (Arc::clone(destination), documents)))
+    }
+
+    fn is_waiting(&self, document: &Document) -> bool {
+        self.waiting.get(&document.key_hash).is_some_and(|place| place.row == document.place.row)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use serde_json::Value;
+
+    use super::*;
+    use crate::import::read::tests::windows;
+
+    #[derive(Default)]
+    struct Outcome {
+        stored: BTreeMap<String, String>,
+        rejected_lines: Vec<u64>,
+        finished: usize,
+        writes: usize,
+    }
+
+    /// Writes rows one by one, and refuses those whose `up` is not stored.
+    fn import(rows: &[String], if_absent: bool) -> Outcome {
+        let (mut deferred, mut outcome) = (Deferred::default(), Outcome::default());
+        let input = windows(rows.join("\n"), "").into_iter();
+        let mut input = input.map(|window| (window.destination.unwrap(), window.documents));
+        while let Some((destination, documents)) = input.next().or_else(|| deferred.next_window().unwrap()) {
+            for document in documents {
+                let (id, text) = (document.item.id.clone(), document.item.text().to_owned());
+                let up = serde_json::from_str::<Value>(&text).unwrap().get("up").map(Value::to_string);
+                let status = if up.is_some_and(|up| !outcome.stored.contains_key(&up)) {
+                    Status::Dangling(String::new())
+                } else {
+                    outcome.stored.insert(id, text);
+                    Status::Created
+                };
+                outcome.writes += 1;
+                outcome.finished += usize::from(deferred.supersede(&document, &status, if_absent).is_some());
+                if let Some((document, status)) = deferred.settle(&destination, document, status).unwrap() {
+                    outcome.finished += 1;
+                    outcome.rejected_lines.extend((!status.is_stored()).then_some(document.place.line));
+                }
+            }
+        }
+        assert_eq!(outcome.finished, rows.len(), "each row has one result");
+        outcome
+    }
+
+    fn row(id: u32, up: u32) -> String {
+        format!(r#"{{"id":{id}, "up":{up}}}"#)
+    }
+
+    fn root(id: u32) -> String {
+        format!(r#"{{"id":{id}}}"#)
+    }
+
+    #[test]
+    fn a_chain_takes_few_passes_whichever_way_it_points() {
+        let mut chain: Vec<_> = (1..=100).map(|id| row(id, id - 1)).collect();
+        for _ in 0..2 {
+            let outcome = import(&[chain.clone(), vec![root(0)]].concat(), false);
+            assert_eq!((outcome.stored.len(), &outcome.stored["7"]), (101, &row(7, 6)));
+            assert!(outcome.writes <= 301, "{} writes", outcome.writes);
+            chain.reverse();
+        }
+    }
+
+    #[test]
+    fn only_orphans_and_cycles_are_rejected() {
+        let mut outcome = import(&[row(1, 0), row(2, 9), row(3, 4), row(4, 3), root(0)], false);
+        outcome.rejected_lines.sort_unstable();
+        assert_eq!((outcome.stored.len(), outcome.rejected_lines), (2, vec![2, 3, 4]));
+    }
+
+    #[test]
+    fn a_waiting_row_does_not_change_which_row_of_a_key_is_kept() {
+        assert_eq!(import(&[row(1, 0), root(1), root(0)], false).stored["1"], root(1));
+        let rows = [row(1, 0), row(1, 2), root(0), root(2)];
+        assert_eq!(import(&rows, false).stored["1"], rows[1]);
+        assert_eq!(import(&rows, true).stored["1"], rows[0]);
+    }
+}
