@@ -16,8 +16,8 @@ pub struct ApplyArgs {
     /// Print the difference and change nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Delete the indexes and subscriptions of the file's collections that the file does not list, except the
-    /// subscriptions of a migration
+    /// Delete the indexes, references and subscriptions of the file's collections that the file does not list, except
+    /// the subscriptions of a migration. Replace the references that it changes
     #[arg(long)]
     pub prune: bool,
     /// With --prune: fail instead of deleting a subscription that has undelivered events or waiting jobs

@@ -1,4 +1,4 @@
-//! `borough apply`: makes a cluster's collections, indexes and subscriptions match a file.
+//! `borough apply`: makes a cluster's collections, indexes, references and subscriptions match a file.
 //!
 //! Every step can be repeated, so several runs may overlap, and a failed run can be started again.
 
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use borough_client::{Admin, Error};
-use borough_proto::http_api::{CollectionOptions, CollectionPatch};
+use borough_proto::http_api::{CollectionOptions, CollectionPatch, ReferenceDefinition};
 use borough_proto::index::conflict;
 use borough_transfer::export::Census;
 use serde::de::DeserializeOwned;
@@ -18,6 +18,7 @@ use self::usage::Usage;
 use crate::cli::ApplyArgs;
 use crate::commands::client;
 use crate::commands::operations::{admin, follow};
+use crate::commands::references::follow_check;
 use crate::exit::{print, say, warn};
 use crate::text;
 
@@ -44,6 +45,7 @@ pub async fn run(args: ApplyArgs) -> Result<()> {
         return print(&if args.json { write::json(&own) } else { write::toml(&own) });
     };
     let wanted = read_file(path)?.with_prefix(prefix);
+    require_references(&admin, &wanted).await?;
     // Another run may be deleting what a census counts. An older router refuses new definitions by itself.
     let (current, mut usage) = load(&admin, &Census::default(), |name| wanted.mentions(name)).await?;
     if args.prune {
@@ -84,7 +86,20 @@ fn read_file(path: &Path) -> Result<Definitions> {
     read::parse(&text, is_json).with_context(|| format!("cannot use {name}"))
 }
 
-/// The cluster's definitions, with the indexes of the collections that `matters` selects.
+/// An older router would refuse a reference only after the file's collections were created.
+async fn require_references(admin: &Admin, wanted: &Definitions) -> Result<()> {
+    let referring = wanted.collections.iter().find(|(_, collection)| !collection.references.is_empty());
+    let Some((name, _)) = referring else { return Ok(()) };
+    let is_unknown =
+        matches!(admin.references(name).await, Err(error @ Error::Invalid(_)) if error.status() == Some(404));
+    ensure!(
+        !is_unknown,
+        "nothing was changed: the router is too old for references, or --router has a wrong path"
+    );
+    Ok(())
+}
+
+/// The cluster's definitions, with the indexes and references of the collections that `matters` selects.
 async fn load(
     admin: &Admin,
     census: &Census,
@@ -101,14 +116,20 @@ async fn load(
             Err(Error::CollectionNotFound(_)) => continue,
             indexes => indexes?,
         };
+        let mut references = Vec::new();
         if matters(name) {
             census.check(&details, &indexes)?;
+            references = match census.references(admin, name).await {
+                Err(Error::CollectionNotFound(_)) => continue,
+                references => references?,
+            };
         }
         let building = indexes.iter().filter(|index| !index.is_ready());
         usage.building.extend(building.map(|index| (name.clone(), index.name.clone())));
         let indexes = indexes.iter().map(|index| (index.name.clone(), index.definition())).collect();
+        let references = references.iter().map(|it| (it.name.clone(), it.definition())).collect();
         let options = definitions::options_of(&details)?;
-        found.collections.insert(name.clone(), definitions::Collection { options, indexes });
+        found.collections.insert(name.clone(), definitions::Collection { options, indexes, references });
     }
     Ok((found, usage))
 }
@@ -129,6 +150,13 @@ async fn carry_out(
     for (collection, definition) in &wanted.collections {
         for name in definition.indexes.keys() {
             wait_for(admin, collection, name).await?;
+        }
+        for name in definition.references.keys() {
+            let reference = admin.reference(collection, name).await?;
+            if reference.is_checking() {
+                say(&format!("waiting for reference {collection}/{name}"));
+                follow_check(admin, collection, &reference).await?;
+            }
         }
     }
     for step in removals {
@@ -188,6 +216,32 @@ async fn act(admin: &Admin, action: &Action) -> Result<()> {
         Action::DeleteIndex { collection, name } => {
             admin.delete_index(collection, name).await?;
         }
+        Action::CreateReference { collection, name, definition } => {
+            create_reference(admin, collection, name, definition).await?;
+        }
+        Action::ReplaceReference { collection, name, definition } => {
+            // Another run may have replaced it since the plan was made.
+            let found = admin.reference(collection, name).await;
+            if !found.is_ok_and(|found| plan::is_same_reference(&found.definition(), definition)) {
+                admin.delete_reference(collection, name).await?;
+                create_reference(admin, collection, name, definition).await?;
+            }
+        }
+        Action::DeleteReference { collection, name } => {
+            admin.delete_reference(collection, name).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn create_reference(
+    admin: &Admin,
+    collection: &str,
+    name: &str,
+    definition: &ReferenceDefinition,
+) -> Result<()> {
+    for warning in admin.create_reference(collection, name, definition).await?.warnings {
+        warn(&format!("reference {collection}/{name}: {warning}"));
     }
     Ok(())
 }

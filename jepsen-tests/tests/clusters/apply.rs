@@ -50,6 +50,7 @@ async fn contract() -> Result<()> {
     cases.run("simultaneous runs succeed, and a dump changes nothing", simultaneous(http)).await;
     cases.run("a file is changed, refused whole, and pruned", changes(http)).await;
     cases.run("what the cluster fills in is no difference", implied_options(http)).await;
+    cases.run("references are checked, replaced and pruned", references(http)).await;
     cases.run("a patch keeps the other options", patch(http)).await;
     cases.run("an index on an empty collection is ready at once", ready_at_once(http)).await;
     cases.run("writes during the creation of an index are not missed", racing_writes(http)).await;
@@ -114,6 +115,39 @@ async fn implied_options(http: &Http) -> Result<()> {
         check_eq!(printed(http, "apply - --prefix c-", file).await?, "done: no changes\n");
     }
     Ok(())
+}
+
+async fn references(http: &Http) -> Result<()> {
+    let file = r#"[collections.notes]
+sortKey = true
+references.org = { field = "id", to = "orgs", onDelete = "cascade" }
+
+[collections.orgs]
+"#;
+    let across_ids = file.replace("\"id\"", "\"org\"");
+    borough(http, "apply - --prefix d-", &across_ids, 1).await?.says("nothing was changed")?;
+    check_eq!(printed(http, "apply --dump --prefix d-", "").await?, "[collections]\n");
+    printed(http, "apply - --prefix d-", file).await?;
+    check_eq!(printed(http, "apply --dump --prefix d-", "").await?, file);
+    check_eq!(printed(http, "apply - --prefix d- --prune", file).await?, "done: no changes\n");
+    http.put("/v1/d-notes/1/a", &json!({})).refused(ProblemKind::MISSING_REFERENCE).await?;
+    http.put("/v1/d-orgs/1", &json!({})).expect(201).await?;
+    http.put("/v1/d-notes/1/a", &json!({})).expect(201).await?;
+
+    let restricting = file.replace("cascade", "restrict");
+    borough(http, "apply - --prefix d-", &restricting, 1).await?.says("--prune")?;
+    printed(http, "apply - --prefix d- --prune", &restricting).await?;
+    borough(http, "delete d-orgs 1", "", 1).await?;
+    printed(http, "apply - --prefix d- --prune", "[collections.notes]").await?;
+    check_eq!(printed(http, "reference list d-notes", "").await?, "");
+
+    let create = "reference create d-notes org --field id --to d-orgs --on-delete cascade --wait";
+    let created: Value = serde_json::from_str(&printed(http, create, "").await?)?;
+    check_eq!(created["state"], "enforced");
+    printed(http, "delete d-orgs 1", "").await?;
+    http.get("/v1/d-notes/1/a").expect(404).await?;
+    borough(http, "reference delete d-notes org", "", 0).await?.says("missing documents of d-orgs")?;
+    borough(http, "reference delete d-notes org", "", 1).await?.says("has no reference org").map(drop)
 }
 
 async fn patch(http: &Http) -> Result<()> {

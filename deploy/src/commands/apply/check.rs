@@ -29,6 +29,7 @@ pub fn mistakes(wanted: &Definitions, merged: &Definitions) -> Vec<String> {
         }
         found.extend(index_mistakes(name, collection));
     }
+    found.extend(reference_mistakes(wanted, merged));
     for (name, options) in &merged.subscriptions {
         let mistake = if wanted.subscriptions.contains_key(name) {
             subscription_mistake(name, options, merged)
@@ -77,6 +78,58 @@ fn index_mistakes(name: &str, collection: &Collection) -> Vec<String> {
         match definition::validate(&info, &map) {
             Ok(()) => map.indexes.push(info),
             Err(invalid) => found.push(format!("index {name}/{index}: {invalid}")),
+        }
+    }
+    found
+}
+
+/// Those of the references that `wanted` lists. The others count towards the limit.
+fn reference_mistakes(wanted: &Definitions, merged: &Definitions) -> Vec<String> {
+    let info = |((name, collection), id): ((&String, &Collection), u32)| wire::CollectionInfo {
+        id,
+        name: name.clone(),
+        sort_key: set(&collection.options, "sortKey").is_some(),
+        // The length makes no difference.
+        default_ttl_ms: set(&collection.options, "defaultTtl").map(|_| 1),
+        ..Default::default()
+    };
+    let collections: Vec<_> = merged.collections.iter().zip(1..).map(info).collect();
+    let mut map = wire::ClusterMap { collections: collections.clone(), ..Default::default() };
+    let mut found = Vec::new();
+    for (source, collection) in collections.iter().zip(merged.collections.values()) {
+        let Some(listed) = wanted.collections.get(&source.name) else { continue };
+        let unlisted =
+            collection.references.iter().filter(|(name, _)| !listed.references.contains_key(*name));
+        for (name, reference) in unlisted.chain(&listed.references) {
+            let (subject, to) = (format!("reference {}/{name}", source.name), &reference.to);
+            let Some(target) = collections.iter().find(|target| target.name == *to) else {
+                found.push(format!("{subject}: collection {to} is neither in the file nor in the cluster"));
+                continue;
+            };
+            let info = wire::IndexInfo::of_reference(name, reference, source, target);
+            match definition::check_reference(&map, &info) {
+                Err(invalid) if listed.references.contains_key(name) => {
+                    found.push(format!("{subject}: {invalid}"))
+                }
+                _ => map.indexes.push(info),
+            }
+        }
+    }
+    found
+}
+
+/// The targets of enforced references that get a default TTL. Options are changed before any reference is.
+pub fn expiring_targets(wanted: &Definitions, current: &Definitions) -> Vec<String> {
+    let mut found = Vec::new();
+    for (source, collection) in &current.collections {
+        for (name, reference) in collection.references.iter().filter(|(_, it)| it.on_delete.is_some()) {
+            let to = &reference.to;
+            if wanted.collections.get(to).is_some_and(|target| set(&target.options, "defaultTtl").is_some()) {
+                found.push(format!(
+                    "collection {to}: cannot get a default TTL while reference {source}/{name} is enforced; \
+                     delete that or its onDelete in an earlier run"
+                ));
+            }
         }
     }
     found

@@ -1,11 +1,11 @@
-//! The collections, indexes and subscriptions of a file or a cluster.
+//! The collections, indexes, references and subscriptions of a file or a cluster.
 //!
 //! Options are JSON members in the form in which the admin API returns them, so a new option needs no code here.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
-use borough_proto::http_api::IndexDefinition;
+use borough_proto::http_api::{IndexDefinition, ReferenceDefinition};
 use borough_proto::subscription::{MAX_ATTEMPTS_DEFAULT, TYPES};
 use serde::Serialize;
 use serde_json::Value;
@@ -13,7 +13,7 @@ use serde_json::Value;
 pub type Members = serde_json::Map<String, Value>;
 
 /// The options of a subscription that name a collection.
-const REFERENCES: [&str; 2] = ["collection", "deadLetters"];
+const COLLECTION_OPTIONS: [&str; 2] = ["collection", "deadLetters"];
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Definitions {
@@ -25,12 +25,14 @@ pub struct Definitions {
 pub struct Collection {
     pub options: Members,
     pub indexes: BTreeMap<String, IndexDefinition>,
+    pub references: BTreeMap<String, ReferenceDefinition>,
 }
 
 impl Definitions {
     /// Whether it defines this collection or refers to it.
     pub fn mentions(&self, collection: &str) -> bool {
-        let refers = |options| REFERENCES.iter().any(|member| text(options, member) == Some(collection));
+        let refers =
+            |options| COLLECTION_OPTIONS.iter().any(|member| text(options, member) == Some(collection));
         self.collections.contains_key(collection) || self.subscriptions.values().any(refers)
     }
 
@@ -44,9 +46,14 @@ impl Definitions {
     }
 
     fn renamed(self, rename: impl Fn(&str) -> Option<String>) -> Self {
-        let collections = self.collections.into_iter().filter_map(|(name, it)| Some((rename(&name)?, it)));
+        let collections = self.collections.into_iter().filter_map(|(name, mut collection)| {
+            collection
+                .references
+                .retain(|_, reference| rename(&reference.to).map(|to| reference.to = to).is_some());
+            Some((rename(&name)?, collection))
+        });
         let subscriptions = self.subscriptions.into_iter().filter_map(|(name, mut options)| {
-            for member in REFERENCES {
+            for member in COLLECTION_OPTIONS {
                 if let Some(Value::String(collection)) = options.get_mut(member) {
                     *collection = rename(collection.as_str())?;
                 }
@@ -126,7 +133,7 @@ pub fn short(members: &Members) -> Members {
     kept.map(|(member, full)| (member.clone(), value(full))).collect()
 }
 
-/// An index's definition without the defaults.
-pub fn short_index(definition: &IndexDefinition) -> Members {
+/// The definition of an index or a reference without the defaults.
+pub fn short_definition(definition: &impl Serialize) -> Members {
     short(&options_of(definition).unwrap_or_default())
 }

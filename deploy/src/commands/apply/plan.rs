@@ -1,12 +1,12 @@
 //! The steps from a cluster's definitions to a file's. An option that the file leaves out keeps its value.
 //!
 //! `--prune` deletes last, so that an old index serves queries until its replacement is ready. The limits on
-//! indexes and subscriptions therefore count the old and the new ones together.
+//! indexes, references and subscriptions therefore count the old and the new ones together.
 
 use std::fmt;
 
 use anyhow::{Result, ensure};
-use borough_proto::http_api::IndexDefinition;
+use borough_proto::http_api::{IndexDefinition, ReferenceDefinition};
 use borough_proto::index::{conflict, path};
 use borough_proto::subscription::{TYPES, idle_warning};
 use borough_proto::wire::SubscriptionInfo;
@@ -14,7 +14,8 @@ use serde_json::Value;
 
 use super::check;
 use super::definitions::{
-    Collection, Definitions, Members, drops_when_idle, lost_guarantees, rules, set, short, short_index, text,
+    Collection, Definitions, Members, drops_when_idle, lost_guarantees, rules, set, short, short_definition,
+    text,
 };
 use super::usage::Usage;
 use super::write::{assignments, inline};
@@ -47,6 +48,9 @@ pub enum Action {
     PatchCollection { name: String, options: Members },
     PutSubscription { name: String, options: Members },
     CreateIndex { collection: String, name: String, definition: IndexDefinition },
+    CreateReference { collection: String, name: String, definition: ReferenceDefinition },
+    ReplaceReference { collection: String, name: String, definition: ReferenceDefinition },
+    DeleteReference { collection: String, name: String },
     DeleteSubscription { name: String },
     DeleteIndex { collection: String, name: String },
     StopChanges { collection: String },
@@ -54,7 +58,13 @@ pub enum Action {
 
 impl Action {
     pub fn removes(&self) -> bool {
-        matches!(self, Self::DeleteSubscription { .. } | Self::DeleteIndex { .. } | Self::StopChanges { .. })
+        matches!(
+            self,
+            Self::DeleteReference { .. }
+                | Self::DeleteSubscription { .. }
+                | Self::DeleteIndex { .. }
+                | Self::StopChanges { .. }
+        )
     }
 
     /// A step may depend on those of a lower rank.
@@ -63,8 +73,10 @@ impl Action {
             Self::CreateCollection { .. } | Self::PatchCollection { .. } => 0,
             Self::PutSubscription { .. } => 1,
             Self::CreateIndex { .. } => 2,
-            Self::DeleteSubscription { .. } | Self::DeleteIndex { .. } => 3,
-            Self::StopChanges { .. } => 4,
+            Self::CreateReference { .. } | Self::ReplaceReference { .. } => 3,
+            Self::DeleteReference { .. } => 4,
+            Self::DeleteSubscription { .. } | Self::DeleteIndex { .. } => 5,
+            Self::StopChanges { .. } => 6,
         }
     }
 }
@@ -95,9 +107,11 @@ pub fn make(wanted: &Definitions, current: &Definitions, usage: &Usage, prune: b
         plan.collection(name, &collection.options, found.map(|found| &found.options));
         plan.indexes(name, collection, found, prune);
         plan.conflicts(name, collection, found, usage, prune);
+        plan.references(name, collection, found, prune);
         let merged = merged.collections.entry(name.clone()).or_default();
         merged.options.extend(collection.options.clone());
         merged.indexes.extend(collection.indexes.clone());
+        merged.references.extend(collection.references.clone());
     }
     for (name, options) in &wanted.subscriptions {
         let (found, is_chosen) = (current.subscriptions.get(name), text(options, "whenIdle").is_some());
@@ -126,6 +140,7 @@ pub fn make(wanted: &Definitions, current: &Definitions, usage: &Usage, prune: b
         }
     }
     plan.obstacles.extend(check::mistakes(wanted, &merged));
+    plan.obstacles.extend(check::expiring_targets(wanted, current));
     for (name, collection) in &wanted.collections {
         let mut misuses = check::misused_arrays(name, collection, current.collections.get(name));
         misuses.retain(|misuse| !plan.obstacles.contains(misuse));
@@ -191,7 +206,7 @@ impl Plan {
 
     fn indexes(&mut self, collection: &str, wanted: &Collection, current: Option<&Collection>, prune: bool) {
         for (name, definition) in &wanted.indexes {
-            let details = assignments(&short_index(definition));
+            let details = assignments(&short_definition(definition));
             match current.and_then(|current| current.indexes.get(name)) {
                 Some(found) if found.is_same_as(definition) => {}
                 Some(found) => {
@@ -203,7 +218,7 @@ impl Plan {
                     };
                     self.obstacles.push(format!(
                         "index {collection}/{name}: cannot be changed from {{ {} }} to {{ {} }}; {remedy}",
-                        assignments(&short_index(found)).join(", "),
+                        assignments(&short_definition(found)).join(", "),
                         details.join(", ")
                     ));
                 }
@@ -231,6 +246,54 @@ impl Plan {
             } else {
                 self.kept.push(format!("index {collection}/{name} (not in the file; --prune deletes it)"));
             }
+        }
+    }
+
+    /// Programs expand a reference by its name, so a changed one is replaced instead of getting another name.
+    fn references(&mut self, owner: &str, wanted: &Collection, current: Option<&Collection>, prune: bool) {
+        for (name, definition) in &wanted.references {
+            let found = current.and_then(|current| current.references.get(name));
+            let (subject, details) =
+                (format!("reference {owner}/{name}"), assignments(&short_definition(definition)));
+            let (collection, name, definition) = (owner.to_owned(), name.clone(), definition.clone());
+            match found {
+                None => self.add(
+                    Action::CreateReference { collection, name, definition },
+                    format!("create {subject}"),
+                    details,
+                ),
+                Some(found) if is_same_reference(found, &definition) => {}
+                Some(found) if prune => {
+                    if found.on_delete.is_some() {
+                        let until =
+                            definition.on_delete.map_or("", |_| " until its documents are checked again");
+                        self.warnings.push(format!("once replaced, {subject} is not enforced{until}"));
+                    }
+                    self.add(
+                        Action::ReplaceReference { collection, name, definition },
+                        format!("replace {subject}"),
+                        details,
+                    );
+                }
+                Some(found) => self.obstacles.push(format!(
+                    "{subject}: cannot be changed from {{ {} }} to {{ {} }}; --prune replaces it",
+                    assignments(&short_definition(found)).join(", "),
+                    details.join(", ")
+                )),
+            }
+        }
+        let existing = current.into_iter().flat_map(|current| &current.references);
+        for (name, old) in existing.filter(|(name, _)| !wanted.references.contains_key(*name)) {
+            let subject = format!("reference {owner}/{name}");
+            if !prune {
+                self.kept.push(format!("{subject} (not in the file; --prune deletes it)"));
+                continue;
+            }
+            if old.on_delete.is_some() && !wanted.references.values().any(|new| is_same_reference(new, old)) {
+                self.warnings.push(format!("once deleted, {subject} is no longer enforced"));
+            }
+            let action = Action::DeleteReference { collection: owner.to_owned(), name: name.clone() };
+            self.add(action, format!("delete {subject}"), Vec::new());
         }
     }
 
@@ -318,6 +381,12 @@ impl Plan {
         }
         all
     }
+}
+
+/// Unlike `==`, it disregards how the path is written.
+pub fn is_same_reference(one: &ReferenceDefinition, other: &ReferenceDefinition) -> bool {
+    (path::canonical(&one.field), &one.to, one.on_delete)
+        == (path::canonical(&other.field), &other.to, other.on_delete)
 }
 
 fn transitions(changed: &Members, current: &Members) -> Vec<String> {

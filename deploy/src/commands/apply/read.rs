@@ -92,10 +92,20 @@ fn collection(place: &str, mut members: Members) -> Result<Collection> {
             found.indexes.insert(name, definition);
         }
     }
+    if let Some(references) = members.shift_remove("references") {
+        let place = join(place, "references");
+        for (name, definition) in table(&place, references)? {
+            let place = join(&place, &name);
+            let definition = typed(&table(&place, definition)?).map_err(|error| explain(&place, &error))?;
+            found.references.insert(name, definition);
+        }
+    }
     for (member, value) in &mut members {
         let place = join(place, member);
-        // The API's type would list the known members without this one.
-        ensure!(strsim::osa_distance(member, "indexes") > 2, "{place}: unknown field, expected `indexes`");
+        // The API's type would list the known members without these.
+        for known in ["indexes", "references"] {
+            ensure!(strsim::osa_distance(member, known) > 2, "{place}: unknown field, expected `{known}`");
+        }
         convert_units(member, value).context(place)?;
     }
     found.options = options::<CollectionPatch>(place, members)?;

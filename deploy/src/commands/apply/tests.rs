@@ -272,3 +272,77 @@ fn a_backlog_is_empty_only_if_every_shard_says_so() {
     assert_eq!(amount(2, Some(1), 0).unwrap(), "3 events, including 1 waiting job");
     assert_eq!(amount(0, None, 1).unwrap(), "0 events, and any in 1 shard that did not respond");
 }
+
+const TICKETS: &str = r#"[collections.comments]
+sortKey = true
+references.author = { field = "author", to = "users" }
+references.ticket = { field = "ticket", to = "tickets", onDelete = "cascade" }
+
+[collections.tickets]
+sortKey = true
+
+[collections.users]
+"#;
+
+/// What applying `file` to a cluster with `TICKETS` prints, or its error.
+fn planned_for_tickets(file: &str, prune: bool) -> String {
+    let current = read::parse(TICKETS, false).unwrap();
+    let plan =
+        read::parse(file, false).and_then(|wanted| plan::make(&wanted, &current, &Usage::default(), prune));
+    plan.map_or_else(|error| format!("{error:#}"), |plan| plan.to_string() + &plan.warnings.join("\n"))
+}
+
+#[test]
+fn references_read_back_take_the_prefix_and_follow_all_collections() {
+    let definitions = read::parse(TICKETS, false).unwrap();
+    assert_eq!(write::toml(&definitions), TICKETS);
+    assert_eq!(read::parse(&write::json(&definitions), false).unwrap(), definitions);
+    let prefixed = definitions.clone().with_prefix("t1-");
+    assert_eq!(prefixed.collections["t1-comments"].references["ticket"].to, "t1-tickets");
+    assert_eq!(prefixed.without_prefix("t1-"), definitions);
+    let plan = planned(TICKETS, false);
+    let kinds: Vec<_> = plan.lines().filter_map(|line| line.split(' ').nth(1)).collect();
+    assert_eq!(kinds, ["collection", "collection", "collection", "reference", "reference"], "{plan}");
+}
+
+#[test]
+fn only_pruning_replaces_or_deletes_a_reference() {
+    assert_eq!(planned_for_tickets(&TICKETS.replace("\"ticket\"", "\".ticket\""), true), "");
+    let changed = TICKETS.replace("cascade", "restrict");
+    assert!(planned_for_tickets(&changed, false).ends_with("--prune replaces it"));
+    assert_eq!(
+        planned_for_tickets(&changed, true),
+        "replace reference comments/ticket: field = \"ticket\", to = \"tickets\", onDelete = \"restrict\"\n\
+         once replaced, reference comments/ticket is not enforced until its documents are checked again"
+    );
+    let bare = "[collections.comments]\nsortKey = true";
+    assert_eq!(planned_for_tickets(bare, false).matches("keep reference comments/").count(), 2);
+    assert_eq!(
+        planned_for_tickets(bare, true),
+        "delete reference comments/author\ndelete reference comments/ticket\n\
+         once deleted, reference comments/ticket is no longer enforced"
+    );
+}
+
+#[test]
+fn a_reference_that_the_cluster_would_refuse_changes_nothing() {
+    let seven: String =
+        (0..7).map(|n| format!("references.r{n} = {{ field = 'f{n}', to = 'users' }}\n")).collect();
+    for (from, to, cause) in [
+        ("references.author", "refrences.author", "expected `references`"),
+        ("onDelete", "on_delete", "references.ticket.on_delete: unknown field"),
+        ("cascade", "null", "unknown variant `null`"),
+        ("\"users\" }", "\"people\" }", "people is neither in the file nor in the cluster"),
+        ("\"users\" }", "\"users\", onDelete = \"cascade\" }", "reference comments/author: "),
+        ("references.author", "references.2nd", "reference comments/2nd: "),
+        ("[collections.tickets]", "[collections.tickets]\ndefaultTtl = '1h'", "has a default TTL"),
+        (TICKETS, "[collections.comments]\n[collections.tickets]\ndefaultTtl = '1h'", "in an earlier run"),
+        ("references.author", format!("{seven}references.author").as_str(), "at most 8"),
+    ] {
+        let said = planned_for_tickets(&TICKETS.replace(from, to), true);
+        assert!(
+            said.contains(cause) && !said.starts_with("create ") && !said.starts_with("replace "),
+            "{to}: {said}"
+        );
+    }
+}

@@ -1,19 +1,17 @@
 //! Writes definitions as a file that `read` accepts, without the members that are at their defaults.
 
+use std::collections::BTreeMap;
+
+use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::definitions::{Definitions, Members, short, short_index};
+use super::definitions::{Collection, Definitions, Members, short, short_definition};
 
 pub fn json(definitions: &Definitions) -> String {
     let collections = definitions.collections.iter().map(|(name, collection)| {
         let mut members = short(&collection.options);
-        let indexes: Members = collection
-            .indexes
-            .iter()
-            .map(|(name, index)| (name.clone(), short_index(index).into()))
-            .collect();
-        if !indexes.is_empty() {
-            members.insert("indexes".to_owned(), indexes.into());
+        for (member, table) in nested(collection).into_iter().filter(|(_, table)| !table.is_empty()) {
+            members.insert(member.to_owned(), table.into());
         }
         (name.clone(), Value::Object(members))
     });
@@ -28,8 +26,8 @@ pub fn toml(definitions: &Definitions) -> String {
     for (name, collection) in &definitions.collections {
         let mut lines = vec![format!("[collections.{}]", key(name))];
         lines.extend(assignments(&short(&collection.options)));
-        for (name, index) in &collection.indexes {
-            lines.push(format!("indexes.{} = {}", key(name), inline(&short_index(index).into())));
+        for (member, table) in nested(collection) {
+            lines.extend(assignments(&table).iter().map(|assignment| format!("{member}.{assignment}")));
         }
         tables.push(lines.join("\n"));
     }
@@ -40,6 +38,14 @@ pub fn toml(definitions: &Definitions) -> String {
         tables.push(format!("[subscriptions.{}]\n{}", key(name), assignments(&short(options)).join("\n")));
     }
     tables.join("\n\n") + "\n"
+}
+
+/// The tables within a collection, each after its name.
+fn nested(collection: &Collection) -> [(&'static str, Members); 2] {
+    fn table(definitions: &BTreeMap<String, impl Serialize>) -> Members {
+        definitions.iter().map(|(name, it)| (name.clone(), Value::Object(short_definition(it)))).collect()
+    }
+    [("indexes", table(&collection.indexes)), ("references", table(&collection.references))]
 }
 
 /// `member = value` for each member.
