@@ -133,6 +133,11 @@ class Borough:
     def close(self) -> None:
         for process in self.processes:
             process.kill()
-        for collection in self.api("GET", "/admin/v1/collections")["items"]:
-            self.api("DELETE", f"/admin/v1/collections/{collection['name']}")
+        paths = [f"/admin/v1/collections/{item['name']}" for item in self.api("GET", "/admin/v1/collections")["items"]]
+        # A collection cannot be deleted while another one refers to it.
+        for path in paths:
+            for reference in self.api("GET", f"{path}/references")["items"]:
+                self.api("DELETE", f"{path}/references/{reference['name']}")
+        for path in paths:
+            self.api("DELETE", path)
         assert not any(PASSWORD in process.output() for process in self.processes)

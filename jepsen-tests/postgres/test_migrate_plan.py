@@ -6,7 +6,7 @@ import tomllib
 import pytest
 
 from migration import ITEMS, PARTITIONED, Migration
-from servers import PASSWORD, Borough, Database
+from servers import PASSWORD, Borough, Database, wait_until
 
 
 def apply_remedies(database: Database, message: str) -> None:
@@ -192,3 +192,70 @@ def test_keys_are_spelled_as_the_plan_says(migration: Migration, borough: Boroug
     assert document["id"] == "ab  "
     for part, spelling in zip(document["sort"].split("/"), spellings.values(), strict=True):
         assert part in re.split(r",? (?:like|as|or|and|in|with) |^(?:like|as) ", spelling), (part, spelling)
+
+
+TENANTS = """CREATE TABLE orgs (id int PRIMARY KEY, slug text UNIQUE); CREATE TABLE users (id uuid PRIMARY KEY);
+    CREATE TABLE teams (org int CONSTRAINT owner REFERENCES orgs ON DELETE CASCADE, code text, PRIMARY KEY (org, code));
+    CREATE TABLE tickets (org int, number int, team text, author_id uuid CONSTRAINT author REFERENCES users,
+        PRIMARY KEY (org, number),
+        CONSTRAINT team FOREIGN KEY (team, org) REFERENCES teams (code, org) ON DELETE SET NULL (team));"""
+
+
+def test_foreign_keys_become_references_or_get_a_reason(migration: Migration) -> None:
+    plan = migration.plan(f"""{TENANTS} CREATE TABLE keyless (id int UNIQUE); CREATE TABLE prices (p numeric PRIMARY KEY);
+        CREATE TABLE details (org int, number int, PRIMARY KEY (org, number),
+            CONSTRAINT extends FOREIGN KEY (org, number) REFERENCES tickets);
+        CREATE TABLE odd (org int, n int, ticket int, other int, a text, b text, slug text, p numeric, PRIMARY KEY (org, n),
+            CONSTRAINT padded FOREIGN KEY (org, ticket) REFERENCES tickets,
+            CONSTRAINT elsewhere FOREIGN KEY (other, a) REFERENCES teams,
+            CONSTRAINT clears FOREIGN KEY (org, a) REFERENCES teams ON DELETE SET NULL,
+            CONSTRAINT resets FOREIGN KEY (org, b) REFERENCES teams ON DELETE SET DEFAULT,
+            CONSTRAINT by_slug FOREIGN KEY (slug) REFERENCES orgs (slug),
+            CONSTRAINT scaled FOREIGN KEY (p) REFERENCES prices,
+            CONSTRAINT stays FOREIGN KEY (other) REFERENCES keyless (id));
+        ALTER TABLE odd ADD CONSTRAINT late FOREIGN KEY (org) REFERENCES orgs NOT VALID""")
+    collections = tomllib.loads(plan)["collections"]
+    assert {name: mapping["references"] for name, mapping in collections.items() if "references" in mapping} == {
+        "teams": {"orgs": {"field": "id", "to": "orgs", "onDelete": "cascade"}},
+        "tickets": {"team": {"field": "team", "to": "teams", "onDelete": "unset"},
+                    "author": {"field": "author_id", "to": "users"}},
+        "details": {"tickets": {"field": "sort", "to": "tickets", "onDelete": "restrict"}},
+        "odd": {"a": {"field": "a", "to": "teams"}, "b": {"field": "b", "to": "teams"},
+                "orgs": {"field": "id", "to": "orgs"}},
+    }
+    reasons = dict(re.findall(r"Not carried over: foreign key (\w+) \((.*)\)", plan))
+    expected = {"author": "different ids", "padded": "with 19 digits", "elsewhere": "the same id", "clears": "SET NULL",
+                "resets": "SET DEFAULT", "by_slug": "its target's key", "scaled": "differ as text",
+                "stays": "not migrated", "late": "NOT VALID"}
+    assert reasons.keys() == expected.keys()
+    assert all(expected[name] in reason for name, reason in reasons.items()), reasons
+    assert not re.search(r"Not carried over: foreign key (owner|team|extends)\b", plan)
+    assert "Will fail" not in plan
+
+
+def test_references_are_enforced_only_after_the_switch(migration: Migration, database: Database, borough: Borough) -> None:
+    def states(collection: str) -> dict[str, str]:
+        items = borough.api("GET", f"/admin/v1/collections/{collection}/references")["items"]
+        return {item["name"]: item["state"] for item in items}
+
+    migration.plan(f"""{TENANTS} INSERT INTO orgs VALUES (1), (2), (3); INSERT INTO teams SELECT id, 'a' FROM orgs;
+        INSERT INTO tickets SELECT id, 1, 'a' FROM orgs""")
+    migration.edit('to = "users"', 'to = "users", onDelete = "cascade"')
+    assert "reference author" in migration.refused("run")
+    migration.edit('to = "users", onDelete = "cascade"', 'to = "users"')
+    migration.follow()
+    assert "not in the plan" not in migration.status()
+    migration.edit("references.orgs", "#references.orgs")
+    migration.edit('"author_id", to', '"writer", to')
+    status = migration.status()
+    assert "public.teams: not in the plan, so not carried over: foreign key owner" in status
+    assert "reference author of tickets is left out" in status
+    migration.edit("#references.orgs", "references.orgs")
+    database.sql("DELETE FROM orgs WHERE id = 1")
+    migration.converge()
+    assert states("teams") == {}
+    migration.switch()
+    wait_until(lambda: states("teams") | states("tickets") == {"orgs": "enforced", "team": "enforced"})
+    borough.api("DELETE", "/v1/orgs/2")
+    assert [team["org"] for team in borough.documents("teams")] == [3]
+    assert {ticket["org"]: ticket.get("team") for ticket in borough.documents("tickets")} == {1: None, 2: None, 3: "a"}

@@ -14,6 +14,8 @@ mod omissions;
 mod pgoutput;
 pub mod plan;
 pub mod propose;
+#[doc(hidden)]
+pub mod references;
 pub mod sequences;
 mod session;
 pub mod slot;

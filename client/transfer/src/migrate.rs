@@ -24,6 +24,7 @@ mod abort;
 mod cutover;
 mod follow;
 mod lease;
+mod references;
 mod rules;
 mod scan;
 mod state;

@@ -21,6 +21,14 @@ pub struct Remark {
     /// Whether it needs a decision.
     pub is_warning: bool,
     pub text: String,
+    /// The oid of the foreign key that it names as not carried over.
+    foreign_key: Option<u32>,
+}
+
+impl Remark {
+    pub fn new(is_warning: bool, text: String) -> Self {
+        Self { is_warning, text, foreign_key: None }
+    }
 }
 
 #[derive(Default)]
@@ -35,8 +43,8 @@ impl Omissions {
     pub async fn read(source: &Source, oids: &[u32]) -> Result<Self> {
         let (client, mut omissions) = (&source.client, Self::default());
         for row in client.query(include_str!("omissions.sql"), &[&oids]).await? {
-            let (table, remark): (u32, _) = (row.get(0), Remark { is_warning: row.get(1), text: row.get(2) });
-            omissions.remarks.entry(table).or_default().push(remark);
+            let remark = Remark { is_warning: row.get(1), text: row.get(2), foreign_key: row.get(3) };
+            omissions.remarks.entry(row.get(0)).or_default().push(remark);
         }
         for row in client.query(COLLATIONS, &[]).await? {
             let (collation, indexes, columns): (&str, Vec<u32>, Vec<String>) =
@@ -47,6 +55,21 @@ impl Omissions {
             }
         }
         Ok(omissions)
+    }
+
+    /// For a foreign key that is carried over after all.
+    pub fn remove(&mut self, foreign_key: u32) {
+        for remarks in self.remarks.values_mut() {
+            remarks.retain(|remark| remark.foreign_key != Some(foreign_key));
+        }
+    }
+
+    /// Adds why a foreign key of `table` is not carried over.
+    pub fn explain(&mut self, table: &Shape, foreign_key: u32, reason: &str) {
+        let remarks = self.remarks.get_mut(&table.oid).into_iter().flatten();
+        for remark in remarks.filter(|remark| remark.foreign_key == Some(foreign_key)) {
+            remark.text += &format!(" ({reason})");
+        }
     }
 
     /// Those of a table, or else of the database.

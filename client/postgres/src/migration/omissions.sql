@@ -1,5 +1,5 @@
 -- What a migration of the tables in $1 does not carry over: the table, or 0 for the database; whether it needs a decision;
--- and the comment. What can become a rule is left to `Declared`. It takes no lock on the tables.
+-- the comment; and the foreign key, if it is about one. What can become a rule is left to `Declared`. It takes no lock.
 WITH RECURSIVE parts AS (
   SELECT c.oid, t.oid AS root, format('%s.%I', t.relnamespace::regnamespace, t.relname) AS root_name,
     CASE WHEN c.oid <> t.oid THEN format(' of partition %s', c.oid::regclass) END AS place
@@ -18,10 +18,8 @@ WITH RECURSIVE parts AS (
   SELECT i.*, relname, relispartition, root, place, to_json(i) ->> 'indnullsnotdistinct' = 'true' AS nulls_are_equal
   FROM parts p JOIN pg_index i ON indrelid = p.oid JOIN pg_class x ON x.oid = indexrelid
 ), features (root, is_warning, feature) AS (
-  SELECT root, false, format('%s %I%s', CASE contype WHEN 'f' THEN 'foreign key' WHEN 'c' THEN 'check' ELSE 'exclusion' END,
-    conname, place) FROM constraints WHERE contype IN ('f', 'x') OR (contype = 'c' AND place IS NOT NULL)
-  UNION SELECT p.root, false, format('foreign key %I of %s, which will not stop or follow a delete here', conname, c.root_name)
-    FROM constraints c JOIN parts p ON p.oid = confrelid WHERE p.root <> c.root
+  SELECT root, false, format('%s %I%s', CASE contype WHEN 'c' THEN 'check' ELSE 'exclusion' END,
+    conname, place) FROM constraints WHERE contype = 'x' OR (contype = 'c' AND place IS NOT NULL)
   UNION SELECT root, true, format('WITHOUT OVERLAPS of %I on %s', conname, root_name)
     FROM constraints WHERE has_period AND contype IN ('p', 'u')
   UNION SELECT root, false, format('%s of %I%s', CASE attgenerated WHEN '' THEN 'default' ELSE 'formula' END, attname,
@@ -62,6 +60,10 @@ WITH RECURSIVE parts AS (
   UNION SELECT 0, false, format('publication %I', pubname) FROM pg_publication WHERE pubname !~ '^borough_migrate_'
   UNION SELECT 0, false, 'large objects' WHERE EXISTS (SELECT FROM pg_largeobject_metadata)
   UNION SELECT 0, false, 'grants, column types, and the order of collations and enums (Borough sorts text by its bytes)'
+), foreign_keys (root, oid, feature) AS (
+  SELECT root, oid, format('foreign key %I%s', conname, place) FROM constraints WHERE contype = 'f'
+  UNION SELECT p.root, c.oid, format('foreign key %I of %s, which will not stop or follow a delete here', conname, c.root_name)
+    FROM constraints c JOIN parts p ON p.oid = confrelid WHERE p.root <> c.root
 ), warnings (root, root_name, warning) AS (
   SELECT root, root_name, format('if %s stays in PostgreSQL, its deletes and updates that cascade to a row here fail after '
       'the cutover. Migrate both, or drop the foreign key', confrelid::regclass)
@@ -79,6 +81,7 @@ WITH RECURSIVE parts AS (
       CASE contype WHEN 'n' THEN 'its column cannot be in a key, and ' END, conrelid::regclass)
     FROM constraints WHERE contype IN ('c', 'n') AND NOT convalidated AND to_json(constraints) ->> 'conenforced' IS DISTINCT FROM 'false'
 )
-SELECT root::oid, is_warning, 'Not carried over: ' || feature FROM features
-UNION ALL SELECT root::oid, true, format('Warning: %s: %s', root_name, warning) FROM warnings
+SELECT root::oid, is_warning, 'Not carried over: ' || feature, NULL::oid FROM features
+UNION ALL SELECT root::oid, false, 'Not carried over: ' || feature, oid FROM foreign_keys
+UNION ALL SELECT root::oid, true, format('Warning: %s: %s', root_name, warning), NULL FROM warnings
 ORDER BY 1, 2, 3

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use borough_proto::http_api::{IndexDefinition, valid_collection_name};
+use borough_proto::http_api::{IndexDefinition, ReferenceDefinition, valid_collection_name};
 use borough_proto::index::definition;
 use borough_proto::{limits, subscription, wire};
 use serde::Deserialize;
@@ -48,6 +48,9 @@ pub struct Mapping {
     pub rename: BTreeMap<String, String>,
     #[serde(default)]
     pub indexes: BTreeMap<String, IndexDefinition>,
+    /// They are created at the switch, because the copy writes rows in any order.
+    #[serde(default)]
+    pub references: BTreeMap<String, ReferenceDefinition>,
     /// The names of the constraints that become rules at the switch.
     #[serde(default)]
     pub rules: BTreeSet<String>,
@@ -93,7 +96,32 @@ impl Plan {
             );
             mapping.checked_indexes().with_context(|| format!("collection {name}"))?;
         }
+        plan.check_references()?;
         Ok(plan)
+    }
+
+    /// It skips those whose target was removed from the plan, because the cutover leaves them out.
+    fn check_references(&self) -> Result<()> {
+        let info = |((name, mapping), id): ((&String, &Mapping), u32)| wire::CollectionInfo {
+            id,
+            name: name.clone(),
+            sort_key: mapping.is_sorted(),
+            ..Default::default()
+        };
+        let collections: Vec<_> = self.collections.iter().zip(1..).map(info).collect();
+        let mut map = wire::ClusterMap { collections: collections.clone(), ..Default::default() };
+        for (source, mapping) in collections.iter().zip(self.collections.values()) {
+            for (name, reference) in &mapping.references {
+                let Some(target) = collections.iter().find(|target| target.name == reference.to) else {
+                    continue;
+                };
+                let info = wire::IndexInfo::of_reference(name, reference, source, target);
+                definition::check_reference(&map, &info)
+                    .map_err(|invalid| anyhow!("collection {}: reference {name}: {invalid}", source.name))?;
+                map.indexes.push(info);
+            }
+        }
+        Ok(())
     }
 
     fn read_comments(&mut self, text: &str) {

@@ -11,6 +11,7 @@ use super::catalog::{Index, Shape, shapes};
 use super::declared::{Declared, Rule};
 use super::omissions::{Omissions, Remark};
 use super::plan::{Mapping, NAME_BYTES_MAX, OMITTED, Plan, collection_bytes_max};
+use super::references::ForeignKeys;
 use super::sequences::Sequence;
 use super::source::Source;
 use super::table::{Table, list};
@@ -60,8 +61,9 @@ pub async fn propose(database: &Database, name: Option<String>, rows_max: usize)
     source.next_transaction().await?;
     let shapes = shapes(&source.client, &names).await?;
     let oids: Vec<u32> = shapes.iter().map(|shape| shape.oid).collect();
-    let omissions = Omissions::read(&source, &oids).await?;
+    let mut omissions = Omissions::read(&source, &oids).await?;
     proposal.remark(omissions.remarks(None));
+    let mut tables = Vec::new();
     for (table, shape) in names.iter().zip(shapes) {
         let wish = if table.schema == "public" {
             table.name.clone()
@@ -69,12 +71,24 @@ pub async fn propose(database: &Database, name: Option<String>, rows_max: usize)
             format!("{}_{}", table.schema, table.name)
         };
         let collection = free_name(&wish, collection_bytes_max(&name), |name| taken.contains(name));
-        proposal.text.push('\n');
-        match mapping(table, &shape).and_then(|mapping| Table::new(&collection, &mapping, shape)) {
-            Ok(table) => Box::pin(proposal.add(&source, &omissions, table, rows_max)).await?,
-            Err(reason) => proposal.warn(format!("Left out: {table}: {reason}")),
-        }
+        tables.push(mapping(table, &shape).and_then(|mapping| Table::new(&collection, &mapping, shape)));
         taken.insert(collection);
+    }
+    // A foreign key also changes the comments of its target, which may come first.
+    let (migrated, mut references) = (Vec::from_iter(tables.iter().flatten()), BTreeMap::new());
+    let foreign_keys = ForeignKeys::read(&source, &migrated).await?;
+    for table in migrated {
+        references.insert(table.shape.oid, foreign_keys.propose(table, &mut omissions));
+    }
+    for (name, table) in names.iter().zip(tables) {
+        proposal.text.push('\n');
+        match table {
+            Ok(table) => {
+                let references = references.remove(&table.shape.oid).unwrap_or_default();
+                Box::pin(proposal.add(&source, &omissions, table, &references, rows_max)).await?;
+            }
+            Err(reason) => proposal.warn(format!("Left out: {name}: {reason}")),
+        }
     }
     // A pooler closes a session that is left in a transaction.
     source.client.batch_execute("ROLLBACK").await?;
@@ -148,7 +162,7 @@ impl Proposal {
     }
 
     fn remark(&mut self, remarks: &[Remark]) {
-        for Remark { is_warning, text } in remarks {
+        for Remark { is_warning, text, .. } in remarks {
             if *is_warning { self.warn(text.clone()) } else { self.comment(text) }
         }
     }
@@ -158,6 +172,7 @@ impl Proposal {
         source: &Source,
         omissions: &Omissions,
         mut table: Table,
+        references: &str,
         rows_max: usize,
     ) -> Result<()> {
         let name = table.mapping.table.clone();
@@ -218,7 +233,7 @@ impl Proposal {
                 self.warn(format!("Warning: {name}: index {own_name} differs from the original: {caveat}"));
             }
         }
-        self.text.insert_str(place, &(lines + &rules));
+        self.text.insert_str(place, &(lines + references + &rules));
         source.next_transaction().await
     }
 
@@ -361,8 +376,8 @@ fn mapping(table: &TableName, shape: &Shape) -> Result<Mapping> {
     if key.len() == 1 && key != ["id"] && shape.column("id").is_ok() {
         rename.insert("id".to_owned(), free_name("id_", NAME_BYTES_MAX, |name| shape.column(name).is_ok()));
     }
-    let (strings, indexes, rules, omitted) = Default::default();
-    Ok(Mapping { table: table.clone(), key, strings, rename, indexes, rules, omitted })
+    let (strings, indexes, references, rules, omitted) = Default::default();
+    Ok(Mapping { table: table.clone(), key, strings, rename, indexes, references, rules, omitted })
 }
 
 /// A name like `wish` that matches `[a-z][a-z0-9_]*`.

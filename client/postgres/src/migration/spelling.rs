@@ -14,7 +14,7 @@ pub fn remarks(table: &Table) -> Vec<Remark> {
         {
             let part = if place > 0 { "sort key" } else { "id" };
             let text = format!("Warning: {name}, column {}: the {part} spells it {spelling}", column.name);
-            remarks.push(Remark { is_warning: true, text });
+            remarks.push(Remark::new(true, text));
         }
         if column.kind == "bpchar" {
             let text = format!(
@@ -23,19 +23,19 @@ pub fn remarks(table: &Table) -> Vec<Remark> {
                 column.name
             );
             let is_indexed = shape.indexes.iter().any(|index| index.columns.contains(&column.name));
-            remarks.push(Remark { is_warning: is_indexed, text });
+            remarks.push(Remark::new(is_indexed, text));
         }
     }
     if mapping.key.len() > 2 {
         let text =
             "The sort key joins its columns with /. Within each, % is spelled %25 and / is spelled %2F.";
-        remarks.push(Remark { is_warning: false, text: text.to_owned() });
+        remarks.push(Remark::new(false, text.to_owned()));
     }
     remarks
 }
 
 /// `None` if the key has the same text as the field. Keys have PostgreSQL's text format, and fields that of its JSON.
-fn spelling(column: &Column, is_sort: bool) -> Option<&'static str> {
+pub fn spelling(column: &Column, is_sort: bool) -> Option<&'static str> {
     if column.is_integer() {
         return is_sort.then_some("with 19 digits, like 0000000000000000007, and -1 as -9999999999999999999");
     }

@@ -7,6 +7,7 @@ use anyhow::Result;
 use super::catalog::Index;
 use super::declared::Declared;
 use super::omissions::Omissions;
+use super::references::ForeignKeys;
 use super::source::Source;
 use super::table::Table;
 
@@ -16,10 +17,13 @@ const REMEDY: &str =
 /// A sentence for each constraint that only the table or only the plan has.
 pub async fn warnings(source: &Source, tables: &[&Table]) -> Result<Vec<String>> {
     let oids: Vec<u32> = tables.iter().map(|table| table.shape.oid).collect();
-    let omissions = Omissions::read(source, &oids).await?;
+    let mut omissions = Omissions::read(source, &oids).await?;
+    let foreign_keys = ForeignKeys::read(source, tables).await?;
+    tables.iter().for_each(|table| foreign_keys.remove_enforced(table, &mut omissions));
     let (mut warnings, mut is_outdated) = (Vec::new(), false);
     for (table, declared) in tables.iter().zip(Declared::read(source, tables).await?) {
         warnings.extend(declared.warnings(table));
+        warnings.extend(foreign_keys.warnings(table));
         let mut features = missing(table, &declared);
         features.extend(omissions.features(&table.shape));
         for feature in features.iter().filter(|feature| !table.mapping.omits(feature)) {

@@ -20,7 +20,7 @@ use super::lease::{Lease, Write};
 use super::state::{Progress, Stage, State};
 use super::status::{NO_SINK, index_obstacles, require_none, row_obstacles, warn_of_differences};
 use super::worker::Worker;
-use super::{CONCURRENCY, Migration, POLL_EVERY, rules};
+use super::{CONCURRENCY, Migration, POLL_EVERY, references, rules};
 use crate::stdio::print;
 
 const FENCE_ATTEMPTS: usize = 8;
@@ -65,6 +65,7 @@ async fn cut_over(
         require_none(&index_obstacles(migration).await?)?;
         warn_of_differences(migration, source, &worker.tables()).await?;
         worker.state.lacks_rules = Box::pin(rules::prepare(migration)).await?;
+        worker.state.lacks_references = Box::pin(references::prepare(migration)).await?;
         if verify {
             worker.verify_again();
         }
@@ -75,6 +76,12 @@ async fn cut_over(
     Box::pin(rules::create(migration, source))
         .await
         .context("switched, but rules are missing; repeat the command")?;
+    Box::pin(references::create(migration, source))
+        .await
+        .context("switched, but references are missing; repeat the command")?;
+    Box::pin(references::warn_of_checks(migration))
+        .await
+        .context("switched, but the state of the references is unknown; repeat the command")?;
     if migration.plan.way_back {
         let url = toml::Value::from(migration.database.to_string());
         for (collection, mapping) in &migration.plan.collections {

@@ -28,6 +28,9 @@ pub struct State {
     /// After the switch, whether the plan's rules are still to be created.
     #[serde(default)]
     pub lacks_rules: bool,
+    /// Likewise, its references.
+    #[serde(default)]
+    pub lacks_references: bool,
     pub collections: BTreeMap<String, Progress>,
     #[serde(skip)]
     pub etag: Option<Etag>,

@@ -10,8 +10,8 @@ use borough_postgres::sql::TableName;
 use borough_proto::http_api::parse_time;
 use indicatif::HumanBytes;
 
-use super::Migration;
 use super::state::{Phase, Stage, State};
+use super::{Migration, references};
 use crate::import::rows::counted;
 use crate::stdio::print;
 
@@ -34,7 +34,12 @@ pub async fn run(migration: &Migration) -> Result<()> {
             "switched, but the slot may remain; repeat `borough migrate cutover`"
         );
         ensure!(!state.lacks_rules, "switched, but rules are missing; repeat `borough migrate cutover`");
+        ensure!(
+            !state.lacks_references,
+            "switched, but references are missing; repeat `borough migrate cutover`"
+        );
         print("switched to Borough\n")?;
+        Box::pin(references::warn_of_checks(migration)).await?;
         // Only a warning, because whoever stays for good may remove the fence.
         for table in fence::gaps(&source, &migration.plan).await? {
             migration.note(&format!(

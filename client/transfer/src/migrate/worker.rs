@@ -19,7 +19,7 @@ use indicatif::{ProgressDrawTarget, ProgressStyle};
 use super::lease::Lease;
 use super::state::{Phase, Progress, Stage, State};
 use super::sync::{Failure, sync};
-use super::{Migration, TABLES_AT_ONCE, scan};
+use super::{Migration, TABLES_AT_ONCE, references, scan};
 use crate::import::collections::is_empty;
 use crate::import::rows::counted;
 
@@ -370,6 +370,7 @@ async fn create_collections(migration: &Migration, state: &State, tables: &[Tabl
             is_ours || !plan.collections.contains_key(&name) || is_empty(client, &name).await?,
             "collection {name} is not empty; {remedy}"
         );
+        Box::pin(references::require_unenforced(migration, &name)).await?;
     }
     for (name, options) in missing {
         client.admin().put_collection(&name, &options).await?;

@@ -1,0 +1,89 @@
+//! Gives the collections their references. That follows the switch, because the copy writes rows in any order, and
+//! follows PostgreSQL's own cascades row by row.
+
+use anyhow::{Context as _, Result, bail};
+use borough_client::Error;
+use borough_client::http_api::ReferenceDefinition;
+use borough_postgres::migration::references::ForeignKeys;
+use borough_postgres::migration::source::Source;
+use borough_postgres::migration::table::Table;
+
+use super::Migration;
+use super::state::State;
+use crate::export::Census;
+
+/// Fails if a collection that the copy writes already enforces a reference.
+pub async fn require_unenforced(Migration { client, .. }: &Migration, collection: &str) -> Result<()> {
+    let references = Census::default().references(&client.admin(), collection).await?;
+    if let Some(name) = references.iter().find(|found| found.on_delete.is_some()).map(|found| &found.name) {
+        bail!(
+            "collection {collection} enforces a reference, but the copy writes rows in any order; \
+             run `borough reference delete {collection} {name}`, and let the cutover create those of the plan"
+        );
+    }
+    Ok(())
+}
+
+/// Whether the plan has references. It tries one, because a cluster that is too old must not refuse them after the switch.
+pub async fn prepare(Migration { client, plan, .. }: &Migration) -> Result<bool> {
+    if plan.collections.values().all(|mapping| mapping.references.is_empty()) {
+        return Ok(false);
+    }
+    let (admin, own) = (client.admin(), plan.sequences());
+    admin.create_reference(&own, "trial", &ReferenceDefinition::new("trial", &own)).await.context(
+        "cannot create references. If the cluster is older than release 0.6, upgrade it or remove `references` from the plan",
+    )?;
+    admin.delete_reference(&own, "trial").await?;
+    Ok(true)
+}
+
+/// Does so only once, so that repeating a command does not undo later changes. It keeps existing references.
+pub async fn create(migration: &Migration, source: &Source) -> Result<()> {
+    let mut state = State::load_started(migration, source).await?;
+    if !state.lacks_references {
+        return Ok(());
+    }
+    let (admin, tables) = (migration.client.admin(), Table::load(source, &migration.plan).await?);
+    let foreign_keys = ForeignKeys::read(source, &Vec::from_iter(&tables)).await?;
+    for table in tables.iter().filter(|table| !table.mapping.references.is_empty()) {
+        let (collection, mut planned) = (&table.collection, foreign_keys.planned(table));
+        for existing in admin.references(collection).await? {
+            if planned.remove(&existing.name).is_some_and(|planned| planned != existing.definition()) {
+                migration.note(&format!(
+                    "warning: {collection} keeps its reference {}, which differs from the plan",
+                    existing.name
+                ));
+            }
+        }
+        for (name, definition) in &planned {
+            for warning in admin.create_reference(collection, name, definition).await?.warnings {
+                migration.note(&format!("warning: {collection}: {warning}"));
+            }
+        }
+    }
+    state.lacks_references = false;
+    state.save(migration).await
+}
+
+/// Waiting for the checks instead would keep the application and the sink from starting.
+pub async fn warn_of_checks(migration: &Migration) -> Result<()> {
+    for (collection, mapping) in &migration.plan.collections {
+        if mapping.references.values().all(|reference| reference.on_delete.is_none()) {
+            continue;
+        }
+        let references = match migration.client.admin().references(collection).await {
+            Err(Error::CollectionNotFound(_)) => continue,
+            found => found?,
+        };
+        for reference in references {
+            if reference.is_checking() {
+                migration.note(&format!(
+                    "warning: reference {} of {collection} neither refuses nor cascades until its documents are \
+                     checked; `borough cluster status` shows the progress and any orphans",
+                    reference.name
+                ));
+            }
+        }
+    }
+    Ok(())
+}
