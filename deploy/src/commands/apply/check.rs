@@ -169,6 +169,9 @@ fn dead_letter_mistake(name: &str, merged: &Definitions) -> Option<String> {
         Some(target) if target.indexes.values().any(|index| index.scope == IndexScope::Global) => {
             "cannot have a global index"
         }
+        Some(target) if target.references.values().any(|reference| reference.on_delete.is_some()) => {
+            "cannot have an enforced reference"
+        }
         Some(_) => return None,
     };
     Some(format!("its deadLetters collection {name} {mistake}"))

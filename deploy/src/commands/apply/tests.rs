@@ -170,6 +170,11 @@ fn mistakes_and_impossible_changes_are_explained() {
             "indexes.u = { fields = [{ field = \"a\" }], unique = true }",
             "cannot have a unique",
         ),
+        (
+            "sortKey = true",
+            "references.up = { field = 'up', to = 'failed', onDelete = 'unset' }",
+            "cannot have an enforced reference",
+        ),
         ("defaultTtl", "changes = false\ndefaultTtl", "subscription mail.v2 needs its changes"),
         ("collection = \"articles\"", "collection = \"failed\"", "cannot move"),
         ("= \"failed\"", "= \"faild\"", "faild is neither in the file nor in the cluster"),
