@@ -63,12 +63,13 @@ class Borough:
         self.url = url
         self.index_numbers = count()
 
-    def send(self, method: str, path: str, body: object = None, escape: bool = False) -> Response:
-        """Repeats the request while the cluster is too busy. All requests here are idempotent."""
+    def send(self, method: str, path: str, body: object = None, escape: bool = False, key: str = "") -> Response:
+        """Repeats the request while the cluster is too busy, so it must be idempotent or have an idempotency key."""
         content = None if body is None else dumps(body, escape).encode()
+        headers = {"Borough-Timeout-Ms": "20000"} | ({"Idempotency-Key": key} if key else {})
         deadline = time.monotonic() + WAIT_SECONDS
         while True:
-            response = call(self.url + path, method, content, {"Borough-Timeout-Ms": "20000"})
+            response = call(self.url + path, method, content, headers)
             if response.status not in (503, 504) or time.monotonic() > deadline:
                 return response
             time.sleep(0.1)
