@@ -15,6 +15,7 @@ from pathlib import Path
 
 from cluster import call
 from connection import RETRYABLE, Connection, Reply, Request
+from features import COLLECTIONS, Features
 from machines import MIB, WAIT_SECONDS, Cluster, Failure, Machine, repeating, serve, wait_for
 from table import OWN_COLLECTIONS, Route, Table
 
@@ -122,7 +123,7 @@ class Burst:
                 self.findings.fail(f"{manner.value}: no complete response: {error}")
                 return
             self.findings.outcomes.update(reply.problems or ["ok"])
-            if not is_expected(reply, RETRYABLE | self.route.also | {self.route.refusal}):
+            if not is_expected(reply, RETRYABLE | self.route.also | self.route.limits | {self.route.refusal}):
                 self.findings.fail(f"{manner.value}: got {reply.status} {' '.join(sorted(reply.problems))}")
             if time.monotonic() >= end:
                 return
@@ -173,9 +174,10 @@ class Test:
             self.findings.outcomes["overloaded alone"] += 1
             self.wait_until_drained()
             reply = asyncio.run(self.send_alone(request))
-        problems = {route.refusal} if route.refusal else set()
+        limited = reply.problems & route.limits
+        problems = {route.refusal} if route.refusal else limited
         is_right = reply.problems == problems and is_expected(reply, frozenset(problems))
-        if not is_right or reply.size < request.reply_bytes:
+        if not is_right or (reply.size < request.reply_bytes and not limited):
             self.findings.fail(f"alone, {request.target} with {request.body[:100]!r} got {reply}")
 
     def act_as_light_user(self) -> None:
@@ -230,17 +232,22 @@ class Test:
         return self.highest("appliedTerm")
 
 
+def served_route(name: str) -> str:
+    return name.partition(" (")[0]
+
+
 def check_coverage(cluster: Cluster, routes: dict[str, Route]) -> None:
     paths = cluster.admin("GET", "/openapi.json")["paths"]
     served = {f"{method.upper()} {path}" for path, item in paths.items() for method in METHODS & item.keys()}
-    if missing := sorted(served - routes.keys()):
+    listed = set(map(served_route, routes))
+    if missing := sorted(served - listed):
         raise Failure(f"add the largest and costliest requests of these routes to table.py: {missing}")
-    if unknown := sorted(routes.keys() - served):
+    if unknown := sorted(listed - served):
         raise Failure(f"/openapi.json lacks these routes of table.py: {unknown}")
 
 
 def check_target(name: str, request: Request) -> None:
-    pattern = re.sub(r"\{\w+\}", "[^/:]+", name)
+    pattern = re.sub(r"\{\w+\}", "[^/:]+", served_route(name))
     if not re.fullmatch(pattern, f"{request.method} {request.target.partition('?')[0]}"):
         raise Failure(f"{request.method} {request.target} is not a request of {name}")
 
@@ -256,19 +263,22 @@ def main() -> None:
     form = SHORT if options.short else FULL
     form = replace(form, connections=options.connections or form.connections, seconds=options.seconds or form.seconds)
 
-    with serve(options.borough, form.machines, list(OWN_COLLECTIONS)) as cluster:
+    with serve(options.borough, form.machines, [*OWN_COLLECTIONS, *COLLECTIONS]) as cluster:
         table, test = Table(cluster, form.share), Test(cluster, form)
-        routes = table.routes()
+        features = Features(table)
+        # The table's last routes leave work running in the background.
+        routes = features.routes() | table.routes()
         check_coverage(cluster, routes)
         chosen = {name: route for name, route in routes.items() if re.search(options.only, name)}
         if not chosen:
             raise Failure(f"no route matches {options.only}")
         table.create_data()
-        print(f"{'':54} {'memory':>8} {'reserved':>8} {'light':>7} {'drain':>7} {'time':>7}  responses")
+        features.create_data()
+        print(f"{'':58} {'memory':>8} {'reserved':>8} {'light':>7} {'drain':>7} {'time':>7}  responses")
         failed, peak_bytes, light_seconds = [], 0, 0.0
         for name, route in chosen.items():
             start = time.monotonic()
-            print(f"{name:54}", end=" ", flush=True)
+            print(f"{name:58}", end=" ", flush=True)
             found = test.run(name, route)
             used = max(machine.peak_bytes for machine in cluster.machines)
             sizes = (f"{size / MIB:4.0f} MiB" for size in (used, found.reserved_bytes))

@@ -60,8 +60,10 @@ class Route:
     is_heavy: bool = False
     # The problems that its requests may get under load, besides the retryable ones.
     also: frozenset[str] = frozenset()
-    # The problem that it gets even on an idle cluster, because its success would take the cluster apart.
+    # The problem that it gets even on an idle cluster: it is beyond a limit, or would take the cluster apart.
     refusal: str | None = None
+    # Its requests are near or beyond limits of work or size, so an idle cluster may serve them, or refuse with these.
+    limits: frozenset[str] = frozenset()
 
 
 def encode(value: Any) -> bytes:
