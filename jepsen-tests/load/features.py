@@ -28,6 +28,7 @@ CASCADE_DOCUMENTS = 1000
 # More large documents than any write may change.
 BEYOND_BYTES_DOCUMENTS = 70
 GROUPS = 10_000
+INDEXED_WORDS = 5000
 SEARCH_BYTES = 60 << 10
 FIELDS = ["t", "u", "v", "w"]
 WORDS = f"WORDS({', '.join(FIELDS)}) MATCH"
@@ -210,7 +211,7 @@ class Features:
         user, most, own, size = self.user, self.most, HEAVY_USER, self.size
         texts = [words("b", size), words("c", size), characters(size), "é" * (size // 6)]
         # Few enough words for an index to give each a row, and no word in common.
-        short = [words(letter, most(7000)) for letter in "de"]
+        short = [words(letter, most(INDEXED_WORDS * len("a00000 "))) for letter in "de"]
         puts = [{"put": {"id": own, "sort": "new", "document": {"t": short[n % 2]}}} for n in range(most(100))]
         long_puts = [{"put": {"id": own, "sort": f"new{n}", "document": {"t": texts[n % 4]}}} for n in range(7)]
         negations = all_of(most(63), lambda n: f'NOT {WORDS} "z{n}"')

@@ -132,8 +132,9 @@ class Run:
 
     def field(self) -> Any:
         random = self.random
+        # The longer kind has more words than an index gives rows to.
         if random.random() < 0.01:
-            return " ".join(f"n{n}" for n in range(random.choice([990, 1010, 2500]))) + " " + self.phrase(5)
+            return " ".join(f"n{n}" for n in range(random.choice([1010, 1010, 5100]))) + " " + self.phrase(5)
         odd = [None, 42, True, {"log": "log"}, [42, ["log"], "blog"], ""]
         return random.choice(
             [self.phrase(random.randint(1, 6))] * 5 + [[self.phrase(2), self.phrase(1)], random.choice(odd)]
