@@ -24,6 +24,7 @@ pub mod search;
 mod shape;
 mod spelling;
 pub mod value;
+mod words;
 
 pub use expression::Expression;
 pub use projection::Projection;

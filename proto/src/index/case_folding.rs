@@ -12,7 +12,7 @@ pub(super) fn fold_in_format(character: char, format: u32) -> char {
     if character == DOTTED_I && Feature::DottedI.is_in(format) { 'i' } else { fold(character) }
 }
 
-fn fold(character: char) -> char {
+pub(super) fn fold(character: char) -> char {
     if character.is_ascii() {
         return character.to_ascii_lowercase();
     }
