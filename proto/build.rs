@@ -39,6 +39,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".borough.v1.OpReply.hint")
         .boxed(".borough.v1.IndexScan.select")
         .boxed(".borough.v1.Select.gap")
+        .boxed(".borough.v1.Select.words")
         .boxed(".borough.v1.IndexScanReply.groups")
         .boxed(".borough.v1.Unit.step")
         .boxed(".borough.v1.Unit.checked_cascades")

@@ -158,7 +158,16 @@ pub const AGGREGATE_VALUE_BYTES_MAX: usize = 16 << 10;
 pub const ELEMENT_GROUPS_BYTES_MAX: usize = 1 << 20;
 /// Places on either side of the point that the terms of a sum may use. Every double fits.
 pub const SUM_PLACES_MAX: i32 = 400;
-/// Most indexes of a collection that have an array field.
+/// Most fields of a word search.
+pub const WORD_FIELDS_MAX: usize = 4;
+/// Most distinct words for which a document gets rows in a word index. It is part of the data format.
+pub const INDEXED_WORDS_MAX: usize = 5000;
+/// Likewise, the bytes of its text.
+pub const INDEXED_TEXT_BYTES_MAX: usize = 256 << 10;
+/// Most whole words of a search among which a node looks for the rarest.
+#[doc(hidden)]
+pub const LOOKED_UP_WORDS_MAX: usize = 8;
+/// Most indexes of a collection that have an array field or words.
 pub const ARRAY_INDEXES_MAX: usize = 4;
 /// Most distinct elements of an indexed array.
 pub const ARRAY_ELEMENTS_MAX: usize = 100;

@@ -25,6 +25,12 @@ pub(crate) const PATTERN_BYTE: u64 = 32;
 pub(crate) const SEARCHED_BYTE: u64 = 4;
 /// For each byte of a field that `ILIKE` tests.
 pub(crate) const FOLDED_BYTE: u64 = 16;
+/// For each byte of text that is split into words. Data format 6, like the next two.
+pub(crate) const WORD_BYTE: u64 = 16;
+/// For each word that an index finds in a text, and each that a search looks for in a field, beside that field's bytes.
+pub(crate) const WORD: u64 = 32;
+/// For each row of a word index that is written or removed.
+const WORD_ROW: u64 = 512;
 
 /// Work that ends on demand asks after this many units.
 const ASK_EVERY: u64 = 1_000_000;
@@ -95,6 +101,12 @@ impl Work {
     /// Pays for comparing a value, or the elements of an array, by content.
     pub fn compare(&self, json: &str) -> bool {
         self.charge(2, json.len()) && self.charge(192, 1 + self.count(json.as_bytes(), is_json_mark))
+    }
+
+    /// Pays for writing or removing one row of a word index.
+    #[doc(hidden)]
+    pub fn change_word(&self) -> bool {
+        self.charge(WORD_ROW, 1)
     }
 
     /// Pays for parsing a condition.

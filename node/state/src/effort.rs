@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use borough_proto::wire::{self, op::Action, step::Kind};
-use borough_proto::work::effort::{INLINE_EFFORT_MAX, comparisons_of, effort_of};
+use borough_proto::work::effort::{INLINE_EFFORT_MAX, comparisons_of, effort_of, passes_of};
 use borough_proto::{limits, update};
 
 use super::index::Indexes;
@@ -14,6 +14,8 @@ use super::{Apply, View, keys};
 const HIGH: usize = INLINE_EFFORT_MAX + 1;
 /// Decoding every element of an array costs as much as reading it this often.
 const ARRAY_PASSES: usize = 8;
+/// Likewise, splitting a text into words and writing their rows.
+const WORD_INDEX_PASSES: usize = 32;
 
 impl<V: View + ?Sized> Apply<'_, V> {
     /// The effort of applying `command` next. It stops counting once that is too much for the runtime.
@@ -96,7 +98,8 @@ impl OpEffort {
         };
         let indexes = indexes.of(op.collection).map(|index| {
             let fields = index.info.fields.iter().map(|field| if field.array { ARRAY_PASSES } else { 1 });
-            fields.sum::<usize>() + comparisons_of(&index.info.condition)
+            let words = if index.info.has_words() { WORD_INDEX_PASSES } else { 0 };
+            fields.sum::<usize>() + words + comparisons_of(&index.info.condition)
         });
         let passes =
             own_passes + indexes.sum::<usize>() + usize::from(op.returns_document() || op.has_return());
@@ -104,7 +107,7 @@ impl OpEffort {
         let rule_passes: usize = rules.map(|condition| comparisons_of(condition)).sum();
         let condition =
             op.options.as_ref().and_then(|options| options.condition.as_deref()).unwrap_or_default();
-        let read_passes = passes + comparisons_of(condition);
+        let read_passes = passes + passes_of(condition);
         Self {
             sent,
             fixed: effort_of(condition, 0) + sent * (passes + rule_passes),

@@ -9,9 +9,21 @@ impl wire::IndexInfo {
         !self.global && self.has_plain_fields()
     }
 
-    /// Whether it has no array, descending or timestamp field.
+    /// Whether it has no array, descending, timestamp or words field.
     pub fn has_plain_fields(&self) -> bool {
-        !self.has_times() && !self.fields.iter().any(|field| field.array || field.descending)
+        !self.has_times() && !self.has_many_rows() && !self.fields.iter().any(|field| field.descending)
+    }
+
+    /// Whether it is a word index.
+    #[doc(hidden)]
+    pub fn has_words(&self) -> bool {
+        self.fields.iter().any(|field| field.kind() == wire::FieldKind::Words)
+    }
+
+    /// Whether a document has a row for each element of an array, or for each word.
+    #[doc(hidden)]
+    pub fn has_many_rows(&self) -> bool {
+        self.has_words() || self.fields.iter().any(|field| field.array)
     }
 
     /// Whether it has a timestamp field, which a release before data format 4 would take for a string.
@@ -30,6 +42,8 @@ impl wire::IndexInfo {
     pub fn format(&self) -> u32 {
         if self.reference.is_some() {
             Feature::References.format()
+        } else if self.has_words() {
+            Feature::Words.format()
         } else if self.is_extended() {
             Feature::ExtendedIndexes.format()
         } else if self.is_plain() {

@@ -117,6 +117,11 @@ impl IndexField {
         Self { kind: FieldType::Timestamp, ..Self::string(path) }
     }
 
+    /// Text for word search. All fields of its index must have this type.
+    pub fn words(path: impl Into<String>) -> Self {
+        Self { kind: FieldType::Words, ..Self::string(path) }
+    }
+
     #[must_use]
     pub fn ignore_case(self) -> Self {
         Self { ignore_case: true, ..self }
@@ -134,7 +139,8 @@ impl IndexField {
     }
 }
 
-/// The type of an indexed field. A `timestamp` is a string that is a time, and orders by instant.
+/// The type of an indexed field. A `timestamp` is a string that is a time, and orders by instant. An index whose fields
+/// all have the type `words` serves word search.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -145,6 +151,7 @@ pub enum FieldType {
     Number,
     Boolean,
     Timestamp,
+    Words,
 }
 
 impl fmt::Display for FieldType {
@@ -248,6 +255,7 @@ impl From<FieldKind> for FieldType {
             FieldKind::Number => Self::Number,
             FieldKind::Boolean => Self::Boolean,
             FieldKind::Timestamp => Self::Timestamp,
+            FieldKind::Words => Self::Words,
         }
     }
 }
@@ -261,6 +269,7 @@ impl From<IndexDefinition> for wire::IndexInfo {
                     FieldType::Number => FieldKind::Number,
                     FieldType::Boolean => FieldKind::Boolean,
                     FieldType::Timestamp => FieldKind::Timestamp,
+                    FieldType::Words => FieldKind::Words,
                 };
                 let path = canonical(&field).into_owned();
                 wire::IndexField { path, kind: kind.into(), ignore_case, array, descending }

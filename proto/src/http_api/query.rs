@@ -16,6 +16,7 @@ use crate::wire;
 #[non_exhaustive]
 pub struct QueryRequest {
     /// Comparisons, `IN` and `:`, joined by `AND`, `OR` and `NOT`: `author IN ("a", "b") AND draft != true`.
+    /// `WORDS(subject, body) MATCH "cafe log"` needs every word in one of up to four fields. The last may be a prefix.
     #[serde(default, deserialize_with = "condition", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 65536))]
     pub filter: Option<String>,
@@ -28,6 +29,7 @@ pub struct QueryRequest {
     #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 1024))]
     pub end: Option<String>,
     /// Fields separated by commas, each optionally with `desc`. If no index serves them, the nodes sort the matches.
+    /// With a word search, `MATCH desc` puts the best matches first.
     #[serde(default, deserialize_with = "order", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub order_by: Option<String>,

@@ -60,5 +60,6 @@ fn compared(node: &Node, wanted: &dyn Fn(usize) -> bool) -> Option<usize> {
         }
         Node::Not(node) => compared(node, wanted),
         Node::Test(field, test) => (test.needs_single_value() && wanted(*field)).then_some(*field),
+        Node::Words(_) => None,
     }
 }

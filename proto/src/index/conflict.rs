@@ -15,6 +15,10 @@ pub struct Conflict {
 
 /// The conflicts of two indexes, each given with its name.
 pub fn between(one: (&str, &IndexDefinition), other: (&str, &IndexDefinition)) -> Vec<Conflict> {
+    // A word index takes any value, and has no effect on comparisons.
+    if one.1.fields.iter().chain(&other.1.fields).any(|field| field.kind == FieldType::Words) {
+        return Vec::new();
+    }
     // Two partial indexes may never meet in a document.
     let conditions = one.1.condition.as_ref().zip(other.1.condition.as_ref());
     let may_be_apart = conditions.is_some_and(|(own, theirs)| !super::rules::is_same(own, theirs));

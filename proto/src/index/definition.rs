@@ -79,6 +79,7 @@ pub fn validate(index: &wire::IndexInfo, map: &wire::ClusterMap) -> Result<(), I
         return check_reference(map, index);
     }
     validate_name(&index.name, "index")?;
+    validate_words(index)?;
     validate_fields(&index.fields)?;
     let Some(collection) = map.collections.iter().find(|info| info.id == index.collection) else {
         return Err(Invalid::new("collection", "does not exist"));
@@ -105,8 +106,16 @@ pub fn validate(index: &wire::IndexInfo, map: &wire::ClusterMap) -> Result<(), I
         return Err(Invalid::new("index", detail).limit(INDEXES_MAX));
     }
     let has_array = |index: &wire::IndexInfo| index.fields.iter().any(|field| field.array);
-    if has_array(index) && others.clone().filter(|other| has_array(other)).count() >= ARRAY_INDEXES_MAX {
-        let detail = format!("a collection can have at most {ARRAY_INDEXES_MAX} indexes with an array field");
+    if index.has_many_rows()
+        && others.clone().filter(|other| other.has_many_rows()).count() >= ARRAY_INDEXES_MAX
+    {
+        let kinds = if index.has_words() || others.clone().any(wire::IndexInfo::has_words) {
+            " or words"
+        } else {
+            ""
+        };
+        let detail =
+            format!("a collection can have at most {ARRAY_INDEXES_MAX} indexes with an array field{kinds}");
         return Err(Invalid::new("fields", detail).limit(ARRAY_INDEXES_MAX));
     }
     let mut global = others.clone().filter(|other| index.global && other.global);
@@ -139,6 +148,33 @@ pub(super) fn validate_name(name: &str, member: &str) -> Result<(), Invalid> {
     Err(Invalid::new(member, detail).limit(INDEX_NAME_BYTES_MAX))
 }
 
+fn validate_words(index: &wire::IndexInfo) -> Result<(), Invalid> {
+    if !index.has_words() {
+        return Ok(());
+    }
+    if index.unique {
+        return Err(Invalid::new("unique", "a word index cannot be unique"));
+    }
+    if index.global {
+        return Err(Invalid::new("scope", "a word index cannot be global"));
+    }
+    for (position, field) in index.fields.iter().enumerate() {
+        if index
+            .fields
+            .first()
+            .is_some_and(|first| (first.kind() == FieldKind::Words) != (field.kind() == FieldKind::Words))
+        {
+            let detail = "either all fields of an index have the type words, or none";
+            return Err(Invalid::new(format!("fields[{position}].type"), detail));
+        }
+        if field.kind() == FieldKind::Words && (field.array || field.descending || field.ignore_case) {
+            let detail = "the type words takes no array, descending or ignoreCase; it reads arrays and ignores case anyway";
+            return Err(Invalid::new(format!("fields[{position}]"), detail));
+        }
+    }
+    Ok(())
+}
+
 fn validate_fields(fields: &[wire::IndexField]) -> Result<(), Invalid> {
     if !(1..=INDEX_FIELDS_MAX).contains(&fields.len()) {
         let detail = format!("must list 1 to {INDEX_FIELDS_MAX} fields, not {}", fields.len());
@@ -147,7 +183,7 @@ fn validate_fields(fields: &[wire::IndexField]) -> Result<(), Invalid> {
     for (position, field) in fields.iter().enumerate() {
         let member = |name: &str| format!("fields[{position}].{name}");
         path::validate(&field.path, &member("field"))?;
-        if path::has_each(&field.path) && !field.array {
+        if path::has_each(&field.path) && !field.array && field.kind() != FieldKind::Words {
             let detail = format!("must be true, because {:?} names every element of an array", field.path);
             return Err(Invalid::new(member("array"), detail));
         }

@@ -10,6 +10,7 @@ mod paths;
 #[cfg(test)]
 mod tests;
 mod times;
+mod words;
 
 use std::cell::OnceCell;
 use std::cmp::Ordering;
@@ -17,6 +18,7 @@ use std::cmp::Ordering;
 use smallvec::SmallVec;
 
 pub(super) use self::keys::{encode_id, number_of};
+pub(super) use self::words::WordSearch;
 
 use super::filter::Operator;
 use super::like::Pattern;
@@ -56,6 +58,7 @@ pub(super) enum Node {
     Not(Box<Node>),
     /// Of the field at this position.
     Test(usize, Test),
+    Words(Box<WordSearch>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,7 +116,9 @@ impl Expression {
     /// The lowest data format whose nodes can parse its text.
     pub fn format(&self) -> u32 {
         let is_new = self.fields.iter().any(|field| field.is_extended) || self.root.is_extended();
-        if self.has_new_time() {
+        if self.has_search() {
+            Feature::Words.format()
+        } else if self.has_new_time() {
             Feature::NumericZones.format()
         } else if is_new {
             Feature::ExtendedQueries.format()
@@ -126,8 +131,12 @@ impl Expression {
         self.fields.iter().any(|field| field.has_new_time)
     }
 
-    /// Refuses a time that the nodes of a cluster in this data format may be unable to parse.
+    /// Refuses a time or a word search that the nodes of a cluster in this data format may be unable to parse.
     pub(crate) fn check_format(&self, format: u32, member: &str) -> Result<(), Invalid> {
+        if self.searches_too_early(format) {
+            let detail = "has a word search, which needs data format 6; run `borough cluster upgrade`";
+            return Err(Invalid::new(member, detail));
+        }
         if Feature::NumericZones.is_in(format) || !self.has_new_time() {
             return Ok(());
         }
@@ -165,6 +174,9 @@ impl Expression {
                         && (own.ignore_case == theirs.ignore_case || !test.depends_on_case())
                 })
             }
+            (Node::Words(own), Node::Words(theirs)) => {
+                own.query == theirs.query && self.paths_of(own) == other.paths_of(theirs)
+            }
             _ => false,
         }
     }
@@ -200,7 +212,7 @@ impl Expression {
         format: u32,
     ) -> bool {
         // As in older nodes, which cannot parse it (I5).
-        if !Feature::NumericZones.is_in(format) && self.has_new_time() {
+        if (!Feature::NumericZones.is_in(format) && self.has_new_time()) || self.searches_too_early(format) {
             return false;
         }
         let subject = Subject { root: &self.root, document, lookup, format };
@@ -210,9 +222,9 @@ impl Expression {
         self.root.holds(&found)
     }
 
-    /// The number of its comparisons, each of which may read the whole document.
-    pub(super) fn comparisons(&self) -> usize {
-        let mut count = 0;
+    /// About how often it may read a document: once for each comparison, and more often for a word search.
+    pub(super) fn passes(&self) -> usize {
+        let mut count: usize = self.searches().iter().map(|(search, _)| search.query.passes()).sum();
         self.root.for_each_test(&mut |_, _| count += 1);
         count
     }
@@ -262,6 +274,8 @@ struct Found<'a, 'e> {
     as_time: Decoded<'a, 'e>,
     /// For `ILIKE`.
     case_folded: OnceCell<String>,
+    /// Each between two spaces.
+    words: OnceCell<String>,
 }
 
 /// The elements that a condition asks for in one field, sorted, each with whether the array has it.
@@ -276,8 +290,8 @@ struct Decoded<'a, 'e> {
 
 impl<'a, 'e> Found<'a, 'e> {
     fn new(subject: &'e Subject<'a, 'e>, position: usize, field: &'e Field, stored: path::Found<'a>) -> Self {
-        let (plain, as_time, case_folded) = Default::default();
-        Self { subject, position, field, stored, plain, as_time, case_folded }
+        let (plain, as_time, case_folded, words) = Default::default();
+        Self { subject, position, field, stored, plain, as_time, case_folded, words }
     }
 
     fn work(&self) -> &Work {
@@ -427,6 +441,7 @@ impl Node {
                     .passes_as_id(test)
                     .unwrap_or_else(|| found.passes(test, false) || found.passes_as_key(test))
             }),
+            Self::Words(search) => search.score(found).is_some(),
         }
     }
 
@@ -436,6 +451,7 @@ impl Node {
             Self::All(nodes) | Self::Any(nodes) => nodes.iter().for_each(|node| node.for_each_test(visit)),
             Self::Not(node) => node.for_each_test(visit),
             Self::Test(field, test) => visit(*field, test),
+            Self::Words(_) => {}
         }
     }
 
@@ -450,7 +466,7 @@ impl Node {
                 values.sort_unstable();
             }
             Self::Test(_, Test::Like(pattern)) if !pattern.is_folded => pattern.make_ascii_lowercase(),
-            Self::Test(_, Test::Like(_) | Test::Time(_) | Test::Is(_)) => {}
+            Self::Test(_, Test::Like(_) | Test::Time(_) | Test::Is(_)) | Self::Words(_) => {}
         }
     }
 
@@ -459,7 +475,7 @@ impl Node {
             Self::All(nodes) | Self::Any(nodes) => nodes.iter().any(Self::is_extended),
             Self::Not(node) => node.is_extended(),
             Self::Test(_, Test::Compare(..) | Test::In(_) | Test::Has(_)) => false,
-            Self::Test(_, Test::Time(_) | Test::Like(_) | Test::Is(_)) => true,
+            Self::Test(_, Test::Time(_) | Test::Like(_) | Test::Is(_)) | Self::Words(_) => true,
         }
     }
 
@@ -467,7 +483,7 @@ impl Node {
     pub fn terms(&self) -> Vec<&Self> {
         match self {
             Self::All(nodes) => nodes.iter().flat_map(Self::terms).collect(),
-            Self::Any(_) | Self::Not(_) | Self::Test(..) => vec![self],
+            Self::Any(_) | Self::Not(_) | Self::Test(..) | Self::Words(_) => vec![self],
         }
     }
 

@@ -16,6 +16,7 @@ use super::expression::encode_id;
 use super::global;
 use super::path::{Found, Lookup, PerPath, mistakes};
 use super::value::Value;
+use super::words;
 use crate::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use crate::key::hash_id;
 use crate::limits::{ARRAY_ELEMENTS_MAX, INDEX_VALUE_BYTES_MAX, UNIQUE_ARRAY_ELEMENTS_MAX};
@@ -81,6 +82,9 @@ pub struct Placed {
     inverted: Option<Vec<u8>>,
     /// The length of the first value.
     first_bytes: usize,
+    /// In a word index: the length of the start that its term shares with the document's previous one.
+    #[doc(hidden)]
+    pub shared_bytes: u32,
 }
 
 impl Placed {
@@ -148,6 +152,15 @@ pub fn rows_in<'a>(
     if !index.covers_in(document, lookup).ok_or(BadValue(0))? {
         return Ok(Vec::new());
     }
+    if index.has_words() {
+        let placed = |words::WordRow { values, shared_bytes }| Placed {
+            first_bytes: values.len(),
+            row: Row { values, complete: true },
+            inverted: None,
+            shared_bytes,
+        };
+        return Ok(words::rows(index, document, lookup).into_iter().map(placed).collect());
+    }
     // The `id` and `sort` that a read adds need no search.
     let all = LazyCell::new(|| {
         lookup.find_all(&index.fields.iter().map(|field| field.path.as_str()).collect::<PerPath<_>>())
@@ -158,6 +171,7 @@ pub fn rows_in<'a>(
         row: Row { values: Vec::with_capacity(48), complete: true },
         inverted,
         first_bytes: 0,
+        shared_bytes: 0,
     }];
     // Tags and terminators do not count.
     let (bytes_max, mut nulls) = (INDEX_VALUE_BYTES_MAX + 2 * index.fields.len(), 0);

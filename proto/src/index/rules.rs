@@ -58,7 +58,12 @@ pub(super) fn parse(condition: &str, member: &str) -> Result<Expression, Invalid
         let detail = format!("has {} bytes; the limit is {CONDITION_BYTES_MAX}", condition.len());
         return Err(Invalid::new(member, detail).limit(CONDITION_BYTES_MAX));
     }
-    Expression::parse(condition).map_err(|invalid| Invalid { field: member.to_owned(), ..invalid })
+    let parsed =
+        Expression::parse(condition).map_err(|invalid| Invalid { field: member.to_owned(), ..invalid })?;
+    if parsed.has_search() {
+        return Err(Invalid::new(member, "cannot have a word search, which only a filter or an `if` can"));
+    }
+    Ok(parsed)
 }
 
 /// Explains the first path of `condition` that looks as if it lacks its leading dot.

@@ -23,6 +23,7 @@ mod text_times;
 mod times;
 mod turns;
 mod url;
+mod words;
 
 use std::collections::BTreeSet;
 
@@ -45,6 +46,7 @@ use self::guard::Guard;
 use self::scope::{Access, Scope};
 use self::terms::{Key, Terms, only_branch};
 use self::turns::Turn;
+use self::words::{BY_MATCH, MATCH};
 use super::expression::Test;
 use super::filter::{Criteria, within, written_order};
 use super::path::{self, Found, Lookup, PerPath};
@@ -149,9 +151,16 @@ impl Search {
         let filter = request.filter.as_deref().map(Expression::parse).transpose().map_err(bad)?;
         let order =
             Criteria::parse("", request.order_by.as_deref().unwrap_or_default(), &[]).map_err(bad)?.order;
+        let ordered = written_order(request.order_by.as_deref().unwrap_or_default());
+        let is_match =
+            |written: &str| written == MATCH && filter.as_ref().is_some_and(Expression::has_search);
         let order: Vec<_> = order
             .into_iter()
-            .map(|key| Key { path: key.field.into_owned(), descending: key.descending })
+            .zip(&ordered)
+            .map(|(key, written)| Key {
+                path: if is_match(written) { BY_MATCH.to_owned() } else { key.field.into_owned() },
+                descending: key.descending,
+            })
             .collect();
         keys::check_range(&request).map_err(bad)?;
         request.fields.as_deref().map(Projection::new).transpose().map_err(bad)?;
@@ -164,8 +173,8 @@ impl Search {
         for check in &mut checks {
             check.excludes_value &= guard::is_write(&request);
         }
-        let ordered = written_order(request.order_by.as_deref().unwrap_or_default());
-        checks.extend(ordered.iter().filter_map(|path| PathCheck::of(path, "orderBy", PathUse::AnyValue)));
+        let paths = ordered.iter().filter(|path| !is_match(path));
+        checks.extend(paths.filter_map(|path| PathCheck::of(path, "orderBy", PathUse::AnyValue)));
         Ok(Self {
             request,
             filter,
@@ -246,6 +255,10 @@ impl Search {
         } else {
             key_order.filter(|_| !bounds_number || continued == Some(0))
         };
+        if let Some(mut selection) = self.plan_by_words(&scope, &terms, best.as_ref(), by_key, continued) {
+            token.map_or(Ok(()), |token| selection.resume(token))?;
+            return Ok(selection);
+        }
         let mut selection = match (best, by_key) {
             (Some(fit), _) if fit.index.state() == IndexState::Ready => {
                 if self.exact {
@@ -531,6 +544,8 @@ fn decode(token: &str) -> Option<(u32, Bytes)> {
 #[derive(Debug, Clone, Default)]
 pub struct Refinement {
     filter: Option<Expression>,
+    /// The whole filter, if the matches are sorted by how well they meet it.
+    scored: Option<Expression>,
     projection: Option<Projection>,
     /// The number of checks that may search each document again.
     unusual_paths: usize,
@@ -542,6 +557,8 @@ impl Refinement {
     pub fn new(select: &wire::Select) -> Result<Self, Invalid> {
         let mut filter =
             (!select.filter.is_empty()).then(|| Expression::parse(&select.filter)).transpose()?;
+        let is_scored = select.sort.iter().flat_map(|sort| &sort.keys).any(|key| key.by_match);
+        let scored = filter.as_ref().filter(|_| is_scored).cloned();
         if let Some(branch) = select.branch {
             let narrowed = filter.and_then(|filter| only_branch(filter, branch));
             filter = Some(narrowed.ok_or_else(|| Invalid::new("filter", "has no such branch"))?);
@@ -556,6 +573,7 @@ impl Refinement {
                 .count(),
             filter: filter
                 .map(|filter| filter.ignoring_case(&select.ignore_case).with_id_order(select.id_order())),
+            scored,
             projection: select.projects.then(|| Projection::new(&select.fields)).transpose()?,
         })
     }
@@ -568,7 +586,7 @@ impl Refinement {
     /// About how often it may read a document.
     #[doc(hidden)]
     pub fn passes(&self) -> usize {
-        self.filter.as_ref().map_or(0, Expression::comparisons)
+        self.filter.iter().chain(&self.scored).map(Expression::passes).sum::<usize>()
             + usize::from(self.projection.is_some())
             + self.unusual_paths
     }
@@ -611,6 +629,12 @@ impl Refinement {
         }
         found.drain(..tested);
         Some(found)
+    }
+
+    /// How well a match meets the word searches, for a sort by that.
+    #[doc(hidden)]
+    pub fn score(&self, document: row::Source<'_>, work: &Work) -> u64 {
+        self.scored.as_ref().map_or(0, |filter| filter.score(document, work))
     }
 
     pub fn project(&self, mut document: wire::Document) -> wire::Document {

@@ -83,7 +83,8 @@ impl<'a> Shape<'a> {
         partition: bool,
     ) -> FullProblem {
         let indexed = |path: &str| {
-            map.indexes_of(collection.id).flat_map(|index| &index.fields).find(|field| field.path == path)
+            let indexes = map.indexes_of(collection.id).filter(|index| !index.has_words());
+            indexes.flat_map(|index| &index.fields).find(|field| field.path == path)
         };
         let paths = [self.equal.as_slice(), &self.ordered].concat();
         let fields = paths.iter().map(|&path| {

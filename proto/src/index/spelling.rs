@@ -27,7 +27,7 @@ const IN_PLACE_OF_FIELD: [Advice; 3] = [
     ("'", "write a field's name without quotes, or in double quotes"),
 ];
 
-const IN_PLACE_OF_OPERATOR: [Advice; 9] = [
+const IN_PLACE_OF_OPERATOR: [Advice; 10] = [
     ("between", "write both bounds, as in age >= 18 AND age <= 30"),
     ("in not-in not_in nin", LIST),
     (
@@ -39,6 +39,7 @@ const IN_PLACE_OF_OPERATOR: [Advice; 9] = [
         r#"write tags:"a" for an element of an array, or name LIKE "%a%" for part of a string"#,
     ),
     ("like ilike ~ !~ regexp regex rlike similar matches starts startswith ends endswith", PATTERN),
+    ("match @@", r#"to search for words, write WORDS(subject, body) MATCH "text""#),
     ("exists isnull notnull null", PRESENT),
     (
         "(",

@@ -28,9 +28,16 @@
 //! 4, 3, 2 or 1 for each word in the first, second, third or fourth field. Both numbers are added up over the searches
 //! of a filter that the document matches, other than negated ones.
 
+mod field;
+mod query;
+mod rows;
 mod tables;
 #[cfg(test)]
 mod tests;
+
+pub(super) use self::field::{add_field, string};
+pub(super) use self::query::Query;
+pub(super) use self::rows::{OVERFLOW, WordRow, rows, wanted};
 
 use self::tables::{COMPOSED, IN_WORDS, MARKS, REPLACED};
 use super::case_folding;
@@ -97,6 +104,10 @@ impl Splitter<'_> {
 
 fn is_in(ranges: &[u32], character: char) -> bool {
     !ranges.partition_point(|&bound| bound <= u32::from(character)).is_multiple_of(2)
+}
+
+fn is_run(word: &str) -> bool {
+    word.starts_with(is_paired)
 }
 
 fn is_paired(character: char) -> bool {

@@ -73,7 +73,9 @@ fn of_index(reply: &wire::OpReply, map: &ClusterMap) -> FullProblem {
         wire::FieldKind::Timestamp => {
             (r#" such as "2026-03-01T09:00:00Z""#.to_owned(), INDEX_VALUE_BYTES_MAX)
         }
-        wire::FieldKind::String | wire::FieldKind::Boolean => (String::new(), INDEX_VALUE_BYTES_MAX),
+        wire::FieldKind::String | wire::FieldKind::Boolean | wire::FieldKind::Words => {
+            (String::new(), INDEX_VALUE_BYTES_MAX)
+        }
     };
     let rule = if taken {
         let paths: Vec<_> = index.fields.iter().map(|field| format!("{:?}", field.path)).collect();

@@ -97,6 +97,7 @@ fn features_of_index(index: &wire::IndexInfo) -> Vec<Feature> {
         (Feature::References, index.reference.is_some()),
         (Feature::IndexOptions, !index.is_plain()),
         (Feature::ExtendedIndexes, index.is_extended()),
+        (Feature::Words, index.has_words()),
         (Feature::VersionedDefinitions, index.defined_in > 0),
         (Feature::IdOrder, Feature::IdOrder.is_in(index.defined_in)),
     ])

@@ -91,6 +91,13 @@ impl Reading<'_> {
         room: &mut Room<'_>,
     ) -> Result<(Answer, u64), Fault> {
         let &Self { map, shard, deadline, .. } = self;
+        // Such a caller takes a word index for one of strings.
+        if let Some(index) = map.index(scan.index).filter(|index| index.has_words())
+            && scan.select.as_ref().is_none_or(|select| select.words.is_none())
+        {
+            let detail = format!("index {} is a word index; upgrade this router or client", index.name);
+            return Err(Fault::new(FaultCode::OutdatedNode, detail));
+        }
         // The caller does not see these options in its map, and has planned the wrong range.
         if let Some(index) = map.index(scan.index).filter(|index| !index.has_plain_fields())
             && scan.select.is_none()

@@ -211,6 +211,7 @@ impl Cursor {
             0 => RowRecord {
                 document_at: keys::SCOPE_BYTES as u32,
                 expires_ms: Record::decode(&value)?.expires_ms,
+                shared_bytes: 0,
             },
             _ => RowRecord::decode(value.clone()).map_err(|error| damaged("index row", &error))?,
         };

@@ -26,6 +26,9 @@ pub(super) struct RowRecord {
     /// The document's deadline, so that counts need not read it.
     #[prost(uint64, optional, tag = "2")]
     pub expires_ms: Option<u64>,
+    /// In a word index, it tells the first of a document's rows under a prefix without reading the document.
+    #[prost(uint32, tag = "3")]
+    pub shared_bytes: u32,
 }
 
 /// The index of a row, and the hash of its document's id.
@@ -72,7 +75,8 @@ impl<'a> ParsedKey<'a> {
         let document = keys::unscoped(self.key);
         let key = [&[keys::ROW][..], &index.id.to_be_bytes(), &partition, row.values(), document].concat();
         let document_at = u32::try_from(key.len() - document.len()).unwrap_or(u32::MAX);
-        (key.into(), RowRecord { document_at, expires_ms }.encode_to_vec().into())
+        let record = RowRecord { document_at, expires_ms, shared_bytes: row.shared_bytes };
+        (key.into(), record.encode_to_vec().into())
     }
 
     /// The changes of the claims that `row` needs.
@@ -93,8 +97,12 @@ struct Version<'a, 'w> {
 }
 
 /// Searches the sorted rows of one document.
+fn find_row<'a>(rows: &'a [Placed], wanted: &Placed) -> Option<&'a Placed> {
+    rows.get(rows.binary_search_by(|placed| placed.row.values.cmp(&wanted.row.values)).ok()?)
+}
+
 fn has_row(rows: &[Placed], wanted: &Placed) -> bool {
-    rows.binary_search_by(|placed| placed.row.values.cmp(&wanted.row.values)).is_ok()
+    find_row(rows, wanted).is_some()
 }
 
 fn bad_value(index: &IndexInfo, BadValue(field): BadValue) -> wire::OpReply {
@@ -151,17 +159,31 @@ impl<V: View + ?Sized> Apply<'_, V> {
         // In a partial index, a change of other fields can bring a value in.
         let may_be_old = index.condition.is_empty() || before.is_err();
         let (before, after) = (before.unwrap_or_default(), computed.as_deref().unwrap_or_default());
+        // Only a word index has enough rows to count them. Once the work is exhausted, the caller refuses the write.
+        let work = old
+            .map(|old| old.lookup.work())
+            .or(new.map(|new| new.lookup.work()))
+            .filter(|_| index.has_words());
+        let pay = || work.is_none_or(Work::change_word);
         for row in before.iter().filter(|row| !has_row(after, row)) {
+            if !pay() {
+                return Ok(None);
+            }
             self.remove_row(index, subject, row);
         }
         let Some(new) = new else { return Ok(None) };
         for row in after {
-            let same = has_row(&before, row);
-            if !same || old.is_some_and(|old| old.record.expires_ms != new.record.expires_ms) {
+            let kept = find_row(&before, row);
+            if kept.is_none_or(|kept| kept.shared_bytes != row.shared_bytes)
+                || old.is_some_and(|old| old.record.expires_ms != new.record.expires_ms)
+            {
+                if !pay() {
+                    return Ok(None);
+                }
                 let (key, value) = subject.entry(index, row, new.record.expires_ms);
                 self.overlay.put(key, value);
             }
-            let kind = if same && live.is_some() { Kind::Kept } else { Kind::Gained };
+            let kind = if kept.is_some() && live.is_some() { Kind::Kept } else { Kind::Gained };
             self.changes.extend(subject.changes(index, row, kind));
         }
         // A document that is older than the index stays writable until it is repaired.

@@ -3,6 +3,8 @@
 //! It reads a document only once its row has won the merge. Like a [`Cursor`](super::Cursor) it works in chunks, between
 //! which apply may run. So it keeps only the rank of each range's next row, and reads that row again in a new chunk.
 
+mod words;
+
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -266,6 +268,8 @@ pub struct Merge {
     pub parts: Vec<Part>,
     /// The number of sources whose first row was read.
     started: usize,
+    /// The runs that shards have chosen for a word search. Their numbers follow those of the selector's.
+    word_runs: Vec<Run>,
     heads: BinaryHeap<Head>,
     /// The rank of the last row that was taken.
     last: Option<Bytes>,
@@ -289,6 +293,7 @@ impl Merge {
             selector,
             parts,
             started: 0,
+            word_runs: Vec::new(),
             heads: BinaryHeap::new(),
             last: None,
             reply_bytes: 0,
@@ -346,13 +351,21 @@ impl Merge {
             let next = (self.started / runs, self.started % runs);
             if let Some((&view, run)) = views.get(next.0).zip(selector.runs.get(next.1)) {
                 self.follow(next, view.scan(run.range.clone(), reverse), &mut open)?;
+                let chosen = if next.1 == 0 { selector.rarest_word(view)? } else { Vec::new() };
+                for run in chosen {
+                    let (source, rows) =
+                        ((next.0, runs + self.word_runs.len()), view.scan(run.range.clone(), reverse));
+                    self.word_runs.push(run);
+                    self.follow(source, rows, &mut open)?;
+                }
                 self.started += 1;
                 continue;
             }
             let Some(Head { rank, source, .. }) = self.heads.pop() else { return Ok(true) };
-            let Some((&view, run)) = views.get(source.0).zip(selector.runs.get(source.1)) else { continue };
+            let Some((&view, run)) = views.get(source.0).zip(self.run(source.1)) else { continue };
             let Some(((key, value), rest)) = open.remove(&source) else {
-                self.follow(source, view.scan(run.range_from(&rank, reverse), reverse), &mut open)?;
+                let range = run.range_from(&rank, reverse);
+                self.follow(source, view.scan(range, reverse), &mut open)?;
                 continue;
             };
             // The rows of one document's elements have the same rank.
@@ -373,6 +386,11 @@ impl Merge {
         Ok(false)
     }
 
+    fn run(&self, number: usize) -> Option<&Run> {
+        let own = &self.selector.runs;
+        own.get(number).or_else(|| self.word_runs.get(number - own.len()))
+    }
+
     /// Enters the next of `rows` into the merge.
     fn follow<'a>(
         &mut self,
@@ -380,8 +398,9 @@ impl Merge {
         mut rows: Scan<'a>,
         open: &mut Open<'a>,
     ) -> Result<(), StoreError> {
-        if let Some((row, run)) = rows.next().transpose()?.zip(self.selector.runs.get(source.1)) {
-            self.heads.push(Head { rank: run.rank_of(&row.0), source, reverse: self.selector.scan.reverse });
+        if let Some((row, run)) = rows.next().transpose()?.zip(self.run(source.1)) {
+            let rank = run.rank_of(&row.0);
+            self.heads.push(Head { rank, source, reverse: self.selector.scan.reverse });
             open.insert(source, (row, rows));
         }
         Ok(())
@@ -411,10 +430,13 @@ impl Merge {
         let Some(part) = self.parts.get_mut(shard) else { return Ok(()) };
         let (row, record) = if scan.index == 0 || scan.global {
             let expires_ms = Borrowed::decode(&value)?.expires_ms;
-            (RowRecord { document_at: keys::SCOPE_BYTES as u32, expires_ms }, Some(value))
+            (RowRecord { document_at: keys::SCOPE_BYTES as u32, expires_ms, shared_bytes: 0 }, Some(value))
         } else {
             (RowRecord::decode(value).map_err(|error| damaged("index row", &error))?, None)
         };
+        if self.selector.is_repeat(row.shared_bytes) {
+            return Ok(());
+        }
         let rest = key.get(row.document_at as usize..).unwrap_or_default();
         if scan.hashes.zip(keys::parse_number(rest)).is_some_and(|(hashes, hash)| !hashes.contains(hash)) {
             return Ok(());
@@ -480,7 +502,7 @@ impl Merge {
             refinement.project(wire::Document { id, sort, version, expires_ms, flags, body })
         };
         if let Some(fold) = &mut self.fold {
-            fold.add(document, &found, whole);
+            fold.add(document, &found, || refinement.score(document, work), whole);
         } else {
             let sent = (!scan.count && !select.ranks_only).then(whole);
             self.add(shard, rank, sent, Bytes::new());

@@ -47,9 +47,11 @@ pub fn next_backfill<V: View + ?Sized>(
     let mut step = wire::Backfill { index: index.info.id, after: index.cursor.clone(), ..Default::default() };
     let (mut documents, mut bytes) = (Vec::new(), 0);
     // Each document has many rows.
-    let limit = if index.info.fields.iter().any(|field| field.array) { limit.div_ceil(5) } else { limit };
+    let limit = if index.info.has_many_rows() { limit.div_ceil(5) } else { limit };
+    // Every few bytes of text may give one.
+    let bytes_max = if index.info.has_words() { STEP_BYTES_MAX / 16 } else { STEP_BYTES_MAX };
     for entry in view.scan(index.remaining(), false) {
-        if documents.len() >= limit || bytes >= STEP_BYTES_MAX {
+        if documents.len() >= limit || bytes >= bytes_max {
             step.through = documents.last().cloned();
             break;
         }

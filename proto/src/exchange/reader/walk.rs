@@ -92,7 +92,7 @@ impl<C: ReadContext> Reader<'_, C> {
     }
 
     pub(super) fn walk<'s>(&self, selection: &'s Selection) -> Result<Walk<'s>, ForwardError> {
-        self.check_nodes(Feature::Aggregates.format())?;
+        self.check_nodes(Feature::Aggregates.format().max(selection.format))?;
         let mut legs = VecDeque::new();
         for source in selection.sources() {
             let homes = self.homes_of_ids(source)?;

@@ -4,13 +4,15 @@
 
 use std::borrow::Cow;
 
-use super::{Expression, Field, Node, Test, Type};
+use super::{Expression, Field, Node, Test, Type, WordSearch};
 use crate::format::Feature;
 use crate::index::filter::{Operator, Parser, canonical};
 use crate::index::like::Pattern;
 use crate::index::value::Value;
-use crate::index::{Invalid, arrays, path, spelling};
-use crate::limits::{EXPRESSION_BYTES_MAX, EXPRESSION_COMPARISONS_MAX, EXPRESSION_DEPTH_MAX, IN_VALUES_MAX};
+use crate::index::{Invalid, arrays, path, spelling, words};
+use crate::limits::{
+    EXPRESSION_BYTES_MAX, EXPRESSION_COMPARISONS_MAX, EXPRESSION_DEPTH_MAX, IN_VALUES_MAX, WORD_FIELDS_MAX,
+};
 use crate::time::Time;
 use crate::wire::FieldKind;
 
@@ -108,6 +110,12 @@ impl<'a> Grammar<'a> {
         if self.comparisons > EXPRESSION_COMPARISONS_MAX {
             return Err(too_many("comparisons", EXPRESSION_COMPARISONS_MAX));
         }
+        // No operator starts with a parenthesis, so a field of this name keeps its meaning.
+        if attempt(&mut self.parser, |ahead| (ahead.keyword("WORDS") && ahead.skip("(")).then_some(()))
+            .is_some()
+        {
+            return self.word_search();
+        }
         let field = self.field()?;
         if self.parser.skip(":") {
             if self.parser.token() == "null" {
@@ -142,6 +150,34 @@ impl<'a> Grammar<'a> {
         Ok(self.with_value(field, operator, |value| Test::Compare(operator, value))?.negated_if(negate))
     }
 
+    /// What follows `WORDS(`.
+    fn word_search(&mut self) -> Result<Node, Invalid> {
+        let mut fields = Vec::new();
+        loop {
+            let written = self.parser.field()?;
+            let field = self.position_of(written);
+            if !fields.contains(&field) {
+                fields.push(field);
+            }
+            if fields.len() > WORD_FIELDS_MAX {
+                return Err(too_many("fields in one WORDS", WORD_FIELDS_MAX));
+            }
+            if self.parser.skip(")") {
+                break;
+            }
+            if !self.parser.skip(",") {
+                return Err(self.parser.expected("a comma or )"));
+            }
+        }
+        if !self.parser.keyword("MATCH") {
+            return Err(self.parser.expected("MATCH"));
+        }
+        let token = self.parser.token();
+        let text = words::string(token).ok_or_else(|| self.parser.expected("a text in double quotes"))?;
+        self.parser.skip(token);
+        Ok(Node::Words(Box::new(WordSearch { fields, query: words::Query::new(&text) })))
+    }
+
     /// Returns its position in `fields`.
     fn field(&mut self) -> Result<usize, Invalid> {
         let word = self.parser.token();
@@ -153,13 +189,17 @@ impl<'a> Grammar<'a> {
             }
             _ => self.parser.field()?,
         };
+        Ok(self.position_of(written))
+    }
+
+    fn position_of(&mut self, written: Cow<'_, str>) -> usize {
         let is_extended = path::is_extended(&written);
         let path = canonical(written);
         if let Some((position, known)) =
             self.fields.iter_mut().enumerate().find(|(_, field)| field.path == path)
         {
             known.is_extended |= is_extended;
-            return Ok(position);
+            return position;
         }
         self.fields.push(Field {
             path: path.into_owned(),
@@ -168,7 +208,7 @@ impl<'a> Grammar<'a> {
             has_new_time: false,
             id_order: None,
         });
-        Ok(self.fields.len() - 1)
+        self.fields.len() - 1
     }
 
     /// Reads the value that `test` needs.

@@ -18,7 +18,8 @@ impl Expression {
     /// it, because later versions may infer more (I5).
     pub(in crate::index) fn entails(&self, other: &Self) -> bool {
         let [own, goal] = [self, other].map(|one| Formula::of(&one.root, &one.fields, true));
-        own.zip(goal).is_some_and(|(own, goal)| own.entails(&goal, &Cell::new(STEPS_MAX)))
+        !other.has_search()
+            && own.zip(goal).is_some_and(|(own, goal)| own.entails(&goal, &Cell::new(STEPS_MAX)))
     }
 }
 
@@ -56,6 +57,8 @@ impl<'a> Formula<'a> {
             Node::Any(nodes) => Self::joined(parts(nodes)?, !result),
             Node::Not(inner) => Self::of(inner, fields, !result)?,
             Node::Test(field, test) => Self::of_test(fields.get(*field)?, test, false, result),
+            // Nothing follows from it.
+            Node::Words(_) => Self::All(Vec::new()),
         })
     }
 

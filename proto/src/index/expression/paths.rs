@@ -1,6 +1,6 @@
 //! The paths of a condition that may not mean what they appear to.
 
-use super::{Expression, Node, Source, Test};
+use super::{Expression, Node, Source, Test, WordSearch};
 use crate::format::Feature;
 use crate::index::arrays::is_has;
 use crate::index::filter::Operator;
@@ -47,6 +47,10 @@ impl Expression {
         lookup: &Lookup<'a, '_>,
         format: u32,
     ) -> Result<bool, Hint> {
+        // As in older nodes, which do no work for it either (I5).
+        if self.searches_too_early(format) {
+            return Ok(false);
+        }
         self.check_subscripts(lookup, format)?;
         let paths: PerPath<&str> = self.fields.iter().map(|field| field.path.as_str()).collect();
         let found = lookup.find_all(&paths);
@@ -88,6 +92,14 @@ impl Expression {
                 conditions.push(Self { root, fields: vec![field.clone()] });
             }
         }
+        for (search, is_negated) in self.searches() {
+            let mut fields = search.fields.iter().filter_map(|&position| self.fields.get(position));
+            if let Some(field) = fields.find(|field| field.path == path) {
+                let own = WordSearch { fields: vec![0], query: search.query.clone() };
+                let root = Node::Words(Box::new(own)).negated_if(is_negated);
+                conditions.push(Self { root, fields: vec![field.clone()] });
+            }
+        }
         conditions
     }
 
@@ -98,6 +110,7 @@ impl Expression {
             tests
                 .iter()
                 .any(|&(field, test, is_negated)| field == position && accepts_null(test) != is_negated)
+                || self.excludes_words(position)
         };
         let passed = self.fields.iter().enumerate().filter(|&(position, _)| is_passed(position));
         passed.map(|(_, field)| field.path.clone()).collect()
@@ -109,7 +122,7 @@ impl Expression {
         let tests = self.signed_tests();
         let check = |position: usize, path: &str| {
             let (mut compares, mut searches, mut tests_type) = (false, false, false);
-            let (mut bounds_time, mut excludes_value) = (false, false);
+            let (mut bounds_time, mut excludes_value) = (false, self.excludes_words(position));
             for &(_, test, is_negated) in tests.iter().filter(|(field, ..)| *field == position) {
                 compares |= test.needs_single_value();
                 searches |= is_has(test);
@@ -143,6 +156,7 @@ fn collect<'a>(node: &'a Node, is_negated: bool, tests: &mut Vec<(usize, &'a Tes
         Node::All(nodes) | Node::Any(nodes) => nodes.iter().for_each(|node| collect(node, is_negated, tests)),
         Node::Not(inner) => collect(inner, !is_negated, tests),
         Node::Test(field, test) => tests.push((*field, test, is_negated)),
+        Node::Words(_) => {}
     }
 }
 
@@ -164,7 +178,11 @@ impl Node {
             Self::Any(nodes) => Self::Any(each(nodes)),
             Self::Not(node) => Self::Not(Box::new(node.without(fields, !wanted))),
             Self::Test(field, _) if fields.contains(field) => Self::All(Vec::new()).negated_if(wanted),
-            Self::Test(..) => self.clone(),
+            // A field without words can only help a search to fail.
+            Self::Words(search) if !wanted && search.fields.iter().any(|field| fields.contains(field)) => {
+                Self::All(Vec::new())
+            }
+            Self::Test(..) | Self::Words(_) => self.clone(),
         }
     }
 }

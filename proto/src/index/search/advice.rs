@@ -5,10 +5,11 @@ use serde_json::json;
 use super::fit::Fit;
 use super::scope::Scope;
 use super::terms::{Key, Relation, Term, Terms};
+use super::words::BY_MATCH;
 use crate::format::Feature;
 use crate::http_api::{FieldType, Index};
 use crate::index::shape::{GUESSED_TYPES, suggested_name};
-use crate::index::{Invalid, arrays, path};
+use crate::index::{Invalid, arrays, path, plan};
 use crate::limits::{IN_VALUES_MAX, INDEX_FIELDS_MAX};
 use crate::problem::{FullProblem, ProblemKind};
 use crate::wire::{self, FieldKind, IndexField, IndexState};
@@ -30,7 +31,8 @@ pub(super) fn ideal(scope: &Scope<'_>, terms: &Terms<'_>) -> wire::IndexInfo {
         IndexField { path: path.to_owned(), kind: kind.into(), ignore_case, array, ..Default::default() }
     };
     let is_listed = |path: &str| terms.on(path).any(|term| term.relation == Relation::OneOf);
-    let sorting: Vec<_> = terms.order.iter().skip_while(|key| is_listed(&key.path)).collect();
+    let sorting = terms.order.iter().skip_while(|key| is_listed(&key.path));
+    let sorting: Vec<_> = sorting.take_while(|key| key.path != BY_MATCH).collect();
     let reverse = sorting.first().is_some_and(|key| key.descending);
     let mut last: Vec<_> = sorting
         .iter()
@@ -65,6 +67,9 @@ pub(super) fn ideal(scope: &Scope<'_>, terms: &Terms<'_>) -> wire::IndexInfo {
 
 /// The problem for a query that no index serves, with the best advice for it.
 pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
+    if let Some(fit) = scope.word_fits(terms).iter().find(|fit| fit.index.state() != IndexState::Ready) {
+        return plan::building(fit.index);
+    }
     let exact = scope.search.exact;
     let advice = || {
         let missing = if exact { creation(scope, terms) } else { missing(scope, terms) };
@@ -92,8 +97,8 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
     let can_scan = hint.is_none() && !exact;
     let problem =
         FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, hint.unwrap_or_else(advice)));
-    let suggested_index = (can_scan && creation(scope, terms).is_some())
-        .then(|| Box::new(Index::from(&ideal(scope, terms)).definition()));
+    let suggested_index =
+        needed(scope, terms).filter(|_| can_scan).map(|index| Box::new(Index::from(&index).definition()));
     let recased = |path: &str| {
         let mut indexed =
             scope.usable.iter().flat_map(|index| &index.fields).map(|field| field.path.as_str());
@@ -112,7 +117,8 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
 /// What a query that scans or sorts needs in order to do neither.
 pub(super) fn remedy(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     let best = scope.search.best(scope, terms, None).map(|fit| fit.index);
-    let Some(index) = best.filter(|index| !terms.is_misordered_by(index)) else {
+    let by_words = scope.word_fits(terms).first().map(|fit| fit.index);
+    let Some(index) = by_words.or(best.filter(|index| !terms.is_misordered_by(index))) else {
         return missing(scope, terms);
     };
     let needed = match (index.state() == IndexState::Ready, scope.search.request.scan == Some(true)) {
@@ -147,8 +153,8 @@ fn missing(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
 pub(super) fn partial(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     let index = scope.map.indexes_of(scope.collection.id).find(|index| {
         index.partition_scope == scope.partition.is_some()
-            && scope.usable.iter().all(|usable| usable.id != index.id)
-            && Fit::new(index, terms).is_some()
+            && scope.usable.iter().chain(&scope.word_indexes).all(|usable| usable.id != index.id)
+            && (Fit::new(index, terms).is_some() || Fit::of_words(index, terms).is_some())
     })?;
     let (name, condition) = (&index.name, &index.condition);
     Some(if terms.is_within(index, &[]) {
@@ -213,10 +219,17 @@ fn order_meant_by(path: &str) -> Option<String> {
 
 /// The request that creates the ideal index, if that would serve the query.
 pub(super) fn creation(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+    needed(scope, terms).map(|index| definition(scope, &index))
+}
+
+fn needed(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<wire::IndexInfo> {
+    if let Some(for_words) = scope.ideal_for_words(terms) {
+        return Some(for_words);
+    }
     let ideal = ideal(scope, terms);
     let has_all = |fit: &Fit<'_>| fit.narrows || ideal.keeps_nulls || terms.allows_order_alone();
     Fit::new(&ideal, terms).filter(|fit| (fit.is_whole || !scope.search.exact) && has_all(fit))?;
-    Some(definition(scope, &ideal))
+    Some(ideal)
 }
 
 fn definition(scope: &Scope<'_>, index: &wire::IndexInfo) -> String {
@@ -233,7 +246,8 @@ fn definition(scope: &Scope<'_>, index: &wire::IndexInfo) -> String {
     });
     let fields = fields.collect::<Vec<_>>().join(",");
     let partition = if index.partition_scope { r#","scope":"partition""# } else { "" };
-    let caution = if paths.iter().all(|path| indexed(scope, path).is_some()) { "" } else { GUESSED_TYPES };
+    let has_types = index.has_words() || paths.iter().all(|path| indexed(scope, path).is_some());
+    let caution = if has_types { "" } else { GUESSED_TYPES };
     format!(
         r#"needs an index on ({}); {caution}create it with PUT /admin/v1/collections/{}/indexes/{} {{"fields":[{fields}]{partition}}}"#,
         paths.join(", "),

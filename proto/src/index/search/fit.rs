@@ -5,12 +5,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::terms::{Key, Relation, Term, Terms};
+use super::terms::{Key, Relation, Searched, Term, Terms};
 use crate::index::expression::encode_id;
 use crate::index::filter::Operator;
 use crate::index::plan::after;
 use crate::index::row::{claim_key, invert};
 use crate::index::value::Value;
+use crate::index::words;
 use crate::limits::{IN_VALUES_MAX, INDEX_FIELDS_MAX, INDEX_VALUE_BYTES_MAX};
 use crate::wire::{self, IdOrder, IndexField};
 
@@ -22,6 +23,7 @@ const ID_TAGS: [u8; 2] = [4, 5];
 /// As text, every id of digits comes before this.
 const AFTER_DIGITS: &str = ":";
 
+#[derive(Clone)]
 pub(super) struct Fit<'a> {
     pub index: &'a wire::IndexInfo,
     pub choices: Vec<wire::Choice>,
@@ -31,6 +33,8 @@ pub(super) struct Fit<'a> {
     /// A part of that range without matches.
     pub gap: Option<Range<Vec<u8>>>,
     pub reverse: bool,
+    /// Set for a word index.
+    pub words: Option<Box<wire::WordRows>>,
     /// The filter excludes null in some field, so that every match has a row.
     pub narrows: bool,
     /// It serves every term of the filter.
@@ -49,6 +53,9 @@ impl<'a> Fit<'a> {
 
     /// `ids` affects only the range.
     pub fn with_id_order(index: &'a wire::IndexInfo, terms: &Terms<'_>, ids: IdOrder) -> Option<Self> {
+        if index.has_words() {
+            return None;
+        }
         let terms = &terms.for_index(index);
         let (mut fixed, mut runs) = (Vec::new(), 1);
         for field in &index.fields {
@@ -145,12 +152,46 @@ impl<'a> Fit<'a> {
             end,
             gap,
             reverse,
+            words: None,
             narrows,
             is_whole,
             is_precise: is_whole && !bounds_ids,
             has_range: !ranges.is_empty(),
             unique: is_lookup
                 .then(|| fixed.iter().flat_map(|(_, values)| values).flatten().copied().collect()),
+        })
+    }
+
+    /// For a word index that has all fields of one of the searches in `terms`. It disregards their order.
+    pub fn of_words(index: &'a wire::IndexInfo, terms: &Terms<'_>) -> Option<Self> {
+        let is_covered = |search: &Searched<'_>| {
+            search.paths.iter().all(|path| index.has_field(path, wire::FieldKind::Words))
+        };
+        let queries: Vec<_> =
+            terms.searches().into_iter().filter(is_covered).map(|search| search.query).collect();
+        let rows = (!queries.is_empty()).then(|| words::wanted(&queries))?;
+        let (mut choices, mut start, mut end, mut gap) = (Vec::new(), Vec::new(), Vec::new(), None);
+        if rows.whole.is_empty() && !rows.prefix.is_empty() {
+            // The overflow rows come first.
+            (start, end) = (words::OVERFLOW.to_vec(), after(&rows.prefix));
+            gap = Some(after(words::OVERFLOW)..rows.prefix.to_vec());
+        } else {
+            let overflow = (!rows.whole.is_empty()).then_some(Bytes::from_static(words::OVERFLOW));
+            choices.push(wire::Choice { values: overflow.into_iter().collect(), ..Default::default() });
+        }
+        Some(Self {
+            index,
+            choices,
+            start,
+            end,
+            gap,
+            reverse: false,
+            words: Some(Box::new(rows)),
+            narrows: true,
+            is_whole: false,
+            is_precise: false,
+            has_range: false,
+            unique: None,
         })
     }
 

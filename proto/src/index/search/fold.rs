@@ -53,15 +53,17 @@ impl Fold {
         }
     }
 
-    /// `found` has what the match has at each of [`Self::paths`], and `whole` gives it as it would be sent.
+    /// `found` has what the match has at each of [`Self::paths`], `score` says how well it matches, and `whole` gives it
+    /// as it would be sent.
     pub fn add<'a>(
         &mut self,
         document: Source<'a>,
         found: &[Found<'a>],
+        score: impl Fn() -> u64,
         whole: impl FnOnce() -> wire::Document,
     ) {
         match self {
-            Self::Sort(sorter) => sorter.add(document, found, whole),
+            Self::Sort(sorter) => sorter.add(document, found, score, whole),
             Self::Aggregate(groups) => groups.add(document, found),
         }
     }

@@ -79,7 +79,10 @@ impl Masked {
             if token.eq_ignore_ascii_case("IN") && next == "(" {
                 tokens.find(|&token| token == ")");
                 self.push("IN (?)");
-            } else if ends_test && Value::from_json(token).is_some_and(|value| value != Value::Null) {
+            } else if ends_test
+                && (token.starts_with('"')
+                    || Value::from_json(token).is_some_and(|value| value != Value::Null))
+            {
                 self.push("?");
             } else {
                 self.word(token);
@@ -148,6 +151,7 @@ mod tests {
             (r#"a NOT IN ("x", ")", 7) AND b in(1)"#, "a NOT IN (?) AND b IN (?)", false),
             (r#"tags:7 AND tags:"x" AND a:b:false"#, "tags : ? AND tags : ? AND a : b : ?", false),
             (r#"at < TIMESTAMP "2026-01-01" AND b IS NUMBER"#, "at < TIMESTAMP ? AND b IS NUMBER", false),
+            (r#"WORDS(a, b) MATCH "x\ud83d""#, "WORDS (a, b) MATCH ?", false),
             (r#"a = null AND .items[].sku:"x""#, "a = null AND .items[].sku : ?", false),
             (r#".hits["x\"]"][0]["x"] > 7"#, ".hits[?][0][?] > ?", true),
             (r#"".hits[\"x\"]" > 7"#, ".hits[?] > ?", true),

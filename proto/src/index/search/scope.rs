@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::fit::Fit;
 use super::terms::{Relation, Terms};
+use super::words::{BY_MATCH, MATCH};
 use super::{Search, Selection};
 use crate::ClusterMap;
 use crate::format::Feature;
@@ -40,6 +41,8 @@ pub(super) struct Scope<'a> {
     /// The indexes that have all matches of the filter, or of a branch that they serve. Others have no effect on the
     /// search. The oldest come first, but those whose condition is only inferred come last.
     pub usable: Vec<&'a IndexInfo>,
+    /// Likewise the word indexes, which say nothing about the case or type of their fields.
+    pub word_indexes: Vec<&'a IndexInfo>,
     /// If there is a partial index: the fields in which the filter may ignore case.
     folded: Vec<String>,
 }
@@ -79,14 +82,17 @@ impl<'a> Scope<'a> {
             usable.retain(|index| folded.is_empty() || is_usable(index, &folded));
             usable.sort_by_cached_key(|index| !index.is_complete_for(filter));
         }
-        Self { search, map, collection, partition, usable, folded }
+        let word_indexes = usable.iter().copied().filter(|index| index.has_words()).collect();
+        usable.retain(|index| !index.has_words());
+        Self { search, map, collection, partition, usable, word_indexes, folded }
     }
 
     /// The definition that decides on a field's case and type: that in an index which is `used`, or else the oldest.
     /// An index decides even where it is not used, so that results do not depend on the plan.
     pub fn field(&self, used: &[&'a IndexInfo], path: &str) -> Option<&'a wire::IndexField> {
         let ready = self.usable.iter().filter(|index| index.state() == IndexState::Ready);
-        used.iter().chain(ready).copied().flat_map(|index| &index.fields).find(|field| field.path == path)
+        let used = used.iter().filter(|index| !index.has_words());
+        used.chain(ready).copied().flat_map(|index| &index.fields).find(|field| field.path == path)
     }
 
     fn ignores_case(&self, used: &[&'a IndexInfo], path: &str) -> bool {
@@ -102,6 +108,7 @@ impl<'a> Scope<'a> {
             ignore_case: self.ignores_case(&[], path),
             as_time,
             by_id: path == "id" && !as_time && self.orders_by_id(),
+            by_match: false,
         }
     }
 
@@ -130,6 +137,17 @@ impl<'a> Scope<'a> {
         let fitting: Vec<_> = fits.iter().map(|fit| fit.index).collect();
         fits.retain(|fit| !fitting.iter().any(|other| overrules(other, fit.index)));
         fits
+    }
+
+    /// How the word indexes that can serve `terms` do so. They may not be ready.
+    pub fn word_fits(&self, terms: &Terms<'_>) -> Vec<Fit<'a>> {
+        let indexes = self
+            .word_indexes
+            .iter()
+            .copied()
+            .filter(|index| index.partition_scope == self.partition.is_some());
+        let fits = indexes.filter_map(|index| Fit::of_words(index, terms));
+        fits.filter(|fit| terms.is_within(fit.index, &self.folded)).collect()
     }
 
     /// A ready index in which the filter leaves one value for each field. Rows with equal values are in key order.
@@ -171,7 +189,10 @@ impl<'a> Scope<'a> {
     pub fn narrowest(&self, terms: &Terms<'_>) -> Option<Access<'a>> {
         self.ids(terms).map(Access::Ids).or_else(|| {
             let ready = self.fits(terms).into_iter().filter(|fit| fit.index.state() == IndexState::Ready);
-            ready.min_by_key(|fit| Reverse(fit.merit())).map(|fit| Access::Index(Box::new(fit)))
+            let best = ready.min_by_key(|fit| Reverse(fit.merit()));
+            let by_words =
+                self.by_words(terms, None).filter(|_| best.as_ref().is_none_or(|fit| fit.claim().is_none()));
+            by_words.or(best).map(|fit| Access::Index(Box::new(fit)))
         })
     }
 
@@ -196,7 +217,8 @@ impl<'a> Scope<'a> {
     fn union(&self, terms: &Terms<'_>, place: usize) -> Option<Selection> {
         let accesses = terms.in_branches(place)?.into_iter().map(|branch| self.narrowest(&branch));
         let accesses: Vec<_> = accesses.collect::<Option<_>>()?;
-        let used: Vec<_> = accesses.iter().filter_map(Access::index).collect();
+        let used: Vec<_> =
+            accesses.iter().filter_map(Access::index).filter(|index| !index.has_words()).collect();
         // All branches must test the same filter, and each index must have all the matches of its branch.
         let mut fields = used.iter().flat_map(|index| &index.fields);
         if fields.any(|field| field.ignore_case != self.ignores_case(&used, &field.path)) {
@@ -241,6 +263,7 @@ impl<'a> Scope<'a> {
             (scan.index, scan.reverse) = (fit.index.id, fit.reverse);
             (scan.start, scan.end) = (fit.start.into(), fit.end.into());
             select.choices.extend(fit.choices);
+            select.words = fit.words;
             select.gap = fit
                 .gap
                 .map(|gap| Box::new(wire::PositionRange { start: gap.start.into(), end: gap.end.into() }));
@@ -264,6 +287,7 @@ impl<'a> Scope<'a> {
         select.projects = request.fields.is_some();
         select.fields = request.fields.clone().unwrap_or_default();
         let is_dotted = select.fields.iter().any(|field| path::is_extended(field));
+        let least = if is_dotted { Feature::ExtendedQueries } else { Feature::Queries };
         Selection {
             index: index.cloned(),
             partition: self.partition.map(str::to_owned),
@@ -290,20 +314,26 @@ impl<'a> Scope<'a> {
             omission: None,
             sorted_instead: None,
             sort: None,
-            format: if is_dotted {
-                Feature::ExtendedQueries.format()
-            } else {
-                filter.as_ref().map_or(Feature::Queries.format(), Expression::format)
-            },
+            format: least.format().max(filter.as_ref().map_or(0, Expression::format)),
             fingerprint,
         }
     }
 
     /// Has the nodes sort. Its tokens do not depend on how the matches are found, which a new index may change.
-    pub fn sorted(&self, mut selection: Selection) -> Selection {
-        let order = self.search.order.iter();
-        let keys = order.map(|key| wire::SortKey { descending: key.descending, ..self.sort_key(&key.path) });
-        let sort = wire::Sort { keys: keys.collect(), ..Default::default() };
+    pub fn sorted(&self, selection: Selection) -> Selection {
+        let keys = self.search.order.iter().map(|key| {
+            let ascending = if key.path == BY_MATCH {
+                wire::SortKey { path: MATCH.to_owned(), by_match: true, ..Default::default() }
+            } else {
+                self.sort_key(&key.path)
+            };
+            wire::SortKey { descending: key.descending, ..ascending }
+        });
+        self.sorted_by(selection, keys.collect())
+    }
+
+    pub fn sorted_by(&self, mut selection: Selection, keys: Vec<wire::SortKey>) -> Selection {
+        let sort = wire::Sort { keys, ..Default::default() };
         let texts = [self.search.request.filter.as_deref(), self.partition].map(Option::unwrap_or_default);
         let mut seed = xxh3_64_with_seed(&sort.encode_to_vec(), self.collection.id.into());
         if self.search.has_range() {

@@ -142,12 +142,18 @@ impl Sorter {
         &mut self,
         document: Source<'a>,
         found: &[Found<'a>],
+        score: impl Fn() -> u64,
         whole: impl FnOnce() -> wire::Document,
     ) {
         self.count += 1;
         self.rank.clear();
         for (key, &found) in self.sort.keys.iter().zip(found) {
-            key.encode(document, found, &mut self.rank);
+            if key.by_match {
+                let place = if key.descending { !score() } else { score() };
+                self.rank.extend(place.to_be_bytes());
+            } else {
+                key.encode(document, found, &mut self.rank);
+            }
         }
         if !self.best.admits(&self.rank) {
             return;

@@ -5,6 +5,7 @@ use crate::index::expression::{Node, Test};
 use crate::index::filter::Operator;
 use crate::index::like::Pattern;
 use crate::index::value::Value;
+use crate::index::words::Query;
 use crate::index::{Expression, Invalid};
 use crate::wire::{self, FieldKind};
 
@@ -36,6 +37,12 @@ pub(super) struct Term<'a> {
     /// The values are instants.
     pub is_time: bool,
     pattern: Option<&'a Pattern>,
+}
+
+/// A word search that every match meets.
+pub(super) struct Searched<'a> {
+    pub paths: Vec<&'a str>,
+    pub query: &'a Query,
 }
 
 #[derive(Debug, Default)]
@@ -136,6 +143,14 @@ impl<'a> Terms<'a> {
         all.implies(&condition) || (all.entails(&condition) && !self.nodes.iter().any(seems_settled))
     }
 
+    pub fn searches(&self) -> Vec<Searched<'a>> {
+        let searched = |node: &'a Node| {
+            let Node::Words(search) = node else { return None };
+            Some(Searched { paths: self.filter?.paths_of(search), query: &search.query })
+        };
+        self.nodes.iter().copied().filter_map(searched).collect()
+    }
+
     pub fn says_time(&self, path: &str) -> bool {
         self.filter.is_some_and(|filter| filter.says_time(path))
     }
@@ -205,7 +220,7 @@ impl<'a> Terms<'a> {
 fn branches(node: &Node) -> Vec<&Node> {
     match node {
         Node::Any(nodes) => nodes.iter().flat_map(branches).collect(),
-        Node::All(_) | Node::Not(_) | Node::Test(..) => vec![node],
+        Node::All(_) | Node::Not(_) | Node::Test(..) | Node::Words(_) => vec![node],
     }
 }
 
@@ -221,7 +236,7 @@ pub(super) fn only_branch(filter: Expression, branch: wire::Branch) -> Option<Ex
 impl<'a> Term<'a> {
     fn of(filter: &'a Expression, node: &'a Node) -> Option<Self> {
         match node {
-            Node::All(_) | Node::Not(_) => None,
+            Node::All(_) | Node::Not(_) | Node::Words(_) => None,
             Node::Test(field, test) => Self::of_test(&filter.fields.get(*field)?.path, test),
             // `a = 1 OR a = 2` is `a IN (1, 2)`.
             Node::Any(nodes) => {

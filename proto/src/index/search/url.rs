@@ -163,6 +163,7 @@ fn in_named_partition(
             wire::FieldKind::String => json!(text).to_string(),
             wire::FieldKind::Timestamp => format!("TIMESTAMP {}", json!(text)),
             wire::FieldKind::Number | wire::FieldKind::Boolean => text.to_owned(),
+            wire::FieldKind::Words => return None,
         };
         terms.push(format!("{} = {value}", json!(field)));
     }
@@ -187,7 +188,7 @@ fn search(
     for comparison in Criteria::parse("", "", equal).map_err(bad)?.comparisons {
         let mut fields = map.indexes_of(collection.id).flat_map(|index| &index.fields);
         let kind = fields
-            .find(|field| field.path == comparison.field)
+            .find(|field| field.path == comparison.field && field.kind() != wire::FieldKind::Words)
             .map(wire::IndexField::kind)
             .unwrap_or_default();
         let value = comparison.operand.as_kind(kind).map(Value::into_owned).ok_or_else(|| {

@@ -36,7 +36,7 @@ impl Fixture {
 
     fn put(&mut self, number: u32, expires_ms: Option<u64>) {
         self.model.insert(number, expires_ms);
-        self.write(number, Some(RowRecord { document_at: 0, expires_ms }.encode_to_vec().into()));
+        self.write(number, Some(RowRecord { expires_ms, ..RowRecord::default() }.encode_to_vec().into()));
     }
 
     fn remove(&mut self, number: u32) {

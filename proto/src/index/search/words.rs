@@ -1,0 +1,86 @@
+//! Plans a word search that a word index covers.
+//!
+//! People search for rare words, so such an index is preferred to any other, except for a lookup by id or by a unique
+//! value. It has no order of its own, so the nodes sort.
+
+#[cfg(test)]
+mod tests;
+
+use super::fit::Fit;
+use super::scope::{Access, Scope};
+use super::terms::Terms;
+use super::{SORTED, Search, Selection, advice};
+use crate::wire::{self, FieldKind, IndexState};
+
+/// How `orderBy` names the quality of the match.
+pub(super) const MATCH: &str = "MATCH";
+/// Takes its place in an order. No field has this path, so no index seems to have that order.
+pub(super) const BY_MATCH: &str = "";
+
+impl Search {
+    /// `other` is the best other index, `by_key` the direction in which reading by key has the order, and `continued`
+    /// the index of the page token. `None` if the search is to be planned like any other filter.
+    pub(super) fn plan_by_words<'a>(
+        &self,
+        scope: &Scope<'a>,
+        terms: &Terms<'_>,
+        other: Option<&Fit<'a>>,
+        by_key: Option<bool>,
+        continued: Option<u32>,
+    ) -> Option<Selection> {
+        let fit = scope.by_words(terms, continued).filter(|_| !self.exact && !self.reads_by_key())?;
+        let is_lookup = scope.ids(terms).is_some() || other.is_some_and(|fit| fit.claim().is_some());
+        let is_sorted = !self.order.is_empty() || continued == Some(SORTED);
+        let own = if is_sorted { SORTED } else { fit.index.id };
+        if is_lookup
+            || continued.is_some_and(|index| index != own)
+            || advice::order_hint(scope, terms).is_some()
+        {
+            return None;
+        }
+        let found = scope.selection(Access::Index(Box::new(fit)), &[]);
+        // A common word may have too many rows, whereas the other plan still works.
+        let (mut selection, instead) = match by_key.filter(|_| !self.order.is_empty()) {
+            Some(reverse) => {
+                // All items of a partition have one id, so their keys decide.
+                let path = "sort".to_owned();
+                let key = wire::SortKey { path, by_id: true, descending: reverse, ..Default::default() };
+                (scope.sorted_by(found, vec![key]), Some(scope.selection(Access::Scan { reverse }, &[])))
+            }
+            None if is_sorted => {
+                let ordered = other.filter(|fit| fit.index.state() == IndexState::Ready).cloned();
+                (scope.sorted(found), ordered.map(|fit| scope.selection(Access::Index(Box::new(fit)), &[])))
+            }
+            None => {
+                let sorted = (found.skip > 0 || found.total_size).then(|| scope.sorted(found.clone()));
+                (found, sorted)
+            }
+        };
+        self.add_checks(scope, &mut selection);
+        if let Some(mut instead) = instead.filter(|_| continued.is_none()) {
+            self.add_checks(scope, &mut instead);
+            selection.sorted_instead = Some(Box::new(instead));
+        }
+        Some(selection)
+    }
+}
+
+impl<'a> Scope<'a> {
+    /// A ready word index that serves `terms`: the one that is `continued`, or else the oldest.
+    pub(super) fn by_words(&self, terms: &Terms<'_>, continued: Option<u32>) -> Option<Fit<'a>> {
+        let ready = self.word_fits(terms).into_iter().filter(|fit| fit.index.state() == IndexState::Ready);
+        ready.min_by_key(|fit| continued != Some(fit.index.id))
+    }
+
+    /// The word index that would serve the first search in `terms`.
+    pub(super) fn ideal_for_words(&self, terms: &Terms<'_>) -> Option<wire::IndexInfo> {
+        let search = terms.searches().into_iter().next().filter(|_| !self.search.exact)?;
+        let field = |path: &str| wire::IndexField {
+            path: path.to_owned(),
+            kind: FieldKind::Words.into(),
+            ..Default::default()
+        };
+        let fields = search.paths.into_iter().map(field).collect();
+        Some(wire::IndexInfo { fields, partition_scope: self.partition.is_some(), ..Default::default() })
+    }
+}
