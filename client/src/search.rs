@@ -161,6 +161,15 @@ impl<T> Search<T> {
         self.filter(&comparison(field, operator, &Value::from(pattern)))
     }
 
+    /// Every word of `text` is in one of up to four fields, and the last may be a prefix. It ignores case and accents, and
+    /// has no operators, so `text` may come from a search box. For the best matches first, pass `"MATCH"` to
+    /// [`Self::order_by_descending`].
+    pub fn matches(self, fields: impl IntoIterator<Item = impl AsRef<str>>, text: &str) -> Self {
+        let fields: Vec<_> =
+            fields.into_iter().map(|field| Value::from(field.as_ref()).to_string()).collect();
+        self.filter(&format!("WORDS({}) MATCH {}", fields.join(","), Value::from(text)))
+    }
+
     /// The field has this type.
     pub fn is_type(self, field: &str, kind: ValueType) -> Self {
         self.filter(&format!("{} IS {}", Value::from(field), kind.keyword()))

@@ -40,7 +40,8 @@ pub struct CreateIndexArgs {
     pub collection: String,
     /// Index name: a letter, then letters, digits, _ or -
     pub name: String,
-    /// A field such as address.city or price:number; repeat for up to 4. Types: string (default), number, boolean, timestamp.
+    /// A field such as address.city or price:number; repeat for up to 4. Types: string (default), number, boolean, timestamp,
+    /// and words for word search.
     /// Append :ignore-case to treat A-Z as a-z, :array to index each element, and :desc for an order with mixed directions
     #[arg(long, required = true, value_name = "PATH[:TYPE]", value_parser = field)]
     pub field: Vec<IndexField>,
@@ -137,11 +138,12 @@ fn field(text: &str) -> Result<IndexField, String> {
         (path, "number") => Ok(IndexField::number(path)),
         (path, "boolean") => Ok(IndexField::boolean(path)),
         (path, "timestamp") => Ok(IndexField::timestamp(path)),
+        (path, "words") => Ok(IndexField::words(path)),
         (rest, "array") => field(rest).map(IndexField::array),
         (rest, "ignore-case") => field(rest).map(IndexField::ignore_case),
         (rest, "desc") => field(rest).map(IndexField::descending),
         (_, kind) => Err(format!(
-            "unknown type {kind:?}; expected string, number, boolean or timestamp, then ignore-case, array or desc"
+            "unknown type {kind:?}; expected string, number, boolean, timestamp or words, then ignore-case, array or desc"
         )),
     }
 }
