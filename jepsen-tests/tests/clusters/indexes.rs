@@ -21,6 +21,7 @@ mod times;
 mod transactions;
 mod unique;
 mod updates;
+mod words;
 
 use anyhow::{Context as _, Result, ensure};
 use futures::future::{LocalBoxFuture, join_all};
