@@ -20,6 +20,10 @@ pub const TRANSACTION_OPS_MAX: usize = 1000;
 pub const TRANSACTION_STORED_BYTES_MAX: usize = 32 << 20;
 /// Values in unique and global indexes that the documents of such a transaction may have.
 pub const TRANSACTION_CLAIMS_MAX: usize = 10_000;
+/// Documents that the deletions of one unit may delete or unset through references, in one shard.
+pub const CASCADE_DOCUMENTS_MAX: usize = 1000;
+/// Bytes of documents and index rows that they may read and write for that.
+pub const CASCADE_BYTES_MAX: usize = 16 << 20;
 /// Largest answer of a router, in bytes: a `:batchGet` of the largest documents, each with what is said about it.
 pub const ANSWER_BYTES_MAX: usize = BATCH_ITEMS_MAX * (DOCUMENT_BYTES_MAX + (16 << 10));
 /// Items of a page unless `pageSize` says otherwise.

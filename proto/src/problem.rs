@@ -38,6 +38,9 @@ added! {
     TOO_MANY_SHARDS = "too-many-shards", 400, "The watch covers too many shards";
     CHANGES_NOT_RECORDED = "changes-not-recorded", 409, "Changes are not recorded";
     UNIQUE_VIOLATION = "unique-violation", 409, "The value is taken";
+    MISSING_REFERENCE = "missing-reference", 409, "The target of a reference is missing";
+    STILL_REFERENCED = "still-referenced", 409, "Other documents refer to the document";
+    CASCADE_TOO_LARGE = "cascade-too-large", 409, "The deletion would change too many documents";
     OUT_OF_BOUNDS = "out-of-bounds", 409, "The result is out of bounds";
     OUTDATED_NODE = "outdated-node", 409, "A node must be upgraded first";
     POSITION_EXPIRED = "position-expired", 410, "The position has expired";

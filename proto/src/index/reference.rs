@@ -1,12 +1,14 @@
 //! The targets that a document names in the field of a reference. Apply uses this, so it is part of data format 6.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use super::path::{self, Found, Lookup};
-use super::row::Source;
+use super::row::{BadValue, Source};
 use super::value::Value;
-use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
+use crate::limits::{ARRAY_ELEMENTS_MAX, ID_BYTES_MAX, SORT_BYTES_MAX};
 use crate::wire::{self, reference::OnDelete};
+use crate::work::STEP;
 
 /// What one value refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,4 +88,67 @@ pub fn targets<'a>(info: &wire::IndexInfo, document: Source<'a>, lookup: &Lookup
         Some(elements) => Targets::Many(elements.into_iter().map(|json| reference.target_in(json)).collect()),
         None => Targets::One(reference.target_in(json)),
     }
+}
+
+/// Why a document cannot satisfy an enforced reference, whatever targets exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unfit {
+    /// See [`Target::Impossible`].
+    Impossible,
+    TooManyKeys,
+}
+
+/// The distinct keys among the [`targets`].
+///
+/// # Errors
+/// [`Unfit`].
+pub fn distinct_keys<'a>(
+    info: &wire::IndexInfo,
+    document: Source<'a>,
+    lookup: &Lookup<'a, '_>,
+) -> Result<BTreeSet<Cow<'a, str>>, Unfit> {
+    let (all, mut keys) = (targets(info, document, lookup), BTreeSet::new());
+    lookup.work().charge(STEP, all.as_slice().len());
+    for target in all.as_slice() {
+        match target {
+            Target::Nothing => {}
+            Target::Key(key) => {
+                keys.insert(key.clone());
+            }
+            Target::Impossible => return Err(Unfit::Impossible),
+        }
+        if keys.len() > ARRAY_ELEMENTS_MAX {
+            return Err(Unfit::TooManyKeys);
+        }
+    }
+    Ok(keys)
+}
+
+/// The value of the rows whose documents name `key`.
+pub fn row_value(key: &str) -> Vec<u8> {
+    let mut value = Vec::with_capacity(key.len() + 2);
+    Value::Text(key.into()).encode(false, &mut value);
+    value
+}
+
+/// An enforced reference has one row for each distinct key. These are their values, in order.
+pub(super) fn row_values<'a>(
+    info: &wire::IndexInfo,
+    document: Source<'a>,
+    lookup: &Lookup<'a, '_>,
+) -> Result<Vec<Vec<u8>>, BadValue> {
+    if info.enforced().is_none() {
+        return Ok(Vec::new());
+    }
+    let keys = distinct_keys(info, document, lookup).map_err(|_| BadValue(0))?;
+    Ok(keys.iter().map(|key| row_value(key)).collect())
+}
+
+/// The JSON of the reference's array without the elements that name `key`. `None` if the field is not an array.
+pub fn array_without(info: &wire::IndexInfo, lookup: &Lookup<'_, '_>, key: &str) -> Option<String> {
+    let (reference, unwanted) = (info.reference.as_ref()?, Target::Key(key.into()));
+    let Found::Value(json) = *lookup.find_all(&[info.reference_path()]).first()? else { return None };
+    let mut elements = path::array(json.as_bytes())?;
+    elements.retain(|&json| reference.target_in(json) != unwanted);
+    Some(format!("[{}]", elements.join(",")))
 }

@@ -1,12 +1,14 @@
-//! The problem of a write that an index, a rule, a counter or a lock has refused.
+//! The problem of a write that an index, a reference, a rule, a counter or a lock has refused.
 
-use crate::ClusterMap;
 use crate::error::ProblemType;
 use crate::http_api::FieldType;
 use crate::index::path;
-use crate::limits::{INDEX_VALUE_BYTES_MAX, NUMBER_DIGITS_MAX};
+use crate::limits::{
+    ARRAY_ELEMENTS_MAX, CASCADE_BYTES_MAX, CASCADE_DOCUMENTS_MAX, INDEX_VALUE_BYTES_MAX, NUMBER_DIGITS_MAX,
+};
 use crate::problem::{FullProblem, ProblemKind};
-use crate::wire::{self, OpStatus};
+use crate::wire::{self, OpStatus, op_reply::ReferenceRefusal};
+use crate::{ClusterMap, CollectionId};
 
 impl FullProblem {
     /// Explains a refusal caused by an index, a rule, a counter or a lock. `added` has the operation's [`crate::add::fields`].
@@ -35,7 +37,9 @@ impl FullProblem {
                     ..Self::new(ProblemKind::RULE_VIOLATION, detail)
                 })
             }
-            OpStatus::Taken | OpStatus::BadValue => Some(of_index(reply, map)),
+            OpStatus::Taken | OpStatus::BadValue => {
+                Some(of_reference(reply, map).unwrap_or_else(|| of_index(reply, map)))
+            }
             OpStatus::OutOfBounds | OpStatus::NotANumber => {
                 Some(of_counter(reply, added.get(reply.field as usize)?))
             }
@@ -57,6 +61,52 @@ impl FullProblem {
             _ => None,
         }
     }
+}
+
+/// Never mentions a referring document, which the caller may have no right to see.
+fn of_reference(reply: &wire::OpReply, map: &ClusterMap) -> Option<FullProblem> {
+    let name_of = |id| map.collection_by_id(CollectionId(id)).map(|info| info.name.as_str());
+    let known = map.index(reply.index);
+    let source = known.and_then(|info| name_of(info.collection)).unwrap_or("its collection");
+    let target = known.and_then(|info| name_of(info.reference.as_ref()?.target)).unwrap_or("its target");
+    let field = known.map(|info| info.reference_path().to_owned());
+    let subject = known.map_or_else(
+        || "a reference that was just created or deleted".to_owned(),
+        |info| format!("reference {} of {source}", info.name),
+    );
+    let (mut problem, field) = match reply.reference_refusal() {
+        ReferenceRefusal::Unspecified => return None,
+        ReferenceRefusal::MissingTarget => {
+            let detail = format!(
+                "{subject}: the document must name a document in {target} that exists and has no TTL"
+            );
+            (FullProblem::new(ProblemKind::MISSING_REFERENCE, detail), field)
+        }
+        ReferenceRefusal::StillReferenced => {
+            let detail = format!(
+                "{subject}: documents still refer to a document in {target} that would be deleted; \
+                 change or delete them first"
+            );
+            (FullProblem::new(ProblemKind::STILL_REFERENCED, detail), None)
+        }
+        ReferenceRefusal::CascadeTooLarge => {
+            let detail = format!(
+                "{subject}: the deletion would change more than {CASCADE_DOCUMENTS_MAX} documents or \
+                 {CASCADE_BYTES_MAX} bytes; first delete or change the documents in {source} that refer to {target}"
+            );
+            (FullProblem::new(ProblemKind::CASCADE_TOO_LARGE, detail).over(CASCADE_DOCUMENTS_MAX), None)
+        }
+        ReferenceRefusal::TargetTtl => {
+            let detail = format!("{subject} is enforced, so documents in {target} cannot have a TTL");
+            (FullProblem::new(ProblemType::BadParameter, detail), Some("ttl".to_owned()))
+        }
+        ReferenceRefusal::TooManyKeys => {
+            let detail = format!("{subject}: an array can have at most {ARRAY_ELEMENTS_MAX} distinct keys");
+            (FullProblem::new(ProblemKind::INDEX_VALUE, detail).over(ARRAY_ELEMENTS_MAX), field)
+        }
+    };
+    problem.field = field;
+    Some(problem)
 }
 
 /// Never mentions the value or its owner, which the caller may have no right to see.
