@@ -15,7 +15,7 @@ use super::budget::Budget;
 use super::changes::Rules;
 use super::dedup::retention::TrimmedKeys;
 use super::expire::Swept;
-use super::index::Indexes;
+use super::index::{Indexes, Referring};
 use super::overlay::Overlay;
 use super::quota::Quotas;
 use super::reshard::Phase;
@@ -62,6 +62,7 @@ pub struct Apply<'v, V: View + ?Sized> {
     pub(super) deferred: BTreeSet<Bytes>,
     /// What the current unit does to unique values.
     pub(super) changes: Vec<wire::ValueChange>,
+    pub(super) referring: Referring,
 }
 
 /// Records that stay decoded between batches. The default is valid for any view.
@@ -170,6 +171,7 @@ pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> App
         position: 0,
         deferred: BTreeSet::new(),
         changes: Vec::new(),
+        referring: Referring::default(),
     }
 }
 
@@ -206,6 +208,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.queues = Arc::new(Queues::load(self.overlay.view)?);
         }
         self.entry = index;
+        self.referring = Referring::default();
         if !self.header.has(Feature::Erasure) && Feature::Erasure.is_in(command.format) {
             // Nothing is known about the responses that were stored so far.
             self.header.keys_mixed_ms = self.header.time_ms;
@@ -235,7 +238,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         self.header.time_ms = self.header.time_ms.max(command.stamp_ms);
         command.forget.iter().for_each(|&txn| self.forget_decision(txn));
-        if self.indexes.closed().used_by(command).is_some() || self.indexes.closed().may_lack_rules(command) {
+        if self.indexes.closed().used_by(command).is_some() || self.indexes.may_lack_rules(command) {
             return Ok(wire::CommandReply { sealed: true, ..Default::default() });
         }
         let mut earlier = Vec::new();

@@ -15,7 +15,7 @@ use super::status;
 
 /// What an operation's condition and update may do without counting. So ordinary ones succeed even after a costly item
 /// of their batch.
-const FREE_PER_OPERATION: u64 = 16 << 10;
+pub(super) const FREE_PER_OPERATION: u64 = 16 << 10;
 /// The same for its rules, and again for its indexes, which belong to writing the document.
 const FREE_PER_WRITE: u64 = 512 << 10;
 /// Little more than reading the densest JSON, because each item of a batch gets it, even once the budget is spent.
@@ -53,9 +53,19 @@ impl Budget {
     pub fn settle(&mut self, share: &Share) -> Option<wire::OpReply> {
         let counted = share.work.spent().saturating_sub(share.free);
         self.0 = share.left_before.map(|left| left.saturating_sub(counted));
-        share
-            .work
-            .is_exhausted()
-            .then(|| wire::OpReply { over_budget: true, ..status(OpStatus::TooMuchWork) })
+        share.work.is_exhausted().then(over_budget)
     }
+
+    /// Deducts `amount`, first from `free`. Returns the refusal if that was too much. Format 6.
+    pub fn pay(&mut self, free: &mut u64, amount: u64) -> Option<wire::OpReply> {
+        let counted = amount.saturating_sub(*free);
+        *free = free.saturating_sub(amount);
+        let is_over = self.0.is_some_and(|left| counted > left);
+        self.0 = self.0.map(|left| left.saturating_sub(counted));
+        is_over.then(over_budget)
+    }
+}
+
+pub(super) fn over_budget() -> wire::OpReply {
+    wire::OpReply { over_budget: true, ..status(OpStatus::TooMuchWork) }
 }

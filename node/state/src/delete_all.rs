@@ -15,8 +15,8 @@ use super::{Apply, View, keys, status};
 use crate::store::{KeyRange, StoreError};
 
 /// A step ends after this many documents, or once it has passed this many bytes. All replicas must agree on both.
-const STEP_DOCUMENTS_MAX: usize = 1000;
-const STEP_BYTES_MAX: usize = 4 << 20;
+pub(super) const STEP_DOCUMENTS_MAX: usize = 1000;
+pub(super) const STEP_BYTES_MAX: usize = 4 << 20;
 
 fn range(collection: u32, id: &str) -> KeyRange {
     keys::prefixed(&keys::partition(collection, id, 0))
@@ -50,23 +50,41 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let collections: Vec<_> =
             if all.erase { op.collections().collect() } else { all.collections.clone() };
         let (found, more) = self.first_documents(&collections, &op.id)?;
+        let mut reply = if collections.iter().any(|&collection| self.indexes.is_guarded(collection)) {
+            let first = found.into_iter().map(|(key, _)| key).collect();
+            self.delete_referrers_first(first, &collections, all.erase)?
+        } else {
+            self.delete_in_order(found, all.erase)?
+        };
+        if !reply.succeeded() {
+            return Ok(reply);
+        }
+        reply.more |= more;
+        if all.erase {
+            let began = self.begin_erasure(op, collections)?;
+            reply.version = if reply.more { 0 } else { began };
+            reply.more = true;
+        }
+        Ok(reply)
+    }
+
+    fn delete_in_order(
+        &mut self,
+        found: Vec<(Bytes, Record)>,
+        erases: bool,
+    ) -> Result<wire::OpReply, StoreError> {
         let (mut slot, mut deleted) = (self.position, 0);
         for (key, old) in found {
-            let visible = old.is_visible(now_ms);
+            let visible = old.is_visible(self.header.time_ms);
             let kind = if visible { ChangeKind::Deleted } else { ChangeKind::Expired };
-            let shown = Record { body: if all.erase { Bytes::new() } else { old.body.clone() }, ..old };
+            let shown = Record { body: if erases { Bytes::new() } else { old.body.clone() }, ..old };
             self.record_change(slot, &Change { kind, key: &key, old: Some(&shown), new: None });
             self.replace(key, Some(&old), None)?;
             slot += 1;
             deleted += u32::from(visible);
         }
         self.position = slot;
-        let mut reply = wire::OpReply { deleted, more: more || all.erase, ..status(OpStatus::Deleted) };
-        if all.erase {
-            let began = self.begin_erasure(op, collections)?;
-            reply.version = if more { 0 } else { began };
-        }
-        Ok(reply)
+        Ok(wire::OpReply { deleted, ..status(OpStatus::Deleted) })
     }
 
     /// The documents of one step, expired ones included, and whether there are more.

@@ -16,6 +16,8 @@ const HIGH: usize = INLINE_EFFORT_MAX + 1;
 const ARRAY_PASSES: usize = 8;
 /// Likewise, splitting a text into words and writing their rows.
 const WORD_INDEX_PASSES: usize = 32;
+/// Looking for one target of a reference.
+const TARGET_LOOKUP: usize = 512;
 
 impl<V: View + ?Sized> Apply<'_, V> {
     /// The effort of applying `command` next. It stops counting once that is too much for the runtime.
@@ -40,6 +42,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         rules: &BTreeMap<u32, wire::Rules>,
     ) -> usize {
         self.overlay.forget_read_ahead();
+        if !self.indexes.cascades(units.iter().flat_map(|unit| &unit.ops)).is_empty() {
+            return HIGH;
+        }
         let mut effort = 0;
         for unit in units {
             match unit.step.as_deref().and_then(|step| step.txn.zip(step.kind.as_ref())) {
@@ -96,6 +101,9 @@ impl OpEffort {
             Some(Action::DeleteAll(_)) => return Self { fixed: HIGH, ..Self::default() },
             Some(Action::Delete(_) | Action::Check(_) | Action::Reindex(_)) | None => (0, 0),
         };
+        // A key takes a few bytes, and no field has more than so many.
+        let references = indexes.of(op.collection).filter(|index| index.info.reference.is_some());
+        let lookups = references.count() * (sent / 16).clamp(1, limits::ARRAY_ELEMENTS_MAX);
         let indexes = indexes.of(op.collection).map(|index| {
             let fields = index.info.fields.iter().map(|field| if field.array { ARRAY_PASSES } else { 1 });
             let words = if index.info.has_words() { WORD_INDEX_PASSES } else { 0 };
@@ -110,7 +118,7 @@ impl OpEffort {
         let read_passes = passes + passes_of(condition);
         Self {
             sent,
-            fixed: effort_of(condition, 0) + sent * (passes + rule_passes),
+            fixed: effort_of(condition, 0) + lookups * TARGET_LOOKUP + sent * (passes + rule_passes),
             stored_passes: if read_passes > 0 { read_passes + rule_passes } else { 0 },
         }
     }

@@ -3,6 +3,7 @@
 pub mod audit;
 mod misfits;
 mod query;
+mod references;
 mod rows;
 mod select;
 mod tally;
@@ -19,6 +20,7 @@ use prost::Message;
 pub use query::Cursor;
 #[doc(hidden)]
 pub use query::Watch;
+pub(crate) use references::{Cascaded, Referring};
 pub(crate) use rows::owner_of_row;
 #[doc(hidden)]
 pub use select::{Merge, Selector};
@@ -72,13 +74,16 @@ impl Index {
 
 /// All indexes of a shard, by collection and id, and the deleted definitions that it has closed.
 #[derive(Debug, Clone, Default)]
-pub struct Indexes(BTreeMap<(u32, u32), Arc<Index>>, Closed);
+pub struct Indexes(BTreeMap<(u32, u32), Arc<Index>>, Closed, ByTarget);
+
+/// The collection of each reference, by its target and its id.
+type ByTarget = BTreeMap<(u32, u32), u32>;
 
 impl Indexes {
     /// # Errors
     /// [`StoreError`] of the engine, or `Damaged`.
     pub fn load<V: View + ?Sized>(view: &V) -> Result<Self, StoreError> {
-        let mut indexes = Self(BTreeMap::new(), Closed::load(view)?);
+        let mut indexes = Self(BTreeMap::new(), Closed::load(view)?, BTreeMap::new());
         for index in load_all(view, keys::INDEX, "index definition") {
             indexes.insert(index?);
         }
@@ -134,7 +139,15 @@ impl Indexes {
             && (scan.index == 0 || self.is_built(scan.collection, scan.index))
     }
 
+    fn remove(&mut self, info: &wire::IndexInfo) {
+        self.0.remove(&(info.collection, info.id));
+        self.2.retain(|&(_, id), _| id != info.id);
+    }
+
     fn insert(&mut self, index: Index) {
+        if let Some(reference) = index.info.enforced() {
+            self.2.insert((reference.target, index.info.id), index.info.collection);
+        }
         self.0.insert((index.info.collection, index.info.id), Arc::new(index));
     }
 }

@@ -92,7 +92,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 },
             }
         }
-        Ok(())
+        self.list_orphans()
     }
 
     fn install_document(&mut self, copy: &wire::CopyRecord) -> Result<(), StoreError> {

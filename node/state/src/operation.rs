@@ -18,13 +18,30 @@ use crate::store::StoreError;
 impl<V: View + ?Sized> Apply<'_, V> {
     /// Runs `ops` until one fails. The caller then rolls the unit back.
     pub(super) fn run(&mut self, ops: &[wire::Op]) -> Result<Vec<wire::OpReply>, StoreError> {
+        self.referring.begin_unit(ops.len());
+        let replies = self.run_all(ops);
+        // The caller moves past the slots of the operations.
+        self.position += self.referring.cascaded.len();
+        replies
+    }
+
+    fn run_all(&mut self, ops: &[wire::Op]) -> Result<Vec<wire::OpReply>, StoreError> {
         let (mut replies, mut touched_bytes) = (Vec::with_capacity(ops.len()), 0);
         for (op, slot) in ops.iter().zip(self.position..) {
+            // Slots are in the order of the changes, so a cascade moves those of the later operations.
+            let slot = slot + self.referring.cascaded.len();
+            self.referring.op = replies.len();
             let mut reply = if slot <= SLOT_MAX {
                 self.run_one(slot, op, &mut touched_bytes)?
             } else {
                 status(OpStatus::Unspecified)
             };
+            if reply.status() == OpStatus::Deleted
+                && !op.deletes_all()
+                && let Some(refusal) = self.cascade(op)?
+            {
+                reply = refusal;
+            }
             // An index holds the write back, so the whole unit is tried again.
             if reply.status() == OpStatus::Blocked && reply.index != 0 {
                 return Ok(vec![status(OpStatus::Blocked); ops.len()]);
@@ -47,10 +64,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if let Some(refusal) = excess_returns(&replies) {
             return Ok(refusal);
         }
+        if let Some(refusal) = self.check_references(ops.len())? {
+            return Ok(refusal);
+        }
         if let Some(refusal) = self.check_quotas(ops.len())? {
             return Ok(refusal);
         }
-        if ops.len() > 1 {
+        if ops.len() + self.referring.cascaded.len() > 1 {
             super::txn::drop_superseded(&mut self.changes);
         }
         Ok(replies)
@@ -136,6 +156,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
         };
         match self.budget.settle(&share).map_or(result, Err) {
             Ok((done, record)) => {
+                if record.as_ref().is_some_and(|record| record.expires_ms.is_some())
+                    && (op.ttl_ms.is_some() || live.is_none())
+                    && let Some(refusal) = self.indexes.refuse_ttl(op.collection)
+                {
+                    return Ok(refusal);
+                }
                 if let Some(refusal) = record.as_ref().and_then(|record| self.check_rules(op, record)) {
                     return Ok(refusal);
                 }
@@ -151,7 +177,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                         &Change { kind, key: &key, old: old.as_ref(), new: record.as_ref() },
                     );
                 }
-                self.note_growth(slot - self.position, &key, old.as_ref(), record.as_ref());
+                self.note_growth(self.referring.op, &key, old.as_ref(), record.as_ref());
                 let changed_before = self.overlay.changed_bytes;
                 let bytes = old.iter().chain(&record).map(|record| record.body.len()).sum();
                 let share = self.budget.for_write(bytes, record.is_none());
@@ -182,7 +208,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// If that exhausts `work`, rows are missing and the unit must be rolled back.
-    fn replace_within(
+    pub(super) fn replace_within(
         &mut self,
         key: Bytes,
         old: Option<&Record>,

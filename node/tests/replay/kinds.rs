@@ -11,8 +11,11 @@ use borough_proto::wire::{self, OpStatus};
 use crate::log::Outcome;
 
 /// The kinds that format 5 lacks. Only the logs of a format with their feature can have them.
-const LATER_KINDS: [(&str, Feature); 2] =
-    [("reshard_task Checkpoint", Feature::LocalSplits), ("reshard_change ChooseSeeds", Feature::LocalSplits)];
+const LATER_KINDS: [(&str, Feature); 3] = [
+    ("refused by a reference", Feature::References),
+    ("reshard_task Checkpoint", Feature::LocalSplits),
+    ("reshard_change ChooseSeeds", Feature::LocalSplits),
+];
 
 #[derive(Default)]
 pub struct Kinds {
@@ -108,6 +111,7 @@ impl Kinds {
             self.note(op.status().as_str_name(), true);
             self.note("failed rule", !op.rule.is_empty());
             self.note("over_budget", op.over_budget);
+            self.note("refused by a reference", op.reference_refusal != 0);
             for status in [OpStatus::ConditionFailed, OpStatus::NoSuchPlace, OpStatus::BadValue] {
                 let kind = format!("misread path with {}", status.as_str_name());
                 self.note(&kind, op.status() == status && !op.misread.is_empty());

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use borough_proto::wire::{self, value_change::Kind};
 use bytes::Bytes;
 
+use super::references::{is_lasting, stored_targets};
 use super::rows::ParsedKey;
 use super::{Indexes, number};
-use crate::keys;
 use crate::record::Record;
 use crate::store::StoreError;
+use crate::{View, keys};
 
 /// A set of rows, summarised regardless of their order.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +29,17 @@ impl Digest {
     }
 }
 
+/// A document that names a target for a reference that is ready. Both are storage keys.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Link {
+    pub reference: u32,
+    pub referrer: Bytes,
+    /// The referring document's.
+    pub version: u64,
+    pub target: Bytes,
+}
+
 /// Checks a shard's indexes. Feed it all of the shard's records as of one point in time.
 #[derive(Debug, Default)]
 pub struct Audit {
@@ -38,6 +50,7 @@ pub struct Audit {
     pub rows: u64,
     /// The claims that the documents so far need. The caller checks and removes them.
     pub claims: Vec<wire::ValueChange>,
+    links: Vec<Link>,
 }
 
 impl Audit {
@@ -74,6 +87,12 @@ impl Audit {
                 expected.count += 1;
                 continue;
             }
+            if index.info.reference.is_some() && index.info.state() == wire::IndexState::Ready {
+                let (reference, version) = (index.info.id, record.version);
+                let link = |target| Link { reference, referrer: key.clone(), version, target };
+                let targets = stored_targets(&index.info, key, &record).unwrap_or_default();
+                self.links.extend(targets.into_iter().map(link));
+            }
             for row in subject.rows(&index.info, &record).unwrap_or_default() {
                 expected.add(&subject.entry(&index.info, &row, record.expires_ms));
                 if index.violations == 0 {
@@ -82,6 +101,27 @@ impl Audit {
             }
         }
         Ok(())
+    }
+
+    /// Forgets the links of the documents so far, and returns those whose target is missing from `view` or has a TTL.
+    /// They dangle unless their documents have changed or expired.
+    ///
+    /// # Errors
+    /// [`StoreError`] of the engine, or `Damaged`.
+    #[doc(hidden)]
+    pub fn take_suspects<V: View + ?Sized>(&mut self, view: &V) -> Result<Vec<Link>, StoreError> {
+        let (mut links, mut suspects) = (std::mem::take(&mut self.links), Vec::new());
+        links.sort_by(|one, other| one.target.cmp(&other.target));
+        // Many documents may share a large target.
+        let mut found = Bytes::new();
+        for link in links {
+            if link.target == found || is_lasting(view.get(&link.target)?.as_ref())? {
+                found = link.target;
+            } else {
+                suspects.push(link);
+            }
+        }
+        Ok(suspects)
     }
 
     /// What differs, for each index or count.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use borough_proto::wire::{self, IndexState};
 
 use super::Index;
+use super::references::Finder;
 use super::rows::ParsedKey;
 use super::tasks::BAD_VALUE;
 use crate::store::StoreError;
@@ -93,13 +94,18 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.overlay.remove(key);
         }
         if was_listed != is_misfit {
-            if self.overlay.in_unit {
-                self.indexes_before.get_or_insert_with(|| Arc::clone(&self.indexes));
-            }
             let violations = index.violations.saturating_add_signed(if is_misfit { 1 } else { -1 });
-            self.store_index(Index { violations, ..index.clone() });
+            self.change_index(Index { violations, ..index.clone() });
         }
         Ok(())
+    }
+
+    /// Stores `index` so that a rollback of the current unit, if there is one, undoes that.
+    pub(super) fn change_index(&mut self, index: Index) {
+        if self.overlay.in_unit {
+            self.indexes_before.get_or_insert_with(|| Arc::clone(&self.indexes));
+        }
+        self.store_index(index);
     }
 
     /// Whether a document that the leader has found repaired may have become a misfit since.
@@ -110,6 +116,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         // A prepared transaction can keep a document that has expired meanwhile.
         let is_locked = self.transactions.conflicts(document, false);
         match self.stored(document)?.filter(|record| is_locked || record.is_visible(self.header.time_ms)) {
+            Some(record) if index.info.reference.is_some() => {
+                self.is_orphan(&index.info, document, &record, &mut Finder::up_to(u64::MAX))
+            }
             Some(record) => Ok(ParsedKey::parse(document)?.rows(&index.info, &record).is_err()),
             None => Ok(false),
         }

@@ -119,6 +119,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         work: &Work,
     ) -> Result<Option<wire::OpReply>, StoreError> {
         let (subject, indexes) = (ParsedKey::parse(key)?, Arc::clone(&self.indexes));
+        self.note_target(key, old, new);
         let [old, new] = [old, new]
             .map(|record| record.map(|record| Version { record, lookup: Lookup::new(&record.body, work) }));
         let mut refusal = None;
@@ -153,7 +154,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if new.is_none() && state.violations > 0 && self.header.has(Feature::Erasure) {
             // The list has its key, which a paused build would keep.
             self.set_listed(state, subject.key, false)?;
-        } else if before.is_err() || computed.is_err() {
+        } else if index.reference.is_none() && (before.is_err() || computed.is_err()) {
             self.list_misfit(state, subject.key, computed.is_err())?;
         }
         // In a partial index, a change of other fields can bring a value in.
@@ -170,6 +171,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 return Ok(None);
             }
             self.remove_row(index, subject, row);
+        }
+        if index.reference.is_some() {
+            let gains = live.is_none() || computed.is_err() || after.iter().any(|row| !has_row(&before, row));
+            let document = new.map(|new| (subject.source(new.record), &new.lookup));
+            self.note_referrer(state, subject.key, document, gains);
         }
         let Some(new) = new else { return Ok(None) };
         for row in after {
@@ -191,7 +197,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let paths: Vec<_> = index.fields.iter().map(|field| field.path.as_str()).collect();
             old.lookup.find_all(&paths) == new.lookup.find_all(&paths)
         };
-        Ok(computed.err().and_then(|bad| match state.rule() {
+        // A reference is checked at the end of the unit.
+        Ok(computed.err().filter(|_| index.reference.is_none()).and_then(|bad| match state.rule() {
             Rule::Accept => None,
             Rule::Hold | Rule::Refuse if may_be_old && live.is_some_and(untouched) => None,
             Rule::Hold => Some(wire::OpReply { index: index.id, ..status(OpStatus::Blocked) }),
@@ -225,6 +232,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         record: &Record,
     ) -> Result<wire::OpReply, StoreError> {
         let subject = ParsedKey::parse(key)?;
+        if let Some(index) = self.indexes.reference(subject.collection, id).cloned() {
+            return self.recheck_referrer(&index, key, record);
+        }
         if let Some(index) = self.indexes.get(subject.collection, id) {
             match subject.rows(&index.info, record) {
                 Ok(rows) => {

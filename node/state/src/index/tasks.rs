@@ -10,6 +10,7 @@ use borough_proto::wire::{self, index_task::Task};
 use bytes::Bytes;
 use prost::Message;
 
+use super::references::Finder;
 use super::rows::ParsedKey;
 use super::{Index, number};
 use crate::apply::bytes_u64;
@@ -179,8 +180,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if index.built || index.dropped || index.cursor != step.after || !within || read::is_empty(&range) {
             return Ok(());
         }
+        let (mut finder, mut orphans) = (Finder::for_listing(), BTreeSet::new());
         let rows = self.overlay.first(range, usize::MAX, |key, record| {
             let (subject, record) = (ParsedKey::parse(&key)?, Record::decode(&record)?);
+            if self.is_orphan(&index.info, &key, &record, &mut finder)? {
+                orphans.insert(key.clone());
+            }
             index.bytes += bytes_u64(record.body.len());
             let entries = |rows: Vec<Placed>| {
                 rows.iter().map(|row| subject.entry(&index.info, row, record.expires_ms)).collect::<Vec<_>>()
@@ -193,10 +198,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         let duplicates: BTreeSet<_> = step.duplicates.iter().collect();
         for (document, entry) in rows {
-            if entry.is_err() || duplicates.contains(&document) {
-                let why = if entry.is_err() { BAD_VALUE } else { DUPLICATE };
-                self.overlay.put(keys::scoped(keys::VIOLATION, index.info.id, &document), why);
-                index.violations += 1;
+            let is_misfit = entry.is_err() || orphans.contains(&document);
+            if is_misfit || duplicates.contains(&document) {
+                let key = keys::scoped(keys::VIOLATION, index.info.id, &document);
+                // A reference lists orphans on both sides of its backfill.
+                let was_listed = index.info.reference.is_some() && self.overlay.get(&key)?.is_some();
+                self.overlay.put(key, if is_misfit { BAD_VALUE } else { DUPLICATE });
+                index.violations += u64::from(!was_listed);
             }
             for (key, value) in entry.unwrap_or_default() {
                 self.overlay.put(key, value);
@@ -225,6 +233,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Claims are left to the sweep of deleted collections.
     fn drop_index(&mut self, index: Index) -> Result<(), StoreError> {
         let id = index.info.id;
+        if index.info.reference.is_some() {
+            // Otherwise a later leader with an old map would define it again, and it would delete documents.
+            self.close_deleted(&[wire::IdRange { start: id, end: id.saturating_add(1) }], 0);
+        }
         let scoped = |prefix| keys::scoped(prefix, id, &[]);
         // In key order. The cursor lets each step skip the tombstones of the earlier ones.
         let prefixes = [
@@ -246,7 +258,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.store_index(Index { dropped: true, cursor: last.clone(), ..index });
         } else {
             self.overlay.remove(scoped(keys::INDEX));
-            Arc::make_mut(&mut self.indexes).0.remove(&(index.info.collection, id));
+            Arc::make_mut(&mut self.indexes).remove(&index.info);
         }
         to_remove.into_iter().for_each(|key| self.overlay.remove(key));
         Ok(())

@@ -14,6 +14,7 @@ use prost::Message;
 use super::{Event, Prepared, blocked, in_state, locks_of};
 use crate::changes::{Change, kind_of};
 use crate::fault::defect::{self, Defect};
+use crate::index::Cascaded;
 use crate::record::Record;
 use crate::size::size_of_record;
 use crate::store::StoreError;
@@ -49,13 +50,23 @@ struct Intent {
 
 /// How the operations together change each document, unless they leave it deleted. A resolve cannot tell: the document
 /// may have expired since.
-fn net_kinds(ops: &[wire::Op], replies: &[wire::OpReply]) -> BTreeMap<Bytes, ChangeKind> {
-    let mut kinds = BTreeMap::new();
-    for (op, reply) in ops.iter().zip(replies) {
-        let Some(kind) = kind_of(reply.status()) else { continue };
-        let net = kinds.entry(keys::document_key(op.collection, &op.id, op.sort.as_deref())).or_insert(kind);
+fn net_kinds(
+    ops: &[wire::Op],
+    replies: &[wire::OpReply],
+    cascaded: &[Cascaded],
+) -> BTreeMap<Bytes, ChangeKind> {
+    let (mut kinds, mut cascaded) = (BTreeMap::new(), cascaded.iter().peekable());
+    let mut add = |key: Bytes, kind: ChangeKind| {
+        let net = kinds.entry(key).or_insert(kind);
         if *net != ChangeKind::Created && kind != ChangeKind::Merged {
             *net = ChangeKind::Replaced;
+        }
+    };
+    for (number, (op, reply)) in ops.iter().zip(replies).enumerate() {
+        let Some(kind) = kind_of(reply.status()) else { continue };
+        add(keys::document_key(op.collection, &op.id, op.sort.as_deref()), kind);
+        while let Some(change) = cascaded.next_if(|change| change.op == number) {
+            add(change.key.clone(), change.kind);
         }
     }
     kinds
@@ -94,7 +105,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             conflicts: self.claim(claims)?,
             ..Default::default()
         };
-        let kinds = net_kinds(&unit.ops, &ops);
+        let kinds = net_kinds(&unit.ops, &ops, &self.referring.cascaded);
         let skipped =
             unit.ops.iter().zip(&ops).filter(|(_, reply)| reply.status() == wire::OpStatus::Skipped);
         let skipped: Vec<_> =
@@ -107,8 +118,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             Ok(Intent { key: key.into(), writes, record, kind })
         };
         let succeeded = step.conflicts.is_empty() && ops.iter().all(wire::OpReply::succeeded);
-        let intents =
-            succeeded.then(|| locks_of(unit).into_iter().map(intent).collect::<Result<_, StoreError>>());
+        let locks = self.referring.add_locks(locks_of(unit));
+        let intents = succeeded.then(|| locks.into_iter().map(intent).collect::<Result<_, StoreError>>());
         self.end_unit(before, false);
         if let Some(intents) = intents {
             let record = PrepareRecord { txn, coordinator, entry: self.entry, intents: intents? };
@@ -182,6 +193,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.replace(intent.key.into(), old.as_ref(), new.as_ref())?;
         }
         self.position = slots.end;
-        Ok(())
+        self.list_orphans()
     }
 }

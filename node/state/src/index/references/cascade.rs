@@ -1,0 +1,182 @@
+//! Deletes or unsets the referrers of a deleted target, in the unit that deletes it.
+//!
+//! Each change is an ordinary write with a slot of its own. A deleted document has no rows, so cycles end.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use borough_proto::index::path::Lookup;
+use borough_proto::index::reference::array_without;
+use borough_proto::limits::{CASCADE_BYTES_MAX, CASCADE_DOCUMENTS_MAX, TRANSACTION_CLAIMS_MAX};
+use borough_proto::wire::{self, ChangeKind, OpStatus, op_reply::ReferenceRefusal, reference::OnDelete};
+use borough_proto::work::Work;
+use bytes::Bytes;
+
+use super::lookup::collection_of;
+use super::{Stop, refusal, refusal_of, stop_if};
+use crate::apply::bytes_u64;
+use crate::changes::Change;
+use crate::index::Index;
+use crate::merge::{self, Edits, Merged};
+use crate::record::Record;
+use crate::store::StoreError;
+use crate::{Apply, SLOT_MAX, View, keys, status};
+
+/// The work of one change, besides its bytes.
+const CHANGE_PRICE: u64 = 4096;
+
+/// A change of a document that no operation names.
+#[derive(Debug)]
+pub(crate) struct Cascaded {
+    /// The number of the operation that has caused it.
+    pub op: usize,
+    pub key: Bytes,
+    pub kind: ChangeKind,
+}
+
+/// The document of `op` once its field no longer names `target`.
+fn without_target(
+    info: &wire::IndexInfo,
+    op: &wire::Op,
+    body: &[u8],
+    target: &[u8],
+) -> Result<Merged, OpStatus> {
+    let ((id, sort), work) = (keys::parse_document_key(target).unwrap_or_default(), Work::unlimited());
+    let (path, lookup) = (info.reference_path(), Lookup::new(body, &work));
+    let (array, mut edits) = (array_without(info, &lookup, sort.unwrap_or(id)), Edits::default());
+    // No patch reaches into an array, so a field there becomes null.
+    let patch = merge::patch_of(vec![(path, "null".to_owned())]).filter(|_| array.is_none());
+    if patch.is_none() {
+        edits.set(&lookup, path, array.unwrap_or_else(|| "null".to_owned()))?;
+    }
+    let edited = edits.apply(body)?;
+    Ok(merge::all(&edited, patch.as_deref().map(str::as_bytes), &op.id, op.sort.as_deref())?)
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    /// Call it once `op` has deleted its document. Returns the refusal if the unit must be rolled back.
+    pub(crate) fn cascade(&mut self, op: &wire::Op) -> Result<Option<wire::OpReply>, StoreError> {
+        let Some(blocked) = self.indexes.guarding(op.collection).next().map(|one| one.blocked()) else {
+            return Ok(None);
+        };
+        // A later entry has room again. And an earlier unit that waits may be about to refer to the document.
+        if self.referring.earlier_documents >= CASCADE_DOCUMENTS_MAX
+            || self.referring.earlier_bytes >= CASCADE_BYTES_MAX
+            || self
+                .deferred
+                .iter()
+                .any(|key| keys::parse_document_key(key).is_some_and(|(id, _)| id == op.id))
+        {
+            return Ok(Some(blocked));
+        }
+        refusal_of(self.cascade_from(keys::document_key(op.collection, &op.id, op.sort.as_deref())))
+    }
+
+    fn cascade_from(&mut self, target: Bytes) -> Result<(), Stop> {
+        let (indexes, mut deleted) = (Arc::clone(&self.indexes), vec![target]);
+        // Each reference's part of the limits.
+        let mut parts = BTreeMap::<u32, usize>::new();
+        // Unsets come last, so that no rule refuses a document that is deleted anyway.
+        for action in [OnDelete::Cascade, OnDelete::Unset] {
+            let mut next = 0;
+            while let Some(target) = deleted.get(next).cloned() {
+                next += 1;
+                for reference in
+                    indexes.guarding(collection_of(&target)).filter(|one| one.on_delete() == action)
+                {
+                    let room = CASCADE_DOCUMENTS_MAX.saturating_sub(self.referring.cascaded.len());
+                    for key in self.live_referrers(reference, &target, room + 1)? {
+                        let before = self.referring.cascaded_bytes;
+                        if action == OnDelete::Cascade {
+                            self.delete_cascaded(key.clone(), false)?;
+                            deleted.push(key);
+                        } else {
+                            self.unset(reference, key, &target, true)?;
+                        }
+                        let bytes = self.referring.cascaded_bytes - before;
+                        *parts.entry(reference.info.id).or_default() +=
+                            bytes.max(CASCADE_BYTES_MAX / CASCADE_DOCUMENTS_MAX);
+                        self.refuse_if_too_large(&parts)?;
+                        self.pay(CHANGE_PRICE + bytes_u64(bytes))?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Names the reference with the largest of the `parts`.
+    fn refuse_if_too_large(&self, parts: &BTreeMap<u32, usize>) -> Result<(), Stop> {
+        if self.referring.cascaded.len() <= CASCADE_DOCUMENTS_MAX
+            && self.referring.cascaded_bytes <= CASCADE_BYTES_MAX
+            && self.changes.len() <= TRANSACTION_CLAIMS_MAX
+            && self.next_slot() <= SLOT_MAX
+        {
+            return Ok(());
+        }
+        let largest = parts.iter().max_by_key(|&(_, &part)| part).map_or(0, |(&id, _)| id);
+        Err(refusal(largest, ReferenceRefusal::CascadeTooLarge).into())
+    }
+
+    /// Deletes the document, and returns whether it was visible. With `erases`, its change record has no copy of it.
+    pub(super) fn delete_cascaded(&mut self, key: Bytes, erases: bool) -> Result<bool, Stop> {
+        let Some(old) = self.stored(&key)? else { return Ok(false) };
+        let is_visible = old.is_visible(self.header.time_ms);
+        let kind = if is_visible { ChangeKind::Deleted } else { ChangeKind::Expired };
+        let shown = Record { body: if erases { Bytes::new() } else { old.body.clone() }, ..old };
+        self.record_change(self.next_slot(), &Change { kind, key: &key, old: Some(&shown), new: None });
+        self.write_cascaded(kind, key, &old, None)?;
+        Ok(is_visible)
+    }
+
+    /// Removes `target` from the reference's field in the document under `key`.
+    pub(super) fn unset(
+        &mut self,
+        reference: &Index,
+        key: Bytes,
+        target: &[u8],
+        checks_rules: bool,
+    ) -> Result<(), Stop> {
+        let Some(old) = self.stored(&key)? else { return Ok(()) };
+        let wire::DocumentKey { collection, id, sort } = keys::parse_key(&key).unwrap_or_default();
+        let op = wire::Op { collection, id, sort, ..Default::default() };
+        let Merged { body, flags } =
+            without_target(&reference.info, &op, &old.body, target).map_err(|why| Stop::from(status(why)))?;
+        let (slot, expires_ms) = (self.next_slot(), self.repaired_deadline(&old)?);
+        let new = Record { flags, version: self.header.position(self.entry, slot), expires_ms, body };
+        if checks_rules {
+            stop_if(self.check_rules(&op, &new))?;
+        }
+        let kind = ChangeKind::Merged;
+        self.record_change(slot, &Change { kind, key: &key, old: Some(&old), new: Some(&new) });
+        self.write_cascaded(kind, key, &old, Some(&new))
+    }
+
+    fn next_slot(&self) -> usize {
+        self.position + self.referring.op + 1 + self.referring.cascaded.len()
+    }
+
+    /// Takes the next slot.
+    fn write_cascaded(
+        &mut self,
+        kind: ChangeKind,
+        key: Bytes,
+        old: &Record,
+        new: Option<&Record>,
+    ) -> Result<(), Stop> {
+        debug_assert!(
+            !self.transactions.conflicts(&key, true),
+            "entry {} cascades to {key:?}, which is locked by {:?}",
+            self.entry,
+            self.transactions.holders(&key)
+        );
+        let (op, changed_before) = (self.referring.op, self.overlay.changed_bytes);
+        self.note_growth(op, &key, Some(old), new);
+        let share =
+            self.budget.for_write(old.body.len() + new.map_or(0, |new| new.body.len()), new.is_none());
+        let violation = self.replace_within(key.clone(), Some(old), new, &share.work)?;
+        self.referring.cascaded_bytes += old.body.len() + self.overlay.changed_bytes - changed_before;
+        self.referring.cascaded.push(Cascaded { op, key, kind });
+        stop_if(self.budget.settle(&share).or(violation))
+    }
+}

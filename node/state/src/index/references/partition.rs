@@ -1,0 +1,222 @@
+//! Orders one step of a `:deleteAll` so that it leaves no orphan, wherever it ends.
+//!
+//! It walks from each document to its referrers, and deletes a document once those are gone. The documents of a cycle
+//! form a **group**, and go together; this is the path-based algorithm for strongly connected components. A chain or a
+//! cycle that is longer than a step is **cut**: a document that a later step deletes loses its field first, whatever
+//! its rules say. `id` and `sort` cannot be cut, but the number of collections bounds the chains of those.
+//!
+//! Referrers in collections that the request does not name follow their `onDelete`, so only those can refuse it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use borough_proto::limits::{CASCADE_BYTES_MAX, CASCADE_DOCUMENTS_MAX};
+use borough_proto::wire::{self, OpStatus, op_reply::ReferenceRefusal, reference::OnDelete};
+use bytes::Bytes;
+
+use super::lookup::{Referrer, collection_of, referrers, stored_targets};
+use super::{Stop, refusal_of, stop_if};
+use crate::delete_all::{STEP_BYTES_MAX, STEP_DOCUMENTS_MAX};
+use crate::index::Index;
+use crate::index::misfits::Rule;
+use crate::store::StoreError;
+use crate::{Apply, View, status};
+
+/// The links within cycles that a step follows before it cuts them.
+const CYCLIC_LINKS_MAX: usize = 10_000;
+/// The documents that are read to learn whether a cascade reaches a referrer.
+const ANCESTORS_MAX: usize = 32;
+
+#[derive(Default)]
+struct Walk {
+    /// The collections that the request names.
+    scope: BTreeSet<u32>,
+    erases: bool,
+    /// The documents that wait for their referrers, in the order in which they were reached.
+    open: Vec<Open>,
+    /// The place of each in `open`.
+    places: BTreeMap<Bytes, usize>,
+    /// The places at which groups begin, ascending.
+    groups: Vec<usize>,
+    /// Each document on it refers to the one before it.
+    path: Vec<Visit>,
+    cyclic_links: usize,
+    /// Visible documents in `scope`.
+    deleted: u32,
+    /// The step has ended before the walk.
+    is_unfinished: bool,
+}
+
+struct Open {
+    key: Bytes,
+    /// Of this document and those before it.
+    total_bytes: usize,
+}
+
+/// How far the walk has come through a document's referrers.
+struct Visit {
+    key: Bytes,
+    place: usize,
+    /// The number of references that are done.
+    references: usize,
+    after: Option<Bytes>,
+}
+
+impl Walk {
+    fn open_bytes(&self) -> usize {
+        self.open.last().map_or(0, |open| open.total_bytes)
+    }
+
+    /// Whether the open documents exceed a step by this much.
+    fn exceeds_step(&self, documents: usize, bytes: usize) -> bool {
+        self.open.len() >= STEP_DOCUMENTS_MAX + documents || self.open_bytes() >= STEP_BYTES_MAX + bytes
+    }
+}
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    /// Deletes as many of the `first` documents in the collections `scope` as one step may, each after its referrers.
+    pub(crate) fn delete_referrers_first(
+        &mut self,
+        first: Vec<Bytes>,
+        scope: &[u32],
+        erases: bool,
+    ) -> Result<wire::OpReply, StoreError> {
+        let mut walk = Walk { scope: scope.iter().copied().collect(), erases, ..Walk::default() };
+        // The size of a step bounds the work.
+        let budget = std::mem::take(&mut self.budget);
+        let result = self.walk(&mut walk, first);
+        self.budget = budget;
+        if let Some(refusal) = refusal_of(result)? {
+            return Ok(refusal);
+        }
+        let notes = std::mem::take(&mut self.referring.notes);
+        self.list(&notes, &[Rule::Accept])?;
+        Ok(wire::OpReply { deleted: walk.deleted, more: walk.is_unfinished, ..status(OpStatus::Deleted) })
+    }
+
+    fn walk(&mut self, walk: &mut Walk, first: Vec<Bytes>) -> Result<(), Stop> {
+        let (indexes, mut first) = (Arc::clone(&self.indexes), first.into_iter());
+        while !(walk.path.is_empty() && first.as_slice().is_empty()) {
+            let changes = self.referring.cascaded.len();
+            if changes >= STEP_DOCUMENTS_MAX
+                || (changes > 0 && self.referring.cascaded_bytes >= STEP_BYTES_MAX)
+            {
+                walk.is_unfinished = true;
+                break;
+            }
+            let Some(visit) = walk.path.last_mut() else {
+                self.enter(walk, first.next().unwrap_or_default())?;
+                continue;
+            };
+            let (target, done) = (visit.key.clone(), visit.references);
+            let Some(reference) = indexes.guarding(collection_of(&target)).nth(done) else {
+                self.leave(walk)?;
+                continue;
+            };
+            stop_if(reference.awaits_rows().then(|| reference.blocked()))?;
+            let after = visit.after.take();
+            let next =
+                referrers(&self.overlay, &reference.info, &target, after.as_deref()).next().transpose()?;
+            match next {
+                Some(referrer) => {
+                    visit.after = Some(referrer.key.clone());
+                    self.follow(walk, reference, &target, referrer)?;
+                }
+                None => visit.references += 1,
+            }
+        }
+        Ok(())
+    }
+
+    fn enter(&self, walk: &mut Walk, key: Bytes) -> Result<(), StoreError> {
+        let Some(record) = self.overlay.get(&key)? else { return Ok(()) };
+        let (place, total_bytes) = (walk.open.len(), walk.open_bytes() + record.len());
+        walk.open.push(Open { key: key.clone(), total_bytes });
+        walk.places.insert(key.clone(), place);
+        walk.groups.push(place);
+        walk.path.push(Visit { key, place, references: 0, after: None });
+        Ok(())
+    }
+
+    /// Ends the visit of a document. If that is the first of its group, nothing outside the group refers to it any more.
+    fn leave(&mut self, walk: &mut Walk) -> Result<(), Stop> {
+        let Some(Visit { place, .. }) = walk.path.pop() else { return Ok(()) };
+        if walk.groups.pop_if(|start| *start == place).is_some() {
+            for Open { key, .. } in walk.open.split_off(place).into_iter().rev() {
+                walk.places.remove(&key);
+                self.delete_walked(walk, key)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn delete_walked(&mut self, walk: &mut Walk, key: Bytes) -> Result<(), Stop> {
+        let is_named = walk.scope.contains(&collection_of(&key));
+        let was_visible = self.delete_cascaded(key, is_named && walk.erases)?;
+        walk.deleted += u32::from(is_named && was_visible);
+        Ok(())
+    }
+
+    fn follow(
+        &mut self,
+        walk: &mut Walk,
+        reference: &Index,
+        target: &Bytes,
+        referrer: Referrer,
+    ) -> Result<(), Stop> {
+        stop_if(self.is_held(&referrer.key, true).then(|| reference.blocked()))?;
+        // Skipping these would make a step unbounded. They have a TTL, and so no referrers.
+        if !referrer.is_visible(self.header.time_ms) {
+            return self.delete_walked(walk, referrer.key);
+        }
+        let key = referrer.key;
+        let (place, is_named) =
+            (walk.places.get(&key).copied(), walk.scope.contains(&reference.info.collection));
+        if is_named {
+            let can_cut = !matches!(reference.info.reference_path(), "id" | "sort") && key != *target;
+            if can_cut && (walk.exceeds_step(0, 0) || walk.cyclic_links >= CYCLIC_LINKS_MAX) {
+                return self.unset(reference, key, target, false);
+            }
+        } else if place.is_none() {
+            let action = reference.on_delete();
+            if action != OnDelete::Cascade && !self.is_doomed(&walk.scope, &key)? {
+                if action == OnDelete::Unset {
+                    return self.unset(reference, key, target, true);
+                }
+                return Err(reference.refuse(ReferenceRefusal::StillReferenced).into());
+            }
+            // A cut would save the document from the cascade.
+            if walk.exceeds_step(CASCADE_DOCUMENTS_MAX, CASCADE_BYTES_MAX) {
+                return Err(reference.refuse(ReferenceRefusal::CascadeTooLarge).into());
+            }
+        }
+        let Some(place) = place else { return Ok(self.enter(walk, key)?) };
+        walk.cyclic_links += 1;
+        walk.groups.retain(|&start| start <= place);
+        Ok(())
+    }
+
+    /// Whether a cascade from `scope` reaches the document under `key`, as far as its nearest targets show.
+    fn is_doomed(&mut self, scope: &BTreeSet<u32>, key: &Bytes) -> Result<bool, StoreError> {
+        let (indexes, mut found, mut next) = (Arc::clone(&self.indexes), vec![key.clone()], 0);
+        while let Some(key) = found.get(next).cloned() {
+            next += 1;
+            let collection = collection_of(&key);
+            let references =
+                indexes.of(collection).filter_map(|index| indexes.reference(collection, index.info.id));
+            for reference in references.filter(|reference| reference.on_delete() == OnDelete::Cascade) {
+                let Some(record) = self.stored(&key)? else { continue };
+                self.referring.cascaded_bytes += record.body.len();
+                for target in stored_targets(&reference.info, &key, &record).unwrap_or_default() {
+                    if scope.contains(&collection_of(&target)) {
+                        return Ok(true);
+                    }
+                    if found.len() < ANCESTORS_MAX && !found.contains(&target) {
+                        found.push(target);
+                    }
+                }
+            }
+        }
+        Ok(false)
+    }
+}

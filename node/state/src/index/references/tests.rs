@@ -1,0 +1,261 @@
+//! References in one shard: against a model, beside prepared transactions, and during their builds.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use borough_proto::format::V6;
+use borough_proto::wire::op_reply::ReferenceRefusal as Why;
+use borough_proto::wire::reference::OnDelete;
+use borough_proto::wire::{self, OpStatus, Txn, index_task::Task, op::Action, step::Kind};
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use crate::index::audit::Audit;
+use crate::index::{Index, Indexes, next_backfill};
+use crate::tests::{Shard, close, command, dump, op, put, ttl, unit};
+use crate::txn::step_unit;
+use crate::{decode_document, parse_key};
+
+const REFERENCE: u32 = 9;
+
+fn task(shard: &mut Shard, task: Task) {
+    let index_task = Some(Box::new(wire::IndexTask { task: Some(task) }));
+    shard.apply(wire::Command { format: V6, index_task, ..Default::default() });
+}
+
+fn index(shard: &Shard) -> Index {
+    Index::clone(Indexes::load(&shard.view).unwrap().all().next().unwrap())
+}
+
+fn backfill(shard: &mut Shard) {
+    let (step, _) = next_backfill(&shard.view, &index(shard), usize::MAX).unwrap();
+    task(shard, Task::Backfill(step));
+}
+
+fn enter(shard: &mut Shard, round: u32, ready: bool) {
+    task(shard, Task::Round(wire::IndexRound { index: REFERENCE, round, ready }));
+}
+
+/// The field `to` of `collection` refers to collection 1.
+fn checking(collection: u32, action: OnDelete) -> Shard {
+    let (mut shard, field) = (Shard::default(), wire::IndexField { path: "to".into(), ..Default::default() });
+    let info = wire::IndexInfo {
+        id: REFERENCE,
+        collection,
+        fields: vec![field],
+        partition_scope: true,
+        round: 1,
+        reference: Some(wire::Reference { target: 1, is_target_sorted: true, on_delete: action.into() }),
+        ..Default::default()
+    };
+    task(&mut shard, Task::Define(info));
+    backfill(&mut shard);
+    shard
+}
+
+fn enforced(collection: u32, action: OnDelete) -> Shard {
+    let mut shard = checking(collection, action);
+    enter(&mut shard, 2, true);
+    shard
+}
+
+fn write(collection: u32, sort: &str, to: Value) -> wire::Op {
+    wire::Op { collection, sort: Some(sort.into()), ..put("p", &json!({"to": to}).to_string()) }
+}
+
+fn remove(collection: u32, sort: &str) -> wire::Op {
+    wire::Op { collection, sort: Some(sort.into()), ..op("p", Action::Delete(wire::Delete {})) }
+}
+
+fn run(shard: &mut Shard, ops: Vec<wire::Op>) -> bool {
+    shard.apply(command(0, vec![unit(ops)])).units[0].ops.iter().all(wire::OpReply::succeeded)
+}
+
+fn prepare(shard: &mut Shard, ops: Vec<wire::Op>) -> bool {
+    let unit = wire::Unit { ops, ..step_unit(Txn::default(), Kind::Prepare(1)) };
+    shard.apply(command(0, vec![unit])).units[0].ops.iter().all(wire::OpReply::succeeded)
+}
+
+fn commit(shard: &mut Shard, entry: u64) {
+    let resolve = Kind::Resolve(wire::Resolve { entry, commit: true });
+    shard.apply(command(0, vec![step_unit(Txn::default(), resolve)]));
+}
+
+/// The field of each document, by sort key. The rows must match the documents, and nothing may dangle.
+fn audited(shard: &Shard) -> BTreeMap<String, Value> {
+    let (records, mut audit) = (dump(&shard.view), Audit::new(Arc::new(Indexes::load(&shard.view).unwrap())));
+    records.iter().for_each(|record| audit.add(record).unwrap());
+    assert!(audit.differences().is_empty() && audit.take_suspects(&shard.view).unwrap().is_empty());
+    let documents = records.iter().filter(|(key, _)| parse_key(key).is_some());
+    documents
+        .map(|(key, record)| decode_document(key, record).unwrap())
+        .map(|found| {
+            (found.sort.unwrap(), serde_json::from_slice::<Value>(&found.body).unwrap()["to"].take())
+        })
+        .collect()
+}
+
+/// A target `t` with this many referrers in collection 2.
+fn family(shard: &mut Shard, children: usize) {
+    assert!(run(shard, vec![write(1, "t", Value::Null)]));
+    assert!(run(shard, (0..children).map(|number| write(2, &number.to_string(), json!("t"))).collect()));
+}
+
+type Model = BTreeMap<String, Vec<String>>;
+
+/// `None` if the unit is refused. An operation without keys deletes.
+fn modelled(mut model: Model, action: OnDelete, ops: &[(String, Option<Vec<String>>)]) -> Option<Model> {
+    for (sort, keys) in ops {
+        if let Some(keys) = keys {
+            model.insert(sort.clone(), keys.clone());
+            continue;
+        }
+        model.remove(sort)?;
+        let mut deleted = vec![sort.clone()];
+        while let Some(target) = deleted.pop() {
+            if action == OnDelete::Cascade {
+                deleted.extend(model.extract_if(.., |_, keys| keys.contains(&target)).map(|(sort, _)| sort));
+            } else if action == OnDelete::Unset {
+                model.values_mut().for_each(|keys| keys.retain(|key| *key != target));
+            }
+        }
+    }
+    model.values().flatten().all(|key| model.contains_key(key)).then_some(model)
+}
+
+proptest! {
+    #[test]
+    fn units_and_prepares_agree_with_deferred_foreign_keys(
+        action in prop::sample::select(vec![OnDelete::Restrict, OnDelete::Cascade, OnDelete::Unset]),
+        units in prop::collection::vec((
+            any::<bool>(),
+            prop::collection::vec(("[a-d]", prop::option::weighted(0.7, prop::collection::vec("[a-d]", 0..3))), 1..4),
+        ), 1..30),
+    ) {
+        let (mut shard, mut model) = (enforced(1, action), Model::new());
+        for (prepares, ops) in units {
+            let expected = modelled(model.clone(), action, &ops);
+            let sent = ops.iter().map(|(sort, keys)| match keys {
+                Some(keys) => write(1, sort, json!(keys)),
+                None => remove(1, sort),
+            });
+            let applied = if prepares { prepare(&mut shard, sent.collect()) } else { run(&mut shard, sent.collect()) };
+            let entry = shard.index;
+            commit(&mut shard, entry);
+            prop_assert_eq!(applied, expected.is_some());
+            model = expected.unwrap_or(model);
+            prop_assert_eq!(json!(audited(&shard)), json!(model));
+        }
+    }
+}
+
+#[test]
+fn a_deletion_and_a_new_referrer_wait_for_each_other() {
+    for (first, second, left) in
+        [(write(2, "new", json!("t")), remove(1, "t"), 3), (remove(1, "t"), write(2, "new", json!("t")), 0)]
+    {
+        let mut shard = enforced(2, OnDelete::Cascade);
+        family(&mut shard, 1);
+        assert!(prepare(&mut shard, vec![first]));
+        let entry = shard.index;
+        assert_eq!(shard.op(0, second).status(), OpStatus::Blocked);
+        assert_eq!(shard.op(0, write(2, "0", json!("t"))).succeeded(), left > 0);
+        commit(&mut shard, entry);
+        assert_eq!(audited(&shard).len(), left);
+    }
+}
+
+#[test]
+fn an_expired_referrer_is_gone_and_a_target_takes_no_ttl() {
+    let mut shard = enforced(2, OnDelete::Restrict);
+    family(&mut shard, 0);
+    assert_eq!(shard.op(0, ttl(write(1, "t", Value::Null), 5)).reference_refusal(), Why::TargetTtl);
+    assert_eq!(shard.op(0, write(2, "r", json!({}))).reference_refusal(), Why::MissingTarget);
+    assert!(shard.op(0, ttl(write(2, "r", json!("t")), 5)).succeeded());
+    assert_eq!(shard.op(4, remove(1, "t")).reference_refusal(), Why::StillReferenced);
+    assert!(shard.op(5, remove(1, "t")).succeeded());
+    assert_eq!(shard.op(5, write(2, "r", json!("t"))).reference_refusal(), Why::MissingTarget);
+    shard.apply(close(REFERENCE, REFERENCE + 1));
+    assert!(shard.op(5, write(2, "r", json!("t"))).succeeded());
+}
+
+#[test]
+fn an_unset_follows_the_rules() {
+    let mut shard = enforced(2, OnDelete::Unset);
+    family(&mut shard, 1);
+    let rules = wire::Rules::from(BTreeMap::from([("set".to_owned(), r#"to = "t""#.to_owned())]));
+    let delete = command(0, vec![unit(vec![remove(1, "t")])]);
+    assert_eq!(
+        shard.apply(wire::Command { rules: [(2, rules)].into(), ..delete.clone() }).units[0].ops[0].rule,
+        "set"
+    );
+    shard.apply(delete);
+    assert_eq!(json!(audited(&shard)), json!({"0": null}));
+}
+
+#[test]
+fn a_cascade_is_bounded_for_its_unit_and_its_entry() {
+    let mut shard = enforced(2, OnDelete::Cascade);
+    family(&mut shard, 1001);
+    assert!(run(&mut shard, vec![write(1, "u", Value::Null)]));
+    let reply = shard.apply(command(0, vec![unit(vec![remove(1, "t")]), unit(vec![remove(1, "u")])]));
+    assert_eq!(reply.units[0].ops[0].reference_refusal(), Why::CascadeTooLarge);
+    assert!(reply.units[1].is_blocked());
+    assert!(run(&mut shard, vec![remove(2, "0"), remove(1, "t")]));
+    assert_eq!(audited(&shard).len(), 1);
+}
+
+#[test]
+fn a_build_lists_all_orphans_and_an_even_round_gains_none() {
+    let mut shard = checking(2, OnDelete::Cascade);
+    family(&mut shard, 1200);
+    assert!(run(&mut shard, vec![remove(1, "t")]));
+    assert_eq!((index(&shard).violations, index(&shard).built), (1000, false));
+    backfill(&mut shard);
+    assert_eq!((index(&shard).violations, index(&shard).built), (1200, true));
+
+    let mut shard = checking(2, OnDelete::Cascade);
+    family(&mut shard, 1);
+    enter(&mut shard, 2, false);
+    for held in [remove(1, "t"), ttl(write(1, "t", Value::Null), 5), write(2, "new", json!("missing"))] {
+        assert_eq!(shard.op(0, held).status(), OpStatus::Blocked);
+    }
+    enter(&mut shard, 3, false);
+    assert!(prepare(&mut shard, vec![ttl(write(1, "t", Value::Null), 5)]));
+    let entry = shard.index;
+    enter(&mut shard, 4, false);
+    commit(&mut shard, entry);
+    assert_eq!(index(&shard).violations, 1);
+}
+
+fn delete_all(shard: &mut Shard) -> wire::OpReply {
+    let all = wire::DeleteAll { collections: vec![1], ..Default::default() };
+    shard.op(0, op("p", Action::DeleteAll(Box::new(all))))
+}
+
+#[test]
+fn no_step_of_deleting_a_partition_leaves_an_orphan() {
+    let (mut shard, count) = (enforced(1, OnDelete::Restrict), 2100);
+    let link = |at: usize| write(1, &at.to_string(), json!([(at + 1) % count, (at + count - 1) % count]));
+    assert!(run(&mut shard, (0..count).map(link).collect()));
+    let mut deleted = 0;
+    for _ in 0..10 {
+        let step = delete_all(&mut shard);
+        deleted += step.deleted as usize;
+        assert!(step.succeeded() && audited(&shard).len() == count - deleted);
+        if !step.more {
+            break;
+        }
+    }
+    assert_eq!(deleted, count);
+}
+
+#[test]
+fn deleting_one_collection_of_a_partition_follows_on_delete() {
+    for (action, left) in [(OnDelete::Cascade, 0), (OnDelete::Unset, 2), (OnDelete::Restrict, 3)] {
+        let mut shard = enforced(2, action);
+        family(&mut shard, 2);
+        assert_eq!(delete_all(&mut shard).succeeded(), action != OnDelete::Restrict);
+        assert_eq!(audited(&shard).len(), left);
+    }
+}
