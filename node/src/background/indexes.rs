@@ -112,7 +112,7 @@ fn step_size(info: &wire::IndexInfo) -> StepSize {
     StepSize::new(if info.has_claims() {
         // A step with claims writes to every shard, however few documents it has.
         backfill::STEP_DOCUMENTS..=backfill::STEP_DOCUMENTS
-    } else if info.has_many_rows() {
+    } else if info.reference.is_some() || info.has_many_rows() {
         // The next documents may have far more rows than the last (I8).
         SHORT_STEP_DOCUMENTS..=backfill::STEP_DOCUMENTS
     } else {

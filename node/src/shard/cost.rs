@@ -33,6 +33,8 @@ const SENT_BYTE_MIN: usize = 10;
 const EFFORT: usize = 8;
 /// For each byte of a document that a condition tests, which may decode every element of an array.
 const TESTED_BYTE: usize = 40;
+/// For an entry whose deletions may cascade. The documents are not known, so it counts like a step of `:deleteAll`.
+const CASCADE: usize = 8 << 20;
 /// One in this many sampled operations has its document looked up, which then counts this often.
 const SAMPLED: u64 = 16;
 /// 2^64 divided by the golden ratio. Its multiples spread the samples evenly, without a period and without randomness.
@@ -138,6 +140,9 @@ impl Estimator {
         sent_byte: usize,
     ) -> (usize, BTreeMap<Bytes, Use>) {
         let (mut cost, mut documents) = (items * ITEM, BTreeMap::<Bytes, Use>::new());
+        if !indexes.cascades_of(command).is_empty() {
+            cost += CASCADE;
+        }
         let first = self.items.fetch_add(items as u64, Relaxed);
         for (number, op) in (first..).zip(command.units.iter().flat_map(|unit| &unit.ops)) {
             let rules =

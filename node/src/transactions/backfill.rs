@@ -35,6 +35,7 @@ pub async fn sync_definitions(host: &impl Host) -> Result<(), Fault> {
         .wire()
         .indexes
         .iter()
+        .filter(|info| info.reference.is_none() || info.enforced().is_some())
         // Every shard has had a global index that is ready. One that lacks it has dropped it, and this map is old.
         .filter(|info| !info.global || info.state() != IndexState::Ready)
         .chain(&counters)

@@ -13,6 +13,7 @@ use borough_proto::exchange::costly::in_place;
 use borough_proto::limits::{BATCH_ITEMS_MAX, TRANSACTION_CLAIMS_MAX};
 use borough_proto::wire::{self, Fault, FaultCode, Outcome, Txn};
 use borough_proto::work::effort::REQUEST_PASSES;
+use bytes::Bytes;
 use futures::future::join_all;
 use prost::Message as _;
 use tokio::time::Instant;
@@ -115,8 +116,12 @@ impl<'h, H: Host> Coordinator<'h, H> {
         deadline: Instant,
     ) -> Self {
         let (map, mut earlier) = (host.map(), earlier.units.into_iter());
+        let indexes = host.machine().indexes.load_full();
         let transaction = |unit| {
-            Transaction::new(&map, host.id(), unit, earlier.next().filter(|reply| !reply.is_blocked()))
+            let outcome = earlier.next().filter(|reply| !reply.is_blocked());
+            let mut transaction = Transaction::new(&map, host.id(), unit, outcome);
+            transaction.targets = indexes.targets_of(&transaction.unit.ops);
+            transaction
         };
         let transactions = command.units.into_iter().map(transaction).collect();
         Self {
@@ -228,8 +233,8 @@ impl<'h, H: Host> Coordinator<'h, H> {
             return Err(sealed());
         }
         self.repair = header.repair;
-        // The documents and claims of earlier units.
-        let mut used = BTreeMap::new();
+        // The documents and claims of earlier units, and the targets that those name.
+        let (mut used, mut named) = (BTreeMap::<Bytes, bool>::new(), BTreeSet::<Bytes>::new());
         let (mut budget, mut effort) = (self.work_left(), 0);
         for transaction in &mut self.transactions {
             transaction.attempt = None;
@@ -238,7 +243,9 @@ impl<'h, H: Host> Coordinator<'h, H> {
             }
             transaction.follow_documents(&map);
             let mut keys = locks_of(&transaction.unit);
-            if !keys.keys().any(|key| used.contains_key(key)) {
+            if !keys.keys().any(|key| used.contains_key(key) || named.contains(key))
+                && !transaction.targets.iter().any(|key| used.contains_key(key))
+            {
                 let own = transaction.unit_for(self.host.id());
                 let rehearsal =
                     txn::Rehearsal::new(&storage.space, header, machine.indexes.load_full(), &own);
@@ -257,6 +264,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
                 transaction.attempt = (!keys.keys().any(|key| used.contains_key(key))).then_some(attempt);
             }
             used.extend(keys);
+            named.extend(transaction.targets.iter().cloned());
         }
         Ok(())
     }
@@ -318,6 +326,11 @@ impl<'h, H: Host> Coordinator<'h, H> {
         let mut own = merge_locks(self.attempts().map(|attempt| &attempt.home));
         for op in self.attempts().flat_map(|attempt| &attempt.home.ops).filter(|op| op.deletes_all()) {
             own.extend(locked_for(&self.host.machine().locks.table(), op).into_iter().map(|key| (key, true)));
+        }
+        for transaction in &self.transactions {
+            for target in transaction.attempt.iter().flat_map(|_| &transaction.targets) {
+                own.entry(target.clone()).or_default();
+            }
         }
         let ticket = acquire(self.host, Purpose::Apply, own, self.wait).await?;
         for shards in after.chunks(if in_order { 1 } else { usize::MAX }) {

@@ -97,7 +97,7 @@ impl Leader {
                 Fault::new(FaultCode::UnknownCollection, "there is no such collection")
             }
             Some(_) => Fault::new(FaultCode::NotFresh, CLOSED),
-            None if indexes.closed().may_lack_rules(command) => {
+            None if indexes.may_lack_rules(command) => {
                 Fault::new(FaultCode::NotFresh, "this node has not received the latest rules yet")
             }
             None if self.shard.machine.header().outdates(command) => {
@@ -126,7 +126,7 @@ impl Leader {
         Err(Fault::new(FaultCode::ChangesFull, detail))
     }
 
-    fn admit(&self, command: &wire::Command) -> Result<(), Fault> {
+    fn admit(&self, command: &wire::Command, cascades: &[wire::Op]) -> Result<(), Fault> {
         let level = self.node.disk_level_of(self.shard.group.group);
         if level != wire::DiskLevel::Free && level > reserve::allowed_until(command) {
             let lacks_files = self.node.dir.keeper().lacks_files();
@@ -143,7 +143,11 @@ impl Leader {
             let why = "a TTL needs the time, and no majority of the nodes' clocks confirms it; start the other nodes, or correct the clocks";
             return Err(Fault { retry_after_ms: 1000, ..Fault::new(FaultCode::Busy, why) });
         }
-        self.admit_events(command.units.iter().flat_map(|unit| &unit.ops))?;
+        // A collection that is newer than this node's map may have rules.
+        if cascades.iter().any(|op| op.stores() && op.collection >= self.map().wire().next_collection) {
+            return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
+        }
+        self.admit_events(command.units.iter().flat_map(|unit| &unit.ops).chain(cascades))?;
         admit_session(&self.shard, command)?;
         admit_outcome(&self.shard, command)
     }
@@ -248,15 +252,16 @@ impl Host for Leader {
         // First, so that the checks and the stamp are not outdated by the wait.
         let room = self.take_room(command, deadline).await?;
         let urgent = state::txn::releases_locks(command);
+        let cascades = self.shard.machine.indexes.load().cascades_of(command);
         if !urgent {
-            self.admit(command)?;
+            self.admit(command, &cascades)?;
         }
         // The leader stamps (I5).
         command.stamp_ms = now_ms();
         let map = self.map();
         command.format = borough_proto::format::stamp(&map);
         command.quotas = crate::quotas::of_command(&self.node, &map, self.id(), command);
-        command.rules = rules_of(&map, command);
+        command.rules = rules_of(&map, command, &cascades);
         // A coordinator gives what its earlier entries have left.
         let budget = self.work_max().filter(|_| command.units.iter().any(|unit| !unit.ops.is_empty()));
         command.work_max = budget.map(|max| command.work_max.unwrap_or(max).min(max));
@@ -405,11 +410,11 @@ fn admit_outcome(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
     }
 }
 
-/// The rules for what the command's units store. Restores, standbys and dead letters write without units, and callers
-/// can send nothing else.
-fn rules_of(map: &ClusterMap, command: &wire::Command) -> BTreeMap<u32, wire::Rules> {
+/// The rules for what the command's units and their `cascades` store. Restores, standbys and dead letters write without
+/// units, and callers can send nothing else.
+fn rules_of(map: &ClusterMap, command: &wire::Command, cascades: &[wire::Op]) -> BTreeMap<u32, wire::Rules> {
     let mut all = BTreeMap::new();
-    for op in command.units.iter().flat_map(|unit| &unit.ops).filter(|op| op.stores()) {
+    for op in command.units.iter().flat_map(|unit| &unit.ops).chain(cascades).filter(|op| op.stores()) {
         if let Some(rules) =
             map.collection_by_id(CollectionId(op.collection)).and_then(|info| info.rules.as_ref())
         {

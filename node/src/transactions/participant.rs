@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use borough_proto::exchange::costly::in_place;
 use borough_proto::format::Feature;
 use borough_proto::http_api::TIME_AHEAD_MS_MAX;
 use borough_proto::wire::step_reply::State;
 use borough_proto::wire::{self, Fault, FaultCode, step::Kind};
+use borough_proto::work::effort::REQUEST_PASSES;
+use prost::Message as _;
 use tokio::time::Instant;
 
 use super::{Entry, Host};
@@ -35,6 +38,19 @@ pub(super) fn merge_locks<'u>(units: impl IntoIterator<Item = &'u wire::Unit>) -
         *merged.entry(key).or_default() |= writes;
     }
     merged
+}
+
+/// Includes the targets that the units will probably lock. Otherwise a stream of prepares could starve a target's writer.
+fn locks_with_targets(host: &impl Host, units: &[&wire::Unit]) -> LockSet {
+    let (mut locks, indexes) = (merge_locks(units.iter().copied()), host.machine().indexes.load_full());
+    if indexes.has_references() {
+        for unit in units {
+            for target in in_place(unit.encoded_len() * REQUEST_PASSES, || indexes.targets_of(&unit.ops)) {
+                locks.entry(target).or_default();
+            }
+        }
+    }
+    locks
 }
 
 /// How a call waits for locks.
@@ -84,11 +100,12 @@ pub async fn serve(host: &impl Host, steps: wire::Steps, deadline: Instant) -> R
     let mut tickets = Vec::new();
     if steps.wait {
         let open = steps.units.iter().zip(&replies).filter(|(_, reply)| reply.is_none());
-        let locks = merge_locks(open.map(|(unit, _)| unit));
+        let locks = locks_with_targets(host, &Vec::from_iter(open.map(|(unit, _)| unit)));
         tickets.push(acquire(host, Purpose::Prepare, locks, Wait::new(steps.age_ms, deadline)).await?);
     } else {
         for (unit, reply) in steps.units.iter().zip(&mut replies) {
-            match host.machine().locks.request(Purpose::Prepare, locks_of(unit)).filter(Ticket::is_granted) {
+            let locks = locks_with_targets(host, &[unit]);
+            match host.machine().locks.request(Purpose::Prepare, locks).filter(Ticket::is_granted) {
                 Some(ticket) => tickets.push(ticket),
                 None => *reply = Some(txn::blocked(unit)),
             }

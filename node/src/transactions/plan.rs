@@ -31,6 +31,8 @@ pub(super) struct Transaction {
     pub outcome: Option<wire::UnitReply>,
     /// What its last rehearsal took from the budget.
     pub work: u64,
+    /// The storage keys of the targets that its documents probably name.
+    pub targets: BTreeSet<Bytes>,
 }
 
 /// The operations in one shard.
@@ -111,13 +113,15 @@ impl Transaction {
                 part.changes.extend(predict(map, op));
             }
         }
-        Self { unit, home, parts, takeovers: Vec::new(), refusal: None, attempt: None, outcome, work: 0 }
+        let (takeovers, targets) = (Vec::new(), BTreeSet::new());
+        Self { unit, home, parts, takeovers, refusal: None, attempt: None, outcome, work: 0, targets }
     }
 
     /// Starts over if a participant was split or merged. Call it only between attempts.
     pub fn follow_documents(&mut self, map: &ClusterMap) {
         if self.parts.keys().any(|&shard| shard != self.home && map.shard(shard).is_none()) {
-            *self = Self::new(map, self.home, std::mem::take(&mut self.unit), self.outcome.take());
+            let new = Self::new(map, self.home, std::mem::take(&mut self.unit), self.outcome.take());
+            *self = Self { targets: std::mem::take(&mut self.targets), ..new };
         }
     }
 
@@ -352,14 +356,20 @@ impl Transaction {
         let wanted = |change: &&ValueChange| change.claim == claim.key && change.owner != claim.owner;
         let owners: Vec<_> =
             self.changes(Change::Gained).filter(wanted).filter_map(|change| change.owner.as_ref()).collect();
-        let position = owners
-            .iter()
-            .filter_map(|&owner| self.unit.ops.iter().rposition(|op| key_of(op) == *owner))
-            .max();
+        let position = owners.iter().filter_map(|&owner| self.writer_of(owner)).max();
         if let (Some(position), Some(key)) = (position, &claim.key) {
             let taken = wire::OpReply { index: key.collection, ..status(OpStatus::Taken) };
             self.refusal = Some(refused_at(self.unit.ops.len(), position, taken));
         }
+    }
+
+    /// The position of the operation that writes `document`, itself or by unsetting a reference.
+    fn writer_of(&self, document: &DocumentKey) -> Option<usize> {
+        let may_unset = |op: &wire::Op| {
+            op.id == document.id && matches!(op.action, Some(Action::Delete(_) | Action::DeleteAll(_)))
+        };
+        let ops = &self.unit.ops;
+        ops.iter().rposition(|op| key_of(op) == *document).or_else(|| ops.iter().rposition(may_unset))
     }
 
     pub fn is_backfill(&self) -> bool {

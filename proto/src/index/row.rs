@@ -150,7 +150,12 @@ pub fn rows_in<'a>(
     lookup: &Lookup<'a, '_>,
 ) -> Result<Vec<Placed>, BadValue> {
     if index.reference.is_some() {
-        let placed = |values| Placed { row: Row { values, complete: true }, inverted: None, first_bytes: 0 };
+        let placed = |values| Placed {
+            row: Row { values, complete: true },
+            inverted: None,
+            first_bytes: 0,
+            shared_bytes: 0,
+        };
         return Ok(super::reference::row_values(index, document, lookup)?.into_iter().map(placed).collect());
     }
     if !index.covers_in(document, lookup).ok_or(BadValue(0))? {
