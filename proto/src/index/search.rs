@@ -242,12 +242,15 @@ impl Search {
         let wants_index = !scan && !matches!(continued, Some(0 | SORTED));
         let best = wants_index.then(|| self.best(&scope, &terms, continued)).flatten();
         let best = match key_order.filter(|_| wants_index && !bounds_number) {
-            Some(reverse) if !scope.sort_key("sort").ignore_case => {
-                // An index on `sort` has the order of the stored field, which need not be that of the keys. One from
-                // before format 6 still serves, so that an upgrade slows no query down.
-                best.filter(|fit| !fit.index.keeps_nulls).or_else(|| scope.in_key_order(continued, reverse))
-            }
-            _ => best,
+            // An index on `sort` comes first, because programs create one for the order of the stored field.
+            Some(reverse) => best
+                .filter(|fit| {
+                    fit.index.state() == IndexState::Ready && continued.is_none_or(|id| id == fit.index.id)
+                })
+                .or_else(|| {
+                    scope.in_key_order(continued, reverse).filter(|_| !scope.sort_key("sort").ignore_case)
+                }),
+            None => best,
         };
         let best = best.filter(|fit| self.exact || !terms.is_misordered_by(fit.index));
         let by_key = if self.order.is_empty() && !self.exact {

@@ -15,6 +15,8 @@ pub(crate) enum KeyDoubt {
     Cursor { bound: String, number: i128, descending: bool },
     /// A partition is read in the order of its keys, but filters test the stored field.
     SortKeys { descending: bool },
+    /// An index orders a partition by the string that its items store as `sort`, which may be an old key.
+    StoredSort { descending: bool },
     /// Items are ordered by this field, which may be a number in some and a string in others.
     Types(String),
 }
@@ -32,6 +34,15 @@ impl KeyDoubt {
         }
         if selection.index.is_none() && selection.sort.is_none() {
             return is_first_page.then_some(Self::SortKeys { descending: first.descending });
+        }
+        let has_text = |index: &wire::IndexInfo| index.has_field("sort", wire::FieldKind::String);
+        let is_by_text = selection.sort.is_none() && selection.index.as_ref().is_some_and(has_text);
+        if is_by_text
+            && first.path == "sort"
+            && scope.partition.is_some()
+            && !scope.sort_key("sort").ignore_case
+        {
+            return Some(Self::StoredSort { descending: first.descending });
         }
         matches!(first.path.as_str(), "id" | "sort").then(|| Self::Types(first.path.clone()))
     }
@@ -53,6 +64,14 @@ impl KeyDoubt {
                 pairs.any(|(one, next)| is_misordered(one, next, *descending)).then(|| {
                     "orderBy sort follows the sort keys as text, but a filter tests the \"sort\" that these items store; \
                      for a range of keys use start and end, and to order by stored numbers, add a bound such as sort >= 0"
+                        .to_owned()
+                })
+            }
+            Self::StoredSort { descending } => {
+                let mut pairs = page.iter().zip(page.iter().skip(1));
+                pairs.any(|(one, next)| (one.sort > next.sort) != *descending).then(|| {
+                    "an index orders these items by the \"sort\" that they store, which differs from their keys; \
+                     remove that field from copied items, or set \"scan\": true for the order of the keys"
                         .to_owned()
                 })
             }

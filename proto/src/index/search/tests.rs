@@ -600,32 +600,28 @@ fn only_a_bound_that_continues_the_order_follows_it() {
 }
 
 #[test]
-fn an_index_orders_a_partition_by_sort_only_where_a_scan_orders_by_that_field() {
+fn an_index_or_a_numeric_bound_orders_a_partition_by_the_stored_sort() {
     let (plain, indexed) = (current([]), current([of_partition(IndexField::number("sort"), true)]));
     for (filter, is_by_field) in [("", false), ("sort != null", false), ("sort > 4", true)] {
         let plan =
             |map: &ClusterMap| planned(map, Some("p"), json!({"filter": filter, "orderBy": "sort"})).unwrap();
         let (without, with) = (plan(&plain), plan(&indexed));
-        assert_eq!([without.sorts(), with.index.is_some()], [is_by_field; 2], "{filter}");
+        assert_eq!([without.sorts(), with.index.is_some()], [is_by_field, true], "{filter}");
         assert_eq!(without.sorted_instead.is_some_and(|other| !other.sorts()), is_by_field, "{filter}");
     }
 }
 
 #[test]
-fn a_partition_in_key_order_uses_an_index_that_cannot_change_that_order() {
+fn an_index_on_the_filter_serves_a_partition_by_sort_whenever_it_was_created() {
     let with_sort = |keeps_nulls| {
         let mut index = of_partition(IndexField::string("status"), keeps_nulls);
         index.fields.push(wire::IndexField { path: "sort".to_owned(), ..Default::default() });
         index
     };
     let without_sort = of_partition(IndexField::string("status"), true);
-    for (index, serves) in [(without_sort, true), (with_sort(true), false), (with_sort(false), true)] {
+    for index in [without_sort, with_sort(true), with_sort(false)] {
         let query = json!({"filter": "status = \"open\"", "orderBy": "sort desc"});
         let plan = planned(&current([index.clone()]), Some("p"), query).unwrap();
-        assert_eq!(
-            (plan.index.is_some(), plan.scan.reverse, plan.sorts()),
-            (serves, true, false),
-            "{index:?}"
-        );
+        assert_eq!((plan.index.is_some(), plan.scan.reverse, plan.sorts()), (true, true, false), "{index:?}");
     }
 }
