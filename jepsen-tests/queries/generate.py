@@ -285,10 +285,13 @@ class Generator:
         return Query(self.collection.name, "query", term, scan=True, aims=("reported id",))
 
     def paged_by_id(self) -> Query:
-        """Continues after an id, in the order of ids."""
+        """Continues after an id, perhaps up to another."""
         field = Field("id", descending=self.chance(0.5))
         operator = ("<" if field.descending else ">") + "=" * self.chance(0.3)
-        term = Comparison("id", operator, (self.random.choice(self.keys)[0],))
+        term: Filter = Comparison("id", operator, (self.random.choice(self.keys)[0],))
+        if self.chance(0.3):
+            far = Comparison("id", ">=" if field.descending else "<", (self.random.choice(self.keys)[0],))
+            term = Junction("AND", (term, far))
         return Query(self.collection.name, "query", term, (field,), scan=True, aims=("paged by id",))
 
     def in_partition(self) -> Query:

@@ -5,40 +5,30 @@ from dataclasses import replace
 from model import Collection, Comparison, Field, Filter, Junction, Not, Query, steps
 
 
-def comparisons(term: Filter) -> list[Comparison]:
+def lower_bounds(term: Filter, negated: bool = False) -> list[bool]:
+    """For each bound on `id` that is a string, but not the empty one: whether it is a lower bound."""
     match term:
         case Not(operand):
-            return comparisons(operand)
+            return lower_bounds(operand, not negated)
         case Junction(_, operands):
-            return [found for operand in operands for found in comparisons(operand)]
-        case Comparison():
-            return [term]
-
-
-def paging_operators(query: Query) -> set[str]:
-    """Those whose bounds on `id` continue the query's order."""
-    tests, paths = comparisons(query.filter) if query.filter else [], [steps(field.path) for field in query.order]
-    if ["id"] not in paths:
-        return set()
-    place, tested = paths.index(["id"]), [steps(test.path) for test in tests]
-    if any(path not in tested for path in paths[:place]):
-        return set()
-    used = {test.operator for test in tests if steps(test.path) == ["id"] and all(type(v) is str for v in test.values)}
-    is_range = ">=" in used and bool(used & {"<", "<="})
-    if query.order[place].descending:
-        return set() if is_range else {"<", "<="}
-    return {">"} if is_range else {">", ">="}
+            return [found for operand in operands for found in lower_bounds(operand, negated)]
+        case Comparison(path, operator, values):
+            if steps(path) != ["id"] or operator[0] not in "<>" or type(values[0]) is not str or not values[0]:
+                return []
+            return [(operator[0] == ">") != negated]
 
 
 def with_ids(query: Query, collection: Collection) -> Query:
     """Marks the fields and bounds that follow the order of ids. The request stays the same."""
-    if collection.sorted:
+    key = next((field for field in query.order if steps(field.path) == ["id"]), None)
+    has_far_bound = key is not None and query.filter is not None and key.descending in lower_bounds(query.filter)
+    if collection.sorted or has_far_bound:
         return query
 
     def typed(field: Field) -> Field:
         return replace(field, type="id") if steps(field.path) == ["id"] and field.type != "timestamp" else field
 
-    paging = paging_operators(query)
+    pages = key is not None and key.type != "timestamp"
 
     def marked(term: Filter) -> Filter:
         match term:
@@ -49,7 +39,7 @@ def with_ids(query: Query, collection: Collection) -> Query:
             case Comparison(path, operator, values):
                 if steps(path) != ["id"] or operator[0] not in "<>" or not isinstance(values[0], str):
                     return term
-                return replace(term, pages_by_id=operator in paging and bool(values[0]))
+                return replace(term, pages_by_id=pages and bool(values[0]))
 
     return replace(
         query,

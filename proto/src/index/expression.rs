@@ -17,7 +17,7 @@ use std::cmp::Ordering;
 
 use smallvec::SmallVec;
 
-pub(super) use self::keys::{encode_id, number_of};
+pub(super) use self::keys::{IdBound, encode_id, number_of};
 pub(super) use self::words::WordSearch;
 
 use super::filter::Operator;

@@ -270,6 +270,9 @@ impl Search {
                 // One document has no order and no second page, so reading it by key changes only the cost.
                 match scope.ids(&terms).filter(|ids| ids.len() <= 1 && token.is_none()) {
                     Some(ids) => scope.selection(Access::Ids(ids), &[fit.index]),
+                    None if scope.misorders_ids(&terms, fit.index) => {
+                        scope.sorted(scope.selection(Access::Index(Box::new(fit)), &[]))
+                    }
                     None => scope.selection(Access::Index(Box::new(fit)), &[]),
                 }
             }

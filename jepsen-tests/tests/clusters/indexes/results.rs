@@ -135,7 +135,20 @@ pub async fn ids(http: &Http) -> Result<()> {
     check_eq!(walk(http, "/v1/vouchers?id=10", "id").await?, ["10"]);
     check_eq!(read(http, "/v1/vouchers:count?filter=id%3E=%229%22", "count").await?, 1);
 
+    // A bound at the far end keeps the ids as text, also with the index.
+    let as_text = ["2", "11", "10", "1"];
+    for scan in [false, true] {
+        let body =
+            json!({"filter": r#"id >= "1" AND id < "3""#, "orderBy": "id desc", "scan": scan, "pageSize": 3});
+        let found: Vec<_> =
+            pages(http, "vouchers", body).await?.iter().map(|item| item["id"].clone()).collect();
+        check_eq!(found, as_text);
+    }
+    let range = "/v1/vouchers?filter=id%3E=%221%22%20AND%20id%3C%223%22&orderBy=id%20desc&pageSize=3";
+    check_eq!(walk(http, range, "id").await?, as_text);
+
     http.put("/v1/vouchers/20250301", &json!({})).expect(201).await?;
+    ensure!(read(http, "/v1/vouchers?filter=id%3E=%222027%22&orderBy=id", "warnings").await?.is_array());
     http.create_collection("lines", &json!({"sortKey": true})).await?;
     http.put("/v1/lines/1/2", &json!({"id": 1, "sort": 2})).expect(201).await?;
     http.put("/v1/lines/1/10", &json!({"sort": 10})).expect(201).await?;
@@ -151,6 +164,7 @@ pub async fn ids(http: &Http) -> Result<()> {
         ("notes/1", json!({"orderBy": "sort desc"}), false),
         ("notes/2", json!({"orderBy": "sort desc"}), true),
         ("vouchers", json!({"filter": r#"id >= "2027""#, "orderBy": "id"}), true),
+        ("vouchers", json!({"filter": r#"id >= "2025-01-01""#, "orderBy": "id"}), true),
         ("vouchers", json!({"filter": r#"id > "9""#, "orderBy": "id"}), false),
         ("lines/1", json!({"orderBy": "sort", "strict": true}), true),
         ("lines/1", json!({"filter": "sort > 0", "orderBy": "sort"}), false),

@@ -216,6 +216,12 @@ impl<C: ReadContext> Reader<'_, C> {
             UrlPlan::Range(plan) => self.page_of_range(plan, page_size).await,
             UrlPlan::Selection(selection) => {
                 selection.page_size = page_size;
+                if let Some(sort) = &selection.sort {
+                    return match Box::pin(self.sorted(selection, sort)).await? {
+                        Ok(selected) => Ok(selected.found),
+                        Err(problem) => Err(failure(ShardId(0), Why::Invalid, &problem.detail)),
+                    };
+                }
                 let mut run = Run::new(selection);
                 let found = self.page_after(&mut run, selection.after.clone()).await?;
                 let checks = run.checks;

@@ -2,7 +2,7 @@
 //! stores it. Data format 5.
 //!
 //! From format 6, the ids of an unsorted collection also have one order: those of digits by their number, then the
-//! others as text. Only the bound with which a query pages by id follows it. Other bounds compare the id as it is
+//! others as text. Only the bounds of a query that has this order follow it. Other bounds compare the id as it is
 //! stored, because `id >= "2026" AND id < "2027"` must keep finding `20260301`.
 
 use std::cmp::Ordering;
@@ -33,17 +33,47 @@ pub(in crate::index) fn encode_id(id: &str, ignore_case: bool, out: &mut Vec<u8>
     Value::Text(id.into()).encode(ignore_case, out);
 }
 
+/// The order of ids.
+fn compare_ids(one: &str, other: &str) -> Ordering {
+    let rank = |id: &str| {
+        let number = number_of(id);
+        (number.is_none(), number)
+    };
+    rank(one).cmp(&rank(other)).then_with(|| one.cmp(other))
+}
+
 impl IdOrder {
-    /// Whether a query continues its order with this bound, which then follows the order of ids throughout.
-    pub(in crate::index) fn pages_with(self, operator: Operator, bound: &str) -> bool {
+    /// Whether this bound follows the order of ids.
+    pub(in crate::index) fn applies_to(self, bound: &str) -> bool {
         // The first page may ask for `id > ""`.
-        !bound.is_empty()
-            && matches!(
-                (self, operator),
-                (Self::After | Self::Ascending, Operator::Greater)
-                    | (Self::Ascending, Operator::AtLeast)
-                    | (Self::Descending, Operator::Less | Operator::AtMost)
-            )
+        self == Self::Numeric && !bound.is_empty()
+    }
+}
+
+/// A bound on `id` that is a string, but not the empty one.
+#[derive(Debug, Clone)]
+pub(crate) struct IdBound {
+    /// The opposite of the written one, if that is negated.
+    operator: Operator,
+    pub text: String,
+}
+
+#[cfg_attr(not(feature = "exchange"), allow(dead_code))]
+impl IdBound {
+    pub fn is_lower(&self) -> bool {
+        matches!(self.operator, Operator::Greater | Operator::AtLeast)
+    }
+
+    pub fn is_number(&self) -> bool {
+        number_of(&self.text).is_some()
+    }
+
+    pub fn admits_as_text(&self, id: &str) -> bool {
+        self.operator.holds(id.cmp(self.text.as_str()))
+    }
+
+    pub fn admits_in_order(&self, id: &str) -> bool {
+        self.operator.holds(compare_ids(id, &self.text))
     }
 }
 
@@ -58,21 +88,26 @@ fn text_bound(test: &Test) -> Option<(Operator, &str)> {
 }
 
 impl Expression {
-    /// Its comparisons of `id` with a string, other than for equality.
-    pub(in crate::index) fn id_bounds(&self) -> Vec<(Operator, &str)> {
-        let tests = self.tests().into_iter().filter(|&(path, _)| path == "id");
-        tests.filter_map(|(_, test)| text_bound(test)).collect()
+    /// Those for which the order of ids can matter.
+    pub(in crate::index) fn id_bounds(&self) -> Vec<IdBound> {
+        let bound = |(field, test, is_negated): (usize, &Test, bool)| {
+            self.fields.get(field).filter(|field| field.path == "id")?;
+            let (written, text) = text_bound(test).filter(|(_, text)| !text.is_empty())?;
+            let opposite = match written {
+                Operator::Less => Operator::AtLeast,
+                Operator::AtMost => Operator::Greater,
+                Operator::Greater => Operator::AtMost,
+                Operator::AtLeast => Operator::Less,
+                Operator::Equal => return None,
+            };
+            Some(IdBound { operator: if is_negated { opposite } else { written }, text: text.to_owned() })
+        };
+        self.signed_tests().into_iter().filter_map(bound).collect()
     }
 
-    /// Whether its meaning may depend on the order of ids.
+    /// Whether it compares `id` with a string, other than for equality.
     pub(in crate::index) fn bounds_id(&self) -> bool {
-        !self.id_bounds().is_empty()
-    }
-
-    /// The first bound that continues this order.
-    pub(in crate::index) fn id_cursor(&self, order: IdOrder) -> Option<&str> {
-        let mut bounds = self.id_bounds().into_iter();
-        bounds.find_map(|(operator, bound)| order.pages_with(operator, bound).then_some(bound))
+        self.tests().into_iter().any(|(path, test)| path == "id" && text_bound(test).is_some())
     }
 
     #[must_use]
@@ -90,16 +125,10 @@ impl<'a> Found<'a, '_> {
             return None;
         }
         let (operator, bound) = text_bound(test)?;
-        if !self.field.id_order?.pages_with(operator, bound) {
-            return None;
-        }
-        let order = match (number_of(document.id), number_of(bound)) {
-            (Some(own), Some(other)) => own.cmp(&other).then_with(|| document.id.cmp(bound)),
-            (Some(_), None) => Ordering::Less,
-            (None, Some(_)) => Ordering::Greater,
-            (None, None) => return None,
-        };
-        Some(operator.holds(order))
+        // Other ids may ignore case.
+        let decides =
+            self.field.id_order?.applies_to(bound) && number_of(document.id).or(number_of(bound)).is_some();
+        decides.then(|| operator.holds(compare_ids(document.id, bound)))
     }
 
     /// The key as text if the field has a number, or as a number if the field has the id as text.
@@ -159,14 +188,12 @@ mod tests {
             for (flags, body) in bodies {
                 let document = Source { id, sort: None, flags, body: body.as_bytes() };
                 for (other, bound) in ids.into_iter().enumerate() {
-                    let holds = |operator: &str, order: IdOrder| {
+                    let found = [">", "<", ">=", "<="].map(|operator| {
                         let parsed = Expression::parse(&format!(r#"id {operator} "{bound}""#)).unwrap();
-                        parsed.with_id_order(order).matches_stored(document)
-                    };
-                    let found = [holds(">", IdOrder::Ascending), holds("<", IdOrder::Descending)];
-                    assert_eq!(found, [place > other, place < other], "{id} in {body} and {bound}");
-                    let found = [holds(">=", IdOrder::Ascending), holds("<=", IdOrder::Descending)];
-                    assert_eq!(found, [place >= other, place <= other], "{id} in {body} and {bound}");
+                        parsed.with_id_order(IdOrder::Numeric).matches_stored(document)
+                    });
+                    let expected = [place > other, place < other, place >= other, place <= other];
+                    assert_eq!(found, expected, "{id} in {body} and {bound}");
                 }
             }
         }

@@ -121,6 +121,10 @@ pub(super) fn remedy(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     let Some(index) = by_words.or(best.filter(|index| !terms.is_misordered_by(index))) else {
         return missing(scope, terms);
     };
+    // No index that could be created has the order of such a search.
+    if scope.misorders_ids(terms, index) && scope.search.request.scan != Some(true) {
+        return None;
+    }
     let needed = match (index.state() == IndexState::Ready, scope.search.request.scan == Some(true)) {
         (false, _) => "when that is ready",
         (true, true) => "without \"scan\"",

@@ -21,7 +21,7 @@ type Values = BTreeSet<Vec<u8>>;
 /// The first bytes of the encodings of ids of digits, and of the other ids.
 const ID_TAGS: [u8; 2] = [4, 5];
 /// As text, every id of digits comes before this.
-const AFTER_DIGITS: &str = ":";
+pub(super) const AFTER_DIGITS: &str = ":";
 
 #[derive(Clone)]
 pub(super) struct Fit<'a> {
@@ -259,7 +259,7 @@ fn values_of(field: &IndexField, terms: &Terms<'_>, as_ids: bool) -> Option<Valu
 /// The positions of the ids of digits and of the other ids that may meet all of `ranges`, the lower ones first.
 fn id_ranges(field: &IndexField, ranges: &[&Term<'_>], order: IdOrder) -> [Range<Vec<u8>>; 2] {
     let is_paging = |term: &Term<'_>| match (term.relation, term.values.as_slice()) {
-        (Relation::Range(operator), [Value::Text(bound)]) => order.pages_with(operator, bound),
+        (Relation::Range(_), [Value::Text(bound)]) => order.applies_to(bound),
         _ => false,
     };
     // Ids of digits on both sides of any position can pass a comparison as text.

@@ -2,8 +2,9 @@
 //! even `strict` refuses one.
 
 use super::Selection;
+use super::fit::AFTER_DIGITS;
 use super::scope::Scope;
-use crate::index::expression::number_of;
+use crate::index::expression::{IdBound, number_of};
 use crate::index::path;
 use crate::index::row::Source;
 use crate::index::value::Value;
@@ -11,8 +12,8 @@ use crate::wire;
 
 #[derive(Debug, Clone)]
 pub(crate) enum KeyDoubt {
-    /// A bound of digits follows the order of ids, but may be meant as a prefix.
-    Cursor { bound: String, number: i128, descending: bool },
+    /// These bounds follow the order of ids, but may be meant as text.
+    Cursors(Vec<IdBound>),
     /// A partition is read in the order of its keys, but filters test the stored field.
     SortKeys { descending: bool },
     /// An index orders a partition by the string that its items store as `sort`, which may be an old key.
@@ -21,16 +22,16 @@ pub(crate) enum KeyDoubt {
     Types(String),
 }
 
+#[cfg_attr(not(feature = "exchange"), allow(dead_code))]
 impl KeyDoubt {
     pub(super) fn of(scope: &Scope<'_>, selection: &Selection) -> Option<Self> {
         let search = scope.search;
         let first = search.order.first().filter(|_| !selection.is_write)?;
         let is_first_page = search.request.page_token.is_none();
         if !scope.collection.sort_key {
-            let order = scope.id_order();
-            let bound = search.filter.as_ref()?.id_cursor(order).filter(|_| is_first_page)?;
-            let descending = order == wire::IdOrder::Descending;
-            return Some(Self::Cursor { bound: bound.to_owned(), number: number_of(bound)?, descending });
+            let mut bounds = scope.id_bounds();
+            bounds.retain(|bound| bound.text.as_str() < AFTER_DIGITS);
+            return (scope.id_order() == wire::IdOrder::Numeric).then_some(Self::Cursors(bounds));
         }
         if selection.index.is_none() && selection.sort.is_none() {
             return is_first_page.then_some(Self::SortKeys { descending: first.descending });
@@ -47,18 +48,10 @@ impl KeyDoubt {
         matches!(first.path.as_str(), "id" | "sort").then(|| Self::Types(first.path.clone()))
     }
 
-    /// The warning, if this page suggests it. That of a cursor still needs the collection's ids to confirm it.
+    /// The warning, if this page shows it. A page cannot tell for cursors: see [`IdBound::doubt`].
     pub fn raised_by(&self, page: &[wire::Document]) -> Option<String> {
         match self {
-            Self::Cursor { bound, descending, .. } => {
-                let is_far = |first: &wire::Document| first.id < *bound && first.id.len() > bound.len() + 1;
-                page.first().map_or(*descending, is_far).then(|| {
-                    format!(
-                        "the bound {bound:?} continues the order of ids, which has digits as numbers and before other \
-                         ids; to compare text, write a range such as id >= \"2026\" AND id < \"2027\", or use LIKE"
-                    )
-                })
-            }
+            Self::Cursors(_) => None,
             Self::SortKeys { descending } => {
                 let mut pairs = page.iter().zip(page.iter().skip(1));
                 pairs.any(|(one, next)| is_misordered(one, next, *descending)).then(|| {
@@ -89,6 +82,31 @@ impl KeyDoubt {
     }
 }
 
+#[cfg_attr(not(feature = "exchange"), allow(dead_code))]
+impl IdBound {
+    /// The warning, if it may be no cursor, and would treat one of these documents otherwise as text. `is_id` says
+    /// that it is some document's id.
+    pub fn doubt(&self, is_id: bool, documents: &[&wire::Document]) -> Option<String> {
+        let differs = |document: &&wire::Document| {
+            let is_always_number =
+                self.is_number() && matches!(value(document, "id"), Some(Value::Number(_)));
+            !is_always_number && self.admits_as_text(&document.id) != self.admits_in_order(&document.id)
+        };
+        // `2026` can be an id, and still be meant as the start of `2026-01`.
+        let extends = |document: &&wire::Document| {
+            document.id.starts_with(self.text.as_str()) && number_of(&document.id).is_none()
+        };
+        let may_be_text = !is_id || documents.iter().any(extends);
+        (may_be_text && documents.iter().any(differs)).then(|| {
+            format!(
+                "the bound {:?} follows the order of ids, which has digits as numbers and before other ids; to compare \
+                 text, add the other bound, as in id >= \"2026\" AND id < \"2027\", or remove id from orderBy",
+                self.text
+            )
+        })
+    }
+}
+
 /// Whether neighbours in the order of keys show that the stored fields have another order.
 fn is_misordered(one: &wire::Document, next: &wire::Document, descending: bool) -> bool {
     let (Some(own), Some(other)) = (value(one, "sort"), value(next, "sort")) else { return false };
@@ -102,4 +120,31 @@ fn is_misordered(one: &wire::Document, next: &wire::Document, descending: bool) 
 
 fn value<'a>(item: &'a wire::Document, field: &'a str) -> Option<Value<'a>> {
     Source::from(item).value_from(field, || path::find(&item.body, field))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::index::Expression;
+
+    fn document(id: &str) -> wire::Document {
+        wire::Document { id: id.to_owned(), body: "{}".into(), ..Default::default() }
+    }
+
+    #[test]
+    fn a_bound_that_may_be_no_cursor_is_doubted_where_text_would_differ() {
+        for (filter, ids, is_doubted) in [
+            (r#"id >= "2026-01-01""#, "20251231 20260101", true),
+            (r#"id >= "2026-01-01""#, "2025-12-31 2026-01-02", false),
+            (r#"id < "2026""#, "2025-12 2026 2026-01", true),
+            (r#"id > "9""#, "9 10 0a", false),
+            (r#"id > "9""#, "10", true),
+        ] {
+            let bound = Expression::parse(filter).unwrap().id_bounds().remove(0);
+            let documents: Vec<_> = ids.split(' ').map(document).collect();
+            let is_id = documents.iter().any(|document| document.id == bound.text);
+            let doubt = bound.doubt(is_id, &documents.iter().collect::<Vec<_>>());
+            assert_eq!(doubt.is_some(), is_doubted, "{filter} on {ids}");
+        }
+    }
 }

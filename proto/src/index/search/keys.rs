@@ -1,14 +1,16 @@
 //! What a search says about the keys of its matches.
 
+use super::fit::AFTER_DIGITS;
 use super::scope::Scope;
 use super::terms::{Relation, Terms};
 use super::{Search, Selection, bad, guard};
 use crate::ClusterMap;
 use crate::format::Feature;
 use crate::http_api::QueryRequest;
-use crate::index::Invalid;
+use crate::index::expression::IdBound;
 use crate::index::filter::{Operator, within};
 use crate::index::value::Value;
+use crate::index::{Expression, Invalid};
 use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
 use crate::problem::FullProblem;
 use crate::wire::{self, IdOrder, IndexState};
@@ -106,11 +108,12 @@ impl wire::IndexInfo {
 impl Scope<'_> {
     /// Whether the rows of `index` have all matches, in the right order, if ids compare like this.
     pub(super) fn agrees_on_ids(&self, index: &wire::IndexInfo, order: IdOrder) -> bool {
-        if self.orders_by_id() { order == IdOrder::Stored || !index.bounds_id() } else { !index.orders_ids }
+        if self.has_id_order() { order == IdOrder::Stored || !index.bounds_id() } else { !index.orders_ids }
     }
 
-    /// Whether it has the order of ids. An index from before format 6 that has them as text decides, even where it is not used.
-    pub(super) fn orders_by_id(&self) -> bool {
+    /// Whether the collection has the order of ids. An index from before format 6 that has them as text decides, even
+    /// where it is not used.
+    fn has_id_order(&self) -> bool {
         let has_text = |index: &&wire::IndexInfo| {
             let is_in_condition = || !Feature::IdOrder.is_in(index.defined_in) && index.bounds_id();
             index.state() == IndexState::Ready && (index.has_ids_as_text() || is_in_condition())
@@ -119,25 +122,41 @@ impl Scope<'_> {
         !self.collection.sort_key && self.map.has(Feature::IdOrder) && !self.usable.iter().any(has_text)
     }
 
-    /// Which bounds on `id` follow that order. None of a write does, so that its matches never depend on its order.
+    /// The string bounds on `id` in its filter.
+    pub(super) fn id_bounds(&self) -> Vec<IdBound> {
+        self.search.filter.as_ref().map(Expression::id_bounds).unwrap_or_default()
+    }
+
+    /// Whether the search has that order, and not that of the ids as they are stored.
+    ///
+    /// A bound at the far end of the order is no cursor. It may be meant as text, and is the same on all pages, so it
+    /// can decide for them all. So does any bound of a write, whose matches must not depend on its order.
+    pub(super) fn orders_by_id(&self) -> bool {
+        let key = self.search.order.iter().find(|key| key.path == "id");
+        let is_write = guard::is_write(&self.search.request);
+        let keeps_text =
+            |bound: &IdBound| key.is_some_and(|key| is_write || bound.is_lower() == key.descending);
+        self.has_id_order() && !self.id_bounds().iter().any(keeps_text)
+    }
+
+    /// How its bounds on `id` compare. They always agree with an order by id, or paging would lose documents.
     pub(super) fn id_order(&self) -> IdOrder {
-        let Search { request, filter, order, .. } = self.search;
-        let by_id = order.iter().enumerate().find(|(_, key)| key.path == "id");
-        let Some((filter, (place, key))) = filter.as_ref().zip(by_id) else { return IdOrder::Stored };
-        // To continue an order, a filter must test the fields that come before the id.
-        let mut earlier = order.iter().take(place);
-        let may_page = earlier.all(|other| filter.fields.iter().any(|field| field.path == other.path));
-        let bounds = filter.id_bounds();
-        let has = |wanted: Operator| bounds.iter().any(|&(operator, _)| operator == wanted);
-        // That is how programs ask for a prefix.
-        let is_range = has(Operator::AtLeast) && (has(Operator::Less) || has(Operator::AtMost));
-        let paging = match (key.descending, is_range) {
-            (false, false) => IdOrder::Ascending,
-            (false, true) => IdOrder::After,
-            (true, false) => IdOrder::Descending,
-            (true, true) => IdOrder::Stored,
-        };
-        let pages = may_page && filter.id_cursor(paging).is_some() && !guard::is_write(request);
-        if pages && self.orders_by_id() { paging } else { IdOrder::Stored }
+        let is_ordered = self.search.order.iter().any(|key| key.path == "id") && self.sort_key("id").by_id;
+        if is_ordered && !self.id_bounds().is_empty() { IdOrder::Numeric } else { IdOrder::Stored }
+    }
+
+    /// Whether the nodes must sort, because `index` has the order of ids and the search has not.
+    pub(super) fn misorders_ids(&self, terms: &Terms<'_>, index: &wire::IndexInfo) -> bool {
+        // The two orders differ only in the ids of digits.
+        let excludes_digits = terms.on("id").any(|term| match (term.relation, term.values.as_slice()) {
+            (Relation::Range(Operator::Greater | Operator::AtLeast), [Value::Text(bound)]) => {
+                &**bound >= AFTER_DIGITS
+            }
+            _ => false,
+        });
+        index.orders_ids
+            && terms.order.iter().any(|key| key.path == "id")
+            && !excludes_digits
+            && !self.orders_by_id()
     }
 }

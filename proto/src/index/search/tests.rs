@@ -533,17 +533,24 @@ fn an_index_on_id_gives_the_result_of_a_scan() {
                 ids.into_iter().filter_map(|id| Some((selection.rank_of(&document(id))?, id))).collect();
             rows.retain(|(rank, _)| gap.is_none_or(|gap| !(&gap.start..&gap.end).contains(&rank)));
             rows.sort();
-            if selection.scan.reverse {
+            if let Some(sort) = &selection.sort {
+                assert!(!sort.keys[0].by_id, "{filter} by {order_by}");
+                rows.sort_by_key(|&(_, id)| id);
+            }
+            if selection.sort.as_ref().map_or(selection.scan.reverse, |sort| sort.keys[0].descending) {
                 rows.reverse();
             }
             rows.into_iter().map(|(_, id)| (id, refinement.matches(&document(id)))).collect()
         };
         for filter in &filters {
             for order_by in ["id", "id desc"] {
-                let scanned =
-                    Refinement::new(&posted(&current([]), filter, order_by, true).unwrap().select).unwrap();
+                let scan = posted(&current([]), filter, order_by, true).unwrap();
+                let scanned = Refinement::new(&scan.select).unwrap();
                 let mut expected: Vec<_> =
                     ids.into_iter().filter(|id| scanned.matches(&document(id))).collect();
+                if !scan.sort.unwrap().keys[0].by_id {
+                    expected.sort_unstable();
+                }
                 if order_by != "id" {
                     expected.reverse();
                 }
@@ -556,6 +563,7 @@ fn an_index_on_id_gives_the_result_of_a_scan() {
         }
         assert_eq!(read(r#"id <= "0""#, "id desc"), [("0", true), ("-3", true)]);
         assert_eq!(read(r#"id > "5a""#, "id"), [("a", true)]);
+        assert!(!posted(&map, r#"id >= "a" AND id < "b""#, "id", false).unwrap().sorts());
     }
 }
 
@@ -575,24 +583,25 @@ fn a_partial_index_that_bounds_ids_serves_no_paging_by_id() {
 }
 
 #[test]
-fn only_a_bound_that_continues_the_order_follows_it() {
+fn bounds_follow_the_order_of_ids_unless_one_at_its_far_end_keeps_both_as_stored() {
     let (map, year) = (current([]), r#"id >= "2026" AND id < "2027""#);
-    for (filter, order_by, id, expected) in [
-        (r#"n > 1 OR id > "204815""#, "n, id", "0a1f3c", true),
-        (r#"id >= "0a1f3c""#, "id", "204815", false),
-        (r#"id <= "10""#, "id desc", "9", true),
-        (r#"id >= "1" AND id < "a" AND id > "9""#, "id", "10", true),
-        (r#"id >= "2027""#, "", "20250301", false),
-        (r#"id >= "2027""#, "n, id", "20250301", false),
-        (year, "", "20260301", true),
-        (year, "id", "20250301", false),
-        (year, "id desc", "20260301", true),
+    for (filter, order_by, is_numeric) in [
+        (r#"n > 1 OR id > "204815""#, "n, id", true),
+        (r#"id >= "1" AND id > "9""#, "id", true),
+        (r#"NOT id <= "9""#, "id", true),
+        (r#"id > "" AND id <= "10""#, "id desc", true),
+        (r#"id >= "1""#, "id desc", false),
+        (r#"id >= "1" AND id < "9""#, "id desc", false),
+        (r#"NOT id > "9""#, "id", false),
+        (year, "id", false),
+        (year, "n desc, id", false),
     ] {
-        let (flags, body) = (crate::document::DOCUMENT_ADD_ID, Bytes::from_static(b"{}"));
-        let document = wire::Document { id: id.to_owned(), flags, body, ..Default::default() };
-        let refinement = Refinement::new(&posted(&map, filter, order_by, true).unwrap().select).unwrap();
-        assert_eq!(refinement.matches(&document), expected, "{filter} by {order_by} on {id}");
+        let selection = posted(&map, filter, order_by, true).unwrap();
+        let bounds = selection.select.id_order() == wire::IdOrder::Numeric;
+        let order = selection.sort.unwrap().keys.pop().unwrap().by_id;
+        assert_eq!([bounds, order], [is_numeric; 2], "{filter} by {order_by}");
     }
+    assert_eq!(posted(&map, r#"id > "9""#, "", true).unwrap().select.id_order(), wire::IdOrder::Stored);
     let (filter, order_by) = (Some(r#"id >= "2027""#.to_owned()), Some("id".to_owned()));
     let deletion = QueryRequest { filter, order_by, scan: Some(true), deletes: true, ..Default::default() };
     let selection = Search::new(deletion).unwrap().plan(&map, &wire::CollectionInfo::default(), None);

@@ -2,6 +2,7 @@
 //!
 //! A page may hold only documents that lack a field, so the collection is searched before a name is called a mistake.
 
+use serde_json::json;
 use tokio::time::{Instant, timeout};
 
 use super::super::query::scan_of;
@@ -13,12 +14,14 @@ use crate::http_api::QueryRequest;
 use crate::index::Invalid;
 use crate::index::search::{Doubt, KeyDoubt, Search, Selection, UrlPlan};
 use crate::problem::FullProblem;
-use crate::wire::{PathCheck, PathUse};
+use crate::wire::{Document, PathCheck, PathUse};
 
 /// Each doubt or time may cost two scans. A guarded write tries them all, as far as its filter's size and its deadline allow.
 const SEARCHES_MAX: usize = 8;
 /// Each suspect path may cost a scan.
 const SUSPECTS_MAX: usize = 4;
+/// The ids that are read to judge a bound on `id`.
+const SAMPLED_IDS: u32 = 200;
 /// A finished query waits this part of its remaining time for warnings, which may need shards that it did not.
 const ADVICE_PART: u32 = 4;
 
@@ -132,7 +135,11 @@ impl<C: ReadContext> Reader<'_, C> {
                 Box::pin(self.review(selection, &selection.select.checks, has_matches)).await
             }
         };
-        reviewed.ok().and_then(Result::ok).unwrap_or_default()
+        let mut warnings = reviewed.ok().and_then(Result::ok).unwrap_or_default();
+        if let UrlPlan::Selection(selection) = plan {
+            warnings.extend(Box::pin(self.doubt_order(selection, &[])).await);
+        }
+        warnings
     }
 
     /// Warns if a page's order by key may disagree with the bounds of a filter.
@@ -141,30 +148,45 @@ impl<C: ReadContext> Reader<'_, C> {
         selection: &Selection,
         selected: &mut Selected,
     ) {
-        let Some(doubt) = selection.key_doubt.as_deref() else { return };
-        let Some(warning) = doubt.raised_by(&selected.found.documents) else { return };
-        if let KeyDoubt::Cursor { bound, number, .. } = doubt {
-            let wait = self.deadline.saturating_duration_since(Instant::now()) / ADVICE_PART;
-            if !matches!(
-                Box::pin(timeout(wait, self.is_prefix(selection, bound, *number))).await,
-                Ok(Ok(true))
-            ) {
-                return;
-            }
-        }
-        selected.warnings.push(warning);
+        let warning = self.doubt_order(selection, &selected.found.documents).await;
+        selected.warnings.extend(warning);
     }
 
-    /// Whether a bound is no document's id, and some id comes before it only as text.
-    async fn is_prefix(
-        &mut self,
-        selection: &Selection,
-        bound: &str,
-        number: i128,
-    ) -> Result<bool, ForwardError> {
-        let (own, misplaced) = (format!("id = {bound:?}"), format!("id < {bound:?} AND NOT id <= {number}"));
-        Ok(self.exists(selection, &own).await? == Some(false)
-            && self.exists(selection, &misplaced).await? == Some(true))
+    async fn doubt_order(&mut self, selection: &Selection, page: &[Document]) -> Option<String> {
+        let doubt = selection.key_doubt.as_deref()?;
+        let KeyDoubt::Cursors(bounds) = doubt else { return doubt.raised_by(page) };
+        if selection.after.is_some() {
+            return None;
+        }
+        let wait = self.deadline.saturating_duration_since(Instant::now()) / ADVICE_PART;
+        let search = async {
+            let mut sample = Vec::new();
+            for bound in bounds.iter().take(SEARCHES_MAX) {
+                let own = format!("id = {}", json!(bound.text));
+                let is_id = self.exists(selection, &own).await.ok()? == Some(true);
+                if is_id && !bound.is_number() {
+                    continue;
+                }
+                if sample.is_empty() {
+                    sample = self.sample_ids(selection).await?;
+                }
+                let documents: Vec<_> = page.iter().chain(&sample).collect();
+                if let Some(warning) = bound.doubt(is_id, &documents) {
+                    return Some(warning);
+                }
+            }
+            None
+        };
+        Box::pin(timeout(wait, search)).await.ok().flatten()
+    }
+
+    /// Some documents of the collection, with only their ids. A page cannot show those that a bound has left out.
+    async fn sample_ids(&mut self, selection: &Selection) -> Option<Vec<Document>> {
+        let mut planned = self.plan_one(selection.scan.collection, None, "", true)?;
+        planned.page_size = SAMPLED_IDS;
+        planned.select.fields = vec!["id".to_owned()];
+        let found = self.page_after(&mut Run::new(&planned), None).await.ok()?;
+        Some(found.documents)
     }
 
     async fn is_present(&mut self, selection: &Selection, check: &PathCheck) -> Result<bool, ForwardError> {
@@ -272,7 +294,8 @@ impl<C: ReadContext> Reader<'_, C> {
         let Some(planned) = planned.filter(|planned| self.check_nodes(planned.format).is_ok()) else {
             return Ok(None);
         };
-        let found = self.page_after(&mut Run::new(&planned), None).await?;
+        let mut run = Run { homes: self.homes_of_ids(&planned)?, ..Run::new(&planned) };
+        let found = self.page_after(&mut run, None).await?;
         let exists = !found.documents.is_empty();
         Ok((exists || found.next_page_token.is_none()).then_some(exists))
     }
