@@ -329,7 +329,7 @@ impl<C: ReadContext> Reader<'_, C> {
             if let Ok(selected) = &mut sorted {
                 Box::pin(self.review_order(selection, selected)).await;
             }
-            return Ok(sorted.and_then(|selected| selected.checked_for_copies(selection)));
+            return Ok(sorted.and_then(|selected| selected.checked_for_keys(selection)));
         }
         let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
         let mut selected = Selected::default();
@@ -368,7 +368,7 @@ impl<C: ReadContext> Reader<'_, C> {
             rows_read: run.rows_read,
             ..selection.explain()
         };
-        Ok(selected.checked_for_copies(selection))
+        Ok(selected.checked_for_keys(selection))
     }
 
     pub(super) async fn page_of_range(&mut self, plan: &Plan, page_size: u32) -> Result<Found, ForwardError> {

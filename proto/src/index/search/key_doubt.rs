@@ -1,5 +1,5 @@
 //! Orders by `id` or `sort` that may disagree with the bounds of a filter. A right program can meet each of them, so not
-//! even `strict` refuses one.
+//! even `strict` refuses a query for one. Only a guarded write is refused.
 
 use super::Selection;
 use super::fit::AFTER_DIGITS;
@@ -14,6 +14,8 @@ use crate::wire;
 pub(crate) enum KeyDoubt {
     /// These bounds follow the order of ids, but may be meant as text.
     Cursors(Vec<IdBound>),
+    /// These bounds of a write compare text, but may be meant as numbers, as a query in the order of ids takes them.
+    Digits(Vec<IdBound>),
     /// A partition is read in the order of its keys, but filters test the stored field.
     SortKeys { descending: bool },
     /// An index orders a partition by the string that its items store as `sort`, which may be an old key.
@@ -26,7 +28,15 @@ pub(crate) enum KeyDoubt {
 impl KeyDoubt {
     pub(super) fn of(scope: &Scope<'_>, selection: &Selection) -> Option<Self> {
         let search = scope.search;
-        let first = search.order.first().filter(|_| !selection.is_write)?;
+        if selection.is_write {
+            let mut bounds = scope.id_bounds();
+            // That is how programs ask for a prefix.
+            let is_range = bounds.iter().any(IdBound::is_lower) && !bounds.iter().all(IdBound::is_lower);
+            bounds.retain(IdBound::is_number);
+            return (!scope.collection.sort_key && !is_range && !bounds.is_empty())
+                .then_some(Self::Digits(bounds));
+        }
+        let first = search.order.first()?;
         let is_first_page = search.request.page_token.is_none();
         if !scope.collection.sort_key {
             let mut bounds = scope.id_bounds();
@@ -52,6 +62,19 @@ impl KeyDoubt {
     pub fn raised_by(&self, page: &[wire::Document]) -> Option<String> {
         match self {
             Self::Cursors(_) => None,
+            Self::Digits(bounds) => {
+                let widens = |bound: &&IdBound| {
+                    let mut ids = page.iter().map(|document| document.id.as_str());
+                    ids.any(|id| {
+                        number_of(id).is_some() && bound.admits_as_text(id) && !bound.admits_in_order(id)
+                    })
+                };
+                let text = &bounds.iter().find(widens)?.text;
+                Some(format!(
+                    "some ids pass the bound {text:?} as text, but not as numbers; write a number without quotes, or \
+                     for text, a range such as id >= \"2026\" AND id < \"2027\""
+                ))
+            }
             Self::SortKeys { descending } => {
                 let mut pairs = page.iter().zip(page.iter().skip(1));
                 pairs.any(|(one, next)| is_misordered(one, next, *descending)).then(|| {

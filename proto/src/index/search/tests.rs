@@ -634,3 +634,33 @@ fn an_index_on_the_filter_serves_a_partition_by_sort_whenever_it_was_created() {
         assert_eq!((plan.index.is_some(), plan.scan.reverse, plan.sorts()), (true, true, false), "{index:?}");
     }
 }
+
+#[test]
+fn a_write_doubts_a_lone_bound_that_an_id_of_digits_passes_only_as_text() {
+    for (filter, id, is_doubted) in [
+        (r#"id > "10""#, "2", true),
+        (r#"NOT id >= "9""#, "10", true),
+        (r#"id > "10""#, "11", false),
+        (r#"id > "10""#, "a", false),
+        (r#"id >= "2027""#, "20270101", false),
+        (r#"id >= "2026" AND id < "2027""#, "20260301", false),
+    ] {
+        let deletion = QueryRequest {
+            filter: Some(filter.to_owned()),
+            scan: Some(true),
+            deletes: true,
+            ..Default::default()
+        };
+        let selection = Search::new(deletion)
+            .unwrap()
+            .plan(&current([]), &wire::CollectionInfo::default(), None)
+            .unwrap();
+        let page = [wire::Document { id: id.to_owned(), ..Default::default() }];
+        assert!(selection.guard.is_some());
+        assert_eq!(
+            selection.key_doubt.and_then(|doubt| doubt.raised_by(&page)).is_some(),
+            is_doubted,
+            "{filter} on {id}"
+        );
+    }
+}

@@ -51,9 +51,14 @@ fn overridable(selection: &Selection, mut invalid: Invalid) -> FullProblem {
 }
 
 impl Selected {
-    /// Refuses the page of a write in which a copied item matches by its old key.
-    pub(super) fn checked_for_copies(mut self, selection: &Selection) -> Result<Self, FullProblem> {
+    /// Refuses the page of a write in which a copied item matches by its old key, or an id of digits only as text.
+    pub(super) fn checked_for_keys(mut self, selection: &Selection) -> Result<Self, FullProblem> {
         if let Some(guard) = &selection.guard {
+            if let Some(doubt @ KeyDoubt::Digits(_)) = selection.key_doubt.as_deref()
+                && let Some(detail) = doubt.raised_by(&self.found.documents)
+            {
+                return Err(overridable(selection, Invalid::new("filter", detail)));
+            }
             guard.check_keys(&mut self.found.documents).map_err(|invalid| overridable(selection, invalid))?;
         }
         Ok(self)
