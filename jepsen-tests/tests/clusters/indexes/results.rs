@@ -152,17 +152,22 @@ pub async fn ids(http: &Http) -> Result<()> {
     http.create_collection("lines", &json!({"sortKey": true})).await?;
     http.put("/v1/lines/1/2", &json!({"id": 1, "sort": 2})).expect(201).await?;
     http.put("/v1/lines/1/10", &json!({"sort": 10})).expect(201).await?;
-    http.create_collection("notes", &json!({"sortKey": true})).await?;
-    indexes::create(http, "notes", "bySort", &json!({"fields": [{"field": "sort"}], "scope": "partition"}))
-        .await?;
+    http.create_collection("stale-copies", &json!({"sortKey": true})).await?;
+    indexes::create(
+        http,
+        "stale-copies",
+        "bySort",
+        &json!({"fields": [{"field": "sort"}], "scope": "partition"}),
+    )
+    .await?;
     for (key, note) in
         [("1/b", json!({})), ("1/c", json!({})), ("2/b", json!({})), ("2/c", json!({"sort": "a"}))]
     {
-        http.put(&format!("/v1/notes/{key}"), &note).expect(201).await?;
+        http.put(&format!("/v1/stale-copies/{key}"), &note).expect(201).await?;
     }
     for (path, body, is_doubtful) in [
-        ("notes/1", json!({"orderBy": "sort desc"}), false),
-        ("notes/2", json!({"orderBy": "sort desc"}), true),
+        ("stale-copies/1", json!({"orderBy": "sort desc"}), false),
+        ("stale-copies/2", json!({"orderBy": "sort desc"}), true),
         ("vouchers", json!({"filter": r#"id >= "2027""#, "orderBy": "id"}), true),
         ("vouchers", json!({"filter": r#"id >= "2025-01-01""#, "orderBy": "id"}), true),
         ("vouchers", json!({"filter": r#"id > "9""#, "orderBy": "id"}), false),
