@@ -357,7 +357,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 self.deferred.extend(txn::locks_of(unit).into_keys());
             }
             replies.push(reply);
-            self.position += unit.ops.len();
+            self.pass_unit(unit.ops.len());
         }
         Ok(replies)
     }

@@ -19,13 +19,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Runs `ops` until one fails. The caller then rolls the unit back.
     pub(super) fn run(&mut self, ops: &[wire::Op]) -> Result<Vec<wire::OpReply>, StoreError> {
         self.referring.begin_unit(ops.len());
-        let replies = self.run_all(ops);
-        // The caller moves past the slots of the operations.
-        self.position += self.referring.cascaded.len();
-        replies
-    }
-
-    fn run_all(&mut self, ops: &[wire::Op]) -> Result<Vec<wire::OpReply>, StoreError> {
         let (mut replies, mut touched_bytes) = (Vec::with_capacity(ops.len()), 0);
         for (op, slot) in ops.iter().zip(self.position..) {
             // Slots are in the order of the changes, so a cascade moves those of the later operations.

@@ -153,6 +153,12 @@ impl Index {
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
+    /// Moves past the slots of a unit's `ops` and cascades. The notes of a refused unit must not reach the next.
+    pub(crate) fn pass_unit(&mut self, ops: usize) {
+        self.position += ops + self.referring.cascaded.len();
+        self.referring.begin_unit(0);
+    }
+
     /// Called for every change of a document.
     pub(super) fn note_target(&mut self, key: &Bytes, old: Option<&Record>, new: Option<&Record>) {
         let lasts = |record: Option<&Record>| record.is_some_and(|record| record.expires_ms.is_none());

@@ -30,7 +30,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 ..Default::default()
             };
             let reply = self.attempt(&wire::Unit { ops: vec![op], ..Default::default() })?;
-            self.position += 1;
+            self.pass_unit(1);
             let deleted = reply.ops.iter().all(wire::OpReply::succeeded);
             if deleted {
                 self.append(&mut queue, record, item.kind());

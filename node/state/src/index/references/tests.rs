@@ -6,15 +6,16 @@ use std::sync::Arc;
 use borough_proto::format::V6;
 use borough_proto::wire::op_reply::ReferenceRefusal as Why;
 use borough_proto::wire::reference::OnDelete;
-use borough_proto::wire::{self, OpStatus, Txn, index_task::Task, op::Action, step::Kind};
+use borough_proto::wire::{self, ChangeKind, OpStatus, Txn, index_task::Task, op::Action, step::Kind};
 use proptest::prelude::*;
+use prost::Message as _;
 use serde_json::{Value, json};
 
 use crate::index::audit::Audit;
 use crate::index::{Index, Indexes, next_backfill};
 use crate::tests::{Shard, close, command, dump, op, put, ttl, unit};
 use crate::txn::step_unit;
-use crate::{decode_document, parse_key};
+use crate::{decode_document, keys, parse_key};
 
 const REFERENCE: u32 = 9;
 
@@ -257,5 +258,118 @@ fn deleting_one_collection_of_a_partition_follows_on_delete() {
         family(&mut shard, 2);
         assert_eq!(delete_all(&mut shard).succeeded(), action != OnDelete::Restrict);
         assert_eq!(audited(&shard).len(), left);
+    }
+}
+
+/// A shard that records all changes, in which `a` and `b` refer to `t`, and `c` to `u`.
+fn recording(action: OnDelete) -> Shard {
+    let mut shard = enforced(2, action);
+    let limits = wire::ChangeLimits { bytes_max: 1 << 30, held_bytes_max: 1 << 30, factor: 0 };
+    let hold = wire::HoldChange {
+        name: "backup".to_owned(),
+        action: wire::hold_change::Action::Create.into(),
+        ttl_ms: 10_000,
+        position: 0,
+        record_all: true,
+    };
+    for task in [
+        wire::ChangeTask { limits: Some(limits), ..Default::default() },
+        wire::ChangeTask { hold: Some(hold), ..Default::default() },
+    ] {
+        shard.apply(wire::Command { change_task: Some(Box::new(task)), ..Default::default() });
+    }
+    let targets = ["t", "u"].map(|sort| write(1, sort, Value::Null));
+    let referrers = [("a", "t"), ("b", "t"), ("c", "u")].map(|(sort, to)| write(2, sort, json!(to)));
+    assert!(run(&mut shard, targets.into_iter().chain(referrers).collect()));
+    shard
+}
+
+/// The change records of the last entry.
+fn last_changes(shard: &Shard) -> Vec<wire::ChangeRecord> {
+    let stored = dump(&shard.view).into_iter().filter(|(key, _)| key.first() == Some(&keys::CHANGE));
+    let records = stored.map(|(_, value)| wire::ChangeRecord::decode(value).unwrap());
+    records.filter(|record| record.position >= shard.header().position(shard.index, 0)).collect()
+}
+
+/// Each record's kind and sort key, its slot, and that of its unit.
+fn outline(records: &[wire::ChangeRecord]) -> Vec<(ChangeKind, &str, u64, u64)> {
+    records.iter().map(|one| (one.kind(), one.sort(), one.position & 0xffff, one.unit & 0xffff)).collect()
+}
+
+fn keyed(ops: Vec<wire::Op>) -> wire::Unit {
+    let idempotency = Some(wire::Idempotency { key: "k".into(), ..Default::default() });
+    wire::Unit { idempotency, ..unit(ops) }
+}
+
+#[test]
+fn each_change_of_an_entry_has_its_own_position_within_its_unit() {
+    for (action, kind) in [(OnDelete::Cascade, ChangeKind::Deleted), (OnDelete::Unset, ChangeKind::Merged)] {
+        let mut shard = recording(action);
+        let units = vec![keyed(vec![remove(1, "t"), write(2, "x", Value::Null)]), unit(vec![remove(1, "u")])];
+        let reply = shard.apply(command(0, units));
+        let mut records = last_changes(&shard);
+        let expected = [
+            (ChangeKind::Deleted, "t", 0, 0),
+            (ChangeKind::Key, "", 0, 0),
+            (kind, "a", 1, 0),
+            (kind, "b", 2, 0),
+            (ChangeKind::Created, "x", 3, 0),
+            (ChangeKind::Deleted, "u", 4, 4),
+            (kind, "c", 5, 4),
+        ];
+        assert_eq!(outline(&records), expected);
+        records.remove(1);
+        assert!(records.iter().all(|record| record.version == record.position));
+        assert_eq!(reply.units[0].ops[1].version, records[3].version);
+    }
+}
+
+#[test]
+fn a_prepared_cascade_has_its_events_in_the_resolve() {
+    for (action, kind) in [(OnDelete::Cascade, ChangeKind::Deleted), (OnDelete::Unset, ChangeKind::Merged)] {
+        let mut shard = recording(action);
+        assert!(prepare(&mut shard, vec![remove(1, "t"), write(2, "x", Value::Null)]));
+        assert!(last_changes(&shard).is_empty());
+        let entry = shard.index;
+        commit(&mut shard, entry);
+        let records = last_changes(&shard);
+        let expected = [
+            (ChangeKind::Deleted, "t", 0, 0),
+            (kind, "a", 1, 0),
+            (kind, "b", 2, 0),
+            (ChangeKind::Created, "x", 3, 0),
+        ];
+        assert_eq!(outline(&records), expected);
+        for (slot, record) in records.iter().enumerate() {
+            let written_in = if record.kind() == ChangeKind::Deleted { shard.index } else { entry };
+            assert_eq!(record.version, shard.header().position(written_in, slot));
+        }
+    }
+}
+
+#[test]
+fn a_refused_repair_leaves_its_orphan_listed() {
+    let mut shard = checking(2, OnDelete::Restrict);
+    assert!(run(&mut shard, vec![write(2, "r", json!("missing"))]));
+    assert!(prepare(&mut shard, vec![write(1, "t", Value::Null)]));
+    let resolve =
+        step_unit(Txn::default(), Kind::Resolve(wire::Resolve { entry: shard.index, commit: true }));
+    shard.apply(command(0, vec![unit(vec![write(2, "r", Value::Null), remove(1, "missing")]), resolve]));
+    assert_eq!(index(&shard).violations, 1);
+}
+
+#[test]
+fn a_refusal_is_stored_under_its_idempotency_key() {
+    for (action, children, op, why) in [
+        (OnDelete::Restrict, 1, write(2, "r", json!("missing")), Why::MissingTarget),
+        (OnDelete::Restrict, 1, remove(1, "t"), Why::StillReferenced),
+        (OnDelete::Cascade, 1001, remove(1, "t"), Why::CascadeTooLarge),
+    ] {
+        let (mut shard, sent) = (enforced(2, action), command(0, vec![keyed(vec![op])]));
+        family(&mut shard, children);
+        let first = shard.apply(sent.clone()).units.remove(0);
+        assert_eq!(first.ops[0].reference_refusal(), why);
+        assert!(run(&mut shard, vec![remove(2, "0"), write(1, "missing", Value::Null)]));
+        assert_eq!(shard.apply(sent).units, [wire::UnitReply { replayed: true, ..first }]);
     }
 }
