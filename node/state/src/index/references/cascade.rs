@@ -91,7 +91,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                             self.delete_cascaded(key.clone(), false)?;
                             deleted.push(key);
                         } else {
-                            self.unset(reference, key, &target, true)?;
+                            self.unset(reference, key, &target, false)?;
                         }
                         let bytes = self.referring.cascaded_bytes - before;
                         *parts.entry(reference.info.id).or_default() +=
@@ -130,24 +130,37 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// Removes `target` from the reference's field in the document under `key`.
+    ///
+    /// With `cuts`, nothing may refuse that. So a document that would grow, or whose indexes could object, is emptied.
     pub(super) fn unset(
         &mut self,
         reference: &Index,
         key: Bytes,
         target: &[u8],
-        checks_rules: bool,
+        cuts: bool,
     ) -> Result<(), Stop> {
         let Some(old) = self.stored(&key)? else { return Ok(()) };
         let wire::DocumentKey { collection, id, sort } = keys::parse_key(&key).unwrap_or_default();
         let op = wire::Op { collection, id, sort, ..Default::default() };
-        let Merged { body, flags } =
-            without_target(&reference.info, &op, &old.body, target).map_err(|why| Stop::from(status(why)))?;
         let (slot, expires_ms) = (self.next_slot(), self.repaired_deadline(&old)?);
-        let new = Record { flags, version: self.header.position(self.entry, slot), expires_ms, body };
-        if checks_rules {
-            stop_if(self.check_rules(&op, &new))?;
-        }
-        let kind = ChangeKind::Merged;
+        let version = self.header.position(self.entry, slot);
+        let edited = without_target(&reference.info, &op, &old.body, target)
+            .map(|Merged { body, flags }| Record { flags, version, expires_ms, body });
+        let (kind, new) = match edited {
+            Ok(new) if !cuts => {
+                stop_if(self.check_rules(&op, &new))?;
+                (ChangeKind::Merged, new)
+            }
+            Err(why) if !cuts => return Err(Stop::from(status(why))),
+            Ok(new) if new.body.len() <= old.body.len() && !self.may_object(&key, &old, &new)? => {
+                (ChangeKind::Merged, new)
+            }
+            // Without flags, not even its key is indexed.
+            Ok(_) | Err(_) => (
+                ChangeKind::Replaced,
+                Record { flags: 0, version, expires_ms, body: Bytes::from_static(b"{}") },
+            ),
+        };
         self.record_change(slot, &Change { kind, key: &key, old: Some(&old), new: Some(&new) });
         self.write_cascaded(kind, key, &old, Some(&new))
     }

@@ -3,7 +3,8 @@
 //! It walks from each document to its referrers, and deletes a document once those are gone. The documents of a cycle
 //! form a **group**, and go together; this is the path-based algorithm for strongly connected components. A chain or a
 //! cycle that is longer than a step is **cut**: a document that a later step deletes loses its field first, whatever
-//! its rules say. `id` and `sort` cannot be cut, but the number of collections bounds the chains of those.
+//! its rules say, or all fields if an index could refuse that. `id` and `sort` cannot be cut, but the number of
+//! collections bounds the chains of those.
 //!
 //! Referrers in collections that the request does not name follow their `onDelete`, so only those can refuse it.
 
@@ -15,7 +16,7 @@ use borough_proto::wire::{self, OpStatus, op_reply::ReferenceRefusal, reference:
 use bytes::Bytes;
 
 use super::lookup::{Referrer, collection_of, referrers, stored_targets};
-use super::{Stop, refusal_of, stop_if};
+use super::{Notes, Stop, refusal_of, stop_if};
 use crate::delete_all::{STEP_BYTES_MAX, STEP_DOCUMENTS_MAX};
 use crate::index::Index;
 use crate::index::misfits::Rule;
@@ -89,8 +90,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if let Some(refusal) = refusal_of(result)? {
             return Ok(refusal);
         }
-        let notes = std::mem::take(&mut self.referring.notes);
-        self.list(&notes, &[Rule::Accept])?;
+        // The end of the unit checks the rest: an unset that shifts an array can give another reference a new key.
+        let lost = std::mem::take(&mut self.referring.notes.lost);
+        self.list(&Notes { lost, ..Notes::default() }, &[Rule::Accept])?;
         Ok(wire::OpReply { deleted: walk.deleted, more: walk.is_unfinished, ..status(OpStatus::Deleted) })
     }
 
@@ -175,13 +177,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if is_named {
             let can_cut = !matches!(reference.info.reference_path(), "id" | "sort") && key != *target;
             if can_cut && (walk.exceeds_step(0, 0) || walk.cyclic_links >= CYCLIC_LINKS_MAX) {
-                return self.unset(reference, key, target, false);
+                return self.unset(reference, key, target, true);
             }
         } else if place.is_none() {
             let action = reference.on_delete();
             if action != OnDelete::Cascade && !self.is_doomed(&walk.scope, &key)? {
                 if action == OnDelete::Unset {
-                    return self.unset(reference, key, target, true);
+                    return self.unset(reference, key, target, false);
                 }
                 return Err(reference.refuse(ReferenceRefusal::StillReferenced).into());
             }

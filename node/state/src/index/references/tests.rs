@@ -373,3 +373,50 @@ fn a_refusal_is_stored_under_its_idempotency_key() {
         assert_eq!(shard.apply(sent).units, [wire::UnitReply { replayed: true, ..first }]);
     }
 }
+
+#[test]
+fn no_index_refuses_the_cut_of_a_long_chain() {
+    for (unique, name) in [(true, json!("shared")), (false, json!(7))] {
+        let (mut shard, count) = (enforced(1, OnDelete::Restrict), 1100_usize);
+        let fields = vec![wire::IndexField { path: "name".into(), ..Default::default() }];
+        let condition = "to = null".to_owned();
+        let roots = wire::IndexInfo {
+            id: REFERENCE + 1,
+            collection: 1,
+            fields,
+            unique,
+            condition,
+            ..Default::default()
+        };
+        task(&mut shard, Task::Define(roots));
+        let link = |at: usize| {
+            let body = json!({"to": at.saturating_sub(1), "name": name}).to_string();
+            wire::Op { sort: Some(at.to_string()), ..put("p", &body) }
+        };
+        assert!(run(&mut shard, (0..count).map(link).collect()));
+        for _ in 0..3 {
+            assert!(delete_all(&mut shard).succeeded());
+            audited(&shard);
+        }
+        assert!(audited(&shard).is_empty());
+    }
+}
+
+#[test]
+fn an_unset_that_shifts_an_array_gives_no_reference_a_missing_target() {
+    let mut shard = enforced(2, OnDelete::Unset);
+    let reference =
+        wire::Reference { target: 3, is_target_sorted: true, on_delete: OnDelete::Restrict.into() };
+    let fields = vec![wire::IndexField { path: "to.0".into(), ..Default::default() }];
+    let first =
+        wire::IndexInfo { id: REFERENCE + 1, fields, reference: Some(reference), ..index(&shard).info };
+    task(&mut shard, Task::Define(first));
+    let targets =
+        [(1, "t"), (1, "u"), (3, "t")].map(|(collection, sort)| write(collection, sort, Value::Null));
+    assert!(run(&mut shard, targets.into()));
+    // One step ends between the two targets.
+    assert!(run(&mut shard, (0..998).map(|number| write(1, &number.to_string(), Value::Null)).collect()));
+    assert!(run(&mut shard, vec![write(2, "r", json!(["t", "u"]))]));
+    delete_all(&mut shard);
+    assert_eq!(audited(&shard)["r"], json!(["t", "u"]));
+}
