@@ -52,7 +52,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let (found, more) = self.first_documents(&collections, &op.id)?;
         let mut reply = if collections.iter().any(|&collection| self.indexes.is_guarded(collection)) {
             let first = found.into_iter().map(|(key, _)| key).collect();
-            self.delete_referrers_first(first, &collections, all.erase)?
+            self.delete_referrers_first(&op.id, first, &collections, all.erase)?
         } else {
             self.delete_in_order(found, all.erase)?
         };

@@ -19,7 +19,7 @@ use crate::index::rows::RowRecord;
 use crate::index::{Index, Indexes};
 use crate::overlay::Overlay;
 use crate::record::{Borrowed, Record};
-use crate::store::StoreError;
+use crate::store::{KeyRange, StoreError};
 use crate::{Apply, View, Visibility, damaged, keys, visibility};
 
 // The prices of work, as in `borough_proto::work`.
@@ -211,13 +211,32 @@ pub(super) fn referrers<V: View + ?Sized>(
         Some(referrer) => Bound::Excluded(Bytes::from([&prefix[..], keys::unscoped(referrer)].concat())),
         None => Bound::Included(prefix.clone()),
     };
-    let (range, collection, prefix_bytes) =
-        ((start, keys::after_prefix(&prefix)), info.collection, prefix.len());
+    read_rows(overlay, info.collection, (start, keys::after_prefix(&prefix)))
+}
+
+/// The first referrer of any target in the partition `id`, even if it has expired.
+pub(super) fn first_referrer<V: View + ?Sized>(
+    overlay: &Overlay<'_, V>,
+    info: &IndexInfo,
+    id: &str,
+) -> Result<Option<Referrer>, StoreError> {
+    let prefix = keys::scoped(keys::ROW, info.id, &partition_prefix(id));
+    read_rows(overlay, info.collection, keys::prefixed(&prefix)).next().transpose()
+}
+
+fn read_rows<V: View + ?Sized>(
+    overlay: &Overlay<'_, V>,
+    collection: u32,
+    range: KeyRange,
+) -> impl Iterator<Item = Result<Referrer, StoreError>> {
     overlay.scan(range).map(move |entry| -> Result<Referrer, StoreError> {
         let (row, value) = entry?;
         let record = RowRecord::decode(value).map_err(|error| damaged("index row", &error))?;
-        let key = keys::scoped(keys::DOCUMENT, collection, row.get(prefix_bytes..).unwrap_or_default());
-        Ok(Referrer { key, expires_ms: record.expires_ms })
+        let document = row.get(record.document_at as usize..).unwrap_or_default();
+        Ok(Referrer {
+            key: keys::scoped(keys::DOCUMENT, collection, document),
+            expires_ms: record.expires_ms,
+        })
     })
 }
 

@@ -15,7 +15,7 @@ use borough_proto::limits::{CASCADE_BYTES_MAX, CASCADE_DOCUMENTS_MAX};
 use borough_proto::wire::{self, OpStatus, op_reply::ReferenceRefusal, reference::OnDelete};
 use bytes::Bytes;
 
-use super::lookup::{Referrer, collection_of, referrers, stored_targets};
+use super::lookup::{Referrer, collection_of, first_referrer, referrers, stored_targets};
 use super::{Notes, Stop, refusal_of, stop_if};
 use crate::delete_all::{STEP_BYTES_MAX, STEP_DOCUMENTS_MAX};
 use crate::index::Index;
@@ -78,6 +78,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Deletes as many of the `first` documents in the collections `scope` as one step may, each after its referrers.
     pub(crate) fn delete_referrers_first(
         &mut self,
+        id: &str,
         first: Vec<Bytes>,
         scope: &[u32],
         erases: bool,
@@ -85,7 +86,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let mut walk = Walk { scope: scope.iter().copied().collect(), erases, ..Walk::default() };
         // The size of a step bounds the work.
         let budget = std::mem::take(&mut self.budget);
-        let result = self.walk(&mut walk, first);
+        let result = self.refuse_early(&walk.scope, id).and_then(|()| self.walk(&mut walk, first));
         self.budget = budget;
         if let Some(refusal) = refusal_of(result)? {
             return Ok(refusal);
@@ -94,6 +95,24 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let lost = std::mem::take(&mut self.referring.notes.lost);
         self.list(&Notes { lost, ..Notes::default() }, &[Rule::Accept])?;
         Ok(wire::OpReply { deleted: walk.deleted, more: walk.is_unfinished, ..status(OpStatus::Deleted) })
+    }
+
+    /// Looks at one referrer for each `restrict`, so that its refusal usually comes before any step has deleted anything.
+    fn refuse_early(&mut self, scope: &BTreeSet<u32>, id: &str) -> Result<(), Stop> {
+        let indexes = Arc::clone(&self.indexes);
+        for reference in scope.iter().flat_map(|&collection| indexes.guarding(collection)) {
+            if reference.on_delete() != OnDelete::Restrict || scope.contains(&reference.info.collection) {
+                continue;
+            }
+            let Some(referrer) = first_referrer(&self.overlay, &reference.info, id)? else { continue };
+            let stays = referrer.is_visible(self.header.time_ms)
+                && !self.is_held(&referrer.key, true)
+                && !self.is_doomed(scope, &referrer.key)?;
+            stop_if(stays.then(|| reference.refuse(ReferenceRefusal::StillReferenced)))?;
+        }
+        // Every step repeats these reads, so they must not shorten it.
+        self.referring.cascaded_bytes = 0;
+        Ok(())
     }
 
     fn walk(&mut self, walk: &mut Walk, first: Vec<Bytes>) -> Result<(), Stop> {

@@ -420,3 +420,12 @@ fn an_unset_that_shifts_an_array_gives_no_reference_a_missing_target() {
     delete_all(&mut shard);
     assert_eq!(audited(&shard)["r"], json!(["t", "u"]));
 }
+
+#[test]
+fn restrict_refuses_the_first_step() {
+    let mut shard = enforced(2, OnDelete::Restrict);
+    family(&mut shard, 1);
+    assert!(run(&mut shard, (0..1000).map(|number| write(1, &format!("a{number}"), Value::Null)).collect()));
+    assert_eq!(delete_all(&mut shard).reference_refusal(), Why::StillReferenced);
+    assert_eq!(audited(&shard).len(), 1002);
+}
