@@ -175,9 +175,10 @@ impl<'a> Forward<'a> {
         let open = command.units.iter().zip(&reply.units).filter(|(_, reply)| reply.is_blocked());
         let open: Vec<_> = open.map(|(unit, _)| unit.clone()).collect();
         let hash = |unit: &wire::Unit| unit.ops.first().map_or(0, |op| hash_id(&op.id));
-        let (age_ms, map_epoch) = (command.age_ms, command.map_epoch);
+        let wire::Command { age_ms, map_epoch, knows_references, .. } = command;
         let request = |units| {
-            let command = wire::Command { session, units, age_ms, map_epoch, ..Default::default() };
+            let command =
+                wire::Command { session, units, age_ms, map_epoch, knows_references, ..Default::default() };
             Op::Write(wire::Write { command: Some(format::guard(&self.forwarder.watch().map(), command)) })
         };
         let units = |answer| match answer {

@@ -78,6 +78,7 @@ impl Kinds {
             rules,
             work_max,
             known_repair,
+            knows_references: _,
         } = command;
         self.note("sweep", sweep.is_some());
         self.note("install", install.is_some());

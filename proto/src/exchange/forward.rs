@@ -291,7 +291,13 @@ impl Forwarder {
         };
         let command = || {
             let (session, units) = (Some(ticket.session()), units.clone());
-            let command = wire::Command { age_ms: age_ms(), session, units, ..Default::default() };
+            let command = wire::Command {
+                age_ms: age_ms(),
+                session,
+                units,
+                knows_references: true,
+                ..Default::default()
+            };
             format::guard(self.watch.topology().map(), command)
         };
         let reply = tries.send(|| data_request::Op::Write(wire::Write { command: Some(command()) })).await?;

@@ -22,11 +22,12 @@ pub(super) fn authorize(
     unit: &mut wire::Unit,
     locate: impl Fn(Refusal, usize) -> Refusal,
 ) -> Result<(), Refusal> {
-    for (position, op) in unit.ops.iter().enumerate() {
-        let deletes = matches!(op.action, Some(Action::Delete(_) | Action::DeleteAll(_)));
-        if !deletes || call.caller.writes_everywhere(&op.id) {
-            continue;
-        }
+    let deletes = |op: &wire::Op| matches!(op.action, Some(Action::Delete(_) | Action::DeleteAll(_)));
+    // The leader compares all of a unit's deletions with the list, or none.
+    if unit.ops.iter().all(|op| !deletes(op) || call.caller.writes_everywhere(&op.id)) {
+        return Ok(());
+    }
+    for (position, op) in unit.ops.iter().enumerate().filter(|(_, op)| deletes(op)) {
         let checked = unit.checked_cascades.get_or_insert_default();
         for info in cascades_of(op.collection, |id| map.references_to(id)) {
             let Some(source) = map.collection_by_id(CollectionId(info.collection)) else { continue };

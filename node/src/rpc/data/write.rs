@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use borough_proto::exchange::costly::check_request;
-use borough_proto::index::definition::cascades_of;
 use borough_proto::limits::PAGE_BYTES_MAX;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::subscription_call::Call;
@@ -18,7 +17,7 @@ use crate::control::meta_leader;
 use crate::node::Node;
 use crate::raft::Shortcuts;
 use crate::shard::Shard;
-use crate::state;
+use crate::state::{self, index::Indexes};
 use crate::subscriptions::Subscription;
 use crate::transactions::{self, Host, Leader, backfill, erase, participant};
 
@@ -41,7 +40,7 @@ pub(super) async fn serve_write(
     if command.map_epoch > map.epoch() {
         return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
     }
-    command.units.iter_mut().try_for_each(|unit| check_cascades(&leader.shard, unit))?;
+    check_cascades(&leader.shard.machine.indexes.load(), &mut command)?;
     if let Some(needed) = format::rise_for(map, leader.id(), &command.units) {
         Box::pin(raise_format(node, needed, deadline)).await?;
     }
@@ -72,29 +71,32 @@ pub(super) async fn serve_write(
     Ok((Answer::Write(reply), index))
 }
 
-/// Refuses a deletion whose router has checked the caller's rights by other references than the shard has.
-fn check_cascades(shard: &Shard, unit: &mut wire::Unit) -> Result<(), Fault> {
-    let Some(checked) = unit.checked_cascades.take() else { return Ok(()) };
-    let indexes = shard.machine.indexes.load();
-    // In an odd round of its check, a reference is not about to be enforced.
-    let is_active = |info: &&wire::IndexInfo| {
-        info.enforced().is_some() && (info.state() == wire::IndexState::Ready || info.round.is_multiple_of(2))
-    };
-    let active: Vec<_> =
-        indexes.all().filter(|index| !index.dropped).map(|index| &index.info).filter(is_active).collect();
-    let references_to = |target: u32| {
-        active.iter().copied().filter(move |info| info.reference.is_some_and(|own| own.target == target))
-    };
-    for op in &unit.ops {
-        let is_checked = |info: &&wire::IndexInfo| {
-            info.collection == op.collection || checked.collections.contains(&info.collection)
+/// Refuses a deletion that can reach a collection for which its sender has not checked the caller's rights. References
+/// count while they are checked, because they may be enforced by the time the deletion gets its locks.
+fn check_cascades(indexes: &Indexes, command: &mut wire::Command) -> Result<(), Fault> {
+    let knows_references = std::mem::take(&mut command.knows_references);
+    for unit in &mut command.units {
+        let checked = match unit.checked_cascades.take() {
+            Some(checked) => checked.collections,
+            None if knows_references => continue,
+            None => Vec::new(),
         };
-        if matches!(op.action, Some(Action::Delete(_) | Action::DeleteAll(_)))
-            && !cascades_of(op.collection, references_to).iter().all(is_checked)
-        {
-            let detail = "a reference has changed since the router checked the rights of this deletion";
-            return Err(Fault::new(FaultCode::WrongEpoch, detail));
+        let is_checked = |op: &wire::Op| {
+            let reached = indexes.cascades(std::iter::once(op));
+            reached
+                .iter()
+                .all(|other| other.collection == op.collection || checked.contains(&other.collection))
+        };
+        if unit.ops.iter().all(is_checked) {
+            continue;
         }
+        return Err(if knows_references {
+            let detail = "a reference has changed since the router checked the rights of this deletion";
+            Fault::new(FaultCode::WrongEpoch, detail)
+        } else {
+            let detail = "this deletion can cascade through a reference; upgrade this router or client";
+            Fault::new(FaultCode::OutdatedNode, detail)
+        });
     }
     Ok(())
 }
@@ -183,8 +185,44 @@ mod tests {
 
     use super::*;
     use crate::shard::tests::Alone;
-    use crate::state::tests::{command, put, unit};
+    use crate::state::tests::{command, delete, put, unit};
     use crate::transactions::background_deadline;
+
+    #[test]
+    fn a_deletion_passes_only_if_its_cascades_were_checked() {
+        let mut shard = state::tests::Shard::default();
+        // Deletions cascade from collection 1 to 2, and from there to 3.
+        for (id, collection) in [(8, 2), (9, 3)] {
+            let on_delete = wire::reference::OnDelete::Cascade.into();
+            let reference =
+                Some(wire::Reference { target: collection - 1, is_target_sorted: true, on_delete });
+            let info = wire::IndexInfo { id, collection, reference, round: 1, ..Default::default() };
+            let index_task = Some(Box::new(wire::IndexTask { task: Some(Task::Define(info)) }));
+            shard.apply(wire::Command { index_task, ..Default::default() });
+        }
+        let indexes = Indexes::load(&shard.view).unwrap();
+        let check = |knows_references: bool, op: wire::Op, checked: Option<Vec<u32>>| {
+            let plain = command(0, vec![unit(vec![op])]);
+            let mut sent = wire::Command { knows_references, ..plain.clone() };
+            sent.units[0].checked_cascades =
+                checked.map(|collections| Box::new(wire::CheckedCascades { collections }));
+            let result = check_cascades(&indexes, &mut sent).map_err(|fault| fault.code());
+            assert_eq!(sent, plain, "neither field reaches the log");
+            result
+        };
+        assert_eq!(check(true, delete("a"), None), Ok(()));
+        assert_eq!(check(true, delete("a"), Some(vec![2, 3])), Ok(()));
+        assert_eq!(check(true, delete("a"), Some(vec![2])), Err(FaultCode::WrongEpoch));
+        assert_eq!(check(false, delete("a"), None), Err(FaultCode::OutdatedNode));
+        assert_eq!(check(false, wire::Op { collection: 3, ..delete("a") }, None), Ok(()));
+        assert_eq!(check(false, put("a", "{}"), None), Ok(()));
+        let delete_all = |collections: Vec<u32>| {
+            let all = Box::new(wire::DeleteAll { collections, ..Default::default() });
+            wire::Op { collection: 0, action: Some(Action::DeleteAll(all)), ..delete("a") }
+        };
+        assert_eq!(check(false, delete_all(vec![1, 2, 3]), None), Ok(()));
+        assert_eq!(check(true, delete_all(vec![1, 2]), Some(Vec::new())), Err(FaultCode::WrongEpoch));
+    }
 
     #[test]
     fn a_restore_that_the_sender_missed_refuses_only_an_erasure() {

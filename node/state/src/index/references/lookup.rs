@@ -73,7 +73,8 @@ impl Indexes {
     }
 
     /// What the deletions among `ops` may do to other documents: deletes and patches that have only their collection.
-    pub(crate) fn cascades<'a>(&self, ops: impl Iterator<Item = &'a wire::Op>) -> Vec<wire::Op> {
+    #[doc(hidden)]
+    pub fn cascades<'a>(&self, ops: impl Iterator<Item = &'a wire::Op>) -> Vec<wire::Op> {
         if !self.has_references() {
             return Vec::new();
         }
