@@ -37,6 +37,14 @@ impl<'a> Scope<'a> {
     pub fn of(key: &'a Key) -> Self {
         Self::Document(&key.collection, &key.id, key.sort.as_deref())
     }
+
+    /// A deletion can cascade to any document with its id.
+    pub fn widened_if(self, deletes: bool) -> Self {
+        match self {
+            Self::Document(_, id, _) if deletes => Self::Partition(id),
+            Self::Document(..) | Self::Partition(_) => self,
+        }
+    }
 }
 
 /// Both clocks, because the monotonic one may stop while the machine sleeps.

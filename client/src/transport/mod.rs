@@ -46,9 +46,10 @@ impl Call {
     }
 
     fn writing_batch(&self, collection: &str, writes: &[BatchOp]) -> Option<Writing<'_>> {
-        self.writing(
-            writes.iter().map(BatchOp::outline).map(|(_, id, sort)| Scope::Document(collection, id, sort)),
-        )
+        self.writing(writes.iter().map(|write| {
+            let (_, id, sort) = write.outline();
+            Scope::Document(collection, id, sort).widened_if(matches!(write, BatchOp::Delete(_)))
+        }))
     }
 }
 
@@ -218,7 +219,7 @@ impl Transport {
         rule: &WriteRule,
     ) -> Result<RawWritten> {
         key.check(&call.operation)?;
-        let _writing = call.writing([Scope::of(key)]);
+        let _writing = call.writing([Scope::of(key).widened_if(matches!(action, Action::Delete))]);
         either!(self.write(call, key, action, rule))
     }
 
@@ -358,7 +359,7 @@ impl Transport {
         let asked = ops.len();
         let _writing = call.writing(ops.iter().filter(|op| !op.get && !op.check).map(|op| {
             let id = op.id.as_deref().or(partition).unwrap_or_default();
-            Scope::Document(&op.collection, id, op.sort.as_deref())
+            Scope::Document(&op.collection, id, op.sort.as_deref()).widened_if(op.delete)
         }));
         let reply = either!(self.transact(call, partition, ops))?;
         check_reply(call, asked, reply)

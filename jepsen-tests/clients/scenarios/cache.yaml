@@ -84,6 +84,21 @@
     - {call: {op: delete_all, collection: items, id: $a}, expect: {ok: 2}}
     - {call: *item, expect: {ok: null}}
 
+- name: a deletion in any request outdates all documents of its id, because it can cascade
+  client: *cached
+  steps:
+    - call: {op: put, collection: items, id: $a, sort: s, document: {n: 1}}
+    - *put
+    - {call: *item, expect: *old}
+    - call: &delete {op: delete, collection: docs, id: $a}
+    - &reread {call: *item, expect: *old, requests: {count: 1}}
+    - *put
+    - call: {op: batch_write, collection: docs, writes: [*delete]}
+    - *reread
+    - *put
+    - call: {op: transact, writes: [*delete]}
+    - *reread
+
 - name: a read that a write has overtaken does not bring the old document back
   client: *cached
   steps:
