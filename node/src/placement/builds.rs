@@ -150,7 +150,8 @@ fn violations(map: &wire::ClusterMap, index: &wire::IndexInfo, reports: &[&Index
     };
     let misfits = match index.reference {
         Some(_) => {
-            format!("orphans, with no target in {} for the field", index.shown_reference(map).to)
+            let to = index.shown_reference(map).to;
+            format!("orphans, whose target in {to} is missing or has a TTL, for the field")
         }
         None => "wrong type or size of".to_owned(),
     };
@@ -246,7 +247,7 @@ mod tests {
         let text = violations(&map, &info, &[&shard]).unwrap();
         assert_eq!(
             text,
-            "1 document needs repair; orphans, with no target in users for the field name: users/ada"
+            "1 document needs repair; orphans, whose target in users is missing or has a TTL, for the field name: users/ada"
         );
         assert_eq!(borough_proto::conditions::without_ids(&text), "1 document needs repair");
         let operation = OperationStatus { id: "1".into(), kind: "index".into(), ..Default::default() };

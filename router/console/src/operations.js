@@ -40,10 +40,11 @@ function operationRow(operation) {
   const reshards = kind === "split" || kind === "merge";
   const detailTable = reshards ? newShardTable : moveTable;
   const index = live.cluster?.indexBuilds?.[id];
+  const reference = index?.includes("/references/") ? `reference ${index.replace("/references/", "/")}` : undefined;
   const details = async () => dialog(`Operation ${id}`, detailTable((await admin("GET", path)).moves ?? []));
   const toggle = state === "paused" ? "Resume" : "Pause";
   let effect = kind === "index" ? `The index${index ? ` ${index}` : ""} is deleted.` : "Finished moves stay. Moves in progress are rolled back.";
-  if (String(index).includes("/references/")) effect = `The reference ${String(index).replace("/references/", "/")} is deleted.`;
+  if (reference) effect = `The ${reference} is deleted.`;
   if (kind === "replicas") effect = "The shards return to the previous replica count.";
   if (kind === "engine") effect = "Converted replicas stay as they are.";
   if (kind === "purge") effect = "Deleted data stays in files until the next purge.";
@@ -52,7 +53,7 @@ function operationRow(operation) {
   const byBytes = (reshards || kind === "engine") && isOpen(operation);
   const [value, max] = byBytes ? [operation.bytesDone, operation.bytesTotal] : [movesDone, movesTotal];
   return [
-    button(`#${id} ${kind}${index ? ` ${index}` : ""}${node ? ` of node ${node}` : ""}`, details, { class: "link" }),
+    button(`#${id} ${reference ?? `${kind}${index ? ` ${index}` : ""}`}${node ? ` of node ${node}` : ""}`, details, { class: "link" }),
     badge(state),
     [
       h("progress", { value, max: max || 1, "aria-hidden": "true" }), `${movesDone} of ${movesTotal} `,

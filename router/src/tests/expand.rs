@@ -151,3 +151,11 @@ async fn every_batch_of_targets_counts_against_the_rate_limit() {
         assert_eq!(reply.status, status, "{count}");
     }
 }
+
+#[tokio::test]
+async fn an_empty_expand_gives_an_empty_object() {
+    let world = blog().await;
+    let keys = json!({"keys": [{"collection": "users", "id": "7", "expand": {}}]});
+    let reply = world.send("POST", "/v1:batchGet", &[], keys.to_string()).await.json();
+    assert_eq!(reply["items"][0]["expanded"], json!({}));
+}

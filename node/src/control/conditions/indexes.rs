@@ -17,7 +17,9 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
         let subject = index.label(facts.map);
         if index.reference.is_some() {
             let to = index.shown_reference(facts.map).to;
-            let message = format!("{subject} is not enforced, because {documents} no target in {to}");
+            let message = format!(
+                "{subject} is not enforced, because {documents} no target in {to}, or one with a TTL"
+            );
             let remedy = format!(
                 "write the missing targets, or change or delete the orphans that `borough cluster status` lists; to \
                  delete the reference, run `borough cluster cancel {}`",
