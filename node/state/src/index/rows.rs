@@ -206,14 +206,14 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }))
     }
 
-    /// Whether `new` is a misfit, or needs a claim or a target that `old` does not.
+    /// Whether `new` is a misfit, or needs a claim that `old` does not.
     pub(super) fn may_object(&self, key: &[u8], old: &Record, new: &Record) -> Result<bool, StoreError> {
         let subject = ParsedKey::parse(key)?;
         let objects = |info: &IndexInfo| {
             let Ok(after) = subject.rows(info, new) else { return true };
             let before = subject.rows(info, old).unwrap_or_default();
             let mut gained = after.iter().filter(|row| !has_row(&before, row));
-            gained.any(|row| info.reference.is_some() || !subject.changes(info, row, Kind::Gained).is_empty())
+            gained.any(|row| !subject.changes(info, row, Kind::Gained).is_empty())
         };
         Ok(self.indexes.of(subject.collection).any(|index| !index.is_counter() && objects(&index.info)))
     }

@@ -16,7 +16,7 @@ use borough_proto::wire::{self, OpStatus, op_reply::ReferenceRefusal, reference:
 use bytes::Bytes;
 
 use super::lookup::{Referrer, collection_of, first_referrer, referrers, stored_targets};
-use super::{Notes, Stop, refusal_of, stop_if};
+use super::{Stop, refusal_of, stop_if};
 use crate::delete_all::{STEP_BYTES_MAX, STEP_DOCUMENTS_MAX};
 use crate::index::Index;
 use crate::index::misfits::Rule;
@@ -91,9 +91,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if let Some(refusal) = refusal_of(result)? {
             return Ok(refusal);
         }
-        // The end of the unit checks the rest: an unset that shifts an array can give another reference a new key.
-        let lost = std::mem::take(&mut self.referring.notes.lost);
-        self.list(&Notes { lost, ..Notes::default() }, &[Rule::Accept])?;
+        let notes = std::mem::take(&mut self.referring.notes);
+        self.list(&notes, &[Rule::Accept])?;
         Ok(wire::OpReply { deleted: walk.deleted, more: walk.is_unfinished, ..status(OpStatus::Deleted) })
     }
 

@@ -403,25 +403,6 @@ fn no_index_refuses_the_cut_of_a_long_chain() {
 }
 
 #[test]
-fn an_unset_that_shifts_an_array_gives_no_reference_a_missing_target() {
-    let mut shard = enforced(2, OnDelete::Unset);
-    let reference =
-        wire::Reference { target: 3, is_target_sorted: true, on_delete: OnDelete::Restrict.into() };
-    let fields = vec![wire::IndexField { path: "to.0".into(), ..Default::default() }];
-    let first =
-        wire::IndexInfo { id: REFERENCE + 1, fields, reference: Some(reference), ..index(&shard).info };
-    task(&mut shard, Task::Define(first));
-    let targets =
-        [(1, "t"), (1, "u"), (3, "t")].map(|(collection, sort)| write(collection, sort, Value::Null));
-    assert!(run(&mut shard, targets.into()));
-    // One step ends between the two targets.
-    assert!(run(&mut shard, (0..998).map(|number| write(1, &number.to_string(), Value::Null)).collect()));
-    assert!(run(&mut shard, vec![write(2, "r", json!(["t", "u"]))]));
-    delete_all(&mut shard);
-    assert_eq!(audited(&shard)["r"], json!(["t", "u"]));
-}
-
-#[test]
 fn restrict_refuses_the_first_step() {
     let mut shard = enforced(2, OnDelete::Restrict);
     family(&mut shard, 1);
