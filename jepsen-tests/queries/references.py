@@ -302,7 +302,7 @@ def refuse_bad_definitions(borough: Borough, coverage: Coverage) -> None:
     path = "/admin/v1/collections/children/references"
     for name, options in {"children": {"sortKey": True}, "parents": {"sortKey": True}, "people": {}}.items():
         borough.require("PUT", f"/admin/v1/collections/{name}", options)
-    borough.require("PUT", "/admin/v1/collections/brief", {"sortKey": True, "defaultTtl": "1h"})
+    borough.require("PUT", "/admin/v1/collections/brief", {"sortKey": True, "defaultTtl": "3600s"})
     good = {"field": "parent", "to": "parents", "onDelete": "restrict"}
     borough.require("PUT", f"{path}/good", good)
     borough.wait(f"{path}/good", "enforced")
@@ -322,7 +322,7 @@ def refuse_bad_definitions(borough: Borough, coverage: Coverage) -> None:
         ),
         Request("PUT", f"{path}/good", good | {"onDelete": "cascade"}),
         Request("DELETE", "/admin/v1/collections/parents"),
-        Request("PATCH", "/admin/v1/collections/parents", {"defaultTtl": "1h"}),
+        Request("PATCH", "/admin/v1/collections/parents", {"defaultTtl": "3600s"}),
         Request("PUT", "/v1/parents/a/1?ttl=1h", {}),
         Request("POST", "/v1/children/a:query", {"expand": {"unknown": True}}),
     ]

@@ -324,8 +324,9 @@ class Run:
         counts: Counter[str] = Counter()
         sums: Counter[str] = Counter()
         for document in self.matching(query.holds if is_filtered else lambda _: True, partition).values():
+            # As in an array index, null is no element.
+            tags = [tag for tag in document.get("tags") or [] if tag is not None] or [None]
             # As text, because Python's 1 equals True.
-            tags = document.get("tags") or [None]
             for group in {json.dumps([document["open"] if it == "open" else tag for it in paths]) for tag in tags}:
                 counts[group] += 1
                 sums[group] += document["n"]
