@@ -31,9 +31,9 @@ pub async fn damage(cluster: &Cluster) -> Result<()> {
     ensure!(shell.says("backup run --to @", &problem).await?.contains("full backup"));
     shell.says("backup run --to @ --full-every 1ms --keep 1d", "full backup").await?;
     check_eq!(shell.cuts().await?.len(), 4);
+    shell.says("backup run --to @ --keep 6m --one-off", "--keep is shorter than an hour").await?;
     shell.says("backup run --to @ --full --keep 1ms --one-off", "deleted chain").await?;
     check_eq!(shell.cuts().await?.len(), 1);
-    shell.says("backup run --to @ --keep 6m --one-off", "--keep is shorter than an hour").await?;
     shell.ok("backup verify --from @").await.map(drop)
 }
 

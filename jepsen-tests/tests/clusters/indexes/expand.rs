@@ -36,7 +36,7 @@ pub async fn run(cluster: &Cluster) -> Result<()> {
     }
     let n = json!({"field": "n", "type": "number"});
     indexes::create(http, "memos", "byN", &json!({"fields": [n]})).await?;
-    indexes::create(http, "memos", "byDesk", &json!({"fields": [{"field": "desk"}, n], "global": true}))
+    indexes::create(http, "memos", "byDesk", &json!({"fields": [{"field": "desk"}, n], "scope": "global"}))
         .await?;
     for (name, field) in [("signer", "by"), ("copies", "copies")] {
         let path = format!("/admin/v1/collections/memos/references/{name}");
