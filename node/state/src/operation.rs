@@ -88,7 +88,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let (share, body) = (self.budget.for_operation(), live.map_or(&[][..], |live| &live.body[..]));
         let rewrites = matches!(action, Action::Merge(_) | Action::Add(_) | Action::Update(_));
         let lookup = if rewrites { Lookup::paid(body, &share.work) } else { Lookup::new(body, &share.work) };
-        let stopped = unmet(op, action, live, &lookup, format);
+        let names_version = op.precondition.as_ref().is_some_and(|wanted| !wanted.if_match.is_empty());
+        let read = if names_version { self.referring.before_cascades(&key) } else { None };
+        let stopped = unmet(op, action, live, read, &lookup, format);
         if let Some(reply) = self.budget.settle(&share).or(stopped) {
             return Ok(reply);
         }
@@ -263,23 +265,32 @@ pub(super) fn is_well_formed(id: &str, sort: Option<&str>) -> bool {
 }
 
 /// The reply to an operation whose options or precondition stop it.
+///
+/// `read` is the document before the unit's own cascades, if the operation names a version. No sender can know a later one.
 fn unmet<'a>(
     op: &'a wire::Op,
     action: &Action,
     live: Option<&Record>,
+    read: Option<&Record>,
     lookup: &Lookup<'a, '_>,
     format: u32,
 ) -> Option<wire::OpReply> {
     let creates = matches!(action, Action::Update(update) if update.create.is_some());
     let needs_document = !creates
         && matches!(action, Action::Merge(_) | Action::Add(_) | Action::Update(_) | Action::Delete(_));
+    let refused = op.precondition.as_ref().and_then(|precondition| refusal(precondition, read.or(live)));
+    let condition = op.options.as_ref().and_then(|options| options.condition.as_ref());
     match live {
         None if op.if_exists() => return Some(status(OpStatus::Skipped)),
+        // A cascade has done its work.
+        None if read.is_some() && condition.is_none() && matches!(action, Action::Delete(_)) => {
+            return Some(refused.unwrap_or_else(|| with_document(status(OpStatus::Deleted), op, read)));
+        }
         None if needs_document => return Some(status(OpStatus::NotFound)),
         None | Some(_) => {}
     }
-    op.precondition.as_ref().and_then(|precondition| refusal(precondition, live)).or_else(|| {
-        let condition = op.options.as_ref()?.condition.as_ref()?;
+    refused.or_else(|| {
+        let condition = condition?;
         let holds = live.map_or(Ok(creates), |live| update::holds(condition, op, live.flags, lookup, format));
         let version = live.map_or(0, |live| live.version);
         (holds != Ok(true)).then(|| {

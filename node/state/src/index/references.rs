@@ -91,6 +91,11 @@ impl Referring {
         };
     }
 
+    /// The document under `key` before the unit's cascades, if they have changed it.
+    pub fn before_cascades(&self, key: &[u8]) -> Option<&Record> {
+        self.cascaded.iter().find(|change| change.key == key).map(|change| &change.old)
+    }
+
     /// Adds the documents that the unit has used without naming them.
     pub fn add_locks(&self, mut locks: LockSet) -> LockSet {
         for target in &self.checked {

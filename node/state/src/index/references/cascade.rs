@@ -32,6 +32,7 @@ pub(crate) struct Cascaded {
     pub op: usize,
     pub key: Bytes,
     pub kind: ChangeKind,
+    pub old: Record,
 }
 
 /// The document of `op` once its field no longer names `target`.
@@ -189,7 +190,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.budget.for_write(old.body.len() + new.map_or(0, |new| new.body.len()), new.is_none());
         let violation = self.replace_within(key.clone(), Some(old), new, &share.work)?;
         self.referring.cascaded_bytes += old.body.len() + self.overlay.changed_bytes - changed_before;
-        self.referring.cascaded.push(Cascaded { op, key, kind });
+        self.referring.cascaded.push(Cascaded { op, key, kind, old: old.clone() });
         stop_if(self.budget.settle(&share).or(violation))
     }
 }

@@ -167,6 +167,34 @@ fn a_deletion_and_a_new_referrer_wait_for_each_other() {
 }
 
 #[test]
+fn a_version_that_was_read_outlasts_the_cascades_of_its_own_unit() {
+    let check = wire::Op { action: Some(Action::Check(wire::Check::default())), ..remove(2, "0") };
+    let cases = [
+        (OnDelete::Cascade, check.clone(), json!({})),
+        (OnDelete::Cascade, remove(2, "0"), json!({})),
+        (OnDelete::Unset, check, json!({"0": null})),
+        (OnDelete::Unset, remove(2, "0"), json!({})),
+        (OnDelete::Unset, write(2, "0", json!([])), json!({"0": []})),
+    ];
+    for (action, second, left) in cases {
+        for send in [run as fn(&mut Shard, Vec<wire::Op>) -> bool, prepare] {
+            let mut shard = enforced(2, action);
+            family(&mut shard, 0);
+            let outdated = shard.op(0, write(2, "0", json!("t"))).version;
+            let current = shard.op(0, write(2, "0", json!("t"))).version;
+            for version in [outdated, current] {
+                let precondition = Some(wire::Precondition { if_match: vec![version], ..Default::default() });
+                let ops = vec![remove(1, "t"), wire::Op { precondition, ..second.clone() }];
+                assert_eq!(send(&mut shard, ops), version == current, "{action:?}, {second:?}");
+            }
+            let entry = shard.index;
+            commit(&mut shard, entry);
+            assert_eq!(json!(audited(&shard)), left);
+        }
+    }
+}
+
+#[test]
 fn an_expired_referrer_is_gone_and_a_target_takes_no_ttl() {
     let mut shard = enforced(2, OnDelete::Restrict);
     family(&mut shard, 0);
