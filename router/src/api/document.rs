@@ -85,6 +85,14 @@ fn no_partition(info: &CollectionInfo, refusal: Refusal) -> Refusal {
     }
 }
 
+/// The 412 for a failed `If-Match`, with the current `ETag`.
+pub(super) fn mismatch(version: u64) -> Refusal {
+    let mut refusal =
+        Refusal::new(ProblemType::PreconditionFailed, "If-Match does not match the current ETag");
+    put_etag(refusal.headers_mut(), version);
+    refusal
+}
+
 fn show(
     document: Option<wire::Document>,
     query: &Query,
@@ -94,10 +102,7 @@ fn show(
     // A 404 takes precedence over preconditions (RFC 9110 §13.2.1).
     let Some(document) = document else { return Err(named.not_found().into()) };
     if conditions.read_fails(document.version) {
-        let mut refusal =
-            Refusal::new(ProblemType::PreconditionFailed, "If-Match does not match the current ETag");
-        put_etag(refusal.headers_mut(), document.version);
-        return Err(refusal);
+        return Err(mismatch(document.version));
     }
     let mut response = if conditions.not_modified(document.version) {
         empty(StatusCode::NOT_MODIFIED)

@@ -15,6 +15,8 @@ use http::StatusCode;
 use tokio::time::Instant;
 
 use super::call::{Call, shard_of};
+use super::document::mismatch;
+use super::preconditions::Evaluated;
 use super::query::{Planner, reader};
 use super::search::put_match;
 use crate::auth::{Ids, Right};
@@ -104,7 +106,8 @@ pub async fn get(
     sort: Option<&str>,
 ) -> Result<Response, Refusal> {
     let query = Query::parse(call.head.uri.query(), &[Param::View, Param::Expand])?;
-    if matches!(Conditions::read(&call.head.headers)?.if_none_match, Some(Tags::Any)) {
+    let conditions = Conditions::read(&call.head.headers)?;
+    if matches!(conditions.if_none_match, Some(Tags::Any)) {
         let detail = "`If-None-Match: *` cannot be combined with expand";
         return Err(Refusal::new(ProblemType::BadRequest, detail).field("if-none-match"));
     }
@@ -122,6 +125,11 @@ pub async fn get(
         trace.write(refusal.headers_mut());
         return Err(refusal);
     };
+    if conditions.read_fails(document.version) {
+        let mut refusal = mismatch(document.version);
+        trace.write(refusal.headers_mut());
+        return Err(refusal);
+    }
     let referrers = [Referrer { document: Some(&document), expansion: Some(&expansion) }];
     let expanded = Box::pin(load(call, &referrers, &mut trace)).await?;
     if query.stored {
@@ -130,6 +138,7 @@ pub async fn get(
     let mut body = BytesMut::with_capacity(document.body.len() + 128 + bytes_of(&expanded));
     put_match(&mut body, &document, expanded.first().and_then(Option::as_ref));
     let mut response = json(StatusCode::OK, body.freeze());
+    response.extensions_mut().insert(Evaluated);
     put_expires(response.headers_mut(), document.expires_ms);
     trace.write(response.headers_mut());
     Ok(response)

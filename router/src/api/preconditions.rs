@@ -75,12 +75,16 @@ pub fn check_unversioned(headers: &HeaderMap) -> Result<(), Refusal> {
     }
 }
 
+/// Marks a response that has a document but no `ETag` header. Its handler has evaluated the preconditions.
+#[derive(Debug, Clone, Copy)]
+pub struct Evaluated;
+
 /// Evaluates the preconditions of a successful GET or HEAD, unless it returned a document.
 ///
 /// # Errors
 /// 412 naming the header.
 pub fn check_read(headers: &HeaderMap, response: &mut Response) -> Result<(), Refusal> {
-    if response.headers().contains_key(ETAG) {
+    if response.headers().contains_key(ETAG) || response.extensions().get::<Evaluated>().is_some() {
         return Ok(());
     }
     if headers.get(IF_MATCH).is_some_and(|tags| tags != "*") {

@@ -82,6 +82,21 @@ async fn a_get_reads_each_target_once_and_has_no_etag() {
 }
 
 #[tokio::test]
+async fn a_get_tests_if_match_against_its_document() {
+    let world = blog().await;
+    let (path, plain) = ("/v1/posts/ann/2?expand=author", world.get("/v1/posts/ann/2").await);
+    let etag = plain.header("etag");
+    for wanted in [etag, "*"] {
+        let reply = world.send("GET", path, &[("if-match", wanted)], "").await;
+        assert_eq!((reply.status, reply.header("etag")), (200, ""), "{wanted}");
+    }
+    store(&world, "posts/ann/3", json!({})).await;
+    let other = world.get("/v1/posts/ann/3").await;
+    let reply = world.send("GET", path, &[("if-match", other.header("etag"))], "").await;
+    assert_eq!((reply.status, reply.header("etag")), (412, etag));
+}
+
+#[tokio::test]
 async fn a_batch_expands_fields_that_it_does_not_return() {
     let world = blog().await;
     let key = |sort: &str| json!({"collection": "posts", "id": "ann", "sort": sort, "fields": ["n"], "expand": {"author": ["name"]}});
