@@ -466,6 +466,10 @@ impl Selection {
         }
     }
 
+    pub(crate) fn has_word_index(&self) -> bool {
+        self.index.as_ref().is_some_and(wire::IndexInfo::has_words)
+    }
+
     /// The ranges of the index in ascending order, if there are any and they hold exactly one row for each match.
     pub(crate) fn ranges(&self) -> Option<Vec<wire::PositionRange>> {
         let (scan, select) = (&self.scan, &self.select);

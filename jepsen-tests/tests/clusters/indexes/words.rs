@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::problem::ProblemKind;
-use jepsen_tests::http::Http;
+use jepsen_tests::http::{Http, segment};
 use jepsen_tests::{check_eq, indexes};
 use serde_json::{Value, json};
 
@@ -56,6 +56,22 @@ pub async fn run(http: &Http) -> Result<()> {
             body["totalSize"] = json!(true);
             check_eq!(query(http, path, &body).await?["totalSize"], expected.len(), "{path}: {body}");
         }
+    }
+
+    let filter = segment(&search("cafe l"));
+    check_eq!(
+        http.get(&format!("/v1/helpdesk:count?filter={filter}")).expect(200).await?.json()?["count"],
+        4
+    );
+    for path in ["helpdesk", "helpdesk/acme"] {
+        let url = format!("/v1/{path}?filter={filter}&pageSize=3");
+        let first = http.get(&url).expect(200).await?.json()?;
+        let token = segment(first["nextPageToken"].as_str().context("no token")?);
+        let second = http.get(&format!("{url}&pageToken={token}")).expect(200).await?.json()?;
+        let items = [&first, &second].into_iter().filter_map(|page| page["items"].as_array()).flatten();
+        let mut found: Vec<u64> = items.filter_map(|item| item["n"].as_u64()).collect();
+        found.sort_unstable();
+        check_eq!(found, vec![0_u64, 1, 2, 3], "{path}");
     }
 
     let client = http.rust_client().build()?;

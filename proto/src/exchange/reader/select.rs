@@ -227,6 +227,8 @@ impl<C: ReadContext> Reader<'_, C> {
                 let checks = run.checks;
                 if selection.is_partition_inferred {
                     self.check_own_ids(selection, !found.documents.is_empty()).await?;
+                }
+                if selection.is_partition_inferred || selection.has_word_index() {
                     // No index vouches for the fields of its filter, so the warnings need what the documents have shown.
                     selection.select.checks = checks;
                 }

@@ -8,7 +8,7 @@ use super::scope::Scope;
 use super::terms::Terms;
 use super::{Omission, Search, Selection, advice, bad, text_times};
 use crate::http_api::QueryRequest;
-use crate::index::expression::Test;
+use crate::index::expression::{Node, Test};
 use crate::index::filter::{Comparison, Criteria, Operand, Operator};
 use crate::index::plan::{Plan, is_for_ranges};
 use crate::index::shape::Shape;
@@ -43,6 +43,11 @@ impl UrlPlan {
             && let Some(selection) = in_named_partition(map, collection, filter, order_by, equal)
         {
             return Ok(Self::Selection(Box::new(selection)));
+        }
+        if planned.is_err()
+            && let Some(searched) = by_words(map, collection, partition, (filter, order_by, equal))
+        {
+            return searched.map(|selection| Self::Selection(Box::new(selection)));
         }
         planned
     }
@@ -170,6 +175,37 @@ fn in_named_partition(
     let (filter, order_by) = (Some(terms.join(" AND ")), Some(order_by.to_owned()));
     let search = Search::new(QueryRequest { filter, order_by, ..Default::default() }).ok()?;
     search.plan_in_named_partition(map, collection)?.ok().filter(|selection| selection.sort.is_none())
+}
+
+/// `None` unless the filter has a word search. Like any other index, a word index must serve the whole query.
+fn by_words(
+    map: &ClusterMap,
+    collection: &wire::CollectionInfo,
+    partition: Option<&str>,
+    (filter, order_by, equal): (&str, &str, &[(String, String)]),
+) -> Option<Result<Selection, FullProblem>> {
+    if filter.len() > FILTER_BYTES_MAX {
+        return None;
+    }
+    let search = Search::new(QueryRequest { filter: Some(filter.to_owned()), ..Default::default() }).ok()?;
+    let expression = search.filter.as_ref().filter(|expression| expression.has_search())?;
+    if matches!(expression.root.terms().as_slice(), [Node::Words(_)])
+        && order_by.trim().is_empty()
+        && equal.is_empty()
+    {
+        match search.plan(map, collection, partition) {
+            Ok(selection) if selection.has_word_index() => return Some(Ok(selection)),
+            Err(problem) if ProblemKind::of(&problem) == Some(ProblemKind::INDEX_BUILDING) => {
+                return Some(Err(problem));
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+    let detail = format!(
+        "a word search in a URL needs a word index, and no other condition or order; POST /v1/{}:query takes any filter",
+        collection.name
+    );
+    Some(Err(bad(Invalid::new("filter", detail))))
 }
 
 fn is_no_index(problem: &FullProblem) -> bool {

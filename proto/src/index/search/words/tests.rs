@@ -1,5 +1,5 @@
 use crate::http_api::{IndexDefinition, IndexField, QueryRequest};
-use crate::index::search::{Search, Selection};
+use crate::index::search::{Search, Selection, UrlPlan};
 use crate::index::{conflict, definition};
 use crate::problem::{FullProblem, ProblemKind};
 use crate::wire::IndexState;
@@ -78,6 +78,28 @@ fn a_search_without_its_index_names_it() {
     let partial = map(vec![text().only_where("open = true")], IndexState::Ready);
     assert!(plan(&partial, SEARCH, "").unwrap_err().detail.contains("is partial"));
     assert!(plan(&partial, &format!("open = true AND {SEARCH}"), "").is_ok());
+}
+
+#[test]
+fn a_url_takes_a_search_that_its_index_serves_whole() {
+    let url = |map: &ClusterMap, filter: &str, order_by: &str| {
+        UrlPlan::new(map, &wire::CollectionInfo::default(), None, (filter, order_by, &[]))
+    };
+    let (ready, none) = (map(vec![text()], IndexState::Ready), map(Vec::new(), IndexState::Ready));
+    let UrlPlan::Selection(selection) = url(&ready, SEARCH, "").unwrap() else { panic!("a range") };
+    // Counting the rows of its ranges would count words.
+    assert!(selection.has_word_index() && selection.ranges().is_none());
+    let building = url(&map(vec![text()], IndexState::Building), SEARCH, "").unwrap_err();
+    assert_eq!(ProblemKind::of(&building), Some(ProblemKind::INDEX_BUILDING));
+    for refused in [
+        url(&none, SEARCH, ""),
+        url(&ready, SEARCH, "MATCH desc"),
+        url(&ready, &format!("n = 1 AND {SEARCH}"), ""),
+        url(&ready, &format!("NOT {SEARCH}"), ""),
+    ] {
+        let detail = refused.unwrap_err().detail;
+        assert!(detail.contains("word index") && detail.contains(":query"), "{detail}");
+    }
 }
 
 #[test]
