@@ -54,6 +54,11 @@ fn without_target(
     Ok(merge::all(&edited, patch.as_deref().map(str::as_bytes), &op.id, op.sort.as_deref())?)
 }
 
+/// The reference with the largest of the `parts`, or 0.
+fn largest(parts: &BTreeMap<u32, usize>) -> u32 {
+    parts.iter().max_by_key(|&(_, &part)| part).map_or(0, |(&id, _)| id)
+}
+
 impl<V: View + ?Sized> Apply<'_, V> {
     /// Call it once `op` has deleted its document. Returns the refusal if the unit must be rolled back.
     pub(crate) fn cascade(&mut self, op: &wire::Op) -> Result<Option<wire::OpReply>, StoreError> {
@@ -70,13 +75,19 @@ impl<V: View + ?Sized> Apply<'_, V> {
         {
             return Ok(Some(blocked));
         }
-        refusal_of(self.cascade_from(keys::document_key(op.collection, &op.id, op.sort.as_deref())))
+        let (target, mut parts) =
+            (keys::document_key(op.collection, &op.id, op.sort.as_deref()), BTreeMap::new());
+        let mut refused = refusal_of(self.cascade_from(target, &mut parts))?;
+        // It keeps its status, because it may succeed without the rest of its request.
+        if let Some(reply) = refused.as_mut().filter(|reply| reply.over_budget) {
+            reply.index = largest(&parts);
+        }
+        Ok(refused)
     }
 
-    fn cascade_from(&mut self, target: Bytes) -> Result<(), Stop> {
+    /// `parts` gets each reference's part of the limits.
+    fn cascade_from(&mut self, target: Bytes, parts: &mut BTreeMap<u32, usize>) -> Result<(), Stop> {
         let (indexes, mut deleted) = (Arc::clone(&self.indexes), vec![target]);
-        // Each reference's part of the limits.
-        let mut parts = BTreeMap::<u32, usize>::new();
         // Unsets come last, so that no rule refuses a document that is deleted anyway.
         for action in [OnDelete::Cascade, OnDelete::Unset] {
             let mut next = 0;
@@ -88,6 +99,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                     let room = CASCADE_DOCUMENTS_MAX.saturating_sub(self.referring.cascaded.len());
                     for key in self.live_referrers(reference, &target, room + 1)? {
                         let before = self.referring.cascaded_bytes;
+                        let part = parts.entry(reference.info.id).or_default();
                         if action == OnDelete::Cascade {
                             self.delete_cascaded(key.clone(), false)?;
                             deleted.push(key);
@@ -95,9 +107,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
                             self.unset(reference, key, &target, false)?;
                         }
                         let bytes = self.referring.cascaded_bytes - before;
-                        *parts.entry(reference.info.id).or_default() +=
-                            bytes.max(CASCADE_BYTES_MAX / CASCADE_DOCUMENTS_MAX);
-                        self.refuse_if_too_large(&parts)?;
+                        *part += bytes.max(CASCADE_BYTES_MAX / CASCADE_DOCUMENTS_MAX);
+                        self.refuse_if_too_large(parts)?;
                         self.pay(CHANGE_PRICE + bytes_u64(bytes))?;
                     }
                 }
@@ -106,7 +117,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
-    /// Names the reference with the largest of the `parts`.
     fn refuse_if_too_large(&self, parts: &BTreeMap<u32, usize>) -> Result<(), Stop> {
         if self.referring.cascaded.len() <= CASCADE_DOCUMENTS_MAX
             && self.referring.cascaded_bytes <= CASCADE_BYTES_MAX
@@ -115,8 +125,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         {
             return Ok(());
         }
-        let largest = parts.iter().max_by_key(|&(_, &part)| part).map_or(0, |(&id, _)| id);
-        Err(refusal(largest, ReferenceRefusal::CascadeTooLarge).into())
+        Err(refusal(largest(parts), ReferenceRefusal::CascadeTooLarge).into())
     }
 
     /// Deletes the document, and returns whether it was visible. With `erases`, its change record has no copy of it.

@@ -235,6 +235,17 @@ fn a_cascade_is_bounded_for_its_unit_and_its_entry() {
 }
 
 #[test]
+fn a_cascade_beyond_the_budget_names_its_reference() {
+    let mut shard = enforced(2, OnDelete::Cascade);
+    family(&mut shard, 400);
+    let delete = command(0, vec![unit(vec![remove(1, "t")])]);
+    let reply = shard.apply(wire::Command { work_max: Some(1_000_000), ..delete });
+    let refusal = &reply.units[0].ops[0];
+    assert_eq!((refusal.over_budget, refusal.index), (true, REFERENCE));
+    assert_eq!(audited(&shard).len(), 401);
+}
+
+#[test]
 fn a_build_lists_all_orphans_and_an_even_round_gains_none() {
     let mut shard = checking(2, OnDelete::Cascade);
     family(&mut shard, 1200);
