@@ -271,8 +271,9 @@ impl<'a> Field<'a> {
     }
 
     fn refusal(&self, what: &str) -> String {
+        let sort = self.document.sort.map(|sort| format!("/{sort:?}")).unwrap_or_default();
         format!(
-            "document {:?} has {what} in {:?}; leave it out with a filter",
+            "document {:?}{sort} has {what} in {:?}; leave it out with a filter",
             self.document.id, self.key.path
         )
     }

@@ -157,6 +157,17 @@ fn the_groups_of_one_document_are_bounded() {
 }
 
 #[test]
+fn a_refusal_names_the_item_of_a_partition() {
+    let mut groups = Groups::new(plan(json!({"groupBy": [".tags[]"]})).unwrap().request);
+    let document = json!({"tags": Vec::from_iter(0..20_000)}).to_string();
+    let body = document.as_bytes();
+    let source = Source { id: "acme", sort: Some("7"), flags: DOCUMENT_ADD_ID, body };
+    groups.add(source, &[path::find(body, ".tags[]")]);
+    let refusal = groups.take().refusal.unwrap();
+    assert!(refusal.starts_with(r#"document "acme"/"7" has"#), "{refusal}");
+}
+
+#[test]
 fn values_skip_what_they_cannot_use_and_times_compare_as_instants() {
     let documents = [
         r#"{"n":1, "at":"2026-03-01T09:00:00+02:00"}"#,
