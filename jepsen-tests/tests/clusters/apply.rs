@@ -141,6 +141,10 @@ references.org = { field = "id", to = "orgs", onDelete = "cascade" }
     printed(http, "apply - --prefix d- --prune", "[collections.notes]").await?;
     check_eq!(printed(http, "reference list d-notes", "").await?, "");
 
+    http.put("/v1/d-notes/1/a", &json!({"links": [{"note": "a"}]})).expect(200).await?;
+    let nested = "reference create d-notes links --field links.note --to d-notes";
+    borough(http, nested, "", 0).await?.says("ignores the keys in an array of objects")?;
+
     let create = "reference create d-notes org --field id --to d-orgs --on-delete cascade --wait";
     let created: Value = serde_json::from_str(&printed(http, create, "").await?)?;
     check_eq!(created["state"], "enforced");

@@ -87,6 +87,13 @@ async fn put(call: &Call<'_>, body: &mut Body, named: Named<'_>) -> Result<Respo
     if warnings.is_empty() {
         warnings.extend(wanted.doubt());
     }
+    // That advice is shared with queries and indexes, which take more kinds of paths.
+    if let Some(warning) = warnings.first_mut() {
+        warning.push_str(
+            ". A reference takes no path with brackets, and ignores the keys in an array of objects; \
+             store those in an array of their own",
+        );
+    }
     if source.require_preconditions && matches!(written.on_delete, Some(OnDelete::Cascade | OnDelete::Unset))
     {
         warnings.push(format!(
