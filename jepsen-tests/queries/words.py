@@ -30,6 +30,8 @@ def category(character: str) -> str:
 
 @cache
 def folded(character: str) -> str:
+    if character in "\u00ad\u200d\u2060":
+        return ""
     if category(character) in "LMN" and is_in(character, DECOMPOSED):
         character = unicodedata.normalize("NFKD", character)
     return "".join(part.casefold().translate(PLAIN) if category(part) in "LN" else part for part in character)

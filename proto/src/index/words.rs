@@ -2,7 +2,8 @@
 //!
 //! Apply uses it, so it is part of data format 6 and must never change (I5). It therefore uses only its own tables of
 //! Unicode 14.0. Letters, marks and digits are the general categories L, M and N. Any other character ends a word,
-//! and so does an unassigned code point or an unpaired surrogate.
+//! and so does an unassigned code point or an unpaired surrogate. Only the soft hyphen and the joiners U+200D and U+2060
+//! are skipped, because a reader does not see them.
 //!
 //! 1. A letter, mark or digit in U+0080-03FF, U+1E00-218F or U+FF00-FFEF is replaced by its NFKD. The later steps take
 //!    the resulting characters one at a time.
@@ -69,6 +70,9 @@ struct Splitter<'a> {
 impl Splitter<'_> {
     /// Takes a character that has been through steps 1 and 2.
     fn push(&mut self, character: char) {
+        if matches!(character, '\u{ad}' | '\u{200d}' | '\u{2060}') {
+            return;
+        }
         if !is_in(&IN_WORDS, character) {
             return self.end_word();
         }
