@@ -89,7 +89,7 @@ test("gets, batches and queries expand references, with the types of the chosen 
 
 test("types follow the references, and a collection that has them still fits older signatures", async () => {
   await fill("typed");
-  const older: [Collection<Comment>, Partition<Comment>] = [comments, comments.partition("a")];
+  const older: [Collection<Comment>, Partition<Comment>] = [comments, comments.partition("typed")];
   const plain = await comments.get(["typed", "a"]);
   sameType<typeof plain, (Doc<Comment> & { refresh?: true }) | null>(true);
   const first = await comments.partition("typed").query().first();

@@ -97,7 +97,7 @@ fn a_url_takes_a_search_that_its_index_serves_whole() {
         url(&ready, &format!("n = 1 AND {SEARCH}"), ""),
         url(&ready, &format!("NOT {SEARCH}"), ""),
     ] {
-        let detail = refused.unwrap_err().detail;
+        let detail = refused.unwrap_err().detail.clone();
         assert!(detail.contains("word index") && detail.contains(":query"), "{detail}");
     }
 }
