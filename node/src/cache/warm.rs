@@ -1,9 +1,16 @@
-//! The documents that were written or loaded in the background, and that nobody has read since.
+//! The low-priority tier of the cache: documents that were written or loaded in the background, and not read since.
 //!
-//! They have only the room that the other entries leave, so they go first and never evict one of those. `quick_cache`
+//! Keeping such **warm** documents saves their first read a visit to the engine, also on a follower that serves reads or
+//! takes over after a crash. But they must never evict a document that has been read. `quick_cache`, the **main tier**,
 //! cannot rank entries like that: what enters it while it has room outlasts what is read later.
 //!
-//! Followers keep these documents too, because they serve reads and take over after a crash.
+//! So the two tiers share one limit, and this file counts the bytes of both:
+//!
+//! - A warm document is kept only if there is free room ([`Warm::put`]).
+//! - The main tier always gets its room, for which arbitrary warm documents are evicted ([`Warm::reserve`]).
+//! - The first read moves a document to the main tier ([`Warm::take`]).
+//!
+//! The tier is a hash table with lock striping: the hash of a key selects a **stripe**, which has its own lock.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -16,24 +23,25 @@ use parking_lot::{Mutex, MutexGuard};
 use super::{Lookup, weight};
 use crate::store::snapshot::Instance;
 
-/// Each part has its own lock, and is small enough to be resized or swept without delaying readers.
-const PART_BYTES: u64 = 512 << 10;
-/// Parts are allocated at the start, so a huge `cache-bytes` must not create millions of them.
-const PARTS_MAX: u64 = 1 << 14;
-/// The inverse share of the cache that stays free, so that writes and misses do not take turns to fill its last bytes.
-const SPARE_PARTS: u64 = 64;
-/// The inverse share of the cache that one document may take.
-const DOCUMENT_PARTS: u64 = 32;
-/// The inverse share of a full cache that must become free before it is warmed again.
-const REGAINED_PARTS: u64 = 8;
+/// A stripe is small enough to be resized or swept without delaying readers.
+const STRIPE_BYTES: u64 = 512 << 10;
+/// Stripes are allocated at the start, so a huge `cache-bytes` must not create millions of them.
+const STRIPES_MAX: u64 = 1 << 14;
+/// Warm documents leave 1/64 of the cache free, so that writes and misses do not take turns to fill its last bytes.
+const HEADROOM_DIVISOR: u64 = 64;
+/// One warm document may take 1/32 of the cache.
+const DOCUMENT_DIVISOR: u64 = 32;
+/// A full cache is warmed again once 1/8 of it is free.
+const REGAINED_DIVISOR: u64 = 8;
 
 /// Whether more documents can be warmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Room {
+    /// No document has been left out or evicted for lack of room.
     Left,
     /// Documents were left out or evicted, and there is still no room for them.
     Full,
-    /// Now there is. This is reported once.
+    /// There is room for them again. This is reported once.
     Regained,
 }
 
@@ -45,7 +53,7 @@ struct Entry {
 }
 
 impl Entry {
-    fn is(&self, key: &Lookup<'_>) -> bool {
+    fn has_key(&self, key: &Lookup<'_>) -> bool {
         self.space == key.space && *self.document == *key.document
     }
 
@@ -56,141 +64,171 @@ impl Entry {
 
 /// Not random, so that a simulation evicts the same entries when it is replayed.
 type FixedHasher = BuildHasherDefault<DefaultHasher>;
-/// By the hash of the key. Entries are boxed so that empty slots take little memory.
-type Part = HashMap<u64, Box<Entry>, FixedHasher>;
-
-/// Frees empty slots, because the cache counts only a fixed overhead for each entry. The spare quarter keeps a table
-/// from shrinking right after it has grown.
-fn shrink(part: &mut Part) {
-    part.shrink_to(part.len() + part.len() / 4);
-}
-
-pub(super) struct Warm {
-    parts: Vec<Mutex<Part>>,
-    entries: AtomicU64,
-    bytes: AtomicU64,
-    bytes_max: u64,
-    /// Of the whole cache. Other entries count from just before they are inserted.
-    used_bytes: AtomicU64,
-    evictions: AtomicU64,
-    has_overflowed: AtomicBool,
-}
+/// Entries by the hash of their keys, so keys that collide replace each other. They are boxed to keep empty slots small.
+type Stripe = HashMap<u64, Box<Entry>, FixedHasher>;
 
 fn hash(key: &Lookup<'_>) -> u64 {
     FixedHasher::new().hash_one(key)
 }
 
+/// Frees empty slots, because the cache counts only a fixed overhead for each entry. The spare quarter keeps a table
+/// from shrinking right after it has grown.
+fn shrink(stripe: &mut Stripe) {
+    stripe.shrink_to(stripe.len() + stripe.len() / 4);
+}
+
+fn subtract(counter: &AtomicU64, amount: u64) {
+    let before = counter.fetch_sub(amount, Relaxed);
+    debug_assert!(before >= amount, "the cache releases {amount}, but has counted only {before}");
+}
+
+pub(super) struct Warm {
+    stripes: Vec<Mutex<Stripe>>,
+    /// The number of warm documents.
+    entries: AtomicU64,
+    /// The weight of the warm documents.
+    bytes: AtomicU64,
+    /// The limit for both tiers together.
+    bytes_max: u64,
+    /// The weight of both tiers together. An entry counts from just before it is inserted.
+    used_bytes: AtomicU64,
+    /// Selects the stripe for the next eviction, round robin.
+    eviction_cursor: AtomicU64,
+    /// A document has been left out or evicted since [`Room::Regained`] was last reported.
+    has_overflowed: AtomicBool,
+}
+
 impl Warm {
     pub(super) fn new(bytes_max: u64) -> Self {
+        let stripes = (bytes_max / STRIPE_BYTES).clamp(1, STRIPES_MAX);
         Self {
-            parts: (0..(bytes_max / PART_BYTES).clamp(1, PARTS_MAX)).map(|_| Mutex::default()).collect(),
+            stripes: (0..stripes).map(|_| Mutex::default()).collect(),
             entries: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
             bytes_max,
             used_bytes: AtomicU64::new(0),
-            evictions: AtomicU64::new(0),
+            eviction_cursor: AtomicU64::new(0),
             has_overflowed: AtomicBool::new(false),
         }
     }
 
-    fn part(&self, hash: u64) -> MutexGuard<'_, Part> {
-        let part =
-            usize::try_from(hash % self.parts.len() as u64).ok().and_then(|index| self.parts.get(index));
-        part.unwrap_or_else(|| unreachable!("no part has the hash {hash}")).lock()
+    fn lock_stripe(&self, hash: u64) -> MutexGuard<'_, Stripe> {
+        let index = usize::try_from(hash % self.stripes.len() as u64).ok();
+        let stripe = index.and_then(|index| self.stripes.get(index));
+        stripe.unwrap_or_else(|| unreachable!("no stripe has the hash {hash}")).lock()
     }
 
-    /// The locked part that may have `key`, and its hash.
-    fn find(&self, key: &Lookup<'_>) -> Option<(MutexGuard<'_, Part>, u64)> {
-        (self.entries() > 0).then(|| hash(key)).map(|hash| (self.part(hash), hash))
-    }
-
+    /// The record of `key`, which stays in this tier.
     pub(super) fn get(&self, key: &Lookup<'_>) -> Option<Bytes> {
-        let (part, hash) = self.find(key)?;
-        part.get(&hash).filter(|entry| entry.is(key)).map(|entry| entry.record.clone())
+        if self.entries() == 0 {
+            return None;
+        }
+        let hash = hash(key);
+        let stripe = self.lock_stripe(hash);
+        let entry = stripe.get(&hash)?;
+        entry.has_key(key).then(|| entry.record.clone())
     }
 
+    /// Removes the record of `key`, and returns it.
     pub(super) fn take(&self, key: &Lookup<'_>) -> Option<Bytes> {
-        let (mut part, hash) = self.find(key)?;
-        part.get(&hash).filter(|entry| entry.is(key))?;
-        self.remove(&mut part, hash)
+        if self.entries() == 0 {
+            return None;
+        }
+        let hash = hash(key);
+        let mut stripe = self.lock_stripe(hash);
+        if !stripe.get(&hash)?.has_key(key) {
+            return None;
+        }
+        self.remove(&mut stripe, hash)
     }
 
-    fn remove(&self, part: &mut Part, hash: u64) -> Option<Bytes> {
-        let entry = part.remove(&hash)?;
-        shrink(part);
+    fn remove(&self, stripe: &mut Stripe, hash: u64) -> Option<Bytes> {
+        let entry = stripe.remove(&hash)?;
+        shrink(stripe);
         self.note_removed(&entry);
         Some(entry.record)
     }
 
     fn note_removed(&self, entry: &Entry) {
-        self.bytes.fetch_sub(entry.weight(), Relaxed);
-        self.entries.fetch_sub(1, Relaxed);
+        subtract(&self.bytes, entry.weight());
+        subtract(&self.entries, 1);
         self.release(entry.weight());
     }
 
     /// Keeps `record` if there is room. Either way, the earlier record of `key` is gone.
     pub(super) fn put(&self, key: &Lookup<'_>, record: Bytes) {
-        let (bytes, bytes_max) = (weight(key.document, Some(&record)), self.bytes_max);
-        let add = |used: u64| Some(used + bytes).filter(|&used| used <= bytes_max - bytes_max / SPARE_PARTS);
-        let is_small = bytes <= bytes_max / DOCUMENT_PARTS;
-        let reserve = || is_small && self.used_bytes.fetch_update(Relaxed, Relaxed, add).is_ok();
-        // In a full cache, the earlier record may make room.
-        let has_room = reserve() || (self.take(key).is_some() && reserve());
-        if !has_room {
-            self.has_overflowed.fetch_or(is_small, Relaxed);
+        let bytes = weight(key.document, Some(&record));
+        if bytes > self.bytes_max / DOCUMENT_DIVISOR {
+            self.take(key);
             return;
         }
-        let (hash, entry) = (hash(key), Entry { space: key.space, document: key.document.into(), record });
-        let mut part = self.part(hash);
+        if !self.try_reserve(bytes) {
+            // In a full cache, the earlier record may make room.
+            let has_freed_room = self.take(key).is_some();
+            if !(has_freed_room && self.try_reserve(bytes)) {
+                self.has_overflowed.store(true, Relaxed);
+                return;
+            }
+        }
+        let hash = hash(key);
+        let entry = Entry { space: key.space, document: key.document.into(), record };
+        let mut stripe = self.lock_stripe(hash);
         self.bytes.fetch_add(bytes, Relaxed);
         self.entries.fetch_add(1, Relaxed);
-        if let Some(earlier) = part.insert(hash, Box::new(entry)) {
+        if let Some(earlier) = stripe.insert(hash, Box::new(entry)) {
             self.note_removed(&earlier);
         }
     }
 
-    /// Makes room for another entry of the cache, as far as these can.
+    /// Counts `bytes` for a warm document if they fit into the free room, and returns whether they do.
+    fn try_reserve(&self, bytes: u64) -> bool {
+        let used_max = self.bytes_max - self.bytes_max / HEADROOM_DIVISOR;
+        let add = |used: u64| Some(used + bytes).filter(|&sum| sum <= used_max);
+        self.used_bytes.fetch_update(Relaxed, Relaxed, add).is_ok()
+    }
+
+    /// Counts `bytes` for an entry of the main tier, and evicts warm documents until it fits or none is left.
     pub(super) fn reserve(&self, bytes: u64) {
         self.used_bytes.fetch_add(bytes, Relaxed);
         while self.used_bytes.load(Relaxed) > self.bytes_max && self.entries() > 0 {
             self.has_overflowed.store(true, Relaxed);
-            let mut part = self.part(self.evictions.fetch_add(1, Relaxed));
-            if let Some(&hash) = part.keys().next() {
-                self.remove(&mut part, hash);
+            let mut stripe = self.lock_stripe(self.eviction_cursor.fetch_add(1, Relaxed));
+            if let Some(&hash) = stripe.keys().next() {
+                self.remove(&mut stripe, hash);
             }
         }
     }
 
-    /// An entry has left the cache, or was not inserted after all.
+    /// Stops counting an entry that has left either tier, or was not inserted after all.
     pub(super) fn release(&self, bytes: u64) {
-        self.used_bytes.fetch_sub(bytes, Relaxed);
+        subtract(&self.used_bytes, bytes);
     }
 
     pub(super) fn room(&self) -> Room {
         if !self.has_overflowed.load(Relaxed) {
             return Room::Left;
         }
-        if self.used_bytes.load(Relaxed) > self.bytes_max - self.bytes_max / REGAINED_PARTS {
+        if self.used_bytes.load(Relaxed) > self.bytes_max - self.bytes_max / REGAINED_DIVISOR {
             return Room::Full;
         }
         self.has_overflowed.store(false, Relaxed);
         Room::Regained
     }
 
-    /// Removes the entries of other `spaces`, from the part `first` on, until it has seen `count` entries. Returns where
-    /// to go on.
-    pub(super) fn retain(&self, spaces: &[Instance], first: usize, count: usize) -> Option<usize> {
+    /// One step of a sweep that keeps only the entries of `spaces`. It visits whole stripes from `first_stripe` on, until
+    /// it has seen `count` entries. Returns the first stripe of the next step, or `None` at the end.
+    pub(super) fn retain(&self, spaces: &[Instance], first_stripe: usize, count: usize) -> Option<usize> {
         let mut seen = 0;
-        for (index, part) in self.parts.iter().enumerate().skip(first) {
+        for (index, stripe) in self.stripes.iter().enumerate().skip(first_stripe) {
             if seen >= count {
                 return Some(index);
             }
-            let mut part = part.lock();
-            seen += part.len();
-            for (_, entry) in part.extract_if(|_, entry| !spaces.contains(&entry.space)) {
+            let mut stripe = stripe.lock();
+            seen += stripe.len();
+            for (_, entry) in stripe.extract_if(|_, entry| !spaces.contains(&entry.space)) {
                 self.note_removed(&entry);
             }
-            shrink(&mut part);
+            shrink(&mut stripe);
         }
         None
     }
@@ -219,10 +257,10 @@ mod tests {
 
     #[test]
     fn slots_are_freed_however_entries_leave() {
-        const BYTES: u64 = 8 * PART_BYTES;
+        const BYTES: u64 = 8 * STRIPE_BYTES;
         let (warm, kept, swept) = (Warm::new(BYTES), Instance::next(), Instance::next());
         let check = |entries: u64| {
-            let slots: usize = warm.parts.iter().map(|part| part.lock().capacity()).sum();
+            let slots: usize = warm.stripes.iter().map(|stripe| stripe.lock().capacity()).sum();
             assert_eq!((warm.entries(), warm.bytes()), (entries, entries * weight(&[0; 4], None)));
             assert!(slots as u64 <= 3 * entries, "{slots} slots for {entries} entries");
         };
