@@ -1,5 +1,8 @@
-//! Estimates the **cost** of applying a caller's entry, before it is logged. A unit is roughly a nanosecond if the JSON
-//! is dense. Only the leader uses it, so the prices may change between releases.
+//! Estimates the **cost** of applying a caller's entry, before it is logged.
+//!
+//! A shard applies one entry at a time, so one caller's slow entries delay everyone. `unapplied.rs` limits that by their
+//! cost. A unit is roughly a nanosecond if the JSON is dense. Only the leader uses it, so the prices may change between
+//! releases.
 //!
 //! A small entry can name large documents, so their sizes are looked up, in the cache or else in the engine. That would
 //! slow an import down. Operations that cost little more than one reading of the document are therefore sampled.
@@ -45,6 +48,7 @@ const PUT_BYTES_MIN: usize = 512;
 /// What a replica keeps between estimates.
 #[derive(Default)]
 pub(super) struct Estimator {
+    /// Numbers the items of all entries, for sampling.
     items: AtomicU64,
     growth: Mutex<Growth>,
 }
@@ -60,23 +64,23 @@ struct Growth {
 }
 
 impl Growth {
-    fn add(&mut self, key: &Bytes, used: &Use) {
-        if used.put > 0 {
-            *self.puts.entry((key.clone(), used.put)).or_default() += 1;
+    fn add(&mut self, key: &Bytes, used: &DocumentUse) {
+        if used.put_bytes > 0 {
+            *self.puts.entry((key.clone(), used.put_bytes)).or_default() += 1;
         }
-        if used.added > 0 {
-            *self.added.entry(key.clone()).or_default() += used.added;
+        if used.added_bytes > 0 {
+            *self.added.entry(key.clone()).or_default() += used.added_bytes;
         }
     }
 
-    fn remove(&mut self, key: Bytes, used: &Use) {
+    fn remove(&mut self, key: Bytes, used: &DocumentUse) {
         fn lower<K: Ord>(sums: &mut BTreeMap<K, usize>, key: K, by: usize) {
             if let Some(sum) = sums.remove(&key).filter(|&sum| sum > by) {
                 sums.insert(key, sum - by);
             }
         }
-        lower(&mut self.puts, (key.clone(), used.put), 1);
-        lower(&mut self.added, key, used.added);
+        lower(&mut self.puts, (key.clone(), used.put_bytes), 1);
+        lower(&mut self.added, key, used.added_bytes);
     }
 
     /// Only the largest put counts. Their sum would throttle a document that many callers overwrite.
@@ -88,19 +92,28 @@ impl Growth {
 
 /// What an entry does with one document.
 #[derive(Default)]
-struct Use {
-    /// The bytes of its largest put, and of all its edits.
-    put: usize,
-    added: usize,
+struct DocumentUse {
+    /// The size of its largest put.
+    put_bytes: usize,
+    /// The size of all its edits together.
+    added_bytes: usize,
     /// The cost of each byte of the document.
     byte_price: usize,
+}
+
+/// What an entry shows by itself, before any document is looked up.
+struct Survey {
+    /// Without the stored documents.
+    cost: usize,
+    /// Those that add to the cost, or grow.
+    documents: BTreeMap<Bytes, DocumentUse>,
 }
 
 /// An entry's cost. Keep it until the entry is applied, because later estimates count what it adds to its documents.
 pub(crate) struct Estimate {
     pub cost: usize,
     estimator: Arc<Estimator>,
-    documents: BTreeMap<Bytes, Use>,
+    documents: BTreeMap<Bytes, DocumentUse>,
 }
 
 impl Drop for Estimate {
@@ -129,8 +142,13 @@ fn items(command: &wire::Command) -> usize {
     events + command.units.iter().map(|unit| unit.ops.len() + claims(unit)).sum::<usize>()
 }
 
+/// How often the document of the item with this `number` counts: [`SAMPLED`] times, or not at all.
+fn sample_weight(number: u64) -> usize {
+    let is_sample = number.wrapping_mul(SPREAD) < u64::MAX / SAMPLED;
+    if is_sample { SAMPLED as usize } else { 0 }
+}
+
 impl Estimator {
-    /// The cost without the documents, and the documents that add to it or grow.
     fn survey(
         &self,
         map: &ClusterMap,
@@ -138,8 +156,9 @@ impl Estimator {
         command: &wire::Command,
         items: usize,
         sent_byte: usize,
-    ) -> (usize, BTreeMap<Bytes, Use>) {
-        let (mut cost, mut documents) = (items * ITEM, BTreeMap::<Bytes, Use>::new());
+    ) -> Survey {
+        let mut cost = items * ITEM;
+        let mut documents = BTreeMap::<Bytes, DocumentUse>::new();
         if !indexes.cascades_of(command).is_empty() {
             cost += CASCADE;
         }
@@ -149,30 +168,25 @@ impl Estimator {
                 map.collection_by_id(CollectionId(op.collection)).and_then(|info| info.rules.as_ref());
             let effort = OpEffort::of(op, indexes, rules);
             cost = cost.saturating_add(effort.sent * sent_byte + effort.fixed.saturating_mul(EFFORT));
-            let tests = op.options.as_ref().is_some_and(|options| options.condition.is_some());
-            let edits = matches!(op.action, Some(Action::Merge(_) | Action::Add(_) | Action::Update(_)));
-            let weight = if tests || edits {
-                1
-            } else if number.wrapping_mul(SPREAD) < u64::MAX / SAMPLED {
-                SAMPLED as usize
-            } else {
-                0
-            };
-            if weight > 0 || effort.sent >= PUT_BYTES_MIN {
-                let used =
-                    documents.entry(document_key(op.collection, &op.id, op.sort.as_deref())).or_default();
-                if let Some(Action::Add(add)) = &op.action {
-                    used.added += add.encoded_len();
-                } else if edits {
-                    used.added += effort.sent;
-                } else {
-                    used.put = used.put.max(effort.sent);
-                }
-                used.byte_price +=
-                    weight * (1 + effort.stored_passes * EFFORT + usize::from(tests) * TESTED_BYTE);
+            let has_condition = op.options.as_ref().is_some_and(|options| options.condition.is_some());
+            let is_edit = matches!(op.action, Some(Action::Merge(_) | Action::Add(_) | Action::Update(_)));
+            let weight = if has_condition || is_edit { 1 } else { sample_weight(number) };
+            if weight == 0 && effort.sent < PUT_BYTES_MIN {
+                continue;
             }
+            let key = document_key(op.collection, &op.id, op.sort.as_deref());
+            let used = documents.entry(key).or_default();
+            if let Some(Action::Add(add)) = &op.action {
+                used.added_bytes += add.encoded_len();
+            } else if is_edit {
+                used.added_bytes += effort.sent;
+            } else {
+                used.put_bytes = used.put_bytes.max(effort.sent);
+            }
+            let condition_price = if has_condition { TESTED_BYTE } else { 0 };
+            used.byte_price += weight * (1 + effort.stored_passes * EFFORT + condition_price);
         }
-        (cost, documents)
+        Survey { cost, documents }
     }
 }
 
@@ -184,11 +198,12 @@ impl Shard {
         limits: &LimitsConfig,
         command: &wire::Command,
     ) -> Option<Estimate> {
-        let (estimator, items) = (&self.machine.estimator, items(command));
+        let estimator = &self.machine.estimator;
+        let items = items(command);
         if items == 0 {
             return None;
         }
-        let (cost, documents) =
+        let Survey { cost, documents } =
             estimator.survey(map, &self.machine.indexes.load(), command, items, sent_byte_price(limits));
         for (key, used) in &documents {
             estimator.growth.lock().add(key, used);
@@ -210,12 +225,15 @@ impl Shard {
         if shown_ops(command).next().is_none() {
             return 0;
         }
-        let (own, sent, mut bytes) = (self.group.group.shard(), command.encoded_len(), 0);
+        let own_shard = self.group.group.shard();
+        let sent = command.encoded_len();
+        let mut bytes: usize = 0;
         let is_locked_read = shown_ops(command).any(wire::Op::returns_document);
         let bytes_max = if is_locked_read { LOCKED_READ_BYTES_MAX } else { RETURNED_BYTES_MAX };
         for op in shown_ops(command) {
+            // The size of a document in another shard is not known here.
             let mut document = DOCUMENT_BYTES_MAX;
-            if bytes < bytes_max && map.shard_of_id(&op.id).map(|info| ShardId(info.id)) == own {
+            if bytes < bytes_max && map.shard_of_id(&op.id).map(|info| ShardId(info.id)) == own_shard {
                 let key = document_key(op.collection, &op.id, op.sort.as_deref());
                 let growth =
                     self.machine.estimator.growth.lock().of(&key) + if op.stores() { sent } else { 0 };
