@@ -59,6 +59,13 @@ struct Stream {
     cursor: Bytes,
 }
 
+/// The sources, once their journals have started.
+struct Begun<'a> {
+    journal: Journal<'a>,
+    /// An earlier driver has sealed a source already.
+    is_sealed: bool,
+}
+
 pub(super) struct Driver<'a> {
     pub node: &'a Arc<Node>,
     pub reshard: &'a wire::Reshard,
@@ -100,8 +107,8 @@ impl Driver<'_> {
         Ok(wire::CreateTarget { indexes })
     }
 
-    /// Starts the sources' journals, unless they have started. Also returns whether a source is sealed.
-    async fn begin(&self, map: &wire::ClusterMap) -> Result<(Journal<'_>, bool)> {
+    /// Starts the sources' journals, unless they have started.
+    async fn begin(&self, map: &wire::ClusterMap) -> Result<Begun<'_>> {
         let sources = &self.reshard.sources;
         // A new meta leader has no reports yet. It does not wait for dead nodes, because the sources may be sealed.
         if let Some(term) = self.node.meta().map(|meta| meta.view().term) {
@@ -109,7 +116,8 @@ impl Driver<'_> {
         }
         let journal = Journal::new(map, &self.node.observed.lock(), sources, &self.node.config.limits);
         let begun = self.propose_to(sources, Task::Begin(journal.bytes_max)).await?;
-        Ok((journal, begun.iter().any(|reply| reply.sealed.is_some())))
+        let is_sealed = begun.iter().any(|reply| reply.sealed.is_some());
+        Ok(Begun { journal, is_sealed })
     }
 
     /// Makes the targets complete. Returns when the sealing of the sources began.
@@ -118,7 +126,7 @@ impl Driver<'_> {
         // A seeded target ignores the entry, which then only waits for its first leader.
         let create = if self.reshard.local { wire::CreateTarget::default() } else { self.ready_indexes()? };
         self.propose_to(targets, Task::Create(create)).await?;
-        let (journal, is_sealed) = self.begin(map.wire()).await?;
+        let Begun { journal, is_sealed } = self.begin(map.wire()).await?;
         let pairs = sources.iter().flat_map(|source| targets.iter().map(move |target| (source.id, target)));
         let mut streams: Vec<_> = pairs
             .map(|(source, to)| Stream {
@@ -170,15 +178,18 @@ impl Driver<'_> {
     /// The next page of stored records is read while the target installs this one. If its records change meanwhile, the
     /// journal names them at a later position than the page's cursor.
     async fn follow(&self, stream: &mut Stream, journal: &Journal<'_>) -> Result<bool> {
-        let (mut size, mut step) = (StepSize::new(PAGE_BYTES_MIN..=PAGE_BYTES_MAX), Duration::ZERO);
-        let (mut ahead, mut short) = (None, true);
+        let mut size = StepSize::new(PAGE_BYTES_MIN..=PAGE_BYTES_MAX);
+        let mut step = Duration::ZERO;
+        let mut ahead = None;
+        let mut is_first_page = true;
         loop {
             while self.is_paused() {
                 ahead = None;
                 self.check_disks()?;
                 sleep(PAUSED_POLL).await;
             }
-            let (started, wanted) = (Instant::now(), size.within(step).min(self.node.groups.pacer().piece()));
+            let started = Instant::now();
+            let wanted = size.within(step).min(self.node.groups.pacer().piece());
             let mut read = match ahead.take() {
                 Some(read) => read,
                 None => self.read_page(stream, stream.cursor.clone(), wanted).await?,
@@ -191,11 +202,11 @@ impl Driver<'_> {
             stream.cursor = cursor;
             if stream.cursor == next {
                 if read.caught_up {
-                    return Ok(short);
+                    return Ok(is_first_page);
                 }
                 ahead = following;
             }
-            short = false;
+            is_first_page = false;
             if !is_in_journal(&stream.cursor) {
                 size.record(bytes, started.elapsed());
                 step = self.pace(started, bytes, &read, journal).await.step();

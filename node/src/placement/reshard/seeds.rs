@@ -1,4 +1,8 @@
-//! Whether a split is local, how many targets it gets, and what the nodes' reports say about its seeds.
+//! The meta leader's decisions in a local split. They depend only on the map and the nodes' reports.
+//!
+//! In a local split, each node divides its own replica of the source, so no documents cross the network. It reads the
+//! replica as of one log entry, the **checkpoint**. That **pass** writes a **seed**, the first contents, for each target.
+//! Replicas of a target must be identical (I5), so the nodes report hashes of their seeds, and [`judge`] compares them.
 
 use borough_proto::format::Feature;
 use borough_proto::limits::SHARDS_MAX;
@@ -27,7 +31,9 @@ pub(crate) fn targets_needed(
     settings: &PlacementConfig,
     shard: &wire::ShardInfo,
 ) -> u32 {
-    let (rules, shards, span) = (rules(map, settings), map.shards.len(), shard.last - shard.first);
+    let rules = rules(map, settings);
+    let shards = map.shards.len();
+    let span = shard.last - shard.first;
     let lacks_shards = shards < rules.shards_needed() || rules.is_too_wide(shard.first, shard.last);
     let width_max = u128::from(u64::MAX / rules.shards_needed() as u64) + 1;
     let for_nodes = if lacks_shards { u128::from(span) / width_max + 1 } else { 0 };
@@ -41,15 +47,20 @@ pub(crate) fn targets_needed(
 /// What the passes of a local split have come to.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Verdict {
+    /// A node has not finished its pass yet.
     Wait,
-    /// Too few nodes have one to compare them, so the source must take a checkpoint.
+    /// There are too few passes to compare, so the source must take a checkpoint.
     TooFew,
     /// All nodes that have finished have these seeds, and no other is worth waiting for.
     Agreed(wire::Seeds),
-    Differ {
-        one: NodeId,
-        other: NodeId,
-    },
+    /// These two nodes have written different seeds from the same checkpoint.
+    Differ { one: NodeId, other: NodeId },
+}
+
+/// A node's complete pass.
+struct Finished<'a> {
+    node: NodeId,
+    seeds: &'a wire::Seeds,
 }
 
 /// The seeds that the source's replica `report` has written for `reshard`, or is writing.
@@ -80,27 +91,31 @@ pub(crate) fn judge(
     let reports: Vec<_> = up.filter_map(|node| Some((node, report_of(observed, source, node)?))).collect();
     let known = reports.iter().filter_map(|&(_, report)| seeds_of(reshard, report));
     let latest = known.map(|seeds| seeds.checkpoint).fold(checkpoint, u64::max);
-    let (mut finished, mut equal, mut waits) = (None::<(NodeId, &wire::Seeds)>, 0, false);
+    let mut first_finished: Option<Finished<'_>> = None;
+    let mut equal_passes: usize = 0;
+    let mut must_wait = false;
     for (node, report) in reports {
         match seeds_of(reshard, report).filter(|seeds| seeds.checkpoint == latest) {
             Some(seeds) if !seeds.hashes.is_empty() => {
-                let (one, first) = *finished.get_or_insert((node, seeds));
-                if first != seeds {
-                    return Verdict::Differ { one, other: node };
+                let first = first_finished.get_or_insert(Finished { node, seeds });
+                if first.seeds != seeds {
+                    return Verdict::Differ { one: first.node, other: node };
                 }
-                equal += 1;
+                equal_passes += 1;
             }
-            // It makes no progress.
+            // A pass makes no progress on a full disk.
             _ if observed.is_full(node) => {}
-            Some(_) => waits = true,
-            None => waits |= awaits_laggards && report.applied_index < latest,
+            // The pass is running.
+            Some(_) => must_wait = true,
+            None => must_wait |= awaits_laggards && report.applied_index < latest,
         }
     }
-    match finished {
-        _ if waits => Verdict::Wait,
-        Some((_, seeds)) if equal >= EQUAL_PASSES_MIN.min(target.replicas.len()) => {
-            Verdict::Agreed(seeds.clone())
-        }
+    if must_wait {
+        return Verdict::Wait;
+    }
+    let passes_needed = EQUAL_PASSES_MIN.min(target.replicas.len());
+    match first_finished {
+        Some(first) if equal_passes >= passes_needed => Verdict::Agreed(first.seeds.clone()),
         Some(_) | None => Verdict::TooFew,
     }
 }
@@ -136,10 +151,10 @@ pub(crate) struct Arrived {
 /// `None` unless a replica of a target is still empty, and could receive a snapshot.
 pub(crate) fn arrived(reshard: &wire::Reshard, observed: &Observed) -> Option<Arrived> {
     let reports = || reshard.targets.iter().flat_map(|target| observed.replicas(ShardId(target.id)));
-    reports()
-        .any(|(node, report)| report.applied_index == 0 && observed.is_up(node) && !observed.is_full(node))
-        .then(|| Arrived {
-            replicas: reports().filter(|(_, report)| report.applied_index > 0).count(),
-            bytes: reports().map(|(_, report)| report.bytes).fold(0, u64::saturating_add),
-        })
+    let awaits_snapshot = reports()
+        .any(|(node, report)| report.applied_index == 0 && observed.is_up(node) && !observed.is_full(node));
+    awaits_snapshot.then(|| Arrived {
+        replicas: reports().filter(|(_, report)| report.applied_index > 0).count(),
+        bytes: reports().map(|(_, report)| report.bytes).fold(0, u64::saturating_add),
+    })
 }

@@ -24,12 +24,15 @@ impl Driver<'_> {
     pub(super) async fn compare_passes(&self) -> Result<wire::Seeds> {
         let map = self.node.map.get();
         self.begin(map.wire()).await?;
-        let (mut checkpoint, mut since, mut checkpoints) = (0, Instant::now(), 0);
+        // The log index of the last checkpoint that this driver has asked for.
+        let mut checkpoint = 0;
+        let mut checkpoint_at = Instant::now();
+        let mut checkpoints_taken = 0;
         loop {
             self.check_disks()?;
             if !self.is_paused() {
                 self.check_redundancy()?;
-                let awaits_laggards = since.elapsed() < LAG_MAX;
+                let awaits_laggards = checkpoint_at.elapsed() < LAG_MAX;
                 let verdict =
                     seeds::judge(self.reshard, &self.node.observed.lock(), checkpoint, awaits_laggards);
                 match verdict {
@@ -44,7 +47,7 @@ impl Driver<'_> {
                             "nodes {one} and {other} have written different data for the new shards, so their replicas may differ; run `borough cluster check`"
                         ));
                     }
-                    Verdict::TooFew if checkpoints == CHECKPOINTS_MAX => {
+                    Verdict::TooFew if checkpoints_taken == CHECKPOINTS_MAX => {
                         return Err("too few nodes could write the new shards; their logs say why".to_owned());
                     }
                     Verdict::TooFew => {
@@ -52,7 +55,8 @@ impl Driver<'_> {
                         let task = Task::Checkpoint(self.ready_indexes()?);
                         let replies = self.propose_to(&self.reshard.sources, task).await?;
                         checkpoint = replies.first().map_or(0, |reply| reply.index);
-                        (since, checkpoints) = (Instant::now(), checkpoints + 1);
+                        checkpoint_at = Instant::now();
+                        checkpoints_taken += 1;
                     }
                 }
             }
@@ -63,11 +67,13 @@ impl Driver<'_> {
     /// Waits for the replicas that have no seed and are being sent a snapshot. A target that served without them could
     /// not lose another node.
     pub(super) async fn await_snapshots(&self) -> Result<()> {
-        let (mut most, mut since) = (Arrived::default(), Instant::now());
-        while self.reshard.local && since.elapsed() < STALL_MAX {
+        let mut most = Arrived::default();
+        let mut progress_at = Instant::now();
+        while self.reshard.local && progress_at.elapsed() < STALL_MAX {
             let Some(arrived) = seeds::arrived(self.reshard, &self.node.observed.lock()) else { break };
             if arrived > most {
-                (most, since) = (arrived, Instant::now());
+                most = arrived;
+                progress_at = Instant::now();
             }
             self.check_disks()?;
             sleep(POLL).await;
