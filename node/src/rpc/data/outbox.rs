@@ -1,4 +1,7 @@
 //! The replies that wait to be sent on one stream, and their memory.
+//!
+//! Many requests share a stream, and their replies are packed into few messages. A reply keeps its memory reserved until
+//! it is sent (I8). A caller that stops reading would keep that memory for ever, so [`Outbox::watch`] ends its stream.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -22,24 +25,38 @@ const PACKED_BYTES_MAX: usize = 1 << 20;
 /// A caller that waited for these replies would have given its stream up by then.
 const STALL_MAX: Duration = Duration::from_secs(15);
 
-/// `None` once the stream has ended.
-pub(super) struct Outbox(Mutex<Option<Queue>>);
+pub(super) struct Outbox {
+    /// `None` once the stream has ended.
+    queue: Mutex<Option<Queue>>,
+}
 
 struct Queue {
     receiver: mpsc::Receiver<Outgoing>,
-    /// It did not fit into the last message.
+    /// The first reply of the next message, if it has left `receiver`.
     leftover: Option<Outgoing>,
     /// The memory of the last message. The connection asks for the next one when it has sent that.
     sending: Vec<Reservation>,
+    /// How many have been packed.
     messages: u64,
 }
 
+/// Where the first reply of a message comes from.
+#[derive(PartialEq, Eq)]
+enum FirstReply {
+    /// It did not fit into the last message.
+    Leftover,
+    /// It has just arrived, and more may be about to.
+    New,
+}
+
 /// Ends the queue with the stream.
-struct Sending(Arc<Outbox>);
+struct Sending {
+    outbox: Arc<Outbox>,
+}
 
 impl Drop for Sending {
     fn drop(&mut self) {
-        self.0.0.lock().take();
+        self.outbox.queue.lock().take();
     }
 }
 
@@ -47,30 +64,31 @@ impl Outbox {
     pub fn new() -> (mpsc::Sender<Outgoing>, Arc<Self>) {
         let (sender, receiver) = mpsc::channel(QUEUED_MAX);
         let queue = Queue { receiver, leftover: None, sending: Vec::new(), messages: 0 };
-        (sender, Arc::new(Self(Mutex::new(Some(queue)))))
+        (sender, Arc::new(Self { queue: Mutex::new(Some(queue)) }))
     }
 
     /// Packs the ready replies into messages of limited size. An oversized one would end the stream for all requests.
     pub fn messages(self: Arc<Self>) -> impl Stream<Item = Vec<wire::DataReply>> {
-        futures::stream::unfold(Sending(self), |sending| async move {
-            if std::future::poll_fn(|cx| sending.0.poll_first(cx)).await? {
+        futures::stream::unfold(Sending { outbox: self }, |sending| async move {
+            let first = std::future::poll_fn(|cx| sending.outbox.poll_first(cx)).await?;
+            if first == FirstReply::New {
                 others_first().await;
             }
-            let replies = sending.0.0.lock().as_mut()?.pack();
+            let replies = sending.outbox.queue.lock().as_mut()?.pack();
             Some((replies, sending))
         })
     }
 
-    /// Waits for the first reply of a message. Returns whether it is a new one.
-    fn poll_first(&self, cx: &mut Context<'_>) -> Poll<Option<bool>> {
-        let mut queue = self.0.lock();
+    /// Waits for the first reply of a message. `None` once the stream has ended.
+    fn poll_first(&self, cx: &mut Context<'_>) -> Poll<Option<FirstReply>> {
+        let mut queue = self.queue.lock();
         let Some(queue) = queue.as_mut() else { return Poll::Ready(None) };
         queue.sending.clear();
         if queue.leftover.is_some() {
-            return Poll::Ready(Some(false));
+            return Poll::Ready(Some(FirstReply::Leftover));
         }
         queue.leftover = std::task::ready!(queue.receiver.poll_recv(cx));
-        Poll::Ready(queue.leftover.is_some().then_some(true))
+        Poll::Ready(queue.leftover.is_some().then_some(FirstReply::New))
     }
 
     /// Returns when the stream has ended. It ends one whose caller takes none of its replies, which frees their memory.
@@ -78,7 +96,7 @@ impl Outbox {
         let mut stalled_at = None;
         loop {
             tokio::time::sleep(STALL_MAX).await;
-            let mut guard = self.0.lock();
+            let mut guard = self.queue.lock();
             let Some(queue) = guard.as_ref() else { return };
             let has_replies =
                 !queue.receiver.is_empty() || queue.leftover.is_some() || !queue.sending.is_empty();
@@ -94,7 +112,8 @@ impl Outbox {
 
 impl Queue {
     fn pack(&mut self) -> Vec<wire::DataReply> {
-        let (mut replies, mut bytes) = (Vec::new(), 0);
+        let mut replies = Vec::new();
+        let mut bytes = 0;
         while replies.len() < PACKED_MAX
             && let Some(next) = self.leftover.take().or_else(|| self.receiver.try_recv().ok())
         {

@@ -1,4 +1,8 @@
 //! Serves reads, listings and queries within the memory of their replies.
+//!
+//! The size of a reply is not known before it is read. So each read here takes a limit in bytes, and says whether that
+//! limit has cut it short. [`Room::fill`] then repeats it with more memory. A page that ends at the limit which the caller
+//! has asked for is complete, and is not repeated.
 
 use std::sync::Arc;
 
@@ -68,7 +72,8 @@ impl Reading<'_> {
     }
 
     pub async fn scan(&self, scan: wire::Scan, room: &mut Room<'_>) -> Result<(Answer, u64), Fault> {
-        let (&Self { shard, deadline, .. }, scan) = (self, &scan);
+        let &Self { shard, deadline, .. } = self;
+        let scan = &scan;
         let wait = self.barrier(scan.freshness).await?;
         let read = |limit| async move {
             let lowered = lowered(scan.limit_bytes, limit);
@@ -115,10 +120,12 @@ impl Reading<'_> {
             let (reply, index) = with_deadline(deadline, counting).await?.map_err(read_failed)?;
             return Ok((Answer::IndexScan(reply), index));
         }
-        let (expected, others) = (expected_of_query(&scan), std::mem::take(&mut scan.others));
+        let expected = expected_of_query(&scan);
+        let others = std::mem::take(&mut scan.others);
         room.fill(expected, deadline, |limit| self.select(node, scan.clone(), others.clone(), limit)).await
     }
 
+    /// One attempt at a query, within `limit` bytes.
     async fn select(
         &self,
         node: &Node,
@@ -131,9 +138,10 @@ impl Reading<'_> {
         scan.limit_bytes = lowered.unwrap_or(scan.limit_bytes);
         let sort = scan.select.as_ref().and_then(|select| select.sort.as_ref());
         let wanted = page_size(sort.map_or(scan.limit, |sort| sort.limit));
-        let (before, freshness) = (sort.map(|sort| sort.before.clone().unwrap_or_default()), scan.freshness);
-        let (rows_max, bytes_max) =
-            scan.select.as_ref().map_or((0, 0), |select| (select.rows_max, select.bytes_max));
+        let sort_before = sort.map(|sort| sort.before.clone().unwrap_or_default());
+        let freshness = scan.freshness;
+        let rows_max = scan.select.as_ref().map_or(0, |select| select.rows_max);
+        let bytes_max = scan.select.as_ref().map_or(0, |select| select.bytes_max);
         let selector = Arc::new(match scan.select.take() {
             Some(select) => Selector::new(scan, *select)
                 .map_err(|invalid| Fault::new(FaultCode::Invalid, invalid.to_string()))?,
@@ -144,8 +152,9 @@ impl Reading<'_> {
         let (wait, members) = futures::future::try_join(self.barrier(freshness), members).await?;
         let selecting = shard.select_with(&selector, read_time(shard), wait, &members);
         let (reply, index) = with_deadline(deadline, selecting).await?.map_err(read_failed)?;
-        let (items, bytes) = (reply.items.len(), reply.encoded_len());
-        let is_short = match before {
+        let items = reply.items.len();
+        let bytes = reply.encoded_len();
+        let is_short = match sort_before {
             // A sort drops rows until it is within its limit.
             Some(before) => reply.cut != before && items < wanted,
             // Groups take more memory than their reply. Rounds that are this short could make an aggregate too slow.

@@ -40,13 +40,24 @@ pub(super) struct Outgoing {
 pub(super) struct Attempt<T> {
     pub result: T,
     pub bytes: usize,
-    /// If the limit has ended it early: the items that it has, and those that were asked for.
+    /// Set if the limit has ended it early.
     pub cut: Option<Cut>,
 }
 
+/// How far a read came before it reached its limit.
 pub(super) struct Cut {
+    /// The items that it has.
     pub items: usize,
+    /// The items that were asked for.
     pub wanted: usize,
+}
+
+impl Cut {
+    /// The likely size of all wanted items, with a quarter to spare, if those so far take `bytes`.
+    fn extrapolate(&self, bytes: usize) -> usize {
+        let all = (bytes / self.items.max(1)).saturating_mul(self.wanted);
+        all.saturating_add(all / 4)
+    }
 }
 
 fn refused(limit: Limit) -> Fault {
@@ -126,12 +137,7 @@ impl<'a> Room<'a> {
     where
         F: Future<Output = Result<Attempt<T>, Fault>>,
     {
-        let mut limit = self.credit;
-        if !self.is_covered {
-            let (held, wanted) = (Amount::reply(self.request_bytes), expected.min(self.credit));
-            limit = if wanted > SMALL_BYTES_MAX { self.reservation().spare(held, wanted) } else { 0 };
-            limit = limit.max(SMALL_BYTES_MAX);
-        }
+        let mut limit = self.first_limit(expected);
         let mut needs = 0;
         loop {
             if needs > limit {
@@ -143,12 +149,27 @@ impl<'a> Room<'a> {
             needs = match cut {
                 None if bytes <= limit => return Ok(result),
                 None => bytes,
-                Some(Cut { items, wanted }) => {
-                    let guess = (bytes / items.max(1)).saturating_mul(wanted);
-                    guess.saturating_add(guess / 4).max(2 * limit).min(expected).max(bytes).max(limit + 1)
+                Some(cut) => {
+                    let guess = cut.extrapolate(bytes).max(2 * limit).min(expected);
+                    // The limit must rise even if `expected` was too low, or this would never end.
+                    guess.max(bytes).max(limit + 1)
                 }
             };
         }
+    }
+
+    /// As much of `expected` as a read can have without waiting for memory.
+    fn first_limit(&mut self, expected: usize) -> usize {
+        if self.is_covered {
+            return self.credit;
+        }
+        let wanted = expected.min(self.credit);
+        if wanted <= SMALL_BYTES_MAX {
+            return SMALL_BYTES_MAX;
+        }
+        let held = Amount::reply(self.request_bytes);
+        let spare: usize = self.reservation().spare(held, wanted);
+        spare.max(SMALL_BYTES_MAX)
     }
 
     /// Keeps as much as `reply` takes.
