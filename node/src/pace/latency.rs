@@ -1,4 +1,9 @@
-//! Compares the recent latency of one kind of request with what is usual at rest: its mean, and its 99th percentile.
+//! Tells whether background work is slowing one kind of request down.
+//!
+//! No fixed latency suits every disk and network. So the node learns a histogram of the **usual** latency while it has no
+//! background work, and compares the **recent** requests with that. They are slow if their mean has risen too far, or if too
+//! many lie far above the usual 99th percentile. Those outliers are added up across verdicts, as in a CUSUM control chart,
+//! because one verdict sees too few requests to have a 99th percentile of its own.
 
 use std::mem::take;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -23,8 +28,8 @@ const EXCESS_MAX: f64 = 3.0;
 pub(super) const SAMPLES_MIN: u32 = 5;
 /// After this many verdicts without enough requests, those are forgotten.
 const WINDOWS_MAX: u32 = 10;
-/// The weight that earlier requests keep at each lesson.
-const KEPT: f64 = 0.75;
+/// The weight that the usual histogram keeps when recent requests are added: an exponential moving average.
+const DECAY: f64 = 0.75;
 
 /// From best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,13 +45,16 @@ pub(super) struct Latency {
     /// Not yet collected. Requests take no lock.
     micros: AtomicU64,
     counts: [AtomicU64; BUCKETS],
-    known: Mutex<Known>,
+    history: Mutex<History>,
 }
 
 #[derive(Default)]
-struct Known {
+struct History {
+    /// The baseline.
     usual: Histogram,
+    /// The requests that are neither judged nor learned yet.
     recent: Histogram,
+    /// The requests of past verdicts. They become the baseline if they stay slow without background work.
     judged: Histogram,
     /// The verdicts for which `recent` was too small.
     windows: u32,
@@ -56,6 +64,7 @@ struct Known {
 
 #[derive(Default)]
 struct Histogram {
+    /// The sum of all latencies.
     micros: f64,
     counts: [f64; BUCKETS],
 }
@@ -75,6 +84,7 @@ impl Histogram {
     }
 
     fn mean(&self) -> f64 {
+        debug_assert!(self.is_enough(), "a mean of only {} requests", self.count());
         self.micros / self.count()
     }
 
@@ -92,7 +102,9 @@ impl Histogram {
 impl Latency {
     pub(super) fn note(&self, took: Duration) {
         let micros = u64::from(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
-        let bucket = (micros * micros).max(1).ilog2().saturating_sub(FIRST_BUCKET_HALF_BITS) as usize;
+        // The logarithm of the square counts powers of √2.
+        let half_bits = (micros * micros).max(1).ilog2();
+        let bucket = half_bits.saturating_sub(FIRST_BUCKET_HALF_BITS) as usize;
         self.micros.fetch_add(micros, Relaxed);
         if let Some(count) = self.counts.get(bucket.min(BUCKETS - 1)) {
             count.fetch_add(1, Relaxed);
@@ -101,64 +113,66 @@ impl Latency {
 
     /// Adds the requests since the last call to the recent ones. Returns whether there was any.
     pub(super) fn collect(&self) -> bool {
-        let (mut known, mut found) = (self.known.lock(), false);
-        for (recent, count) in known.recent.counts.iter_mut().zip(&self.counts) {
+        let mut history = self.history.lock();
+        let mut found = false;
+        for (recent, count) in history.recent.counts.iter_mut().zip(&self.counts) {
             let count = count.swap(0, Relaxed);
             *recent += count as f64;
             found |= count > 0;
         }
-        known.recent.micros += self.micros.swap(0, Relaxed) as f64;
+        history.recent.micros += self.micros.swap(0, Relaxed) as f64;
         found
     }
 
     pub(super) fn forget_recent(&self) {
-        let mut known = self.known.lock();
-        *known = Known { usual: take(&mut known.usual), ..Known::default() };
+        let mut history = self.history.lock();
+        *history = History { usual: take(&mut history.usual), ..History::default() };
     }
 
     pub(super) fn forget_judged(&self) {
-        self.known.lock().judged = Histogram::default();
+        self.history.lock().judged = Histogram::default();
     }
 
     pub(super) fn take_judged_as_usual(&self) {
-        let mut known = self.known.lock();
-        if known.judged.is_enough() {
-            (known.usual, known.excess) = (take(&mut known.judged), 0.0);
+        let mut history = self.history.lock();
+        if history.judged.is_enough() {
+            history.usual = take(&mut history.judged);
+            history.excess = 0.0;
         }
     }
 
     /// Takes the recent requests as usual, once there are enough.
     pub(super) fn learn(&self) {
-        let mut known = self.known.lock();
-        if known.recent.is_enough() {
-            let recent = take(&mut known.recent);
-            known.usual.micros = known.usual.micros * KEPT + recent.micros;
-            for (usual, count) in known.usual.counts.iter_mut().zip(recent.counts) {
-                *usual = *usual * KEPT + count;
+        let mut history = self.history.lock();
+        if history.recent.is_enough() {
+            let recent = take(&mut history.recent);
+            history.usual.micros = history.usual.micros * DECAY + recent.micros;
+            for (usual, count) in history.usual.counts.iter_mut().zip(recent.counts) {
+                *usual = *usual * DECAY + count;
             }
         }
     }
 
     /// Judges the recent requests. Too few are kept for the next verdict, so that a light load is protected too.
     pub(super) fn judge(&self) -> Verdict {
-        let mut known = self.known.lock();
-        known.windows += 1;
-        if !known.recent.is_enough() && known.windows < WINDOWS_MAX {
+        let mut history = self.history.lock();
+        history.windows += 1;
+        if !history.recent.is_enough() && history.windows < WINDOWS_MAX {
             return Verdict::Fine;
         }
-        known.windows = 0;
-        let recent = take(&mut known.recent);
+        history.windows = 0;
+        let recent = take(&mut history.recent);
         if !recent.is_enough() {
             return Verdict::Fine;
         }
-        known.judged.add(&recent);
-        if !known.usual.is_enough() {
+        history.judged.add(&recent);
+        if !history.usual.is_enough() {
             return Verdict::Unsure;
         }
-        let outliers = recent.count_from(known.usual.tail_bucket() + OUTLIER_BUCKETS);
-        let excess = known.excess + outliers - recent.count() * TAIL;
-        known.excess = excess.clamp(0.0, EXCESS_MAX);
-        let usual = known.usual.mean();
+        let outliers = recent.count_from(history.usual.tail_bucket() + OUTLIER_BUCKETS);
+        let excess = history.excess + outliers - recent.count() * TAIL;
+        history.excess = excess.clamp(0.0, EXCESS_MAX);
+        let usual = history.usual.mean();
         let mean_max = (usual + SLOWED_MICROS_MIN).max(usual * SLOWED_TIMES);
         if excess > EXCESS_MAX || recent.mean() > mean_max { Verdict::Slow } else { Verdict::Fine }
     }
