@@ -1,8 +1,14 @@
-//! The register: what a node knows of the certificates of members, admins, backup jobs and CAs. It knows no network.
+//! The **register**: what a node knows of the certificates of members, admins, backup jobs and CAs. It uses no network.
 //!
-//! It holds the newest certificate of each. Nodes merge their registers in any order, and so come to agree. A certificate
-//! enters it only from a node's own files or handshakes, or as a renewal of one that is in it. Whatever is signed again
-//! is taken from here, so a removed member or a revoked key must leave at once.
+//! Certificates expire, and a machine that renews them or warns of that does not have the others' files. So every node
+//! keeps the newest certificate of each holder, with the times at which it was in use. Nodes merge their registers in
+//! any order, and so come to agree.
+//!
+//! - A certificate enters only from a node's own files or handshakes, or as a renewal of one that is in the register.
+//! - A **renewal** is the same key, signed again. Only certificates in the register are renewed, so a removed member or a
+//!   revoked key must leave it at once.
+//! - A **caller** is an admin or a backup job. Its key is **abandoned** once it has been out of use for too long, and is
+//!   then no longer renewed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,6 +32,7 @@ const GRACE_MS: u64 = 30 * DAY_MS;
 const LASTING_MS: u64 = 365 * DAY_MS;
 /// Clocks that differ by less agree well enough to renew by.
 const CLOCK_TOLERANCE_MS: u64 = 3_600_000;
+/// How long an expired member's request for a renewal counts.
 const ASKING_LASTS: Duration = Duration::from_secs(60);
 
 /// The certificates that may be signed again.
@@ -99,6 +106,15 @@ impl Entry {
         wire::KnownCertificate { der: self.certificate.der.to_vec().into(), ..self.facts.clone() }
     }
 
+    fn is_member(&self) -> bool {
+        self.facts.node > 0
+    }
+
+    fn holder(&self) -> Holder {
+        if self.is_member() { Holder::Member(self.facts.node) } else { Holder::Key(self.key) }
+    }
+
+    /// A higher version replaces the entry. Within a version, it keeps the later certificate and the uses of both.
     fn merge(&mut self, other: Self) {
         if other.facts.version != self.facts.version {
             if other.facts.version > self.facts.version {
@@ -109,15 +125,18 @@ impl Entry {
         let rank = |entry: &Self| (entry.certificate.not_after_ms, entry.facts.takes_renewals, entry.key);
         if rank(&other) > rank(self) {
             self.facts.takes_renewals = other.facts.takes_renewals;
-            (self.certificate, self.key) = (other.certificate, other.key);
+            self.certificate = other.certificate;
+            self.key = other.key;
         }
-        let (own, other) = (&mut self.facts, other.facts);
+        let own = &mut self.facts;
+        let other = other.facts;
         own.used_until_ms = own.used_until_ms.max(other.used_until_ms);
         own.kept_ms = own.kept_ms.max(other.kept_ms);
         own.first_used_ms =
             [own.first_used_ms, other.first_used_ms].into_iter().filter(|&ms| ms > 0).min().unwrap_or(0);
         if other.last_used_ms > own.last_used_ms {
-            (own.last_used_ms, own.used_from) = (other.last_used_ms, other.used_from);
+            own.last_used_ms = other.last_used_ms;
+            own.used_from = other.used_from;
         }
     }
 
@@ -130,7 +149,7 @@ impl Entry {
         if map.security().revoked.iter().any(|revoked| *revoked.key_sha256 == self.key) {
             return false;
         }
-        if self.facts.node > 0 {
+        if self.is_member() {
             return map
                 .node(NodeId(self.facts.node))
                 .is_some_and(|info| info.state() != wire::NodeState::Removed);
@@ -142,13 +161,14 @@ impl Entry {
     /// A renewal that nobody fetches does not delay this, so such a key ends with that renewal.
     fn is_abandoned(&self, now_ms: u64) -> bool {
         let needed_ms = self.facts.used_until_ms.max(self.facts.kept_ms.saturating_add(DAY_MS));
-        self.facts.node == 0 && now_ms >= needed_ms.saturating_add(GRACE_MS.min(self.lifetime_ms()))
+        !self.is_member() && now_ms >= needed_ms.saturating_add(GRACE_MS.min(self.lifetime_ms()))
     }
 
     fn is_renewable(&self) -> bool {
-        let is_meant_to_last = match self.facts.node {
-            0 => caller_role(&self.certificate).is_some() && self.lifetime_ms() >= LASTING_MS,
-            _ => self.facts.takes_renewals,
+        let is_meant_to_last = if self.is_member() {
+            self.facts.takes_renewals
+        } else {
+            caller_role(&self.certificate).is_some() && self.lifetime_ms() >= LASTING_MS
         };
         is_meant_to_last && self.certificate.is_from_borough()
     }
@@ -171,7 +191,7 @@ impl Entry {
 
 impl Register {
     fn add(&mut self, new: Entry) -> Option<&Entry> {
-        let holder = if new.facts.node > 0 { Holder::Member(new.facts.node) } else { Holder::Key(new.key) };
+        let holder = new.holder();
         let is_key = |holder: &Holder| matches!(holder, Holder::Key(_));
         if let Some(known) = self.entries.get_mut(&holder) {
             known.merge(new);
@@ -186,7 +206,7 @@ impl Register {
         self.entries.get(&holder)
     }
 
-    /// Records what this node uses. Its word overrules what the others remember of it.
+    /// Records what this node uses. After a change, a higher version overrules what the others remember.
     pub(crate) fn note_own(&mut self, node: NodeId, own: &Certificate, takes_renewals: bool) {
         let known = self.entries.get(&Holder::Member(node.get()));
         let is_current = known.is_some_and(|Entry { certificate, facts, .. }| {
@@ -312,11 +332,8 @@ impl Register {
         let renewable =
             asking.iter().filter(|entry| entry.is_renewable() && entry.certificate.not_after_ms < own_ms);
         let certificates = renewable.map(|entry| entry.certificate.clone()).collect();
-        ((asking.len() + 1) * 2 > members).then_some(Renewable {
-            now_ms: own_ms,
-            is_current: false,
-            certificates,
-        })
+        let is_majority = (asking.len() + 1) * 2 > members;
+        is_majority.then_some(Renewable { now_ms: own_ms, is_current: false, certificates })
     }
 
     /// Of the callers with `role`, the one that loses its access first. Those of a former CA have none to lose.
@@ -326,8 +343,7 @@ impl Register {
         cas: &[Certificate],
         now_ms: u64,
     ) -> Option<diagnostics::Certificate> {
-        let with_role =
-            |entry: &&Entry| entry.facts.node == 0 && caller_role(&entry.certificate) == Some(role);
+        let with_role = |entry: &&Entry| !entry.is_member() && caller_role(&entry.certificate) == Some(role);
         // Another issuer may be an intermediate CA, which `cas` lacks.
         let is_trusted = |entry: &&Entry| {
             !entry.certificate.is_from_borough()

@@ -1,4 +1,7 @@
 //! Keeps the register of certificates current, stored, and equal to those of the other members.
+//!
+//! Once a second the node records its own certificate, exchanges the whole register with one other member, and stores it
+//! if it has changed. This is anti-entropy gossip, so a failed exchange needs no retry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +25,9 @@ const UNHEARD_MAX: Duration = Duration::from_secs(10);
 pub(crate) async fn run(node: Arc<Node>) {
     let mut stored = node.dir.read(FILE).ok().flatten().unwrap_or_default();
     merge(&node, decode(&stored));
-    let (mut ticks, mut turn, mut has_failed) = (ticker(EVERY), 0, false);
+    let mut ticks = ticker(EVERY);
+    let mut turn: usize = 0;
+    let mut has_warned = false;
     loop {
         ticks.tick().await;
         if node.map.get().epoch() == 0 {
@@ -37,11 +42,14 @@ pub(crate) async fn run(node: Arc<Node>) {
         }
         let writer = Arc::clone(&node);
         match blocking::run(move || writer.dir.write(FILE, &bytes).map(|()| bytes)).await {
-            Ok(Ok(bytes)) => (stored, has_failed) = (bytes, false),
+            Ok(Ok(bytes)) => {
+                stored = bytes;
+                has_warned = false;
+            }
             // The register works from memory, so a full disk stops no renewal.
-            Ok(Err(error)) if !has_failed => {
+            Ok(Err(error)) if !has_warned => {
                 tracing::warn!(%error, "cannot store the known certificates; retrying");
-                has_failed = true;
+                has_warned = true;
             }
             Ok(Err(_)) | Err(_) => {}
         }
@@ -70,7 +78,9 @@ pub(crate) fn offer(node: &Node, renewal: &Certificate) {
 }
 
 fn update(node: &Node) {
-    let (map, agreed_ms, now_ms) = (node.map.get(), agreed_ms(node), clock::now_ms());
+    let map = node.map.get();
+    let agreed_ms = agreed_ms(node);
+    let now_ms = clock::now_ms();
     // Until it is admitted, this process may be a copy (I11).
     let loaded = node.tls.as_ref().filter(|_| node.is_admitted()).map(|tls| tls.current());
     let takes_renewals = recorder::exposure().takes_renewals;
@@ -88,7 +98,7 @@ fn update(node: &Node) {
     }
 }
 
-/// With each other member in `turn`. What fails is made up for by later turns.
+/// Exchanges registers with the member whose `turn` it is.
 async fn exchange(node: &Node, turn: usize) {
     if let Some(peer) = peer(node, turn) {
         let Ok(mut client) = node.peers.certificates_client(peer) else { return };
