@@ -18,7 +18,7 @@ use super::check_quorum::CheckQuorum;
 use super::confirm::{Confirmer, Round};
 use super::contact::{Contact, rank};
 use super::peers::Peers;
-use super::state_machine::{ReplicaState, SnapshotData, StateMachine};
+use super::state_machine::{Progress, ReplicaState, SnapshotData, StateMachine};
 use super::types::{Member, Proposal, Reply, SnapshotMeta, TypeConfig, Vote, parts};
 use crate::fault::defect::{self, Defect};
 
@@ -392,7 +392,7 @@ impl Group {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             let matched = metrics.replication.as_ref()?.get(&replica).copied().flatten()?;
-            Some((matched.index, metrics.last_log_index?))
+            Some(Progress { matched: matched.index, last: metrics.last_log_index? })
         });
     }
 

@@ -26,6 +26,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::holds::Hold;
+pub(super) use self::holds::Progress;
 use self::spill::SpillSpace;
 use self::witness::Witness;
 use super::content_hash::Scrub;

@@ -21,6 +21,15 @@ pub(super) struct Hold {
     receiver: Option<Receiver>,
 }
 
+/// How far a follower has come in the leader's log.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::raft) struct Progress {
+    /// The last index that the follower has.
+    pub matched: u64,
+    /// The last index that the leader has.
+    pub last: u64,
+}
+
 /// The replica that a hold is for, as it was when it last made progress.
 struct Receiver {
     replica: u64,
@@ -29,13 +38,14 @@ struct Receiver {
 }
 
 impl Receiver {
-    /// Whether it has got further in the throttled entries up to `owed`, or is closer to the `last` entry than before.
+    /// Whether it has got further in the throttled entries up to `owed`, or lags less than before.
     /// Both must end, so a replica that is slower than the writes cannot fill the leader's disk.
-    fn advances(&mut self, matched: u64, owed: u64, last: u64) -> bool {
+    fn advances(&mut self, Progress { matched, last }: Progress, owed: u64) -> bool {
         let lag = last.saturating_sub(matched);
         let advances = lag < self.lag || self.matched < matched.min(owed);
         if advances {
-            (self.matched, self.lag) = (matched, lag);
+            self.matched = matched;
+            self.lag = lag;
         }
         advances
     }
@@ -68,15 +78,14 @@ impl ReplicaState {
         }
     }
 
-    /// Extends the holds of the replicas that are catching up. `progress` gives the last index that a replica has, and
-    /// that of this log.
-    pub(in crate::raft) fn renew_holds(&self, progress: impl Fn(u64) -> Option<(u64, u64)>) {
+    /// Extends the holds of the replicas that are catching up.
+    pub(in crate::raft) fn renew_holds(&self, progress_of: impl Fn(u64) -> Option<Progress>) {
         for hold in self.held.lock().values_mut() {
             if let (Some(until), Some(receiver)) = (&mut hold.until, &mut hold.receiver)
-                && let Some((matched, last)) = progress(receiver.replica)
+                && let Some(progress) = progress_of(receiver.replica)
             {
                 let owed = self.owed(receiver.replica).unwrap_or(0);
-                if receiver.advances(matched, owed, last) {
+                if receiver.advances(progress, owed) {
                     *until = Instant::now() + CATCH_UP_GRACE;
                 }
             }
@@ -108,7 +117,10 @@ mod tests {
         state.release_log(state.hold_log_for(7, Some(to)), true);
         state.owes(to, 1000);
         // It falls behind while it is throttled, then gains on the writes, and at last is slower than they are.
-        for progress in [(10, 1000), (500, 2000), (1000, 3000), (2500, 4000), (4000, 5000), (4500, 6000)] {
+        for (matched, last) in
+            [(10, 1000), (500, 2000), (1000, 3000), (2500, 4000), (4000, 5000), (4500, 6000)]
+        {
+            let progress = Progress { matched, last };
             state.renew_holds(|_| Some(progress));
             assert_eq!(state.purgeable(), 7, "{progress:?}");
             tokio::time::advance(CATCH_UP_GRACE * 3 / 4).await;
