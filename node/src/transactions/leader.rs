@@ -31,6 +31,12 @@ const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
 /// A sender resends a contended write if it has this much time left.
 const RESEND_TIME: Duration = Duration::from_millis(300);
 
+/// An entry's share of the limits on unapplied work. Dropping it frees that share.
+struct Admission {
+    _estimate: Estimate,
+    _charge: Charge,
+}
+
 /// A replica that led its shard when this was made.
 #[derive(Clone)]
 pub struct Leader {
@@ -157,14 +163,15 @@ impl Leader {
         &self,
         command: &wire::Command,
         deadline: Instant,
-    ) -> Result<Option<(Estimate, Charge)>, Fault> {
+    ) -> Result<Option<Admission>, Fault> {
         if self.caller == caller::NODE {
             return Ok(None);
         }
         let debt = || self.shard.group.state.space().space.compaction_debt();
-        // An unnamed sender may not resend, so it waits only once.
-        if !self.shard.machine.throttle.admit(command, debt, deadline).await && self.caller != caller::UNNAMED
-        {
+        // As with locks, a sender keeps trying after `Contended`. An unnamed one may be too old to know that code.
+        let resends = self.caller != caller::UNNAMED;
+        let has_passed_throttle = self.shard.machine.throttle.admit(command, debt, deadline).await;
+        if !has_passed_throttle && resends {
             return Err(Fault::new(FaultCode::Contended, "bulk writes wait for the shard's compactions"));
         }
         let map = self.map();
@@ -176,8 +183,7 @@ impl Leader {
         let mut charge = self.shard.machine.unapplied.charge(self.caller, estimate.cost);
         let inherits = self.shard.is_behind_inherited(estimate.cost);
         if inherits || !charge.is_admitted() {
-            // As with locks, the sender keeps trying after `Contended`. An unnamed one may be too old to know that code.
-            let (resends, now) = (self.caller != caller::UNNAMED, Instant::now());
+            let now = Instant::now();
             // A write that is logged just before its deadline would end as unknown.
             let half = deadline.saturating_duration_since(now) / 2;
             // A refused commit would be planned and prepared again, while a resend only waits for it.
@@ -194,7 +200,7 @@ impl Leader {
                 return Err(Fault::new(code, "too much work waits to be applied in the shard"));
             }
         }
-        Ok(Some((estimate, charge)))
+        Ok(Some(Admission { _estimate: estimate, _charge: charge }))
     }
 }
 
