@@ -74,16 +74,18 @@ impl Index {
 
 /// All indexes of a shard, by collection and id, and the deleted definitions that it has closed.
 #[derive(Debug, Clone, Default)]
-pub struct Indexes(BTreeMap<(u32, u32), Arc<Index>>, Closed, ByTarget);
-
-/// The collection of each reference, by its target and its id.
-type ByTarget = BTreeMap<(u32, u32), u32>;
+pub struct Indexes {
+    by_collection: BTreeMap<(u32, u32), Arc<Index>>,
+    closed: Closed,
+    /// The collection of each enforced reference, by its target and its id.
+    by_target: BTreeMap<(u32, u32), u32>,
+}
 
 impl Indexes {
     /// # Errors
     /// [`StoreError`] of the engine, or `Damaged`.
     pub fn load<V: View + ?Sized>(view: &V) -> Result<Self, StoreError> {
-        let mut indexes = Self(BTreeMap::new(), Closed::load(view)?, BTreeMap::new());
+        let mut indexes = Self { closed: Closed::load(view)?, ..Self::default() };
         for index in load_all(view, keys::INDEX, "index definition") {
             indexes.insert(index?);
         }
@@ -91,17 +93,17 @@ impl Indexes {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_collection.is_empty()
     }
 
     /// Includes dropped ones.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Index>> {
-        self.0.values()
+        self.by_collection.values()
     }
 
     /// The indexes that writes to `collection` maintain.
     pub fn of(&self, collection: u32) -> impl Iterator<Item = &Arc<Index>> {
-        self.0
+        self.by_collection
             .range((collection, 0)..=(collection, u32::MAX))
             .map(|(_, index)| index)
             .filter(|index| !index.dropped)
@@ -109,7 +111,7 @@ impl Indexes {
 
     /// One of [`Self::of`].
     pub fn get(&self, collection: u32, id: u32) -> Option<&Arc<Index>> {
-        self.0.get(&(collection, id)).filter(|index| !index.dropped)
+        self.by_collection.get(&(collection, id)).filter(|index| !index.dropped)
     }
 
     /// Whether the index covers all documents.
@@ -125,30 +127,30 @@ impl Indexes {
 
     #[doc(hidden)]
     pub fn closed(&self) -> &Closed {
-        &self.1
+        &self.closed
     }
 
     pub(super) fn set_closed(&mut self, closed: Closed) {
-        self.1 = closed;
+        self.closed = closed;
     }
 
     /// Whether the scan's collection and index are open, and that index is built.
     fn can_scan(&self, scan: &wire::IndexScan) -> bool {
-        !self.1.contains(scan.collection)
-            && !self.1.contains(scan.index)
+        !self.closed.contains(scan.collection)
+            && !self.closed.contains(scan.index)
             && (scan.index == 0 || self.is_built(scan.collection, scan.index))
     }
 
     fn remove(&mut self, info: &wire::IndexInfo) {
-        self.0.remove(&(info.collection, info.id));
-        self.2.retain(|&(_, id), _| id != info.id);
+        self.by_collection.remove(&(info.collection, info.id));
+        self.by_target.retain(|&(_, id), _| id != info.id);
     }
 
     fn insert(&mut self, index: Index) {
         if let Some(reference) = index.info.enforced() {
-            self.2.insert((reference.target, index.info.id), index.info.collection);
+            self.by_target.insert((reference.target, index.info.id), index.info.collection);
         }
-        self.0.insert((index.info.collection, index.info.id), Arc::new(index));
+        self.by_collection.insert((index.info.collection, index.info.id), Arc::new(index));
     }
 }
 

@@ -43,18 +43,18 @@ impl Index {
 impl Indexes {
     #[doc(hidden)]
     pub fn has_references(&self) -> bool {
-        !self.2.is_empty()
+        !self.by_target.is_empty()
     }
 
     /// The reference with this id, unless it or one of its two collections was deleted.
     pub(crate) fn reference(&self, collection: u32, id: u32) -> Option<&Arc<Index>> {
         let index = self.get(collection, id)?;
         let ids = [id, collection, index.info.enforced()?.target];
-        ids.into_iter().all(|id| !self.1.contains(id)).then_some(index)
+        ids.into_iter().all(|id| !self.closed.contains(id)).then_some(index)
     }
 
     pub(super) fn references_to(&self, target: u32) -> impl Iterator<Item = &Arc<Index>> {
-        let all = self.2.range((target, 0)..=(target, u32::MAX));
+        let all = self.by_target.range((target, 0)..=(target, u32::MAX));
         all.filter_map(move |(&(_, id), &collection)| self.reference(collection, id))
     }
 
@@ -125,8 +125,8 @@ impl Indexes {
     /// Whether `command` would store or unset documents for a leader whose map is older than the confirmed rules.
     #[doc(hidden)]
     pub fn may_lack_rules(&self, command: &wire::Command) -> bool {
-        self.1.may_lack_rules(command)
-            || (command.map_epoch < self.1.rules_epoch
+        self.closed.may_lack_rules(command)
+            || (command.map_epoch < self.closed.rules_epoch
                 && self.cascades_of(command).iter().any(wire::Op::stores))
     }
 
