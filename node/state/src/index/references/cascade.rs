@@ -35,6 +35,21 @@ pub(crate) struct Cascaded {
     pub old: Record,
 }
 
+/// Whether the change record of a deletion has a copy of the document.
+#[derive(Clone, Copy)]
+pub(super) enum OldBody {
+    Recorded,
+    Erased,
+}
+
+/// What an unset does if a rule or an index would refuse the edited document.
+#[derive(Clone, Copy)]
+pub(super) enum OnConflict {
+    Refuse,
+    /// It empties a document that would grow, or whose indexes could object. Only for one that is about to be deleted.
+    Empty,
+}
+
 /// The document of `op` once its field no longer names `target`.
 fn without_target(
     info: &wire::IndexInfo,
@@ -42,9 +57,12 @@ fn without_target(
     body: &[u8],
     target: &[u8],
 ) -> Result<Merged, OpStatus> {
-    let ((id, sort), work) = (keys::parse_document_key(target).unwrap_or_default(), Work::unlimited());
-    let (path, lookup) = (info.reference_path(), Lookup::new(body, &work));
-    let (array, mut edits) = (array_without(info, &lookup, sort.unwrap_or(id)), Edits::default());
+    let (id, sort) = keys::parse_document_key(target).unwrap_or_default();
+    let work = Work::unlimited();
+    let path = info.reference_path();
+    let lookup = Lookup::new(body, &work);
+    let array = array_without(info, &lookup, sort.unwrap_or(id));
+    let mut edits = Edits::default();
     // No patch reaches into an array, so a field there becomes null.
     let patch = merge::patch_of(vec![(path, "null".to_owned())]).filter(|_| array.is_none());
     if patch.is_none() {
@@ -75,8 +93,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         {
             return Ok(Some(blocked));
         }
-        let (target, mut parts) =
-            (keys::document_key(op.collection, &op.id, op.sort.as_deref()), BTreeMap::new());
+        let target = keys::document_key(op.collection, &op.id, op.sort.as_deref());
+        let mut parts = BTreeMap::new();
         let mut refused = refusal_of(self.cascade_from(target, &mut parts))?;
         // It keeps its status, because it may succeed without the rest of its request.
         if let Some(reply) = refused.as_mut().filter(|reply| reply.over_budget) {
@@ -101,10 +119,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
                         let before = self.referring.cascaded_bytes;
                         let part = parts.entry(reference.info.id).or_default();
                         if action == OnDelete::Cascade {
-                            self.delete_cascaded(key.clone(), false)?;
+                            self.delete_cascaded(key.clone(), OldBody::Recorded)?;
                             deleted.push(key);
                         } else {
-                            self.unset(reference, key, &target, false)?;
+                            self.unset(reference, key, &target, OnConflict::Refuse)?;
                         }
                         let bytes = self.referring.cascaded_bytes - before;
                         *part += bytes.max(CASCADE_BYTES_MAX / CASCADE_DOCUMENTS_MAX);
@@ -128,40 +146,44 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Err(refusal(largest(parts), ReferenceRefusal::CascadeTooLarge).into())
     }
 
-    /// Deletes the document, and returns whether it was visible. With `erases`, its change record has no copy of it.
-    pub(super) fn delete_cascaded(&mut self, key: Bytes, erases: bool) -> Result<bool, Stop> {
+    /// Deletes the document, and returns whether it was visible.
+    pub(super) fn delete_cascaded(&mut self, key: Bytes, old_body: OldBody) -> Result<bool, Stop> {
         let Some(old) = self.stored(&key)? else { return Ok(false) };
         let is_visible = old.is_visible(self.header.time_ms);
         let kind = if is_visible { ChangeKind::Deleted } else { ChangeKind::Expired };
-        let shown = Record { body: if erases { Bytes::new() } else { old.body.clone() }, ..old };
+        let body = match old_body {
+            OldBody::Recorded => old.body.clone(),
+            OldBody::Erased => Bytes::new(),
+        };
+        let shown = Record { body, ..old };
         self.record_change(self.next_slot(), &Change { kind, key: &key, old: Some(&shown), new: None });
         self.write_cascaded(kind, key, &old, None)?;
         Ok(is_visible)
     }
 
     /// Removes `target` from the reference's field in the document under `key`.
-    ///
-    /// With `cuts`, nothing may refuse that. So a document that would grow, or whose indexes could object, is emptied.
     pub(super) fn unset(
         &mut self,
         reference: &Index,
         key: Bytes,
         target: &[u8],
-        cuts: bool,
+        on_conflict: OnConflict,
     ) -> Result<(), Stop> {
         let Some(old) = self.stored(&key)? else { return Ok(()) };
         let wire::DocumentKey { collection, id, sort } = keys::parse_key(&key).unwrap_or_default();
         let op = wire::Op { collection, id, sort, ..Default::default() };
-        let (slot, expires_ms) = (self.next_slot(), self.repaired_deadline(&old)?);
+        let slot = self.next_slot();
+        let expires_ms = self.repaired_deadline(&old)?;
         let version = self.header.position(self.entry, slot);
         let edited = without_target(&reference.info, &op, &old.body, target)
             .map(|Merged { body, flags }| Record { flags, version, expires_ms, body });
+        let may_refuse = matches!(on_conflict, OnConflict::Refuse);
         let (kind, new) = match edited {
-            Ok(new) if !cuts => {
+            Ok(new) if may_refuse => {
                 stop_if(self.check_rules(&op, &new))?;
                 (ChangeKind::Merged, new)
             }
-            Err(why) if !cuts => return Err(Stop::from(status(why))),
+            Err(why) if may_refuse => return Err(Stop::from(status(why))),
             Ok(new) if new.body.len() <= old.body.len() && !self.may_object(&key, &old, &new)? => {
                 (ChangeKind::Merged, new)
             }

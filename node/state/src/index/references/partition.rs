@@ -15,6 +15,7 @@ use borough_proto::limits::{CASCADE_BYTES_MAX, CASCADE_DOCUMENTS_MAX};
 use borough_proto::wire::{self, OpStatus, op_reply::ReferenceRefusal, reference::OnDelete};
 use bytes::Bytes;
 
+use super::cascade::{OldBody, OnConflict};
 use super::lookup::{Referrer, collection_of, first_referrer, referrers, stored_targets};
 use super::{Stop, refusal_of, stop_if};
 use crate::delete_all::{STEP_BYTES_MAX, STEP_DOCUMENTS_MAX};
@@ -172,7 +173,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     fn delete_walked(&mut self, walk: &mut Walk, key: Bytes) -> Result<(), Stop> {
         let is_named = walk.scope.contains(&collection_of(&key));
-        let was_visible = self.delete_cascaded(key, is_named && walk.erases)?;
+        let old_body = if is_named && walk.erases { OldBody::Erased } else { OldBody::Recorded };
+        let was_visible = self.delete_cascaded(key, old_body)?;
         walk.deleted += u32::from(is_named && was_visible);
         Ok(())
     }
@@ -190,18 +192,18 @@ impl<V: View + ?Sized> Apply<'_, V> {
             return self.delete_walked(walk, referrer.key);
         }
         let key = referrer.key;
-        let (place, is_named) =
-            (walk.places.get(&key).copied(), walk.scope.contains(&reference.info.collection));
+        let place = walk.places.get(&key).copied();
+        let is_named = walk.scope.contains(&reference.info.collection);
         if is_named {
             let can_cut = !matches!(reference.info.reference_path(), "id" | "sort") && key != *target;
             if can_cut && (walk.exceeds_step(0, 0) || walk.cyclic_links >= CYCLIC_LINKS_MAX) {
-                return self.unset(reference, key, target, true);
+                return self.unset(reference, key, target, OnConflict::Empty);
             }
         } else if place.is_none() {
             let action = reference.on_delete();
             if action != OnDelete::Cascade && !self.is_doomed(&walk.scope, &key)? {
                 if action == OnDelete::Unset {
-                    return self.unset(reference, key, target, false);
+                    return self.unset(reference, key, target, OnConflict::Refuse);
                 }
                 return Err(reference.refuse(ReferenceRefusal::StillReferenced).into());
             }
@@ -218,7 +220,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Whether a cascade from `scope` reaches the document under `key`, as far as its nearest targets show.
     fn is_doomed(&mut self, scope: &BTreeSet<u32>, key: &Bytes) -> Result<bool, StoreError> {
-        let (indexes, mut found, mut next) = (Arc::clone(&self.indexes), vec![key.clone()], 0);
+        let indexes = Arc::clone(&self.indexes);
+        let mut found = vec![key.clone()];
+        let mut next: usize = 0;
         while let Some(key) = found.get(next).cloned() {
             next += 1;
             let collection = collection_of(&key);
