@@ -16,8 +16,26 @@ const OTHER_WINDOWS_DEFAULT: usize = 15;
 /// The fewest entries that a search reads at a time.
 pub(super) const SEARCH_STEP: usize = 32;
 
-/// An entry's event number and hash, which is the order of the queue.
-type Place = (u64, u64);
+/// Identifies an entry, and sorts in the order of the queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    event: u64,
+    hash: u64,
+}
+
+/// A [`Place`] that sorts by id first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct IdPlace {
+    hash: u64,
+    event: u64,
+}
+
+/// When the id with this hash wakes. The earliest sorts first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Alarm {
+    until_ms: u64,
+    hash: u64,
+}
 
 /// The windows of a shard.
 #[derive(Debug)]
@@ -95,16 +113,16 @@ pub(super) struct Window {
     /// `entries` has all of the queue's entries up to this place.
     through: Option<Place>,
     entries: BTreeMap<Place, Entry>,
-    /// The hash and the event number of each.
-    by_id: BTreeSet<(u64, u64)>,
+    /// The same entries, grouped by id.
+    by_id: BTreeSet<IdPlace>,
     /// How many of them have been leased.
     delivered: u64,
     /// Those whose ids are not asleep.
     awake: BTreeSet<Place>,
     /// By hash.
     asleep: BTreeMap<u64, Sleep>,
-    /// The time and the hash of each sleep.
-    alarms: BTreeSet<(u64, u64)>,
+    /// One for each id in `asleep`.
+    alarms: BTreeSet<Alarm>,
     /// The sum over `asleep`.
     leased: u64,
     /// The entries up to this place have left a pull with nothing, and none of them has been removed since.
@@ -112,11 +130,12 @@ pub(super) struct Window {
 }
 
 fn place_of(entry: &Entry) -> Place {
-    (entry.event, entry.hash)
+    Place { event: entry.event, hash: entry.hash }
 }
 
-fn places_of_id(by_id: &BTreeSet<(u64, u64)>, hash: u64) -> impl Iterator<Item = Place> {
-    by_id.range((hash, 0_u64)..=(hash, u64::MAX)).map(|&(hash, event)| (event, hash))
+fn places_of_id(by_id: &BTreeSet<IdPlace>, hash: u64) -> impl Iterator<Item = Place> {
+    let all = IdPlace { hash, event: 0 }..=IdPlace { hash, event: u64::MAX };
+    by_id.range(all).map(|&IdPlace { hash, event }| Place { event, hash })
 }
 
 impl Window {
@@ -142,7 +161,7 @@ impl Window {
 
     /// All sleeps as one.
     pub fn sleep(&self) -> Option<Sleep> {
-        self.alarms.first().map(|&(until_ms, _)| Sleep { until_ms, leased: self.leased })
+        self.alarms.first().map(|alarm| Sleep { until_ms: alarm.until_ms, leased: self.leased })
     }
 
     /// Reads on until it has `count` entries and all that have been leased, but never beyond those that can be leased.
@@ -162,7 +181,7 @@ impl Window {
                 return Ok(room > 0);
             }
             let mut range = queue.range();
-            if let Some((event, hash)) = self.through.filter(|&(event, _)| event >= queue.first) {
+            if let Some(Place { event, hash }) = self.through.filter(|through| through.event >= queue.first) {
                 range.0 = Bound::Excluded(key(ENTRY, queue.info.id, event, hash));
             }
             let expected = self.loaded() + limit;
@@ -190,20 +209,21 @@ impl Window {
         for place in places_of_id(&self.by_id, hash) {
             self.awake.remove(&place);
         }
-        self.asleep.insert(hash, sleep);
-        self.alarms.insert((sleep.until_ms, hash));
+        let earlier = self.asleep.insert(hash, sleep);
+        debug_assert!(earlier.is_none(), "the id with the hash {hash} is asleep already: {earlier:?}");
+        self.alarms.insert(Alarm { until_ms: sleep.until_ms, hash });
         self.leased += sleep.leased;
     }
 
     pub fn wake_until(&mut self, now_ms: u64) {
-        while let Some((_, hash)) = self.alarms.first().copied().filter(|&(until_ms, _)| until_ms <= now_ms) {
-            self.wake(hash);
+        while let Some(alarm) = self.alarms.first().copied().filter(|alarm| alarm.until_ms <= now_ms) {
+            self.wake(alarm.hash);
         }
     }
 
     fn wake(&mut self, hash: u64) {
         if let Some(sleep) = self.asleep.remove(&hash) {
-            self.alarms.remove(&(sleep.until_ms, hash));
+            self.alarms.remove(&Alarm { until_ms: sleep.until_ms, hash });
             self.leased -= sleep.leased;
             self.awake.extend(places_of_id(&self.by_id, hash));
         }
@@ -214,7 +234,7 @@ impl Window {
         if let Some(old) = self.entries.insert(place_of(&entry), entry) {
             self.delivered -= u64::from(old.lease != 0);
         }
-        self.by_id.insert((entry.hash, entry.event));
+        self.by_id.insert(IdPlace { hash: entry.hash, event: entry.event });
         if !self.asleep.contains_key(&entry.hash) {
             self.awake.insert(place_of(&entry));
         }
@@ -224,7 +244,7 @@ impl Window {
         self.stalled_through.take_if(|through| place <= *through);
         if let Some(old) = self.entries.remove(&place) {
             self.delivered -= u64::from(old.lease != 0);
-            self.by_id.remove(&(old.hash, old.event));
+            self.by_id.remove(&IdPlace { hash: old.hash, event: old.event });
             self.awake.remove(&place);
             self.wake(old.hash);
         }
