@@ -1,5 +1,8 @@
 //! Chooses which word of a search a shard reads the rows of.
 //!
+//! A match has all of the words, so the rows of any one word include every match, and the rarest word has the fewest to
+//! check. No counts of words are stored. Instead, the word whose first rows are furthest apart is taken as the rarest.
+//!
 //! The rows of each word are in the order of their documents' keys, so the choice changes no rank. Each shard can
 //! therefore choose for itself, and again for each request.
 
@@ -20,6 +23,19 @@ const SAMPLED_ROWS: usize = 8;
 /// A prefix of more words than this is not considered.
 const PREFIXED_WORDS_MAX: usize = 32;
 
+/// The rank at which `runs` together have had [`SAMPLED_ROWS`] rows. `None` if they have fewer.
+fn sample_end<V: View + ?Sized>(view: &V, runs: &[Run]) -> Result<Option<Bytes>, StoreError> {
+    let mut ranks = Vec::new();
+    for run in runs {
+        for row in view.scan(run.range.clone(), false).take(SAMPLED_ROWS) {
+            let (key, _) = row?;
+            ranks.push(run.rank_of(&key));
+        }
+    }
+    ranks.sort_unstable();
+    Ok(ranks.into_iter().nth(SAMPLED_ROWS - 1))
+}
+
 impl Selector {
     /// The runs to read beside its own, which has the overflow rows.
     pub(super) fn rarest_word<V: View + ?Sized>(&self, view: &V) -> Result<Vec<Run>, StoreError> {
@@ -28,21 +44,17 @@ impl Selector {
         };
         let whole = words.whole.iter().take(LOOKED_UP_WORDS_MAX);
         let whole = whole.map(|word| Ok::<_, StoreError>(Some(vec![word.clone()])));
-        let (mut rarest, mut furthest) = (Vec::new(), Bytes::new());
+        let mut rarest = Vec::new();
+        let mut furthest = Bytes::new();
         for candidate in whole.chain(std::iter::once_with(|| self.words_under(view, &words.prefix))) {
             let Some(spellings) = candidate? else { continue };
             let after = self.select.after.as_ref();
             let runs: Vec<_> = spellings.iter().filter_map(|word| self.run_of(word, after)).collect();
-            let mut ranks = Vec::new();
-            for run in &runs {
-                for row in view.scan(run.range.clone(), false).take(SAMPLED_ROWS) {
-                    ranks.push(run.rank_of(&row?.0));
-                }
-            }
-            ranks.sort_unstable();
-            let Some(reach) = ranks.into_iter().nth(SAMPLED_ROWS - 1) else { return Ok(runs) };
+            // With so few rows, it is not worth looking for a rarer word.
+            let Some(reach) = sample_end(view, &runs)? else { return Ok(runs) };
             if reach > furthest {
-                (rarest, furthest) = (runs, reach);
+                rarest = runs;
+                furthest = reach;
             }
         }
         Ok(rarest)
