@@ -265,13 +265,13 @@ impl<C: ReadContext> Reader<'_, C> {
             guesses.push(Invalid::new("filter", detail));
         }
         for Doubt { expected, written, meant, detail, is_negated } in &selection.doubts {
-            let is_raised = expected.as_ref().is_none_or(|(path, kind)| {
+            let is_raised = expected.as_ref().is_none_or(|expected| {
                 // Later pages have no doubts, so a write cannot wait for them to show the field's type.
                 let differs = |check: &PathCheck| match check.kind {
-                    Some(_) => check.kind() != *kind,
+                    Some(_) => check.kind() != expected.kind,
                     None => selection.is_write && has_more,
                 };
-                checks.iter().any(|check| check.path == *path && differs(check))
+                checks.iter().any(|check| check.path == expected.path && differs(check))
             });
             if !is_raised || !is_due(*is_negated) || searches_left == 0 {
                 continue;
