@@ -1,7 +1,19 @@
-//! Finds the paths of a query that do not mean what they appear to, in the documents that the query reads anyway.
+//! Finds the field paths of a query that are probably mistakes, from the documents that the query reads anyway.
 //!
-//! Nodes fill in a [`PathCheck`] for each plain path, and the reader merges them and decides. A path with a leading
-//! dot is never questioned.
+//! Documents have no schema, so a wrong path is no error: the field counts as null, and the query silently finds
+//! nothing. For the document `{"createdAt": 1, "tags": ["a"], "items": [{"qty": 2}]}`:
+//!
+//! | The query has | The mistake | It is |
+//! |---|---|---|
+//! | `created_at > 0` | The name is spelled differently | suspected |
+//! | `tags = "a"` | An array is compared with a single value | suspected |
+//! | `items[0].qty = 2` | A path with a subscript needs a leading dot | certain |
+//!
+//! A suspicion ends as soon as any document has a value that suits the path's use, because documents may differ. A
+//! certain mistake stays one, whatever other documents have.
+//!
+//! The planner makes a [`PathCheck`] for each path. Each node updates its copy with [`PathCheck::observe`], and sends it
+//! back. `exchange/reader/select/paths.rs` decides on the merged copies. A path with a leading dot is never checked.
 
 use super::path::mistakes::{self, Meant};
 use super::path::{self, Found, Lookup};
@@ -11,6 +23,7 @@ use crate::wire::{FieldKind, PathCheck, PathUse};
 
 /// A request searches this many documents for a name like one that they lack, so a sparse field costs little.
 const SEARCHED_MAX: u32 = 16;
+/// A longer string is not tried as a time.
 const TIME_BYTES_MAX: usize = 64;
 
 impl PathCheck {
@@ -18,15 +31,13 @@ impl PathCheck {
     pub(crate) fn of(path: &str, member: &str, used: PathUse) -> Option<Self> {
         // A key need not be among the stored members.
         let is_key = matches!(path, "id" | "sort") && used != PathUse::Elements;
-        (!is_key && !path::is_extended(path)).then(|| Self {
-            path: path.to_owned(),
-            member: member.to_owned(),
-            used: used.into(),
-            ..Self::default()
-        })
+        if is_key || path::is_extended(path) {
+            return None;
+        }
+        Some(Self { path: path.to_owned(), member: member.to_owned(), used: used.into(), ..Self::default() })
     }
 
-    /// False in `select` and `groupBy`.
+    /// Whether the path is in `filter` or `orderBy`, and not in the `select` or `groupBy` of an aggregate.
     pub(crate) fn is_in_query(&self) -> bool {
         matches!(self.member.as_str(), "filter" | "orderBy")
     }
@@ -43,70 +54,93 @@ impl PathCheck {
 
     /// Notes what a document has `found` at the path. `tested` has all paths of the filter.
     pub(super) fn observe(&mut self, document: &Lookup<'_, '_>, found: Found<'_>, tested: &[&str]) {
-        let path = self.path.as_str();
+        debug_assert!(self.is_open(), "the check of {:?} has its verdict already", self.path);
         if self.excludes_value && !self.has_null && found == Found::Nothing {
-            self.has_null = is_null(document, path);
+            self.has_null = is_null(document, &self.path);
         }
         if let Found::Value(json) = found {
-            let kind = match json.chars().next() {
-                Some('"') => Some(FieldKind::String),
-                Some('t' | 'f') => Some(FieldKind::Boolean),
-                Some('-' | '0'..='9') => Some(FieldKind::Number),
-                _ => None,
-            };
-            self.kind = self.kind.or(kind.map(Into::into));
-            if self.used() == PathUse::OneValue
-                && kind == Some(FieldKind::String)
-                && json.len() <= TIME_BYTES_MAX
-            {
-                let text = json.trim_matches('"');
-                self.time = Time::parse(text).map(|_| text.to_owned()).unwrap_or_default();
-            }
-            // `addr = "Rome" OR addr.city = "Rome"` allows for both shapes.
-            let is_entered =
-                || tested.iter().any(|own| own.strip_prefix(path).is_some_and(|rest| rest.starts_with('.')));
-            let elements = json.strip_prefix('[');
-            match (self.used(), elements) {
-                (PathUse::OneValue, Some(rest)) if rest.trim_start().starts_with(']') => {}
-                (PathUse::OneValue, Some(_)) => self.advice = arrays::explain(path),
-                (PathUse::OneValue, None) if json.starts_with('{') && !is_entered() => {
-                    if self.advice.is_empty() {
-                        self.advice = mistakes::explain_object(document, path).unwrap_or_default();
-                    }
-                }
-                (PathUse::Elements, None) => self.advice = arrays::explain_single(path),
-                _ => self.is_present = true,
-            }
-        } else if let Some(advice) = path::misread(document, path).and_then(|hint| hint.words()) {
-            (self.advice, self.is_certain) = (advice, true);
+            self.observe_type(json);
+            self.observe_shape(document, json, tested);
+        } else if let Some(advice) = path::misread(document, &self.path).and_then(|hint| hint.words()) {
+            self.advice = advice;
+            self.is_certain = true;
         } else if !self.is_present && self.advice.is_empty() {
-            let in_sum = || (self.used() == PathUse::Sum).then(|| mistakes::in_sum(document, path)).flatten();
-            let may_search = self.searched < SEARCHED_MAX;
-            let similar =
-                || may_search.then(|| mistakes::similar(document, path, self.is_qualified)).flatten();
-            let meant = mistakes::suspect(document, path, found);
-            let meant = match meant {
-                // `addr/city` is no division if the document has that field.
-                None | Some(Meant::Expression) => similar().or(meant).or_else(in_sum),
-                Some(_) => meant,
-            };
-            self.searched += u32::from(may_search);
-            match meant {
-                // `author.name = "a" OR .author[].name:"a"` allows for both shapes.
-                Some(Meant::Path(meant)) if self.member == "filter" && tested.contains(&meant.as_str()) => {
-                    self.is_present = true;
-                }
-                Some(meant) => {
-                    self.is_expression =
-                        meant == Meant::Expression && !self.is_in_query() && mistakes::has_marks(path);
-                    self.advice = meant.explain(path);
-                }
-                None => {}
-            }
+            self.observe_absence(document, found, tested);
         }
     }
 
-    /// Whether it is a mistake, unless it is uncertain and another document has the path.
+    /// Records the first type that is found and how a time is written, for the checks of the filter's comparisons.
+    fn observe_type(&mut self, json: &str) {
+        let kind = match json.chars().next() {
+            Some('"') => FieldKind::String,
+            Some('t' | 'f') => FieldKind::Boolean,
+            Some('-' | '0'..='9') => FieldKind::Number,
+            _ => return,
+        };
+        if self.kind.is_none() {
+            self.kind = Some(kind.into());
+        }
+        if self.used() == PathUse::OneValue && kind == FieldKind::String && json.len() <= TIME_BYTES_MAX {
+            let text = json.trim_matches('"');
+            self.time = Time::parse(text).map(|_| text.to_owned()).unwrap_or_default();
+        }
+    }
+
+    /// Records whether the value suits the path's use, or else what to write for an array, an object or a single value.
+    fn observe_shape(&mut self, document: &Lookup<'_, '_>, json: &str, tested: &[&str]) {
+        let path = self.path.as_str();
+        // `addr = "Rome" OR addr.city = "Rome"` allows for both shapes.
+        let tests_member =
+            || tested.iter().any(|own| own.strip_prefix(path).is_some_and(|rest| rest.starts_with('.')));
+        let elements = json.strip_prefix('[');
+        match (self.used(), elements) {
+            // An empty array is no evidence either way.
+            (PathUse::OneValue, Some(rest)) if rest.trim_start().starts_with(']') => {}
+            (PathUse::OneValue, Some(_)) => self.advice = arrays::explain(path),
+            (PathUse::OneValue, None) if json.starts_with('{') && !tests_member() => {
+                if self.advice.is_empty() {
+                    self.advice = mistakes::explain_object(document, path).unwrap_or_default();
+                }
+            }
+            (PathUse::Elements, None) => self.advice = arrays::explain_single(path),
+            _ => self.is_present = true,
+        }
+    }
+
+    /// Records what to write instead, if a document that has no value at the path suggests something.
+    fn observe_absence(&mut self, document: &Lookup<'_, '_>, found: Found<'_>, tested: &[&str]) {
+        let Some(meant) = self.guess_meaning(document, found) else { return };
+        // `author.name = "a" OR .author[].name:"a"` allows for both shapes.
+        let is_also_tested = matches!(&meant, Meant::Path(other) if tested.contains(&other.as_str()));
+        if is_also_tested && self.member == "filter" {
+            self.is_present = true;
+            return;
+        }
+        self.is_expression =
+            meant == Meant::Expression && !self.is_in_query() && mistakes::has_marks(&self.path);
+        self.advice = meant.explain(&self.path);
+    }
+
+    /// What the path was probably meant as. The document counts towards [`SEARCHED_MAX`].
+    fn guess_meaning(&mut self, document: &Lookup<'_, '_>, found: Found<'_>) -> Option<Meant> {
+        let may_search = self.searched < SEARCHED_MAX;
+        self.searched += u32::from(may_search);
+        let path = self.path.as_str();
+        let meant = mistakes::suspect(document, path, found);
+        if !matches!(meant, None | Some(Meant::Expression)) {
+            return meant;
+        }
+        // A similar name comes before an expression: `addr/city` is no division if the document has that field.
+        if may_search && let Some(similar) = mistakes::similar(document, path, self.is_qualified) {
+            return Some(similar);
+        }
+        if meant.is_none() && self.used() == PathUse::Sum {
+            return mistakes::in_sum(document, path);
+        }
+        meant
+    }
+
+    /// Whether the documents so far show a mistake. One that is not certain can still be cleared by another document.
     pub(crate) fn is_suspect(&self) -> bool {
         self.is_certain || (!self.is_present && !self.advice.is_empty())
     }
@@ -136,10 +170,13 @@ impl PathCheck {
             own.is_present |= other.is_present;
             own.has_null |= other.has_null;
             if own.kind.is_none() {
-                (own.kind, own.time) = (other.kind, other.time);
+                own.kind = other.kind;
+                own.time = other.time;
             }
+            // The first advice stays, unless later advice is certain.
             if !own.is_certain && (other.is_certain || own.advice.is_empty()) {
-                (own.advice, own.is_certain) = (other.advice, other.is_certain);
+                own.advice = other.advice;
+                own.is_certain = other.is_certain;
                 own.is_expression = other.is_expression;
             }
         }
