@@ -71,7 +71,7 @@ impl SplitRules {
         }
         let merged = || groups.iter().filter(|group| group.len() > 1);
         let mut ends = merged().filter_map(|group| group.first().zip(group.last()));
-        if ends.any(|(low, high)| self.is_too_wide(range(low).0, range(high).1)) {
+        if ends.any(|(low, high)| self.is_too_wide(range(low).first, range(high).last)) {
             return Some(format!(
                 "a shard would have more than 1/{needed} of the hashes, which is too much for its {nodes} nodes"
             ));
@@ -100,44 +100,86 @@ fn even_spread(nodes: usize, replicas: usize) -> usize {
     (1..most.ilog2()).map(|power| 1_usize << power).find(is_even).unwrap_or(most)
 }
 
-/// The first and the last hash.
-fn range(shard: &ShardStatus) -> (u64, u64) {
+/// The hashes of a shard, with both ends included.
+struct HashRange {
+    first: u64,
+    last: u64,
+}
+
+fn range(shard: &ShardStatus) -> HashRange {
     let hash = |text: &str| u64::from_str_radix(text.trim_start_matches("0x"), 16).unwrap_or(0);
     let [first, last] = &shard.range;
-    (hash(first), hash(last))
+    HashRange { first: hash(first), last: hash(last) }
 }
 
 /// Divides `shards`, which are in the order of their hashes, into at most `count` runs of about equal width. Merges
 /// within a run do not change the division, so work that was interrupted continues towards the same result.
 pub fn groups(shards: &[ShardStatus], count: usize) -> Vec<&[ShardStatus]> {
     let count = count.min(shards.len());
-    let (mut groups, mut rest) = (Vec::new(), shards);
+    let mut groups = Vec::new();
+    let mut rest = shards;
     for number in 1..=count {
         let ideal_end = ((number as u128) << u64::BITS) / count as u128;
         // Each of the later runs needs a shard.
-        let ends = (1_usize..).zip(rest).take(rest.len() - (count - number));
-        let nearest = ends.min_by_key(|(_, shard)| (u128::from(range(shard).1) + 1).abs_diff(ideal_end));
-        let group;
-        (group, rest) = rest.split_at(nearest.map_or(0, |(length, _)| length));
+        let length_max = rest.len() - (count - number);
+        let ends = (1_usize..).zip(rest).take(length_max);
+        let nearest = ends.min_by_key(|(_, shard)| (u128::from(range(shard).last) + 1).abs_diff(ideal_end));
+        let length = nearest.map_or(0, |(length, _)| length);
+        assert!(length > 0, "run {number} of {count} got none of {} shards", shards.len());
+        let (group, later) = rest.split_at(length);
         groups.push(group);
+        rest = later;
     }
     groups
 }
 
-/// The shard to merge next. The cluster merges it with its narrower neighbour, so that should be in the same group.
-/// The narrowest pair goes first, which copies the least.
+/// A shard, and the number of the group that it is to be merged into.
+struct GroupedShard {
+    id: u32,
+    group: usize,
+    /// Of its range of hashes.
+    width: u128,
+}
+
+/// What the cluster would do if it were asked to merge `shard`.
+struct Merge {
+    shard: u32,
+    crosses_groups: bool,
+    /// Of both shards together.
+    width: u128,
+}
+
+/// The shard to merge next, so that each of `groups` becomes one shard.
+///
+/// A request names only one shard, and the cluster merges it with its narrower neighbour. For the equal shards
+/// `[a b] [c d]`, naming `b` could join it with `c`, whereas `a` can only join `b`. So a merge that stays within its
+/// group goes first, and among those the narrowest pair, which copies the least.
 pub fn next_merge(groups: &[&[ShardStatus]]) -> Option<u32> {
-    let numbered = groups.iter().enumerate();
-    let shards: Vec<_> =
-        numbered.flat_map(|(number, group)| group.iter().map(move |shard| (number, shard))).collect();
-    let width = |shard: &ShardStatus| u128::from(range(shard).1.saturating_sub(range(shard).0));
-    let merges = shards.iter().enumerate().filter_map(|(position, &(group, shard))| {
-        let neighbours = [position.wrapping_sub(1), position + 1].into_iter().filter_map(|at| shards.get(at));
-        // The cluster may pick either of two equal neighbours.
-        let (other_width, is_inside) = neighbours.map(|&(its, other)| (width(other), its == group)).min()?;
-        Some((!is_inside, width(shard) + other_width, shard.id))
-    });
-    merges.min_by_key(|&(crosses, width, _)| (crosses, width)).map(|(.., id)| id)
+    let mut shards: Vec<GroupedShard> = Vec::new();
+    for (group, members) in groups.iter().enumerate() {
+        for shard in *members {
+            let HashRange { first, last } = range(shard);
+            shards.push(GroupedShard { id: shard.id, group, width: u128::from(last.saturating_sub(first)) });
+        }
+    }
+    let merges = (0..shards.len()).filter_map(|position| merge_at(&shards, position));
+    let best = merges.min_by_key(|merge| (merge.crosses_groups, merge.width))?;
+    Some(best.shard)
+}
+
+/// `None` if the shard at `position` has no neighbour.
+fn merge_at(shards: &[GroupedShard], position: usize) -> Option<Merge> {
+    let shard = shards.get(position)?;
+    let left = position.checked_sub(1).and_then(|left| shards.get(left));
+    let right = shards.get(position + 1);
+    let neighbours = left.into_iter().chain(right);
+    // The cluster may pick either of two equal neighbours, so assume the one in another group.
+    let partner = neighbours.min_by_key(|other| (other.width, other.group == shard.group))?;
+    Some(Merge {
+        shard: shard.id,
+        crosses_groups: partner.group != shard.group,
+        width: shard.width + partner.width,
+    })
 }
 
 /// About what a replica's documents take in an engine's records.

@@ -22,7 +22,7 @@ fn merged(from: u32, to: usize, prefers_right: bool) -> (Vec<u64>, u64) {
         let named = shards.iter().position(|shard| shard.id == id).unwrap();
         let neighbours = [named.wrapping_sub(1), named + 1].into_iter().filter(|&at| at < shards.len());
         let order =
-            |&at: &usize| (range(&shards[at]).1 - range(&shards[at]).0, (at < named) == prefers_right);
+            |&at: &usize| (range(&shards[at]).last - range(&shards[at]).first, (at < named) == prefers_right);
         let low = neighbours.min_by_key(order).unwrap().min(named);
         let high = shards.remove(low + 1);
         shards[low].range[1].clone_from(&high.range[1]);
