@@ -1,5 +1,5 @@
 //! Plans `:query`: chooses the index that narrows the filter most, and leaves the rest of the filter to the nodes.
-//! They also sort, if no index has the order.
+//! They also sort, if no index has the order. `search/planner.rs` has the steps of that choice.
 //!
 //! Rows are ordered by **rank** (see `Select` in `data.proto`). A page token holds a rank and no shard, so it survives
 //! splits and merges.
@@ -13,6 +13,7 @@ mod key_doubt;
 mod keys;
 mod masked;
 mod omission;
+mod planner;
 mod scope;
 mod sort;
 mod stricter;
@@ -43,7 +44,7 @@ pub use self::url::UrlPlan;
 
 use self::fit::Fit;
 use self::guard::Guard;
-use self::scope::{Access, Scope};
+use self::scope::Scope;
 use self::terms::{Key, Terms, only_branch};
 use self::turns::Turn;
 use self::words::{BY_MATCH, MATCH};
@@ -60,6 +61,8 @@ use crate::problem::FullProblem;
 use crate::wire::{self, IndexState, PathCheck, PathUse};
 use crate::work::Work;
 
+/// Takes the place of the index in the token of a page that was read in the order of keys.
+const BY_KEY: u32 = 0;
 /// Takes the place of the index in the token of a page that the nodes have sorted.
 const SORTED: u32 = u32::MAX;
 /// More than the paths that one request can have.
@@ -214,126 +217,6 @@ impl Search {
             }
             planned => planned,
         }
-    }
-
-    fn plan_in(
-        &self,
-        map: &ClusterMap,
-        collection: &wire::CollectionInfo,
-        partition: Option<&str>,
-    ) -> Result<Selection, FullProblem> {
-        if partition.is_none() {
-            self.forbid_range(collection)?;
-        }
-        let timed = self.with_times(map, collection, partition).map_err(bad)?;
-        let scope = Scope::new(timed.as_ref().unwrap_or(self), map, collection, partition);
-        let terms = Terms::new(scope.search.filter.as_ref(), &self.order);
-        let (scan, token) = (self.reads_by_key(), self.request.page_token.as_deref());
-        let continued = token.and_then(decode).map(|(index, _)| index);
-        let key_order = match (self.order.as_slice(), partition) {
-            ([key], Some(_)) if !self.exact && key.path == "sort" && !scope.sort_key("sort").as_time => {
-                Some(key.descending)
-            }
-            _ => None,
-        };
-        // Such a bound tests the stored numbers, so only their order lets it page.
-        let bounds_number =
-            terms.on("sort").any(|term| term.is_range() && term.kinds().contains(&wire::FieldKind::Number));
-        let wants_index = !scan && !matches!(continued, Some(0 | SORTED));
-        let best = wants_index.then(|| self.best(&scope, &terms, continued)).flatten();
-        let best = match key_order.filter(|_| wants_index && !bounds_number) {
-            // An index on `sort` comes first, because programs create one for the order of the stored field.
-            Some(reverse) => best
-                .filter(|fit| {
-                    fit.index.state() == IndexState::Ready && continued.is_none_or(|id| id == fit.index.id)
-                })
-                .or_else(|| {
-                    scope.in_key_order(continued, reverse).filter(|_| !scope.sort_key("sort").ignore_case)
-                }),
-            None => best,
-        };
-        let best = best.filter(|fit| self.exact || !terms.is_misordered_by(fit.index));
-        let by_key = if self.order.is_empty() && !self.exact {
-            (scan || partition.is_some() || self.filter.is_none()).then_some(false)
-        } else {
-            key_order.filter(|_| !bounds_number || continued == Some(0))
-        };
-        if let Some(mut selection) = self.plan_by_words(&scope, &terms, best.as_ref(), by_key, continued) {
-            token.map_or(Ok(()), |token| selection.resume(token))?;
-            return Ok(selection);
-        }
-        let mut selection = match (best, by_key) {
-            (Some(fit), _) if fit.index.state() == IndexState::Ready => {
-                if self.exact {
-                    terms.check_types(fit.index).map_err(bad)?;
-                }
-                // One document has no order and no second page, so reading it by key changes only the cost.
-                match scope.ids(&terms).filter(|ids| ids.len() <= 1 && token.is_none()) {
-                    Some(ids) => scope.selection(Access::Ids(ids), &[fit.index]),
-                    None if scope.misorders_ids(&terms, fit.index) => {
-                        scope.sorted(scope.selection(Access::Index(Box::new(fit)), &[]))
-                    }
-                    None => scope.selection(Access::Index(Box::new(fit)), &[]),
-                }
-            }
-            (_, Some(reverse)) => {
-                scope.selection(scope.ids(&terms).map_or(Access::Scan { reverse }, Access::Ids), &[])
-            }
-            (building, None) => {
-                let may_sort = !self.exact && advice::order_hint(&scope, &terms).is_none();
-                // An index that has times in the order of their text can still provide the matches.
-                let misordered = || {
-                    let fit = self
-                        .best(&scope, &terms, None)
-                        .filter(|fit| fit.index.state() == IndexState::Ready)?;
-                    Some(scope.selection(Access::Index(Box::new(fit)), &[]))
-                };
-                match (may_sort.then(|| scope.unordered().or_else(misordered)).flatten(), building) {
-                    (Some(found), _)
-                        if found.ids.is_some() && self.order.is_empty() && continued != Some(SORTED) =>
-                    {
-                        found
-                    }
-                    (Some(found), _) => scope.sorted(found),
-                    (None, Some(fit)) => return Err(plan::building(fit.index)),
-                    (None, None) if matches!(continued, Some(0 | SORTED)) => return Err(plan::bad_token()),
-                    (None, None) => return Err(advice::no_index(&scope, &terms)),
-                }
-            }
-        };
-        if selection.scans() || (selection.sorts() && selection.ids.is_none() && !self.has_range()) {
-            selection.advice = advice::remedy(&scope, &terms);
-        }
-        if let Some(token) = token {
-            selection.resume(token)?;
-        }
-        if self.request.any_order && self.order.is_empty() && selection.skip == 0 && !selection.total_size {
-            selection = selection.in_turns();
-        }
-        self.add_checks(&scope, &mut selection);
-        if self.filter.is_none() && token.is_none() {
-            selection.omission = selection.index.as_ref().and_then(|index| Omission::of(collection, index));
-        }
-        // Too many items to sort still come in the order of their keys.
-        if let Some(reverse) = key_order.filter(|_| selection.sorts() && token.is_none()) {
-            let mut in_key_order = scope.selection(Access::Scan { reverse }, &[]);
-            self.add_checks(&scope, &mut in_key_order);
-            selection.sorted_instead = Some(Box::new(in_key_order));
-        }
-        // A sort leaves out nothing, and may read more rows than `skip` or `totalSize` may read in an index.
-        let may_differ = selection.omission.is_some() || selection.skip > 0 || selection.total_size;
-        let is_ordered_by_index = selection.index.is_some() && selection.sort.is_none() && by_key.is_none();
-        if may_differ && is_ordered_by_index && token.is_none() {
-            // Outside a partition, the query works without this index only if something else finds its matches.
-            let index = selection.scan.index;
-            let other = scope.unordered().filter(|found| partition.is_some() || found.scan.index != index);
-            selection.sorted_instead = other.map(|found| {
-                let mut sorted = scope.sorted(found);
-                self.add_checks(&scope, &mut sorted);
-                Box::new(sorted)
-            });
-        }
-        Ok(selection)
     }
 
     /// Adds what the reader needs to judge the filter.
@@ -536,18 +419,29 @@ impl Selection {
 
     /// Nodes only narrow their ranges by a rank, so a forged token reveals nothing.
     fn resume(&mut self, token: &str) -> Result<(), FullProblem> {
-        let (_, rank) =
-            decode(token).filter(|(_, rank)| self.token(rank) == token).ok_or_else(plan::bad_token)?;
-        (self.after, self.skip) = (Some(rank), 0);
+        let decoded = decode(token).ok_or_else(plan::bad_token)?;
+        // Encoding it again compares both the index and the checksum.
+        if self.token(&decoded.rank) != token {
+            return Err(plan::bad_token());
+        }
+        self.after = Some(decoded.rank);
+        self.skip = 0;
         Ok(())
     }
 }
 
-/// The index and the rank of a token.
-fn decode(token: &str) -> Option<(u32, Bytes)> {
+/// What a page token says. Its checksum has not been compared.
+struct DecodedToken {
+    /// The id of an index, [`BY_KEY`] or [`SORTED`].
+    index: u32,
+    rank: Bytes,
+}
+
+fn decode(token: &str) -> Option<DecodedToken> {
     let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
     let (index, rest) = bytes.split_first_chunk::<4>()?;
-    Some((u32::from_be_bytes(*index), Bytes::copy_from_slice(rest.split_last_chunk::<8>()?.0)))
+    let (rank, _checksum) = rest.split_last_chunk::<8>()?;
+    Some(DecodedToken { index: u32::from_be_bytes(*index), rank: Bytes::copy_from_slice(rank) })
 }
 
 /// What a [`wire::Select`] does to each document.

@@ -7,6 +7,7 @@
 mod tests;
 
 use super::fit::Fit;
+use super::planner::KeyOrder;
 use super::scope::{Access, Scope};
 use super::terms::Terms;
 use super::{SORTED, Search, Selection, advice};
@@ -25,7 +26,7 @@ impl Search {
         scope: &Scope<'a>,
         terms: &Terms<'_>,
         other: Option<&Fit<'a>>,
-        by_key: Option<bool>,
+        by_key: Option<KeyOrder>,
         continued: Option<u32>,
     ) -> Option<Selection> {
         let fit = scope.by_words(terms, continued).filter(|_| !self.exact && !self.reads_by_key())?;
@@ -39,27 +40,31 @@ impl Search {
             return None;
         }
         let found = scope.selection(Access::Index(Box::new(fit)), &[]);
-        // A common word may have too many rows, whereas the other plan still works.
-        let (mut selection, instead) = match by_key.filter(|_| !self.order.is_empty()) {
-            Some(reverse) => {
+        let key_order = by_key.filter(|_| !self.order.is_empty());
+        // A common word may have too many rows, whereas the other plan still works. Only a first page can change plans.
+        let fallback = match key_order {
+            _ if continued.is_some() => None,
+            Some(KeyOrder { reverse }) => Some(scope.selection(Access::Scan { reverse }, &[])),
+            None if is_sorted => {
+                let ordered = other.filter(|fit| fit.index.state() == IndexState::Ready).cloned();
+                ordered.map(|fit| scope.selection(Access::Index(Box::new(fit)), &[]))
+            }
+            None => (found.skip > 0 || found.total_size).then(|| scope.sorted(found.clone())),
+        };
+        let mut selection = match key_order {
+            Some(KeyOrder { reverse }) => {
                 // All items of a partition have one id, so their keys decide.
                 let path = "sort".to_owned();
                 let key = wire::SortKey { path, by_id: true, descending: reverse, ..Default::default() };
-                (scope.sorted_by(found, vec![key]), Some(scope.selection(Access::Scan { reverse }, &[])))
+                scope.sorted_by(found, vec![key])
             }
-            None if is_sorted => {
-                let ordered = other.filter(|fit| fit.index.state() == IndexState::Ready).cloned();
-                (scope.sorted(found), ordered.map(|fit| scope.selection(Access::Index(Box::new(fit)), &[])))
-            }
-            None => {
-                let sorted = (found.skip > 0 || found.total_size).then(|| scope.sorted(found.clone()));
-                (found, sorted)
-            }
+            None if is_sorted => scope.sorted(found),
+            None => found,
         };
         self.add_checks(scope, &mut selection);
-        if let Some(mut instead) = instead.filter(|_| continued.is_none()) {
-            self.add_checks(scope, &mut instead);
-            selection.sorted_instead = Some(Box::new(instead));
+        if let Some(mut fallback) = fallback {
+            self.add_checks(scope, &mut fallback);
+            selection.sorted_instead = Some(Box::new(fallback));
         }
         Some(selection)
     }
