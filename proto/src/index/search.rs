@@ -239,7 +239,7 @@ impl Search {
         }
         selection.key_doubt = KeyDoubt::of(scope, selection).map(Box::new);
         selection.is_strict = self.request.strict == Some(true);
-        selection.guard_write(self, scope.collection.sort_key, scope.partition);
+        selection.guard_write(self, scope);
     }
 
     /// The index that serves the order and narrows the filter most. It may not be ready.

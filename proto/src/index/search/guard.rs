@@ -1,6 +1,14 @@
-//! What stops a write by filter, beyond the guesses about any query: a field that no document has, and the old key
-//! that a copied item still stores.
+//! Stops a write by filter that would change more documents than its author meant.
+//!
+//! A query with a mistaken filter gets a warning, but a deletion cannot be undone. So a **guarded** write is refused
+//! for every likely mistake that makes it match more. This file adds two that concern only writes:
+//!
+//! - **A field that no document has.** `stauts != "open"` matches every document. Only `strict: true` checks this.
+//! - **An old key in a copied item.** A read adds `id` and `sort` to an item's body. If a program stores that body under
+//!   the sort key `2a`, it still says `"sort": "1a"`. Filters test the stored field, so deleting `sort = "1a"` to remove
+//!   the original would remove the copy too.
 
+use super::scope::Scope;
 use super::{Search, Selection, is_lenient};
 use crate::decimal::Decimal;
 use crate::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
@@ -12,7 +20,7 @@ use crate::index::value::Value;
 use crate::index::{Expression, Invalid, Projection};
 use crate::wire;
 
-const KEY_FIELDS: [&str; 2] = ["id", "sort"];
+/// With these flags, a condition sees an item's key in `id` and `sort`, and not what the item stores there.
 const ADDS_KEY: u32 = DOCUMENT_ADD_ID | DOCUMENT_ADD_SORT;
 
 /// Belongs to a write that is refused for every likely mistake which makes it match more.
@@ -28,8 +36,15 @@ pub(crate) struct Guard {
 #[derive(Debug, Clone)]
 #[cfg_attr(not(feature = "exchange"), allow(dead_code))]
 struct KeyTest {
-    field: &'static str,
+    field: KeyField,
     condition: Expression,
+}
+
+/// A field in which a read shows a part of the item's key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum KeyField {
+    Id,
+    Sort,
 }
 
 /// Whether it finds the documents of a write. Only a deletion says so, but every such write asks for keys in any order.
@@ -39,27 +54,30 @@ pub(super) fn is_write(request: &QueryRequest) -> bool {
 
 impl Selection {
     /// Guards a deletion unless `strict` is false, and an update if it is true.
-    pub(super) fn guard_write(&mut self, search: &Search, is_sorted: bool, partition: Option<&str>) {
+    pub(super) fn guard_write(&mut self, search: &Search, scope: &Scope<'_>) {
         let request = &search.request;
-        let is_guarded = is_write(request) && request.strict.unwrap_or(request.deletes);
-        let Some(filter) = search.filter.as_ref().filter(|_| is_guarded) else { return };
+        let Some(filter) = &search.filter else { return };
+        if !is_write(request) || !request.strict.unwrap_or(request.deletes) {
+            return;
+        }
         let mut guard = Guard::default();
         // Earlier pages may have deleted the documents that had a field.
         if request.strict == Some(true) && request.page_token.is_none() {
             guard.required = filter.paths_passed_by_null();
         }
-        for field in KEY_FIELDS {
+        if scope.collection.sort_key && is_lenient(request) {
             // Within one partition, a test of `id` can only be meant for the items' own. If the filter has named the
             // partition, no match stores another string there.
-            if is_sorted && is_lenient(request) && (field == "sort" || partition.is_none()) {
-                let tests = filter.tests_of(field).into_iter();
-                guard.key_tests.extend(tests.map(|condition| KeyTest { field, condition }));
+            if scope.partition.is_none() {
+                guard.add_key_tests(filter, KeyField::Id);
             }
+            guard.add_key_tests(filter, KeyField::Sort);
         }
+        // The request asks for no fields, but `check_keys` needs these.
         if !guard.key_tests.is_empty() {
             let branches = self.branches.iter_mut().map(|branch| &mut branch.select);
             for select in branches.chain([&mut self.select]) {
-                select.fields = KEY_FIELDS.map(str::to_owned).into();
+                select.fields = vec![KeyField::Id.name().to_owned(), KeyField::Sort.name().to_owned()];
             }
         }
         self.guard = Some(guard);
@@ -68,11 +86,19 @@ impl Selection {
 
 #[cfg_attr(not(feature = "exchange"), allow(dead_code))]
 impl Guard {
+    fn add_key_tests(&mut self, filter: &Expression, field: KeyField) {
+        for condition in filter.tests_of(field.name()) {
+            self.key_tests.push(KeyTest { field, condition });
+        }
+    }
+
     /// Refuses a page in which a copy matches by its old key. Otherwise removes the fields that were read to tell.
     pub fn check_keys(&self, page: &mut [wire::Document]) -> Result<(), Invalid> {
         for test in &self.key_tests {
             if let Some(copy) = test.copy_in(page) {
-                let (id, sort, field) = (&copy.id, copy.sort.as_deref().unwrap_or_default(), test.field);
+                let id = &copy.id;
+                let sort = copy.sort.as_deref().unwrap_or_default();
+                let field = test.field.name();
                 let detail = format!(
                     "the item {id:?}/{sort:?} matches by its stored field {field:?} but not by its key, as if it had \
                      been read and then stored under another key; remove that field from such copies"
@@ -89,6 +115,7 @@ impl Guard {
 
 #[cfg_attr(not(feature = "exchange"), allow(dead_code))]
 impl KeyTest {
+    /// The first copied item that passes the test by its old key, and would not by its real one.
     fn copy_in<'a>(&self, page: &'a [wire::Document]) -> Option<&'a wire::Document> {
         page.iter().find(|&item| {
             let source = Source::from(item);
@@ -101,34 +128,70 @@ impl KeyTest {
     /// Items may have fields of their own with these names. One is taken for an old key only in an item that stores
     /// both as a read adds them, or if the original is among the matches.
     fn has_old_key(&self, item: &wire::Document, page: &[wire::Document]) -> bool {
-        let (field, other) = (self.field, if self.field == "id" { "sort" } else { "id" });
-        let Some(old) = stored(item, field).filter(|_| !reports_key(item, field)) else { return false };
-        let stores_id = |key: Option<&str>| stored(item, "id").is_some_and(|id| is_key(&id, key));
-        // An item's own id often is its sort key. So is that of a copy with swapped keys, but its `sort` shows it.
-        if stores_id(item.sort.as_deref()) && reports_key(item, "sort") {
+        let field = self.field;
+        let Some(old_key) = field.stored(item) else { return false };
+        if field.agrees_with_key(item) {
             return false;
         }
-        let was_read = matches!(old, Value::Text(_))
-            && stored(item, other)
-                .is_some_and(|value| matches!(value, Value::Text(_)) || reports_key(item, other));
+        let stores_id = |key: Option<&str>| KeyField::Id.stored(item).is_some_and(|id| is_key(&id, key));
+        // An item's own id often is its sort key. So is that of a copy with swapped keys, but its `sort` shows it.
+        if stores_id(item.sort.as_deref()) && KeyField::Sort.agrees_with_key(item) {
+            return false;
+        }
+        // A read adds both fields, as strings.
+        let other = field.other();
+        let stores_other_key = other
+            .stored(item)
+            .is_some_and(|value| matches!(value, Value::Text(_)) || other.agrees_with_key(item));
+        if matches!(old_key, Value::Text(_)) && stores_other_key {
+            return true;
+        }
         let is_original = |found: &wire::Document| {
-            is_key(&old, key_of(found, field))
-                && reports_key(found, field)
+            is_key(&old_key, field.key_of(found))
+                && field.agrees_with_key(found)
                 && (found.id == item.id || stores_id(Some(found.id.as_str())))
         };
-        was_read || page.iter().any(is_original)
+        page.iter().any(is_original)
     }
 }
 
-fn key_of<'a>(item: &'a wire::Document, field: &str) -> Option<&'a str> {
-    if field == "id" { Some(item.id.as_str()) } else { item.sort.as_deref() }
+#[cfg_attr(not(feature = "exchange"), allow(dead_code))]
+impl KeyField {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Id => "id",
+            Self::Sort => "sort",
+        }
+    }
+
+    fn other(self) -> Self {
+        match self {
+            Self::Id => Self::Sort,
+            Self::Sort => Self::Id,
+        }
+    }
+
+    /// This part of the item's real key.
+    fn key_of(self, item: &wire::Document) -> Option<&str> {
+        match self {
+            Self::Id => Some(item.id.as_str()),
+            Self::Sort => item.sort.as_deref(),
+        }
+    }
+
+    /// What the item stores in this field, if that could be a key.
+    fn stored(self, item: &wire::Document) -> Option<Value<'_>> {
+        let Found::Value(json) = path::find(&item.body, self.name()) else { return None };
+        Value::from_json(json).filter(|value| matches!(value, Value::Text(_) | Value::Number(_)))
+    }
+
+    /// Whether the item stores its real key in this field, or no key at all.
+    fn agrees_with_key(self, item: &wire::Document) -> bool {
+        self.stored(item).is_none_or(|value| is_key(&value, self.key_of(item)))
+    }
 }
 
-/// Whether it stores no other key in that field.
-fn reports_key(item: &wire::Document, field: &str) -> bool {
-    stored(item, field).is_none_or(|value| is_key(&value, key_of(item, field)))
-}
-
+/// Whether `value` is `key`, as a string or as a number.
 fn is_key(value: &Value<'_>, key: Option<&str>) -> bool {
     key.is_some_and(|key| match value {
         Value::Text(text) => &**text == key,
@@ -137,12 +200,6 @@ fn is_key(value: &Value<'_>, key: Option<&str>) -> bool {
         }
         Value::Null | Value::Boolean(_) => false,
     })
-}
-
-/// What it stores in that field, if that could be a key.
-fn stored<'a>(item: &'a wire::Document, field: &'a str) -> Option<Value<'a>> {
-    let Found::Value(json) = path::find(&item.body, field) else { return None };
-    Value::from_json(json).filter(|value| matches!(value, Value::Text(_) | Value::Number(_)))
 }
 
 #[cfg(test)]
@@ -186,10 +243,8 @@ mod tests {
             };
             let mut page: Vec<_> = bodies.split(' ').map(item).collect();
             let (parsed, mut guard) = (Expression::parse(filter).unwrap(), Guard::default());
-            for field in KEY_FIELDS {
-                let tests = parsed.tests_of(field).into_iter();
-                guard.key_tests.extend(tests.map(|condition| KeyTest { field, condition }));
-            }
+            guard.add_key_tests(&parsed, KeyField::Id);
+            guard.add_key_tests(&parsed, KeyField::Sort);
             assert_eq!(guard.check_keys(&mut page).is_err(), is_refused, "{filter} on {bodies}");
             assert!(is_refused || page.iter().all(|item| item.body == "{}" && item.flags == 0), "{page:?}");
         }
