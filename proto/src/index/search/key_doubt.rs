@@ -1,5 +1,13 @@
-//! Orders by `id` or `sort` that may disagree with the bounds of a filter. A right program can meet each of them, so not
-//! even `strict` refuses a query for one. Only a guarded write is refused.
+//! Warns when a query orders or bounds `id` or `sort` in a way that its author may not expect.
+//!
+//! These fields have more than one order. As text, `"10"` comes before `"9"`. In the **order of ids**, an id of digits
+//! counts as a number, and comes before all other ids. An item may also store a `sort` field that differs from its key.
+//!
+//! For example, `id > "9"` ordered by `id` follows the order of ids, so that a program can pass the last id of one page
+//! as a **cursor** for the next. But `id >= "2026-01-01"` then leaves out the id `20260101`, which passes as text.
+//!
+//! The planner notes such a case as a [`KeyDoubt`], and the reader warns only if documents show the difference. A right
+//! program can meet each case, so not even `strict` refuses a query for one. Only a guarded write is refused.
 
 use super::Selection;
 use super::fit::AFTER_DIGITS;
@@ -27,33 +35,48 @@ pub(crate) enum KeyDoubt {
 #[cfg_attr(not(feature = "exchange"), allow(dead_code))]
 impl KeyDoubt {
     pub(super) fn of(scope: &Scope<'_>, selection: &Selection) -> Option<Self> {
-        let search = scope.search;
         if selection.is_write {
-            let mut bounds = scope.id_bounds();
-            // That is how programs ask for a prefix.
-            let is_range = bounds.iter().any(IdBound::is_lower) && !bounds.iter().all(IdBound::is_lower);
-            bounds.retain(IdBound::is_number);
-            return (!scope.collection.sort_key && !is_range && !bounds.is_empty())
-                .then_some(Self::Digits(bounds));
+            Self::of_write(scope)
+        } else if scope.collection.sort_key {
+            Self::of_sorted_collection(scope, selection)
+        } else {
+            Self::of_unsorted_collection(scope)
         }
-        let first = search.order.first()?;
-        let is_first_page = search.request.page_token.is_none();
-        if !scope.collection.sort_key {
-            let mut bounds = scope.id_bounds();
-            bounds.retain(|bound| bound.text.as_str() < AFTER_DIGITS);
-            return (scope.id_order() == wire::IdOrder::Numeric).then_some(Self::Cursors(bounds));
+    }
+
+    fn of_write(scope: &Scope<'_>) -> Option<Self> {
+        let mut bounds = scope.id_bounds();
+        // Programs ask for a prefix with a lower and an upper bound, and mean both as text.
+        let is_range = bounds.iter().any(IdBound::is_lower) && !bounds.iter().all(IdBound::is_lower);
+        if scope.collection.sort_key || is_range {
+            return None;
         }
+        bounds.retain(IdBound::is_number);
+        (!bounds.is_empty()).then_some(Self::Digits(bounds))
+    }
+
+    fn of_unsorted_collection(scope: &Scope<'_>) -> Option<Self> {
+        if scope.id_order() != wire::IdOrder::Numeric {
+            return None;
+        }
+        let mut bounds = scope.id_bounds();
+        // A later bound is above the ids of digits in both orders.
+        bounds.retain(|bound| bound.text.as_str() < AFTER_DIGITS);
+        Some(Self::Cursors(bounds))
+    }
+
+    fn of_sorted_collection(scope: &Scope<'_>, selection: &Selection) -> Option<Self> {
+        let first = scope.search.order.first()?;
+        let descending = first.descending;
         if selection.index.is_none() && selection.sort.is_none() {
-            return is_first_page.then_some(Self::SortKeys { descending: first.descending });
+            let is_first_page = scope.search.request.page_token.is_none();
+            return is_first_page.then_some(Self::SortKeys { descending });
         }
         let has_text = |index: &wire::IndexInfo| index.has_field("sort", wire::FieldKind::String);
-        let is_by_text = selection.sort.is_none() && selection.index.as_ref().is_some_and(has_text);
-        if is_by_text
-            && first.path == "sort"
-            && scope.partition.is_some()
-            && !scope.sort_key("sort").ignore_case
-        {
-            return Some(Self::StoredSort { descending: first.descending });
+        let is_by_stored_text = selection.sort.is_none() && selection.index.as_ref().is_some_and(has_text);
+        let orders_partition = first.path == "sort" && scope.partition.is_some();
+        if is_by_stored_text && orders_partition && !scope.sort_key("sort").ignore_case {
+            return Some(Self::StoredSort { descending });
         }
         matches!(first.path.as_str(), "id" | "sort").then(|| Self::Types(first.path.clone()))
     }
