@@ -1,8 +1,14 @@
 //! Loads the targets of references for `expand`, and writes each document's member `expanded`.
 //!
-//! Distinct targets are read in the order in which they are first named, with one message to each node. Their sizes are
-//! not known beforehand, so one read takes no more keys than a `:batchGet`. Another follows only while the response has
-//! room (I8).
+//! A comment `{"ticket": "T-1"}` is a **referrer**, and the ticket `T-1` is its **target**. With `expand=ticket`, the
+//! response also has that ticket in the comment's `expanded`. A hundred comments may name the same ticket, or a hundred
+//! large ones, so the work has four steps:
+//!
+//! 1. Find the keys that each referrer names.
+//! 2. List the distinct targets that the caller may read, in the order in which they are first named.
+//! 3. Read them in batches, with one message to each node. Their sizes are not known beforehand, so a batch takes no more
+//!    keys than a `:batchGet`. Another follows only while the response has room (I8).
+//! 4. Reserve the memory for the JSON of the referrers that fit, and write it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -67,6 +73,13 @@ impl<'a> Referrer<'a> {
 struct Target<'a> {
     key: wire::DocumentKey,
     projection: Option<&'a Projection>,
+}
+
+/// A key to read. The order groups keys by their shards.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ShardKey<'a> {
+    shard: ShardId,
+    key: &'a wire::DocumentKey,
 }
 
 /// One member of an `expanded`.
@@ -186,12 +199,18 @@ impl<C: ReadContext> Reader<'_, C> {
         // Clients accept no larger response than that of a batch of the largest documents.
         let bytes_max =
             EXPAND_BYTES_MAX.min((BATCH_ITEMS_MAX * DOCUMENT_BYTES_MAX).saturating_sub(document_bytes));
-        let (mut sizes, mut bytes, mut page_bytes) = (Vec::with_capacity(members.len()), 0, 0);
+        let mut sizes = Vec::with_capacity(members.len());
+        let mut bytes = 0;
+        let mut page_bytes = 0;
         for (&referrer, own) in referrers.iter().zip(&members) {
             let size = match self.load(referrer, own, &mut targets, bytes_max - bytes).await? {
                 Ok(size) if bytes + size <= bytes_max => size,
-                failed => {
-                    refusal = failed.err().or(Some(referrer.too_costly(bytes_max, "bytes of targets")));
+                Ok(_) => {
+                    refusal = Some(referrer.too_costly(bytes_max, "bytes of targets"));
+                    break;
+                }
+                Err(problem) => {
+                    refusal = Some(problem);
                     break;
                 }
             };
@@ -225,7 +244,9 @@ impl<C: ReadContext> Reader<'_, C> {
             }
         }
         self.reserve_more(KEY_COPIES * key_bytes)?;
-        let (mut all, mut known) = (Vec::with_capacity(named.len()), BTreeMap::new());
+        let mut all = Vec::with_capacity(named.len());
+        // The position in `targets` of each key with each list of fields.
+        let mut known = BTreeMap::new();
         for (referrer, named) in referrers.iter().zip(named) {
             let links = referrer.expansion.into_iter().flat_map(|expansion| expansion.links.iter());
             let mut members = Vec::with_capacity(named.len());
@@ -263,6 +284,7 @@ impl<C: ReadContext> Reader<'_, C> {
                 if bytes > bytes_max {
                     return Ok(Ok(bytes));
                 }
+                // Targets are listed as they are first named, so the first unread one is always the next.
                 if position == Some(targets.shown.len()) {
                     if targets.bytes_read >= QUERY_BYTES_MAX as usize {
                         return Ok(Err(referrer.too_costly(QUERY_BYTES_MAX as usize, "bytes read")));
@@ -278,6 +300,7 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(Ok(bytes))
     }
 
+    /// Reads the next targets, and adds their JSON to `shown`.
     async fn load_batch(&mut self, targets: &mut Targets<'_>) -> Result<(), ForwardError> {
         let Targets { all, shown, bytes_read, bytes_held } = targets;
         if !shown.is_empty() {
@@ -312,32 +335,33 @@ impl<C: ReadContext> Reader<'_, C> {
     ) -> Result<Vec<Option<wire::Document>>, ForwardError> {
         let mut keys = Vec::with_capacity(targets.len());
         for target in targets {
-            keys.push((self.shard_of(&target.key.id)?, &target.key));
+            keys.push(ShardKey { shard: self.shard_of(&target.key.id)?, key: &target.key });
         }
         // Targets can differ in their fields alone.
         keys.sort_unstable();
         keys.dedup();
         let parts: Vec<_> = keys
-            .chunk_by(|one, other| one.0 == other.0)
+            .chunk_by(|one, other| one.shard == other.shard)
             .flat_map(|same| same.chunks(READ_KEYS_MAX))
             .collect();
         let shards: Vec<_> = parts
             .iter()
             .filter_map(|part| part.first())
-            .map(|&(shard, _)| (shard, self.context.later_freshness(shard)))
+            .map(|first| (first.shard, self.context.later_freshness(first.shard)))
             .collect();
         let keys_of = |place: usize| {
-            parts.get(place).copied().unwrap_or_default().iter().map(|&(_, key)| key.clone()).collect()
+            parts.get(place).copied().unwrap_or_default().iter().map(|wanted| wanted.key.clone()).collect()
         };
         let answers = self.forwarder.read_many(&shards, keys_of, self.deadline).await;
-        let (mut found, mut reply_bytes) = (BTreeMap::new(), 0);
+        let mut found = BTreeMap::new();
+        let mut reply_bytes = 0;
         for (part, answer) in parts.iter().zip(answers) {
             let answer = answer.map_err(explain)?;
             self.context.observe(&answer);
-            for (&(_, key), item) in part.iter().zip(answer.body.items) {
+            for (wanted, item) in part.iter().zip(answer.body.items) {
                 let Some(document) = item.document else { continue };
                 reply_bytes += document.body.len();
-                found.insert(key, document);
+                found.insert(wanted.key, document);
             }
         }
         let documents: Vec<_> = targets.iter().map(|target| found.get(&target.key).cloned()).collect();
@@ -364,7 +388,8 @@ struct Naming {
 
 /// What the first items name, as far as one request may have targets.
 async fn find_keys(referrers: &[Referrer<'_>], deadline: Instant) -> Result<Vec<Vec<Named>>, ForwardError> {
-    let (mut items, mut effort) = (Vec::with_capacity(referrers.len()), 0);
+    let mut items = Vec::with_capacity(referrers.len());
+    let mut effort = 0;
     for referrer in referrers {
         effort += NAMING_PASSES * referrer.bytes();
         items.push(Naming {
