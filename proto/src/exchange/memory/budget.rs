@@ -1,5 +1,9 @@
 //! Counts the reserved memory of a router or node, and divides it among callers.
 //!
+//! If requests simply took memory until it ran out, one caller's large downloads would stop everybody's small reads. So
+//! callers wait in turns, one request at a time, and each has a **share** of half the budget. A **light** caller, which
+//! holds at most 1/16, need not wait for its turn. A **credit** is the memory for a node's reply: see `memory.rs`.
+//!
 //! A reservation cannot be taken back, so each kind of request stops at its own level and leaves the rest to others:
 //!
 //! | Request | Its caller may hold | All callers may hold |
@@ -154,13 +158,14 @@ pub enum Rule {
     Always,
 }
 
+/// The kind of request, which decides how much of the budget it may fill.
 #[derive(Clone, Copy)]
 enum Terms {
-    /// While the budget is used up to this many eighths.
-    Spare(usize),
-    New {
-        has_turn: bool,
-    },
+    /// A credit that may not be needed. It may fill this many eighths.
+    Spare { eighths: usize },
+    /// A request that holds nothing yet. It has its turn if no other request must be served first.
+    New { has_turn: bool },
+    /// A request that has started.
     Growth,
 }
 
@@ -344,13 +349,17 @@ impl Budget {
                 return Err(Obstacle { limit, is_own_share: false, wanted: own });
             }
         }
+        if new.memory <= old.memory {
+            return Ok(());
+        }
+        // These are the levels in the table at the top of this file.
         let eighth = self.max.memory / 8;
         let is_light = own.memory <= eighth / 2 && total.memory <= self.max.memory;
         let is_small = new.memory <= eighth / 16 && own.memory <= 5 * eighth;
+        // A request that is larger than a share can run if its caller holds little else.
         let has_share = own.memory <= 4 * eighth || own.memory - new.memory <= eighth;
         let fits = match terms {
-            _ if new.memory <= old.memory => true,
-            Terms::Spare(eighths) => {
+            Terms::Spare { eighths } => {
                 state.turns.is_empty()
                     && total.memory <= eighths * eighth
                     && total.replies <= self.max.replies / 2
@@ -409,13 +418,13 @@ impl Drop for Queued {
         let Reservation { budget, caller, counted } = &mut self.reservation;
         let mut state = budget.state.lock();
         let own = state.callers.get_mut(caller);
-        let Some(is_last) =
-            own.and_then(|own| own.waiting.remove(&self.number).map(|_| own.waiting.is_empty()))
-        else {
+        let Some(own) = own.filter(|own| own.waiting.contains_key(&self.number)) else {
+            // It has been admitted. Dropping the reservation releases whatever was not taken out.
             *counted = self.amount;
             return;
         };
-        if is_last {
+        own.waiting.remove(&self.number);
+        if own.waiting.is_empty() {
             state.turns.retain(|other| other != caller);
             state.replace(*caller, Amount::default(), Amount::default());
         }
@@ -462,18 +471,20 @@ impl Reservation {
 
     /// Takes credit for a reply of up to `expected` bytes besides `held`, as far as memory is plentiful. Returns the bytes.
     pub fn spare(&mut self, held: Amount, expected: usize) -> usize {
-        for (bytes, eighths) in [(expected, 1), (expected.min(MODEST_CREDIT_BYTES), 2)] {
-            if bytes > SMALL_BYTES_MAX
-                && self.change(held + Amount::spare(bytes), Some(Terms::Spare(eighths))).is_ok()
-            {
-                return bytes;
-            }
+        let mut takes = |bytes: usize, terms: Terms| {
+            bytes > SMALL_BYTES_MAX && self.change(held + Amount::spare(bytes), Some(terms)).is_ok()
+        };
+        if takes(expected, Terms::Spare { eighths: 1 }) {
+            return expected;
         }
-        0
+        let modest = expected.min(MODEST_CREDIT_BYTES);
+        if takes(modest, Terms::Spare { eighths: 2 }) { modest } else { 0 }
     }
 
+    /// Without `terms` it cannot fail.
     fn change(&mut self, amount: Amount, terms: Option<Terms>) -> Result<(), Limit> {
-        let (budget, old) = (&*self.budget, self.counted);
+        let budget = &*self.budget;
+        let old = self.counted;
         let new = amount.zip(budget.largest, usize::min);
         if new == old {
             return Ok(());
@@ -482,7 +493,7 @@ impl Reservation {
         if let Some(terms) = terms
             && let Err(obstacle) = budget.check(&state, self.caller, old, new, terms)
         {
-            if !matches!(terms, Terms::Spare(_)) {
+            if !matches!(terms, Terms::Spare { .. }) {
                 budget.note_refusal(&mut state, self.caller, obstacle);
             }
             return Err(obstacle.limit);
