@@ -224,7 +224,7 @@ impl Expression {
 
     /// About how often it may read a document: once for each comparison, and more often for a word search.
     pub(super) fn passes(&self) -> usize {
-        let mut count: usize = self.searches().iter().map(|(search, _)| search.query.passes()).sum();
+        let mut count: usize = self.searches().iter().map(|used| used.search.query.passes()).sum();
         self.root.for_each_test(&mut |_, _| count += 1);
         count
     }

@@ -1,5 +1,6 @@
 //! The paths of a condition that may not mean what they appear to.
 
+use super::words::SearchUse;
 use super::{Expression, Node, Source, Test, WordSearch};
 use crate::format::Feature;
 use crate::index::arrays::is_has;
@@ -92,7 +93,7 @@ impl Expression {
                 conditions.push(Self { root, fields: vec![field.clone()] });
             }
         }
-        for (search, is_negated) in self.searches() {
+        for SearchUse { search, is_negated } in self.searches() {
             let mut fields = search.fields.iter().filter_map(|&position| self.fields.get(position));
             if let Some(field) = fields.find(|field| field.path == path) {
                 let own = WordSearch { fields: vec![0], query: search.query.clone() };

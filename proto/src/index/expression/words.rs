@@ -13,6 +13,13 @@ pub(in crate::index) struct WordSearch {
     pub query: Query,
 }
 
+/// A word search as it occurs in a condition.
+pub(in crate::index) struct SearchUse<'a> {
+    pub search: &'a WordSearch,
+    /// It is within an odd number of `NOT`s.
+    pub is_negated: bool,
+}
+
 impl WordSearch {
     /// `None` unless the document matches.
     pub(super) fn score(&self, found: &[Found<'_, '_>]) -> Option<u64> {
@@ -22,10 +29,13 @@ impl WordSearch {
 }
 
 impl Found<'_, '_> {
+    /// The words of the field, with a space before and after each.
     fn words(&self) -> &str {
         self.words.get_or_init(|| {
-            let (mut words, mut room) = (" ".to_owned(), usize::MAX);
-            let (document, lookup) = (self.subject.document, self.subject.lookup);
+            let mut words = " ".to_owned();
+            let mut room = usize::MAX;
+            let document = self.subject.document;
+            let lookup = self.subject.lookup;
             add_field(document, lookup, &self.field.path, self.stored, &mut room, &mut words);
             words
         })
@@ -33,8 +43,7 @@ impl Found<'_, '_> {
 }
 
 impl Expression {
-    /// Each word search, and whether it is negated.
-    pub(in crate::index) fn searches(&self) -> Vec<(&WordSearch, bool)> {
+    pub(in crate::index) fn searches(&self) -> Vec<SearchUse<'_>> {
         let mut searches = Vec::new();
         collect(&self.root, false, &mut searches);
         searches
@@ -51,7 +60,7 @@ impl Expression {
 
     /// Whether a negated search has the field at this position, so that lacking the field helps a document to pass.
     pub(super) fn excludes_words(&self, field: usize) -> bool {
-        self.searches().iter().any(|&(search, is_negated)| is_negated && search.fields.contains(&field))
+        self.searches().iter().any(|used| used.is_negated && used.search.fields.contains(&field))
     }
 
     /// The paths of one of its searches.
@@ -68,19 +77,19 @@ impl Expression {
         let stored = self.fields.iter().zip(lookup.find_all(&paths)).enumerate();
         let found: Vec<_> =
             stored.map(|(position, (field, stored))| Found::new(&subject, position, field, stored)).collect();
-        let wanted = self.searches().into_iter().filter(|&(_, is_negated)| !is_negated);
-        wanted.filter_map(|(search, _)| search.score(&found)).sum()
+        let wanted = self.searches().into_iter().filter(|used| !used.is_negated);
+        wanted.filter_map(|used| used.search.score(&found)).sum()
     }
 }
 
-fn collect<'a>(node: &'a Node, is_negated: bool, searches: &mut Vec<(&'a WordSearch, bool)>) {
+fn collect<'a>(node: &'a Node, is_negated: bool, searches: &mut Vec<SearchUse<'a>>) {
     match node {
         Node::All(nodes) | Node::Any(nodes) => {
             nodes.iter().for_each(|node| collect(node, is_negated, searches));
         }
         Node::Not(inner) => collect(inner, !is_negated, searches),
         Node::Test(..) => {}
-        Node::Words(search) => searches.push((&**search, is_negated)),
+        Node::Words(search) => searches.push(SearchUse { search, is_negated }),
     }
 }
 

@@ -3,6 +3,8 @@
 //! A document has a row for each distinct **term**: the first bytes of a word, or each character of a run together with
 //! the one after it. A document with too much text or too many terms has only the **overflow row**, which every search
 //! reads. So rows only narrow a search, and the nodes test each document.
+//!
+//! For example, `Red car` has the terms `car` and `red`, and the run `東京都` has `東京`, `京都` and `都`.
 
 use std::cmp::Reverse;
 
@@ -35,7 +37,8 @@ pub(in crate::index) fn rows<'a>(
 ) -> Vec<WordRow> {
     let overflow = || vec![WordRow { values: OVERFLOW.to_vec(), shared_bytes: 0 }];
     let paths: PerPath<&str> = index.fields.iter().map(|field| field.path.as_str()).collect();
-    let (mut words, mut room) = (String::new(), INDEXED_TEXT_BYTES_MAX);
+    let mut words = String::new();
+    let mut room = INDEXED_TEXT_BYTES_MAX;
     for (path, found) in paths.iter().zip(lookup.find_all(&paths)) {
         if !add_field(document, lookup, path, found, &mut room, &mut words) {
             return overflow();
@@ -66,20 +69,26 @@ pub(in crate::index) fn wanted(queries: &[&Query]) -> wire::WordRows {
     if queries.iter().any(|query| query.words.is_empty()) {
         return wire::WordRows::default();
     }
-    let (mut whole, mut prefixes): (Vec<&[u8]>, Vec<&[u8]>) = (Vec::new(), Vec::new());
+    let mut whole: Vec<&[u8]> = Vec::new();
+    let mut prefixes: Vec<&[u8]> = Vec::new();
     for word in queries.iter().flat_map(|query| &query.words) {
         let text = word.needle.trim_matches(' ');
         let mut own: Vec<_> = terms(text).collect();
         // The last character of a run may start a pair in the document.
-        let last = if word.may_be_prefix || is_run(text) { own.pop() } else { None };
-        prefixes.extend(last.filter(|_| own.is_empty()));
+        if word.may_be_prefix || is_run(text) {
+            let last = own.pop();
+            // The pairs of a longer run already cover its last character.
+            if own.is_empty() {
+                prefixes.extend(last);
+            }
+        }
         whole.append(&mut own);
     }
     // Longer words tend to be rarer.
     whole.sort_unstable_by_key(|&term| (Reverse(term.len()), term));
     whole.dedup();
     let mut prefix = prefixes.into_iter().max_by_key(|term| term.len()).map(encoded).unwrap_or_default();
-    // The terminator.
+    // Without its terminator, it is also the start of longer terms.
     prefix.pop();
     wire::WordRows {
         whole: whole.into_iter().take(LOOKED_UP_WORDS_MAX).map(|term| Bytes::from(encoded(term))).collect(),
@@ -96,7 +105,8 @@ fn terms(word: &str) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// As a [`Value`](crate::index::value::Value) encodes text, although a term may end within a character.
+/// As a [`Value`](crate::index::value::Value) encodes text, although a term may end within a character: the
+/// tag of text, each byte plus one, and a terminating zero. UTF-8 has no byte 255, so the sum cannot overflow.
 fn encoded(term: &[u8]) -> Vec<u8> {
     [5].into_iter().chain(term.iter().map(|byte| byte + 1)).chain([0]).collect()
 }
