@@ -1,4 +1,8 @@
 //! Reads a few documents, or counts them, to tell whether a plan misses matches that a scan would find.
+//!
+//! Two plans can do so. One that is ordered by an index misses the documents without the ordered field. One that reads
+//! the partition `acme` for the filter `id = "acme"` misses items elsewhere that store `"id": "acme"` as a field. A scan
+//! to find out would cost more than the query, so these checks are bounded in rows and time, and may have no answer.
 
 use tokio::time::{Instant, timeout_at};
 
@@ -98,7 +102,8 @@ impl<C: ReadContext> Reader<'_, C> {
         let is_due = selection.is_partition_inferred && selection.after.is_none();
         let id = selection.partition.as_deref().filter(|_| is_due)?;
         // The query needs that shard anyway, and a large collection then involves no other.
-        let (home, mut shards) = (self.shard_of(id).ok()?, self.shards(None).ok()?);
+        let home = self.shard_of(id).ok()?;
+        let mut shards = self.shards(None).ok()?;
         shards.sort_by_key(|&shard| shard != home);
         let select = wire::Select { fields: vec!["id".to_owned()], ..Default::default() };
         let sample = self.read_sample(selection.scan.collection, &shards, select).await?;
@@ -129,7 +134,9 @@ impl<C: ReadContext> Reader<'_, C> {
         mut select: wire::Select,
     ) -> Option<Sample> {
         let rows = u32::try_from((ROWS / shards.len().max(1)).max(SHARD_ROWS_MIN)).ok()?;
-        (select.rows_max, select.bytes_max, select.projects) = (rows, SHARD_BYTES_MAX, true);
+        select.rows_max = rows;
+        select.bytes_max = SHARD_BYTES_MAX;
+        select.projects = true;
         let scan = wire::IndexScan {
             collection,
             limit: rows,

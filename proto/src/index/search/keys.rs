@@ -1,4 +1,9 @@
-//! What a search says about the keys of its matches.
+//! Plans the parts of a query that concern the documents' keys.
+//!
+//! - In a sorted collection, the filter `id = "acme"` names a partition, which can be read without an index.
+//! - `start` and `end` bound the sort keys within a partition.
+//! - The **order of ids** has ids of digits as numbers, before all others: `9`, `10`, `a`. Older indexes have them as
+//!   text: `10`, `9`, `a`. A query's order, its bounds on `id` and its index must agree, or paging would lose documents.
 
 use super::fit::AFTER_DIGITS;
 use super::scope::Scope;
@@ -76,10 +81,11 @@ impl Search {
         let QueryRequest { start, end, .. } = &self.request;
         if end.as_ref().is_some_and(String::is_empty) {
             // No key comes before the empty one, but nodes take an empty end for none.
-            (scan.start, scan.end) = (vec![0_u8].into(), vec![0_u8].into());
+            scan.start = vec![0_u8].into();
+            scan.end = vec![0_u8].into();
         } else {
-            (scan.start, scan.end) =
-                (start.clone().unwrap_or_default().into(), end.clone().unwrap_or_default().into());
+            scan.start = start.clone().unwrap_or_default().into();
+            scan.end = end.clone().unwrap_or_default().into();
         }
     }
 }

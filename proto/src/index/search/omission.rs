@@ -1,4 +1,7 @@
-//! An order without a filter reads an index, which may have no rows for the documents that lack the order's first field.
+//! Describes the documents that a query misses because an index provides its order.
+//!
+//! An index may have no rows for the documents that lack its first field. A query without a filter, ordered by `due`,
+//! reads such an index, and so misses every document without `due`. The reader finds out whether there are any.
 
 use serde_json::json;
 
