@@ -31,7 +31,8 @@ impl Expand {
     /// Reads a list such as `ticket,author.name`. A field keeps its own leading dot, as in `author..tags[0]`.
     #[doc(hidden)]
     pub fn parse_list(list: &str) -> BTreeMap<String, Self> {
-        let (mut all, mut rest) = (BTreeMap::<String, Self>::new(), Some(list));
+        let mut all = BTreeMap::<String, Self>::new();
+        let mut rest = Some(list);
         while let Some(text) = rest {
             let (name, after) = text.split_at(text.find([',', '.']).unwrap_or(text.len()));
             let path = after.strip_prefix('.');

@@ -98,7 +98,8 @@ impl Expansion {
         keys_max: usize,
         work: &Work,
     ) -> Option<Vec<Named>> {
-        let (lookup, mut left) = (Lookup::new(&document.body, work), keys_max);
+        let lookup = Lookup::new(&document.body, work);
+        let mut left = keys_max;
         let mut named = Vec::with_capacity(self.links.len());
         for link in self.links.iter() {
             let targets = reference::targets(&link.info, document.into(), &lookup);

@@ -107,7 +107,8 @@ pub fn distinct_keys<'a>(
     document: Source<'a>,
     lookup: &Lookup<'a, '_>,
 ) -> Result<BTreeSet<Cow<'a, str>>, Unfit> {
-    let (all, mut keys) = (targets(info, document, lookup), BTreeSet::new());
+    let all = targets(info, document, lookup);
+    let mut keys = BTreeSet::new();
     lookup.work().charge(STEP, all.as_slice().len());
     for target in all.as_slice() {
         match target {
@@ -146,7 +147,8 @@ pub(super) fn row_values<'a>(
 
 /// The JSON of the reference's array without the elements that name `key`. `None` if the field is not an array.
 pub fn array_without(info: &wire::IndexInfo, lookup: &Lookup<'_, '_>, key: &str) -> Option<String> {
-    let (reference, unwanted) = (info.reference.as_ref()?, Target::Key(key.into()));
+    let reference = info.reference.as_ref()?;
+    let unwanted = Target::Key(key.into());
     let Found::Value(json) = *lookup.find_all(&[info.reference_path()]).first()? else { return None };
     let mut elements = path::array(json.as_bytes())?;
     elements.retain(|&json| reference.target_in(json) != unwanted);

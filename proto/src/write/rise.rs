@@ -56,9 +56,11 @@ pub fn guard(map: &ClusterMap, mut command: wire::Command) -> wire::Command {
         command.map_epoch = command.map_epoch.max(map.epoch());
     }
     if must_rise_to_v4(map, &command.units) {
-        (command.intact, command.sweep) = (true, Some(wire::Sweep { expire_max: 1, ..Default::default() }));
+        command.intact = true;
+        command.sweep = Some(wire::Sweep { expire_max: 1, ..Default::default() });
     } else if must_rise_to_v3(map, &command.units) {
-        (command.format, command.sweep) = (V3, Some(wire::Sweep::default()));
+        command.format = V3;
+        command.sweep = Some(wire::Sweep::default());
     }
     command
 }

@@ -216,7 +216,8 @@ impl Credit {
             uses.spare = uses.spare.saturating_sub(self.spare);
         };
         allowance.change(edit, rule)?;
-        (self.needed, self.spare) = (0, 0);
+        self.needed = 0;
+        self.spare = 0;
         Ok(())
     }
 }

@@ -104,7 +104,8 @@ fn name_of(map: &wire::ClusterMap, id: u32) -> &str {
 /// The first member of the definition that is wrong.
 pub fn check_reference(map: &wire::ClusterMap, info: &IndexInfo) -> Result<(), Invalid> {
     validate_name(&info.name, "reference")?;
-    let (reference, field) = (info.reference.unwrap_or_default(), info.reference_path());
+    let reference = info.reference.unwrap_or_default();
+    let field = info.reference_path();
     if path::is_extended(field) || path::has_subscript(field) {
         let detail =
             format!("{field:?} is not a plain path such as order.customer; for an array, name it without []");
@@ -126,7 +127,8 @@ pub fn check_reference(map: &wire::ClusterMap, info: &IndexInfo) -> Result<(), I
         let detail = format!("\"sort\" means the sort key, but collection {:?} is not sorted", source.name);
         return Err(Invalid::new("field", detail));
     }
-    if source.id == target.id && field == if source.sort_key { "sort" } else { "id" } {
+    let own_key = if source.sort_key { "sort" } else { "id" };
+    if source.id == target.id && field == own_key {
         return Err(Invalid::new("field", format!("with {field:?}, every document would refer to itself")));
     }
     if info.enforced().is_some() {
@@ -189,7 +191,10 @@ pub fn cascades_of<'a, I: Iterator<Item = &'a IndexInfo>>(
     target: u32,
     references_to: impl Fn(u32) -> I,
 ) -> Vec<&'a IndexInfo> {
-    let (mut found, mut seen, mut due) = (Vec::new(), BTreeSet::new(), Vec::new());
+    let mut found = Vec::new();
+    // The collections that a cascade reaches, and those of them that are still to be visited.
+    let mut seen = BTreeSet::new();
+    let mut due = Vec::new();
     let mut next = Some(target);
     while let Some(deleted) = next {
         for info in references_to(deleted) {
