@@ -35,7 +35,7 @@ mod session;
 
 use columns::Columns;
 use documents::Documents;
-use history::{NEW_GENERATION, Witness};
+use history::{LossDetector, NEW_GENERATION};
 use layout::Mapping;
 use pool::Pool;
 use rows::{Refusals, Source};
@@ -105,7 +105,7 @@ impl Postgres {
             subscription: client.subscription(&self.subscription).lease(self.lease),
             collection: self.collection.clone(),
             generation: None,
-            witness: Witness::default(),
+            loss_detector: LossDetector::default(),
         };
         // `None` until a round has succeeded. Nothing is pulled meanwhile, so no lease can end during an outage.
         let (mut wait, mut failures) = (None, 0);
@@ -174,7 +174,7 @@ struct Worker<'a> {
     /// For mode `columns`, which has no place to store it.
     generation: Option<String>,
     /// For mode `documents`.
-    witness: Witness,
+    loss_detector: LossDetector,
 }
 
 impl Worker<'_> {
@@ -259,7 +259,7 @@ impl Worker<'_> {
         if self.sink.mode == Mode::Columns {
             self.warn_of_new_generation(generation.as_deref());
         }
-        let mut witness = self.witness.clone();
+        let mut loss_detector = self.loss_detector.clone();
         let Postgres { pool, table, mode, mapping, timeout, .. } = self.sink;
         // The collection is unknown only while there is nothing to read.
         let source =
@@ -270,7 +270,7 @@ impl Worker<'_> {
         let result = match mode {
             Mode::Documents => {
                 let documents = Documents::open(&session, table, source).await?;
-                let doubt = witness.inspect(&session, table, generation).boxed().await?;
+                let doubt = loss_detector.inspect(&session, table, generation).boxed().await?;
                 (Refusals::new(), documents.update(&keys, doubt).await?)
             }
             Mode::Columns => {
@@ -290,7 +290,7 @@ impl Worker<'_> {
         };
         session.batch_execute("COMMIT").await?;
         pool.put_back(session);
-        self.witness = witness;
+        self.loss_detector = loss_detector;
         Ok(result)
     }
 

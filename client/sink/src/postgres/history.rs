@@ -1,8 +1,12 @@
-//! Notices that a table may lack changes for which no event will come.
+//! Detects that a sink's table may lack changes for which no event will come, so that it must be loaded again.
 //!
-//! Each round leaves a mark in `borough_sinks.history`, committed with its rows. Borough's side of it is the subscription's
-//! generation. PostgreSQL cannot tell that it has lost commits, and a sink may have no right to write to Borough. So only
-//! a worker's memory can prove that a restart lost nothing, and without that proof the table is loaded again.
+//! An event is delivered no more once the sink has acknowledged it. But PostgreSQL can lose commits in a failover or a
+//! restore, and Borough's documents can go back to a backup. Neither reports that to the sink.
+//!
+//! - A **round** is one transaction of the sink. It stores a [`Mark`] in `borough_sinks.history`, together with its rows.
+//! - The next round compares that mark with the present state of both systems, and with the mark that it remembers.
+//! - A sink may have no right to write to Borough, so only a worker's memory can prove that a restart of PostgreSQL
+//!   lost nothing. Without that proof, the table is loaded again.
 
 use anyhow::Result;
 use borough_postgres::sql::TableName;
@@ -12,6 +16,7 @@ use tokio_postgres::Client;
 use super::documents::sinks_table;
 use super::rows::{KEEP, SAVE, UNDO};
 
+// The reasons to load a table again.
 pub const NEW_GENERATION: &str = "the subscription was restored, created again or moved by a seek";
 const UNKNOWN: &str = "an earlier release made the table";
 const REPLACED: &str = "the table was replaced";
@@ -25,7 +30,7 @@ const HAS_COLUMN: &str = "
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Mark {
-    /// `None` until a router has told it. Those of release 0.5 do not.
+    /// The subscription's generation. `None` until a router has reported it; those of release 0.5 do not.
     generation: Option<String>,
     /// The table's OID, which changes when it is restored from a dump.
     table: u32,
@@ -37,18 +42,19 @@ struct Mark {
     round: u64,
 }
 
-/// What one worker remembers.
+/// What one worker remembers of its earlier rounds.
 #[derive(Clone, Default)]
-pub struct Witness {
+pub struct LossDetector {
+    /// The mark of its last round.
     last: Option<Mark>,
     /// Another worker has written the table. If that one dies with the server, nobody misses its commits.
     has_peers: bool,
     has_warned: bool,
 }
 
-impl Witness {
+impl LossDetector {
     /// Leaves this round's mark, and returns why the table must be loaded again, if it must. The caller holds the
-    /// table's lock, and keeps the changed witness only if the transaction commits.
+    /// table's lock, and keeps the changed detector only if the transaction commits.
     pub async fn inspect(
         &mut self,
         session: &Client,
@@ -82,28 +88,41 @@ impl Witness {
         Ok(self.advance(stored.as_ref(), next))
     }
 
+    /// Remembers `next`, which replaces `stored`. Returns why the table must be loaded again, if it must.
     fn advance(&mut self, stored: Option<&Mark>, next: Mark) -> Option<&'static str> {
-        let doubt = match (stored, &self.last) {
-            (None, _) => Some(UNKNOWN),
-            (Some(stored), _) if stored.generation != next.generation => Some(NEW_GENERATION),
-            (Some(stored), _) if stored.table != next.table || stored.database != next.database => {
-                Some(REPLACED)
-            }
-            (Some(stored), None) => (stored.server != next.server).then_some(RESTARTED),
-            (Some(stored), Some(last)) if last.server == next.server => {
-                self.has_peers |= stored.round > last.round;
-                (stored.round < last.round).then_some(LOST)
-            }
-            (Some(stored), Some(last)) => (self.has_peers || stored != last).then_some(RESTARTED),
+        let reason = match stored {
+            Some(stored) => self.compare(stored, &next),
+            None => Some(UNKNOWN),
         };
         self.last = Some(next);
-        doubt
+        reason
+    }
+
+    fn compare(&mut self, stored: &Mark, next: &Mark) -> Option<&'static str> {
+        if stored.generation != next.generation {
+            return Some(NEW_GENERATION);
+        }
+        if stored.table != next.table || stored.database != next.database {
+            return Some(REPLACED);
+        }
+        let Some(last) = &self.last else {
+            // A new worker cannot know what was committed before a restart.
+            return (stored.server != next.server).then_some(RESTARTED);
+        };
+        if last.server == next.server {
+            self.has_peers |= stored.round > last.round;
+            return (stored.round < last.round).then_some(LOST);
+        }
+        // The server has restarted. It has lost nothing if the only writer finds its own last commit.
+        let has_lost_nothing = !self.has_peers && stored == last;
+        if has_lost_nothing { None } else { Some(RESTARTED) }
     }
 
     /// Release 0.5 made `sinks` without the column. Returns whether it exists now. If not, the sink works as it did.
     async fn add_column(&mut self, session: &Client, sinks: &str) -> Result<bool> {
         let row = session.query_one(HAS_COLUMN, &[&sinks]).await?;
-        let (exists, is_owner): (bool, bool) = (row.try_get(0)?, row.try_get(1)?);
+        let exists: bool = row.try_get(0)?;
+        let is_owner: bool = row.try_get(1)?;
         if exists {
             return Ok(true);
         }
@@ -118,7 +137,8 @@ impl Witness {
             }
             session.batch_execute(UNDO).await?;
         }
-        if !std::mem::replace(&mut self.has_warned, true) {
+        if !self.has_warned {
+            self.has_warned = true;
             tracing::warn!(
                 "the sink notices no restore and no lost commits until the table's owner has run `{alter}`"
             );
@@ -136,17 +156,17 @@ mod tests {
     }
 
     /// A worker whose rounds on the first server were these.
-    fn after(rounds: &[u64]) -> Witness {
-        let mut witness = Witness::default();
+    fn after(rounds: &[u64]) -> LossDetector {
+        let mut detector = LossDetector::default();
         for &round in rounds {
-            assert_eq!(witness.advance(Some(&mark("first", round - 1)), mark("first", round)), None);
+            assert_eq!(detector.advance(Some(&mark("first", round - 1)), mark("first", round)), None);
         }
-        witness
+        detector
     }
 
     #[test]
     fn only_a_lone_worker_that_finds_its_last_commit_trusts_a_restart() {
-        for (rounds, stored, doubt) in [
+        for (rounds, stored, reason) in [
             (vec![4, 5], mark("first", 5), None),
             (vec![4, 5], mark("first", 4), Some(RESTARTED)),
             (vec![], mark("first", 5), Some(RESTARTED)),
@@ -155,13 +175,13 @@ mod tests {
             (vec![4, 5], mark("second", 5), Some(RESTARTED)),
         ] {
             let next = mark("second", stored.round + 1);
-            assert_eq!(after(&rounds).advance(Some(&stored), next), doubt, "{rounds:?}");
+            assert_eq!(after(&rounds).advance(Some(&stored), next), reason, "{rounds:?}");
         }
     }
 
     #[test]
     fn a_running_server_is_doubted_only_with_a_cause() {
-        for (stored, doubt) in [
+        for (stored, reason) in [
             (Some(mark("first", 9)), None),
             (Some(mark("first", 4)), Some(LOST)),
             (Some(Mark { table: 2, ..mark("first", 5) }), Some(REPLACED)),
@@ -169,7 +189,7 @@ mod tests {
             (Some(Mark { generation: None, ..mark("first", 5) }), Some(NEW_GENERATION)),
             (None, Some(UNKNOWN)),
         ] {
-            assert_eq!(after(&[5]).advance(stored.as_ref(), mark("first", 10)), doubt);
+            assert_eq!(after(&[5]).advance(stored.as_ref(), mark("first", 10)), reason);
         }
     }
 }
