@@ -1,7 +1,12 @@
-//! Keeps the rows that name a missing target, which may come later in the input.
+//! Retries the rows of an import that a reference has refused, because their target may come later in the input.
 //!
-//! They wait in a temporary file. After the input, they are sent in **passes** until one stores nothing. Their refusals
-//! are then final. A waiting row is not finished, so a resumed import reads it again.
+//! - Such a row **waits** in a temporary file, and only its key hash stays in memory. It is not finished, so a resumed
+//!   import reads it again.
+//! - After the input, a **pass** sends all waiting rows again, in batches called **windows**. Rows that are refused
+//!   again go to a new file, for the next pass.
+//! - Once a pass has stored nothing, one more pass collects the refusals, which are then final.
+//! - The result for each key is that of writing its rows in input order. So at most one row waits for each key, and a
+//!   later row can **supersede** it.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -36,10 +41,10 @@ pub struct Deferred {
     destinations: Vec<Arc<Destination>>,
     /// The row that waits for each key hash. The files can also have rows that were superseded.
     waiting: HashMap<u64, Place>,
+    /// The rows that this pass has yet to send.
     pass: Option<Pass>,
     next_pass: Option<BufWriter<File>>,
-    /// The number of rows when this pass began.
-    previous: usize,
+    waiting_at_pass_start: usize,
     is_last_pass: bool,
     /// Alternates, so that a chain of rows takes few passes whichever way it points.
     is_backwards: bool,
@@ -48,8 +53,12 @@ pub struct Deferred {
 impl Deferred {
     /// The waiting row, if any, that this row's result finishes. It must not overwrite this row later.
     pub fn supersede(&mut self, document: &Document, status: &Status, if_absent: bool) -> Option<Place> {
-        let wins = status.is_stored() || (matches!(status, Status::Dangling(_)) && !if_absent);
-        if wins && !self.is_waiting(document) { self.waiting.remove(&document.key_hash) } else { None }
+        let will_wait = matches!(status, Status::Dangling(_));
+        let replaces_earlier = status.is_stored() || (will_wait && !if_absent);
+        if !replaces_earlier || self.is_waiting(document) {
+            return None;
+        }
+        self.waiting.remove(&document.key_hash)
     }
 
     /// Takes the result of a row, after [`Self::supersede`]. Returns both, unless the row will be sent again.
@@ -62,47 +71,73 @@ impl Deferred {
         if self.is_waiting(&document) {
             self.waiting.remove(&document.key_hash);
         }
-        if !matches!(status, Status::Dangling(_)) || self.is_last_pass || self.waiting.len() >= WAITING_MAX {
+        let can_wait = !self.is_last_pass && self.waiting.len() < WAITING_MAX;
+        if !matches!(status, Status::Dangling(_)) || !can_wait {
             return Ok(Some((document, status)));
         }
         // With `--if-absent`, the first row of a key wins.
         if self.waiting.contains_key(&document.key_hash) {
             return Ok(Some((document, Status::Kept)));
         }
-        self.waiting.insert(document.key_hash, document.place);
-        let known = self.destinations.iter().rposition(|known| Arc::ptr_eq(known, destination));
-        let row = Row { destination: known.unwrap_or(self.destinations.len()), document };
-        self.destinations.extend(known.is_none().then(|| Arc::clone(destination)));
+        self.defer(destination, document)?;
+        Ok(None)
+    }
+
+    /// Adds a row to the next pass.
+    fn defer(&mut self, destination: &Arc<Destination>, document: Document) -> Result<()> {
+        let earlier = self.waiting.insert(document.key_hash, document.place);
+        assert!(earlier.is_none(), "two rows wait for one key: {earlier:?} and {:?}", document.place);
+        let row = Row { destination: self.position_of(destination), document };
         let file = match self.next_pass.take() {
             Some(file) => file,
             None => BufWriter::new(tempfile::tempfile().context(FILE)?),
         };
-        serde_json::to_writer(self.next_pass.insert(file), &row).context(FILE)?;
-        Ok(None)
+        serde_json::to_writer(self.next_pass.insert(file), &row).context(FILE)
+    }
+
+    /// Its position in [`Self::destinations`], to which it is added if it is new.
+    fn position_of(&mut self, destination: &Arc<Destination>) -> usize {
+        if let Some(position) = self.destinations.iter().rposition(|known| Arc::ptr_eq(known, destination)) {
+            return position;
+        }
+        self.destinations.push(Arc::clone(destination));
+        self.destinations.len() - 1
     }
 
     /// The rows to send again, once the input has ended and no row is in flight.
     pub fn next_window(&mut self) -> Result<Option<Batch>> {
-        if let Some(window) = self.read()? {
+        if let Some(window) = self.read_window()? {
             return Ok(Some(window));
         }
         let Some(file) = self.next_pass.take() else { return Ok(None) };
+        self.start_pass(file)?;
+        self.read_window()
+    }
+
+    fn start_pass(&mut self, file: BufWriter<File>) -> Result<()> {
         let mut file = file.into_inner().context(FILE)?;
         file.rewind().context(FILE)?;
         self.pass = Some(Deserializer::from_reader(BufReader::new(file)).into_iter::<Row>().peekable());
-        self.is_last_pass = self.previous == self.waiting.len();
-        (self.previous, self.is_backwards) = (self.waiting.len(), !self.is_backwards);
-        self.read()
+        // If the pass before has finished no row, no later one will.
+        self.is_last_pass = self.waiting_at_pass_start == self.waiting.len();
+        self.waiting_at_pass_start = self.waiting.len();
+        self.is_backwards = !self.is_backwards;
+        Ok(())
     }
 
-    fn read(&mut self) -> Result<Option<Batch>> {
-        let (mut current, mut documents, mut bytes) = (None::<usize>, Vec::new(), 0);
+    /// The next rows of this pass that share a destination. `None` at the end of the pass.
+    fn read_window(&mut self) -> Result<Option<Batch>> {
+        let mut current: Option<usize> = None;
+        let mut documents = Vec::new();
+        let mut bytes = 0;
         while documents.len() < WINDOW_ROWS_MAX && bytes < WINDOW_BYTES_MAX {
-            let fits = move |row: &serde_json::Result<Row>| match (row, current) {
+            let has_same_destination = move |row: &serde_json::Result<Row>| match (row, current) {
                 (Ok(row), Some(current)) => row.destination == current,
                 _ => true,
             };
-            let Some(row) = self.pass.as_mut().and_then(|pass| pass.next_if(fits)) else { break };
+            let Some(row) = self.pass.as_mut().and_then(|pass| pass.next_if(has_same_destination)) else {
+                break;
+            };
             let Row { destination, document } = row.context(FILE)?;
             if self.is_waiting(&document) {
                 current = Some(destination);
@@ -118,6 +153,7 @@ impl Deferred {
         Ok(destination.map(|destination| (Arc::clone(destination), documents)))
     }
 
+    /// Whether this very row waits, and not another with its key.
     fn is_waiting(&self, document: &Document) -> bool {
         self.waiting.get(&document.key_hash).is_some_and(|place| place.row == document.place.row)
     }
