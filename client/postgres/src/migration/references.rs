@@ -1,6 +1,11 @@
-//! The references that stand for foreign keys, and why some cannot be enforced or cannot exist.
+//! Translates PostgreSQL's foreign keys into references. Each foreign key has one of three results:
 //!
-//! A reference compares its field's JSON with the text of a key, so it needs both to be spelled alike.
+//! - An **enforced** reference. A row and its target must then be in one partition.
+//! - A reference that **only serves `expand`**, for example because they are not.
+//! - **No reference**. A reference compares one field's JSON with the text of a key, so a single field must hold the
+//!   target's key, spelled as the key is.
+//!
+//! The errors in this file are the reasons that the plan's comments give for the last two results.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +18,15 @@ use super::catalog::Column;
 use super::omissions::Omissions;
 use super::propose::free_name;
 use super::source::Source;
-use super::spelling::spelling;
+use super::spelling::{KeyPart, spelling};
 use super::table::Table;
 
+// Values of `pg_constraint.confdeltype`. The others are `RESTRICT` and `NO ACTION`.
+const CASCADE: char = 'c';
+const SET_NULL: char = 'n';
+const SET_DEFAULT: char = 'd';
+
+/// A row of `references.sql`.
 #[derive(Deserialize)]
 struct ForeignKey {
     oid: u32,
@@ -25,11 +36,12 @@ struct ForeignKey {
     /// `pg_constraint.confdeltype`.
     action: char,
     is_valid: bool,
-    columns: Vec<Pair>,
+    columns: Vec<ColumnPair>,
 }
 
+/// A column of a foreign key, with the column that it refers to.
 #[derive(Deserialize)]
-struct Pair {
+struct ColumnPair {
     own: String,
     target: String,
     /// Whether `SET NULL` would apply to it.
@@ -39,14 +51,28 @@ struct Pair {
 }
 
 /// The reference that comes closest to a foreign key.
-struct Fit {
+struct Counterpart {
     definition: ReferenceDefinition,
-    /// Why it is not enforced, unless it is.
-    weakness: Option<String>,
+    /// `None` if it is enforced.
+    why_unenforced: Option<String>,
+}
+
+struct Translation {
+    key: ForeignKey,
+    /// The error says why the foreign key has no reference.
+    counterpart: Result<Counterpart>,
+}
+
+impl Translation {
+    /// Its reference, if that is enforced.
+    fn enforced(&self) -> Option<&ReferenceDefinition> {
+        let counterpart = self.counterpart.as_ref().ok()?;
+        counterpart.why_unenforced.is_none().then_some(&counterpart.definition)
+    }
 }
 
 /// The foreign keys of some tables, each with its reference or the reason why it has none.
-pub struct ForeignKeys(Vec<(ForeignKey, Result<Fit>)>);
+pub struct ForeignKeys(Vec<Translation>);
 
 impl ForeignKeys {
     pub async fn read(source: &Source, tables: &[&Table]) -> Result<Self> {
@@ -54,58 +80,45 @@ impl ForeignKeys {
         let mut all = Vec::new();
         for row in source.client.query(include_str!("references.sql"), &[&oids]).await? {
             let key: ForeignKey = serde_json::from_str(row.try_get(0)?)?;
-            let fit = key.fit(tables);
-            all.push((key, fit));
+            let counterpart = key.translate(tables);
+            all.push(Translation { key, counterpart });
         }
         // The enforced ones come first, because a collection can have only so many.
-        all.sort_by_key(|(_, fit)| !fit.as_ref().is_ok_and(|fit| fit.weakness.is_none()));
+        all.sort_by_key(|translation| translation.enforced().is_none());
         Ok(Self(all))
     }
 
-    fn of(&self, table: &Table) -> impl Iterator<Item = &(ForeignKey, Result<Fit>)> + use<'_> {
+    fn of(&self, table: &Table) -> impl Iterator<Item = &Translation> + use<'_> {
         let oid = table.shape.oid;
-        self.0.iter().filter(move |(key, _)| key.table == oid)
+        self.0.iter().filter(move |translation| translation.key.table == oid)
     }
 
     /// Returns the table's lines of the plan, and corrects what `omissions` says about its foreign keys.
     pub(super) fn propose(&self, table: &Table, omissions: &mut Omissions) -> String {
-        let (mut names, mut lines) = (BTreeSet::<String>::new(), String::new());
-        for (key, fit) in self.of(table) {
-            let Fit { definition, weakness } = match fit {
-                Ok(fit) if names.len() < REFERENCES_MAX => fit,
-                Ok(_) => {
-                    omissions.explain(
-                        &table.shape,
-                        key.oid,
-                        &format!("a collection has at most {REFERENCES_MAX} references"),
-                    );
-                    continue;
-                }
+        let mut names = BTreeSet::<String>::new();
+        let mut lines = String::new();
+        for Translation { key, counterpart } in self.of(table) {
+            let counterpart = match counterpart {
+                Ok(counterpart) => counterpart,
                 Err(reason) => {
                     omissions.explain(&table.shape, key.oid, &reason.to_string());
                     continue;
                 }
             };
-            let (field, to) = (definition.field.as_str(), definition.to.as_str());
-            let wish = if matches!(field, "id" | "sort") { to } else { field.trim_end_matches("_id") };
-            let name = free_name(wish, INDEX_NAME_BYTES_MAX, |name| names.contains(name));
-            let action =
-                definition.on_delete.map(|action| format!(", onDelete = \"{action}\"")).unwrap_or_default();
-            let verb = if let Some(weakness) = weakness {
-                omissions.explain(
-                    &table.shape,
-                    key.oid,
-                    &format!("reference {name} only serves expand, because {weakness}"),
-                );
-                "does not enforce"
+            if names.len() >= REFERENCES_MAX {
+                let reason = format!("a collection has at most {REFERENCES_MAX} references");
+                omissions.explain(&table.shape, key.oid, &reason);
+                continue;
+            }
+            let name =
+                free_name(counterpart.preferred_name(), INDEX_NAME_BYTES_MAX, |name| names.contains(name));
+            if let Some(why) = &counterpart.why_unenforced {
+                let reason = format!("reference {name} only serves expand, because {why}");
+                omissions.explain(&table.shape, key.oid, &reason);
             } else {
                 omissions.remove(key.oid);
-                "enforces"
-            };
-            let (field, origin) = (toml::Value::from(field), key.name.replace(char::is_control, "?"));
-            lines += &format!(
-                "references.{name} = {{ field = {field}, to = \"{to}\"{action} }} # {verb} {origin}\n"
-            );
+            }
+            lines += &counterpart.plan_line(&name, key);
             names.insert(name);
         }
         lines
@@ -115,15 +128,18 @@ impl ForeignKeys {
     pub fn planned(&self, table: &Table) -> BTreeMap<String, ReferenceDefinition> {
         let mut planned = table.mapping.references.clone();
         planned.retain(|_, planned| {
-            let mut fits = self.of(table).filter_map(|(_, fit)| fit.as_ref().ok());
-            fits.any(|fit| fit.definition.field == planned.field && fit.definition.to == planned.to)
+            let mut counterparts =
+                self.of(table).filter_map(|translation| translation.counterpart.as_ref().ok());
+            counterparts
+                .any(|found| found.definition.field == planned.field && found.definition.to == planned.to)
         });
         planned
     }
 
     /// Names the plan's references that [`Self::planned`] leaves out.
     pub(super) fn warnings(&self, table: &Table) -> Vec<String> {
-        let (Table { collection, mapping, .. }, planned) = (table, self.planned(table));
+        let Table { collection, mapping, .. } = table;
+        let planned = self.planned(table);
         let lost = mapping.references.keys().filter(|name| !planned.contains_key(*name));
         lost.map(|name| {
             format!(
@@ -136,26 +152,45 @@ impl ForeignKeys {
 
     /// Removes from `omissions` the table's foreign keys that the plan enforces.
     pub(super) fn remove_enforced(&self, table: &Table, omissions: &mut Omissions) {
-        for (key, fit) in self.of(table) {
-            if let Ok(Fit { definition, weakness: None }) = fit
+        for translation in self.of(table) {
+            if let Some(definition) = translation.enforced()
                 && table.mapping.references.values().any(|planned| planned == definition)
             {
-                omissions.remove(key.oid);
+                omissions.remove(translation.key.oid);
             }
         }
     }
 }
 
+impl Counterpart {
+    fn preferred_name(&self) -> &str {
+        match self.definition.field.as_str() {
+            "id" | "sort" => self.definition.to.as_str(),
+            field => field.trim_end_matches("_id"),
+        }
+    }
+
+    /// Declares it in TOML, with a comment that names its foreign key.
+    fn plan_line(&self, name: &str, key: &ForeignKey) -> String {
+        let field = toml::Value::from(self.definition.field.as_str());
+        let to = self.definition.to.as_str();
+        let action =
+            self.definition.on_delete.map(|action| format!(", onDelete = \"{action}\"")).unwrap_or_default();
+        let verb = if self.why_unenforced.is_some() { "does not enforce" } else { "enforces" };
+        let origin = key.name.replace(char::is_control, "?");
+        format!("references.{name} = {{ field = {field}, to = \"{to}\"{action} }} # {verb} {origin}\n")
+    }
+}
+
 impl ForeignKey {
-    fn fit(&self, tables: &[&Table]) -> Result<Fit> {
-        let find = |oid: u32| tables.iter().copied().find(|table| table.shape.oid == oid);
-        let (table, target) =
-            find(self.table).zip(find(self.target)).context("its target is not migrated")?;
-        // In the order of the target's key.
-        let pairs =
-            target.mapping.key.iter().map(|name| self.columns.iter().find(|pair| pair.target == *name));
-        let pairs = pairs.collect::<Option<Vec<_>>>().filter(|pairs| pairs.len() == self.columns.len());
-        let pairs = pairs.context("it does not refer to its target's key")?;
+    /// Fails with the reason why it can have no reference.
+    fn translate(&self, tables: &[&Table]) -> Result<Counterpart> {
+        let find = |oid: u32| {
+            tables.iter().copied().find(|table| table.shape.oid == oid).context("its target is not migrated")
+        };
+        let table = find(self.table)?;
+        let target = find(self.target)?;
+        let pairs = self.in_key_order(target).context("it does not refer to its target's key")?;
         for pair in &pairs {
             ensure!(
                 pair.is_exact
@@ -166,31 +201,48 @@ impl ForeignKey {
         }
         let field = field(table, target, &pairs)?;
         let mut definition = ReferenceDefinition::new(field, &target.collection);
-        let action = self.on_delete(table, &pairs);
-        definition.on_delete = action.as_ref().ok().copied();
-        Ok(Fit { definition, weakness: action.err().map(|reason| reason.to_string()) })
+        let mut why_unenforced = None;
+        match self.on_delete(table, &pairs) {
+            Ok(action) => definition.on_delete = Some(action),
+            Err(reason) => why_unenforced = Some(reason.to_string()),
+        }
+        Ok(Counterpart { definition, why_unenforced })
     }
 
-    fn on_delete(&self, table: &Table, pairs: &[&Pair]) -> Result<OnDelete> {
+    /// Its columns in the order of the target's key. `None` unless it refers to exactly that key.
+    fn in_key_order(&self, target: &Table) -> Option<Vec<&ColumnPair>> {
+        let mut pairs = Vec::new();
+        for name in &target.mapping.key {
+            pairs.push(self.columns.iter().find(|pair| pair.target == *name)?);
+        }
+        (pairs.len() == self.columns.len()).then_some(pairs)
+    }
+
+    /// Fails with the reason why its reference cannot be enforced.
+    fn on_delete(&self, table: &Table, pairs: &[&ColumnPair]) -> Result<OnDelete> {
         let key = &table.mapping.key;
         ensure!(
             pairs.first().map(|pair| &pair.own) == key.first(),
             "a row and its target have different ids, so they are not in one partition"
         );
         ensure!(self.is_valid, "it is NOT VALID");
-        if self.action == 'n' {
-            let mut cleared = pairs.iter().filter(|pair| pair.is_cleared);
-            ensure!(!cleared.any(|pair| key.contains(&pair.own)), "SET NULL would clear a column of the key");
-            return Ok(OnDelete::Unset);
+        match self.action {
+            CASCADE => Ok(OnDelete::Cascade),
+            SET_NULL => {
+                let clears_key = pairs.iter().any(|pair| pair.is_cleared && key.contains(&pair.own));
+                ensure!(!clears_key, "SET NULL would clear a column of the key");
+                Ok(OnDelete::Unset)
+            }
+            SET_DEFAULT => bail!("Borough has no SET DEFAULT"),
+            _ => Ok(OnDelete::Restrict),
         }
-        ensure!(self.action != 'd', "Borough has no SET DEFAULT");
-        Ok(if self.action == 'c' { OnDelete::Cascade } else { OnDelete::Restrict })
     }
 }
 
 /// The field that holds the target's id, or its sort key if it has one.
-fn field<'a>(table: &'a Table, target: &Table, pairs: &[&'a Pair]) -> Result<&'a str> {
-    let (mapping, is_sorted) = (&table.mapping, target.mapping.is_sorted());
+fn field<'a>(table: &'a Table, target: &Table, pairs: &[&'a ColumnPair]) -> Result<&'a str> {
+    let mapping = &table.mapping;
+    let is_sorted = target.mapping.is_sorted();
     let has_same_id = pairs.first().map(|pair| &pair.own) == mapping.key.first();
     let has_same_key = pairs.iter().map(|pair| &pair.own).eq(&mapping.key);
     ensure!(!has_same_key || table.shape.oid != target.shape.oid, "every row refers to itself");
@@ -203,7 +255,8 @@ fn field<'a>(table: &'a Table, target: &Table, pairs: &[&'a Pair]) -> Result<&'a
     }
     let last = pairs.last().copied().filter(|_| pairs.len() <= 2);
     let last = last.context("no single field holds its target's sort key")?;
-    if let Some(spelling) = spelling(target.shape.column(&last.target)?, is_sorted) {
+    let part = if is_sorted { KeyPart::Sort } else { KeyPart::Id };
+    if let Some(spelling) = spelling(target.shape.column(&last.target)?, part) {
         bail!("the field {} differs from its target's key, which is spelled {spelling}", last.own);
     }
     let field = mapping.field(&last.own);

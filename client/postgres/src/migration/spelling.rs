@@ -4,15 +4,24 @@ use super::catalog::Column;
 use super::omissions::Remark;
 use super::table::Table;
 
+/// Where a column of the primary key goes. The first is the id, and the others make up the sort key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum KeyPart {
+    Id,
+    Sort,
+}
+
 pub fn remarks(table: &Table) -> Vec<Remark> {
     let Table { mapping, shape, .. } = table;
-    let (name, mut remarks) = (&mapping.table, Vec::new());
+    let name = &mapping.table;
+    let mut remarks = Vec::new();
     for column in &shape.columns {
-        let place = mapping.key.iter().position(|key| *key == column.name);
-        if let Some(place) = place
-            && let Some(spelling) = spelling(column, place > 0)
+        let position = mapping.key.iter().position(|key| *key == column.name);
+        let part = position.map(|position| if position == 0 { KeyPart::Id } else { KeyPart::Sort });
+        if let Some(part) = part
+            && let Some(spelling) = spelling(column, part)
         {
-            let part = if place > 0 { "sort key" } else { "id" };
+            let part = if part == KeyPart::Sort { "sort key" } else { "id" };
             let text = format!("Warning: {name}, column {}: the {part} spells it {spelling}", column.name);
             remarks.push(Remark::new(true, text));
         }
@@ -35,9 +44,11 @@ pub fn remarks(table: &Table) -> Vec<Remark> {
 }
 
 /// `None` if the key has the same text as the field. Keys have PostgreSQL's text format, and fields that of its JSON.
-pub fn spelling(column: &Column, is_sort: bool) -> Option<&'static str> {
+pub fn spelling(column: &Column, part: KeyPart) -> Option<&'static str> {
     if column.is_integer() {
-        return is_sort.then_some("with 19 digits, like 0000000000000000007, and -1 as -9999999999999999999");
+        let is_padded = part == KeyPart::Sort;
+        return is_padded
+            .then_some("with 19 digits, like 0000000000000000007, and -1 as -9999999999999999999");
     }
     match column.kind.as_str() {
         "timestamp with time zone" => Some(
