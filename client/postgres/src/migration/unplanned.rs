@@ -1,4 +1,4 @@
-//! Compares the tables' constraints with the plan, which is older.
+//! Warns when the tables' constraints have changed since the plan was made.
 //!
 //! What the plan's comments list as not carried over is known to its reader, so it is not named again.
 
@@ -20,7 +20,8 @@ pub async fn warnings(source: &Source, tables: &[&Table]) -> Result<Vec<String>>
     let mut omissions = Omissions::read(source, &oids).await?;
     let foreign_keys = ForeignKeys::read(source, tables).await?;
     tables.iter().for_each(|table| foreign_keys.remove_enforced(table, &mut omissions));
-    let (mut warnings, mut is_outdated) = (Vec::new(), false);
+    let mut warnings = Vec::new();
+    let mut is_outdated = false;
     for (table, declared) in tables.iter().zip(Declared::read(source, tables).await?) {
         warnings.extend(declared.warnings(table));
         warnings.extend(foreign_keys.warnings(table));
@@ -32,7 +33,9 @@ pub async fn warnings(source: &Source, tables: &[&Table]) -> Result<Vec<String>>
             is_outdated = true;
         }
     }
-    warnings.extend(is_outdated.then(|| REMEDY.to_owned()));
+    if is_outdated {
+        warnings.push(REMEDY.to_owned());
+    }
     Ok(warnings)
 }
 
@@ -53,12 +56,13 @@ fn is_enforced(table: &Table, declared: &Declared, index: &Index) -> bool {
     }
     let Ok(coverage) = declared.coverage(table, index) else { return false };
     mapping.indexes.values().any(|planned| {
-        planned.unique
-            && (planned.condition.is_none() || planned.condition == coverage.condition)
-            && planned.fields.iter().all(|field| {
-                coverage.columns.iter().any(|(column, is_lower)| {
-                    field.field == mapping.field(column) && (field.ignore_case || !*is_lower)
-                })
+        let covers_all_rows = planned.condition.is_none() || planned.condition == coverage.condition;
+        // An index on fewer columns, or one that ignores case, refuses more.
+        let is_as_strict = planned.fields.iter().all(|field| {
+            coverage.columns.iter().any(|(column, is_lower)| {
+                field.field == mapping.field(column) && (field.ignore_case || !*is_lower)
             })
+        });
+        planned.unique && covers_all_rows && is_as_strict
     })
 }
