@@ -188,7 +188,7 @@ impl Job<'_> {
             (collection.id, collection.indexes.iter().map(|index| index.info(collection.id)).collect())
         });
         let mut size =
-            shards::Size::new(indexes.collect(), cut.time_until(cluster_time_ms(self.client).await?));
+            shards::SizeEstimate::new(indexes.collect(), cut.time_until(cluster_time_ms(self.client).await?));
         let damage =
             visit_files(self.storage, self.plan, true, self.observer, |record| size.add(record)).await?;
         refuse_damage(cut.number, &damage)?;

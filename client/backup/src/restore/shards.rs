@@ -1,4 +1,8 @@
-//! Has the cluster create the shards that the restored documents need, because none can split during a restore.
+//! Splits the cluster's shards before a restore, because none can split while it runs.
+//!
+//! The number of shards depends on the size of the documents at the cut. The size of the backup's files does not tell
+//! that, because they have every write to a document. Remembering each document would take unbounded memory, so
+//! [`SizeEstimate`] samples them by the hash of their keys, and halves the sampling rate whenever the sample is full.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -14,29 +18,31 @@ use tokio::time::{Instant, sleep};
 use super::POLL_EVERY;
 use crate::{Event, Observer};
 
-/// The most documents that a [`Size`] remembers.
+/// The most documents that a [`SizeEstimate`] remembers.
 const SAMPLE_MAX: usize = 1 << 16;
 /// How long a refusal is waited out, for example while a new cluster's replicas are still being added.
 const REFUSED_MAX: Duration = Duration::from_secs(30);
 
-/// Estimates the bytes of the documents at a cut, with their unique values and global index rows. The size of the files would count every write to a document.
-pub(super) struct Size {
+/// Estimates the bytes of the documents at a cut, with their claims: their unique values and global index rows.
+pub(super) struct SizeEstimate {
     /// Each collection's indexes that have claims.
     collections: HashMap<u32, Vec<wire::IndexInfo>>,
     /// Documents that expire by then do not count.
     time_ms: u64,
     /// By the hash of their keys, the documents whose hash ends with `halvings` zero bits.
     sample: BTreeMap<u64, Sampled>,
+    /// The sample has one in 2^`halvings` documents.
     halvings: u32,
 }
 
+/// The newest version of a document so far. It has no bytes if it is deleted or expired.
 #[derive(Default)]
 struct Sampled {
     version: u64,
     bytes: u64,
 }
 
-impl Size {
+impl SizeEstimate {
     pub(super) fn new(mut collections: HashMap<u32, Vec<wire::IndexInfo>>, time_ms: u64) -> Self {
         collections.values_mut().for_each(|indexes| indexes.retain(wire::IndexInfo::has_claims));
         Self { collections, time_ms, sample: BTreeMap::new(), halvings: 0 }
@@ -58,12 +64,14 @@ impl Size {
         }
         while self.sample.len() > SAMPLE_MAX {
             self.halvings += 1;
+            assert!(self.halvings < u64::BITS, "{} distinct hashes end with 63 zero bits", self.sample.len());
             self.sample.retain(|hash, _| hash.trailing_zeros() >= self.halvings);
         }
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.sample.values().map(|sampled| sampled.bytes).sum::<u64>().saturating_mul(1 << self.halvings)
+        let sample_bytes: u64 = self.sample.values().map(|sampled| sampled.bytes).sum();
+        sample_bytes.saturating_mul(1 << self.halvings)
     }
 }
 
@@ -81,20 +89,22 @@ fn stored_bytes(record: &CopyRecord, indexes: &[wire::IndexInfo]) -> usize {
 /// Waits for one split after the other, until the shards are enough for `bytes`. If they cannot be, it only warns,
 /// because a restore is urgent and shards can split later.
 pub(super) async fn create(client: &BackupClient, bytes: u64, observer: Observer<'_>) -> Result<()> {
-    let (mut progressed, mut is_announced) = (Instant::now(), false);
+    let mut last_progress = Instant::now();
+    let mut is_announced = false;
     let reason = loop {
-        let before = client.map().await?.shards().len();
+        let shards_before = client.map().await?.shards().len();
         let operation = match client.split_for(bytes).await {
             Ok(None) => return Ok(()),
             Ok(Some(operation)) => operation,
-            Err(BackupError::Refused(reason)) if progressed.elapsed() > REFUSED_MAX => break reason,
+            Err(BackupError::Refused(reason)) if last_progress.elapsed() > REFUSED_MAX => break reason,
             Err(BackupError::Refused(_)) => {
                 sleep(POLL_EVERY).await;
                 continue;
             }
             Err(error) => return Err(error.into()),
         };
-        if !std::mem::replace(&mut is_announced, true) {
+        if !is_announced {
+            is_announced = true;
             observer(Event::Notice(format!(
                 "splitting shards for about {} of documents",
                 text::bytes(bytes)
@@ -103,10 +113,10 @@ pub(super) async fn create(client: &BackupClient, bytes: u64, observer: Observer
         while client.map().await?.wire().running_reshard().is_some_and(|split| split.operation == operation) {
             sleep(POLL_EVERY).await;
         }
-        if client.map().await?.shards().len() <= before {
+        if client.map().await?.shards().len() <= shards_before {
             break format!("operation {operation} failed or was cancelled");
         }
-        progressed = Instant::now();
+        last_progress = Instant::now();
     };
     observer(Event::Warning(format!("the shards will split only after the restore: {reason}")));
     Ok(())
@@ -126,7 +136,7 @@ mod tests {
 
     #[test]
     fn only_the_documents_at_the_cut_count() {
-        let mut size = Size::new([(1, Vec::new())].into(), 50);
+        let mut size = SizeEstimate::new([(1, Vec::new())].into(), 50);
         let records = [
             document(0, 1),
             document(0, 2),
@@ -147,7 +157,7 @@ mod tests {
     fn unique_values_and_global_rows_count() {
         let bytes = |define: fn(IndexDefinition) -> IndexDefinition| {
             let index = define(IndexDefinition::new([IndexField::string("a")]));
-            let mut size = Size::new([(1, vec![index.into()])].into(), 0);
+            let mut size = SizeEstimate::new([(1, vec![index.into()])].into(), 0);
             size.add(&CopyRecord { body: r#"{"a":"value"}"#.into(), ..document(0, 1) });
             size.bytes()
         };
@@ -157,7 +167,7 @@ mod tests {
 
     #[test]
     fn a_large_backup_is_sampled() {
-        let (mut size, count) = (Size::new([(1, Vec::new())].into(), 0), 3 * SAMPLE_MAX);
+        let (mut size, count) = (SizeEstimate::new([(1, Vec::new())].into(), 0), 3 * SAMPLE_MAX);
         (0..count).for_each(|number| size.add(&document(number, 1)));
         assert!(size.sample.len() <= SAMPLE_MAX);
         assert!(size.bytes().abs_diff(100 * count as u64) < 5 * count as u64, "{}", size.bytes());
