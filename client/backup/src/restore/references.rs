@@ -1,4 +1,8 @@
-//! The references of restored collections. The catalog itself checks those of other collections again.
+//! Creates the references of restored collections, once their documents are installed.
+//!
+//! A reference holds the ids of its source and its target, and restored collections get new ids. So its target is the
+//! restored copy if there is one, and otherwise the collection that now has the target's name. The catalog itself
+//! checks again the references that other collections have to the restored ones.
 
 use anyhow::Result;
 use borough_proto::ClusterMap;
@@ -10,18 +14,20 @@ use crate::Event;
 use crate::format::Reference;
 
 impl Job<'_> {
-    /// Creates them once the documents are installed. Returns those that can have no orphans, because they were enforced
-    /// at the cut and their targets come from it too.
+    /// Returns the references that can have no orphans, because they were enforced at the cut and their targets come
+    /// from it too.
     pub(super) async fn create_references(&self, restore: &wire::Restore) -> Result<Vec<IndexInfo>> {
-        let (map, mut whole) = (self.client.map().await?, Vec::new());
-        let restored = || self.collections.iter().zip(restore.collections.iter().copied());
-        for (collection, source) in restored() {
+        let map = self.client.map().await?;
+        let mut without_orphans = Vec::new();
+        for (collection, source) in self.collections.iter().zip(restore.collections.iter().copied()) {
             for reference in &collection.references {
-                let target = restored().find(|(old, _)| old.id == reference.target).map(|(_, id)| id);
-                match place(&map, reference, source, target) {
+                let restored_target = self.id_after_restore(restore, reference.target);
+                match resolve(&map, reference, source, restored_target) {
                     Ok(info) => {
                         self.client.create_index(info.clone()).await?;
-                        whole.extend((reference.ready && target.is_some()).then_some(info));
+                        if reference.ready && restored_target.is_some() {
+                            without_orphans.push(info);
+                        }
                     }
                     // The documents matter more than their reference.
                     Err(reason) => (self.observer)(Event::Warning(format!(
@@ -34,16 +40,22 @@ impl Job<'_> {
                 }
             }
         }
-        Ok(whole)
+        Ok(without_orphans)
+    }
+
+    /// The new id of the collection that has `old_id` in the backup. `None` if it is not being restored.
+    fn id_after_restore(&self, restore: &wire::Restore, old_id: u32) -> Option<u32> {
+        let position = self.collections.iter().position(|collection| collection.id == old_id)?;
+        restore.collections.get(position).copied()
     }
 }
 
-/// Without a `restored` target, it refers to the collection that has the target's name.
-fn place(
+/// The reference with this cluster's collection ids, or the reason why it cannot be restored.
+fn resolve(
     map: &ClusterMap,
     reference: &Reference,
     source: u32,
-    restored: Option<u32>,
+    restored_target: Option<u32>,
 ) -> Result<IndexInfo, String> {
     let name = reference.definition.to.as_str();
     if name.is_empty() {
@@ -51,7 +63,7 @@ fn place(
     }
     // With `--as`, the source itself may have taken that name.
     let existing = map.collection(name).map(|info| info.id).filter(|&id| id != source);
-    let target = restored.or(existing).ok_or_else(|| format!("its target {name} does not exist"))?;
+    let target = restored_target.or(existing).ok_or_else(|| format!("its target {name} does not exist"))?;
     let info = reference.info(source, target);
     check_reference(map.wire(), &info).map_err(|invalid| invalid.to_string())?;
     Ok(info)
