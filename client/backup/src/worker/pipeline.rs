@@ -1,4 +1,9 @@
 //! Compresses and writes several data files at once, while the next ones are read.
+//!
+//! One core compresses more slowly than a node sends. Two rules keep the parallel work safe:
+//!
+//! - Files are reported in their order, so the progress that the caller saves never skips a file that is not stored.
+//! - A file takes permits by its size before it is compressed, which bounds the worker's memory (I8).
 
 use anyhow::Result;
 use futures::stream::BoxStream;
@@ -14,7 +19,8 @@ const FILES_MIN: usize = 2;
 /// This many cores compress as fast as a node sends. It also bounds the worker's memory (I8).
 const FILES_MAX: usize = 4;
 
-/// The hash and the cursor at which a read of pages continues.
+/// The hash and the cursor at which a read of pages continues. It is a tuple because progress files store and
+/// authenticate it as a JSON array.
 pub(super) type Resume = (u64, Vec<u8>);
 
 /// The content of one file. Only the last of a stream may be empty.
@@ -52,10 +58,14 @@ impl<'a> Pipeline<'a> {
         first: usize,
         files: BoxStream<'s, Result<Filled>>,
     ) -> BoxStream<'s, Result<Stored>> {
-        let (storage, room, files_max): (&'s Storage, _, _) = (self.storage, &self.room, self.files_max);
+        let storage: &'s Storage = self.storage;
+        let room = &self.room;
+        let files_max = self.files_max;
         let admitted = files.zip(stream::iter(first..)).then(move |(filled, number)| async move {
             let Filled { records, next } = filled?;
-            let permits = room.acquire_many(u32::try_from(records.weight().min(files_max))?).await?;
+            // A file that asked for more permits than exist would wait for ever.
+            let weight = u32::try_from(records.weight().min(files_max))?;
+            let permits = room.acquire_many(weight).await?;
             let storing = async move {
                 let file = storage.write_file(stem, number, records).await?;
                 drop(permits);
