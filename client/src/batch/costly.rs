@@ -1,6 +1,10 @@
-//! Resends the writes of a batch that its budget of work has refused, each in a request of its own.
+//! Resends the writes that a batch has refused as too costly, each in a request of its own.
 //!
-//! The cluster stores that refusal with the batch's key, so no earlier attempt can still apply such a write.
+//! The writes of a batch share one budget of work, so a write can be refused for what the others cost. Alone, it has the
+//! whole budget. Resending is safe for two reasons:
+//!
+//! - The cluster stores the refusal under the batch's idempotency key, so no earlier attempt can still apply the write.
+//! - A write is resent only if the writes of its document keep their order.
 
 use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::key::hash_id;
@@ -25,7 +29,7 @@ pub(super) async fn resend(
     until: Option<Instant>,
 ) {
     for (position, item) in items.iter().enumerate() {
-        if !is_due(replies, position) {
+        if !may_resend(replies, position) {
             continue;
         }
         let again = Call {
@@ -41,32 +45,34 @@ pub(super) async fn resend(
             // As the problem of an item, its error gets the key that repeats the whole batch.
             Err(error) => {
                 let problem = problem_of(&error);
-                (reply.status, reply.problem) = (problem.status, Some(problem.into()));
+                reply.status = problem.status;
+                reply.problem = Some(problem.into());
             }
         }
     }
 }
 
 /// Whether the write was refused for what others cost, and the writes of its document would keep their order.
-fn is_due(replies: &[BatchItem], position: usize) -> bool {
+fn may_resend(replies: &[BatchItem], position: usize) -> bool {
     let Some((earlier, [own, later @ ..])) = replies.split_at_checked(position) else { return false };
-    let is_same = |other: &&BatchItem| other.id == own.id && other.sort == own.sort;
+    let is_same_document = |other: &&BatchItem| other.id == own.id && other.sort == own.sort;
     replies.len() > 1
         && is_too_costly(own)
-        && earlier.iter().filter(is_same).all(is_settled)
-        && later.iter().filter(is_same).all(is_too_costly)
+        && earlier.iter().filter(is_same_document).all(is_final)
+        && later.iter().filter(is_same_document).all(is_too_costly)
 }
 
 fn is_too_costly(reply: &BatchItem) -> bool {
     reply.problem.as_deref().and_then(ProblemKind::of) == Some(ProblemKind::WRITE_TOO_COSTLY)
 }
 
-/// Whether it can neither be on its way nor be applied by a repeat.
-fn is_settled(reply: &BatchItem) -> bool {
+/// Whether the write can neither be on its way nor be applied by a repeat. Statuses from 429 up invite a repeat.
+fn is_final(reply: &BatchItem) -> bool {
     reply.status < 429 && reply.problem.as_ref().is_none_or(|problem| problem.outcome == Outcome::NotApplied)
 }
 
-/// It depends on no other write's result, so a repeat of the batch uses the same one. A random key keeps its prefix.
+/// The idempotency key of a resent write. It depends on no other write's result, so a repeat of the batch uses the same
+/// one. A random key keeps its prefix.
 fn key_of_item(key: &str, position: usize) -> String {
     format!("{}#{:x}-{position}", key.get(..KEY_PREFIX_BYTES_MAX).unwrap_or(key), hash_id(key))
 }
@@ -86,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_write_is_resent_unless_it_could_overtake_another_of_its_document() {
-        // The document and the status of each write, and the positions that are due.
+        // The document and the status of each write, and the positions that are resent.
         for (writes, expected) in [
             (&[("a", 200), ("b", 400), ("c", 400)][..], &[1_usize, 2][..]),
             (&[("a", 400)][..], &[][..]),
@@ -111,8 +117,9 @@ mod tests {
                 }
             };
             let replies: Vec<_> = writes.iter().map(reply).collect();
-            let due: Vec<_> = (0..replies.len()).filter(|&position| is_due(&replies, position)).collect();
-            assert_eq!(due, expected, "{writes:?}");
+            let resent: Vec<_> =
+                (0..replies.len()).filter(|&position| may_resend(&replies, position)).collect();
+            assert_eq!(resent, expected, "{writes:?}");
         }
     }
 }
