@@ -22,8 +22,11 @@ pub async fn restore(
     all: &[(String, References)],
     report: &Report<'_>,
 ) -> Result<Vec<Check>> {
+    if args.dry_run {
+        return Ok(Vec::new());
+    }
     let mut checks = Vec::new();
-    for (collection, references) in all.iter().filter(|_| !args.dry_run) {
+    for (collection, references) in all {
         let existing = match admin.references(collection).await {
             Err(Error::Forbidden(_)) => {
                 report.note(&format!(
@@ -38,7 +41,8 @@ pub async fn restore(
             let reference = if let Some(found) = existing.iter().find(|found| found.name == *name) {
                 found.clone()
             } else if admin.collection(&wanted.to).await?.is_none() {
-                let (to, command) = (&wanted.to, command(collection, name, wanted));
+                let to = &wanted.to;
+                let command = command(collection, name, wanted);
                 report.note(&format!("warning: skipped {title}. Once {to} is imported, run `{command}`"));
                 continue;
             } else {

@@ -1,5 +1,7 @@
-//! Gives the collections their references. That follows the switch, because the copy writes rows in any order, and
-//! follows PostgreSQL's own cascades row by row.
+//! Creates the references of migrated collections, after the switch to Borough.
+//!
+//! Before it, they would refuse or repeat writes: the copy writes rows in any order, and PostgreSQL's own cascades arrive
+//! row by row.
 
 use anyhow::{Context as _, Result, bail};
 use borough_client::Error;
@@ -29,7 +31,8 @@ pub async fn prepare(Migration { client, plan, .. }: &Migration) -> Result<bool>
     if plan.collections.values().all(|mapping| mapping.references.is_empty()) {
         return Ok(false);
     }
-    let (admin, own) = (client.admin(), plan.sequences());
+    let admin = client.admin();
+    let own = plan.sequences();
     admin.create_reference(&own, "trial", &ReferenceDefinition::new("trial", &own)).await.context(
         "cannot create references. If the cluster is older than release 0.6, upgrade it or remove `references` from the plan",
     )?;
@@ -43,10 +46,12 @@ pub async fn create(migration: &Migration, source: &Source) -> Result<()> {
     if !state.lacks_references {
         return Ok(());
     }
-    let (admin, tables) = (migration.client.admin(), Table::load(source, &migration.plan).await?);
+    let admin = migration.client.admin();
+    let tables = Table::load(source, &migration.plan).await?;
     let foreign_keys = ForeignKeys::read(source, &Vec::from_iter(&tables)).await?;
     for table in tables.iter().filter(|table| !table.mapping.references.is_empty()) {
-        let (collection, mut planned) = (&table.collection, foreign_keys.planned(table));
+        let collection = &table.collection;
+        let mut planned = foreign_keys.planned(table);
         for existing in admin.references(collection).await? {
             if planned.remove(&existing.name).is_some_and(|planned| planned != existing.definition()) {
                 migration.note(&format!(
