@@ -1,10 +1,15 @@
-//! A watcher's connection to a tail. A record wakes only the listeners whose hashes include it.
+//! Wakes only those watchers of a shard that a change concerns.
 //!
-//! A sleeping watcher's position would fall behind what the tail buffers, and then behind what the shard retains. So each
-//! listener knows how far there was nothing for it, and moves the position there when its watcher next looks (I14).
+//! All watchers of a shard share a **tail**, which buffers its latest changes. Each has a **listener** there, for the
+//! range of hashes that it follows. Waking all of them for every change would cost too much when many follow one id each.
+//!
+//! But a watcher that sleeps does not advance its position. That would fall behind what the tail buffers, and then behind
+//! what the shard retains. So each listener records the position up to which no change concerned it, and its watcher
+//! skips to there when it next looks at the tail (I14).
 
 use std::cmp;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,22 +22,37 @@ use tokio::time::Instant;
 
 use super::{ChangeBuffer, Tail};
 
-/// As [`Interest::quiet_through`]: up to the end of the buffer, however far that moves.
-const STILL_QUIET: u64 = u64::MAX;
+/// As [`Interest::skippable_through`]: up to the end of the buffer, however far that moves.
+const END_OF_BUFFER: u64 = u64::MAX;
 
-/// The hash of a listener that follows only one, and a number that makes the key unique.
-type Key = (Option<u64>, u64);
+/// Sorts the listeners so that those of one hash can be looked up.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    /// `None` for a listener that follows more than one hash.
+    only_hash: Option<u64>,
+    /// Makes the key unique.
+    number: u64,
+}
 
+impl Key {
+    /// All keys with this `only_hash`.
+    fn all_with(only_hash: Option<u64>) -> RangeInclusive<Self> {
+        Self { only_hash, number: 0 }..=Self { only_hash, number: u64::MAX }
+    }
+}
+
+/// The part of a [`Listener`] that the tail keeps.
 struct Interest {
     range: HashRange,
     wake: Arc<Notify>,
     /// The watcher has nothing to get up to this position. It is used only under the tail's lock.
-    quiet_through: AtomicU64,
+    skippable_through: AtomicU64,
 }
 
 impl Interest {
-    fn end_quiet(&self, position: u64) {
-        self.quiet_through.fetch_min(position, Ordering::Relaxed);
+    /// An earlier limit stays, because the watcher has yet to read what follows it.
+    fn stop_skipping_at(&self, position: u64) {
+        self.skippable_through.fetch_min(position, Ordering::Relaxed);
     }
 }
 
@@ -48,9 +68,12 @@ impl SharedTail {
     /// Until the listener is dropped, `wake` is notified of whatever concerns `range`.
     pub fn listen(self: &Arc<Self>, range: HashRange, wake: &Arc<Notify>) -> Listener {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let key = ((range.first == range.last).then_some(range.first), number);
-        let interest = Arc::new(Interest { range, wake: Arc::clone(wake), quiet_through: AtomicU64::new(0) });
-        self.interests.lock().insert(key, Arc::clone(&interest));
+        let only_hash = (range.first == range.last).then_some(range.first);
+        let key = Key { only_hash, number };
+        let interest =
+            Arc::new(Interest { range, wake: Arc::clone(wake), skippable_through: AtomicU64::new(0) });
+        let replaced = self.interests.lock().insert(key, Arc::clone(&interest));
+        assert!(replaced.is_none(), "two listeners have the number {number}");
         Listener { shared: Arc::clone(self), key, interest }
     }
 
@@ -63,7 +86,7 @@ impl SharedTail {
         let mut tail = self.tail.write();
         for interest in self.interests.lock().values() {
             if let Some(old) = &tail.buffer {
-                interest.end_quiet(old.through);
+                interest.stop_skipping_at(old.through);
             }
             if buffer.is_some() {
                 interest.wake.notify_one();
@@ -82,20 +105,18 @@ impl SharedTail {
         let Some(buffer) = &mut tail.buffer else { return };
         let through = buffer.through;
         let wake = |interest: &Interest| {
-            interest.end_quiet(through);
+            interest.stop_skipping_at(through);
             interest.wake.notify_one();
         };
         let interests = self.interests.lock();
         if page.started.is_empty() {
-            let under = |hash: Option<u64>| interests.range((hash, 0_u64)..=(hash, u64::MAX));
-            for (_, interest) in under(None) {
-                let next = hashes.get(hashes.partition_point(|&hash| hash < interest.range.first));
-                if next.is_some_and(|&hash| hash <= interest.range.last) {
+            for (_, interest) in interests.range(Key::all_with(None)) {
+                if includes_any(interest.range, &hashes) {
                     wake(interest);
                 }
             }
             for hash in hashes {
-                for (_, interest) in under(Some(hash)) {
+                for (_, interest) in interests.range(Key::all_with(Some(hash))) {
                     wake(interest);
                 }
             }
@@ -111,6 +132,12 @@ impl SharedTail {
     }
 }
 
+fn includes_any(range: HashRange, sorted_hashes: &[u64]) -> bool {
+    let start = sorted_hashes.partition_point(|&hash| hash < range.first);
+    sorted_hashes.get(start).is_some_and(|&hash| hash <= range.last)
+}
+
+/// A watcher's connection to a tail.
 pub struct Listener {
     shared: Arc<SharedTail>,
     key: Key,
@@ -125,8 +152,8 @@ impl Listener {
     /// Locks the tail, and moves the watcher's `positions` past the changes that did not concern it.
     pub fn look(&self, positions: &mut Positions) -> RwLockReadGuard<'_, Tail> {
         let tail = self.shared.tail.read();
-        let through = match self.interest.quiet_through.load(Ordering::Relaxed) {
-            STILL_QUIET => tail.buffer.as_ref().map_or(0, |buffer| buffer.through),
+        let through = match self.interest.skippable_through.load(Ordering::Relaxed) {
+            END_OF_BUFFER => tail.buffer.as_ref().map_or(0, |buffer| buffer.through),
             position => position,
         };
         positions.advance(self.range(), through);
@@ -138,7 +165,7 @@ impl Listener {
     pub fn leave(&self, tail: RwLockReadGuard<'_, Tail>, positions: &Positions) -> Option<cmp::Ordering> {
         let progress = positions.lowest(self.range()).cmp(&tail.buffer.as_ref()?.through);
         if progress.is_ge() {
-            self.interest.quiet_through.store(STILL_QUIET, Ordering::Relaxed);
+            self.interest.skippable_through.store(END_OF_BUFFER, Ordering::Relaxed);
         }
         Some(progress)
     }
