@@ -1,4 +1,10 @@
-//! `borough cert renew`: signs the keys that the cluster lists again, and lets it deliver the renewals.
+//! `borough cert renew`: renews a cluster's certificates from a computer that has the CA's key.
+//!
+//! A renewal is a certificate for the same key with a later expiry, so no secret travels. The command
+//!
+//! 1. asks a node for the certificates that may be renewed, and for the time that the cluster agrees on;
+//! 2. signs their renewals, and sends them to that node, which passes them on to their holders;
+//! 3. waits until the members use them, and reports those that do not.
 
 use std::path::Path;
 use std::time::Duration;
@@ -47,6 +53,37 @@ pub async fn run(nodes: Vec<String>, cert_dir: Option<&Path>) -> Result<()> {
     })?;
     let nodes = if nodes.is_empty() && certs.knows_cluster() { certs.cluster()?.nodes } else { nodes };
     ensure!(!nodes.is_empty(), "pass the gRPC address of a node with --node");
+    let admin = usable_admin(dir)?;
+
+    let Listing { addr, time_ms, renewable } = list(&nodes, dir).await?;
+    let renewals = sign(dir, &renewable, time_ms);
+    // `borough cert ca --renew` may have renewed the CA.
+    call(&addr, dir, &[&renewals[..], &admin.cas[..]].concat()).await?;
+    for held in [Role::Admin.name(), BACKUP_ROLE].into_iter().filter_map(|name| Held::read(dir, name)) {
+        for renewal in &renewals {
+            held.adopt(renewal);
+        }
+        owner::act_as(dir, || held.store())?;
+    }
+    for renewal in renewals.iter().filter(|renewal| !renewal.roles().contains(&Role::Node)) {
+        let until = format_time(renewal.not_after_ms);
+        print(&format!("renewed the certificate {:?} until {until}\n", renewal.subject))?;
+    }
+    let mut reply = wait_for_delivery(&addr, dir).await?;
+    // A machine may only now have found the key that `borough serve --install` gave it.
+    let listed = reply.renewable.iter().filter_map(|der| Certificate::from_der(der));
+    let is_new = |found: &Certificate| renewable.iter().all(|old| old.key() != found.key());
+    let installed: Vec<Certificate> =
+        listed.filter(|found| found.roles().contains(&Role::Node) && is_new(found)).collect();
+    if !installed.is_empty() {
+        call(&addr, dir, &sign(dir, &installed, time_ms)).await?;
+        reply = wait_for_delivery(&addr, dir).await?;
+    }
+    report(&reply.members, renewed_until_ms(time_ms))
+}
+
+/// The admin certificate in `dir`. If it has expired, it is renewed in memory, because the nodes would refuse it.
+fn usable_admin(dir: &Path) -> Result<Held> {
     let role = Role::Admin.name();
     let admin = Held::read(dir, role).filter(|_| ClusterTls::role_in(dir) == role);
     let admin = admin.with_context(|| {
@@ -59,34 +96,10 @@ pub async fn run(nodes: Vec<String>, cert_dir: Option<&Path>) -> Result<()> {
              `borough cert admin --force --dir {}`",
             quoted(&dir.to_string_lossy())
         );
-        admin.adopt(&ca::renewal::sign(dir, &admin.current(), now_ms()).context("cannot renew admin.crt")?);
+        let renewal = ca::renewal::sign(dir, &admin.current(), now_ms()).context("cannot renew admin.crt")?;
+        admin.adopt(&renewal);
     }
-
-    let Listing { addr, time_ms, renewable } = list(&nodes, dir).await?;
-    let renewals = sign(dir, &renewable, time_ms);
-    // `borough cert ca --renew` may have renewed the CA.
-    call(&addr, dir, &[&renewals[..], &admin.cas[..]].concat()).await?;
-    for held in [role, BACKUP_ROLE].into_iter().filter_map(|name| Held::read(dir, name)) {
-        for renewal in &renewals {
-            held.adopt(renewal);
-        }
-        owner::act_as(dir, || held.store())?;
-    }
-    for renewal in renewals.iter().filter(|renewal| !renewal.roles().contains(&Role::Node)) {
-        let until = format_time(renewal.not_after_ms);
-        print(&format!("renewed the certificate {:?} until {until}\n", renewal.subject))?;
-    }
-    let mut reply = delivered(&addr, dir).await?;
-    // A machine may only now have found the key that `borough serve --install` gave it.
-    let listed = reply.renewable.iter().filter_map(|der| Certificate::from_der(der));
-    let is_new = |found: &Certificate| renewable.iter().all(|old| old.key() != found.key());
-    let installed: Vec<Certificate> =
-        listed.filter(|found| found.roles().contains(&Role::Node) && is_new(found)).collect();
-    if !installed.is_empty() {
-        call(&addr, dir, &sign(dir, &installed, time_ms)).await?;
-        reply = delivered(&addr, dir).await?;
-    }
-    report(&reply.members, renewed_until_ms(time_ms))
+    Ok(admin)
 }
 
 /// A certificate that lasts until then counts as renewed, so that a second run on the same day signs nothing again.
@@ -98,8 +111,11 @@ fn renewed_until_ms(time_ms: u64) -> u64 {
 fn sign(dir: &Path, renewable: &[Certificate], time_ms: u64) -> Vec<Certificate> {
     let mut renewals = Vec::new();
     for old in renewable {
-        let is_renewed = old.not_after_ms >= renewed_until_ms(time_ms);
-        match if is_renewed { Ok(old.clone()) } else { ca::renewal::sign(dir, old, time_ms) } {
+        if old.not_after_ms >= renewed_until_ms(time_ms) {
+            renewals.push(old.clone());
+            continue;
+        }
+        match ca::renewal::sign(dir, old, time_ms) {
             Ok(renewal) => renewals.push(renewal),
             Err(error) => warn(&format!("cannot renew the certificate {:?}: {error:#}", old.subject)),
         }
@@ -107,6 +123,7 @@ fn sign(dir: &Path, renewable: &[Certificate], time_ms: u64) -> Vec<Certificate>
     renewals
 }
 
+/// Sends `renewals` to a node. Without any, it only asks for the present state.
 async fn call(addr: &str, dir: &Path, renewals: &[Certificate]) -> Result<wire::RenewReply> {
     let renewals = renewals.iter().map(|renewal| renewal.der.to_vec().into()).collect();
     let mut client = CertificatesClient::new(channel(addr, Some(dir))?);
@@ -142,17 +159,18 @@ async fn list_at(addr: &str, dir: &Path) -> Result<Listing> {
     }
 }
 
-fn newest_ms(known: &wire::KnownCertificate) -> u64 {
+fn newest_expiry_ms(known: &wire::KnownCertificate) -> u64 {
     Certificate::from_der(&known.der).map_or(0, |newest| newest.not_after_ms)
 }
 
 /// The node's reply, once all members use their newest certificates or the time for that is over.
-async fn delivered(addr: &str, dir: &Path) -> Result<wire::RenewReply> {
+async fn wait_for_delivery(addr: &str, dir: &Path) -> Result<wire::RenewReply> {
     let deadline = Instant::now() + DELIVERY_MAX;
     loop {
         let reply = call(addr, dir, &[]).await?;
-        let mut all = reply.members.iter().filter_map(|member| member.known.as_ref());
-        if all.all(|known| known.used_until_ms >= newest_ms(known)) || Instant::now() >= deadline {
+        let mut certificates = reply.members.iter().filter_map(|member| member.known.as_ref());
+        let is_delivered = certificates.all(|known| known.used_until_ms >= newest_expiry_ms(known));
+        if is_delivered || Instant::now() >= deadline {
             return Ok(reply);
         }
         sleep(POLL).await;
@@ -163,12 +181,12 @@ fn report(members: &[wire::MemberCertificate], renewed_ms: u64) -> Result<()> {
     let mut missed = 0;
     for wire::MemberCertificate { node, addr, known } in members {
         let why = match known {
-            Some(known) if newest_ms(known) >= renewed_ms => {
+            Some(known) if newest_expiry_ms(known) >= renewed_ms => {
                 let later =
                     if known.used_until_ms < renewed_ms { "; it takes that when it is back" } else { "" };
                 print(&format!(
                     "renewed node {node} ({addr}) until {}{later}\n",
-                    format_time(newest_ms(known))
+                    format_time(newest_expiry_ms(known))
                 ))?;
                 continue;
             }
