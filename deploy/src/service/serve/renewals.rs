@@ -1,7 +1,12 @@
-//! Keeps a machine's certificates current. With the CA's key, it also signs the renewals of the whole cluster.
+//! Renews a machine's certificates before they expire. With the CA's key, it also signs those of the whole cluster.
 //!
-//! A machine signs its own renewal by its own clock, because it could not reach the others without it. It signs all
-//! others by the time that the node gives it. Only with a quorum does it sign for the full term.
+//! A renewal is a certificate for the same key with a later expiry. The nodes pass renewals on to each other, and each
+//! machine writes its own to its files. Signing must survive a wrong clock and a lost quorum:
+//!
+//! - A machine signs its own renewal by its own clock, because it could not reach the others without it. It signs all
+//!   others by the time that most members agree on.
+//! - Without a quorum, its map may lack a removal or a revocation. It then signs only **provisional** renewals, which
+//!   last a week.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -61,10 +66,11 @@ async fn wait_for_renewal(own: &Held, channel: ChannelSettings, peers: &[String]
     loop {
         let replies = own.fetch(channel, peers).await;
         let expired_ms = own.current().not_after_ms;
+        let is_revoked = replies.iter().any(|reply| reply.revoked);
         // A peer by whose clock it has not expired will not renew it.
-        let is_in_vain = replies.iter().any(|reply| reply.revoked)
-            || (!replies.is_empty() && replies.iter().all(|reply| reply.clock_ms < expired_ms));
-        if !own.has_expired() || is_in_vain || Instant::now() >= deadline {
+        let is_valid_for_peers =
+            !replies.is_empty() && replies.iter().all(|reply| reply.clock_ms < expired_ms);
+        if !own.has_expired() || is_revoked || is_valid_for_peers || Instant::now() >= deadline {
             return;
         }
         sleep(EVERY).await;
@@ -77,14 +83,12 @@ pub(super) async fn run(dir: &Directory, channel: ChannelSettings, local: &'stat
     loop {
         sleep(EVERY).await;
         let Some(map) = local.map() else { continue };
-        let (own_dir, own_map) = (dir.clone(), map.clone());
-        let Ok(Round { outcomes, expired }) =
-            tokio::task::spawn_blocking(move || round(&own_dir, &own_map, local)).await
-        else {
-            continue;
-        };
+        let own_dir = dir.clone();
+        let own_map = map.clone();
+        let task = tokio::task::spawn_blocking(move || round(&own_dir, &own_map, local));
+        let Ok(Round { outcomes, expired }) = task.await else { continue };
         log_failures(outcomes, &mut logged);
-        // The register no longer reaches a node whose connections have broken.
+        // The other nodes refuse an expired certificate, so they no longer pass its renewal on.
         if let Some(own) = expired {
             own.fetch(channel, &peers(dir, &map)).await;
         }
@@ -97,27 +101,22 @@ struct Round {
     expired: Option<Held>,
 }
 
+/// Signs the renewals that are due, and installs those of this machine's certificates.
 fn round(dir: &Directory, map: &ClusterMap, local: &InProcess) -> Round {
     let certs = dir.certs();
     let own = Held::read(&certs.0, Role::Node.name()).filter(|own| !is_excluded(dir, map, own));
-    // The guide leaves admin.crt behind without its key. That is no reason to keep the key valid.
-    let roles = [Role::Admin.name(), BACKUP_ROLE].into_iter();
-    let usable = roles.filter(|role| certs.file(&format!("{role}.key")).exists());
-    let kept: Vec<_> = usable.chain(["ca"]).flat_map(|name| Held::all(&certs.0, name)).collect();
-    for held in kept.iter().filter(|held| held.current().not_before_ms <= now_ms()) {
+    let others = other_certificates(dir);
+    for held in others.iter().filter(|held| held.current().not_before_ms <= now_ms()) {
         local.keep_certificate(held.current());
     }
     let mut outcomes = Vec::new();
-    outcomes.extend(own.as_ref().map(|own| sign_own(dir, own)));
-    if let Some(renewable) = certs.has_ca_key().then(|| local.renewable_certificates()).flatten() {
-        let lasts_ms = if renewable.is_current { RENEWAL_MS } else { PROVISIONAL_MS };
-        for old in renewable.certificates.iter().filter(|old| old.is_due(renewable.now_ms)) {
-            outcomes.push(
-                sign(dir, old, renewable.now_ms, lasts_ms).map(|renewal| local.offer_renewal(&renewal)),
-            );
-        }
+    if let Some(own) = &own {
+        outcomes.push(sign_own(dir, own));
     }
-    for held in own.iter().chain(&kept) {
+    if certs.has_ca_key() {
+        outcomes.extend(sign_for_cluster(dir, local));
+    }
+    for held in own.iter().chain(&others) {
         if let Some(newest) = local.newest_certificate(&held.current().key()) {
             held.adopt(&newest);
         }
@@ -126,20 +125,43 @@ fn round(dir: &Directory, map: &ClusterMap, local: &InProcess) -> Round {
     Round { outcomes, expired: own.filter(Held::has_expired) }
 }
 
+/// The certificates that the machine holds beside its node's: an admin's, a backup job's and the CAs'.
+fn other_certificates(dir: &Directory) -> Vec<Held> {
+    let certs = dir.certs();
+    // The guide leaves admin.crt behind without its key. That is no reason to keep the key valid.
+    let roles = [Role::Admin.name(), BACKUP_ROLE].into_iter();
+    let usable = roles.filter(|role| certs.file(&format!("{role}.key")).exists());
+    usable.chain(["ca"]).flat_map(|name| Held::all(&certs.0, name)).collect()
+}
+
+/// Signs every renewal that is due in the cluster, and gives it to the node to pass on.
+fn sign_for_cluster(dir: &Directory, local: &InProcess) -> Vec<Result<()>> {
+    let Some(renewable) = local.renewable_certificates() else { return Vec::new() };
+    let lasts_ms = if renewable.is_current { RENEWAL_MS } else { PROVISIONAL_MS };
+    let mut outcomes = Vec::new();
+    for old in renewable.certificates.iter().filter(|old| old.is_due(renewable.now_ms)) {
+        let signed = sign(dir, old, renewable.now_ms, lasts_ms);
+        outcomes.push(signed.map(|renewal| local.offer_renewal(&renewal)));
+    }
+    outcomes
+}
+
 fn sign(dir: &Directory, old: &Certificate, now_ms: u64, lasts_ms: u64) -> Result<Certificate> {
     let renewal = ca::renewal::sign_for(&dir.certs().0, old, now_ms, lasts_ms)
         .with_context(|| format!("cannot renew the certificate {:?}", old.subject))?;
-    let (action, object, until) =
-        ("renew certificate", old.subject.as_str(), format_time(renewal.not_after_ms));
-    tracing::info!(target: "audit", action, object, %until, "signed a renewal");
+    let object = old.subject.as_str();
+    let until = format_time(renewal.not_after_ms);
+    tracing::info!(target: "audit", action = "renew certificate", object, %until, "signed a renewal");
     Ok(renewal)
 }
 
 /// Keeps the machine's certificate valid until a quorum renews it.
 fn sign_own(dir: &Directory, own: &Held) -> Result<()> {
-    let (current, now_ms) = (own.current(), now_ms());
+    let current = own.current();
+    let now_ms = now_ms();
     if current.not_after_ms < now_ms + PROVISIONAL_MS / 2 && dir.certs().has_ca_key() {
-        own.adopt(&sign(dir, &current, now_ms, PROVISIONAL_MS)?);
+        let renewal = sign(dir, &current, now_ms, PROVISIONAL_MS)?;
+        own.adopt(&renewal);
     }
     Ok(())
 }
@@ -147,7 +169,7 @@ fn sign_own(dir: &Directory, own: &Held) -> Result<()> {
 /// Whether `map` says that this machine was removed or its key revoked. The signer may not know that yet.
 fn is_excluded(dir: &Directory, map: &ClusterMap, own: &Held) -> bool {
     let record = own_id(dir).and_then(|id| map.node(id));
-    record.is_some_and(|record| record.state() == NodeState::Removed) || is_listed(map, &own.current())
+    record.is_some_and(|record| record.state() == NodeState::Removed) || is_revoked_in(map, &own.current())
 }
 
 fn store(dir: &Directory, held: &Held) -> Result<()> {
@@ -176,7 +198,7 @@ fn log_failures(outcomes: Vec<Result<()>>, logged: &mut BTreeSet<String>) {
 /// When the members cannot even be asked.
 pub(super) fn is_revoked(dir: &Directory, certificate: &Certificate) -> Result<bool> {
     let map = map::peek(&dir.node()).unwrap_or_default();
-    if is_listed(&map, certificate) {
+    if is_revoked_in(&map, certificate) {
         return Ok(true);
     }
     let mut channel = ChannelSettings::default();
@@ -187,7 +209,7 @@ pub(super) fn is_revoked(dir: &Directory, certificate: &Certificate) -> Result<b
     Ok(replies.iter().any(|reply| reply.revoked))
 }
 
-fn is_listed(map: &ClusterMap, certificate: &Certificate) -> bool {
+fn is_revoked_in(map: &ClusterMap, certificate: &Certificate) -> bool {
     let key = certificate.key();
     map.security().revoked.iter().any(|revoked| *revoked.key_sha256 == key)
 }
