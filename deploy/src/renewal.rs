@@ -1,4 +1,10 @@
-//! The holder's side of a renewal: asks the nodes for one, checks it, and keeps it.
+//! Gets the renewal of a certificate that this process holds: a certificate for the same key with a later expiry.
+//!
+//! The process may be unable to write its certificate's file, so a renewal takes three separate steps:
+//!
+//! 1. **Fetch** it from the nodes. That needs no valid certificate, because a renewal is no secret.
+//! 2. **Adopt** it: check the CA's signature, and use it for this process's connections from then on.
+//! 3. **Store** it in a file, so that the next process starts with it.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -28,9 +34,10 @@ pub struct Held {
 impl Held {
     /// The certificates in `NAME.crt` that could be renewed. Whoever uses the files reports if they are unreadable.
     pub fn all(dir: &Path, name: &str) -> Vec<Self> {
-        let (path, read) = (dir.join(format!("{name}.crt")), ca::read_certificates);
-        let cas = read(&dir.join("ca.crt")).unwrap_or_default();
-        let stored = read(&path).unwrap_or_default().into_iter().filter(Certificate::is_from_borough);
+        let path = dir.join(format!("{name}.crt"));
+        let cas = ca::read_certificates(&dir.join("ca.crt")).unwrap_or_default();
+        let in_file = ca::read_certificates(&path).unwrap_or_default();
+        let stored = in_file.into_iter().filter(Certificate::is_from_borough);
         stored.map(|stored| Self { path: path.clone(), stored, cas: cas.clone() }).collect()
     }
 
@@ -74,7 +81,10 @@ impl Held {
     /// When it cannot be written.
     pub fn store(&self) -> Result<bool> {
         let current = self.current();
-        Ok(current.der != self.stored.der && ca::renewal::install(&self.path, &self.stored, &current)?)
+        if current.der == self.stored.der {
+            return Ok(false);
+        }
+        ca::renewal::install(&self.path, &self.stored, &current)
     }
 }
 
@@ -109,11 +119,9 @@ pub async fn take(dir: Option<&Path>, nodes: &[String]) {
     let role = ClusterTls::role_in(dir);
     let Some(held) = Held::read(dir, role) else { return };
     recorder::note_takes_renewals();
-    // systemd sets it for the workers' units, which cannot write to their certificates' directory.
-    let state_dir = std::env::var_os("STATE_DIRECTORY").filter(|dirs| !dirs.is_empty());
-    let kept =
-        state_dir.and_then(|dirs| Some(std::env::split_paths(&dirs).next()?.join(format!("{role}.crt"))));
-    for stored in kept.as_deref().and_then(|path| ca::read_certificates(path).ok()).unwrap_or_default() {
+    let copy = path_of_copy(role);
+    let copied = copy.as_deref().and_then(|path| ca::read_certificates(path).ok());
+    for stored in copied.unwrap_or_default() {
         held.adopt(&stored);
     }
     let before = held.current();
@@ -125,7 +133,7 @@ pub async fn take(dir: Option<&Path>, nodes: &[String]) {
     if renewed.der == before.der {
         return;
     }
-    let stored = match &kept {
+    let stored = match &copy {
         Some(path) => ca::write(path, &renewed.pem(), ca::PUBLIC),
         None if is_own(&held.path) => held.store().map(drop),
         // Its owner might be unable to read a file of ours.
@@ -144,6 +152,14 @@ pub async fn keep_taking(dir: PathBuf, nodes: Vec<String>) {
         sleep(WORKER_CHECKS_EVERY).await;
         Box::pin(take(Some(&dir), &nodes)).await;
     }
+}
+
+/// Where a worker stores its renewal. systemd names that directory for the workers' units, which cannot write to their
+/// certificates' directory.
+fn path_of_copy(role: &str) -> Option<PathBuf> {
+    let dirs = std::env::var_os("STATE_DIRECTORY").filter(|dirs| !dirs.is_empty())?;
+    let first = std::env::split_paths(&dirs).next()?;
+    Some(first.join(format!("{role}.crt")))
 }
 
 fn is_own(path: &Path) -> bool {
