@@ -58,17 +58,21 @@ pub fn install(path: &Path, old: &Certificate, renewal: &Certificate) -> Result<
     // `borough serve --install` holds this lock while it changes the key. Some file systems have no locks.
     let _lock = path.parent().and_then(|dir| File::open(dir).ok()).filter(|dir| dir.lock().is_ok());
     let text = String::from_utf8_lossy(&reload::read(path).map_err(anyhow::Error::msg)?).into_owned();
-    let is_old = |block: &str| {
-        parse_pem(block.as_bytes()).is_ok_and(|found| found.iter().any(|found| found.der == old.der))
-    };
-    let mut blocks = text.split_inclusive("-----END CERTIFICATE-----");
-    let block = blocks.find(|block| is_old(block));
-    let Some(block) = block.and_then(|block| block.get(block.rfind("-----BEGIN CERTIFICATE-----")?..)) else {
-        return Ok(false);
-    };
+    let Some(block) = pem_block_of(old, &text) else { return Ok(false) };
     let mode = if text.contains("PRIVATE KEY") { PRIVATE } else { PUBLIC };
     write(path, &text.replacen(block, renewal.pem().trim_end(), 1), mode)?;
     Ok(true)
+}
+
+/// The part of `text` that encodes `certificate`, from its BEGIN line to its END line.
+fn pem_block_of<'t>(certificate: &Certificate, text: &'t str) -> Option<&'t str> {
+    let has_it = |piece: &str| {
+        parse_pem(piece.as_bytes()).is_ok_and(|all| all.iter().any(|found| found.der == certificate.der))
+    };
+    let piece = text.split_inclusive("-----END CERTIFICATE-----").find(|piece| has_it(piece))?;
+    // A key or a comment may come before it.
+    let start = piece.rfind("-----BEGIN CERTIFICATE-----")?;
+    piece.get(start..)
 }
 
 #[cfg(test)]
