@@ -49,7 +49,8 @@ fn hint(error: &Error) -> Option<&'static str> {
     })
 }
 
-/// The command or flag for what a refusal advises in terms of HTTP.
+/// The command or flag for what a refusal advises in terms of HTTP. It goes by the wording, because released routers
+/// give their advice only in words. Only a hint depends on it.
 fn for_query(detail: &str) -> Option<&'static str> {
     if detail.contains(r#"set "scan": true"#) {
         return Some(

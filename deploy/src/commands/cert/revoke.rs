@@ -23,9 +23,6 @@ use crate::renewal;
 
 const SUBJECT_CHARS_MAX: usize = 64;
 
-/// How nodes of every release name one that has the certificate.
-const IN_USE: &str = "uses this certificate";
-
 /// Why a certificate is left alone. Among several, that is no failure.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -103,9 +100,15 @@ async fn revoke(file: &Path, force: bool, node: &str, dir: &Path) -> Result<()> 
     let reply = reply.with_context(|| format!("no response from {node}; run the command again"))?;
     reply.map_err(|status| {
         let why = format!("revoke the certificate on {node}: {}", cause(&status));
-        if status.message().contains(IN_USE) { anyhow!(Spared(why)) } else { anyhow!(why) }
+        if says_in_use(&status) { anyhow!(Spared(why)) } else { anyhow!(why) }
     })?;
     print(&format!("revoked {} with key {}\n", leaf.subject, hex(&key)))
+}
+
+/// Whether a revocation was refused because a node uses the certificate. It goes by the wording, because released nodes
+/// give this refusal the same code as others, and nothing else.
+fn says_in_use(status: &tonic::Status) -> bool {
+    status.message().contains("uses this certificate")
 }
 
 pub async fn list(node: &str, cert_dir: Option<&Path>) -> Result<()> {
