@@ -1,5 +1,7 @@
 //! Finds the nodes, and explains a wrong address or certificate before any work starts.
 
+use std::error::Error as _;
+use std::io;
 use std::ops::Deref;
 use std::path::Path;
 use std::time::Duration;
@@ -21,6 +23,11 @@ use crate::renewal;
 /// How long each call retries, for example through a failover.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Nothing listens at a node's address, or its name does not resolve.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Unreachable(String);
 
 /// A connection whose certificate is renewed for as long as it lives.
 pub struct Nodes {
@@ -70,8 +77,7 @@ fn hint(error: &anyhow::Error) -> &'static str {
         // The quote ends the subject of our own certificate. A node's is reported without one.
         "issue a new certificate on the machine that has the CA, with `borough cert backup --force` or `borough \
          cert admin --force`"
-    } else if error.is::<BadAddr>() || text.contains("Connection refused") || text.contains("lookup address")
-    {
+    } else if error.is::<BadAddr>() || error.is::<Unreachable>() {
         "this command connects to the nodes' gRPC ports; check that they are reachable, or name them with --nodes"
     } else {
         "this command connects to the nodes' gRPC ports; if they use TLS, pass the admin certificate, or for a \
@@ -104,7 +110,23 @@ async fn probe(addr: &str, cert_dir: Option<&Path>) -> Result<()> {
     let mut node = cluster_client(channel(addr, cert_dir)?);
     let reply = tokio::time::timeout(PROBE_TIMEOUT, node.watch(wire::WatchRequest::default())).await;
     let reply = reply.with_context(|| format!("no response from node {addr}"))?;
-    reply.map(drop).map_err(|status| anyhow!("cannot connect to node {addr}: {}", cause(&status)))
+    let Err(status) = reply else { return Ok(()) };
+    let message = format!("cannot connect to node {addr}: {}", cause(&status));
+    if is_connection_refused(&status) || says_lookup_failed(&status) {
+        return Err(Unreachable(message).into());
+    }
+    Err(anyhow!(message))
+}
+
+fn is_connection_refused(status: &tonic::Status) -> bool {
+    std::iter::successors(status.source(), |&cause| cause.source())
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+}
+
+/// It goes by the wording, because the standard library has no kind of error for a name that does not resolve.
+fn says_lookup_failed(status: &tonic::Status) -> bool {
+    cause(status).contains("lookup address")
 }
 
 #[cfg(test)]
