@@ -147,7 +147,7 @@ impl Acceptor {
         };
         let key = key_digest(&certificate.der);
         if self.credentials.is_revoked(&key) {
-            // A router's readiness depends on the last two words.
+            // Callers of every release recognize this by its end: see `says_caller_revoked`.
             return self.refuse(tls, addr, format!("the certificate {:?} was revoked", certificate.subject));
         }
         let now_ms = crate::clock::now_ms();

@@ -18,7 +18,9 @@ use tonic::Status;
 use tracing::{debug, info, warn};
 
 use super::backoff::Backoff;
-use super::channel::{BadAddr, ChannelSettings, cluster_client, met_expired_certificate};
+use super::channel::{
+    BadAddr, ChannelSettings, cluster_client, met_expired_certificate, says_caller_revoked,
+};
 use super::fence::check_sender;
 use super::pool::Pool;
 use super::topology::Topology;
@@ -180,7 +182,7 @@ impl MapWatch {
                 WatchError::Rpc(status) if status.code() == tonic::Code::Unauthenticated => {
                     warn!(addr, reason = status.message(), "the node refused the connection");
                     // The node closes the connection before it sends the map that lists the key.
-                    if status.message().ends_with(" was revoked") {
+                    if says_caller_revoked(status.message()) {
                         self.revoked_key.store(key.map(Arc::new));
                     }
                     RECONNECTS.max
