@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use borough_backup::Connection;
-use borough_proto::exchange::channel::{BadAddr, cluster_client};
+use borough_proto::exchange::channel::{BadAddr, cluster_client, says_caller_revoked};
 use borough_proto::tls::TlsError;
 use borough_proto::wire;
 use futures::future::select_ok;
@@ -69,12 +69,10 @@ pub async fn connect(args: &NodeAccess) -> Result<Nodes> {
 
 /// The remedy for a failed [`probe`].
 fn hint(error: &anyhow::Error) -> &'static str {
-    let text = format!("{error:#}");
     if error.is::<TlsError>() {
         "--cert-dir or BOROUGH_CERT_DIR needs ca.crt with admin.crt and admin.key, or for a backup with backup.crt \
          and backup.key"
-    } else if text.contains("\" was revoked") {
-        // The quote ends the subject of our own certificate. A node's is reported without one.
+    } else if says_caller_revoked(&format!("{error:#}")) {
         "issue a new certificate on the machine that has the CA, with `borough cert backup --force` or `borough \
          cert admin --force`"
     } else if error.is::<BadAddr>() || error.is::<Unreachable>() {
