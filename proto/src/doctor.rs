@@ -108,7 +108,8 @@ impl Evidence {
     }
 }
 
-/// Whether a router accepts only `admin`. One that knows `monitor` names that right too.
+/// Whether a router accepts only `admin`. One that knows `monitor` names that right too. Released routers say which
+/// rights would do only in words.
 fn needs_admin(error: &str) -> bool {
     error.split_once(r#"lacks the right "admin""#).is_some_and(|(_, rest)| !rest.starts_with(" or "))
 }
