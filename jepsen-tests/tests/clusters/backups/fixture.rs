@@ -65,6 +65,8 @@ async fn write_one(name: &str) -> Result<()> {
         fs::create_dir(&shell.backup)?;
         Shell::new(&cluster, shell.backup.join(KEY)).ok("backup keygen --out @").await?;
         fs::remove_file(shell.backup.join(format!("{KEY}.pub")))?;
+        // This key protects nothing, and the fixture is useless without it.
+        fs::remove_file(shell.backup.join(".gitignore"))?;
     }
     let (shell, http) = (&with_key(shell), &cluster.http());
     populate(http, shell).await?;
