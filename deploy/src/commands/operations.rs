@@ -171,7 +171,7 @@ pub async fn cancel(args: OperationArgs) -> Result<()> {
             warn("converted replicas stay as they are; `borough cluster set-engine` takes all to one engine")
         }
         "repair" => warn("the shards of this repair stay short of replicas until another repair has run"),
-        "index" => warn("the unfinished index or reference is deleted, and no longer checks writes"),
+        "index" => warn("the unfinished index or reference is deleted, and checks no more writes"),
         _ => {}
     }
     told_with_index(&admin, &cancelled).await
