@@ -193,7 +193,10 @@ impl Transaction {
     fn finish(&self) -> (Vec<TransactionOp>, Vec<bool>) {
         let mut entries = Vec::from_iter(self.lock().take().unwrap_or_default());
         entries.sort_by_key(|(_, entry)| entry.position);
-        entries.into_iter().filter_map(|(key, entry)| operation(key, entry)).unzip()
+        let mut ops = Vec::from_iter(entries.into_iter().filter_map(|(key, entry)| operation(key, entry)));
+        // Deletions go last, or their cascades would take documents that the function has moved.
+        ops.sort_by_key(|(op, _)| op.delete);
+        ops.into_iter().unzip()
     }
 }
 

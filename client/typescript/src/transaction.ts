@@ -90,7 +90,9 @@ export class Transaction {
     this.#ended = true;
     const uses = [...this.#uses.values()];
     await Promise.all(uses.map(async ({ reading }) => reading));
-    return uses;
+    // Deletions go last, or their cascades would take documents that the function has moved.
+    const rank = ({ read, write }: Use) => +(read !== null && write?.action === "delete");
+    return uses.sort((one, other) => rank(one) - rank(other));
   }
 
   #write<T>(collection: Collection<T>, key: Key, op: Op): void {

@@ -131,6 +131,18 @@ test("enforcement refuses with its own codes, and the cache hides neither target
   await fails(tickets.delete(["large", "t"]), "cascade-too-large");
 });
 
+test("a function can move a document before it deletes the old target", async () => {
+  await fill("moved");
+  await db.transaction(async (tx) => {
+    await tx.get(tickets, ["moved", "t"]);
+    await tx.get(comments, ["moved", "a"]);
+    tx.put(tickets, ["moved", "u"], { subject: "New" });
+    tx.patch(comments, ["moved", "a"], { ticket: "u" });
+    tx.delete(tickets, ["moved", "t"]);
+  });
+  assert.equal((await comments.get(["moved", "a"]))?.data.ticket, "u");
+});
+
 test("a search takes any text, combines with filters, and orders by match", async () => {
   const own = tickets.partition("searched");
   await own.put("a", { subject: "Slow", body: "The café logs nothing", open: true });

@@ -88,8 +88,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let (share, body) = (self.budget.for_operation(), live.map_or(&[][..], |live| &live.body[..]));
         let rewrites = matches!(action, Action::Merge(_) | Action::Add(_) | Action::Update(_));
         let lookup = if rewrites { Lookup::paid(body, &share.work) } else { Lookup::new(body, &share.work) };
-        let names_version = op.precondition.as_ref().is_some_and(|wanted| !wanted.if_match.is_empty());
-        let read = if names_version { self.referring.before_cascades(&key) } else { None };
+        let names_state = |wanted: &wire::Precondition| wanted.if_absent || !wanted.if_match.is_empty();
+        let was_read = op.precondition.as_ref().is_some_and(names_state);
+        let read = if was_read { self.referring.before_cascades(&key) } else { None };
         let stopped = unmet(op, action, live, read, &lookup, format);
         if let Some(reply) = self.budget.settle(&share).or(stopped) {
             return Ok(reply);
@@ -266,7 +267,8 @@ pub(super) fn is_well_formed(id: &str, sort: Option<&str>) -> bool {
 
 /// The reply to an operation whose options or precondition stop it.
 ///
-/// `read` is the document before the unit's own cascades, if the operation names a version. No sender can know a later one.
+/// `read` is the document before the unit's own cascades, if the operation names a version or needs it to be absent.
+/// No sender can know a later state.
 fn unmet<'a>(
     op: &'a wire::Op,
     action: &Action,
@@ -281,10 +283,15 @@ fn unmet<'a>(
     let refused = op.precondition.as_ref().and_then(|precondition| refusal(precondition, read.or(live)));
     let condition = op.options.as_ref().and_then(|options| options.condition.as_ref());
     match live {
+        None if read.is_some() && refused.is_some() => return refused,
+        // A cascade has deleted its referrers with it, so it must not seem to have been replaced.
+        None if read.is_some() && (creates || matches!(action, Action::Put(_))) => {
+            return Some(status(OpStatus::PreconditionFailed));
+        }
         None if op.if_exists() => return Some(status(OpStatus::Skipped)),
         // A cascade has done its work.
         None if read.is_some() && condition.is_none() && matches!(action, Action::Delete(_)) => {
-            return Some(refused.unwrap_or_else(|| with_document(status(OpStatus::Deleted), op, read)));
+            return Some(with_document(status(OpStatus::Deleted), op, read));
         }
         None if needs_document => return Some(status(OpStatus::NotFound)),
         None | Some(_) => {}

@@ -100,7 +100,8 @@ class AsyncTransaction:
             raise errors.InvalidRequest(f"the transaction has written {document}; read it first, and write it once")
 
     def _ops(self) -> list[Op]:
-        return [self._op(name) for name in self._reads | self._writes]
+        # Deletions go last, or their cascades would take documents that the function has moved.
+        return sorted(map(self._op, self._reads | self._writes), key=lambda op: op.action == "delete")
 
     def _op(self, name: Name) -> Op:
         op = self._writes.get(name)

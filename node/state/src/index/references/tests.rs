@@ -195,6 +195,21 @@ fn a_version_that_was_read_outlasts_the_cascades_of_its_own_unit() {
 }
 
 #[test]
+fn a_cascade_makes_no_precondition_of_its_own_unit_true() {
+    let mut shard = enforced(2, OnDelete::Cascade);
+    family(&mut shard, 0);
+    let version = shard.op(0, write(2, "0", json!("t"))).version;
+    let absent = wire::Precondition { if_absent: true, ..Default::default() };
+    let current = wire::Precondition { if_match: vec![version], ..Default::default() };
+    let check = wire::Op { action: Some(Action::Check(wire::Check::default())), ..remove(2, "0") };
+    for (second, precondition) in [(check, absent), (write(2, "0", Value::Null), current)] {
+        let second = wire::Op { precondition: Some(precondition), ..second };
+        assert!(!run(&mut shard, vec![remove(1, "t"), second.clone()]), "{second:?}");
+    }
+    assert_eq!(json!(audited(&shard)), json!({"0": "t"}));
+}
+
+#[test]
 fn an_expired_referrer_is_gone_and_a_target_takes_no_ttl() {
     let mut shard = enforced(2, OnDelete::Restrict);
     family(&mut shard, 0);
