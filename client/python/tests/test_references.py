@@ -75,6 +75,22 @@ def test_an_enforced_reference_refuses_writes(db: borough.Client, id: str) -> No
     assert db.delete_partition(id) == 1003
 
 
+def test_a_function_can_move_a_document_before_it_deletes_the_old_target(cluster: Cluster, id: str) -> None:
+    with cluster.client(timeout=30) as db:
+        tickets, replies = db.collection("tickets"), db.collection("replies")
+        db.transact([tickets.ops.put((id, "1"), {}), replies.ops.put((id, "a"), {"ticket": "1"})])
+
+        def move(tx: borough.Transaction) -> None:
+            tx.get(tickets, (id, "1"))
+            tx.get(replies, (id, "a"))
+            tx.put(tickets, (id, "2"), {})
+            tx.patch(replies, (id, "a"), {"ticket": "2"})
+            tx.delete(tickets, (id, "1"))
+
+        db.transaction(move)
+        assert replies.get((id, "a")).data["ticket"] == "2"
+
+
 def test_the_cache_follows_cascades_and_keeps_no_expansion(connect: Connect, cluster: Cluster, id: str) -> None:
     db = connect(cluster.url, cache_bytes=1 << 20)
     labels, tickets, replies = (db.collection(name).partition(id) for name in ("labels", "tickets", "replies"))
