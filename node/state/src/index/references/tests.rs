@@ -206,7 +206,7 @@ fn a_cascade_makes_no_precondition_of_its_own_unit_true() {
         let second = wire::Op { precondition: Some(precondition), ..second };
         assert!(!run(&mut shard, vec![remove(1, "t"), second.clone()]), "{second:?}");
     }
-    assert_eq!(json!(audited(&shard)), json!({"0": "t"}));
+    assert_eq!(json!(audited(&shard)), json!({"0": "t", "t": null}));
 }
 
 #[test]
