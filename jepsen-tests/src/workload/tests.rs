@@ -1,7 +1,7 @@
 //! What the ends of calls mean.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpListener;
+use std::net::{Shutdown, TcpListener};
 
 use super::document::Place;
 use super::*;
@@ -17,6 +17,9 @@ fn answered(workload: Workload, dir: &std::path::Path, answer: String) -> Caller
             // Once something has arrived, so that it was sent.
             let _read = stream.read(&mut [0; 4096]);
             let _written = stream.write_all(answer.as_bytes());
+            // Closing with part of the request unread would reset the connection, which can discard the answer.
+            let _ended = stream.shutdown(Shutdown::Write);
+            std::thread::spawn(move || std::io::copy(&mut stream, &mut std::io::sink()));
         }
     });
     let http = Http::with_limit(&base, Duration::from_secs(5)).unwrap();
@@ -45,10 +48,11 @@ fn cut_off(workload: Workload, dir: &std::path::Path) -> Caller {
     answered(workload, dir, String::new())
 }
 
-/// An answer of this status.
+/// An answer of this status. It announces the hang-up, or the next call could be sent on the closed connection.
 fn answer(status: u16, body: &Value) -> String {
     let body = body.to_string();
-    format!("HTTP/1.1 {status} so\r\netag: \"1\"\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+    let head = format!("HTTP/1.1 {status} so\r\nconnection: close\r\netag: \"1\"");
+    format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
 }
 
 fn ends(caller: &Caller) -> Vec<Record> {
