@@ -23,24 +23,23 @@ mod callers;
 mod certificates;
 mod hours;
 mod lagging;
+mod large;
 mod reshaping;
 mod standby;
 
 /// The kinds that the tests in those modules provoke. Each test checks its own list.
-const IN_MODULES: [&[Kind]; 9] = [
+const IN_MODULES: [&[Kind]; 10] = [
     callers::JOBS,
     callers::KEYS,
     certificates::KINDS,
     hours::KINDS,
     lagging::APPLY,
     lagging::COPY,
+    large::KINDS,
     reshaping::CONVERSION,
     reshaping::SPLITS,
     standby::KINDS,
 ];
-/// It needs over 5 GiB on sled, which takes several times that on each node's disk. `ENGINE_CACHE_SMALL` compares the
-/// same size with a setting, and is provoked.
-const TOO_LARGE: Kind = Kind::ENGINE_OUTGROWN;
 const BACK_UP: &str = "`borough backup run --to LOCATION`";
 const FULL_DISK_FREE_BYTES: u64 = 200 << 20;
 
@@ -54,7 +53,7 @@ struct Trial<'a> {
 #[ignore = "run by .ci/full: kills nodes under each health condition"]
 async fn writes_succeed_after_the_failures_that_the_doctor_allows() -> Result<()> {
     let mut untested = Kind::ALL.to_vec();
-    untested.retain(|kind| *kind != TOO_LARGE && !IN_MODULES.iter().any(|kinds| kinds.contains(kind)));
+    untested.retain(|kind| !IN_MODULES.iter().any(|kinds| kinds.contains(kind)));
     Box::pin(five_replicas(&mut untested)).await?;
     Box::pin(damage(&mut untested)).await?;
     Box::pin(differing_replicas(&mut untested)).await?;
