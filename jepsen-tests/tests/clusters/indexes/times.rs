@@ -64,6 +64,7 @@ async fn misspelled(http: &Http) -> Result<()> {
         (r#"seats > "18""#, true, Some("write 18 without quotes")),
         (r#"room = "12" AND seats NOT IN ("20")"#, false, Some("write the value as 20")),
         ("full = 1", true, Some("write the value as true")),
+        (r#"full > "false""#, true, Some("write false without quotes")),
         (r#"title LIKE "R*""#, true, Some(r#""R%""#)),
         (r#"title LIKE "^R""#, true, Some(r#""R%""#)),
         ("room = 12", false, Some(r#"write the value as "12""#)),
@@ -71,6 +72,7 @@ async fn misspelled(http: &Http) -> Result<()> {
         // Their results are right.
         ("room = 13", false, None),
         (r#"seats = "21""#, true, None),
+        (r#"seats > "true""#, true, None),
         (r#"code = "7""#, true, None),
         (r#""title" ILIKE "*""#, true, None),
         (r#"seats > "18" AND seats IS STRING"#, true, None),

@@ -167,6 +167,9 @@ impl Comparison<'_> {
                 r#"store numbers there, or for a time, compare with TIMESTAMP "2026-03-01""#,
             ),
             Test::Compare(_, value @ Value::Text(text)) => match requoted(value) {
+                Some(flag) if flag.parse::<bool>().is_ok() => {
+                    stored_as("boolean", &format!("write {flag} without quotes"))
+                }
                 Some(number) => stored_as("number", &format!("write {number} without quotes")),
                 None if text.starts_with(|first: char| first.is_ascii_digit()) => {
                     stored_as("number", "compare it with one")
