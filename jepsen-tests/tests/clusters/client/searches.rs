@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
-use borough_client::http_api::{Aggregation, CollectionOptions};
+use borough_client::http_api::{Aggregation, CollectionOptions, OnDelete, ReferenceDefinition};
 use borough_client::{Case, Client, Edit, Error, Outcome, Transaction, ValueType, path};
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
@@ -102,6 +102,25 @@ async fn costly_and_copied(client: &Client, name: &str) -> Result<()> {
     let refused = old.clone().delete_many().await;
     ensure!(matches!(refused, Err(Error::Invalid(_))), "{refused:?}");
     check_eq!(old.strict(false).delete_many().await?, 5);
+    Box::pin(moved_before_a_cascade(client, name)).await
+}
+
+async fn moved_before_a_cascade(client: &Client, name: &str) -> Result<()> {
+    let parent = ReferenceDefinition::new("parent", name).on_delete(OnDelete::Cascade);
+    client.admin().create_reference(name, "parent", &parent).await?;
+    client.admin().wait_for_reference(name, "parent").await?;
+    let items = client.sorted::<Value>(name);
+    items.put("b", "old", &json!({})).await?;
+    items.put("b", "child", &json!({"parent": "old"})).await?;
+    let moving = client.transaction(|tx| async move {
+        tx.get::<Value>((name, "b", "old")).await?;
+        tx.put((name, "b", "new"), &json!({}))?;
+        tx.patch((name, "b", "child"), &json!({"parent": "new"}))?;
+        tx.delete((name, "b", "old"))
+    });
+    Box::pin(moving).await?;
+    let child = items.get("b", "child").await?.context("the cascade took the child")?;
+    check_eq!(child.value.get("parent"), Some(&json!("new")));
     Ok(())
 }
 
