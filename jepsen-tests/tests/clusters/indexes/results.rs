@@ -165,7 +165,18 @@ pub async fn ids(http: &Http) -> Result<()> {
     {
         http.put(&format!("/v1/stale-copies/{key}"), &note).expect(201).await?;
     }
+    http.create_collection("steps", &json!({"sortKey": true})).await?;
+    let by_number = json!({"fields": [{"field": "sort", "type": "number"}], "scope": "partition"});
+    indexes::create(http, "steps", "bySort", &by_number).await?;
+    for (key, number) in [("1/9", 9), ("1/10", 10), ("2/09", 9), ("2/10", 10)] {
+        http.put(&format!("/v1/steps/{key}"), &json!({"sort": number})).expect(201).await?;
+    }
+    check_eq!(sorts(http, "steps/1", &json!({"orderBy": "sort"})).await?, ["9", "10"]);
+    check_eq!(sorts(http, "steps/1", &json!({"orderBy": "sort", "scan": true})).await?, ["10", "9"]);
     for (path, body, is_doubtful) in [
+        ("steps/1", json!({"orderBy": "sort"}), true),
+        ("steps/1", json!({"filter": "sort >= 0", "orderBy": "sort"}), false),
+        ("steps/2", json!({"orderBy": "sort"}), false),
         ("stale-copies/1", json!({"orderBy": "sort desc"}), false),
         ("stale-copies/2", json!({"orderBy": "sort desc"}), true),
         ("vouchers", json!({"filter": r#"id >= "2027""#, "orderBy": "id"}), true),

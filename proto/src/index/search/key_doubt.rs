@@ -12,6 +12,7 @@
 use super::Selection;
 use super::fit::AFTER_DIGITS;
 use super::scope::Scope;
+use super::terms::Terms;
 use crate::index::expression::{IdBound, number_of};
 use crate::index::path;
 use crate::index::row::Source;
@@ -26,8 +27,8 @@ pub(crate) enum KeyDoubt {
     Digits(Vec<IdBound>),
     /// A partition is read in the order of its keys, but filters test the stored field.
     SortKeys { descending: bool },
-    /// An index orders a partition by the string that its items store as `sort`, which may be an old key.
-    StoredSort { descending: bool },
+    /// An index orders a partition by the `sort` that its items store. Without it, they would come in the order of keys.
+    StoredSort { descending: bool, is_number: bool },
     /// Items are ordered by this field, which may be a number in some and a string in others.
     Types(String),
 }
@@ -72,11 +73,20 @@ impl KeyDoubt {
             let is_first_page = scope.search.request.page_token.is_none();
             return is_first_page.then_some(Self::SortKeys { descending });
         }
-        let has_text = |index: &wire::IndexInfo| index.has_field("sort", wire::FieldKind::String);
-        let is_by_stored_text = selection.sort.is_none() && selection.index.as_ref().is_some_and(has_text);
-        let orders_partition = first.path == "sort" && scope.partition.is_some();
-        if is_by_stored_text && orders_partition && !scope.sort_key("sort").ignore_case {
-            return Some(Self::StoredSort { descending });
+        let is_indexed_as = |kind| {
+            selection.sort.is_none()
+                && selection.index.as_ref().is_some_and(|index| index.has_field("sort", kind))
+        };
+        if first.path == "sort" && scope.partition.is_some() {
+            if is_indexed_as(wire::FieldKind::String) && !scope.sort_key("sort").ignore_case {
+                return Some(Self::StoredSort { descending, is_number: false });
+            }
+            // A numeric bound or a second field asks for the stored numbers, also without the index.
+            let is_by_key = scope.search.order.len() == 1
+                && !Terms::new(scope.search.filter.as_ref(), &[]).bounds_sort_by_number();
+            if is_indexed_as(wire::FieldKind::Number) && is_by_key {
+                return Some(Self::StoredSort { descending, is_number: true });
+            }
         }
         matches!(first.path.as_str(), "id" | "sort").then(|| Self::Types(first.path.clone()))
     }
@@ -106,12 +116,18 @@ impl KeyDoubt {
                         .to_owned()
                 })
             }
-            Self::StoredSort { descending } => {
+            Self::StoredSort { descending, is_number } => {
+                let remedy = if *is_number {
+                    "add a bound such as sort >= 0 to ask for this order"
+                } else {
+                    "remove that field from copied items"
+                };
                 let mut pairs = page.iter().zip(page.iter().skip(1));
                 pairs.any(|(one, next)| (one.sort > next.sort) != *descending).then(|| {
-                    "an index orders these items by the \"sort\" that they store, which differs from their keys; \
-                     remove that field from copied items, or set \"scan\": true for the order of the keys"
-                        .to_owned()
+                    format!(
+                        "an index orders these items by the \"sort\" that they store, which differs from the order of \
+                         their keys; {remedy}, or set \"scan\": true for the order of the keys"
+                    )
                 })
             }
             Self::Types(field) => {

@@ -166,3 +166,10 @@ impl Scope<'_> {
             && !self.orders_by_id()
     }
 }
+
+impl Terms<'_> {
+    /// A bound such as `sort > 9` tests the stored numbers, so only their order lets it page, and not that of the keys.
+    pub(super) fn bounds_sort_by_number(&self) -> bool {
+        self.on("sort").any(|term| term.is_range() && term.kinds().contains(&wire::FieldKind::Number))
+    }
+}

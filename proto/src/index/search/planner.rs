@@ -22,7 +22,7 @@ use super::{BY_KEY, Omission, SORTED, Search, Selection, advice, bad, decode};
 use crate::ClusterMap;
 use crate::index::plan;
 use crate::problem::FullProblem;
-use crate::wire::{self, FieldKind, IndexState};
+use crate::wire::{self, IndexState};
 
 /// The order of the documents' keys, or its reverse.
 #[derive(Clone, Copy)]
@@ -123,7 +123,7 @@ impl<'a> Planner<'a> {
         }
         let mut best = self.search.best(&self.scope, &self.terms, self.continued);
         if let Some(order) = self.sort_key_order
-            && !self.bounds_sort_by_number()
+            && !self.terms.bounds_sort_by_number()
         {
             // An index on `sort` comes first, because programs create one for the order of the stored field.
             best = best.filter(|fit| is_ready(fit) && self.continued.is_none_or(|id| id == fit.index.id));
@@ -141,12 +141,7 @@ impl<'a> Planner<'a> {
             let may_scan = search.reads_by_key() || self.scope.partition.is_some() || search.filter.is_none();
             return may_scan.then_some(KeyOrder { reverse: false });
         }
-        self.sort_key_order.filter(|_| !self.bounds_sort_by_number() || self.continued == Some(BY_KEY))
-    }
-
-    /// A bound such as `sort > 9` tests the stored numbers, so only their order lets it page, and not that of the keys.
-    fn bounds_sort_by_number(&self) -> bool {
-        self.terms.on("sort").any(|term| term.is_range() && term.kinds().contains(&FieldKind::Number))
+        self.sort_key_order.filter(|_| !self.terms.bounds_sort_by_number() || self.continued == Some(BY_KEY))
     }
 
     fn continues_without_index(&self) -> bool {
