@@ -160,6 +160,8 @@ pub async fn ids(http: &Http) -> Result<()> {
         &json!({"fields": [{"field": "sort"}], "scope": "partition"}),
     )
     .await?;
+    let by_both = json!({"fields": [{"field": "sort"}, {"field": "n"}], "scope": "partition"});
+    indexes::create(http, "stale-copies", "byBoth", &by_both).await?;
     for (key, note) in
         [("1/b", json!({})), ("1/c", json!({})), ("2/b", json!({})), ("2/c", json!({"sort": "a"}))]
     {
@@ -177,6 +179,7 @@ pub async fn ids(http: &Http) -> Result<()> {
         ("steps/1", json!({"orderBy": "sort"}), true),
         ("steps/1", json!({"filter": "sort >= 0", "orderBy": "sort"}), false),
         ("steps/2", json!({"orderBy": "sort"}), false),
+        ("stale-copies/2", json!({"orderBy": "sort, n"}), false),
         ("stale-copies/1", json!({"orderBy": "sort desc"}), false),
         ("stale-copies/2", json!({"orderBy": "sort desc"}), true),
         ("vouchers", json!({"filter": r#"id >= "2027""#, "orderBy": "id"}), true),

@@ -77,14 +77,13 @@ impl KeyDoubt {
             selection.sort.is_none()
                 && selection.index.as_ref().is_some_and(|index| index.has_field("sort", kind))
         };
-        if first.path == "sort" && scope.partition.is_some() {
+        // A second field or a numeric bound asks for the stored values, also without the index.
+        if first.path == "sort" && scope.search.order.len() == 1 && scope.partition.is_some() {
             if is_indexed_as(wire::FieldKind::String) && !scope.sort_key("sort").ignore_case {
                 return Some(Self::StoredSort { descending, is_number: false });
             }
-            // A numeric bound or a second field asks for the stored numbers, also without the index.
-            let is_by_key = scope.search.order.len() == 1
-                && !Terms::new(scope.search.filter.as_ref(), &[]).bounds_sort_by_number();
-            if is_indexed_as(wire::FieldKind::Number) && is_by_key {
+            let is_bounded = || Terms::new(scope.search.filter.as_ref(), &[]).bounds_sort_by_number();
+            if is_indexed_as(wire::FieldKind::Number) && !is_bounded() {
                 return Some(Self::StoredSort { descending, is_number: true });
             }
         }
@@ -112,13 +111,14 @@ impl KeyDoubt {
                 let mut pairs = page.iter().zip(page.iter().skip(1));
                 pairs.any(|(one, next)| is_misordered(one, next, *descending)).then(|| {
                     "orderBy sort follows the sort keys as text, but a filter tests the \"sort\" that these items store; \
-                     for a range of keys use start and end, and to order by stored numbers, add a bound such as sort >= 0"
+                     for a range of keys use start and end, and to order by stored numbers, add a bound that all \
+                     items pass, such as sort >= 0"
                         .to_owned()
                 })
             }
             Self::StoredSort { descending, is_number } => {
                 let remedy = if *is_number {
-                    "add a bound such as sort >= 0 to ask for this order"
+                    "to ask for this order, add a bound that all items pass, such as sort >= 0"
                 } else {
                     "remove that field from copied items"
                 };

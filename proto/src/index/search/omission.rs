@@ -28,7 +28,7 @@ impl Omission {
         }
         let (field, name) = (json!(path), &index.name);
         let remedy = if index.partition_scope {
-            format!("create index {name} again after `borough cluster upgrade`")
+            format!("delete index {name} and create it again after `borough cluster upgrade`")
         } else {
             r#"set "scan": true in a :query"#.to_owned()
         };
