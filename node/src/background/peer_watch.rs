@@ -19,6 +19,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 
 /// Runs until this process has to give up its identity.
 pub async fn run(node: Arc<Node>) -> Refusal {
+    let stored = node.map.get();
     let mut admitted = false;
     let mut was_answered = false;
     let mut hints = BTreeSet::new();
@@ -51,8 +52,9 @@ pub async fn run(node: Arc<Node>) -> Refusal {
             survey.refusal_once_admitted()
         } else {
             let suspect = fencing::seeds::may_be_second_cluster(&node.config, &node.dir, &map, identity.node);
+            // A newer map also records the peers that have moved together with this node, and were admitted first.
             let second_cluster =
-                survey.refusal_to_move(&map, &answers, &node.config.join).filter(|_| suspect);
+                survey.refusal_to_move(&stored, &answers, &node.config.join).filter(|_| suspect);
             survey.refusal_at_start(identity, &seeds).or(second_cluster)
         };
         if let Some(refusal) = refusal.filter(|_| fencing::is_enabled()) {

@@ -87,8 +87,9 @@ async fn all_addresses_change() -> Result<()> {
     let mut alone = site.spawn("m2", "")?;
     logs(&alone, "--set join=HOST:PORT", 1).await?;
     alone.kill()?;
-    let _servers = [site.spawn("a", "--set join=@3:7070")?, site.spawn("m2", "--set join=@3:7070")?];
-    succeeds(&site, "get users 1").await?;
+    let servers = [site.spawn("a", "--set join=@3:7070")?, site.spawn("m2", "--set join=@3:7070")?];
+    let tails = || servers.iter().map(|server| server.log_tail(10)).collect::<String>();
+    succeeds(&site, "get users 1").await.with_context(tails)?;
     has_line(&site, "a/backup/cluster.conf", "BOROUGH_NODES=@3:7070,@4:7070").await
 }
 
