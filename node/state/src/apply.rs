@@ -63,6 +63,8 @@ pub struct Apply<'v, V: View + ?Sized> {
     /// What the current unit does to unique values.
     pub(super) changes: Vec<wire::ValueChange>,
     pub(super) referring: Referring,
+    /// See [`begin_trial`].
+    is_trial: bool,
 }
 
 /// Records that stay decoded between batches. The default is valid for any view.
@@ -142,6 +144,11 @@ pub fn begin<V: View + ?Sized>(view: &V, header: Header) -> Apply<'_, V> {
     resume(view, header, Memory::default())
 }
 
+/// Starts a batch that is never written. Entries are applied meanwhile, so `view` may be newer than `header`.
+pub(super) fn begin_trial<V: View + ?Sized>(view: &V, header: Header) -> Apply<'_, V> {
+    Apply { is_trial: true, ..begin(view, header) }
+}
+
 /// Like [`begin`], with the memory of the previous batch, which must have been written to `view`.
 pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> Apply<'_, V> {
     let (sessions, loaded) = (memory.sessions, memory.tables.is_some());
@@ -172,6 +179,7 @@ pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> App
         deferred: BTreeSet::new(),
         changes: Vec::new(),
         referring: Referring::default(),
+        is_trial: false,
     }
 }
 
@@ -440,6 +448,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
             stored.to_mut().omit_merged_documents();
         }
         self.sessions.record(&mut self.overlay, &mut self.header, session, &stored)
+    }
+
+    /// [`subtract`] for a counter of the header, which in a trial may not have counted what the view holds.
+    #[track_caller]
+    pub(super) fn reduced(&self, counter: u64, amount: u64) -> u64 {
+        if self.is_trial { counter.saturating_sub(amount) } else { subtract(counter, amount) }
     }
 }
 

@@ -8,7 +8,7 @@ use borough_proto::wire::{self, OpStatus, op::Action};
 use borough_proto::work::Work;
 use bytes::Bytes;
 
-use super::apply::{Apply, subtract};
+use super::apply::Apply;
 use super::changes::{Change, kind_of};
 use super::record::{CLAIM, Record};
 use super::size::{document_bytes, size_of_record};
@@ -255,8 +255,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     fn uncount(&mut self, key: &[u8], old: &Record, body_bytes: usize) {
-        self.header.documents = subtract(self.header.documents, u64::from(old.flags & CLAIM == 0));
-        self.header.document_bytes = subtract(self.header.document_bytes, document_bytes(key, body_bytes));
+        self.header.documents = self.reduced(self.header.documents, u64::from(old.flags & CLAIM == 0));
+        self.header.document_bytes =
+            self.reduced(self.header.document_bytes, document_bytes(key, body_bytes));
     }
 }
 

@@ -11,10 +11,10 @@ use prost::Message;
 use super::lost_ids::{IDS_AS_WRITTEN_MAX, IDS_MAX};
 use super::reserve::{Mark, Reserves};
 use super::{Rules, decode, record_range};
-use crate::apply::{Apply, bytes_u64, subtract};
+use crate::apply::{Apply, begin_trial, bytes_u64};
 use crate::overlay::Overlay;
 use crate::store::StoreError;
-use crate::{Header, View, begin, keys};
+use crate::{Header, View, keys};
 
 // All replicas must agree on these two: they are part of the log's meaning.
 /// Writes trim whenever they have added this much, or a sixteenth of the limit if that is less.
@@ -86,7 +86,7 @@ pub fn holds<V: View + ?Sized>(view: &V) -> Result<Vec<(String, Hold)>, StoreErr
 /// # Errors
 /// [`StoreError`] of the engine, or `Damaged`.
 pub fn is_trim_due<V: View + ?Sized>(view: &V, header: Header, before_ms: u64) -> Result<bool, StoreError> {
-    let mut trial = begin(view, header);
+    let mut trial = begin_trial(view, header);
     trial.rules = Rules::load(view, &header)?;
     let reserved = trial.rules.reserved_bytes();
     trial.trim(before_ms, 1, IDS_MAX)?;
@@ -198,7 +198,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 Why::Size => self.swept.changes_evicted += u64::from(!kept),
                 Why::Held => self.swept.changes_held += 1,
             }
-            self.header.changes_bytes = subtract(self.header.changes_bytes, bytes);
+            self.header.changes_bytes = self.reduced(self.header.changes_bytes, bytes);
             (self.header.changes_trimmed, self.header.changes_trimmed_ms) =
                 (record.position, record.stamp_ms);
         }

@@ -8,10 +8,11 @@ use borough_proto::wire::{self, OpStatus, Txn};
 use prost::Message;
 
 use super::{Decision, Event, blocked, covers, in_state, operation_count};
+use crate::apply::begin_trial;
 use crate::fault::defect::{self, Defect};
 use crate::index::Indexes;
 use crate::store::StoreError;
-use crate::{Apply, Header, View, begin, excess_returns, keys, refused_at};
+use crate::{Apply, Header, View, excess_returns, keys, refused_at};
 
 /// Predicts what a unit does to unique values, without changing anything. `None` if it would be refused or replayed.
 ///
@@ -37,7 +38,7 @@ pub struct Rehearsal<'a, V: View + ?Sized> {
 
 impl<'a, V: View + ?Sized> Rehearsal<'a, V> {
     pub fn new(view: &'a V, header: Header, indexes: Arc<Indexes>, unit: &'a wire::Unit) -> Self {
-        let mut apply = begin(view, header);
+        let mut apply = begin_trial(view, header);
         apply.indexes = indexes;
         let effort = apply.effort_of_units(std::slice::from_ref(unit), &BTreeMap::new());
         Self { apply, unit, effort }
@@ -165,5 +166,22 @@ impl<V: View + ?Sized> Apply<'_, V> {
     fn remove_decision(&mut self, txn: Txn) {
         self.overlay.remove(keys::transaction(keys::DECISION, txn));
         self.publish(Event::Forgotten(txn));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{Shard, delete, put, unit};
+
+    #[test]
+    fn a_rehearsal_may_see_a_document_that_its_header_has_not_counted() {
+        let mut shard = Shard::default();
+        let earlier = shard.header();
+        shard.op(1, put("a", "{}"));
+        for op in [delete("a"), put("a", r#"{"n":1}"#)] {
+            let changes = rehearse(&shard.view, earlier, Arc::default(), &unit(vec![op])).unwrap();
+            assert_eq!(changes, Some(Vec::new()));
+        }
     }
 }
