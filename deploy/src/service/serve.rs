@@ -134,8 +134,7 @@ pub async fn run(server: Server) -> Result<(), Failure> {
     let Server { settings: NodeSettings { node, router, advertise, .. }, source, start, lock: _lock } =
         server;
     let router = router.ok_or_else(|| anyhow!(NO_ROUTER))?;
-    let ended = Box::pin(embedded::run(node, router, advertise, source, Some(&start))).await;
-    ended.map_err(|failure| start.explain(failure))
+    Box::pin(embedded::run(node, router, advertise, source, Some(&start))).await
 }
 
 /// `--install`. With another `--address`, it also moves the machine there.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::exchange::cause::Cause;
 use borough_proto::{ClusterMap, NodeId, wire};
 use tokio::time::Instant;
 
@@ -121,6 +122,13 @@ async fn ask_seeds(node: &Node, advertised: &Advertised) -> Result<Option<wire::
         };
         match tokio::time::timeout(CALL_MAX, client.join(node.join_request(advertised))).await {
             Ok(Ok(reply)) => return Ok(Some(reply.into_inner())),
+            Ok(Err(status)) if node.identity.get().is_none() && Cause::CallerRevoked.explains(&status) => {
+                return Err(Refusal::Tls(format!(
+                    "cannot join: {}; make a new invitation with `borough invite`, or issue a new certificate if you \
+                     run `borough node`",
+                    status.message()
+                )));
+            }
             Ok(Err(status)) if status.code() == tonic::Code::Unauthenticated => {
                 return Err(Refusal::Tls(status.message().to_owned()));
             }

@@ -22,7 +22,7 @@ use super::RunError;
 use crate::config::Config;
 use crate::map::MapCell;
 use crate::node::Node;
-use crate::rpc::authorize::{Peer, Trust};
+use crate::rpc::authorize::{Peer, REVOKED_ENDING, Trust};
 
 /// Handshakes in progress (I8). A further one replaces the oldest, so that silent connections cannot lock peers out.
 const HANDSHAKES_MAX: usize = 512;
@@ -147,8 +147,11 @@ impl Acceptor {
         };
         let key = key_digest(&certificate.der);
         if self.credentials.is_revoked(&key) {
-            // Callers of every release recognize this by its end: see `says_caller_revoked`.
-            return self.refuse(tls, addr, format!("the certificate {:?} was revoked", certificate.subject));
+            return self.refuse(
+                tls,
+                addr,
+                format!("the certificate {:?}{REVOKED_ENDING}", certificate.subject),
+            );
         }
         let now_ms = crate::clock::now_ms();
         let in_use = self.map.reports.certificates.lock().note_caller(&certificate, addr.ip(), now_ms);

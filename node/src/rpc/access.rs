@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use borough_proto::exchange::cause::Cause;
 use borough_proto::format::Feature;
 use borough_proto::tls::renewal::RENEWAL_MS;
 use borough_proto::{token, wire};
@@ -100,34 +101,55 @@ async fn prepare_revocation(node: &Node, revoked: &mut wire::RevokedCertificate)
     }
     let key = revoked.key_sha256.clone();
     let rule = "give every node another certificate first, or pass --force to cut these off";
-    check_all(node, rule, |reply| (reply.key_sha256 == key).then_some("uses this certificate")).await
+    // Callers before release 0.6 look for these words.
+    let obstacles =
+        obstacles(node, |reply| (reply.key_sha256 == key).then_some("uses this certificate")).await;
+    let is_in_use = obstacles.iter().any(|obstacle| obstacle.problem.is_some());
+    refuse_for(rule, &obstacles)
+        .map_err(|status| if is_in_use { Cause::CertificateInUse.mark(status) } else { status })
 }
 
 async fn all_require_tls(node: &Node) -> Result<(), Status> {
     let rule = "every node must run with cluster-tls.mode = \"require\"";
-    check_all(node, rule, |reply| (!reply.requires_tls).then_some("accepts connections without TLS")).await
+    let lacks_tls =
+        |reply: &wire::InitReply| (!reply.requires_tls).then_some("accepts connections without TLS");
+    refuse_for(rule, &obstacles(node, lacks_tls).await)
 }
 
-/// Fails with `rule` unless every node responds and has no `problem`.
-async fn check_all(
+/// A node that prevents a change.
+struct Obstacle {
+    /// Its id and address.
+    node: String,
+    /// `None` if it did not respond.
+    problem: Option<&'static str>,
+}
+
+/// The nodes that have a `problem`, or do not respond.
+async fn obstacles(
     node: &Node,
-    rule: &str,
     problem: impl Fn(&wire::InitReply) -> Option<&'static str> + Send + Sync,
-) -> Result<(), Status> {
+) -> Vec<Obstacle> {
     let (map, problem) = (node.map.get(), &problem);
     let mut checks = Vec::new();
     for info in map.nodes().iter().filter(|info| info.state() != wire::NodeState::Removed) {
         checks.push(async move {
-            let found = match probe::ask(&node.peers, &info.addr, &wire::Probe::default()).await {
-                Some(reply) => problem(&reply)?,
-                None => "did not respond",
+            let problem = match probe::ask(&node.peers, &info.addr, &wire::Probe::default()).await {
+                Some(reply) => Some(problem(&reply)?),
+                None => None,
             };
-            Some(format!("node {} ({}) {found}", info.id, info.addr))
+            Some(Obstacle { node: format!("node {} ({})", info.id, info.addr), problem })
         });
     }
-    let problems: Vec<_> = join_all(checks).await.into_iter().flatten().collect();
-    if problems.is_empty() {
+    join_all(checks).await.into_iter().flatten().collect()
+}
+
+/// Fails with `rule` if there are any `obstacles`.
+fn refuse_for(rule: &str, obstacles: &[Obstacle]) -> Result<(), Status> {
+    if obstacles.is_empty() {
         return Ok(());
     }
+    let describe =
+        |found: &Obstacle| format!("{} {}", found.node, found.problem.unwrap_or("did not respond"));
+    let problems: Vec<_> = obstacles.iter().map(describe).collect();
     Err(Status::failed_precondition(format!("{rule}: {}", problems.join(", "))))
 }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use borough_proto::exchange::cause::Cause;
 use borough_proto::exchange::channel::USER_AGENT;
 use borough_proto::tls::{BACKUP_ROLE, Role};
 use futures::StreamExt as _;
@@ -15,6 +16,10 @@ use tonic::codegen::http::{Request, Response, header};
 use tower::Service;
 
 use crate::map::MapCell;
+
+/// Ends the reason for refusing a revoked certificate. [`Trust`] is released and cannot gain a variant, so this constant
+/// serves as one. Do not reword it: callers before release 0.6 look for it.
+pub(crate) const REVOKED_ENDING: &str = " was revoked";
 
 /// The other end of a connection. Requests carry none while TLS is off.
 pub struct Peer {
@@ -66,6 +71,9 @@ impl Peer {
                     "the role of certificate {subject:?} may not call {path}; that needs the role {}",
                     allowed.join(" or ")
                 )))
+            }
+            Trust::Refused(reason) if reason.ends_with(REVOKED_ENDING) => {
+                Err(Cause::CallerRevoked.mark(Status::unauthenticated(reason)))
             }
             Trust::Refused(reason) => Err(Status::unauthenticated(reason)),
         }

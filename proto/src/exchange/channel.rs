@@ -86,14 +86,6 @@ pub fn met_other_ca(status: &tonic::Status) -> bool {
     met(status, CertificateFault::OtherCa)
 }
 
-/// Whether `reason` ends with a node's refusal of the caller's own certificate as revoked. It goes by the wording, because
-/// released nodes give all refusals of a connection the same code, and nothing else.
-#[doc(hidden)]
-pub fn says_caller_revoked(reason: &str) -> bool {
-    // The quote ends the subject of the caller's certificate. A node's revoked certificate is reported without one.
-    reason.ends_with("\" was revoked")
-}
-
 fn met(status: &tonic::Status, fault: CertificateFault) -> bool {
     std::iter::successors(status.source(), |&cause| cause.source())
         .filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref::<HandshakeFailed>())

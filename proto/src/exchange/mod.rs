@@ -9,6 +9,8 @@ pub mod backoff;
 pub mod backup;
 #[doc(hidden)]
 pub mod caller;
+#[doc(hidden)]
+pub mod cause;
 pub mod changes;
 pub mod channel;
 #[doc(hidden)]

@@ -18,9 +18,8 @@ use tonic::Status;
 use tracing::{debug, info, warn};
 
 use super::backoff::Backoff;
-use super::channel::{
-    BadAddr, ChannelSettings, cluster_client, met_expired_certificate, says_caller_revoked,
-};
+use super::cause::Cause;
+use super::channel::{BadAddr, ChannelSettings, cluster_client, met_expired_certificate};
 use super::fence::check_sender;
 use super::pool::Pool;
 use super::topology::Topology;
@@ -182,7 +181,7 @@ impl MapWatch {
                 WatchError::Rpc(status) if status.code() == tonic::Code::Unauthenticated => {
                     warn!(addr, reason = status.message(), "the node refused the connection");
                     // The node closes the connection before it sends the map that lists the key.
-                    if says_caller_revoked(status.message()) {
+                    if Cause::CallerRevoked.explains(status) {
                         self.revoked_key.store(key.map(Arc::new));
                     }
                     RECONNECTS.max

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use borough_backup::Connection;
-use borough_proto::exchange::channel::{BadAddr, cluster_client, says_caller_revoked};
+use borough_proto::exchange::cause::Cause;
+use borough_proto::exchange::channel::{BadAddr, cluster_client};
 use borough_proto::tls::TlsError;
 use borough_proto::wire;
 use futures::future::select_ok;
@@ -28,6 +29,11 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Unreachable(String);
+
+/// A node has refused this command's certificate as revoked.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Revoked(String);
 
 /// A connection whose certificate is renewed for as long as it lives.
 pub struct Nodes {
@@ -72,7 +78,7 @@ fn hint(error: &anyhow::Error) -> &'static str {
     if error.is::<TlsError>() {
         "--cert-dir or BOROUGH_CERT_DIR needs ca.crt with admin.crt and admin.key, or for a backup with backup.crt \
          and backup.key"
-    } else if says_caller_revoked(&format!("{error:#}")) {
+    } else if error.is::<Revoked>() {
         "issue a new certificate on the machine that has the CA, with `borough cert backup --force` or `borough \
          cert admin --force`"
     } else if error.is::<BadAddr>() || error.is::<Unreachable>() {
@@ -110,7 +116,10 @@ async fn probe(addr: &str, cert_dir: Option<&Path>) -> Result<()> {
     let reply = reply.with_context(|| format!("no response from node {addr}"))?;
     let Err(status) = reply else { return Ok(()) };
     let message = format!("cannot connect to node {addr}: {}", cause(&status));
-    if is_connection_refused(&status) || says_lookup_failed(&status) {
+    if Cause::CallerRevoked.explains(&status) {
+        return Err(Revoked(message).into());
+    }
+    if is_connection_refused(&status) || !resolves(addr).await {
         return Err(Unreachable(message).into());
     }
     Err(anyhow!(message))
@@ -122,20 +131,20 @@ fn is_connection_refused(status: &tonic::Status) -> bool {
         .any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }
 
-/// It goes by the wording, because the standard library has no kind of error for a name that does not resolve.
-fn says_lookup_failed(status: &tonic::Status) -> bool {
-    cause(status).contains("lookup address")
+/// Looks the name up again, because the standard library has no kind of error for a name that does not resolve.
+async fn resolves(addr: &str) -> bool {
+    matches!(tokio::time::timeout(PROBE_TIMEOUT, tokio::net::lookup_host(addr)).await, Ok(Ok(_)))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{anyhow, hint, probe};
+    use super::{Revoked, hint, probe};
 
     #[tokio::test]
     async fn the_hint_fits_the_cause() {
         let dir = tempfile::tempdir().unwrap();
         assert!(!hint(&probe("bad:addr:x", None).await.unwrap_err()).contains("TLS"));
         assert!(hint(&probe("bad:addr:x", Some(dir.path())).await.unwrap_err()).contains("backup.crt"));
-        assert!(hint(&anyhow!("the certificate {:?} was revoked", "backup")).starts_with("issue a new"));
+        assert!(hint(&Revoked(String::new()).into()).starts_with("issue a new"));
     }
 }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use borough_launch::ca::read_certificates;
 use borough_launch::init::INIT_TIMEOUT;
+use borough_proto::exchange::cause::Cause;
 use borough_proto::exchange::channel::cluster_client;
 use borough_proto::http_api::format_time;
 use borough_proto::tls::{ClusterTlsConfig, Role, key_digest, verify_as};
@@ -100,15 +101,9 @@ async fn revoke(file: &Path, force: bool, node: &str, dir: &Path) -> Result<()> 
     let reply = reply.with_context(|| format!("no response from {node}; run the command again"))?;
     reply.map_err(|status| {
         let why = format!("revoke the certificate on {node}: {}", cause(&status));
-        if says_in_use(&status) { anyhow!(Spared(why)) } else { anyhow!(why) }
+        if Cause::CertificateInUse.explains(&status) { anyhow!(Spared(why)) } else { anyhow!(why) }
     })?;
     print(&format!("revoked {} with key {}\n", leaf.subject, hex(&key)))
-}
-
-/// Whether a revocation was refused because a node uses the certificate. It goes by the wording, because released nodes
-/// give this refusal the same code as others, and nothing else.
-fn says_in_use(status: &tonic::Status) -> bool {
-    status.message().contains("uses this certificate")
 }
 
 pub async fn list(node: &str, cert_dir: Option<&Path>) -> Result<()> {

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use borough_launch::init::{admin_token, start_small};
 use borough_launch::shell::quoted;
 use borough_node::{InProcess, identity};
-use borough_proto::exchange::channel::{ChannelSettings, cluster_client, met_other_ca, says_caller_revoked};
+use borough_proto::exchange::channel::{ChannelSettings, cluster_client, met_other_ca};
 use borough_proto::secret::Secret;
 use borough_proto::tls::{ClusterTls, Role};
 use borough_proto::wire::{self, security_change::Action};
@@ -117,20 +117,6 @@ impl Start {
             return std::future::pending().await;
         }
         Box::pin(super::renewals::run(&self.dir, self.node.channel(), local)).await
-    }
-
-    /// Adds the remedy to the node's reason for ending.
-    pub(super) fn explain(&self, failure: Failure) -> Failure {
-        match failure {
-            Failure::Security(reason)
-                if self.state.stage == Stage::Joining && says_caller_revoked(&reason) =>
-            {
-                Failure::Security(format!(
-                    "cannot join: {reason}; make a new invitation with `borough invite`"
-                ))
-            }
-            other => other,
-        }
     }
 
     async fn create(&self, local: &InProcess) -> Result<()> {

@@ -1,0 +1,66 @@
+//! Tells apart a node's refusals that share a gRPC code, so that callers need not read the message.
+
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Status};
+
+const KEY: &str = "borough-cause";
+
+/// Why a node has refused a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Cause {
+    /// The caller's own certificate is revoked.
+    CallerRevoked,
+    /// A node uses the certificate that the caller wants to revoke.
+    CertificateInUse,
+}
+
+impl Cause {
+    fn name(self) -> &'static str {
+        match self {
+            Self::CallerRevoked => "caller-revoked",
+            Self::CertificateInUse => "certificate-in-use",
+        }
+    }
+
+    /// `status` with this cause in its metadata.
+    pub fn mark(self, mut status: Status) -> Status {
+        status.metadata_mut().insert(KEY, MetadataValue::from_static(self.name()));
+        status
+    }
+
+    /// Whether `status` has this cause.
+    pub fn explains(self, status: &Status) -> bool {
+        status.metadata().get(KEY).map_or_else(|| self.is_in_words(status), |name| name == self.name())
+    }
+
+    /// Nodes before release 0.6 send only these words, and callers of those releases still read them.
+    fn is_in_words(self, status: &Status) -> bool {
+        match self {
+            // The quote ends the subject of the caller's certificate.
+            Self::CallerRevoked => {
+                status.code() == Code::Unauthenticated && status.message().ends_with("\" was revoked")
+            }
+            Self::CertificateInUse => status.message().contains("uses this certificate"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Cause, Status};
+
+    #[test]
+    fn the_mark_decides_and_words_count_only_without_it() {
+        let revoked = || Status::unauthenticated(r#"the certificate "backup" was revoked"#);
+        assert!(Cause::CallerRevoked.explains(&revoked()));
+        assert!(!Cause::CallerRevoked.explains(&Cause::CertificateInUse.mark(revoked())));
+        assert!(
+            !Cause::CallerRevoked.explains(&Status::unauthenticated("the node's certificate was revoked"))
+        );
+
+        let reworded = Cause::CertificateInUse.mark(Status::failed_precondition("node 2 presents it"));
+        let received = Status::from_header_map(reworded.into_http::<()>().headers()).unwrap();
+        assert!(Cause::CertificateInUse.explains(&received));
+    }
+}
