@@ -41,6 +41,12 @@ pub struct Refusal {
     pub rule: Option<String>,
     /// When a router got no answer from the cluster: whether a node's expired certificate is the cause.
     pub certificate_expired: Option<bool>,
+    /// The query would be served with `scan`.
+    #[doc(hidden)]
+    pub can_scan: bool,
+    /// The filter does not fit a URL, but `:query` takes it.
+    #[doc(hidden)]
+    pub needs_query: bool,
     /// See [`Error::stopped_at`].
     pub(crate) stopped_at: Option<ItemKey>,
 }
@@ -480,7 +486,8 @@ const RETRY_AFTER_DEFAULT: Duration = Duration::from_secs(1);
 impl Refusal {
     /// A refusal without an answer's headers; one that a retry helps says when to try again.
     pub(crate) fn new(operation: &str, problem: impl Into<FullProblem>) -> Self {
-        let FullProblem { base: problem, index, rule, certificate_expired, .. } = problem.into();
+        let FullProblem { base: problem, index, rule, certificate_expired, can_scan, needs_query, .. } =
+            problem.into();
         let retry_after = matches!(problem.status, 429 | 503).then_some(RETRY_AFTER_DEFAULT);
         Self {
             operation: operation.to_owned(),
@@ -488,6 +495,8 @@ impl Refusal {
             index,
             rule,
             certificate_expired,
+            can_scan,
+            needs_query,
             request_id: None,
             idempotency_key: None,
             retry_after,

@@ -32,44 +32,23 @@ fn hint(error: &Error) -> Option<&'static str> {
         // If the router has answered, its address is right.
         Error::DeadlineExceeded { last: Some(last), .. } => return hint(last),
         Error::DeadlineExceeded { .. } | Error::NotBorough(_) => CHECK_ADDRESS,
+        Error::Invalid(refusal) if refusal.can_scan => {
+            "to create an index, run `borough index create COLLECTION NAME --field PATH:TYPE ... --wait`; \
+             to read the whole collection, add --scan"
+        }
+        Error::Invalid(refusal) if refusal.needs_query => {
+            "`borough query COLLECTION --filter ...` takes any filter, and counts with --total-size"
+        }
         Error::Invalid(refusal) if refusal.problem.kind == ProblemKind::NO_INDEX.urn() => {
-            for_query(&refusal.problem.detail).unwrap_or(
-                "to create an index, run `borough index create COLLECTION NAME --field PATH:TYPE ... --wait`",
-            )
+            "to create an index, run `borough index create COLLECTION NAME --field PATH:TYPE ... --wait`"
         }
         Error::Invalid(refusal) => match (refusal.problem.status, refusal.problem.field.as_deref()) {
             (404, Some("sort")) => "leave out --sort",
             (404, Some("id")) => "leave out --partition",
             (404, _) => "if the router address has a path, check it; usually it has none",
             (405, Some("sort")) => "add --sort",
-            (400, _) => return for_query(&refusal.problem.detail),
             _ => return None,
         },
         _ => return None,
     })
-}
-
-/// The command or flag for what a refusal advises in terms of HTTP. It goes by the wording, because released routers
-/// give their advice only in words. Only a hint depends on it.
-fn for_query(detail: &str) -> Option<&'static str> {
-    if detail.contains(r#"set "scan": true"#) {
-        return Some(
-            "to create an index, run `borough index create COLLECTION NAME --field PATH:TYPE ... --wait`; \
-             to read the whole collection, add --scan",
-        );
-    }
-    (detail.contains("POST /v1/") && detail.contains(":query"))
-        .then_some("`borough query COLLECTION --filter ...` takes any filter, and counts with --total-size")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::for_query;
-
-    #[test]
-    fn advice_for_http_gets_its_command_or_flag() {
-        assert!(for_query(r#"no index can narrow it; or set "scan": true"#).unwrap().contains("--scan"));
-        assert!(for_query("POST /v1/users:query takes any filter").unwrap().contains("borough query"));
-        assert_eq!(for_query("needs an index on (a)"), None);
-    }
 }

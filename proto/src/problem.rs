@@ -103,6 +103,10 @@ pub struct FullProblem {
     /// Beside `can_scan`: the index that would serve the request, if one would.
     #[serde(rename = "suggestedIndex", default, skip_serializing_if = "Option::is_none")]
     pub suggested_index: Option<Box<IndexDefinition>>,
+    /// The filter does not fit a URL, but `:query` takes it.
+    #[doc(hidden)]
+    #[serde(rename = "needsQuery", default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_query: bool,
 }
 
 impl FullProblem {
@@ -160,6 +164,7 @@ impl From<Problem> for FullProblem {
             certificate_expired: None,
             can_scan: false,
             suggested_index: None,
+            needs_query: false,
         }
     }
 }

@@ -182,6 +182,7 @@ impl Modify for AddedMembers {
             problem.properties.insert("oldest".to_owned(), String::schema());
             problem.properties.insert("certificateExpired".to_owned(), bool::schema());
             problem.properties.insert("canScan".to_owned(), bool::schema());
+            problem.properties.insert("needsQuery".to_owned(), bool::schema());
             problem
                 .properties
                 .insert("suggestedIndex".to_owned(), Ref::from_schema_name("IndexDefinition").into());

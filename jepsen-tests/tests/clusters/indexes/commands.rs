@@ -10,6 +10,8 @@ use crate::transfer::borough;
 pub async fn round_trip(http: &Http) -> Result<()> {
     borough(http, "import parts -", "id,sku,price\n1,a,30\n2,b,10\n3,c,20\n", 0).await?;
     borough(http, "list parts --filter price>10", "", 1).await?.says("borough index create")?;
+    borough(http, "query parts --filter price>10", "", 1).await?.says("add --scan")?;
+    borough(http, "list parts --filter sku!=null", "", 1).await?.says("`borough query COLLECTION")?;
     borough(http, "index create parts bad --field price:date", "", 2).await?.says("unknown type")?;
     borough(http, "index create parts bad --field sku,price", "", 2).await?.says("repeat --field")?;
     borough(http, "index create parts bySku --field sku --unique --ignore-case", "", 0).await?;

@@ -95,6 +95,7 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
     let parameter = if terms.list.is_empty() && !terms.has_others { "orderBy" } else { "filter" };
     let hint = hint(scope, terms);
     let can_scan = hint.is_none() && !exact;
+    let needs_query = hint.is_none() && exact && creation(scope, terms).is_none();
     let problem =
         FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, hint.unwrap_or_else(advice)));
     let suggested_index =
@@ -111,7 +112,7 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
         .iter()
         .find_map(|check| path::guess(&check.path).or_else(|| recased(&check.path)));
     let problem = guess.iter().fold(problem, |problem, guess| problem.and(guess));
-    FullProblem { can_scan, suggested_index, ..problem }
+    FullProblem { can_scan, suggested_index, needs_query, ..problem }
 }
 
 /// What a query that scans or sorts needs in order to do neither.

@@ -89,7 +89,7 @@ impl UrlPlan {
         };
         let terms = Terms::new(search.filter.as_ref(), &search.order);
         if terms.has_others || terms.has_or || refusal.limit.is_some() {
-            return Err(refusal.and(&elsewhere));
+            return Err(FullProblem { needs_query: true, ..refusal.and(&elsewhere) });
         }
         let scope = Scope::new(&search, map, collection, partition);
         match search.plan(map, collection, partition) {
@@ -205,7 +205,7 @@ fn by_words(
         "a word search in a URL needs a word index, and no other condition or order; POST /v1/{}:query takes any filter",
         collection.name
     );
-    Some(Err(bad(Invalid::new("filter", detail))))
+    Some(Err(FullProblem { needs_query: true, ..bad(Invalid::new("filter", detail)) }))
 }
 
 fn is_no_index(problem: &FullProblem) -> bool {
