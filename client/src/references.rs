@@ -23,7 +23,7 @@ impl Admin {
         name: &str,
         definition: &ReferenceDefinition,
     ) -> Result<Reference> {
-        let (operation, target) = reference_target("create", collection, name)?;
+        let Call { operation, target } = reference_call("create", collection, name)?;
         let out = Outgoing::write(Method::PUT, target).repeatable().json(encode(&operation, definition)?);
         self.typed(operation, out, Outcome::Applied).await
     }
@@ -33,7 +33,7 @@ impl Admin {
     /// # Errors
     /// [`Error::NotFound`], or when the request fails or times out.
     pub async fn reference(&self, collection: &str, name: &str) -> Result<Reference> {
-        let (operation, target) = reference_target("get", collection, name)?;
+        let Call { operation, target } = reference_call("get", collection, name)?;
         self.typed(operation, Outgoing::read(Method::GET, target), Outcome::NotApplied).await
     }
 
@@ -64,7 +64,7 @@ impl Admin {
     /// # Errors
     /// When the request fails or times out.
     pub async fn delete_reference(&self, collection: &str, name: &str) -> Result<bool> {
-        let (operation, target) = reference_target("delete", collection, name)?;
+        let Call { operation, target } = reference_call("delete", collection, name)?;
         match self.send(operation, Outgoing::write(Method::DELETE, target).repeatable()).await {
             Ok(_) => Ok(true),
             Err(Error::NotFound(_)) => Ok(false),
@@ -73,10 +73,16 @@ impl Admin {
     }
 }
 
-/// The call's name for errors, and its path.
-fn reference_target(verb: &str, collection: &str, name: &str) -> Result<(String, String)> {
+struct Call {
+    /// Its name in errors.
+    operation: String,
+    /// The URL's path.
+    target: String,
+}
+
+fn reference_call(verb: &str, collection: &str, name: &str) -> Result<Call> {
     let operation = format!("{verb} reference {name} of {collection}");
     let target =
         format!("{}/references/{}", collection_target(&operation, collection)?, segment(&operation, name)?);
-    Ok((operation, target))
+    Ok(Call { operation, target })
 }

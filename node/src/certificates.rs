@@ -116,6 +116,12 @@ impl Entry {
 
     /// A higher version replaces the entry. Within a version, it keeps the later certificate and the uses of both.
     fn merge(&mut self, other: Self) {
+        debug_assert!(
+            self.holder() == other.holder(),
+            "merging {} into {}",
+            other.certificate.subject,
+            self.certificate.subject
+        );
         if other.facts.version != self.facts.version {
             if other.facts.version > self.facts.version {
                 *self = other;

@@ -145,9 +145,15 @@ pub struct GeneratedKey {
     pub public_key_file: PathBuf,
 }
 
+struct NewKey {
+    public: Recipient,
+    /// The text of the private key.
+    secret: String,
+}
+
 /// Durably writes a new private key to `file`, and its public key to `FILE.pub`. Fails if either exists.
 pub fn generate_key(file: &Path) -> Result<GeneratedKey> {
-    let (public, secret) = cipher::generate()?;
+    let NewKey { public, secret } = cipher::generate()?;
     let (fingerprint, public_key_file) = (fingerprint(&public), file.with_added_extension("pub"));
     let comment = format!("# fingerprint: {fingerprint}");
     create(file, 0o600, &format!("{comment}\n{secret}\n"))?;

@@ -168,6 +168,7 @@ impl<'a> Pass<'a> {
         let result = match self.write_until_chosen(scanned, &mut staged).await {
             Ok(seeded) => {
                 crash::reached("seeds-chosen");
+                assert_eq!(staged.len(), seeded.len(), "each target needs one seed");
                 let mut installs = Vec::new();
                 for (space, seeded) in staged.into_iter().zip(seeded) {
                     installs.push(space.install(seeded));

@@ -58,15 +58,22 @@ pub(super) struct Estimator {
 #[derive(Default)]
 struct Growth {
     /// How many entries put a document of this size.
-    puts: BTreeMap<(Bytes, usize), usize>,
+    puts: BTreeMap<Put, usize>,
     /// The bytes of all edits.
     added: BTreeMap<Bytes, usize>,
+}
+
+/// Ordered by key, so that the largest put of a document is its last.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Put {
+    key: Bytes,
+    bytes: usize,
 }
 
 impl Growth {
     fn add(&mut self, key: &Bytes, used: &DocumentUse) {
         if used.put_bytes > 0 {
-            *self.puts.entry((key.clone(), used.put_bytes)).or_default() += 1;
+            *self.puts.entry(Put { key: key.clone(), bytes: used.put_bytes }).or_default() += 1;
         }
         if used.added_bytes > 0 {
             *self.added.entry(key.clone()).or_default() += used.added_bytes;
@@ -79,14 +86,15 @@ impl Growth {
                 sums.insert(key, sum - by);
             }
         }
-        lower(&mut self.puts, (key.clone(), used.put_bytes), 1);
+        lower(&mut self.puts, Put { key: key.clone(), bytes: used.put_bytes }, 1);
         lower(&mut self.added, key, used.added_bytes);
     }
 
     /// Only the largest put counts. Their sum would throttle a document that many callers overwrite.
     fn of(&self, key: &Bytes) -> usize {
-        let largest = self.puts.range((key.clone(), 0)..=(key.clone(), usize::MAX)).next_back();
-        largest.map_or(0, |((_, bytes), _)| *bytes) + self.added.get(key).copied().unwrap_or(0)
+        let put = |bytes| Put { key: key.clone(), bytes };
+        let largest = self.puts.range(put(0)..=put(usize::MAX)).next_back();
+        largest.map_or(0, |(put, _)| put.bytes) + self.added.get(key).copied().unwrap_or(0)
     }
 }
 

@@ -141,7 +141,7 @@ fn bad(invalid: Invalid) -> FullProblem {
 
 /// Writes by filter ask only for keys. A migration that runs again must find nothing, although its filter no longer suits
 /// the documents, so such a query is doubted only for a guess that would make it match more.
-fn is_lenient(request: &QueryRequest) -> bool {
+fn asks_only_for_keys(request: &QueryRequest) -> bool {
     request.fields.as_ref().is_some_and(Vec::is_empty) && request.total_size != Some(true)
 }
 
@@ -172,7 +172,7 @@ impl Search {
             return Err(bad(invalid.limit(PAGE_SIZE_MAX as usize)));
         }
         let mut checks =
-            filter.as_ref().map(|filter| filter.checks(is_lenient(&request))).unwrap_or_default();
+            filter.as_ref().map(|filter| filter.checks(asks_only_for_keys(&request))).unwrap_or_default();
         for check in &mut checks {
             check.excludes_value &= guard::is_write(&request);
         }
@@ -234,7 +234,7 @@ impl Search {
             // The earlier pages of a write may have had no time.
             if token.is_none() || selection.is_write {
                 let written = self.filter.as_ref().unwrap_or(filter);
-                selection.text_times = text_times::of(written, filter, is_lenient(&self.request));
+                selection.text_times = text_times::of(written, filter, asks_only_for_keys(&self.request));
             }
         }
         selection.key_doubt = KeyDoubt::of(scope, selection).map(Box::new);

@@ -7,6 +7,8 @@ use age::secrecy::ExposeSecret as _;
 use age::{Decryptor, Encryptor};
 use anyhow::{Result, bail};
 
+use super::NewKey;
+
 /// The public key on a line of a key file, and its private key if the line has that.
 pub(super) fn parse(line: &str) -> Result<(Recipient, Option<Identity>)> {
     if let Ok(private) = line.parse::<Identity>() {
@@ -21,10 +23,9 @@ pub(super) fn parse(line: &str) -> Result<(Recipient, Option<Identity>)> {
     Ok((public, None))
 }
 
-/// A new public key, and the text of its private key.
-pub(super) fn generate() -> Result<(Recipient, String)> {
+pub(super) fn generate() -> Result<NewKey> {
     let private = Identity::generate();
-    Ok((private.to_public(), private.to_string().expose_secret().to_owned()))
+    Ok(NewKey { public: private.to_public(), secret: private.to_string().expose_secret().to_owned() })
 }
 
 pub(super) fn encrypt<'k>(keys: impl Iterator<Item = &'k Recipient>, plain: &[u8]) -> Result<Vec<u8>> {

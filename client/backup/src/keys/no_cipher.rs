@@ -3,6 +3,8 @@
 use anyhow::{Error, Result};
 use borough_proto::build_info::missing_feature;
 
+use super::NewKey;
+
 pub(super) type Identity = String;
 pub(super) type Recipient = String;
 
@@ -14,7 +16,7 @@ pub(super) fn parse(_: &str) -> Result<(Recipient, Option<Identity>)> {
     Err(missing())
 }
 
-pub(super) fn generate() -> Result<(Recipient, String)> {
+pub(super) fn generate() -> Result<NewKey> {
     Err(missing())
 }
 

@@ -22,6 +22,9 @@ use crate::raft::Shortcuts;
 use crate::shard::{Shard, Wait};
 use crate::state::index::Selector;
 
+/// The index of the last log entry that a read includes.
+type LogIndex = u64;
+
 /// What every read needs before it may begin.
 pub(super) struct Reading<'a> {
     pub map: &'a ClusterMap,
@@ -41,12 +44,12 @@ pub(super) async fn documents(
     wait: Wait,
     room: &mut Room<'_>,
     deadline: Instant,
-) -> Result<(Vec<wire::ReadItem>, u64), Fault> {
+) -> Result<(Vec<wire::ReadItem>, LogIndex), Fault> {
     let read = |limit| async move {
         let reading = shard.read_with(keys, read_time(shard), wait, limit);
-        let (items, index) = with_deadline(deadline, reading).await?.map_err(read_failed)?;
+        let (items, log_index) = with_deadline(deadline, reading).await?.map_err(read_failed)?;
         let cut = (items.len() < keys.len()).then_some(Cut { items: items.len(), wanted: keys.len() });
-        Ok(Attempt { bytes: bytes_of(&items), result: (items, index), cut })
+        Ok(Attempt { bytes: bytes_of(&items), result: (items, log_index), cut })
     };
     room.fill(keys.len() * DOCUMENT_REPLY_BYTES, deadline, read).await
 }
@@ -65,13 +68,13 @@ impl Reading<'_> {
         barrier(self.map, self.shard, freshness, self.shortcuts, self.deadline).await
     }
 
-    pub async fn read(&self, read: wire::Read, room: &mut Room<'_>) -> Result<(Answer, u64), Fault> {
+    pub async fn read(&self, read: wire::Read, room: &mut Room<'_>) -> Result<(Answer, LogIndex), Fault> {
         let wait = self.barrier(read.freshness).await?;
-        let (items, index) = documents(self.shard, &read.keys, wait, room, self.deadline).await?;
-        Ok((Answer::Read(wire::ReadReply { items }), index))
+        let (items, log_index) = documents(self.shard, &read.keys, wait, room, self.deadline).await?;
+        Ok((Answer::Read(wire::ReadReply { items }), log_index))
     }
 
-    pub async fn scan(&self, scan: wire::Scan, room: &mut Room<'_>) -> Result<(Answer, u64), Fault> {
+    pub async fn scan(&self, scan: wire::Scan, room: &mut Room<'_>) -> Result<(Answer, LogIndex), Fault> {
         let &Self { shard, deadline, .. } = self;
         let scan = &scan;
         let wait = self.barrier(scan.freshness).await?;
@@ -79,12 +82,12 @@ impl Reading<'_> {
             let lowered = lowered(scan.limit_bytes, limit);
             let within = wire::Scan { limit_bytes: lowered.unwrap_or(scan.limit_bytes), ..scan.clone() };
             let scanning = shard.scan_with(within, read_time(shard), wait);
-            let (items, more, index) = with_deadline(deadline, scanning).await?.map_err(read_failed)?;
+            let (items, more, log_index) = with_deadline(deadline, scanning).await?.map_err(read_failed)?;
             let cut = Cut { items: items.len(), wanted: page_size(scan.limit) };
             let reply = wire::ScanReply { items, more };
             let bytes = reply.encoded_len();
             let cut = (lowered.is_some() && more && bytes > limit).then_some(cut);
-            Ok(Attempt { result: (Answer::Scan(reply), index), bytes, cut })
+            Ok(Attempt { result: (Answer::Scan(reply), log_index), bytes, cut })
         };
         room.fill(page_bytes(scan.limit_bytes) + PAGE_EXCESS_BYTES, deadline, read).await
     }
@@ -94,7 +97,7 @@ impl Reading<'_> {
         node: &Node,
         mut scan: wire::IndexScan,
         room: &mut Room<'_>,
-    ) -> Result<(Answer, u64), Fault> {
+    ) -> Result<(Answer, LogIndex), Fault> {
         let &Self { map, shard, deadline, .. } = self;
         // Such a caller takes a word index for one of strings.
         if let Some(index) = map.index(scan.index).filter(|index| index.has_words())
@@ -117,8 +120,8 @@ impl Reading<'_> {
         if scan.select.is_none() && (scan.index == 0 || scan.count) {
             let wait = self.barrier(scan.freshness).await?;
             let counting = shard.index_scan_with(&scan, read_time(shard), wait);
-            let (reply, index) = with_deadline(deadline, counting).await?.map_err(read_failed)?;
-            return Ok((Answer::IndexScan(reply), index));
+            let (reply, log_index) = with_deadline(deadline, counting).await?.map_err(read_failed)?;
+            return Ok((Answer::IndexScan(reply), log_index));
         }
         let expected = expected_of_query(&scan);
         let others = std::mem::take(&mut scan.others);
@@ -132,7 +135,7 @@ impl Reading<'_> {
         mut scan: wire::IndexScan,
         others: Vec<wire::OtherShard>,
         limit: usize,
-    ) -> Result<Attempt<(Answer, u64)>, Fault> {
+    ) -> Result<Attempt<(Answer, LogIndex)>, Fault> {
         let &Self { map, shard, shortcuts, deadline } = self;
         let lowered = lowered(scan.limit_bytes, limit);
         scan.limit_bytes = lowered.unwrap_or(scan.limit_bytes);
@@ -151,7 +154,7 @@ impl Reading<'_> {
         let members = async { Ok(merge::members(node, map, &selector, others, shortcuts, deadline).await) };
         let (wait, members) = futures::future::try_join(self.barrier(freshness), members).await?;
         let selecting = shard.select_with(&selector, read_time(shard), wait, &members);
-        let (reply, index) = with_deadline(deadline, selecting).await?.map_err(read_failed)?;
+        let (reply, log_index) = with_deadline(deadline, selecting).await?.map_err(read_failed)?;
         let items = reply.items.len();
         let bytes = reply.encoded_len();
         let is_short = match sort_before {
@@ -167,6 +170,6 @@ impl Reading<'_> {
             None => bytes > limit && (reply.more || reply.resume.is_some()),
         };
         let cut = (lowered.is_some() && is_short).then_some(Cut { items, wanted });
-        Ok(Attempt { result: (Answer::IndexScan(reply), index), bytes, cut })
+        Ok(Attempt { result: (Answer::IndexScan(reply), log_index), bytes, cut })
     }
 }

@@ -1,11 +1,13 @@
 //! Enforces references within a partition. All of this is part of data format 6.
 //!
 //! A reference is an index with one row for each key that a document names, so a target's **referrers** are one range
-//! of rows. An **orphan** is a referrer whose target is missing or has a TTL. Orphans are the misfits of the build, and
-//! follow its [rounds](super::misfits): they are listed, or their units wait, or their units are refused.
+//! of rows. An **orphan** is a referrer whose target is missing or has a TTL. While a new reference is
+//! [being checked](super::misfits), a write that makes an orphan is listed, or has to wait. Once the reference is enforced,
+//! the write is refused.
 //!
-//! A write only notes what it may have broken. The notes are checked at the end of its unit, so the order of the
-//! operations does not matter. Changes that cannot be refused, such as those of a resolve, are only listed.
+//! A **unit** is the operations that succeed or fail together, such as a transaction's. A write only notes what it may have
+//! broken. The notes are checked at the end of its unit, so the order of the operations does not matter. Changes that
+//! cannot be refused, such as those of a transaction that has already committed, are only listed.
 //!
 //! A prepare locks the targets that it has checked as shared, and the documents of its cascades as exclusive. A deletion
 //! therefore waits for the prepared referrers that have no rows yet, and a new referrer waits for a prepared deletion.

@@ -115,6 +115,10 @@ impl Seeder {
         get: impl Fn(&[u8]) -> Result<Option<Bytes>, StoreError>,
         targets: Vec<Target>,
     ) -> Result<Self, StoreError> {
+        debug_assert!(
+            targets.is_sorted_by(|earlier, later| earlier.hashes.last < later.hashes.first),
+            "the targets of shard {shard} overlap, or are out of order"
+        );
         let indexes: BTreeSet<u32> = checkpoint.create.indexes.iter().map(|info| info.id).collect();
         for &id in &indexes {
             let stored = get(&keys::scoped(keys::INDEX, id, &[]))?.map(Index::decode).transpose();
@@ -218,6 +222,8 @@ impl Seeder {
     /// # Errors
     /// [`StoreError`] of the engine, or `Damaged`.
     pub fn finish(self) -> Result<Vec<Seeded>, StoreError> {
+        let waiting: usize = self.seeds.iter().map(|seed| seed.table.bytes()).sum();
+        assert_eq!(waiting, self.table_bytes, "the bytes that wait for tables are miscounted");
         let finish = |mut seed: Seed| -> Result<Seeded, StoreError> {
             seed.install_page(&self.origin, true)?;
             seed.target.space.flush()?;

@@ -72,12 +72,12 @@ struct Alternative {
 
 /// The possible mistakes in `filter`, in the order of its comparisons.
 pub(super) fn of(scope: &Scope<'_>, filter: &Expression) -> Vec<Doubt> {
-    let is_lenient = super::is_lenient(&scope.search.request);
+    let asks_only_for_keys = super::asks_only_for_keys(&scope.search.request);
     let all_tests = filter.tests();
     let mut doubts = Vec::new();
     for (position, test, is_negated) in filter.signed_tests() {
-        // A write by filter is questioned only where a mistake would make it match more.
-        if is_lenient && !is_negated {
+        // Such a query, which every write by filter sends, is questioned only where a mistake would make it match more.
+        if asks_only_for_keys && !is_negated {
             continue;
         }
         // Programs use `ILIKE` to look up what a user has typed.

@@ -9,7 +9,7 @@
 //!   the original would remove the copy too.
 
 use super::scope::Scope;
-use super::{Search, Selection, is_lenient};
+use super::{Search, Selection, asks_only_for_keys};
 use crate::decimal::Decimal;
 use crate::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use crate::http_api::QueryRequest;
@@ -49,7 +49,7 @@ enum KeyField {
 
 /// Whether it finds the documents of a write. Only a deletion says so, but every such write asks for keys in any order.
 pub(super) fn is_write(request: &QueryRequest) -> bool {
-    request.deletes || (request.any_order && is_lenient(request))
+    request.deletes || (request.any_order && asks_only_for_keys(request))
 }
 
 impl Selection {
@@ -65,7 +65,7 @@ impl Selection {
         if request.strict == Some(true) && request.page_token.is_none() {
             guard.required = filter.paths_passed_by_null();
         }
-        if scope.collection.sort_key && is_lenient(request) {
+        if scope.collection.sort_key && asks_only_for_keys(request) {
             // Within one partition, a test of `id` can only be meant for the items' own. If the filter has named the
             // partition, no match stores another string there.
             if scope.partition.is_none() {

@@ -156,6 +156,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         walk.places.insert(key.clone(), place);
         walk.groups.push(place);
         walk.path.push(Visit { key, place, references: 0, after: None });
+        debug_assert_eq!(walk.places.len(), walk.open.len(), "a document is open twice");
+        debug_assert!(walk.groups.is_sorted(), "groups begin at {:?}", walk.groups);
         Ok(())
     }
 
