@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use borough_proto::exchange::memory::shown_ops;
 use borough_proto::limits::{
-    BATCH_BYTES_MAX, DOCUMENT_BYTES_MAX, LOCKED_READ_BYTES_MAX, PULL_EVENTS_MAX, RETURNED_BYTES_MAX,
+    BATCH_BYTES_MAX, CASCADE_BYTES_MAX, DOCUMENT_BYTES_MAX, LOCKED_READ_BYTES_MAX, PULL_EVENTS_MAX,
+    RETURNED_BYTES_MAX,
 };
 use borough_proto::wire::{self, op::Action, subscription_task::Task};
 use borough_proto::{ClusterMap, CollectionId, ShardId};
@@ -36,8 +37,9 @@ const SENT_BYTE_MIN: usize = 10;
 const EFFORT: usize = 8;
 /// For each byte of a document that a condition tests, which may decode every element of an array.
 const TESTED_BYTE: usize = 40;
-/// For an entry whose deletions may cascade. The documents are not known, so it counts like a step of `:deleteAll`.
-const CASCADE: usize = 8 << 20;
+/// For an entry whose deletions may cascade. The documents are not known: most have none, and the largest cascade costs
+/// about four times this. So a caller can log eight at once, and the largest delay others by under two seconds.
+const CASCADE: usize = 2 * CASCADE_BYTES_MAX;
 /// One in this many sampled operations has its document looked up, which then counts this often.
 const SAMPLED: u64 = 16;
 /// 2^64 divided by the golden ratio. Its multiples spread the samples evenly, without a period and without randomness.
