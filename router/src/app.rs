@@ -21,6 +21,7 @@ use crate::capacity::Capacity;
 use crate::catalog::Catalog;
 use crate::changes::Watches;
 use crate::cluster_calls::ClusterCalls;
+use crate::collection_list::CollectionList;
 use crate::config::Config;
 use crate::fair::window::InFlightWindow;
 use crate::fair::{Holdings, Offered, OfferedToNodes};
@@ -48,6 +49,7 @@ pub struct App {
     pub local: Option<&'static dyn LocalNode>,
     pub cluster: Arc<ClusterCalls>,
     pub catalog: Catalog,
+    pub collection_list: CollectionList,
     pub metrics: Metrics,
     pub watches: Watches,
     pub security: Security,
@@ -110,6 +112,7 @@ impl App {
             security,
             limit,
             memory,
+            collection_list: CollectionList::default(),
             shared_reads: SharedReads::default(),
             refreshes: Refreshes::default(),
             pulls: Pulls::default(),

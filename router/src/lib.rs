@@ -12,6 +12,7 @@ mod capacity;
 mod catalog;
 mod changes;
 mod cluster_calls;
+mod collection_list;
 mod config;
 mod connections;
 mod console;

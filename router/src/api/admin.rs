@@ -19,7 +19,7 @@ use super::call::Call;
 use super::confirm;
 use super::preconditions::check_collection;
 use super::query::advising_reader;
-use crate::http::answer::{empty, json_value};
+use crate::http::answer::{empty, json, json_value};
 use crate::http::headers::Conditions;
 use crate::http::json::parse;
 use crate::http::query::{Param, Query};
@@ -43,11 +43,7 @@ pub async fn cluster(call: &Call<'_>) -> Result<Response, Refusal> {
 /// 503 without a map.
 pub async fn list(call: &Call<'_>) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
-    let map = call.map().await?;
-    let mut items: Vec<_> =
-        map.wire().collections.iter().map(|info| CollectionDetails::new(info, &map)).collect();
-    items.sort_by(|a, b| a.base.name.cmp(&b.base.name));
-    Ok(json_value(StatusCode::OK, &serde_json::json!({"items": items})))
+    Ok(json(StatusCode::OK, call.app.collection_list.of(&call.map().await?)))
 }
 
 /// `GET`, `HEAD`, `PUT`, `PATCH` and `DELETE` of `/admin/v1/collections/{name}`.
