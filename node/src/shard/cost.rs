@@ -37,8 +37,8 @@ const SENT_BYTE_MIN: usize = 10;
 const EFFORT: usize = 8;
 /// For each byte of a document that a condition tests, which may decode every element of an array.
 const TESTED_BYTE: usize = 40;
-/// For an entry whose deletions may cascade. The documents are not known: most have none, and the largest cascade costs
-/// about four times this. So a caller can log eight at once, and the largest delay others by under two seconds.
+/// For an entry whose deletions may cascade. Its referrers are not known before apply. Most deletions have few, and the
+/// largest cascade costs several times this. As a compromise, a caller can have eight such entries unapplied.
 const CASCADE: usize = 2 * CASCADE_BYTES_MAX;
 /// One in this many sampled operations has its document looked up, which then counts this often.
 const SAMPLED: u64 = 16;
