@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use borough_proto::exchange::memory::shown_ops;
 use borough_proto::limits::{
-    BATCH_BYTES_MAX, CASCADE_BYTES_MAX, DOCUMENT_BYTES_MAX, LOCKED_READ_BYTES_MAX, PULL_EVENTS_MAX,
-    RETURNED_BYTES_MAX,
+    BATCH_BYTES_MAX, CASCADE_BYTES_MAX, CASCADE_DOCUMENTS_MAX, DOCUMENT_BYTES_MAX, LOCKED_READ_BYTES_MAX,
+    PULL_EVENTS_MAX, RETURNED_BYTES_MAX,
 };
 use borough_proto::wire::{self, op::Action, subscription_task::Task};
 use borough_proto::{ClusterMap, CollectionId, ShardId};
@@ -37,9 +37,14 @@ const SENT_BYTE_MIN: usize = 10;
 const EFFORT: usize = 8;
 /// For each byte of a document that a condition tests, which may decode every element of an array.
 const TESTED_BYTE: usize = 40;
+/// For each byte of a document from whose array an update removes values, or to which it adds missing ones. Every element
+/// is then decoded and looked up among those values.
+const COMPARED_BYTE: usize = 256;
 /// For an entry whose deletions may cascade. Its referrers are not known before apply. Most deletions have few, and the
-/// largest cascade costs several times this. As a compromise, a caller can have eight such entries unapplied.
+/// largest cascade costs several times this. As a compromise, a caller can have eight single deletions unapplied.
 const CASCADE: usize = 2 * CASCADE_BYTES_MAX;
+/// For each unit of such an entry that deletes. A refused unit does not end a batch, so each may visit the most referrers.
+const CASCADING_UNIT: usize = CASCADE_DOCUMENTS_MAX * ITEM;
 /// One in this many sampled operations has its document looked up, which then counts this often.
 const SAMPLED: u64 = 16;
 /// 2^64 divided by the golden ratio. Its multiples spread the samples evenly, without a period and without randomness.
@@ -158,6 +163,19 @@ fn sample_weight(number: u64) -> usize {
     if is_sample { SAMPLED as usize } else { 0 }
 }
 
+fn cascade_cost(indexes: &Indexes, command: &wire::Command) -> usize {
+    if indexes.cascades_of(command).is_empty() {
+        return 0;
+    }
+    let is_deletion = |op: &wire::Op| matches!(op.action, Some(Action::Delete(_)));
+    CASCADE + CASCADING_UNIT * command.units.iter().filter(|unit| unit.ops.iter().any(is_deletion)).count()
+}
+
+fn compares_elements(op: &wire::Op) -> bool {
+    let Some(Action::Update(update)) = &op.action else { return false };
+    update.arrays.iter().any(|array| array.distinct || !array.remove.is_empty())
+}
+
 impl Estimator {
     fn survey(
         &self,
@@ -167,11 +185,8 @@ impl Estimator {
         items: usize,
         sent_byte: usize,
     ) -> Survey {
-        let mut cost = items * ITEM;
+        let mut cost = items * ITEM + cascade_cost(indexes, command);
         let mut documents = BTreeMap::<Bytes, DocumentUse>::new();
-        if !indexes.cascades_of(command).is_empty() {
-            cost += CASCADE;
-        }
         let first = self.items.fetch_add(items as u64, Relaxed);
         for (number, op) in (first..).zip(command.units.iter().flat_map(|unit| &unit.ops)) {
             let rules =
@@ -194,7 +209,9 @@ impl Estimator {
                 used.put_bytes = used.put_bytes.max(effort.sent);
             }
             let condition_price = if has_condition { TESTED_BYTE } else { 0 };
-            used.byte_price += weight * (1 + effort.stored_passes * EFFORT + condition_price);
+            let comparison_price = if compares_elements(op) { COMPARED_BYTE } else { 0 };
+            used.byte_price +=
+                weight * (1 + effort.stored_passes * EFFORT + condition_price + comparison_price);
         }
         Survey { cost, documents }
     }
@@ -273,10 +290,12 @@ impl Shard {
 mod tests {
     use std::time::Duration;
 
+    use serde_json::json;
+
     use super::*;
     use crate::shard::tests::Alone;
     use crate::shard::unapplied::CHEAP_MAX;
-    use crate::state::tests::{command, delete, merge, put, unit};
+    use crate::state::tests::{command, delete, merge, planned, put, unit};
 
     const LARGE_BYTES: usize = 500_000;
 
@@ -307,6 +326,39 @@ mod tests {
         let sampled = estimate(&alone, vec![delete("large"); 100]).await.cost;
         assert!((50..200).contains(&(sampled / LARGE_BYTES)), "{sampled}");
         alone.end().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn comparing_the_elements_of_the_longest_array_fills_a_callers_lane() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let dense = json!({"a": vec![1; 440_000]}).to_string();
+        alone.write(1, vec![put("dense", &dense), put("small", r#"{"a":[1]}"#)]).await;
+        for (change, is_full) in [("remove", true), ("addToSet", true), ("append", false)] {
+            let update = |id: &str| vec![planned(id, json!({"update": {change: {"a": [2]}}}))];
+            assert_eq!(estimate(&alone, update("dense")).await.cost >= CALLER_MAX, is_full, "{change}");
+            assert!(estimate(&alone, update("small")).await.cost <= CHEAP_MAX, "{change}");
+        }
+        alone.end().await;
+    }
+
+    #[test]
+    fn a_caller_can_log_eight_cascading_deletions_but_only_two_batches_of_them() {
+        let mut shard = crate::state::tests::Shard::default();
+        let on_delete = wire::reference::OnDelete::Cascade.into();
+        let reference = Some(wire::Reference { target: 1, is_target_sorted: true, on_delete });
+        let info = wire::IndexInfo { id: 8, collection: 2, reference, round: 1, ..Default::default() };
+        let task = Some(wire::index_task::Task::Define(info));
+        shard.apply(wire::Command {
+            index_task: Some(Box::new(wire::IndexTask { task })),
+            ..Default::default()
+        });
+        let indexes = Indexes::load(&shard.view).unwrap();
+        let cost =
+            |op: wire::Op, count: usize| cascade_cost(&indexes, &command(0, vec![unit(vec![op]); count]));
+        assert_eq!([1, 100].map(|count| CALLER_MAX.div_ceil(cost(delete("a"), count))), [8, 2]);
+        assert_eq!(cost(put("a", "{}"), 100), 0);
+        let transaction = command(0, vec![unit(vec![delete("a"); 1000])]);
+        assert_eq!(cascade_cost(&indexes, &transaction), cost(delete("a"), 1));
     }
 
     #[test]
