@@ -36,7 +36,7 @@ fn hint(error: &Error) -> Option<&'static str> {
             "to create an index, run `borough index create COLLECTION NAME --field PATH:TYPE ... --wait`; \
              to read the whole collection, add --scan"
         }
-        Error::Invalid(refusal) if refusal.needs_query => {
+        Error::Invalid(refusal) if refusal.needs_query || advises_query(&refusal.problem.detail) => {
             "`borough query COLLECTION --filter ...` takes any filter, and counts with --total-size"
         }
         Error::Invalid(refusal) if refusal.problem.kind == ProblemKind::NO_INDEX.urn() => {
@@ -51,4 +51,9 @@ fn hint(error: &Error) -> Option<&'static str> {
         },
         _ => return None,
     })
+}
+
+/// Routers of release 0.5 and earlier send no `needsQuery`, and give this advice only in words.
+fn advises_query(detail: &str) -> bool {
+    detail.contains("POST /v1/") && detail.contains(":query")
 }
