@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use borough_proto::ShardId;
+use borough_proto::conditions::{DOCUMENT_NEEDS_REPAIR, DOCUMENTS_NEED_REPAIR};
 use borough_proto::format::Feature;
 use borough_proto::http_api::OperationStatus;
 use borough_proto::wire::catalog_command::Change;
@@ -133,8 +134,8 @@ fn violations(map: &wire::ClusterMap, index: &wire::IndexInfo, reports: &[&Index
     // `conditions::without_ids` hides what follows these words.
     let mut text = match reports.iter().map(|shard| shard.violations).sum::<u64>() {
         0 => return None,
-        1 => "1 document needs repair".to_owned(),
-        count => format!("{count} documents need repair"),
+        1 => format!("1 {DOCUMENT_NEEDS_REPAIR}"),
+        count => format!("{count} {DOCUMENTS_NEED_REPAIR}"),
     };
     let mut name = |what: &str, keys: fn(&IndexProgress) -> &Vec<String>| {
         let mut names: Vec<_> = reports
