@@ -43,6 +43,8 @@ OWN_COLLECTIONS: dict[str, dict[str, Any]] = {
     "indexed-items": SORTED,
     # The most items of a page, with large values to group by.
     "rows": SORTED,
+    # A long index, of small documents.
+    "many": SORTED,
     # More than a page of large changes.
     "feed": {"changes": {"images": "both"}},
     # Their documents get deleted.
@@ -145,7 +147,8 @@ class Table:
                 index = {"fields": [{"field": f"tags{n}", "array": True}]}
                 self.admin("PUT", f"/admin/v1/collections/{name}/indexes/tags{n}", index)
         by_number = {"fields": [{"field": "n", "type": "number"}], "scope": "collection"}
-        self.admin("PUT", "/admin/v1/collections/rows/indexes/n", by_number)
+        for name in "rows", "many":
+            self.admin("PUT", f"/admin/v1/collections/{name}/indexes/n", by_number)
         for name in "jobs", "large-jobs":
             self.admin("PUT", f"/admin/v1/subscriptions/{name}", {"collection": name})
         documents = {"large": self.large, "text": self.text, "dense": self.dense, "indexed": self.tagged[0]}
@@ -156,6 +159,7 @@ class Table:
         self.put_all("large-items", [{"sort": str(n), "put": self.large} for n in range(1, self.large_count)])
         group = noise(self.most(GROUP_BYTES))
         self.put_all("rows", [{"sort": str(n), "put": {"n": n, "g": f"{n}{group}"}} for n in range(1000)])
+        self.put_all("many", [{"sort": str(n), "put": {"n": n}} for n in range(self.most(60_000))])
         for n in range(5):
             self.put_all("feed", [{"put": self.large | {"n": n}}])
         self.put_all("jobs", [{"id": str(n), "put": {}} for n in range(1000)])
@@ -229,9 +233,18 @@ class Table:
                 app("GET", "/v1/large-items", reply_bytes=PAGE_BYTES),
                 app("GET", f"/v1/rows?pageSize=1000&{by_number}", self.ignored, 100_000),
             ),
-            "GET /v1/{collection}:count": route(app("GET", f"/v1/rows:count?{by_number}", self.ignored)),
+            "GET /v1/{collection}:count": route(
+                app("GET", f"/v1/rows:count?{by_number}", self.ignored), app("GET", f"/v1/many:count?{by_number}")
+            ),
+            # The index gives the order, but the rest of the filter rejects every row.
+            "POST /v1/{collection}:query (no match)": heavy(
+                *(app("POST", f"/v1/{name}:query", {"filter": "n >= 0 AND absent = 1"}) for name in ("rows", "many"))
+            ),
             "GET /v1/{collection}:size": route(app("GET", "/v1/rows:size")),
-            "GET /v1/{collection}/{id}:size": route(user("GET", f"/v1/rows/{own}:size")),
+            # Without a quota, no partition's size is stored, so its documents are read.
+            "GET /v1/{collection}/{id}:size": heavy(
+                user("GET", f"/v1/rows/{own}:size"), user("GET", f"/v1/large-items/{own}:size")
+            ),
         }
 
     def queries(self, template: str, key: str, caller: Callable[..., Request]) -> dict[str, Route]:

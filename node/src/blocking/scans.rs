@@ -1,4 +1,4 @@
-//! Keeps queries that scan from delaying a node's other requests.
+//! Keeps queries, counts and sizes that scan from delaying a node's other requests.
 //!
 //! The system lets a thread use up its time slice, so a short request can wait some milliseconds behind each scan, at
 //! each of its hops. Scans therefore run on few threads, and give way often while other requests arrive. Threads with

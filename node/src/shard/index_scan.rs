@@ -1,5 +1,6 @@
 //! Serves a shard's part of a count, and the part of one or more shards in a query.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -18,6 +19,10 @@ use crate::{blocking, state};
 const INLINE_ROWS: usize = 32;
 /// Rows that it reads before apply gets a turn.
 const CHUNK_ROWS: usize = 1024;
+/// The same for the first chunk of a count or size that reads documents. They are a megabyte at most, plus one document.
+const FIRST_DOCUMENT_ROWS: usize = 256;
+/// The chunks of a count or size in one turn on a thread.
+const TURN_CHUNKS: usize = 16;
 /// The steps of a merge that a read from the engine costs, where one from the cache is a single step.
 const ENGINE_READ_STEPS: u64 = 8;
 /// For each shard, the steps that a merge takes on the calling thread once it has begun all ranges.
@@ -26,6 +31,8 @@ const INLINE_STEPS: u64 = 640;
 const CHUNK_STEPS: u64 = 4096;
 /// The same for a scan beside other requests: about a fifth of a millisecond.
 const SHORT_CHUNK_STEPS: u64 = 96;
+/// The steps that a query by an index takes without a turn. They suffice for a full page from the engine.
+const OWN_STEPS: u64 = 4 * CHUNK_STEPS;
 /// The steps of one turn on a thread. A costly document ends a turn too.
 const TURN_STEPS: u64 = 32 * CHUNK_STEPS;
 
@@ -162,14 +169,31 @@ impl Shard {
         {
             return Ok((cursor.reply, cursor.newest_deadline));
         }
-        // A long backlog of expired documents is read only for as long as the caller waits.
-        let (shard, caller) = (self.clone(), Arc::new(()));
-        let waiting = Arc::downgrade(&caller);
-        on_thread(move || {
-            while waiting.strong_count() > 0 && !shard.advance(&mut cursor, &mut watch, CHUNK_ROWS)? {}
-            Ok((cursor.reply, cursor.newest_deadline))
-        })
-        .await
+        // Hundreds of long scans on a thread each would starve Raft's threads, so they take turns after their first chunk.
+        // A page is short enough to need none.
+        let is_page = scan.index != 0 && !scan.count;
+        let mut chunks = if is_page { usize::MAX } else { 1 };
+        let mut rows = if scan.index == 0 { FIRST_DOCUMENT_ROWS } else { CHUNK_ROWS };
+        let (mut turn, caller) = (None, Arc::new(()));
+        loop {
+            let (shard, waiting) = (self.clone(), Arc::downgrade(&caller));
+            let take_turn = move || {
+                let _turn = turn;
+                // A long backlog of expired documents is read only for as long as the caller waits.
+                for _ in (0..chunks).take_while(|_| waiting.strong_count() > 0) {
+                    if shard.advance(&mut cursor, &mut watch, rows)? {
+                        return Ok(ControlFlow::Break((cursor.reply, cursor.newest_deadline)));
+                    }
+                }
+                Ok(ControlFlow::Continue((cursor, watch)))
+            };
+            match on_thread(take_turn).await? {
+                ControlFlow::Break(complete) => return Ok(complete),
+                ControlFlow::Continue(begun) => (cursor, watch) = begun,
+            }
+            (chunks, rows) = (TURN_CHUNKS, CHUNK_ROWS);
+            turn = self.machine.cache.scans.turn().await;
+        }
     }
 
     fn advance(&self, cursor: &mut Cursor, watch: &mut Watch, rows: usize) -> Result<bool, ShardReadError> {
@@ -205,7 +229,7 @@ async fn merge(selector: &Arc<Selector>, members: &[Member]) -> Result<Merge, Sh
     let on_miss = if inline || selector.is_long() { OnMiss::FillRows } else { OnMiss::Fill };
     // Most need no more than these steps, which they take without waiting for a turn.
     let first_steps =
-        if selector.is_scan() { (on_miss == OnMiss::Fill).then_some(steps) } else { Some(TURN_STEPS) };
+        if selector.is_scan() { (on_miss == OnMiss::Fill).then_some(steps) } else { Some(OWN_STEPS) };
     Box::pin(complete(merge, members.into(), first_steps, on_miss)).await
 }
 

@@ -105,6 +105,33 @@ async fn a_listing_has_a_document_whose_renewal_was_on_its_way_at_its_deadline()
 }
 
 #[tokio::test(start_paused = true)]
+async fn measuring_a_large_partition_waits_for_a_turn_but_a_small_one_does_not() {
+    let alone = Alone::start(Duration::from_millis(1)).await;
+    let item = |id: &str, sort: usize, bytes: usize| wire::Op {
+        sort: Some(sort.to_string()),
+        ..put(id, &format!(r#"{{"text":"{}"}}"#, "x".repeat(bytes)))
+    };
+    let items = (0..8).flat_map(|sort| [item("large", sort, 500_000), item("small", sort, 100)]);
+    alone.write(1_000, items.collect()).await;
+    let size = async |id: &str| {
+        let partition = Some(id.to_owned());
+        let scan =
+            wire::IndexScan { collection: 1, size: true, count: true, partition, ..Default::default() };
+        let measuring = alone.shard.index_scan(&scan, 1_000, Clock::Leader);
+        tokio::time::timeout(Duration::from_secs(1), measuring).await.ok().map(|done| done.unwrap().0.count)
+    };
+    let mut turns = Vec::new();
+    while let Ok(turn) = tokio::time::timeout(Duration::from_millis(1), alone.node.cache.scans.turn()).await {
+        turns.push(turn);
+    }
+    assert_eq!(size("small").await.map(|bytes| bytes / 800), Some(1));
+    assert_eq!(size("large").await, None);
+    drop(turns);
+    assert_eq!(size("large").await.map(|bytes| bytes / 500_000), Some(8));
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_read_that_began_before_a_time_repair_does_not_undo_it() {
     let alone = Alone::start(Duration::from_millis(1)).await;
     alone.write(1_000, vec![ttl(put("live", "{}"), 50)]).await;

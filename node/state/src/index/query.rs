@@ -20,6 +20,8 @@ use crate::{View, damaged, keys, read};
 const COUNTED_MAX: usize = 50_000;
 /// Likewise, the bytes of documents.
 const MEASURED_BYTES_MAX: u64 = 64 << 20;
+/// A document counts as one more entry for each so many bytes, so that a budget of entries bounds the bytes too.
+const ENTRY_BYTES: usize = 4 << 10;
 /// The most that a [`Watch`] keeps of what is replaced between two chunks.
 const REPLACED_BYTES_MAX: u64 = 64 << 20;
 
@@ -200,7 +202,7 @@ impl Cursor {
             if self.entries >= until || self.bytes > MEASURED_BYTES_MAX {
                 return Ok(Some(key));
             }
-            self.entries += 1;
+            self.entries += 1 + value.len() / ENTRY_BYTES;
             self.take(&key, value)?;
         }
         Ok(None)
