@@ -112,7 +112,8 @@ pub struct Cache {
     pub loads: Arc<Adaptive>,
     /// Where queries that scan read it.
     pub(crate) scans: Arc<Scans>,
-    /// Turns for the pages of listings. A page is read to its end even if its caller has gone, and taken its memory along.
+    /// Turns for the pages of listings, and for the first chunks of counts and sizes. Each is read to its end even if its
+    /// caller has gone, and taken its memory along.
     pub(crate) pages: Arc<Semaphore>,
     hits: AtomicU64,
     misses: AtomicU64,

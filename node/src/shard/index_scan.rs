@@ -169,12 +169,12 @@ impl Shard {
         {
             return Ok((cursor.reply, cursor.newest_deadline));
         }
-        // Hundreds of long scans on a thread each would starve Raft's threads, so they take turns after their first chunk.
-        // A page is short enough to need none.
-        let is_page = scan.index != 0 && !scan.count;
-        let mut chunks = if is_page { usize::MAX } else { 1 };
+        // Hundreds of scans on a thread each would starve Raft's threads, so they take turns. Most need only their first
+        // chunk, which therefore waits among the pages of listings, and not behind long scans.
+        let (cache, caller) = (&self.machine.cache, Arc::new(()));
+        let mut turn = Arc::clone(&cache.pages).acquire_owned().await.ok();
+        let mut chunks = 1;
         let mut rows = if scan.index == 0 { FIRST_DOCUMENT_ROWS } else { CHUNK_ROWS };
-        let (mut turn, caller) = (None, Arc::new(()));
         loop {
             let (shard, waiting) = (self.clone(), Arc::downgrade(&caller));
             let take_turn = move || {
@@ -192,7 +192,7 @@ impl Shard {
                 ControlFlow::Continue(begun) => (cursor, watch) = begun,
             }
             (chunks, rows) = (TURN_CHUNKS, CHUNK_ROWS);
-            turn = self.machine.cache.scans.turn().await;
+            turn = cache.scans.turn().await;
         }
     }
 

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use borough_proto::{GroupId, NodeId, ReplicaId};
+use futures::FutureExt as _;
 
 use super::*;
 use crate::config::EngineKind;
@@ -105,7 +106,7 @@ async fn a_listing_has_a_document_whose_renewal_was_on_its_way_at_its_deadline()
 }
 
 #[tokio::test(start_paused = true)]
-async fn measuring_a_large_partition_waits_for_a_turn_but_a_small_one_does_not() {
+async fn partitions_are_measured_on_few_threads_and_small_ones_pass_long_scans() {
     let alone = Alone::start(Duration::from_millis(1)).await;
     let item = |id: &str, sort: usize, bytes: usize| wire::Op {
         sort: Some(sort.to_string()),
@@ -120,10 +121,11 @@ async fn measuring_a_large_partition_waits_for_a_turn_but_a_small_one_does_not()
         let measuring = alone.shard.index_scan(&scan, 1_000, Clock::Leader);
         tokio::time::timeout(Duration::from_secs(1), measuring).await.ok().map(|done| done.unwrap().0.count)
     };
-    let mut turns = Vec::new();
-    while let Ok(turn) = tokio::time::timeout(Duration::from_millis(1), alone.node.cache.scans.turn()).await {
-        turns.push(turn);
-    }
+    let (pages, scans) = (&alone.node.cache.pages, &alone.node.cache.scans);
+    let first_turns: Vec<_> = std::iter::from_fn(|| pages.try_acquire().ok()).collect();
+    assert_eq!(size("small").await, None);
+    drop(first_turns);
+    let turns: Vec<_> = std::iter::from_fn(|| scans.turn().now_or_never()).collect();
     assert_eq!(size("small").await.map(|bytes| bytes / 800), Some(1));
     assert_eq!(size("large").await, None);
     drop(turns);
