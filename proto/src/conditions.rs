@@ -22,7 +22,8 @@ pub use node::{of_node, slow_link_flags};
 pub use quorum::{LOST_QUORUM_REMEDY, lost_quorum};
 pub use token::{first_token_expiry_ms, of_tokens};
 
-/// What follows the number of documents that block an index build, if it is 1.
+/// What follows the number of documents that block an index build, if it is 1. Never reword it, because stored events and
+/// older nodes use these words.
 #[doc(hidden)]
 pub const DOCUMENT_NEEDS_REPAIR: &str = "document needs repair";
 /// The same for any other number.

@@ -19,7 +19,8 @@ use crate::{blocking, state};
 const INLINE_ROWS: usize = 32;
 /// Rows that it reads before apply gets a turn.
 const CHUNK_ROWS: usize = 1024;
-/// The same for the first chunk of a count or size that reads documents. They are a megabyte at most, plus one document.
+/// The same for the first chunk of a count or size that reads documents. A large document counts as several rows, so this
+/// is about a megabyte.
 const FIRST_DOCUMENT_ROWS: usize = 256;
 /// The chunks of a count or size in one turn on a thread.
 const TURN_CHUNKS: usize = 16;
