@@ -1,8 +1,8 @@
 //! Keeps queries, counts and sizes that scan from delaying a node's other requests.
 //!
 //! The system lets a thread use up its time slice, so a short request can wait some milliseconds behind each scan, at
-//! each of its hops. Scans therefore run on few threads, and give way often while other requests arrive. Threads with
-//! a low priority would not do: on a busy machine they would hold up apply, whose lock they share.
+//! each of its hops. Scans therefore run on few threads, and those of queries give way often while other requests arrive.
+//! Threads with a low priority would not do: on a busy machine they would hold up apply, whose lock they share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -19,24 +19,36 @@ const EXPECTED_FOR: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct Scans {
     threads: Arc<Semaphore>,
+    /// Counts and sizes have their own. A query's turn is far longer than theirs, so behind a few queries a large count
+    /// would miss its deadline.
+    counting_threads: Arc<Semaphore>,
     /// Whether another request was answered since a scan last looked.
     answered: AtomicBool,
     expected_until: Mutex<Option<Instant>>,
 }
 
 impl Scans {
-    /// Allows them half of the CPUs.
+    /// Allows queries half of the CPUs, and counts the other half.
     pub fn new() -> Arc<Self> {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         // A simulation must repeat on every machine.
         let threads = if super::INLINE.get() { 1 } else { (cpus / 2).max(1) };
-        let threads = Arc::new(Semaphore::new(threads));
-        Arc::new(Self { threads, answered: AtomicBool::new(false), expected_until: Mutex::new(None) })
+        Arc::new(Self {
+            threads: Arc::new(Semaphore::new(threads)),
+            counting_threads: Arc::new(Semaphore::new(threads)),
+            answered: AtomicBool::new(false),
+            expected_until: Mutex::new(None),
+        })
     }
 
     /// Waits for one of the threads. A scan soon gives it back, so long ones take turns.
     pub async fn turn(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.threads).acquire_owned().await.ok()
+    }
+
+    /// Like [`Self::turn`], for a count or size.
+    pub async fn counting_turn(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.counting_threads).acquire_owned().await.ok()
     }
 
     /// Notes a read or write of documents.

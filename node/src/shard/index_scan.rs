@@ -170,8 +170,8 @@ impl Shard {
         {
             return Ok((cursor.reply, cursor.newest_deadline));
         }
-        // Hundreds of scans on a thread each would starve Raft's threads, so they take turns. Most need only their first
-        // chunk, which therefore waits among the pages of listings, and not behind long scans.
+        // Hundreds of counts on a thread each would starve Raft's threads, so they take turns. Most need only their first
+        // chunk, which therefore waits among the pages of listings, and not behind long counts.
         let (cache, caller) = (&self.machine.cache, Arc::new(()));
         let mut turn = Arc::clone(&cache.pages).acquire_owned().await.ok();
         let mut chunks = 1;
@@ -193,7 +193,7 @@ impl Shard {
                 ControlFlow::Continue(begun) => (cursor, watch) = begun,
             }
             (chunks, rows) = (TURN_CHUNKS, CHUNK_ROWS);
-            turn = cache.scans.turn().await;
+            turn = cache.scans.counting_turn().await;
         }
     }
 

@@ -106,7 +106,7 @@ async fn a_listing_has_a_document_whose_renewal_was_on_its_way_at_its_deadline()
 }
 
 #[tokio::test(start_paused = true)]
-async fn partitions_are_measured_on_few_threads_and_small_ones_pass_long_scans() {
+async fn partitions_are_measured_on_few_threads_and_never_wait_for_queries() {
     let alone = Alone::start(Duration::from_millis(1)).await;
     let item = |id: &str, sort: usize, bytes: usize| wire::Op {
         sort: Some(sort.to_string()),
@@ -125,10 +125,11 @@ async fn partitions_are_measured_on_few_threads_and_small_ones_pass_long_scans()
     let first_turns: Vec<_> = std::iter::from_fn(|| pages.try_acquire().ok()).collect();
     assert_eq!(size("small").await, None);
     drop(first_turns);
-    let turns: Vec<_> = std::iter::from_fn(|| scans.turn().now_or_never()).collect();
+    let turns: Vec<_> = std::iter::from_fn(|| scans.counting_turn().now_or_never()).collect();
     assert_eq!(size("small").await.map(|bytes| bytes / 800), Some(1));
     assert_eq!(size("large").await, None);
     drop(turns);
+    let _queries: Vec<_> = std::iter::from_fn(|| scans.turn().now_or_never()).collect();
     assert_eq!(size("large").await.map(|bytes| bytes / 500_000), Some(8));
     alone.end().await;
 }
