@@ -203,10 +203,9 @@ async fn act(admin: &Admin, action: &Action) -> Result<()> {
         Action::CreateIndex { collection, name, definition } => {
             let mut warnings = admin.put_index(collection, name, definition).await?.warnings;
             if !warnings.is_empty() {
-                // The plan has named the conflicts that outlast this run.
                 for other in admin.indexes(collection).await? {
                     let conflicts = conflict::between((name, definition), (&other.name, &other.definition()));
-                    warnings.retain(|warning| conflicts.iter().all(|found| found.message != *warning));
+                    warnings.retain(|warning| !repeats_the_plan(warning, &conflicts));
                 }
             }
             for warning in warnings {
@@ -232,6 +231,12 @@ async fn act(admin: &Admin, action: &Action) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// The plan has printed the conflicts that outlast this run. A warning is only a sentence, so one that another release
+/// words differently is printed a second time.
+fn repeats_the_plan(warning: &str, conflicts: &[conflict::Conflict]) -> bool {
+    conflicts.iter().any(|conflict| conflict.message == warning)
 }
 
 async fn create_reference(
