@@ -176,6 +176,10 @@ fn tests() {
     dev_says_how_many_nodes_it_starts();
     runtime().block_on(a_local_cluster_survives_its_faults());
     println!("dev: ok");
+    // Plain `cargo test` selects only this package, and this is its last test. The other commands enable all features.
+    if !cfg!(feature = "defects") {
+        println!("\nnote: only the command line was tested. Run `cargo test-db` to test the database.\n");
+    }
 }
 
 fn dev_tells_what_runs_and_stops_all_of_it() {

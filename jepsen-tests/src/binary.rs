@@ -6,29 +6,22 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::SystemTime;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 
 /// The variable that names the binary under test.
 pub const BINARY: &str = "JEPSEN_BIN";
 /// The variable that names the library for faults of disk and clocks.
 pub const PRELOAD: &str = "JEPSEN_PRELOAD";
-/// What the binary is made of, in the workspace.
-const BINARY_PARTS: &[&str] =
-    &["Cargo.toml", "Cargo.lock", "proto", "node", "router", "client", "benches", "deploy"];
-/// The same of the library.
-const PRELOAD_PARTS: &[&str] = &["Cargo.toml", "Cargo.lock", "jepsen-tests/preload"];
 /// What only a binary with the features for tests has in it: `defects` and `reordering`.
 const BINARY_MARKS: &[&str] = &["JEPSEN_DEFECT", "borough_overtaken_messages_total"];
-/// Endings of files that a build depends on.
-const SOURCES: &[&str] = &["rs", "proto", "toml", "lock"];
 /// The root of the workspace.
 const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
-/// The binary: `JEPSEN_BIN`, else the one in the target directory of this test, built when it is missing or
-/// older than what it is made of, or lacks the features for tests, as after `cargo run --release`.
+/// The binary: `JEPSEN_BIN`, else the one in the target directory of this program. The harness's own program builds it
+/// if need be. A test never does, because that could compile all of Borough a second time, with other features.
 ///
 /// # Errors
-/// When there is none and it cannot be built.
+/// When it is missing, older than its sources or without test hooks, and is not built here.
 pub fn path() -> anyhow::Result<&'static Path> {
     static FOUND: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     match FOUND.get_or_init(|| find().map_err(|error| format!("{error:#}"))) {
@@ -38,23 +31,49 @@ pub fn path() -> anyhow::Result<&'static Path> {
 }
 
 fn find() -> anyhow::Result<PathBuf> {
-    // `cargo test --workspace` enables more features in dependencies than `cargo build` does. Asking for the same
-    // ones reuses its build; the test `binary` is the smallest target that needs `borough`.
-    let command: &[&str] = if cfg!(debug_assertions) {
-        &["test", "--workspace", "--all-features", "--no-run", "--test", "binary"]
-    } else {
-        &["build", "-p", "borough", "--bin", "borough", "--all-features"]
+    if let Some(path) = named(BINARY) {
+        return ensure_runs(&path).context(BINARY).map(|()| path);
+    }
+    let (profile_dir, is_test) = own_profile()?;
+    let binary = profile_dir.join("borough");
+    let check = || {
+        ensure_runs(&binary)?;
+        ensure!(has(&binary, BINARY_MARKS)?, "{} has no test hooks", binary.display());
+        let newer = newer_source(&binary, Path::new(WORKSPACE))?;
+        newer.map_or(Ok(()), |source| bail!("{} is older than {}", binary.display(), source.display()))
     };
-    let path = made(BINARY, "borough", command, BINARY_PARTS, BINARY_MARKS)?;
-    ensure_runs(&path).map(|()| path)
+    if is_test {
+        check().context("run the tests with `cargo test-db` or `cargo test-clusters`, which build it")?;
+    } else if check().is_err() {
+        // The debug build is the tests' own. Their smallest target that needs `borough` is `binary`.
+        let command: &[&str] = if cfg!(debug_assertions) {
+            &["test", "--workspace", "--all-features", "--no-run", "--test", "binary"]
+        } else {
+            &["build", "-p", "borough", "--bin", "borough", "--all-features"]
+        };
+        build(&profile_dir, command)?;
+        ensure_runs(&binary)?;
+    }
+    Ok(binary)
 }
 
-/// The library for faults of disk and clocks: `JEPSEN_PRELOAD`, else the one in the target directory, made like the binary.
+/// The library for faults of disk and clocks: `JEPSEN_PRELOAD`, else the one in the target directory. `cargo test` builds
+/// no C libraries, so this does if need be. It takes seconds, and has none of Borough in it.
 ///
 /// # Errors
-/// As [`path`].
+/// When it cannot be built.
 pub fn preload() -> anyhow::Result<PathBuf> {
-    made(PRELOAD, "libjepsen_preload.so", &["build", "-p", "jepsen-preload"], PRELOAD_PARTS, &[])
+    if let Some(path) = named(PRELOAD) {
+        ensure!(path.is_file(), "{PRELOAD}={} is no file", path.display());
+        return Ok(path);
+    }
+    let (profile_dir, _) = own_profile()?;
+    let library = profile_dir.join("libjepsen_preload.so");
+    let sources = std::fs::read_dir(Path::new(WORKSPACE).join("jepsen-tests/preload/src"))?;
+    if sources.flatten().any(|source| modified(&source.path()) > modified(&library)) {
+        build(&profile_dir, &["build", "-p", "jepsen-preload"])?;
+    }
+    Ok(library)
 }
 
 /// The file that `variable` names; empty is none.
@@ -112,59 +131,46 @@ pub fn are_equal(one: &Path, other: &Path) -> anyhow::Result<bool> {
     Ok(length(one)?.len() == length(other)?.len() && read(one)? == read(other)?)
 }
 
-/// The file that `variable` names, or else `name` in the target directory. Runs the cargo `command` when that file
-/// is older than the sources in `parts` or lacks one of `marks`.
-fn made(
-    variable: &str,
-    name: &str,
-    command: &[&str],
-    parts: &[&str],
-    marks: &[&str],
-) -> anyhow::Result<PathBuf> {
-    if let Some(path) = named(variable) {
-        ensure!(path.is_file(), "{variable}={} is no file", path.display());
-        return Ok(path);
-    }
-    // target/<profile>/deps/<test> or target/<profile>/<binary>
-    let test = std::env::current_exe().context("path of this test")?;
-    let mut profile_dir = test.parent().context("directory of this test")?;
-    if profile_dir.ends_with("deps") {
-        profile_dir = profile_dir.parent().context("directory of the profile")?;
-    }
-    let binary = profile_dir.join(name);
-    if !up_to_date(&binary, parts) || !has(&binary, marks)? {
-        build(profile_dir, command)?;
-    }
-    ensure!(binary.is_file(), "{} is missing even after a build", binary.display());
-    ensure!(has(&binary, marks)?, "{} lacks features even after a build", binary.display());
-    Ok(binary)
+/// The directory of this program's profile, such as `target/debug`, and whether this program is a test.
+fn own_profile() -> anyhow::Result<(PathBuf, bool)> {
+    let program = std::env::current_exe().context("path of this program")?;
+    let dir = program.parent().context("directory of this program")?;
+    let is_test = dir.ends_with("deps");
+    let profile_dir = if is_test { dir.parent().context("directory of the profile")? } else { dir };
+    Ok((profile_dir.to_owned(), is_test))
 }
 
-/// Whether no source file in `parts` of the workspace is newer than `binary`.
-fn up_to_date(binary: &Path, parts: &[&str]) -> bool {
-    let modified = |path: &Path| path.metadata().and_then(|metadata| metadata.modified()).ok();
-    let Some(built) = modified(binary) else { return false };
-    let older = |path: &Path| modified(path).is_some_and(|changed: SystemTime| changed <= built);
-    let mut left: Vec<PathBuf> = parts.iter().map(|part| Path::new(WORKSPACE).join(part)).collect();
-    while let Some(path) = left.pop() {
-        if path.ends_with("node_modules") {
+fn modified(path: &Path) -> Option<SystemTime> {
+    path.metadata().and_then(|metadata| metadata.modified()).ok()
+}
+
+/// A source file of Borough's libraries that has changed since `binary` was built. It goes by the compiler's lists of
+/// the files that it read, because a change to any other file, such as a test, causes no new build.
+fn newer_source(binary: &Path, workspace: &Path) -> anyhow::Result<Option<PathBuf>> {
+    let built = modified(binary);
+    for entry in std::fs::read_dir(binary.with_file_name("deps")).context("list the build's files")?.flatten()
+    {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if !name.starts_with("borough") || entry.path().extension().is_none_or(|ending| ending != "d") {
             continue;
         }
-        if path.is_dir() {
-            let Ok(entries) = std::fs::read_dir(&path) else { return false };
-            left.extend(entries.flatten().map(|entry| entry.path()));
-        } else if SOURCES.iter().any(|kind| path.extension().is_some_and(|of| of == *kind)) && !older(&path) {
-            return false;
+        // A build in the background may have removed it.
+        let rules = std::fs::read_to_string(entry.path()).unwrap_or_default();
+        let sources =
+            rules.lines().filter_map(|rule| rule.split_once(".rlib: ")).flat_map(|(_, all)| all.split(' '));
+        // The harness's crates are no part of the binary, and generated files have absolute paths.
+        let own = sources.filter(|source| !source.starts_with("jepsen-tests/") && !source.starts_with('/'));
+        if let Some(newer) =
+            own.map(|source| workspace.join(source)).find(|it| it.is_file() && modified(it) > built)
+        {
+            return Ok(Some(newer));
         }
     }
-    true
+    Ok(None)
 }
 
 /// Whether the file has all `marks` in it.
 fn has(file: &Path, marks: &[&str]) -> anyhow::Result<bool> {
-    if marks.is_empty() {
-        return Ok(true);
-    }
     let bytes = std::fs::read(file).with_context(|| format!("read {}", file.display()))?;
     Ok(marks.iter().all(|mark| memchr::memmem::find(&bytes, mark.as_bytes()).is_some()))
 }
@@ -211,16 +217,20 @@ mod tests {
             path
         };
         let binary = write("target/binary", 10);
-        write("part/src/deep/lib.rs", 5);
-        write("part/notes.md", 20);
-        write("other/src/lib.rs", 20);
-        // An absolute part is itself, not below the workspace.
-        let part = dir.path().join("part");
-        let parts = [part.to_str().unwrap()];
-        assert!(up_to_date(&binary, &parts));
-        write("part/src/deep/lib.rs", 11);
-        assert!(!up_to_date(&binary, &parts));
-        assert!(!up_to_date(&dir.path().join("missing"), &parts));
+        write("node/src/lib.rs", 5);
+        for unrelated in ["node/src/tests.rs", "jepsen-tests/fuzz/src/lib.rs"] {
+            write(unrelated, 20);
+        }
+        for (name, rule) in [
+            ("borough_node-1.d", "/deps/libborough_node-1.rlib: node/src/lib.rs node/src/removed.rs"),
+            ("borough_node-2.d", "/deps/borough_node-2: node/src/lib.rs node/src/tests.rs"),
+            ("borough_fuzz-3.d", "/deps/libborough_fuzz-3.rlib: jepsen-tests/fuzz/src/lib.rs"),
+        ] {
+            std::fs::write(write(&format!("target/deps/{name}"), 10), rule).unwrap();
+        }
+        assert_eq!(newer_source(&binary, dir.path()).unwrap(), None);
+        let changed = write("node/src/lib.rs", 11);
+        assert_eq!(newer_source(&binary, dir.path()).unwrap(), Some(changed));
     }
 
     #[test]
@@ -233,12 +243,5 @@ mod tests {
         assert!(has(&file, BINARY_MARKS).unwrap());
         // Those that these tests run have them, or all runs that need one would be broken.
         assert!(has(path().unwrap(), BINARY_MARKS).unwrap());
-    }
-
-    #[test]
-    fn what_the_binary_is_made_of_is_there() {
-        for part in BINARY_PARTS.iter().chain(PRELOAD_PARTS) {
-            assert!(Path::new(WORKSPACE).join(part).exists(), "{part}");
-        }
     }
 }

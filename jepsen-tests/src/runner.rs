@@ -47,6 +47,25 @@ const KNOSSOS: &str = "knossos";
 /// For calls under way to end: longer than any caller waits.
 const CALLS_LIMIT: Duration = Duration::from_secs(60);
 
+/// Runs a plan for a test, and returns the directory of its artefacts.
+///
+/// # Errors
+/// Unless the run passes. The directory is then kept.
+pub async fn plan_passes(plan: Plan) -> anyhow::Result<tempfile::TempDir> {
+    let artefacts = tempfile::tempdir()?;
+    let plan = Plan { artefacts: Some(artefacts.path().to_owned()), ..plan };
+    let report = Box::pin(run(&plan)).await;
+    println!("{report}");
+    match report.verdict {
+        Verdict::Passed => Ok(artefacts),
+        // Other systems do not bind all of 127.0.0.0/8.
+        Verdict::Skipped(_) if !cfg!(target_os = "linux") => Ok(artefacts),
+        Verdict::Skipped(_) | Verdict::Violation(_) | Verdict::Broken(_) => {
+            bail!("{report}\nkept: {}", artefacts.keep().display())
+        }
+    }
+}
+
 /// Why a run is no pass.
 enum Failure {
     /// The product broke a promise.

@@ -65,7 +65,7 @@ fn a_deposed_leader_serves_no_stale_read() {
 /// This also shows that the schedules have local splits.
 #[cfg(feature = "defects")]
 #[test]
-#[ignore = "run by .ci/full: a dozen schedules"]
+#[ignore = "slow: a dozen schedules"]
 fn seeds_that_lose_documents_are_found_out() {
     let outcomes = run_with(Some("seed-loses-documents"), "1..12", &[]);
     assert!(outcomes.values().any(|outcome| outcome["violations"] != json!([])), "{outcomes:#?}");
@@ -114,7 +114,7 @@ mod long {
 
     /// Random faults seldom show this, because other replicas still have the write.
     #[test]
-    #[ignore = "run by .ci/full"]
+    #[ignore = "slow: up to seventeen schedules"]
     fn disks_that_acknowledge_before_they_have_written_are_found_out() {
         assert_eq!(run("1", &["--blackouts"])[&1]["violations"], json!([]));
         let mut violations = Vec::new();

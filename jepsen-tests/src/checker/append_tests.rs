@@ -256,7 +256,7 @@ mod long {
     use super::*;
 
     #[test]
-    #[ignore = "run by .ci/full: a large history"]
+    #[ignore = "slow: a large history"]
     fn a_hundred_thousand_transactions_are_decided_in_seconds() {
         let rng = &mut StdRng::seed_from_u64(1);
         for partitions in [1, 20] {

@@ -466,7 +466,7 @@ mod long {
     use super::*;
 
     #[test]
-    #[ignore = "run by .ci/full: a large history"]
+    #[ignore = "slow: a large history"]
     fn a_hundred_thousand_calls_are_decided_in_seconds() {
         let rng = &mut StdRng::seed_from_u64(1);
         for (keys, per_key, plain) in [(100, 1_000, false), (100, 1_000, true), (1, 20_000, false)] {
@@ -490,7 +490,7 @@ mod long {
     }
 
     #[test]
-    #[ignore = "run by .ci/full: a large history"]
+    #[ignore = "slow: a large history"]
     fn a_hundred_thousand_calls_of_one_key_are_decided_where_values_recur_and_outcomes_are_unknown() {
         for (values, lost, late) in
             [(10, 1, 200_000), (1_000, 1, 200_000), (100, 20, 1_000_000), (1_000, 5, 1_000_000)]

@@ -1,11 +1,11 @@
-//! Runs of the chaos harness that are short enough for every change; `cargo run -p jepsen-tests` makes longer ones.
+//! Short runs of the chaos harness, besides those in `smoke.rs`. `cargo run -p jepsen-tests` makes longer ones.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use jepsen_tests::nemesis::Nemesis;
-use jepsen_tests::runner::{Engine, Plan, Verdict, run};
+use jepsen_tests::runner::{Engine, Plan, plan_passes};
 use jepsen_tests::workload::{Through, Workload};
 use tempfile::TempDir;
 
@@ -38,21 +38,6 @@ async fn passes_with(
     seed: u64,
 ) -> anyhow::Result<TempDir> {
     plan_passes(Plan { engine, through, ..Plan::new(workload, nemeses.to_vec(), length(), seed) }).await
-}
-
-async fn plan_passes(plan: Plan) -> anyhow::Result<TempDir> {
-    let artefacts = tempfile::tempdir()?;
-    let plan = Plan { artefacts: Some(artefacts.path().to_owned()), ..plan };
-    let report = Box::pin(run(&plan)).await;
-    println!("{report}");
-    match report.verdict {
-        Verdict::Passed => Ok(artefacts),
-        // Other systems do not bind all of 127.0.0.0/8.
-        Verdict::Skipped(_) if !cfg!(target_os = "linux") => Ok(artefacts),
-        Verdict::Skipped(_) | Verdict::Violation(_) | Verdict::Broken(_) => {
-            anyhow::bail!("{report}\nkept: {}", artefacts.keep().display())
-        }
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -94,11 +79,6 @@ async fn transactions_outlive_a_loss_of_power_with_the_other_engine() -> anyhow:
     passes_with(Some(Engine::Fjall), Through::Rest, Workload::Append, &[Nemesis::PowerLossAll], 2)
         .await
         .map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn listings_are_complete_while_nodes_come_and_go() -> anyhow::Result<()> {
-    passes_through(Through::Client, Workload::Scan, &[Nemesis::Membership], 14).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

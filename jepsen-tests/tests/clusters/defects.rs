@@ -62,13 +62,13 @@ mod long {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_a_missing_directory_fsync() -> anyhow::Result<()> {
         found("skip-directory-sync", Workload::Set, &[Nemesis::PowerLossAll], LOST).await
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_reads_without_a_quorum() -> anyhow::Result<()> {
         // Few keys, so that those who read through the router that is cut off with the leader find the ones that it leads.
         let length = Duration::from_secs(15);
@@ -78,7 +78,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_entries_applied_twice() -> anyhow::Result<()> {
         found("apply-twice", Workload::Register, &[Nemesis::None], &["INVALID"]).await?;
         // What is added is there before anybody has added it.
@@ -87,7 +87,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_idempotency_keys_lost_in_a_move() -> anyhow::Result<()> {
         // Of few shards, so that each writes more than the log that it keeps, and newcomers are sent a snapshot.
         let plan =
@@ -96,7 +96,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_broken_cuts_and_restores() -> anyhow::Result<()> {
         // Half a transaction in the restored cut also fails the restore's own checks.
         let torn = &["backup: INVALID", "was applied again"];
@@ -108,25 +108,25 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_ignored_session_tokens() -> anyhow::Result<()> {
         found("forget-session", Workload::Session, &[Nemesis::LinkDelay], &["session: INVALID"]).await
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_ignored_staleness_bounds() -> anyhow::Result<()> {
         found("forget-staleness", Workload::Stale, &[Nemesis::PartitionMajority], &["stale: INVALID"]).await
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_a_forgotten_lease() -> anyhow::Result<()> {
         found("forget-lease", Workload::Queue, &[Nemesis::None], &["overlapping leases"]).await
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_missing_and_phantom_change_events() -> anyhow::Result<()> {
         found("skip-change", Workload::Feed, &[Nemesis::None], &["lost event"]).await?;
         found("tell-aborted", Workload::Feed, &[Nemesis::None], &["phantom event", "wrong event"]).await?;
@@ -136,32 +136,32 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_ignored_epochs() -> anyhow::Result<()> {
         found("ignore-epoch", Workload::Set, &[Nemesis::Membership], &["answer at an older epoch"]).await
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_a_return_to_an_older_map() -> anyhow::Result<()> {
         found("older-maps", Workload::Set, &[Nemesis::Membership], &["epoch went back"]).await
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_reads_that_ignore_locks() -> anyhow::Result<()> {
         found("read-past-reservation", Workload::Transfer, &[Nemesis::LinkReorder], &["transfer: INVALID"])
             .await
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_a_retry_that_commits_again() -> anyhow::Result<()> {
         found("commit-on-repeat", Workload::Transfer, &[Nemesis::LinkReorder], &["transfer: INVALID"]).await
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_a_forgotten_rejection() -> anyhow::Result<()> {
         // A later retry shows it, or a simultaneous one.
         let told = ["retry with a different result", "one key has two results"];
@@ -169,14 +169,14 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_stale_index_entries() -> anyhow::Result<()> {
         found("row-left-behind", Workload::Indexed, &[Nemesis::None], &["indexed: INVALID", "indexes differ"])
             .await
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_missing_global_rows() -> anyhow::Result<()> {
         let told = &["missed item", "indexes differ"];
         found("stale-global-rows", Workload::Indexed, &[Nemesis::None], told).await?;
@@ -185,7 +185,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: up to twelve chaos runs"]
+    #[ignore = "slow: up to twelve chaos runs"]
     async fn detects_a_value_taken_from_its_owner() -> anyhow::Result<()> {
         found(
             "claim-without-owner-check",

@@ -240,7 +240,7 @@ mod long {
     /// A shard's first log is short and its entries are long: by their number a new replica has hardly missed anything, and yet it
     /// lacks all that is sent at a low rate.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: its time limit needs an idle machine"]
+    #[ignore = "slow: its time limit needs an idle machine"]
     async fn writes_go_on_while_replicas_are_copied_slowly() -> anyhow::Result<()> {
         let env =
             vec![("BOROUGH_LIMITS__SNAPSHOT_BYTES_PER_SECOND".to_owned(), SLOW_BYTES_PER_SECOND.to_owned())];

@@ -308,7 +308,7 @@ mod long {
 
     /// Reading one page of a split takes three round trips.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: every step waits for slow links"]
+    #[ignore = "slow: every step waits for slow links"]
     async fn a_split_ends_on_very_slow_links() -> Result<()> {
         let env = env(&[
             ("BOROUGH_PLACEMENT__LEADER_ZONES", "a"),

@@ -1,13 +1,12 @@
 //! Tests against real `borough` processes. They are one binary, so they link once and run in parallel.
 //!
 //! Tests share the machine, so they wait on conditions and leave time limits to the full run (see `size`).
-//! The README's test command runs every module but those in `slow`, which `.ci/run` and `.ci/full slow` run.
+//! `.ci/run` always runs the modules outside `slow`. `docs/internals/testing.md` says when it runs the others.
 
 mod apply;
 mod auth;
 mod backups;
 mod change_records;
-mod chaos_smoke;
 mod cli;
 mod cli_usage;
 mod client;

@@ -217,7 +217,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: starts several clusters"]
+    #[ignore = "slow: starts several clusters"]
     async fn locks_outlast_timeouts_and_restarts() -> Result<()> {
         let defects = ["commit-by-guess", "forget-reservation", "read-past-reservation"];
         detects(&defects, "the lock was ignored", async |fixture| {
@@ -234,7 +234,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: starts several clusters"]
+    #[ignore = "slow: starts several clusters"]
     async fn a_commit_record_is_kept_while_a_participant_is_down() -> Result<()> {
         detects(&["forget-decision-early"], "the balance of", async |fixture| {
             let transfer = Transfer::until(fixture, "committed").await?;
@@ -249,7 +249,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: starts several clusters"]
+    #[ignore = "slow: starts several clusters"]
     async fn a_unique_backfill_waits_for_prepared_documents() -> Result<()> {
         detects(&["build-skips-reserved"], "expected 409", async |fixture| {
             let http = &fixture.cluster.http();
@@ -268,7 +268,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: starts several clusters"]
+    #[ignore = "slow: starts several clusters"]
     async fn an_expired_document_loses_its_value_before_it_is_swept() -> Result<()> {
         detects(&["expired-owner-counts"], "after expiry", async |fixture| {
             let http = &fixture.cluster.http();

@@ -1,6 +1,7 @@
 //! Each command that ends rollback says so, on the cluster that release 0.2 stored.
 
 use std::cell::RefCell;
+use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -11,11 +12,15 @@ use jepsen_tests::check_eq;
 use jepsen_tests::process::{Process, run_plain};
 use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;
-use tokio::sync::Mutex;
 
 const LIMIT: Duration = Duration::from_secs(90);
+
 /// Two copies of the stored cluster would find each other at its stored ports, and the nodes of one would exit.
-pub static STORED_CLUSTER: Mutex<()> = Mutex::const_new(());
+/// The lock is a file's, because CI runs some tests in processes of their own.
+pub async fn lock_stored_cluster() -> Result<File> {
+    let file = File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join("stored-cluster.lock"))?;
+    tokio::task::spawn_blocking(move || file.lock().map(|()| file)).await?.context("lock the stored cluster")
+}
 
 #[tokio::test]
 async fn a_command_warns_if_it_has_raised_the_format() -> Result<()> {
@@ -45,7 +50,7 @@ pub fn unpack(release: &str, engine: &str, dir: &Path) -> Result<()> {
 
 /// Runs each command, and compares the rises that it reports.
 async fn expect(commands: &[(&str, &[&str])]) -> Result<()> {
-    let _alone = STORED_CLUSTER.lock().await;
+    let _alone = lock_stored_cluster().await?;
     let dir = tempfile::tempdir()?;
     ["0.2", "0.3"].iter().try_for_each(|release| unpack(release, "sled", dir.path()))?;
     let [data, backup] = ["0.2/sled", "0.3/backup"].map(|path| dir.path().join(path).display().to_string());

@@ -79,7 +79,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: watches an idle cluster"]
+    #[ignore = "slow: watches an idle cluster"]
     async fn elections_are_quiet_at_150_ms_and_with_the_doctors_settings_beyond() -> Result<()> {
         let mut cluster = start().await?;
         let operator = Operator::at(cluster.router.http.base());

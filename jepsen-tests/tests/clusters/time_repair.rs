@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::remedies::tokens::create_aged;
 use super::remedies::{Operator, shown_everywhere};
-use super::rollback_warnings::{STORED_CLUSTER, unpack};
+use super::rollback_warnings::{lock_stored_cluster, unpack};
 
 const DAY_MS: u64 = 86_400_000;
 const REPAIR: &str = "cluster repair-time --yes --wait";
@@ -120,7 +120,7 @@ async fn a_single_node_recovers_from_a_clock_that_was_a_year_ahead() -> Result<(
 /// Release 0.4 wrote these three nodes in the year 2100.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_future_time_of_an_earlier_release_is_found_and_repaired() -> Result<()> {
-    let _alone = STORED_CLUSTER.lock().await;
+    let _alone = lock_stored_cluster().await?;
     let dir = tempfile::tempdir()?;
     unpack("0.4", "sled", dir.path())?;
     let data = dir.path().join("0.4/sled").display().to_string();

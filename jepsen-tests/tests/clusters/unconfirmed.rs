@@ -88,7 +88,7 @@ mod upgrade {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: needs the released binary in JEPSEN_OTHER_BIN"]
+    #[ignore = "needs the released binary in JEPSEN_OTHER_BIN"]
     async fn changes_wait_for_every_shard_at_the_released_format() -> Result<()> {
         let released = Some(binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?);
         let mut cluster = Cluster::start(Options { binary: released, ..options() }).await?;

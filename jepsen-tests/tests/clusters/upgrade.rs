@@ -21,7 +21,7 @@ const LIMIT: Duration = Duration::from_secs(90);
 const ACCOUNTS: usize = 60;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: needs release 0.1 in JEPSEN_BIN_0_1"]
+#[ignore = "needs release 0.1 in JEPSEN_BIN_0_1"]
 async fn new_features_wait_for_the_last_node() -> Result<()> {
     let released = Some(binary::release("0.1")?);
     let mut cluster =
@@ -78,7 +78,7 @@ async fn new_features_wait_for_the_last_node() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: needs release 0.1 in JEPSEN_BIN_0_1"]
+#[ignore = "needs release 0.1 in JEPSEN_BIN_0_1"]
 async fn an_upgraded_cluster_splits_and_merges_behind_a_released_router() -> Result<()> {
     let binary = Some(binary::release("0.1")?);
     let mut cluster = Cluster::start(Options { shards: 2, binary, ..Options::default() }).await?;
@@ -120,7 +120,7 @@ async fn an_upgraded_cluster_splits_and_merges_behind_a_released_router() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: needs the released binary in JEPSEN_OTHER_BIN"]
+#[ignore = "needs the released binary in JEPSEN_OTHER_BIN"]
 async fn features_of_format_3_end_rollback_only_to_a_release_without_them() -> Result<()> {
     let released = binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?;
     if binary::lacks_format_3(&released) {

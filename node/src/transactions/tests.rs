@@ -72,7 +72,7 @@ mod long {
     use super::{Faults, check_seeds};
 
     #[test]
-    #[ignore = "run by .ci/full: 500 schedules"]
+    #[ignore = "slow: 500 schedules"]
     fn guarantees_hold_for_many_seeds() {
         check_seeds(100..500, Faults::On);
         check_seeds(100..200, Faults::Off);

@@ -63,7 +63,7 @@ impl Minio {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: needs MinIO"]
+#[ignore = "needs MinIO"]
 async fn a_bucket_that_works_fills_and_disappears() -> Result<()> {
     let (minio, cluster) = (Minio::start().await?, one_node().await?);
     let shell = &Shell { backup: "s3://backups/nightly ü+1/".into(), ..Shell::new(&cluster, "") }

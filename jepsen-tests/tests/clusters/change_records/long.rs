@@ -14,7 +14,7 @@ const CHANGES_BYTES_MAX: u64 = MIB;
 const BATCHES: usize = 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: ten million events"]
+#[ignore = "slow: ten million events"]
 async fn events_pass_in_bounded_memory_and_disk_beside_a_stalled_consumer() -> Result<()> {
     let env =
         [("BOROUGH_LIMITS__CHANGES_BYTES_MAX", CHANGES_BYTES_MAX), ("BOROUGH_ENGINE_CACHE_BYTES", 16 * MIB)];

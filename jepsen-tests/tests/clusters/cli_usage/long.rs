@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::LIMIT;
 
 #[tokio::test]
-#[ignore = "run by .ci/full: needs unshare and user namespaces"]
+#[ignore = "needs unshare and user namespaces"]
 async fn signals_end_a_command_that_runs_as_pid_1() -> Result<()> {
     for (signal, code) in [(Signal::SIGINT, 130), (Signal::SIGTERM, 143)] {
         let router = TcpListener::bind("127.0.0.1:0").await?;

@@ -23,7 +23,7 @@ async fn holders(cluster: &Cluster) -> Result<Vec<u64>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: five nodes and four restarts"]
+#[ignore = "slow: five nodes and four restarts"]
 async fn a_departed_replica_returns_if_the_last_voter_is_damaged() -> Result<()> {
     let mut cluster = Cluster::start(Options { replicas: 2, ..options("sled", 5) }).await?;
     Box::pin(lower(&mut cluster)).await.with_context(|| cluster.logs(30))
@@ -76,7 +76,7 @@ async fn ends_on(cluster: &Cluster, admin: &Admin, operation: &str, node: u64) -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: restarts every node"]
+#[ignore = "slow: restarts every node"]
 async fn a_damaged_last_voter_serves_until_the_departed_replica_is_back() -> Result<()> {
     let mut cluster = Cluster::start(Options { replicas: 2, ..options("sled", 3) }).await?;
     Box::pin(lower_while_running(&mut cluster)).await.with_context(|| cluster.logs(30))
@@ -140,7 +140,7 @@ async fn stop_before_recording(cluster: &mut Cluster, holders: &[u64]) -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: five nodes, a repair and a recovery"]
+#[ignore = "slow: five nodes, a repair and a recovery"]
 async fn the_remedies_for_a_shard_without_a_leader_work() -> Result<()> {
     let mut cluster = Cluster::start(options("sled", 5)).await?;
     Box::pin(leaderless(&mut cluster)).await.with_context(|| cluster.logs(30))

@@ -52,7 +52,7 @@ const ENV: [(&str, &str); 5] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: minutes of load on up to six nodes"]
+#[ignore = "slow: minutes of load on up to six nodes"]
 async fn growing_to_six_nodes_and_back_fails_no_request_and_loses_nothing() -> Result<()> {
     let env = ENV.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
     let options = Options { shards: 1, start_small: true, env, ..Options::steady() };

@@ -22,7 +22,7 @@ const ENGINES: [&str; 2] = ["sled", "fjall"];
 const LATER_NS: u64 = 25 * 3600 * 1_000_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: four clusters"]
+#[ignore = "slow: four clusters"]
 async fn ids_go_too_once_their_records_and_keys_have_expired() -> Result<()> {
     for (engine, trimmed) in ENGINES.into_iter().flat_map(|engine| [(engine, false), (engine, true)]) {
         let limit = trimmed.then(|| ("BOROUGH_LIMITS__CHANGES_BYTES_MAX".to_owned(), "65536".to_owned()));
@@ -66,7 +66,7 @@ async fn one_node(settings: &[(&str, &str)]) -> Result<Cluster> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: two purges on each engine"]
+#[ignore = "slow: two purges on each engine"]
 async fn only_shards_with_deletions_are_rewritten() -> Result<()> {
     for engine in ENGINES {
         let cluster = Box::pin(one_node(&[(ENGINE, engine)])).await?;
@@ -95,7 +95,7 @@ async fn only_shards_with_deletions_are_rewritten() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: waits for several periods"]
+#[ignore = "slow: waits for several periods"]
 async fn purge_period_repeats_the_purge() -> Result<()> {
     for engine in ENGINES {
         let cluster = Box::pin(one_node(&[(ENGINE, engine), ("BOROUGH_PURGE_PERIOD", "5s")])).await?;

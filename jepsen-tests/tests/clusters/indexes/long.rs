@@ -17,7 +17,7 @@ async fn single_shard() -> Result<Cluster> {
 
 /// A shard counts at most 50,000 entries in one request.
 #[tokio::test]
-#[ignore = "run by .ci/full: writes 50,002 documents"]
+#[ignore = "slow: writes 50,002 documents"]
 async fn a_large_count_resumes_where_it_stopped() -> Result<()> {
     let cluster = single_shard().await?;
     let http = &cluster.http();
@@ -30,7 +30,7 @@ async fn a_large_count_resumes_where_it_stopped() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "run by .ci/full: the import waits for 30 s"]
+#[ignore = "slow: the import waits for 30 s"]
 async fn an_import_names_the_duplicate_that_blocks_its_index() -> Result<()> {
     let cluster = single_shard().await?;
     let http = &cluster.http();
@@ -48,7 +48,7 @@ async fn an_import_names_the_duplicate_that_blocks_its_index() -> Result<()> {
 /// The counter changes in every log entry, so most of its versions are never visible to a plain read. With 100 keys,
 /// the large one exceeds its share of a locked read.
 #[tokio::test]
-#[ignore = "run by .ci/full: saturates a shard"]
+#[ignore = "slow: saturates a shard"]
 async fn consistent_reads_do_not_starve_on_a_hot_document() -> Result<()> {
     let cluster = single_shard().await?;
     let http = &cluster.http();

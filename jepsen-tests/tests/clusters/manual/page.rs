@@ -111,8 +111,9 @@ impl Page {
 fn runs(line: &str) -> Result<bool> {
     let Some(comment) = line.strip_prefix("<!--") else { return Ok(true) };
     let marker = comment.trim_end_matches("-->").trim();
-    // The CI scripts run the README's two cargo commands.
-    let valid = matches!(marker, "run-command" | "test-command") || marker.starts_with("not-run: ");
+    // The CI scripts run these blocks of the README.
+    let valid =
+        matches!(marker, "run-command" | "demonstration" | "test-command") || marker.starts_with("not-run: ");
     ensure!(valid, "expected `<!-- not-run: REASON -->`, found `{line}`");
     Ok(false)
 }

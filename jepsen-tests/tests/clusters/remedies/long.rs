@@ -25,7 +25,7 @@ fn preloaded() -> Result<Options> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: replaces a node"]
+#[ignore = "slow: replaces a node"]
 async fn for_a_cut_link_and_replicas_that_differ() -> Result<()> {
     let mut options = Options { links: true, ..preloaded()? };
     options.env.extend(env(&[("BOROUGH_SCRUB_PERIOD", "1s")]));
@@ -105,7 +105,7 @@ async fn skip(shim: &Shim, time: Duration) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: fills the room for idempotency keys"]
+#[ignore = "slow: fills the room for idempotency keys"]
 async fn for_a_disk_that_fills_up() -> Result<()> {
     let mut options = Options { nodes: 1, replicas: 1, ..preloaded()? };
     options.env.extend(env(&[("BOROUGH_LOG__FLUSH_DEADLINE", "1000h")]));

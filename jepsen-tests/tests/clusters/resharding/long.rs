@@ -17,7 +17,7 @@ use super::{FJALL, connect, count, env, forwarding, one_shard, shards};
 use crate::watch::write_round;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: four crashes and restarts"]
+#[ignore = "slow: four crashes and restarts"]
 async fn a_new_meta_leader_completes_the_switch() -> Result<()> {
     let mut cluster = one_shard(3, &[]).await?;
     let load = Load::start(&cluster.http(), cluster.ids_by_shard("load", 16).await?, Shape::default());
@@ -36,7 +36,7 @@ async fn a_new_meta_leader_completes_the_switch() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: eight crashes and restarts"]
+#[ignore = "slow: eight crashes and restarts"]
 async fn a_local_split_survives_a_crash_at_each_step() -> Result<()> {
     let mut cluster = one_shard(3, &[FJALL]).await?;
     let load = Load::start(&cluster.http(), cluster.ids_by_shard("load", 16).await?, Shape::default());
@@ -53,7 +53,7 @@ async fn a_local_split_survives_a_crash_at_each_step() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: two crashes and restarts"]
+#[ignore = "slow: two crashes and restarts"]
 async fn seeds_that_all_nodes_have_lost_are_written_again_unless_they_were_chosen() -> Result<()> {
     let mut cluster = one_shard(1, &[FJALL]).await?;
     let http = &cluster.http();
@@ -100,7 +100,7 @@ async fn crash(cluster: &mut Cluster, load: &Load, point: &str, merge: bool) -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: every message is delayed"]
+#[ignore = "slow: every message is delayed"]
 async fn a_split_and_a_merge_finish_under_slow_transactions() -> Result<()> {
     let cluster = Cluster::start(Options { shards: 3, links: true, ..Options::default() }).await?;
     let (http, rule) = (&cluster.http(), Rule { delay: Duration::from_millis(75), ..Rule::default() });
@@ -114,7 +114,7 @@ async fn a_split_and_a_merge_finish_under_slow_transactions() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: the split waits for almost a minute"]
+#[ignore = "slow: the split waits for almost a minute"]
 async fn a_transaction_that_never_ends_fails_the_split_with_a_remedy() -> Result<()> {
     let cluster = one_shard(1, &[]).await?;
     // No such shard will ever decide it.
@@ -142,7 +142,7 @@ async fn detects(defect: &str, symptom: &str, test: impl AsyncFn(&Cluster) -> Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: a cluster with a defect"]
+#[ignore = "slow: a cluster with a defect"]
 async fn detects_a_node_whose_seeds_differ() -> Result<()> {
     let mut cluster = one_shard(3, &[FJALL]).await?;
     let node = &mut cluster.nodes[2];
@@ -161,7 +161,7 @@ async fn detects_a_node_whose_seeds_differ() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: a cluster for each defect"]
+#[ignore = "slow: a cluster for each defect"]
 async fn detects_broken_forwarding() -> Result<()> {
     detects("serve-released", "forwarded read", forwarding::late_requests).await?;
     detects("forward-applied", "resent write 1", forwarding::late_requests).await?;
@@ -169,7 +169,7 @@ async fn detects_broken_forwarding() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: a cluster for each defect"]
+#[ignore = "slow: a cluster for each defect"]
 async fn detects_lost_versions_and_idempotency_keys() -> Result<()> {
     detects("reuse-versions", "a version may repeat", async |cluster| {
         let http = &cluster.http();

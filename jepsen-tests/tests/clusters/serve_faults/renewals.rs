@@ -150,7 +150,7 @@ mod long {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "run by .ci/full: the machines reload their certificates only every ten seconds"]
+    #[ignore = "slow: the machines reload their certificates only every ten seconds"]
     async fn one_command_renews_a_cluster_whose_ca_is_elsewhere() -> Result<()> {
         let later = Later::new().await?;
         copy(&later.site.path("a/certs"), &later.site.path("laptop"))?;
@@ -178,7 +178,7 @@ mod long {
     }
 
     #[tokio::test]
-    #[ignore = "run by .ci/full: the machines reload their certificates only every ten seconds"]
+    #[ignore = "slow: the machines reload their certificates only every ten seconds"]
     async fn a_key_that_was_just_installed_is_renewed() -> Result<()> {
         let site = Site::new()?;
         let _first = site.first().await?;

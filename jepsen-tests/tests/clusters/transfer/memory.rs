@@ -95,7 +95,7 @@ mod long {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "run by .ci/full: reads 1 GiB in every format"]
+    #[ignore = "slow: reads 1 GiB in every format"]
     async fn a_gigabyte_is_imported_in_bounded_memory() -> Result<()> {
         let cluster = crate::transfer::single_node().await?;
         let http = cluster.http();

@@ -11,7 +11,7 @@ use super::{LIMIT, borough, expires, single_node};
 use crate::external::{Postgres, Server, free_port, stdout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: needs PostgreSQL"]
+#[ignore = "needs PostgreSQL"]
 async fn postgresql() -> Result<()> {
     let postgres = Postgres::start()?;
     let sql = |sql: &str| postgres.sql(sql);
@@ -44,7 +44,7 @@ async fn postgresql() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: needs Redis"]
+#[ignore = "needs Redis"]
 async fn redis() -> Result<()> {
     let (dir, port) = (tempfile::tempdir()?, free_port()?);
     let mut server = Command::new("redis-server");

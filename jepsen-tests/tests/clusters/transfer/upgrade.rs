@@ -7,7 +7,7 @@ use jepsen_tests::cluster::{Cluster, Options};
 use super::{LIMIT, borough, expires};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: needs release 0.1 in JEPSEN_BIN_0_1"]
+#[ignore = "needs release 0.1 in JEPSEN_BIN_0_1"]
 async fn old_routers_and_nodes_lose_nothing_silently() -> Result<()> {
     let released = jepsen_tests::binary::release("0.1")?;
     // The release cannot open a cluster that a newer build has created.

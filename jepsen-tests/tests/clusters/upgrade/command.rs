@@ -19,7 +19,7 @@ use crate::slow::remedies::Operator;
 const JOBS: &str = "/admin/v1/subscriptions/jobs";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: needs the released binary in JEPSEN_OTHER_BIN"]
+#[ignore = "needs the released binary in JEPSEN_OTHER_BIN"]
 async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     let released = Some(binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?);
     let mut cluster =

@@ -22,7 +22,7 @@ const USERS: &str = "/admin/v1/collections/users";
 const COPIES: [&str; 3] = ["export users --full", "export --all", "apply --dump"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: needs release 0.3 in JEPSEN_BIN_0_3"]
+#[ignore = "needs release 0.3 in JEPSEN_BIN_0_3"]
 async fn release_0_3_ignores_no_rule_and_takes_no_partial_index_for_complete() -> Result<()> {
     let released = &binary::release("0.3")?;
     let options = || Options { nodes: 1, replicas: 1, shards: 2, ..Options::default() };

@@ -19,7 +19,7 @@ use crate::slow::damage::break_log;
 use crate::slow::erasure::person::{KEPT, Person, erase, may_remain};
 use crate::slow::erasure::search::{self, marker};
 use crate::slow::erasure::{ensure_only, erased_through_ms, every_marker_is_found, start, start_purge};
-use crate::slow::rollback_warnings::{STORED_CLUSTER, unpack};
+use crate::slow::rollback_warnings::{lock_stored_cluster, unpack};
 
 /// `disturb` erases the person and starts a purge, whose id it returns.
 async fn check(
@@ -53,7 +53,7 @@ async fn check_with(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: a cluster of its own"]
+#[ignore = "slow: a cluster of its own"]
 async fn a_purge_goes_on_after_all_nodes_were_killed() -> Result<()> {
     Box::pin(check(ENGINES, async |cluster: &mut Cluster, person: &Person| {
         person.erase().await?;
@@ -72,7 +72,7 @@ async fn a_purge_goes_on_after_all_nodes_were_killed() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: a cluster for each engine"]
+#[ignore = "slow: a cluster for each engine"]
 async fn damaged_replicas_that_missed_the_erasure_are_removed() -> Result<()> {
     for engine in ENGINES {
         Box::pin(check([engine; 2], async |cluster: &mut Cluster, person: &Person| {
@@ -89,7 +89,7 @@ async fn damaged_replicas_that_missed_the_erasure_are_removed() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: a cluster of its own"]
+#[ignore = "slow: a cluster of its own"]
 async fn a_conversion_leaves_nothing_in_either_engine() -> Result<()> {
     Box::pin(check(["sled"; 2], async |cluster: &mut Cluster, person: &Person| {
         let (http, body) = (&cluster.http(), json!({"engine": "fjall"}));
@@ -104,7 +104,7 @@ async fn a_conversion_leaves_nothing_in_either_engine() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: a cluster of its own"]
+#[ignore = "slow: a cluster of its own"]
 async fn a_node_that_joins_during_a_purge_is_covered() -> Result<()> {
     Box::pin(check(ENGINES, async |cluster: &mut Cluster, person: &Person| {
         let http = &cluster.http();
@@ -134,7 +134,7 @@ async fn a_node_that_joins_during_a_purge_is_covered() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: a cluster of its own"]
+#[ignore = "slow: a cluster of its own"]
 async fn an_erasure_during_a_split_reaches_its_source_and_targets() -> Result<()> {
     Box::pin(check(ENGINES, async |cluster: &mut Cluster, person: &Person| {
         let http = &cluster.http();
@@ -149,7 +149,7 @@ async fn an_erasure_during_a_split_reaches_its_source_and_targets() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: a cluster of its own"]
+#[ignore = "slow: a cluster of its own"]
 async fn a_purge_waits_for_a_checkpoint_from_before_the_erasure() -> Result<()> {
     let slow = [
         ("BOROUGH_LIMITS__SNAPSHOT_BYTES_PER_SECOND", "65536"),
@@ -188,9 +188,9 @@ async fn a_purge_waits_for_a_checkpoint_from_before_the_erasure() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: the stored cluster of each engine"]
+#[ignore = "slow: the stored cluster of each engine"]
 async fn the_files_of_an_earlier_release_are_purged() -> Result<()> {
-    let _alone = STORED_CLUSTER.lock().await;
+    let _alone = lock_stored_cluster().await?;
     for engine in ENGINES {
         Box::pin(purge_stored_cluster(engine)).await.context(engine)?;
     }

@@ -50,7 +50,7 @@ struct Trial<'a> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: kills nodes under each health condition"]
+#[ignore = "slow: kills nodes under each health condition"]
 async fn writes_succeed_after_the_failures_that_the_doctor_allows() -> Result<()> {
     let mut untested = Kind::ALL.to_vec();
     untested.retain(|kind| !IN_MODULES.iter().any(|kinds| kinds.contains(kind)));

@@ -14,7 +14,7 @@ pub const KEYS: &[Kind] = &[Kind::KEYS_REFUSED];
 const HELD_BYTES_MAX: usize = 4 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: kills nodes under health conditions"]
+#[ignore = "slow: kills nodes under health conditions"]
 async fn jobs_that_pile_up() -> Result<()> {
     let (mut untested, held_bytes_max) = (JOBS.to_vec(), HELD_BYTES_MAX.to_string());
     let settings = [("BOROUGH_LIMITS__CHANGES_HELD_BYTES_MAX", held_bytes_max.as_str())];
@@ -41,7 +41,7 @@ async fn jobs_that_pile_up() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: kills nodes under health conditions"]
+#[ignore = "slow: kills nodes under health conditions"]
 async fn refused_idempotency_keys() -> Result<()> {
     let mut untested = KEYS.to_vec();
     let mut trial = Trial::led_by_last(5, 5, &[], &mut untested).await?;

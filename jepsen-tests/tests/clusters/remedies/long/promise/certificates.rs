@@ -39,7 +39,7 @@ async fn require_tls(trial: &mut Trial<'_>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: kills nodes under health conditions"]
+#[ignore = "slow: kills nodes under health conditions"]
 async fn an_expiring_and_an_expired_certificate() -> Result<()> {
     let mut untested = KINDS.to_vec();
     let mut trial = Trial::led_by_last(5, 5, &[], &mut untested).await?;

@@ -42,7 +42,7 @@ async fn fill_disk(node: &Node) -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: kills nodes under health conditions"]
+#[ignore = "slow: kills nodes under health conditions"]
 async fn a_stuck_build_an_overdue_scrub_and_a_filling_disk() -> Result<()> {
     let mut untested = KINDS.to_vec();
     let mut trial =

@@ -15,7 +15,7 @@ pub const COPY: &[Kind] = &[Kind::COPY_RESTARTED];
 
 /// Four healthy replicas are not enough, because the fifth could be elected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: kills nodes under health conditions"]
+#[ignore = "slow: kills nodes under health conditions"]
 async fn a_node_that_does_not_apply() -> Result<()> {
     let mut untested = APPLY.to_vec();
     // The pipe holds one of the threads.
@@ -30,7 +30,7 @@ async fn a_node_that_does_not_apply() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: kills nodes under health conditions"]
+#[ignore = "slow: kills nodes under health conditions"]
 async fn a_voter_that_receives_a_snapshot() -> Result<()> {
     let mut untested = COPY.to_vec();
     let settings =

@@ -15,7 +15,7 @@ pub const KINDS: &[Kind] = &[Kind::ENGINE_OUTGROWN];
 const DOCUMENTS: u32 = 5400;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: stores 5 GiB"]
+#[ignore = "slow: stores 5 GiB"]
 async fn a_node_that_has_outgrown_sled() -> Result<()> {
     let mut untested = KINDS.to_vec();
     let zones = ["a", "b", "c"].map(str::to_owned).to_vec();

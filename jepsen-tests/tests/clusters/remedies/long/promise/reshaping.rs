@@ -15,7 +15,7 @@ pub const SPLITS: &[Kind] = &[Kind::SPLIT_LACKS_ROOM, Kind::SHARDS_EXCESS];
 pub const CONVERSION: &[Kind] = &[Kind::CONVERSION_UNFINISHED];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: kills nodes under health conditions"]
+#[ignore = "slow: kills nodes under health conditions"]
 async fn no_room_for_a_split_and_a_needless_split() -> Result<()> {
     let mut untested = SPLITS.to_vec();
     let settings = [
@@ -42,7 +42,7 @@ async fn no_room_for_a_split_and_a_needless_split() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: kills nodes under health conditions"]
+#[ignore = "slow: kills nodes under health conditions"]
 async fn a_node_with_both_engines() -> Result<()> {
     let mut untested = CONVERSION.to_vec();
     let mut trial = Trial::start(preloaded()?, &[("BOROUGH_ENGINE", "sled")], &mut untested).await?;

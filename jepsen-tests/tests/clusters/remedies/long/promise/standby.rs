@@ -34,7 +34,7 @@ async fn follow(trial: &Trial<'_>, primary: &Cluster, cut: u64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by .ci/full: kills nodes under health conditions"]
+#[ignore = "slow: kills nodes under health conditions"]
 async fn a_standby_that_lags_and_an_interrupted_promotion() -> Result<()> {
     let mut untested = KINDS.to_vec();
     let alone = Options { nodes: 1, replicas: 1, shards: 1, ..Options::steady() };
