@@ -1,6 +1,6 @@
 """Builds the packages and uses them as an application would: outside the checkout, without Rust or `borough` on the PATH.
 
-Each client starts a cluster with its test fixture, and runs the README's first write against it.
+Each client starts a cluster with its test fixture, and runs a first write against it. Python's is the README's.
 """
 
 import argparse
@@ -29,6 +29,14 @@ TOOLS = ("node", "npm", "git", "sh", "env", "uname")
 PROJECT_PACKAGES = ("jest@29.7.0", "@types/node@20.19.43", "@types/express-session@1.19.0", "express-rate-limit@8.7.6")
 MODULE_SETTINGS = (("commonjs", "node10"), ("node16", "node16"), ("nodenext", "nodenext"), ("esnext", "bundler"))
 
+NODE_FIRST_WRITE = """
+import { Borough } from "borough-client";
+import { nodeFetch } from "borough-client/node";
+
+const users = new Borough({ fetch: nodeFetch() }).collection("users");
+await users.put("42", { name: "Ada" });
+console.log((await users.get("42"))?.data.name);
+"""
 NODE_FIXTURE = """
 import { startCluster } from "borough-client/testing";
 const cluster = await startCluster();
@@ -116,8 +124,8 @@ def require(what: str, actual: object, expected: object) -> None:
     print(f"{what}: ok", flush=True)
 
 
-def readme_block(language: str) -> str:
-    (block,) = blocks(REPOSITORY / "README.md", language)
+def first_write(language: str) -> str:
+    (block,) = blocks(REPOSITORY / "README.md", language) if language == "python" else [NODE_FIRST_WRITE]
     return block
 
 
@@ -137,7 +145,7 @@ def bare_environment(folder: Path) -> dict[str, str]:
 def check_node(app: Path, packages: Path, env: dict[str, str]) -> None:
     app.mkdir()
     (app / "package.json").write_text("{}")
-    (app / "first-write.mjs").write_text(readme_block("ts"))
+    (app / "first-write.mjs").write_text(first_write("ts"))
     (app / "fixture.mjs").write_text(NODE_FIXTURE)
     run("npm", "install", "--offline", "--no-audit", "--no-fund", *packages.glob("*.tgz"), cwd=app, env=env)
     require_first_write("TypeScript, from the npm packages", run("node", "fixture.mjs", cwd=app, env=env))
@@ -202,7 +210,7 @@ def check_one_client(work: Path) -> None:
 def check_python(what: str, app: Path, requirements: list[str | Path], env: dict[str, str]) -> None:
     python = app / "venv/bin/python"
     run(sys.executable, "-m", "venv", "--without-pip", app / "venv")
-    (app / "first_write.py").write_text(readme_block("python"))
+    (app / "first_write.py").write_text(first_write("python"))
     run(sys.executable, "-m", "pip", "--python", python, "install", "--no-compile", *requirements, cwd=app, env=env)
     require_first_write(f"Python, from {what}", run(python, "-c", PYTHON_FIXTURE, cwd=app, env=env))
     script = "from importlib.metadata import version; print(version('borough-client'), version('borough-server'))"
@@ -217,7 +225,7 @@ def check_tutorial(work: Path, borough: Path) -> None:
         for language, suffix in SUFFIXES.items():
             app = work / language
             app.mkdir()
-            (app / f"first{suffix}").write_text(readme_block(language))
+            (app / f"first{suffix}").write_text(first_write(language))
             lines = [command.line for command in installation(REPOSITORY / "docs/guide/tutorial.md", language)]
             script = "\n".join([*lines, "run first"]).replace("~/borough", shlex.quote(str(REPOSITORY)))
             env = environment(BOROUGH_ROUTER=url, PYTHONPATH="")
@@ -226,8 +234,6 @@ def check_tutorial(work: Path, borough: Path) -> None:
 
 
 def check_rust(program: Path, borough: Path, directory: Path) -> None:
-    source = "".join((HERE / "drivers/first_write.rs").read_text().split())
-    require("the README's Rust is in first_write.rs", "".join(readme_block("rust").split()) in source, True)
     with dev(borough, directory, options=["--nodes", "1", "--shards", "1"]) as url:
         output = run(program, env=environment(BOROUGH_ROUTER=url))
         require_first_write("Rust", output + call(f"{url}/v1/users/42").text)

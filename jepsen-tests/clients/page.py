@@ -59,6 +59,11 @@ def installation(path: Path, language: str) -> list[Command]:
     return commands(text)
 
 
+def demonstration(path: Path) -> list[Command]:
+    (text,) = re.findall(r"^<!-- demonstration -->\n```console\n(.*?)^```$", path.read_text(), re.MULTILINE | re.DOTALL)
+    return commands(text)
+
+
 def guide_page(path: Path, language: str) -> Example:
     parts = list(PART.finditer(path.read_text()))
     setup: list[Command] = []

@@ -1,4 +1,4 @@
-//! The README's first write in Rust. `installed.py` checks that the README has the same lines.
+//! A first write in Rust, which `installed.py` runs.
 
 use borough_client::Client;
 use serde_json::{Value, json};
