@@ -61,6 +61,13 @@ build_drivers() {
   client/typescript/node_modules/.bin/tsc --project jepsen-tests/clients
 }
 
+build_clients() {
+  need_conda npm:nodejs
+  npm --prefix client/typescript ci --no-audit --no-fund --loglevel=error
+  npm --prefix client/typescript run --silent build
+  build_drivers
+}
+
 # run_with_clients SCRIPT ARG...: runs a script of jepsen-tests/clients, after `build_drivers`.
 run_with_clients() {
   need_conda npm:nodejs
@@ -106,33 +113,20 @@ readme_command() {
 # Every build asks for these packages and features, because any others would compile the dependencies again.
 workspace=(--workspace --all-features --locked)
 
-# The slowest tests of subjects that rarely change, as filters. `.ci/run` skips them, and `.ci/full slow` runs them.
-# List no more than it takes to keep `.ci/run` well within 70 minutes.
+# The fault tests that `.ci/run` defers to the time that its other parts leave, as filters. See deferred.py.
+# shellcheck disable=SC2034
 deferred=(
-  placement::balance::tests:: placement::plan::tests:: checker::linearizable::
-  the_worst_cases_have_bounded_work_and_memory slow::costly::
-  slow::{bounded_disk,damage,full_disks,full_follower,future_cuts,growth,identity,locality,lost_quorum}::
+  slow::{bounded_disk,costly,damage,full_disks,full_follower,future_cuts,growth,identity,locality,lost_quorum}::
   slow::{operator_faults,preload,relay,replica_count,serve_faults,slow_links,slow_start,time_repair}::
   slow::{clocks,defects,readiness}:: slow::embedded::flood:: slow::moves::settings::
   slow::{moves::moves_survive,remedies::for_several_nodes}
   slow::resharding::shrinking::{a_cluster_replaces,an_interrupted}
   slow::erasure::logs::
   slow::{remedies::for_one_node,resharding::large::a_follower,rollback_warnings::so_does,tenants::tenants_cannot}
-  readers_never_go_back_while_layers_are_drained writers_that_outrun_the_disk
-  slow::chaos::{a_run_goes_on,backups_are_consistent_while_,documents_go_when,increments_cut,listings_are_complete}
+  slow::chaos::{a_run_goes_on,backups_are_consistent_while_,documents_go_when,increments_cut}
   slow::chaos::{resent_writes_apply_once_over,sessions_of_the_client,reads_are_as_fresh,unique_values_have_one_owner}
   slow::chaos::{transactions_and_indexes_share,transfers_are_atomic,watchers_miss_no_change_while_leaders}
 )
-
-# Runs all that `.ci/run` leaves out for its length.
-deferred_tests() {
-  local status=0
-  run_tests --tests --no-fail-fast -- --test-threads 3 "${deferred[@]}" || status=$?
-  # Checked alone, the released programs get the client's default features, as an application does.
-  cargo check --locked -p borough-compat || status=$?
-  test_with_postgres "not slow"
-  return "$status"
-}
 
 run_tests() {
   echo "\$ cargo test ${workspace[*]} $*"
