@@ -200,6 +200,8 @@ impl ClientBuilder {
 
     /// Prefers the [`router`](Self::router) that runs inside the leader's node, which saves a hop. Calls rotate as usual
     /// while that router fails, is not among those given, or the shards have different leaders.
+    ///
+    /// Use it only with leader leases, because it makes one machine serve all reads.
     pub fn follow_leader(mut self, follow: bool) -> Self {
         self.follow_leader = follow;
         self

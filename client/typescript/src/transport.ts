@@ -34,7 +34,10 @@ export interface ClientOptions {
   cacheBytes?: number | undefined;
   /** Keeps no more than this many documents. Default: 10,000. */
   cacheEntries?: number | undefined;
-  /** Prefers the router, among those of `url`, that runs inside the leader's node. */
+  /**
+   * Prefers the router, among those of `url`, that runs inside the leader's node. Use it only with leader leases,
+   * because it makes one machine serve all reads.
+   */
   followLeader?: boolean | undefined;
 }
 

@@ -17,7 +17,7 @@ const ALL: &[(&str, &str)] = &[
     (
         "Borough-Leader",
         "From an embedded router: the base URL of the router in the shard's leader, if that is another node. \
-         Requests sent there save a hop.",
+         Requests sent there save a hop. Follow it only with leader leases.",
     ),
     (
         "Cache-Control",

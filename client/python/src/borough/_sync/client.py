@@ -66,7 +66,8 @@ class Client:
             decimals_as_numbers: Store the `Decimal` of a model as a number instead of a string. It implies `decimals`.
             cache_bytes: Keeps up to this many bytes of documents, for `get` with `max_stale`. Zero keeps none.
             cache_entries: Keeps no more than this many documents.
-            follow_leader: Prefers the one of `routers` that runs inside the leader's node.
+            follow_leader: Prefers the one of `routers` that runs inside the leader's node. Use it only with leader
+                leases, because it makes one machine serve all reads.
             transport: By default `socket`, or the slower `httpx` while a tool mocks or traces that library.
         """
         if routers is None:
