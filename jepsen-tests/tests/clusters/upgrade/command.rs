@@ -2,9 +2,11 @@
 
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use borough_proto::format::CURRENT;
 use jepsen_tests::cluster::{Cluster, Options, Router};
 use jepsen_tests::http::Http;
 use jepsen_tests::load::{Load, Shape};
@@ -30,11 +32,14 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     let shape = Shape { writers_per_shard: 1, pace: Duration::from_millis(40), ..Shape::default() };
     let load = Load::start(old, cluster.ids_by_shard("load", 4).await?, shape);
     let created_with = data_format(new).await?;
-    ensure!(matches!(created_with.as_u64(), Some(1..=5)), "{created_with}");
+    ensure!(matches!(created_with.as_u64(), Some(1..=6)), "{created_with}");
+    if created_with == CURRENT {
+        return Box::pin(the_command_changes_nothing(&mut cluster, load, [old, new], released)).await;
+    }
 
     // All nodes are old, including the meta leader.
     let lacks_format_3 = created_with.as_u64() < Some(3);
-    borough(new, "cluster upgrade", 1, "is too old for data format 6").await?;
+    borough(new, "cluster upgrade", 1, &format!("is too old for data format {CURRENT}")).await?;
     if lacks_format_3 {
         borough(old, "cluster upgrade", 1, "is too old for this command").await?;
         borough(old, "cluster set-replicas 3", 1, "is too old for this command").await?;
@@ -83,10 +88,10 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     until(LIMIT, "the doctor's advice", || borough(new, "doctor", 0, "run `borough cluster upgrade`"))
         .await?;
 
-    let raised = format!("from {created_with} to 6; nodes can no longer be rolled back");
+    let raised = format!("from {created_with} to {CURRENT}; nodes can no longer be rolled back");
     let printed = until(LIMIT, "the upgrade", || borough(new, "cluster upgrade", 0, &raised)).await?;
     ensure!(printed.contains("warning: the data format rose"), "{printed}");
-    ensure!(!borough(new, "cluster upgrade", 0, "already 6").await?.contains("warning"));
+    has_nothing_to_raise(new).await?;
     borough(new, "cluster set-replicas 3 --wait", 0, "(replicas) done").await?;
     borough(old, "cluster status", 0, "replicas").await?;
     let advice = until(LIMIT, "a healthy cluster", || borough(new, "doctor", 0, "data format")).await?;
@@ -99,6 +104,37 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     rollback_is_refused(&mut cluster, last, released).await?;
     load.stop(50).await?;
     until(LIMIT, "equal replicas", || borough(new, "cluster check", 0, "")).await.map(drop)
+}
+
+/// With a release that has this build's data format, the command passes at any time, and a rollback stays possible.
+async fn the_command_changes_nothing(
+    cluster: &mut Cluster,
+    load: Load,
+    [old, new]: [&Http; 2],
+    released: Option<PathBuf>,
+) -> Result<()> {
+    let nodes = cluster.members(LIMIT).await?;
+    let operator = Operator::at(new.base());
+    operator.finds("versions are mixed").await?;
+    for &node in &nodes {
+        switch(cluster, &load, node, None).await?;
+        for router in [old, new] {
+            until(LIMIT, "the command", || has_nothing_to_raise(router)).await?;
+        }
+    }
+    operator.passes("versions").await?;
+    operator.passes("data format").await?;
+    for &node in &nodes {
+        switch(cluster, &load, node, released.clone()).await?;
+    }
+    load.stop(50).await?;
+    until(LIMIT, "equal replicas", || borough(new, "cluster check", 0, "")).await.map(drop)
+}
+
+async fn has_nothing_to_raise(http: &Http) -> Result<()> {
+    let printed = borough(http, "cluster upgrade", 0, &format!("already {CURRENT}")).await?;
+    ensure!(!printed.contains("warning"), "{printed}");
+    Ok(())
 }
 
 fn with_consumers() -> Value {
