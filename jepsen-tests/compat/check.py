@@ -20,8 +20,8 @@ import stored_data
 HERE = Path(__file__).resolve().parent
 RUST_ONLY = ("0.1", "0.2")
 WITHOUT_SERVE = (*RUST_ONLY, "0.3", "0.4")
-# Release 0.5 stores a conversion as 0.4 does.
-WITHOUT_CONVERSIONS = (*RUST_ONLY, "0.3", "0.5")
+# Releases 0.5 and 0.6 store a conversion as 0.4 does.
+WITHOUT_CONVERSIONS = (*RUST_ONLY, "0.3", "0.5", "0.6")
 # A check spends much of its time waiting for its cluster.
 CHECKS_AT_ONCE = 3
 

@@ -5,6 +5,11 @@
 # It has the data directories of three machines, a backup with its key, an invitation that nobody has used, and one
 # that a machine has used before it was removed. The clocks were in 2020, and the CA and all certificates were renewed
 # with `--days 36500`, so they are valid until December 2119. Record a new release's cluster in the same way.
+#
+# Release 0.6 renews certificates by itself, and a renewal keeps its start date. Only its CA and its invitations got
+# `--days 36500`. The other certificates were issued in 2020 for a year, and the cluster renewed them after its clocks
+# had jumped to 2118. The third machine's node.crt was then put back, as if it had been unwritable. That certificate has
+# expired, so the machine starts only if the build reads the renewal that the release has stored.
 
 import contextlib
 import json

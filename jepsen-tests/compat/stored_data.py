@@ -2,6 +2,9 @@
 
 # From release 0.3 on, the data was written with the servers' clocks in the year 2100, so that its idempotency
 # keys and events do not expire. Write a new release's data in the same way.
+#
+# Release 0.6 split a shard after most of its writes. On fjall that split was local, so those documents and their index
+# rows are in no log of the new shards.
 
 import json
 import subprocess
@@ -64,6 +67,8 @@ def cluster(borough: Path, directory: Path, name: str, expected: Any) -> Iterato
     engine = name.partition("-to-")[0]
     with dev(borough, directory / name, engine, expected.get("options", ())) as url:
         yield from replay(url, expected["calls"])
+        for line in expected.get("commands", ()):
+            yield from (f"{line}: {fault}" for fault in run([borough, *line.split()], directory, BOROUGH_ROUTER=url))
         if "queued" in expected:
             # Release 0.2 has one subscription, which its backups lack.
             jobs = pull(url, "mailer", expected["queued"])

@@ -16,6 +16,7 @@ use borough::local_cluster as _;
 use borough::process as _;
 use borough_client::BadToken as _;
 use borough_client::Condition as _;
+use borough_client::Expand as _;
 use borough_client::Finding as _;
 use borough_client::Level as _;
 use borough_client::Outcome as _;
