@@ -93,7 +93,7 @@ def cluster(borough: Path, directory: Path, name: str, expected: Any) -> Iterato
 
 
 def backup(borough: Path, directory: Path, engine: str, expected: Any) -> Iterator[str]:
-    with dev(borough, directory / "restored", engine) as url:
+    with dev(borough, directory / "restored", engine, expected.get("restoreInto", ())) as url:
         options = expected.get("restore", ())
         if failed := run([borough, "restore", "--from", "backup", "--router", url, *options], directory):
             yield f"the restore failed: {failed[0]}"
