@@ -188,7 +188,7 @@ async fn open_replicas(
     let addr = node.config.advertise.clone();
     let _ = node.advertised.set(Advertised { addr, admin: String::new() });
     open_stored(node, progress).await?;
-    Ok(Box::pin(grpc(node, incoming)))
+    Ok(Box::pin(grpc(node, server::for_trusted(node), incoming)))
 }
 
 async fn serve(

@@ -9,6 +9,11 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::Instant;
 use tracing::warn;
 
+#[doc(hidden)]
+pub mod lobby;
+#[doc(hidden)]
+pub mod pages;
+
 /// The kernel lowers this to `net.core.somaxconn`. Tokio's default of 128 drops connections when clients reconnect together.
 const BACKLOG: u32 = 65_535;
 /// A smaller `net.core.somaxconn` gets a warning.

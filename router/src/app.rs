@@ -14,7 +14,7 @@ use borough_proto::exchange::{Answer, Forwarder};
 use borough_proto::metrics::{Process, recorder};
 use borough_proto::wire::ReadReply;
 use http::{HeaderMap, HeaderValue};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 
 use crate::auth::Reason;
 use crate::capacity::Capacity;
@@ -70,6 +70,8 @@ pub struct App {
     /// The router is stopping: `/readyz` says no.
     pub draining: AtomicBool,
     in_flight: AtomicUsize,
+    /// Held while `/metrics` is rendered.
+    rendering: Mutex<()>,
 }
 
 impl App {
@@ -119,6 +121,7 @@ impl App {
             free_connections: OnceLock::new(),
             draining: AtomicBool::new(false),
             in_flight: AtomicUsize::new(0),
+            rendering: Mutex::default(),
         }
     }
 
@@ -201,7 +204,14 @@ impl App {
         }
     }
 
-    pub fn metrics_page(&self) -> String {
+    /// Anybody may ask for this page, so its requests take turns, and other work runs between them.
+    pub async fn metrics_page(&self) -> String {
+        let _turn = {
+            let _waiting = self.waiting();
+            let turn = self.rendering.lock().await;
+            tokio::task::yield_now().await;
+            turn
+        };
         #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
         {
             self.metrics.in_flight.set(self.in_flight() as f64);

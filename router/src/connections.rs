@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::response::Response;
+use borough_proto::listen::lobby::HTTP_BYTES;
 use borough_proto::tls::{Credentials, HANDSHAKE_MAX};
 use futures::FutureExt as _;
 use http::header::CONNECTION;
@@ -66,9 +67,16 @@ pub async fn serve(
     http.timer(TokioTimer::new()).header_read_timeout(limits.connection_idle_max).half_close(true);
     let connections = TaskTracker::new();
     let start = |connection: Connection, addr| {
-        let overflow = connection.is_overflow();
+        let (overflow, seat) = (connection.is_overflow(), connection.seat());
+        if entry.needs_no_tokens() {
+            seat.admit();
+        } else if entry.tls().is_none() {
+            seat.hold(HTTP_BYTES);
+        }
         let lifetime = Lifetime::begin(limits.connection_age_max);
         let served = serve_one(http.clone(), connection, Peer(addr), lifetime, entry.clone(), stop.clone());
+        let served = Box::pin(served);
+        let served = async move { seat.unless_evicted(served).await };
         if overflow {
             connections.spawn(tokio::time::timeout(OVERFLOW_TIME, served).map(drop));
         } else {
@@ -116,23 +124,33 @@ async fn serve_one(
     if let Some(tls) = entry.tls() {
         let Some(accepted) = Box::pin(handshake(connection, tls, peer, &stop)).await else { return };
         connection = accepted;
+        connection.seat().hold(HTTP_BYTES);
     }
     let lacks_tls = entry.tls().is_some() && !connection.is_tls();
     http.keep_alive(!overflow && !lacks_tls);
     let asked = CancellationToken::new();
     let first = asked.clone();
-    let hangup = connection.hangup();
+    let (hangup, seat) = (connection.hangup(), connection.seat());
     let service = service_fn(move |mut request: Request<Incoming>| {
         first.cancel();
         request.extensions_mut().insert(peer);
         request.extensions_mut().insert(hangup.clone());
+        let waiting = (!seat.is_admitted()).then(|| seat.clone());
+        if let Some(seat) = &waiting {
+            request.extensions_mut().insert(seat.clone());
+        }
         let (entry, hangup) = (entry.clone(), hangup.clone());
         async move {
-            if lacks_tls {
-                return Ok(Box::pin(entry.refuse_plain(request.map(Body::new))).await);
+            let mut response = if lacks_tls {
+                Box::pin(entry.refuse_plain(request.map(Body::new))).await
+            } else {
+                entry.answer(request.map(Body::new), overflow).await
+            };
+            let holder = response.extensions_mut().remove();
+            if let Some(seat) = waiting {
+                seat.respond(&response, holder.is_some());
             }
-            let mut response = entry.answer(request.map(Body::new), overflow).await;
-            if let Some(holder) = response.extensions_mut().remove() {
+            if let Some(holder) = holder {
                 hangup.when_wanted(holder);
             }
             // A router that is nearly full might refuse the client's next connection.

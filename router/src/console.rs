@@ -1,7 +1,11 @@
 //! Serves the web console from files compiled into the binary. They hold no data, so they need no token.
 
+use std::sync::LazyLock;
+
+use axum::Extension;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use borough_proto::error::ProblemType;
+use borough_proto::listen::lobby::SharedBody;
 use http::header::{ACCEPT, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, VARY};
 use http::{Method, Request};
 
@@ -26,13 +30,19 @@ const ASSETS: &[(&str, &str, &str)] = assets! {
         "problems.js" "requests.js" "results.js" "shards.js" "store.js" "subscriptions.js" "tokens.js" "ui.js";
 };
 
+/// [`PAGE`] and [`ASSETS`] as they are served. All responses share these bytes.
+static SERVED_PAGE: LazyLock<String> = LazyLock::new(|| without_comments(PAGE));
+static SERVED_ASSETS: LazyLock<Vec<(&str, &str, String)>> = LazyLock::new(|| {
+    ASSETS.iter().map(|&(name, kind, source)| (name, kind, without_comments(source))).collect()
+});
+
 /// `None` if the request is not for the console. Redirects are relative, to keep a proxy's path prefix.
 pub fn respond<B>(request: &Request<B>) -> Option<Response> {
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
     let wants_html = || request.headers().get(ACCEPT)?.to_str().ok().map(|types| types.contains("text/html"));
     let response = match request.uri().path() {
         "/" if reads && wants_html()? => ([(VARY, "accept")], Redirect::to("console")).into_response(),
-        "/console" => file("text/html; charset=utf-8", PAGE),
+        "/console" => file("text/html; charset=utf-8", &SERVED_PAGE),
         "/console/" | "/console/index.html" => Redirect::to("../console").into_response(),
         path => asset(path.strip_prefix("/console/")?),
     };
@@ -44,8 +54,8 @@ pub fn respond<B>(request: &Request<B>) -> Option<Response> {
 }
 
 fn asset(name: &str) -> Response {
-    match ASSETS.iter().find(|(known, ..)| *known == name) {
-        Some(&(_, kind, content)) => file(kind, content),
+    match SERVED_ASSETS.iter().find(|(known, ..)| *known == name) {
+        Some((_, kind, content)) => file(kind, content),
         None => {
             Refusal::new(ProblemType::NotFound, format!("the console has no file {name:?}")).into_response()
         }
@@ -63,8 +73,7 @@ fn without_comments(source: &str) -> String {
     lines.join("\n")
 }
 
-fn file(kind: &'static str, source: &str) -> Response {
-    let content = without_comments(source);
-    ([(CONTENT_TYPE, kind), (CONTENT_SECURITY_POLICY, POLICY), (REFERRER_POLICY, "no-referrer")], content)
-        .into_response()
+fn file(kind: &'static str, content: &'static str) -> Response {
+    let headers = [(CONTENT_TYPE, kind), (CONTENT_SECURITY_POLICY, POLICY), (REFERRER_POLICY, "no-referrer")];
+    (headers, Extension(SharedBody), content).into_response()
 }

@@ -38,6 +38,11 @@ impl Entry {
         self.app.security.rest_tls.as_deref()
     }
 
+    /// Whether the cluster is known to require no tokens.
+    pub fn needs_no_tokens(&self) -> bool {
+        self.app.forwarder.watch().topology().map().epoch() > 0 && !self.app.requires_tokens()
+    }
+
     /// Whether more than a tenth of the connections that the router may have are free.
     pub fn has_spare_connections(&self) -> bool {
         let free = self.app.free_connections.get();

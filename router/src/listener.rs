@@ -1,6 +1,9 @@
 //! A TCP listener with a connection limit (I8). Beyond the limit, a few overflow connections are accepted briefly, to answer
 //! probes and send 503s. Further connections wait in the kernel's backlog.
 //!
+//! A connection starts in a [`Lobby`], which bounds its memory until it shows a token. It also gives its place to a new
+//! connection before that has to overflow.
+//!
 //! A connection that is closed while its peer still sends is not cut: what arrives is read and forgotten for a bounded
 //! time, because the reset that answers unread bytes would take the answer with it (RFC 9112 §9.6).
 //!
@@ -14,6 +17,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use borough_proto::listen::lobby::{Bound, LOBBY_BYTES_MIN, Lobby, Metered, Seat};
 use borough_proto::listen::{Listener, LogThrottle};
 use bytes::{Buf as _, Bytes};
 use futures::FutureExt as _;
@@ -31,6 +35,13 @@ use crate::patience::{Hangup, PatientStream};
 
 /// Lifetime of an overflow connection: enough for one request and its response.
 pub const OVERFLOW_TIME: Duration = Duration::from_secs(2);
+
+/// See [`Bound::turn`]. It gives a burst of handshakes several seconds.
+const LOBBY_TURN: Duration = Duration::from_millis(1);
+/// While the lobby has this many connections, or half of all places, a new connection waits for one of their places.
+const CROWD_MIN: usize = 128;
+/// For all overflow connections together.
+const OVERFLOW_BYTES: usize = 16 << 20;
 
 /// A closed connection whose peer has been silent for this long is let go. Above the time for which a peer that still
 /// uploads may be kept from its processor or its network, or the reset takes the answer after all.
@@ -52,14 +63,19 @@ pub struct BoundedListener {
     overflow_log: LogThrottle,
     places: Arc<Semaphore>,
     overflow: Arc<Semaphore>,
+    lobby: Lobby,
+    /// Closing one of its connections would free no place.
+    overflow_lobby: Lobby,
     stall_max: Duration,
     /// Cancelled when the listener is dropped: the router stops.
     stop: DropGuard,
 }
 
 impl BoundedListener {
-    /// Connections are closed when their peer reads nothing for `stall_max`.
-    pub fn new(tcp: Listener, capacity: Capacity, stall_max: Duration) -> Self {
+    /// Connections are closed when their peer reads nothing for `stall_max`. Those without a token may hold half as much
+    /// as the router's `budget_bytes`.
+    pub fn new(tcp: Listener, capacity: Capacity, stall_max: Duration, budget_bytes: usize) -> Self {
+        let lobby = |bytes| Lobby::new("HTTP", Bound { bytes, connections: usize::MAX, turn: LOBBY_TURN });
         let places = Arc::new(Semaphore::new(capacity.connections.min(Semaphore::MAX_PERMITS)));
         let overflow = Arc::new(Semaphore::new(capacity.overflow));
         Self {
@@ -68,6 +84,8 @@ impl BoundedListener {
             overflow_log: LogThrottle::default(),
             places,
             overflow,
+            lobby: lobby((budget_bytes / 2).max(LOBBY_BYTES_MIN)),
+            overflow_lobby: lobby(OVERFLOW_BYTES),
             stall_max,
             stop: CancellationToken::new().drop_guard(),
         }
@@ -87,15 +105,15 @@ impl BoundedListener {
             place = Arc::clone(&self.overflow).acquire_owned() => (place.ok(), true),
         };
         let (stream, addr) = self.tcp.accept().await;
-        // A regular permit may have been released during the wait.
-        if overflow && let Ok(left) = Arc::clone(&self.places).try_acquire_owned() {
+        if overflow && let Some(left) = self.take_place().await {
             (place, overflow) = (Some(left), false);
         }
         if overflow && let Some(connections) = self.overflow_log.record() {
             tracing::warn!(connections, "{}; new connections get 503", self.capacity.exceeded());
         }
+        let seat = if overflow { &self.overflow_lobby } else { &self.lobby }.enter().await;
         let connection = Connection {
-            stream: Either::Left(PatientStream::new(stream, self.stall_max)),
+            stream: Either::Left(Metered::new(PatientStream::new(stream, self.stall_max), seat)),
             refusal: Bytes::new(),
             linger: None,
             stop: self.stop.token().clone(),
@@ -103,6 +121,18 @@ impl BoundedListener {
             _place: place,
         };
         (connection, addr)
+    }
+
+    /// A place that has become free, or else that of a connection without a token.
+    async fn take_place(&self) -> Option<OwnedSemaphorePermit> {
+        let mut freed = std::pin::pin!(Arc::clone(&self.places).acquire_owned());
+        tokio::select! {
+            biased;
+            place = &mut freed => place.ok(),
+            is_made = self.lobby.make_way(CROWD_MIN.min(self.capacity.connections / 2)) => {
+                if is_made { freed.await.ok() } else { None }
+            }
+        }
     }
 
     /// The next connection that waits to be accepted already, if there is a place for it.
@@ -114,7 +144,7 @@ impl BoundedListener {
 }
 
 /// TLS lies above the stall timeout, which then covers its buffered records too.
-type Stream = Either<PatientStream, Box<TlsStream<PatientStream>>>;
+type Stream = Either<Metered<PatientStream>, Box<TlsStream<Metered<PatientStream>>>>;
 
 /// A connection that gives its place back when it is dropped.
 pub struct Connection {
@@ -176,7 +206,7 @@ impl Connection {
     /// Performs the TLS handshake, if the peer starts one.
     pub async fn accept_tls(mut self, acceptor: TlsAcceptor) -> io::Result<Self> {
         self.stream = match self.stream {
-            Either::Left(plain) if plain.peek().await? == borough_proto::tls::HANDSHAKE_BYTE => {
+            Either::Left(plain) if plain.get_ref().peek().await? == borough_proto::tls::HANDSHAKE_BYTE => {
                 Either::Right(Box::new(acceptor.accept(plain).await?))
             }
             other => other,
@@ -184,11 +214,19 @@ impl Connection {
         Ok(self)
     }
 
-    pub fn hangup(&self) -> Hangup {
+    fn socket(&self) -> &Metered<PatientStream> {
         match &self.stream {
-            Either::Left(plain) => plain.hangup(),
-            Either::Right(tls) => tls.get_ref().0.hangup(),
+            Either::Left(plain) => plain,
+            Either::Right(tls) => tls.get_ref().0,
         }
+    }
+
+    pub fn hangup(&self) -> Hangup {
+        self.socket().get_ref().hangup()
+    }
+
+    pub fn seat(&self) -> Seat {
+        self.socket().seat().clone()
     }
 
     pub fn is_tls(&self) -> bool {
@@ -295,7 +333,8 @@ mod tests {
     async fn pair() -> (Connection, TcpStream) {
         let tcp = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let addr = tcp.local_addr();
-        let mut listener = BoundedListener::new(tcp, Capacity::of_process(1, false), Duration::from_secs(60));
+        let mut listener =
+            BoundedListener::new(tcp, Capacity::of_process(1, false), Duration::from_secs(60), 0);
         let (peer, (connection, _)) = tokio::join!(TcpStream::connect(addr), listener.accept());
         (connection, peer.unwrap())
     }

@@ -10,9 +10,12 @@ use axum::Router;
 use axum::extract::Request;
 use axum::middleware::{Next, from_fn};
 use axum::response::Response;
+use axum::routing::get;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api;
-use http::header::CONTENT_SECURITY_POLICY;
+use borough_proto::listen::lobby::SharedBody;
+use bytes::Bytes;
+use http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use http::{HeaderValue, StatusCode};
 use utoipa::openapi::schema::{OneOfBuilder, SchemaType, Type};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
@@ -44,7 +47,9 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'u
 
 /// Serves the description and its reader.
 pub fn router() -> Router<Arc<App>> {
-    pages().layer(from_fn(as_every_answer))
+    // All responses share these bytes.
+    let json = ([(CONTENT_TYPE, "application/json")], Bytes::from(description().to_string()));
+    pages().route("/openapi.json", get(json)).layer(from_fn(as_every_answer))
 }
 
 #[cfg(feature = "api-docs")]
@@ -52,20 +57,15 @@ fn pages() -> Router<Arc<App>> {
     use utoipa_swagger_ui::{Config, SwaggerUi};
 
     // By default, the page sends its URL to a validator on the internet.
-    let config = Config::default().validator_url("none");
-    SwaggerUi::new("/docs").external_url_unchecked("/openapi.json", description()).config(config).into()
+    let config = Config::from("/openapi.json").validator_url("none");
+    SwaggerUi::new("/docs").config(config).into()
 }
 
 #[cfg(not(feature = "api-docs"))]
 fn pages() -> Router<Arc<App>> {
-    use axum::routing::get;
-
     let missing = borough_proto::build_info::missing_feature("interactive API reference", "api-docs");
     let notice = get(format!("The API is described at /openapi.json, but {missing}.\n"));
-    Router::new()
-        .route("/openapi.json", get(axum::Json(description())))
-        .route("/docs", notice.clone())
-        .route("/docs/", notice)
+    Router::new().route("/docs", notice.clone()).route("/docs/", notice)
 }
 
 /// Makes those of these answers problems that are refusals, as all others are, and adds the [`POLICY`].
@@ -76,6 +76,8 @@ async fn as_every_answer(request: Request, next: Next) -> Response {
         response = Refusal::method("GET, HEAD", "this resource is read-only").into_response();
     } else if response.status().is_client_error() || response.status().is_server_error() {
         response = Refusal::new(ProblemType::NotFound, format!("unknown page {path:?}")).into_response();
+    } else {
+        response.extensions_mut().insert(SharedBody);
     }
     response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     response

@@ -102,7 +102,7 @@ async fn answer(
         if **target == Target::Readyz {
             app.ready()?;
         }
-        return Ok(if **target == Target::Metrics { plain(app.metrics_page()) } else { plain("ok\n") });
+        return Ok(if **target == Target::Metrics { plain(app.metrics_page().await) } else { plain("ok\n") });
     }
     if overflow {
         refused("connections");

@@ -186,7 +186,8 @@ fn settings(config: &Config, security: &Security) -> ForwardSettings {
 
 async fn serve(app: &Arc<App>, tcp: Listener, shutdown: CancellationToken) -> Result<(), RunError> {
     let limits = &app.config.limits;
-    let listener = BoundedListener::new(tcp, app.capacity, limits.connection_stall_max);
+    let listener =
+        BoundedListener::new(tcp, app.capacity, limits.connection_stall_max, app.memory.max().memory);
     let _ = app.free_connections.set(listener.places());
     let accepting = CancellationToken::new();
     let server = connections::serve(listener, Entry::new(app), limits, &accepting);

@@ -100,7 +100,7 @@ async fn back_up(args: &BackupArgs) -> Result<()> {
     }
     let connection = nodes::connect(&args.cluster).await?;
     if let Some(addr) = args.metrics_listen {
-        output.notice(&format!("metrics: http://{}/metrics", metrics.serve(addr, &tasks).await?));
+        output.notice(&format!("metrics: http://{}/metrics", metrics.serve(addr, &tasks)?));
     }
     let mut options = BackupOptions::default();
     options.full = args.full;

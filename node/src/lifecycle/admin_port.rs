@@ -5,8 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use axum::extract::Request;
-use borough_proto::listen::Listener;
-use tokio::net::TcpStream;
+use borough_proto::listen::pages;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
@@ -31,17 +30,16 @@ impl AdminPort {
         let (addr, node_pages) = (listener.local_addr(), Arc::new(OnceLock::<Router>::new()));
         let start_pages = admin::start_routes(progress.clone(), config.raft.down_after);
         let later = Arc::clone(&node_pages);
-        let pages = tower::service_fn(move |request: Request| {
+        let current = tower::service_fn(move |request: Request| {
             later.get().unwrap_or(&start_pages).clone().oneshot(request)
         });
         let (server, stop) = (TaskTracker::new(), CancellationToken::new());
-        let serving = axum::serve(Accepting(listener), Router::<()>::new().fallback_service(pages))
-            .with_graceful_shutdown(stop.clone().cancelled_owned());
-        server.spawn(async move {
-            if let Err(error) = serving.await {
-                tracing::error!(%error, "the admin server failed");
-            }
-        });
+        server.spawn(pages::serve(
+            "admin",
+            listener,
+            Router::<()>::new().fallback_service(current),
+            stop.clone(),
+        ));
         server.close();
         Ok(Self { addr, node_pages, server, running: stop.drop_guard() })
     }
@@ -56,20 +54,5 @@ impl AdminPort {
             drop(running);
             server.wait().await;
         });
-    }
-}
-
-struct Accepting(Listener);
-
-impl axum::serve::Listener for Accepting {
-    type Io = TcpStream;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (TcpStream, SocketAddr) {
-        self.0.accept().await
-    }
-
-    fn local_addr(&self) -> std::io::Result<SocketAddr> {
-        Ok(self.0.local_addr())
     }
 }

@@ -29,7 +29,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::server::grpc;
+use super::server::{for_trusted, grpc};
 use crate::background::certificates;
 use crate::certificates::Renewable;
 use crate::config::Config;
@@ -168,7 +168,11 @@ impl InProcess {
         let incoming = ReceiverStream::new(pipes).map(move |pipe| {
             Ok::<_, io::Error>(Stream::new(pipe, Arc::clone(&peer), std::future::pending()))
         });
-        node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(Box::pin(grpc(node, incoming))));
+        node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(Box::pin(grpc(
+            node,
+            for_trusted(node),
+            incoming,
+        ))));
         self.open.get_or_init(|| Open {
             node: Arc::clone(node),
             data: DataService::new(Arc::clone(node)),

@@ -1,6 +1,5 @@
 //! Accepts TLS connections, and keeps a node of a guarded cluster from running without TLS.
 
-use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,14 +7,15 @@ use std::time::Duration;
 
 use borough_proto::ClusterMap;
 use borough_proto::exchange::channel::ByteStream;
+use borough_proto::listen::lobby::{Bound, Lobby, Metered, Seat};
 use borough_proto::listen::{Listener, LogThrottle};
 use borough_proto::tls::{
     Certificate, Credentials, HANDSHAKE_BYTE, HANDSHAKE_MAX, Mode, Stream, TLS_REQUIRED, key_digest,
 };
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::sync::mpsc::Sender;
+use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
 use super::RunError;
@@ -24,13 +24,14 @@ use crate::map::MapCell;
 use crate::node::Node;
 use crate::rpc::authorize::{Peer, REVOKED_ENDING, Trust};
 
-/// Handshakes in progress (I8). A further one replaces the oldest, so that silent connections cannot lock peers out.
-const HANDSHAKES_MAX: usize = 512;
-/// A few refused connections stay open briefly, so that their callers learn the reason.
-const REFUSED_MAX: usize = 16;
+/// A refused connection stays open briefly, so that its caller learns the reason or fetches a renewal.
 const REFUSED_LIFETIME: Duration = Duration::from_secs(2);
+/// The calls in flight on a refused connection.
+pub(super) const REFUSED_CALLS_MAX: u32 = 8;
+/// The state of HTTP/2 and of those calls, besides the bytes that the connection receives.
+const REFUSED_BYTES: usize = (32 << 10) + REFUSED_CALLS_MAX as usize * (16 << 10);
 
-type Accepted = Stream<Arc<Peer>>;
+pub(super) type Accepted = Stream<Arc<Peer>>;
 
 /// Fails if `map` is guarded and other machines could reach this node without TLS.
 pub(super) fn check_guarded(config: &Config, map: &ClusterMap) -> Result<(), RunError> {
@@ -74,54 +75,57 @@ pub(super) async fn watch(node: &Arc<Node>) -> RunError {
     }
 }
 
-/// Connections whose handshake has finished. Each handshake runs in its own task.
-pub(super) fn incoming(
-    listener: Listener,
+/// Where connections go after their handshake.
+pub(super) struct Servers {
+    pub(super) trusted: Sender<Accepted>,
+    pub(super) refused: Sender<Accepted>,
+}
+
+/// Accepts connections for ever. Each handshake runs in its own task, and a connection stays in the port's lobby unless
+/// it is trusted.
+pub(super) async fn accept(
+    mut listener: Listener,
     credentials: Arc<Credentials>,
     required: bool,
     map: MapCell,
-) -> impl futures::Stream<Item = io::Result<Accepted>> + Send {
-    let refused = Arc::new(Semaphore::new(REFUSED_MAX));
-    let acceptor = Arc::new(Acceptor { credentials, required, map, refused, log: Mutex::default() });
-    let state = (listener, acceptor, JoinSet::new(), VecDeque::<AbortHandle>::new());
-    futures::stream::unfold(state, |(mut listener, acceptor, mut handshakes, mut by_age)| async move {
-        let accepted = loop {
-            tokio::select! {
-                biased;
-                Some(done) = handshakes.join_next() => if let Ok(Ok(Some(accepted))) = done {
-                    break accepted;
-                },
-                (tcp, addr) = listener.accept() => {
-                    by_age.retain(|task| !task.is_finished());
-                    if by_age.len() >= HANDSHAKES_MAX && let Some(oldest) = by_age.pop_front() {
-                        oldest.abort();
-                    }
-                    let handshake = Box::pin(Arc::clone(&acceptor).accept(tcp, addr));
-                    by_age.push_back(handshakes.spawn(tokio::time::timeout(HANDSHAKE_MAX, handshake)));
-                }
-            }
-        };
-        Some((Ok(accepted), (listener, acceptor, handshakes, by_age)))
-    })
+    servers: Servers,
+) {
+    let acceptor = Arc::new(Acceptor { credentials, required, map, servers, log: Mutex::default() });
+    let (lobby, mut handshakes) = (Lobby::new("gRPC", Bound::SMALL), JoinSet::new());
+    loop {
+        let (tcp, addr) = listener.accept().await;
+        let seat = lobby.enter().await;
+        while handshakes.try_join_next().is_some() {}
+        handshakes.spawn(Arc::clone(&acceptor).pass_on(tcp, addr, seat));
+    }
 }
 
 struct Acceptor {
     credentials: Arc<Credentials>,
     required: bool,
     map: MapCell,
-    refused: Arc<Semaphore>,
+    servers: Servers,
     log: Mutex<LogThrottle>,
 }
 
 impl Acceptor {
-    async fn accept(self: Arc<Self>, tcp: TcpStream, addr: SocketAddr) -> Option<Accepted> {
+    async fn pass_on(self: Arc<Self>, tcp: TcpStream, addr: SocketAddr, seat: Seat) {
+        let handshake = tokio::time::timeout(HANDSHAKE_MAX, Box::pin(self.accept(tcp, addr, &seat)));
+        let Some(Ok(Some(accepted))) = seat.unless_evicted(handshake).await else { return };
+        let server = if seat.is_admitted() { &self.servers.trusted } else { &self.servers.refused };
+        let _stopping = server.send(accepted).await;
+    }
+
+    async fn accept(&self, tcp: TcpStream, addr: SocketAddr, seat: &Seat) -> Option<Accepted> {
         let mut first = [0];
         // A TCP health check closes without sending anything.
         tcp.peek(&mut first).await.ok().filter(|&count| count > 0)?;
+        let tcp = Metered::new(tcp, seat.clone());
         if first != [HANDSHAKE_BYTE] {
             if self.required {
-                return self.refuse(tcp, addr, TLS_REQUIRED.to_owned());
+                return Some(self.refuse(tcp, addr, seat, TLS_REQUIRED.to_owned()));
             }
+            seat.admit();
             return Some(Stream::new(
                 tcp,
                 Arc::new(Peer { addr, trust: Trust::Plain }),
@@ -143,16 +147,14 @@ impl Acceptor {
         let Some(certificate) = certificate.filter(|certificate| !certificate.role_names().is_empty()) else {
             let reason =
                 format!("the certificate of {} names no role such as node.borough.internal", addr.ip());
-            return self.refuse(tls, addr, reason);
+            return Some(self.refuse(tls, addr, seat, reason));
         };
         let key = key_digest(&certificate.der);
         if self.credentials.is_revoked(&key) {
-            return self.refuse(
-                tls,
-                addr,
-                format!("the certificate {:?}{REVOKED_ENDING}", certificate.subject),
-            );
+            let reason = format!("the certificate {:?}{REVOKED_ENDING}", certificate.subject);
+            return Some(self.refuse(tls, addr, seat, reason));
         }
+        seat.admit();
         let now_ms = crate::clock::now_ms();
         let in_use = self.map.reports.certificates.lock().note_caller(&certificate, addr.ip(), now_ms);
         let distrusted = self.credentials.distrusts(&loaded, key);
@@ -167,14 +169,13 @@ impl Acceptor {
         &self,
         stream: impl ByteStream + 'static,
         addr: SocketAddr,
+        seat: &Seat,
         reason: String,
-    ) -> Option<Accepted> {
+    ) -> Accepted {
         self.warn(addr, &reason);
-        let permit = Arc::clone(&self.refused).try_acquire_owned().ok()?;
-        Some(Stream::new(stream, Arc::new(Peer { addr, trust: Trust::Refused(reason) }), async move {
-            tokio::time::sleep(REFUSED_LIFETIME).await;
-            drop(permit);
-        }))
+        seat.hold(REFUSED_BYTES);
+        let peer = Arc::new(Peer { addr, trust: Trust::Refused(reason) });
+        Stream::new(stream, peer, tokio::time::sleep(REFUSED_LIFETIME))
     }
 
     fn warn(&self, peer: SocketAddr, reason: &str) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use borough_proto::limits::MESSAGE_BYTES_MAX;
 use borough_proto::listen::Listener;
+use borough_proto::tls::Credentials;
 use borough_proto::wire::access_server::AccessServer;
 use borough_proto::wire::backup_server::BackupServer;
 use borough_proto::wire::certificates_server::CertificatesServer;
@@ -21,13 +22,17 @@ use borough_proto::wire::resharder_server::ResharderServer;
 use borough_proto::wire::starts_server::StartsServer;
 use borough_proto::wire::subscriptions_server::SubscriptionsServer;
 use borough_proto::wire::traffic_server::TrafficServer;
-use futures::Stream;
+use futures::{Stream, StreamExt as _};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Server;
 use tonic::transport::server::Connected;
 
 use super::RunError;
 use super::admin_port::AdminPort;
 use super::open::open_stored;
+use super::security::{self, Accepted, REFUSED_CALLS_MAX, Servers};
 use crate::identity::Runtime;
 use crate::node::{Advertised, Node};
 use crate::opening::Progress;
@@ -124,16 +129,45 @@ pub(super) async fn listen(
     tracing::info!(%addr, admin = %admin_addr, "listening");
     node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(borough_proto::metrics::recorder::upkeep()));
     if let Some(tls) = node.tls.clone() {
-        return Ok(Box::pin(grpc(
-            node,
-            super::security::incoming(listener, tls, node.config.requires_tls(), node.map.clone()),
-        )));
+        return Ok(grpc_with_tls(node, listener, tls));
     }
-    Ok(Box::pin(grpc(node, listener.incoming())))
+    Ok(Box::pin(grpc(node, for_trusted(node), listener.incoming())))
+}
+
+/// Refused connections have a server of their own, because HTTP/2's limits are those of a whole server.
+fn grpc_with_tls(node: &Arc<Node>, listener: Listener, tls: Arc<Credentials>) -> Serving {
+    let start = |server| {
+        let (sender, connections) = mpsc::channel::<Accepted>(1);
+        (sender, Box::pin(grpc(node, server, ReceiverStream::new(connections).map(Ok))))
+    };
+    let ((trusted, serving), (refused, refusing)) = (start(for_trusted(node)), start(for_refused()));
+    let servers = Servers { trusted, refused };
+    let accepting = security::accept(listener, tls, node.config.requires_tls(), node.map.clone(), servers);
+    // A stop does not wait for refused connections.
+    let others = node.stop.clone().run_until_cancelled_owned(futures::future::join(accepting, refusing));
+    Box::pin(async { tokio::join!(serving, others).0 })
+}
+
+pub(super) fn for_trusted(node: &Node) -> Server {
+    Server::builder()
+        .initial_stream_window_size(8 << 20)
+        .initial_connection_window_size(16 << 20)
+        // By default, 20 calls that time out while this node is stalled would close the connection.
+        .http2_max_pending_accept_reset_streams(Some(node.config.limits.requests_max))
+}
+
+/// HTTP/2's initial windows, a few calls, and small headers, which take far more memory than bytes on the wire.
+fn for_refused() -> Server {
+    Server::builder()
+        .initial_stream_window_size(65_535)
+        .initial_connection_window_size(65_535)
+        .max_concurrent_streams(REFUSED_CALLS_MAX)
+        .http2_max_header_list_size(2048)
 }
 
 pub(super) fn grpc<I, S>(
     node: &Arc<Node>,
+    server: Server,
     incoming: I,
 ) -> impl Future<Output = Result<(), RunError>> + Send + use<I, S>
 where
@@ -154,13 +188,9 @@ where
     let map = node.map.clone();
     let traffic = TrafficServer::new(TrafficService::new(Arc::clone(node)))
         .max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let served = tonic::transport::Server::builder()
-        .initial_stream_window_size(8 << 20)
-        .initial_connection_window_size(16 << 20)
+    let served = server
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(Duration::from_secs(5)))
-        // By default, 20 calls that time out while this node is stalled would close the connection.
-        .http2_max_pending_accept_reset_streams(Some(node.config.limits.requests_max))
         .layer(tower::layer::layer_fn(move |inner| Authorize { inner, map: map.clone() }))
         .layer(tonic::service::InterceptorLayer::new(Fence(Arc::clone(node))))
         .add_service(AccessServer::new(AccessService(Arc::clone(node))))

@@ -8,6 +8,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
+use tokio::sync::Mutex;
 
 use super::{gauges, replicas};
 use crate::health;
@@ -25,6 +26,8 @@ const HUNG_AFTER_FACTOR: u32 = 10;
 struct Admin {
     node: Arc<Node>,
     started: Instant,
+    /// Requests for `/metrics` wait here, where they hold no thread and end with their connections.
+    rendering: Arc<Mutex<()>>,
 }
 
 /// `/livez` never depends on others; `/readyz` is true once the node can serve and has caught up.
@@ -33,7 +36,7 @@ pub fn routes(node: Arc<Node>) -> Router {
         .route("/livez", get(|| async { "live\n" }))
         .route("/readyz", get(readyz))
         .route("/metrics", get(render))
-        .with_state(Admin { node: Arc::clone(&node), started: Instant::now() })
+        .with_state(Admin { node: Arc::clone(&node), started: Instant::now(), rendering: Arc::default() })
         .merge(replicas::routes(node))
 }
 
@@ -97,7 +100,12 @@ async fn readyz(State(admin): State<Admin>) -> (StatusCode, String) {
 }
 
 async fn render(State(admin): State<Admin>) -> Result<String, StatusCode> {
-    crate::blocking::run(move || gauges::page(&admin.node)).await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)
+    let turn = admin.rendering.lock_owned().await;
+    let page = crate::blocking::run(move || {
+        let _turn = turn;
+        gauges::page(&admin.node)
+    });
+    page.await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)
 }
 
 #[cfg(test)]

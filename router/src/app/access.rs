@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::error::ProblemType;
+use borough_proto::listen::lobby::Seat;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use tokio::time::Instant;
@@ -19,7 +20,7 @@ const FIRST_MAP_USUALLY: Duration = Duration::from_millis(500);
 
 impl App {
     /// Identifies the caller and checks the route's rule. `None` for an unknown caller while tokens are not required.
-    /// The principal has only the grants that count on this route.
+    /// The principal has only the grants that count on this route. A valid token takes its connection out of the lobby.
     ///
     /// # Errors
     /// 401, 403, or 503 while it cannot be decided.
@@ -37,6 +38,10 @@ impl App {
             Box::pin(self.first_map(head)).await?;
         }
         let required = self.requires_tokens();
+        let admit = || head.extensions.get::<Seat>().map(Seat::admit);
+        if !required && watch.topology().map().epoch() > 0 {
+            admit();
+        }
         if !required && !head.headers.contains_key(AUTHORIZATION) {
             return Ok(None);
         }
@@ -48,6 +53,9 @@ impl App {
             return Ok(known.map(|principal| Arc::new(principal.unrestricted())));
         }
         let principal = principal.map_err(|denied| self.deny(head, Caller(None), denied))?;
+        if principal.source != Source::Anonymous {
+            admit();
+        }
         let principal = route.and_then(|route| auth.narrowed(&principal, route.need)).unwrap_or(principal);
         let caller = Caller(Some(&principal));
         let allowed = match route {

@@ -20,7 +20,7 @@ fn token(name: &str, rights: &[&str], collections: Option<&[&str]>) -> TokenConf
 }
 
 /// Tokens `reader-token`, `writer-token`, `both-token`, `admin-token`, and `shop-token`, which is confined to `users`.
-fn config() -> Config {
+pub fn config() -> Config {
     let tokens = vec![
         token("reader", &["read"], None),
         token("writer", &["write"], None),

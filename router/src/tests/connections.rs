@@ -1,4 +1,4 @@
-//! The limits on a router's connections: their number and their age.
+//! The limits on a router's connections: their number, their age, and what they hold without a token.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -73,6 +73,57 @@ async fn a_full_router_answers_its_probes_and_refuses_the_others() {
     tokio::time::timeout(LIMIT, served).await.expect("places that are free again are not taken");
     shutdown.cancel();
     tokio::time::timeout(LIMIT, run).await.unwrap().unwrap().unwrap();
+}
+
+/// The status of one request on `stream`, which stays open.
+async fn head(stream: &mut TcpStream, path: &str, fields: &str) -> u16 {
+    stream.write_all(format!("HEAD {path} HTTP/1.1\r\nhost: x\r\n{fields}\r\n").as_bytes()).await.unwrap();
+    let mut answer = Vec::new();
+    while !answer.ends_with(b"\r\n\r\n") {
+        answer.push(tokio::time::timeout(LIMIT, stream.read_u8()).await.unwrap().unwrap());
+    }
+    String::from_utf8_lossy(&answer[9..12]).parse().unwrap()
+}
+
+#[tokio::test]
+async fn connections_without_a_token_give_their_places_to_new_ones() {
+    const TOKEN: &str = "authorization: Bearer reader-token\r\n";
+    let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
+    let (_node, node) = FakeNode::start(&tasks).await;
+    let limits = LimitsConfig { connections_max: 5, ..LimitsConfig::default() };
+    let listen = "127.0.0.1:0".parse().unwrap();
+    let mut config = Config { listen, nodes: vec![node], limits, ..super::auth::config() };
+    config.auth.anonymous = serde_json::from_str(r#"[{"collections":["users"]}]"#).unwrap();
+    let (addr, _run) = start(&tasks, config, &shutdown).await;
+    let connect = async || TcpStream::connect(addr).await.unwrap();
+    let mut known = connect().await;
+    assert_eq!(head(&mut known, "/v1/users/a", TOKEN).await, 404);
+    let mut others = vec![connect().await];
+    for (path, fields, status) in
+        [("/livez", "", 200), ("/v1/users/a", "", 404), ("/v1/users/a", "authorization: Bearer x\r\n", 401)]
+    {
+        let mut stream = connect().await;
+        assert_eq!(head(&mut stream, path, fields).await, status);
+        others.push(stream);
+    }
+
+    let (mut newcomers, began) = (Vec::new(), std::time::Instant::now());
+    while newcomers.len() < others.len() {
+        let mut stream = connect().await;
+        // The last of the others may still be in its grace period.
+        match head(&mut stream, "/v1/users/a", TOKEN).await {
+            503 if newcomers.len() == others.len() - 1 && began.elapsed() < LIMIT => {}
+            status => {
+                assert_eq!(status, 404);
+                newcomers.push(stream);
+            }
+        }
+    }
+    for mut stream in others {
+        assert!(tokio::time::timeout(LIMIT, stream.read_u8()).await.unwrap().is_err());
+    }
+    assert_eq!(head(&mut connect().await, "/v1/users/a", TOKEN).await, 503);
+    assert_eq!(head(&mut known, "/v1/users/a", TOKEN).await, 404);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

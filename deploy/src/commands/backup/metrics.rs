@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use anyhow::{Context as _, Result};
 use borough_backup::Event;
-use tokio::net::TcpListener;
+use borough_proto::listen::{Listener, pages};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 #[derive(Default)]
@@ -39,21 +40,22 @@ impl Metrics {
         self.0.failures.fetch_add(1, Relaxed);
     }
 
-    pub async fn serve(&self, addr: SocketAddr, tasks: &TaskTracker) -> Result<SocketAddr> {
+    pub fn serve(&self, addr: SocketAddr, tasks: &TaskTracker) -> Result<SocketAddr> {
         let values = Arc::clone(&self.0);
-        serve(addr, tasks, move || values.render()).await
+        serve(addr, tasks, move || values.render())
     }
 }
 
 /// Serves until the runtime ends. Returns the bound address.
-pub async fn serve(
+pub fn serve(
     addr: SocketAddr,
     tasks: &TaskTracker,
     render: impl Fn() -> String + Clone + Send + Sync + 'static,
 ) -> Result<SocketAddr> {
-    let listener = TcpListener::bind(addr).await.with_context(|| format!("cannot listen on {addr}"))?;
-    let (bound, page) = (listener.local_addr()?, axum::routing::get(move || std::future::ready(render())));
-    tasks.spawn(axum::serve(listener, axum::Router::new().route("/metrics", page)).into_future());
+    let listener = Listener::bind(addr).with_context(|| format!("cannot listen on {addr}"))?;
+    let (bound, page) = (listener.local_addr(), axum::routing::get(move || std::future::ready(render())));
+    let routes = axum::Router::new().route("/metrics", page);
+    tasks.spawn(pages::serve("metrics", listener, routes, CancellationToken::new()));
     Ok(bound)
 }
 

@@ -95,7 +95,7 @@ async fn run(source: &BackupSource, metrics_listen: Option<SocketAddr>, cluster:
         values.installed_time_ms.store(standby.check(&storage).await?.unwrap_or(0), Relaxed);
         if let Some(addr) = metrics_listen {
             let values = Arc::clone(&values);
-            let bound = metrics::serve(addr, &tasks, move || values.render()).await?;
+            let bound = metrics::serve(addr, &tasks, move || values.render())?;
             output.notice(&format!("metrics: http://{bound}/metrics"));
         }
         loop {
