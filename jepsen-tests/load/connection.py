@@ -31,6 +31,7 @@ PIECE_BYTES = 256 << 10
 class Request:
     method: str
     target: str
+    # Empty for a request without credentials.
     token: str
     body: bytes = b""
     # On an idle cluster, its response has at least this many bytes. That shows that it found the data it is meant for.
@@ -44,11 +45,12 @@ class Request:
         lines = [
             f"{self.method} {self.target} HTTP/1.1",
             "Host: borough",
-            f"Authorization: Bearer {self.token}",
             f"Borough-Timeout-Ms: {timeout_ms}",
             "Content-Type: application/json",
             f"Content-Length: {len(self.body)}",
         ]
+        if self.token:
+            lines.append(f"Authorization: Bearer {self.token}")
         if self.is_keyed:
             lines.append(f"Idempotency-Key: borough-random-{uuid.uuid4()}")
         if self.is_stream:
@@ -107,15 +109,18 @@ class Connection:
             finally:
                 (loop.remove_reader if reads else loop.remove_writer)(descriptor)
 
+    async def write(self, data: bytes | memoryview) -> None:
+        secure, rest = await self.open(), memoryview(data)
+        while rest:
+            rest = rest[await self.when_ready(partial(secure.send, rest[:PIECE_BYTES])) :]
+            await asyncio.sleep(0)
+
     async def send(self, request: Request, timeout_ms: int, body_bytes: int | None = None) -> bool:
         """Returns whether the server took it all. If not, it may have refused the request without reading the body."""
-        secure = await self.open()
+        await self.open()
         try:
             for part in request.head(timeout_ms), memoryview(request.body)[:body_bytes]:
-                rest = memoryview(part)
-                while rest:
-                    rest = rest[await self.when_ready(partial(secure.send, rest[:PIECE_BYTES])) :]
-                    await asyncio.sleep(0)
+                await self.write(part)
         except OSError:
             return False
         return True

@@ -17,6 +17,7 @@ from cluster import call
 from connection import RETRYABLE, Connection, Reply, Request
 from features import COLLECTIONS, Features
 from machines import MIB, WAIT_SECONDS, Cluster, Failure, Machine, repeating, serve, wait_for
+from no_token import without_token
 from table import OWN_COLLECTIONS, Route, Table
 
 MEMORY_BYTES_MAX = 1024 * MIB
@@ -145,9 +146,11 @@ class Test:
         for machine in self.cluster.machines:
             machine.peak_bytes = 0
         terms = self.terms()
-        for request in route.requests():
+        requests = route.requests()
+        for request in requests:
             check_target(name, request)
             self.check_alone(request, route)
+        self.check_without_token(without_token(served_route(name), requests))
         is_separate = route.is_heavy and self.form.machines > 1
         for manners in [[manner] for manner in Manner] if is_separate else [list(Manner)]:
             requests = route.requests()
@@ -161,6 +164,13 @@ class Test:
             if machine.peak_bytes >= MEMORY_BYTES_MAX:
                 self.findings.fail(f"{machine.host} used {machine.peak_bytes // MIB} MiB")
         return self.findings
+
+    def check_without_token(self, route: Route) -> None:
+        for request in route.requests():
+            self.check_alone(request, route)
+        if self.form.machines > 1:
+            with repeating(self.act_as_light_user, 0.05):
+                asyncio.run(Burst(self.cluster, self.form, route, self.findings).run(route.requests(), list(Manner)))
 
     async def send_alone(self, request: Request) -> Reply:
         with contextlib.closing(Connection(self.cluster.machines[-1], self.cluster.tls)) as connection:

@@ -1,0 +1,224 @@
+"""Crowds each port with connections that show no credentials, while it checks memory and the callers that have some."""
+
+import argparse
+import asyncio
+import contextlib
+import socket
+import sys
+import time
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from cluster import call
+from connection import RETRYABLE, Connection, Request
+from machines import MIB, NODE_PORT, WAIT_SECONDS, Cluster, Failure, repeating, serve
+
+MEMORY_BYTES_MAX = 1024 * MIB
+# The router's bound is 85 MiB, and that of the other ports 32 MiB. The rest is for the allocator.
+GROWTH_BYTES_MAX = 160 * MIB
+OPENING_MAX = 32
+# Just below the limit on a request's head.
+HEAD_BYTES = 400_000
+TIMEOUT_MS = 60_000
+DATA, HEADERS, SETTINGS = 0, 1, 4
+END_STREAM, END_HEADERS = 1, 4
+
+
+@dataclass(frozen=True)
+class Form:
+    connections: int
+    tls_connections: int
+    head_bytes: int
+
+
+FULL = Form(connections=5000, tls_connections=5000, head_bytes=HEAD_BYTES)
+# A debug build's handshakes are slow. These still exceed the bound of every port.
+SHORT = Form(connections=600, tls_connections=150, head_bytes=300_000)
+
+
+def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
+    return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
+
+
+def grpc_calls(method: str, count: int) -> bytes:
+    """The start of an HTTP/2 connection, and the headers of `count` calls. Later calls refer to HPACK's table."""
+    fields = {
+        ":method": "POST",
+        ":scheme": "http",
+        ":path": f"/borough.v1.{method}",
+        "content-type": "application/grpc",
+        "user-agent": "borough",
+    }
+    first = "".join(f"\x40{len(name):c}{name}{len(value):c}{value}" for name, value in fields.items()).encode()
+    later = bytes(0x80 | (61 + age) for age in range(len(fields), 0, -1))
+    calls = (frame(HEADERS, END_HEADERS, 2 * number + 1, later if number else first) for number in range(count))
+    return b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS, 0, 0) + b"".join(calls)
+
+
+def get(path: str) -> bytes:
+    return f"GET {path} HTTP/1.1\r\nHost: borough\r\n\r\n".encode()
+
+
+@dataclass(frozen=True)
+class Habit:
+    """What each connection of a crowd sends. It reads nothing, and stays."""
+
+    port: str
+    name: str
+    data: bytes = b""
+    has_tls: bool = False
+
+
+# Three of the four records of the largest ClientHello.
+HANDSHAKE = b"".join(b"\x16\x03\x01\x40\x00" + start.ljust(1 << 14, b"\0") for start in (b"\x01\x00\xff\xff", b"", b""))
+
+
+def habits(head_bytes: int) -> list[Habit]:
+    head = b"GET /livez HTTP/1.1\r\nPadding: ".ljust(head_bytes, b"x")
+    return [
+        Habit("router", "silence"),
+        Habit("router", "unfinished handshakes", HANDSHAKE),
+        Habit("router", "silence after a handshake", has_tls=True),
+        Habit("router", "unfinished heads", head, has_tls=True),
+        Habit("router", "unread descriptions", get("/openapi.json"), has_tls=True),
+        Habit("router", "unread console files", 20 * get("/console/documents.js"), has_tls=True),
+        Habit("router", "unread metrics", get("/metrics"), has_tls=True),
+        Habit("node", "silence"),
+        Habit("node", "unfinished handshakes", HANDSHAKE),
+        Habit("node", "unfinished renewals", grpc_calls("Renewals/Fetch", 200)),
+        Habit("node", "refused calls", grpc_calls("Cluster/Status", 200)),
+        Habit("admin", "silence"),
+        Habit("admin", "unfinished heads", head),
+        Habit("admin", "unread metrics", get("/metrics")),
+    ]
+
+
+class Test:
+    def __init__(self, cluster: Cluster, form: Form):
+        self.cluster, self.machine, self.form = cluster, cluster.machines[0], form
+        self.ports = {"router": self.machine.port, "node": NODE_PORT, "admin": self.machine.admin_port}
+        self.token, self.turn = cluster.user_token("light"), 0
+        self.read = Request("GET", "/v1/light/light", self.token)
+
+    def act_as_light_user(self) -> None:
+        """Writes and reads without retries. Each request has a new connection."""
+        self.turn += 1
+        document, headers = {"id": "light", "turn": self.turn}, {"Authorization": f"Bearer {self.token}"}
+        for method, body in ("PUT", document), ("GET", None):
+            response = call(self.machine.url + self.read.target, method, body, headers, self.cluster.opener)
+            if response.status >= 300 or response.json() != document:
+                raise Failure(f"the light user's {method} got {response.status}: {response.text}")
+
+    def fetch_renewal(self) -> None:
+        """Calls without TLS, as a machine does whose certificate has expired."""
+        message = b"\x0a\x20" + bytes(32)
+        body = frame(DATA, END_STREAM, 1, len(message).to_bytes(5) + message)
+        with socket.create_connection((self.machine.host, NODE_PORT), WAIT_SECONDS) as plain:
+            plain.sendall(grpc_calls("Renewals/Fetch", 1) + body)
+            with plain.makefile("rb") as frames:
+                while head := frames.read(9):
+                    if head[3] == DATA:
+                        return
+                    frames.read(int.from_bytes(head[:3]))
+        raise Failure("the request for a renewal got no reply")
+
+    def check_health(self) -> None:
+        for url in self.machine.url, f"http://{self.machine.host}:{self.machine.admin_port}":
+            if (response := call(f"{url}/readyz", opener=self.cluster.opener)).status != 200:
+                raise Failure(f"{url}/readyz got {response.status}: {response.text}")
+
+    async def join(self, habit: Habit, stack: contextlib.ExitStack) -> None:
+        loop = asyncio.get_running_loop()
+        if habit.has_tls:
+            connection = stack.enter_context(contextlib.closing(Connection(self.machine, self.cluster.tls, True)))
+            # The server may close any of these connections.
+            with contextlib.suppress(OSError):
+                await connection.write(habit.data)
+            return
+        plain = stack.enter_context(socket.socket())
+        plain.setblocking(False)
+        plain.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1460)
+        await loop.sock_connect(plain, (self.machine.host, self.ports[habit.port]))
+        with contextlib.suppress(OSError):
+            await loop.sock_sendall(plain, habit.data)
+
+    async def be_served(self, connection: Connection, request: Request) -> None:
+        """A busy router may ask for a retry, but must not close the connection."""
+        while (reply := await connection.exchange(request, TIMEOUT_MS)).status != 200:
+            if not reply.problems or not reply.problems <= RETRYABLE:
+                raise Failure(f"a caller with a token got {reply}")
+            await asyncio.sleep(1)
+
+    async def crowd(self, habit: Habit) -> None:
+        numbers = iter(range(self.form.tls_connections if habit.has_tls else self.form.connections))
+
+        async def keep_joining() -> None:
+            for _ in numbers:
+                await self.join(habit, stack)
+
+        with contextlib.ExitStack() as stack:
+            idle = stack.enter_context(contextlib.closing(Connection(self.machine, self.cluster.tls)))
+            await self.be_served(idle, self.read)
+            with repeating(self.act_as_light_user, 0.05):
+                await asyncio.gather(*(keep_joining() for _ in range(OPENING_MAX)))
+            # These wait in the backlogs behind the crowd, so the server has seen all of it afterwards.
+            self.fetch_renewal()
+            self.check_health()
+            self.act_as_light_user()
+            await self.be_served(idle, self.read)
+
+    async def burst(self) -> None:
+        """All connect at once. A few have the largest head."""
+        large = Request("GET", self.read.target, f"{self.token}\r\nPadding: {'x' * HEAD_BYTES}")
+        callers = [Connection(self.machine, self.cluster.tls) for _ in range(self.form.tls_connections)]
+        try:
+            await asyncio.gather(*(self.be_served(caller, self.read) for caller in callers[10:]))
+            await asyncio.gather(*(self.be_served(caller, large) for caller in callers[:10]))
+        finally:
+            for caller in callers:
+                caller.close()
+
+    def run(self, name: str, step: Callable[[], Coroutine[None, None, None]], growth_bytes_max: int) -> None:
+        print(f"{name:40}", end=" ", flush=True)
+        self.machine.peak_bytes, start = 0, time.monotonic()
+        self.machine.measure()
+        before = self.machine.peak_bytes
+        try:
+            asyncio.run(asyncio.wait_for(step(), 5 * WAIT_SECONDS))
+        except OSError as error:
+            raise Failure(f"a caller was not served: {error!r}") from error
+        self.cluster.check_running()
+        peak = self.machine.peak_bytes
+        print(f"{peak // MIB:4} MiB {(peak - before) // MIB:+5} MiB {time.monotonic() - start:5.1f} s")
+        if peak >= MEMORY_BYTES_MAX or peak - before > growth_bytes_max:
+            raise Failure("the server used too much memory")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("borough", type=Path, help="the binary")
+    parser.add_argument("--short", action="store_true", help="for a debug build: fewer connections")
+    parser.add_argument("--only", default="", metavar="TEXT", help="part of a step's name, such as 'node:'")
+    options = parser.parse_args()
+    with serve(options.borough, 1, ["light"]) as cluster:
+        cluster.admin("PUT", "/admin/v1/collections/light", {})
+        cluster.admin("PUT", "/v1/light/light", {})
+        test = Test(cluster, SHORT if options.short else FULL)
+        chosen_habits = habits(test.form.head_bytes)
+        steps = {f"{it.port}: {it.name}": (partial(test.crowd, it), GROWTH_BYTES_MAX) for it in chosen_habits}
+        steps["router: a burst with tokens"] = (partial(test.burst), MEMORY_BYTES_MAX)
+        chosen = [name for name in steps if options.only in name]
+        if not chosen:
+            raise Failure(f"no step matches {options.only}")
+        for name in chosen:
+            test.run(name, *steps[name])
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except Failure as failure:
+        sys.exit(f"FAILED: {failure}")
