@@ -15,8 +15,15 @@ fn available_under(root: &Path) -> Option<u64> {
     let read = |path: &str| read_to_string(root.join(path)).unwrap_or_default();
     let (cgroups, mounts) = (read("proc/self/cgroup"), read("proc/self/mountinfo"));
     let files = mounts.lines().filter_map(|mount| limit_files(root, mount, &cgroups)).flatten();
-    let limits = files.filter_map(|file| read_to_string(file).ok()?.trim().parse().ok());
+    let limits = files.filter_map(|file| limit(&read_to_string(file).ok()?));
     limits.chain(total(&read("proc/meminfo"))).min()
+}
+
+/// A file holds only its limit, except for `memory.stat` of version 1. That has the lowest limit of all ancestors, which
+/// a container cannot see otherwise.
+fn limit(text: &str) -> Option<u64> {
+    let inherited = text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    inherited.unwrap_or(text).trim().parse().ok()
 }
 
 fn total(meminfo: &str) -> Option<u64> {
@@ -31,7 +38,9 @@ fn limit_files(root: &Path, mount: &str, cgroups: &str) -> Option<Vec<PathBuf>> 
     let (controller, names): (_, &[&str]) = match file_system.split(' ').collect::<Vec<_>>().as_slice() {
         // Version 2 has an empty list of controllers in `/proc/self/cgroup`.
         ["cgroup2", ..] => ("", &["memory.max", "memory.high"]),
-        ["cgroup", _, options] if lists(options, "memory") => ("memory", &["memory.limit_in_bytes"]),
+        ["cgroup", _, options] if lists(options, "memory") => {
+            ("memory", &["memory.limit_in_bytes", "memory.stat"])
+        }
         _ => return None,
     };
     let own = cgroups.lines().find_map(|line| {
@@ -111,6 +120,14 @@ mod tests {
             ("/", "cg/docker/memory.limit_in_bytes", "2000\n", 2000),
             ("/docker/c", "cg/memory.limit_in_bytes", "3000\n", 3000),
             ("/docker/c", "cg/memory.limit_in_bytes", "9223372036854771712\n", 8192),
+            (
+                "/docker/c",
+                "cg/memory.stat",
+                "rss 7\nhierarchical_memory_limit 4000\nhierarchical_memsw_limit 5\n",
+                4000,
+            ),
+            ("/docker/c", "cg/memory.stat", "rss 7\nhierarchical_memory_limit 9223372036854771712\n", 8192),
+            ("/docker/c", "cg/memory.stat", "rss 7\n", 8192),
             ("/docker/other", "cg/memory.limit_in_bytes", "1000\n", 8192),
         ] {
             let mount = format!("31 22 0:27 {mounted} /cg ro - cgroup cgroup rw,memory\n");
