@@ -17,6 +17,10 @@ pub fn from_request(request: &AddRequest) -> Result<wire::Add, Invalid> {
 
 /// Each amount with its bounds. Their text is not checked yet.
 pub(crate) fn with_bounds(request: &AddRequest) -> Result<Vec<wire::AddField>, Invalid> {
+    // A router stops reading `add` beyond its limit, so the field of a bound may be among the unread ones.
+    if request.add.len() > ADD_FIELDS_MAX {
+        return Err(wrong_count());
+    }
     for (member, bounds) in [("atLeast", &request.at_least), ("atMost", &request.at_most)] {
         if let Some(field) = bounds.keys().find(|&field| !request.add.contains_key(field)) {
             path::validate(field, member)?;
@@ -54,10 +58,13 @@ pub fn validate(add: &wire::Add) -> Result<(), Invalid> {
     validate_fields(&add.fields)
 }
 
+fn wrong_count() -> Invalid {
+    Invalid::new("add", format!("must have 1 to {ADD_FIELDS_MAX} fields")).limit(ADD_FIELDS_MAX)
+}
+
 pub(crate) fn validate_fields(fields: &[wire::AddField]) -> Result<(), Invalid> {
     if !(1..=ADD_FIELDS_MAX).contains(&fields.len()) {
-        let detail = format!("must have 1 to {ADD_FIELDS_MAX} fields, not {}", fields.len());
-        return Err(Invalid::new("add", detail).limit(ADD_FIELDS_MAX));
+        return Err(wrong_count());
     }
     for (position, field) in fields.iter().enumerate() {
         path::validate_single(&field.path, "add")?;

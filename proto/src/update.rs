@@ -146,7 +146,7 @@ fn member_of(array: &wire::ArrayChange) -> &'static str {
 
 fn validate_set(fields: &[wire::SetField]) -> Result<(), FullProblem> {
     if fields.len() > UPDATE_SET_MAX {
-        let detail = format!("has {} fields; the limit is {UPDATE_SET_MAX}", fields.len());
+        let detail = format!("has too many fields; the limit is {UPDATE_SET_MAX}");
         return Err(Invalid::new("set", detail).limit(UPDATE_SET_MAX).into());
     }
     for wire::SetField { path, value } in fields {
@@ -166,7 +166,7 @@ fn validate_values(member: &str, path: &str, values: &[String]) -> Result<(), Fu
     }
     let field = format!("{member}.{path}");
     if values.len() > UPDATE_VALUES_MAX {
-        let detail = format!("has {} values; the limit is {UPDATE_VALUES_MAX}", values.len());
+        let detail = format!("has too many values; the limit is {UPDATE_VALUES_MAX}");
         return Err(Invalid::new(field, detail).limit(UPDATE_VALUES_MAX).into());
     }
     validate_at(&field, path, &format!("[{}]", values.join(",")))

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 pub(crate) use self::groups::Groups;
 
-use super::filter::within;
+use super::filter::{list_within, within};
 use super::search::{Search, Selection};
 use super::{Invalid, path};
 use crate::ClusterMap;
@@ -68,8 +68,8 @@ impl Aggregate {
         if select.is_empty() && self.group_by.is_empty() {
             return Err(Invalid::new("select", r#"is needed without groupBy, such as {"n":{"count":true}}"#));
         }
-        within("groupBy", self.group_by.len(), GROUP_FIELDS_MAX, "fields")?;
-        within("select", select.len(), AGGREGATE_SELECT_MAX, "members")?;
+        list_within("groupBy", self.group_by.len(), GROUP_FIELDS_MAX, "fields")?;
+        list_within("select", select.len(), AGGREGATE_SELECT_MAX, "members")?;
         let arrays = self.group_by.iter().filter(|field| path::has_each(field)).count();
         within("groupBy", arrays, 1, "paths with []")?;
         for field in &self.group_by {

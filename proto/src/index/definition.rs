@@ -177,7 +177,7 @@ fn validate_words(index: &wire::IndexInfo) -> Result<(), Invalid> {
 
 fn validate_fields(fields: &[wire::IndexField]) -> Result<(), Invalid> {
     if !(1..=INDEX_FIELDS_MAX).contains(&fields.len()) {
-        let detail = format!("must list 1 to {INDEX_FIELDS_MAX} fields, not {}", fields.len());
+        let detail = format!("must list 1 to {INDEX_FIELDS_MAX} fields");
         return Err(Invalid::new("fields", detail).limit(INDEX_FIELDS_MAX));
     }
     for (position, field) in fields.iter().enumerate() {

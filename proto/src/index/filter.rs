@@ -123,6 +123,14 @@ pub(super) fn within(parameter: &str, count: usize, limit: usize, unit: &str) ->
     Ok(())
 }
 
+/// [`within`] for a list of a request's body. A router stops reading that beyond its limit, so its length is unknown.
+pub(super) fn list_within(member: &str, count: usize, limit: usize, unit: &str) -> Result<(), Invalid> {
+    if count > limit {
+        return Err(Invalid::new(member, format!("has too many {unit}; the limit is {limit}")).limit(limit));
+    }
+    Ok(())
+}
+
 pub(super) fn canonical(field: Cow<'_, str>) -> Cow<'_, str> {
     if path::is_extended(&field) { Cow::Owned(path::canonical(&field).into_owned()) } else { field }
 }

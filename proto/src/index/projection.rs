@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 
 use super::Invalid;
-use super::filter::within;
+use super::filter::list_within;
 use super::path::{self, Outline, Step};
 use crate::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use crate::limits::PROJECTION_FIELDS_MAX;
 use crate::wire;
 
 /// The members and elements to keep. `None` keeps one whole.
+// Sorted by step. Most have a single entry, for which a map would take ten times the memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Projection(BTreeMap<Step<'static>, Option<Projection>>);
+pub struct Projection(Vec<(Step<'static>, Option<Projection>)>);
 
 /// For a path such as `items[0].qty`, the one that it looks like.
 fn with_dot(path: &str) -> Option<String> {
@@ -22,7 +23,7 @@ impl Projection {
     /// # Errors
     /// When there are too many paths, or one is malformed.
     pub fn new(paths: &[String]) -> Result<Self, Invalid> {
-        within("fields", paths.len(), PROJECTION_FIELDS_MAX, "fields")?;
+        list_within("fields", paths.len(), PROJECTION_FIELDS_MAX, "fields")?;
         let mut projection = Self::default();
         for (position, path) in paths.iter().enumerate() {
             let member = format!("fields[{position}]");
@@ -39,17 +40,22 @@ impl Projection {
     /// False if an array would be cut down in two ways.
     fn add(&mut self, steps: &[Step<'_>]) -> bool {
         let Some((step, rest)) = steps.split_first() else { return true };
-        let inner = self.0.entry(step.clone().into_owned()).or_insert_with(|| Some(Self::default()));
+        let position = self.position(step).unwrap_or_else(|position| {
+            self.0.reserve_exact(1);
+            self.0.insert(position, (step.clone().into_owned(), Some(Self::default())));
+            position
+        });
+        let Some((_, inner)) = self.0.get_mut(position) else { unreachable!("step {position} is missing") };
         if rest.is_empty() {
             *inner = None;
         }
         inner.as_mut().is_none_or(|inner| inner.add(rest))
-            && (self.last_position().is_none() || !self.0.contains_key(&Step::Each))
+            && (self.last_position().is_none() || self.get(&Step::Each).is_none())
     }
 
     fn last_position(&self) -> Option<u32> {
         // Only `[]` sorts after positions.
-        self.0.keys().rev().take(2).find_map(|step| match step {
+        self.0.iter().rev().take(2).find_map(|(step, _)| match step {
             Step::Position(position) => Some(*position),
             Step::Member(_) | Step::Each => None,
         })
@@ -58,7 +64,7 @@ impl Projection {
     /// Removes all other fields, including the `id` and `sort` that a read would add.
     pub fn apply(&self, document: &mut wire::Document) {
         for (name, flag) in [("id", DOCUMENT_ADD_ID), ("sort", DOCUMENT_ADD_SORT)] {
-            if self.0.get(&Step::Member(name.into())) != Some(&None) {
+            if self.get(&Step::Member(name.into())) != Some(None) {
                 document.flags &= !flag;
             }
         }
@@ -69,9 +75,13 @@ impl Projection {
         document.body = kept.into();
     }
 
-    fn get<'s>(&'s self, step: &Step<'s>) -> Option<Option<&'s Self>> {
-        let steps: &BTreeMap<Step<'s>, _> = &self.0;
-        steps.get(step).map(Option::as_ref)
+    /// Where `step` is, or where it belongs.
+    fn position(&self, step: &Step<'_>) -> Result<usize, usize> {
+        self.0.binary_search_by(|(own, _)| Step::cmp(own, step))
+    }
+
+    fn get(&self, step: &Step<'_>) -> Option<Option<&Self>> {
+        self.0.get(self.position(step).ok()?).map(|(_, inner)| inner.as_ref())
     }
 
     /// Appends what `projection` keeps of `value`. False, and appends nothing, if the value has none of the fields.
