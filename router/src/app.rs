@@ -87,6 +87,7 @@ impl App {
             bodies: config.limits.body_bytes_max,
             replies: config.limits.answer_bytes_max,
             events: config.limits.answer_bytes_max,
+            ..Amount::UNLIMITED
         };
         let memory = local.map_or_else(|| Budget::new(limits), |node| node.router_budget(limits));
         let capacity = Capacity::of_process(config.limits.connections_max, local.is_some());

@@ -1,6 +1,7 @@
 //! A TCP stream whose peer must take what is sent to it: one that takes nothing for too long loses the connection, and with it
 //! the answer that waits (I8). While other requests lack the memory of that answer, a few seconds are too long.
-//! They are also too long for a peer that reads slowly, if its caller keeps more than its share from others.
+//! They are also too long for a peer that reads slowly, if its caller keeps more than its share from others, or
+//! is an end user whose memory an application waits for.
 
 use std::future::Future as _;
 use std::io;
@@ -121,6 +122,7 @@ impl PatientStream {
             let (now, end) = (Instant::now(), *progressed + self.stall_max);
             let is_wanted = |Holder { budget, caller }: &Holder| {
                 budget.is_crowding_out(*caller)
+                    || budget.holds_up_application(*caller)
                     || (now >= *progressed + STALL_MIN && budget.is_wanted_from(*caller))
             };
             if now >= end || self.shared.lock().holder.as_ref().is_some_and(is_wanted) {

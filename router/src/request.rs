@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody as _};
 use axum::response::Response;
 use borough_proto::error::ProblemType;
+use borough_proto::exchange;
 use borough_proto::exchange::memory::Rule;
 use borough_proto::exchange::trace::Span;
 use futures::FutureExt as _;
@@ -126,6 +127,7 @@ async fn answer(
         trust_forwarded = limit.config.trust_forwarded;
     }
     let client = rate::client(caller.token(), trust_forwarded, peer, &head.headers).unwrap_or_default();
+    let client = fair::Client(exchange::caller::name(client.0, caller.is_end_user()));
     let _held = app.requests.hold(client);
     if !fair::allows(app.config.limits.requests_max, app.in_flight(), || app.requests.of(client)) {
         refused("requests");

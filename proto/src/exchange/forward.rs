@@ -22,6 +22,7 @@ use crate::problem::ProblemKind;
 use crate::wire::{self, data_reply, data_request};
 use crate::{format, idempotency};
 
+mod kept;
 mod many;
 mod overload;
 mod subscription;
@@ -284,13 +285,15 @@ impl Forwarder {
         if let Err(detail) = self.check_format(shard, &units) {
             return Err(tries.error(Why::OutdatedNode, &detail));
         }
+        let (count, kept) = (units.len(), kept::Kept::new(units));
+        tries.patience_factor = kept.patience_factor();
         let first_sent = OnceLock::new();
         let age_ms = || {
             let now = Instant::now();
             u32::try_from((now - *first_sent.get_or_init(|| now)).as_millis()).unwrap_or(u32::MAX)
         };
         let command = || {
-            let (session, units) = (Some(ticket.session()), units.clone());
+            let (session, units) = (Some(ticket.session()), kept.units());
             let command = wire::Command {
                 age_ms: age_ms(),
                 session,
@@ -312,7 +315,7 @@ impl Forwarder {
             {
                 Err(tries.error(Why::DeadlineExceeded, "a document stayed locked until the deadline"))
             }
-            Some(data_reply::Result::Write(body)) if body.units.len() == units.len() => {
+            Some(data_reply::Result::Write(body)) if body.units.len() == count => {
                 Ok(tries.answer(body, reply.node, reply.epoch, reply.index, reply.successors))
             }
             Some(_) | None => Err(tries.misanswered()),

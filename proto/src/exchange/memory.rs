@@ -15,6 +15,7 @@ use crate::limits::{DOCUMENT_BYTES_MAX, PAGE_BYTES_MAX};
 use crate::wire::{self, data_request::Op, op::Action, subscription_call::Call};
 
 mod allowance;
+mod amount;
 mod available;
 mod budget;
 #[cfg(test)]
@@ -22,13 +23,17 @@ mod tests;
 
 pub use allowance::{Allowance, scope};
 pub(super) use allowance::{Credit, keep_at_most};
+pub use amount::{Amount, Limit, SMALL_BYTES_MAX};
 pub use available::available;
-pub use budget::{Amount, Budget, Limit, Reservation, Rule, SMALL_BYTES_MAX, wait_until};
+pub use budget::{Budget, Reservation, Rule, wait_until};
 
 /// A document of the largest size, with its key.
 pub const DOCUMENT_REPLY_BYTES: usize = DOCUMENT_BYTES_MAX + (2 << 10);
 /// What a page may have beyond its limit: the keys and ranks of its rows, and the last document or change.
 pub const PAGE_EXCESS_BYTES: usize = 2 * DOCUMENT_REPLY_BYTES;
+
+/// A string, and its smallest allocation.
+const LISTED_VALUE_BYTES: usize = size_of::<String>() + 8;
 
 /// The bytes of documents after which a page with this `limit_bytes` ends.
 pub fn page_bytes(limit_bytes: u32) -> usize {
@@ -43,6 +48,27 @@ pub fn shown_ops(command: &wire::Command) -> impl Iterator<Item = &wire::Op> {
         let edits = matches!(op.action, Some(Action::Merge(_) | Action::Add(_) | Action::Update(_)));
         (is_single && edits) || op.has_return() || op.returns_document()
     })
+}
+
+/// The number of values in the lists of all updates.
+pub(super) fn listed_values(units: &[wire::Unit]) -> usize {
+    let of_op = |op: &wire::Op| match &op.action {
+        Some(Action::Update(update)) => {
+            update.arrays.iter().map(|array| array.append.len() + array.remove.len()).sum()
+        }
+        _ => 0,
+    };
+    units.iter().flat_map(|unit| &unit.ops).map(of_op).sum()
+}
+
+/// The memory of one decoded copy of `request`.
+pub fn decoded_bytes(request: &wire::DataRequest) -> usize {
+    let values = match &request.op {
+        Some(Op::Write(write)) => write.command.as_ref().map_or(0, |command| listed_values(&command.units)),
+        Some(Op::Steps(steps)) => listed_values(&steps.units),
+        Some(Op::Read(_) | Op::Scan(_) | Op::IndexScan(_) | Op::Subscription(_)) | None => 0,
+    };
+    prost::Message::encoded_len(request) + values * LISTED_VALUE_BYTES
 }
 
 /// A size that the reply to a query hardly ever exceeds.

@@ -47,6 +47,8 @@ pub(super) struct Tries<'a> {
     route: Route<'a>,
     /// Whether it is a write.
     pub(super) writes: bool,
+    /// Lengthens the wait for each attempt.
+    pub(super) patience_factor: u32,
     /// An attempt may have been proposed whose answer never came.
     pub(super) tainted: bool,
     attempts: u32,
@@ -86,6 +88,7 @@ impl<'a> Tries<'a> {
             started: Instant::now(),
             route: forwarder.route(anyone),
             writes: false,
+            patience_factor: 1,
             tainted: false,
             attempts: 0,
             refused_by: None,
@@ -148,7 +151,8 @@ impl<'a> Tries<'a> {
         if left <= self.reply_reserve() {
             return Err(self.expired());
         }
-        let patience = left.min(pool.patience(node, self.writes, self.forwarder.attempt));
+        let patience = pool.patience(node, self.writes, self.forwarder.attempt);
+        let patience = left.min(patience.saturating_mul(self.patience_factor));
         // A write that is at work may go on when its attempt is over; a read is of no use then.
         let timeout = if self.writes { left } else { patience };
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1);

@@ -21,7 +21,6 @@ use super::preconditions::check_collection;
 use super::query::advising_reader;
 use crate::http::answer::{empty, json, json_value};
 use crate::http::headers::Conditions;
-use crate::http::json::parse;
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 
@@ -127,7 +126,8 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
         return Err(Refusal::new(ProblemType::BadId, detail).field("name").limit(COLLECTION_NAME_BYTES_MAX));
     }
     let body = call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?;
-    let options: CollectionPatch = if body.is_empty() { CollectionPatch::default() } else { parse(&body)? };
+    let options: CollectionPatch =
+        if body.is_empty() { CollectionPatch::default() } else { call.parse(&body).await? };
     let wanted =
         with_options(&wire::CollectionInfo { name: name.to_owned(), ..Default::default() }, &options)?;
     let warnings = Box::pin(doubt_rules(call, name, &options)).await;
@@ -149,7 +149,7 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
 
 async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
     let options: CollectionPatch =
-        parse(&call.body(body, DOCUMENT_BYTES_MAX, &[MERGE_PATCH, "application/json"]).await?)?;
+        call.parse(&call.body(body, DOCUMENT_BYTES_MAX, &[MERGE_PATCH, "application/json"]).await?).await?;
     let conditions = Conditions::read(&call.head.headers)?;
     let warnings = Box::pin(doubt_rules(call, name, &options)).await;
     // Below format 3 the catalog cannot merge options, so this router does, one request at a time.

@@ -11,7 +11,7 @@ use borough_proto::exchange::reader::Referrer;
 use borough_proto::http_api::{BatchKey, ReadKey, Record};
 use borough_proto::index::Projection;
 use borough_proto::index::expansion::Expansion;
-use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, TRANSACTION_OPS_MAX};
+use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::write::{check_item, status::Named};
 use borough_proto::{ShardId, problem::FullProblem};
@@ -22,7 +22,7 @@ use super::call::{Call, shard_of};
 use super::expand::{self, put_expanded};
 use crate::auth::Right;
 use crate::http::answer::{Items, json, put_etag_json, put_json};
-use crate::http::json::{BatchGetBody, BatchGetKeysBody, KeyBody, Object, parse};
+use crate::http::json::{BatchGetBody, BatchGetKeysBody, KeyBody, Object};
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 
@@ -42,8 +42,7 @@ pub(super) enum Got {
 /// A [`Refusal`] for a request that is malformed as a whole.
 pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) -> Result<Response, Refusal> {
     let query = Query::parse(call.head.uri.query(), &[Param::View, Param::Full])?;
-    let body = call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?;
-    let request: BatchGetBody = costly::check_request(body.len(), call.deadline, || parse(&body)).await??;
+    let request: BatchGetBody = call.json(body, BATCH_BYTES_MAX).await?;
     check_count("ids", request.ids.len())?;
     let mut wanted = Vec::with_capacity(request.ids.len());
     for (position, KeyBody(key)) in request.ids.into_iter().enumerate() {
@@ -72,9 +71,7 @@ pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) 
 /// Also 404 if a collection does not exist.
 pub async fn across_collections(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
     let query = Query::parse(call.head.uri.query(), &[])?;
-    let body = call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?;
-    let request: BatchGetKeysBody =
-        costly::check_request(body.len(), call.deadline, || parse(&body)).await??;
+    let request: BatchGetKeysBody = call.json(body, BATCH_BYTES_MAX).await?;
     check_count("keys", request.keys.len())?;
     let at = |position: usize, refusal: Refusal| {
         let place = format!("keys[{position}]");
@@ -245,11 +242,7 @@ pub(super) fn check_count_within(field: &'static str, count: usize, limit: usize
         return Ok(());
     }
     // A longer list is not read to its end.
-    let count = if count > TRANSACTION_OPS_MAX {
-        format!("more than {TRANSACTION_OPS_MAX}")
-    } else {
-        count.to_string()
-    };
+    let count = if count == 0 { "no" } else { "too many" };
     let detail = format!("{field:?} has {count} items; it must have 1 to {limit}");
     Err(Refusal::new(ProblemType::BadRequest, detail).field(field).limit(limit))
 }

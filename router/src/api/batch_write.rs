@@ -6,7 +6,7 @@ use borough_proto::document::etag;
 use borough_proto::exchange::costly::check_request;
 use borough_proto::limits::BATCH_BYTES_MAX;
 use borough_proto::wire::CollectionInfo;
-use borough_proto::write::batch::{Batch, BatchOp};
+use borough_proto::write::batch::Batch;
 use borough_proto::write::status::Item;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::future::join_all;
@@ -17,7 +17,7 @@ use super::call::Call;
 use super::{cascades, exact_expiry};
 use crate::auth::Right;
 use crate::http::answer::{Items, json, put_json};
-use crate::http::json::{BatchWriteBody, Object, parse};
+use crate::http::json::BatchWriteBody;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 
@@ -32,14 +32,9 @@ pub async fn batch_write(
 ) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
     let body = call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?;
-    let request: BatchWriteBody = check_request(body.len(), call.deadline, || parse(&body)).await??;
+    let request: BatchWriteBody = call.parse(&body).await?;
     let key = call.key()?;
     check_count("writes", request.writes.len())?;
-    for write in &request.writes {
-        if let BatchOp::Update(Object(update)) = write {
-            call.hold_lists([&update.append, &update.add_to_set, &update.remove])?;
-        }
-    }
     let map = call.map().await?;
     for (position, write) in request.writes.iter().enumerate() {
         let (kind, id, _) = write.outline();

@@ -10,8 +10,9 @@ use axum::body::Body;
 use borough_proto::ClusterMap;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::caller;
+use borough_proto::exchange::costly::check_request;
 use borough_proto::exchange::memory::{self, Allowance};
-use borough_proto::http_api::{Elements, headers as names, valid_collection_name};
+use borough_proto::http_api::{headers as names, valid_collection_name};
 use borough_proto::idempotency::Key;
 use borough_proto::session::Session;
 use borough_proto::wire::{CollectionInfo, Freshness, Idempotency};
@@ -20,6 +21,7 @@ pub use borough_proto::write::{check_sort, shard_of};
 use borough_proto::{ShardId, error::Outcome};
 use bytes::Bytes;
 use http::request::Parts;
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::app::App;
@@ -27,12 +29,12 @@ use crate::auth::{Caller, Ids, Right};
 use crate::fair::Client;
 use crate::fair::window::{Ticket, Turn};
 use crate::http::answer::Trace;
-use crate::http::body;
 use crate::http::headers::{self, CacheControl};
 use crate::http::refusal::Refusal;
+use crate::http::{body, json};
 
-/// The memory of a short string, counted for the copies that nodes make too.
-const LISTED_VALUE_BYTES: usize = 64;
+/// A body that ran out of room while it was parsed waits for this many times as much. Its full size is not known yet.
+const PARSE_AGAIN_FACTOR: usize = 8;
 
 /// A request whose common headers were read.
 pub struct Call<'a> {
@@ -234,14 +236,29 @@ impl<'a> Call<'a> {
         self.idle(body::read(&self.head.headers, body, bytes_max, &self.memory, self.deadline)).await
     }
 
-    /// Takes room for the lists of updates. A value can have two bytes in the body, but is a string of its own from here
-    /// to every replica.
+    /// Reads the envelope in `body`. Its lists and maps stop at their limits, and keep their room until the call ends.
     ///
     /// # Errors
-    /// 503.
-    pub fn hold_lists<'l>(&self, lists: impl IntoIterator<Item = &'l Elements>) -> Result<(), Refusal> {
-        let values: usize = lists.into_iter().flat_map(Elements::values).map(Vec::len).sum();
-        Ok(self.memory.add(values * LISTED_VALUE_BYTES)?)
+    /// 400 with the place of the mistake; 503.
+    pub async fn parse<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, Refusal> {
+        loop {
+            let parse = || json::parse(body, &|bytes| self.memory.hold_parsed(bytes));
+            let wanted = match check_request(body.len(), self.deadline, parse).await? {
+                Ok(parsed) => return parsed,
+                Err(shortage) => shortage.bytes.saturating_mul(PARSE_AGAIN_FACTOR),
+            };
+            let room = async { Ok(self.memory.wait_to_parse(body.len(), wanted, self.deadline).await?) };
+            Box::pin(self.idle(room)).await?;
+        }
+    }
+
+    /// [`Self::body`] of type `application/json`, and then [`Self::parse`].
+    ///
+    /// # Errors
+    /// Those of both.
+    pub async fn json<T: DeserializeOwned>(&self, body: &mut Body, bytes_max: usize) -> Result<T, Refusal> {
+        let body = self.body(body, bytes_max, &["application/json"]).await?;
+        self.parse(&body).await
     }
 
     /// The caller's `Idempotency-Key`.

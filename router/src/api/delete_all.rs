@@ -12,7 +12,6 @@ use super::call::Call;
 use super::cascades;
 use crate::auth::Right;
 use crate::http::answer::json_value;
-use crate::http::json::parse;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 
@@ -36,7 +35,8 @@ pub async fn delete_all(
         return Err(Refusal::new(ProblemType::BadRequest, detail).field(header.as_str()));
     }
     let text = call.untyped_body(body, BODY_BYTES_MAX).await?;
-    let request: DeleteAllRequest = if text.is_empty() { DeleteAllRequest::default() } else { parse(&text)? };
+    let request: DeleteAllRequest =
+        if text.is_empty() { DeleteAllRequest::default() } else { call.parse(&text).await? };
     let mut info = None;
     let everywhere = call.caller.writes_everywhere(id);
     match collection {

@@ -20,7 +20,6 @@ use super::call::Call;
 use super::confirm;
 use super::query::advising_reader;
 use crate::http::answer::{empty, json_value};
-use crate::http::json::parse;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 
@@ -124,7 +123,7 @@ async fn put(
     info: &CollectionInfo,
     name: &str,
 ) -> Result<Response, Refusal> {
-    let wanted: IndexDefinition = parse(&call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?)?;
+    let wanted: IndexDefinition = call.json(body, DOCUMENT_BYTES_MAX).await?;
     if wanted.condition.is_none() && wanted.fields.iter().any(|field| field.partial) {
         let detail = "the fields are those of a partial index, so the definition needs its \"where\"";
         return Err(Refusal::new(ProblemType::BadRequest, detail).field("where"));

@@ -15,7 +15,6 @@ use super::admin::reached;
 use super::call::Call;
 use super::preconditions::check_post;
 use crate::http::answer::{empty, json, json_value};
-use crate::http::json::parse;
 use crate::http::path::NodeChange;
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
@@ -96,8 +95,7 @@ pub async fn reshard(call: &Call<'_>, shard: u32, merge: bool) -> Result<Respons
 pub async fn set_replicas(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
     Query::parse(call.head.uri.query(), &[])?;
-    let SetReplicas { replicas, .. } =
-        parse(&call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?)?;
+    let SetReplicas { replicas, .. } = call.json(body, DOCUMENT_BYTES_MAX).await?;
     if !(1..=REPLICAS_MAX).contains(&replicas) {
         let detail = format!("replicas: must be 1 to {REPLICAS_MAX}");
         return Err(Refusal::new(ProblemType::BadRequest, detail).field("replicas"));
@@ -117,7 +115,7 @@ pub async fn set_replicas(call: &Call<'_>, body: &mut Body) -> Result<Response, 
 pub async fn set_engine(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
     Query::parse(call.head.uri.query(), &[])?;
-    let SetEngine { engine, .. } = parse(&call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?)?;
+    let SetEngine { engine, .. } = call.json(body, DOCUMENT_BYTES_MAX).await?;
     check_nodes(call, Feature::ClusterEngine.format()).await?;
     let reply = ask(call, Request::SetEngine(wire::StorageEngine::from(engine).into())).await?;
     reached(call, reply.epoch).await?;
@@ -144,8 +142,7 @@ pub async fn purge(call: &Call<'_>) -> Result<Response, Refusal> {
 pub async fn repair_time(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
     let validate_only = Query::parse(call.head.uri.query(), &[Param::ValidateOnly])?.validate_only;
-    let RepairTime { ttl_max_ms, .. } =
-        parse(&call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?)?;
+    let RepairTime { ttl_max_ms, .. } = call.json(body, DOCUMENT_BYTES_MAX).await?;
     check_nodes(call, Feature::TimeRepair.format()).await?;
     let request =
         wire::TimeRepairRequest { validate_only, ttl_max_ms, router_ms: borough_proto::token::now_ms() };

@@ -16,7 +16,6 @@ use super::call::Call;
 use super::indexes::{self, Named};
 use super::query::advising_reader;
 use crate::http::answer::json_value;
-use crate::http::json::parse;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 
@@ -59,8 +58,7 @@ pub async fn one(
 }
 
 async fn put(call: &Call<'_>, body: &mut Body, named: Named<'_>) -> Result<Response, Refusal> {
-    let written: ReferenceDefinition =
-        parse(&call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?)?;
+    let written: ReferenceDefinition = call.json(body, DOCUMENT_BYTES_MAX).await?;
     let target = match call.collection(&written.to).await {
         Err(refusal) if refusal.status() == 404 => {
             return Err(Invalid::new("to", format!("there is no collection {:?}", written.to)).into());

@@ -12,12 +12,12 @@ use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::wire::{self, CollectionInfo};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::StatusCode;
+use serde::de::DeserializeOwned;
 
 use super::call::Call;
 use super::expand::{self, put_expanded};
 use super::query::{Planner, reader};
 use crate::http::answer::{Items, json, put_etag_json, put_json};
-use crate::http::json::parse;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 
@@ -31,7 +31,7 @@ pub async fn query(
     info: &CollectionInfo,
     partition: Option<&str>,
 ) -> Result<Response, Refusal> {
-    let mut request: QueryRequest = parse(&read_body(call, body).await?)?;
+    let mut request: QueryRequest = read_body(call, body).await?;
     let preferences = call.head.headers.get_all("prefer").into_iter().filter_map(|value| value.to_str().ok());
     for preference in preferences.flat_map(|list| list.split(',')) {
         match preference.trim() {
@@ -78,7 +78,7 @@ pub async fn aggregate(
     info: &CollectionInfo,
     partition: Option<&str>,
 ) -> Result<Response, Refusal> {
-    let request: AggregateRequest = parse(&read_body(call, body).await?)?;
+    let request: AggregateRequest = read_body(call, body).await?;
     let aggregate = Aggregate::new(request)?;
     let plan = || aggregate.plan(&call.app.forwarder.watch().map(), info, partition);
     let planner = Planner { call, info, plan };
@@ -94,10 +94,10 @@ pub async fn aggregate(
     Ok(response)
 }
 
-async fn read_body(call: &Call<'_>, body: &mut Body) -> Result<Bytes, Refusal> {
+async fn read_body<T: DeserializeOwned>(call: &Call<'_>, body: &mut Body) -> Result<T, Refusal> {
     Query::parse(call.head.uri.query(), &[])
         .map_err(|refusal| refusal.detail("put the query in the JSON body"))?;
-    call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await
+    call.json(body, DOCUMENT_BYTES_MAX).await
 }
 
 /// Requests that have failed count too, since the costliest ones time out.

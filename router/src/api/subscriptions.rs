@@ -23,7 +23,6 @@ pub use redrive::redrive;
 use super::call::Call;
 use super::preconditions;
 use crate::auth::{Caller, Ids, Right};
-use crate::http::json::parse;
 use crate::http::path::{ANY_COLLECTION, WorkerMethod};
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
@@ -53,7 +52,7 @@ pub async fn work(
 
 async fn read_body<T: DeserializeOwned>(call: &Call<'_>, body: &mut Body) -> Result<T, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
-    parse(&call.body(body, BODY_BYTES_MAX, &["application/json"]).await?)
+    call.json(body, BODY_BYTES_MAX).await
 }
 
 /// Also finds a subscription that another router has just created.

@@ -19,7 +19,6 @@ use super::operations::raise_format;
 use super::preconditions::{check_post, check_unversioned};
 use crate::auth::{Principal, Right, Source};
 use crate::http::answer::{empty, json_value};
-use crate::http::json::parse;
 use crate::http::path::Target;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
@@ -53,7 +52,7 @@ pub(super) async fn listed(call: &Call<'_>) -> Result<TokenList, Refusal> {
 
 async fn create(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
-    let request: TokenRequest = parse(&call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?)?;
+    let request: TokenRequest = call.json(body, DOCUMENT_BYTES_MAX).await?;
     let secret = token::generate();
     let info = token::record(request, &secret)
         .map_err(|error| Refusal::new(ProblemType::BadRequest, error.to_string()).field(error.field))?;

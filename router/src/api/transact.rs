@@ -19,7 +19,7 @@ use super::call::{Call, shard_of};
 use super::{cascades, snapshot};
 use crate::auth::Right;
 use crate::http::answer::json;
-use crate::http::json::{Object, TransactBody, parse};
+use crate::http::json::{Object, TransactBody};
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 
@@ -34,10 +34,8 @@ pub async fn transact(
 ) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
     let body = call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?;
-    let requested = check_request(body.len(), call.deadline, || operations(&body, partition)).await??;
+    let requested = operations(call.parse(&body).await?, partition)?;
     authorize(call, &requested)?;
-    let updates = requested.iter().filter_map(|op| op.update.as_ref());
-    call.hold_lists(updates.flat_map(|update| [&update.append, &update.add_to_set, &update.remove]))?;
     let map = map_with_collections(call, &requested).await?;
     if requested.iter().any(|op| op.get) {
         return Box::pin(snapshot::read(call, &map, &requested)).await;
@@ -76,8 +74,7 @@ fn committed(items: &[Item]) -> Response {
 }
 
 /// The request's operations, each with a valid `id`.
-fn operations(body: &[u8], partition: Option<&str>) -> Result<Vec<TransactionOp>, Refusal> {
-    let request: TransactBody = parse(body)?;
+fn operations(request: TransactBody, partition: Option<&str>) -> Result<Vec<TransactionOp>, Refusal> {
     check_count_within("ops", request.ops.len(), TRANSACTION_OPS_MAX)?;
     let mut ops: Vec<_> = request.ops.into_iter().map(|Object(op)| op).collect();
     resolve_ids(&mut ops, partition)?;

@@ -22,7 +22,6 @@ use super::cascades;
 use crate::auth::Right;
 use crate::http::answer::{Trace, empty, json, put_etag, put_expires};
 use crate::http::headers::Conditions;
-use crate::http::json::parse;
 use crate::http::path::document_path;
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
@@ -52,7 +51,7 @@ pub async fn change(
         Change::Patch(call.body(body, DOCUMENT_BYTES_MAX, MERGE).await?)
     } else if *method == Method::POST {
         let text = call.body(body, DOCUMENT_BYTES_MAX, JSON).await?;
-        Change::Add(parse(&text)?, text)
+        Change::Add(call.parse(&text).await?, text)
     } else {
         Change::Delete
     };
@@ -77,8 +76,7 @@ pub async fn update(
     let conditions = Conditions::read(&call.head.headers)?;
     require_precondition(info, !conditions.is_empty(), "if-match")?;
     let text = call.body(body, DOCUMENT_BYTES_MAX, JSON).await?;
-    let request: Box<UpdateRequest> = parse(&text)?;
-    call.hold_lists([&request.append, &request.add_to_set, &request.remove])?;
+    let request: Box<UpdateRequest> = call.parse(&text).await?;
     if request.condition.is_some() {
         call.may_access(Right::Read, &info.name, id).map_err(|refusal| refusal.field("if"))?;
     }

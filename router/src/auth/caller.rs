@@ -132,6 +132,17 @@ impl<'a> Caller<'a> {
         self.0.filter(|principal| principal.source != Source::Anonymous).map(|principal| principal.id)
     }
 
+    /// Whether it is one of the application's users, of which there can be any number: it has a JWT, a token for one id,
+    /// or only the anonymous grants.
+    pub fn is_end_user(self) -> bool {
+        self.0.is_some_and(|principal| match principal.source {
+            Source::Jwt { .. } | Source::Anonymous => true,
+            Source::File | Source::Catalog => {
+                principal.grants.iter().take(principal.own_grants).any(|grant| grant.partition.is_some())
+            }
+        })
+    }
+
     /// `SOURCE:NAME`, for the audit log.
     pub fn actor(self) -> String {
         let known = self.0.filter(|principal| principal.source != Source::Anonymous);

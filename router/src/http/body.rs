@@ -1,12 +1,14 @@
 //! Request bodies: read within bounds of bytes, for each and for all together, and the request's deadline.
 
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::memory::{Allowance, Limit};
 use borough_proto::problem::ProblemKind;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::HeaderMap;
 use http::header::{CONTENT_LENGTH, EXPECT};
 use http_body_util::BodyExt as _;
@@ -99,17 +101,13 @@ pub async fn read(
     deadline: Instant,
 ) -> Result<Bytes, Refusal> {
     let announced = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
-    let announced = announced.map_or(0, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-    let reserved = if announced > bytes_max {
-        Err(too_large(bytes_max))
-    } else {
-        memory.expect_body(announced, deadline).await.map_err(Refusal::from)
-    };
-    if let Err(refusal) = reserved {
+    let announced = announced.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+    if announced.is_some_and(|bytes| bytes > bytes_max) {
         discard(headers, body, deadline).await;
-        return Err(refusal);
+        return Err(too_large(bytes_max));
     }
-    let refusal = match tokio::time::timeout_at(deadline, collect(body, announced, bytes_max, memory)).await {
+    let collecting = collect(body, announced.unwrap_or(bytes_max), bytes_max, memory, deadline);
+    let refusal = match tokio::time::timeout_at(deadline, collecting).await {
         Ok(Ok(collected)) => {
             *body = Body::empty();
             return Ok(collected);
@@ -126,19 +124,20 @@ pub async fn read(
     Err(refusal)
 }
 
-/// All data of the body.
+/// All data of a body that should have no more than `expected` bytes.
 async fn collect(
     body: &mut Body,
-    announced: usize,
+    expected: usize,
     bytes_max: usize,
     memory: &Allowance,
+    deadline: Instant,
 ) -> Result<Bytes, Unread> {
-    let (mut first, mut whole, mut count) = (Bytes::new(), BytesMut::new(), 0);
+    let (mut first, mut whole, mut count) = (Bytes::new(), Vec::new(), 0);
     let (mut next_check, mut checked) = (Instant::now() + CHECK_EVERY, 0);
     loop {
         let frame = tokio::time::timeout_at(next_check, body.frame()).await;
         let Ok(frame) = frame else {
-            if count - checked < PROGRESS_BYTES_MIN && memory.is_wanted() {
+            if memory.must_give_way(count - checked < PROGRESS_BYTES_MIN) {
                 return Err(Unread::NoRoom(Limit::Memory));
             }
             (next_check, checked) = (Instant::now() + CHECK_EVERY, count);
@@ -151,17 +150,31 @@ async fn collect(
         if count > bytes_max {
             return Err(Unread::TooLarge);
         }
-        memory.receive_body(announced, count).map_err(Unread::NoRoom)?;
+        let expected = expected.max(count);
+        let mut counting = pin!(memory.receive_body(count, expected, deadline));
+        if let Poll::Ready(counted) = futures::poll!(counting.as_mut()) {
+            counted.map_err(Unread::NoRoom)?;
+        } else {
+            counting.await.map_err(Unread::NoRoom)?;
+            // The wait for memory was not the sender's fault.
+            (next_check, checked) = (Instant::now() + CHECK_EVERY, count);
+        }
         // Most bodies come at once, and are not copied.
         if count == data.len() {
             first = data;
             continue;
         }
-        whole.reserve(announced.saturating_sub(whole.len()));
+        if count > whole.capacity() {
+            whole.reserve_exact(expected.min(2 * count) - whole.len());
+        }
         whole.extend_from_slice(&std::mem::take(&mut first));
         whole.extend_from_slice(&data);
     }
-    Ok(if whole.is_empty() { first } else { whole.freeze() })
+    // Only now is the size of a body known that has not announced it.
+    if count < expected {
+        memory.receive_body(count, count, deadline).await.map_err(Unread::NoRoom)?;
+    }
+    Ok(if whole.is_empty() { first } else { whole.into() })
 }
 
 #[cfg(test)]

@@ -1,48 +1,62 @@
 //! JSON envelopes of requests. An envelope is an object, and so is each of its items.
 
 use std::fmt;
-use std::marker::PhantomData;
 
 use borough_proto::document::encoding_error;
 use borough_proto::error::ProblemType;
+use borough_proto::exchange::memory::Limit;
 pub use borough_proto::http_api::Object;
 use borough_proto::http_api::{BatchKey, TransactionOp};
-use borough_proto::limits::TRANSACTION_OPS_MAX;
 use borough_proto::place::{join, place};
 use borough_proto::write::batch::BatchOp;
 use serde::de::value::MapAccessDeserializer;
-use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, DeserializeSeed as _, Deserializer, Error, MapAccess, Visitor};
+use serde_path_to_error::{Path, Track};
 
 use super::refusal::Refusal;
+use bounds::{Meter, Shortage};
 
+mod bounds;
+mod hook;
 mod missing;
 
-/// Reads an envelope.
+/// Reads an envelope, and tells `reserve` how much memory that takes as it grows. The inner error is a 400 with the place
+/// of the mistake.
 ///
 /// # Errors
-/// 400 with the place of the mistake.
-pub fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Refusal> {
-    match serde_json::from_slice::<Object<T>>(body) {
-        Ok(parsed) => Ok(parsed.0),
-        Err(error) => {
-            if let Some(error) = encoding_error(body) {
-                return Err(error.into());
-            }
-            // Read once more for the place, so that envelopes without fault pay nothing for it.
-            let mut json = serde_json::Deserializer::from_slice(body);
-            let again = serde_path_to_error::deserialize::<_, Object<T>>(&mut json);
-            let missing = if error.is_data() { missing::missing_field::<Object<T>>(body) } else { None };
-            Err(again.err().map_or_else(
-                || Refusal::new(ProblemType::MalformedJson, error.to_string()),
-                |error| refuse(&error, missing),
-            ))
-        }
+/// If `reserve` has failed.
+pub fn parse<'a, T: Deserialize<'a>>(
+    body: &'a [u8],
+    reserve: &dyn Fn(usize) -> Result<(), Limit>,
+) -> Result<Result<T, Refusal>, Shortage> {
+    let (meter, mut json) = (Meter::new(body.len(), reserve), serde_json::Deserializer::from_slice(body));
+    let parsed = meter.seed::<Object<T>>().deserialize(&mut json);
+    match parsed.and_then(|Object(parsed)| json.end().map(|()| parsed)) {
+        Ok(parsed) => Ok(Ok(parsed)),
+        Err(error) => meter.shortage().map_or_else(|| Ok(Err(explain::<T>(body, &error))), Err),
     }
 }
 
+/// Reads the body again for the place of its mistake, so that envelopes without fault pay nothing for it.
+fn explain<'a, T: Deserialize<'a>>(body: &'a [u8], error: &serde_json::Error) -> Refusal {
+    if let Some(error) = encoding_error(body) {
+        return error.into();
+    }
+    // It ends where the first reading did, whose memory is still reserved.
+    let meter = Meter::new(body.len(), &|_| Ok(()));
+    let (mut json, mut track) = (serde_json::Deserializer::from_slice(body), Track::new());
+    let tracked = serde_path_to_error::Deserializer::new(&mut json, &mut track);
+    let Some(again) = meter.seed::<Object<T>>().deserialize(tracked).err() else {
+        return Refusal::new(ProblemType::MalformedJson, error.to_string());
+    };
+    let missing =
+        if error.is_data() { missing::missing_field(meter.seed::<Object<T>>(), body) } else { None };
+    refuse(&again, &track.path(), missing)
+}
+
 /// The path to a `missing` field ends at the object that lacks it.
-fn refuse(error: &serde_path_to_error::Error<serde_json::Error>, missing: Option<&str>) -> Refusal {
-    let (detail, place) = (error.inner().to_string(), place(error.path()));
+fn refuse(error: &serde_json::Error, path: &Path, missing: Option<&str>) -> Refusal {
+    let (detail, place) = (error.to_string(), place(path));
     let field = match (place, missing) {
         (None, None) => None,
         (place, missing) => Some(join(&place.unwrap_or_default(), missing.unwrap_or_default())),
@@ -54,36 +68,10 @@ fn refuse(error: &serde_path_to_error::Error<serde_json::Error>, missing: Option
     }
 }
 
-/// A list, up to the first item beyond what any request may have. An item of a few bytes can take hundreds in memory.
-fn first_items<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
-    struct FirstItems<T>(PhantomData<T>);
-
-    impl<'de, T: Deserialize<'de>> Visitor<'de> for FirstItems<T> {
-        type Value = Vec<T>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a sequence")
-        }
-
-        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<T>, A::Error> {
-            let mut items = Vec::new();
-            while items.len() <= TRANSACTION_OPS_MAX {
-                let Some(item) = list.next_element()? else { return Ok(items) };
-                items.push(item);
-            }
-            while list.next_element::<IgnoredAny>()?.is_some() {}
-            Ok(items)
-        }
-    }
-
-    deserializer.deserialize_seq(FirstItems(PhantomData))
-}
-
 /// Body of `:batchGet`.
 #[derive(Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BatchGetBody {
-    #[serde(deserialize_with = "first_items")]
     pub ids: Vec<KeyBody>,
 }
 
@@ -91,7 +79,6 @@ pub struct BatchGetBody {
 #[derive(Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BatchGetKeysBody {
-    #[serde(deserialize_with = "first_items")]
     pub keys: Vec<Object<borough_proto::http_api::ReadKey>>,
 }
 
@@ -138,7 +125,6 @@ impl<'de> Visitor<'de> for KeyVisitor {
 #[derive(Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BatchWriteBody {
-    #[serde(deserialize_with = "first_items")]
     pub writes: Vec<BatchOp>,
 }
 
@@ -146,15 +132,18 @@ pub struct BatchWriteBody {
 #[derive(Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TransactBody {
-    #[serde(deserialize_with = "first_items")]
     pub ops: Vec<Object<TransactionOp>>,
 }
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::http_api::{CollectionOptions, IndexDefinition};
+    use borough_proto::http_api::{AddRequest, CollectionOptions, IndexDefinition, QueryRequest};
 
     use super::*;
+
+    fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Refusal> {
+        super::parse(body, &|_| Ok(())).unwrap()
+    }
 
     #[test]
     fn an_array_of_a_structs_fields_is_no_object() {
@@ -184,10 +173,66 @@ mod tests {
         assert_eq!(status::<TransactBody>(r#"{"ops":[{"collection":"users","delete":true}]}"#), None);
     }
 
+    /// The memory that is reserved for a body that can be read.
+    fn reserved<'a, T: Deserialize<'a>>(body: &'a str) -> usize {
+        let bytes = std::cell::Cell::new(0);
+        let reserve = |total| {
+            bytes.set(total);
+            Ok(())
+        };
+        super::parse::<T>(body.as_bytes(), &reserve).unwrap().unwrap();
+        bytes.get()
+    }
+
     #[test]
-    fn a_list_far_beyond_its_limit_is_not_kept() {
-        let body = format!(r#"{{"ops":[{}]}}"#, [r#"{"collection":"a"}"#; 5000].join(","));
-        assert_eq!(parse::<TransactBody>(body.as_bytes()).unwrap().ops.len(), TRANSACTION_OPS_MAX + 1);
+    fn a_list_or_map_far_beyond_its_limit_is_not_kept() {
+        let values = ["1"; 5000].join(",");
+        let fields: Vec<_> = (0..100).map(|number| format!(r#""f{number}":[]"#)).collect();
+        let update = format!(r#"{{"append":{{"set":[{values}]}},"remove":{{{}}}}}"#, fields.join(","));
+        let others = [r#"{"collection":"a"}"#; 5000].join(",");
+        let body = format!(r#"{{"ops":[{{"collection":"a","update":{update}}},{others}]}}"#);
+        let ops = parse::<TransactBody>(body.as_bytes()).unwrap().ops;
+        let update = ops[0].0.update.as_ref().unwrap();
+        assert_eq!((ops.len(), update.append["set"].len(), update.remove.len()), (1001, 1001, 17));
+    }
+
+    #[test]
+    fn a_repeated_key_counts_once() {
+        let body = format!(r#"{{"add":{{{}"\u0061":2,"b":3}}}}"#, r#""a":1,"#.repeat(5000));
+        let add = parse::<AddRequest>(body.as_bytes()).unwrap().add;
+        assert_eq!((add.len(), add["a"].get(), add["b"].get()), (2, "2", "3"));
+    }
+
+    #[test]
+    fn a_list_or_map_without_a_known_limit_is_refused_and_never_cut() {
+        #[derive(Debug, serde::Deserialize)]
+        struct New {
+            new: serde_json::Value,
+        }
+        let list = |count| serde_json::json!(vec![1; count]);
+        let map = |count: usize| (0..count).map(|key| (key.to_string(), 1)).collect();
+        for value in [&list as &dyn Fn(usize) -> serde_json::Value, &map] {
+            // The sender's own keys name no limit.
+            let body = |count| serde_json::json!({"new": {"ids": value(count)}}).to_string();
+            assert_eq!(parse::<New>(body(1000).as_bytes()).unwrap().new["ids"], value(1000));
+            let refusal = parse::<New>(body(1001).as_bytes()).unwrap_err();
+            assert!(refusal.status() == 400 && refusal.is_of("new.ids"), "{refusal:?}");
+        }
+    }
+
+    #[test]
+    fn elements_and_paths_are_reserved_but_documents_and_small_bodies_are_not() {
+        let values = ["1"; 1000].join(",");
+        let transaction = |op: &str| format!(r#"{{"ops":[{}]}}"#, [op; 20].join(","));
+        let updates =
+            transaction(&format!(r#"{{"collection":"a","update":{{"append":{{"a":[{values}]}}}}}}"#));
+        assert!(reserved::<TransactBody>(&updates) >= 20 * 1000 * 64);
+        assert!(super::parse::<TransactBody>(updates.as_bytes(), &|_| Err(Limit::Memory)).is_err());
+        let puts = transaction(&format!(r#"{{"collection":"a","put":{{"a":[{values}]}}}}"#));
+        assert_eq!(reserved::<TransactBody>(&puts), 0);
+        assert_eq!(reserved::<BatchGetBody>(&serde_json::json!({"ids": vec!["a"; 100]}).to_string()), 0);
+        let deep = serde_json::json!({"fields": vec![["a"; 64].join("."); 64]}).to_string();
+        assert!(reserved::<QueryRequest>(&deep) >= 64 * 64 * 64);
     }
 
     #[test]

@@ -22,7 +22,7 @@ impl From<Limit> for Refusal {
 /// Counts a request that `limit` has refused.
 pub fn count_refusal(limit: Limit) {
     crate::metrics::refused(match limit {
-        Limit::Memory => "memory",
+        Limit::Memory | Limit::Early => "memory",
         Limit::Bodies => "bodies",
         Limit::Replies => "answers",
         Limit::Events => "watches",

@@ -3,6 +3,7 @@
 mod answers;
 mod auth;
 mod batches;
+mod bodies;
 mod connections;
 mod console;
 mod description;

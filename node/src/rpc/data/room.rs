@@ -3,7 +3,9 @@
 //! A read is tried within the memory that is at hand. If its result is larger, it stops early, drops what it has, and
 //! is repeated once that much is reserved: by this node, and before that by the caller.
 
-use borough_proto::exchange::memory::{Amount, Limit, Reservation, Rule, SMALL_BYTES_MAX, wait_until};
+use borough_proto::exchange::memory::{
+    Amount, Limit, Reservation, Rule, SMALL_BYTES_MAX, decoded_bytes, wait_until,
+};
 use borough_proto::wire::{self, Fault, FaultCode, data_request::Op};
 use prost::Message as _;
 use tokio::time::Instant;
@@ -89,7 +91,7 @@ impl<'a> Room<'a> {
 
     /// Counts a request that has arrived. It cannot wait, because it takes its memory already.
     pub fn receive(&mut self, request: &wire::DataRequest) -> Result<(), Fault> {
-        let bytes = if self.is_covered { 0 } else { request.encoded_len() };
+        let bytes = if self.is_covered { 0 } else { decoded_bytes(request) };
         if bytes <= SMALL_BYTES_MAX {
             return Ok(());
         }

@@ -128,6 +128,20 @@ async fn a_lost_write_is_resent_under_the_same_session_and_sequence() {
 }
 
 #[tokio::test]
+async fn a_write_with_many_values_arrives_whole_and_is_not_resent_to_a_slow_node() {
+    let cluster = Cluster::with_attempt(Duration::from_millis(500), 1, |_, _| Act::Silence).await;
+    let array =
+        wire::ArrayChange { append: vec!["1".to_owned(); 4 * kept::MANY_VALUES], ..Default::default() };
+    let update = wire::Update { arrays: vec![array], ..Default::default() };
+    let op = wire::Op { action: Some(wire::op::Action::Update(Box::new(update))), ..Default::default() };
+    let units = vec![wire::Unit { ops: vec![op], ..Default::default() }];
+    let kept = kept::Kept::new(units.clone());
+    assert!(matches!(kept, kept::Kept::Encoded { .. }) && kept.units() == units);
+    cluster.forwarder.write(SHARD, units, within(2500)).await.unwrap_err();
+    assert!(cluster.seen.lock().len() <= 1);
+}
+
+#[tokio::test]
 async fn a_write_that_was_lost_and_never_answered_is_unknown() {
     let cluster = Cluster::start(2, |_, _| Act::Break).await;
     let error = cluster.forwarder.write(SHARD, units(), within(2000)).await.unwrap_err();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 
 use super::{Amount, Budget, Limit, Reservation, Rule, SMALL_BYTES_MAX, wait_until};
@@ -44,6 +45,8 @@ struct Uses {
     body: Amount,
     /// What was made of the body.
     parsed: usize,
+    /// The same, before the request's turn.
+    parsed_early: usize,
     /// Replies that have arrived.
     kept: usize,
     /// Credit that nodes have asked for, and credit that they may not need.
@@ -55,6 +58,7 @@ impl Uses {
     fn amount(self) -> Amount {
         self.body
             + Amount::parsed(self.parsed)
+            + Amount::early(self.parsed_early)
             + Amount::reply(self.kept + self.needed)
             + Amount::spare(self.spare)
     }
@@ -77,32 +81,70 @@ impl Allowance {
         self.state.lock().shortage
     }
 
-    /// See [`Budget::is_wanted_from`].
-    pub fn is_wanted(&self) -> bool {
+    /// Whether its upload must end, because other requests lack the memory.
+    pub fn must_give_way(&self, is_stalled: bool) -> bool {
         let reservation = &self.state.lock().reservation;
-        reservation.has_memory() && reservation.budget().is_wanted_from(reservation.caller())
+        let (budget, caller, held) = (reservation.budget(), reservation.caller(), reservation.counted());
+        (is_stalled && held.memory + held.early > 0 && budget.is_wanted_from(caller))
+            || (held.memory > 0 && budget.holds_up_application(caller))
     }
 
-    /// Reserves memory for a body of this size, before it is read.
+    /// Counts the bytes that have arrived of a body that has at most `bytes_max`. Once it is complete, the request waits
+    /// for its turn.
+    ///
+    /// Unfinished bodies could fill the early memory, and then none of them could finish. So a body that finds it full
+    /// takes its turn at once, for all that it may need.
     ///
     /// # Errors
-    /// If there is none after a short wait.
-    pub async fn expect_body(&self, bytes: usize, deadline: Instant) -> Result<(), Limit> {
-        if bytes <= SMALL_BYTES_MAX {
+    /// If there is no room after a short wait.
+    pub async fn receive_body(
+        &self,
+        received: usize,
+        bytes_max: usize,
+        deadline: Instant,
+    ) -> Result<(), Limit> {
+        let arrived = |uses: &mut Uses| uses.body = Amount::arrived(received);
+        if received <= SMALL_BYTES_MAX {
+            return self.change(arrived, Rule::Growth);
+        }
+        if received < bytes_max && self.change_early(arrived) {
             return Ok(());
         }
-        Box::pin(self.grow(|uses| uses.body = Amount::body(bytes, 0), deadline)).await
+        Box::pin(self.grow(|uses| uses.body = Amount::body(bytes_max), deadline, None)).await
     }
 
-    /// Counts the part of the body that has arrived.
+    /// Says how much the parsed body takes so far.
     ///
     /// # Errors
     /// If there is no room for it.
-    pub fn receive_body(&self, announced: usize, received: usize) -> Result<(), Limit> {
-        self.change(|uses| uses.body = Amount::body(announced, received), Rule::Growth)
+    pub fn hold_parsed(&self, bytes: usize) -> Result<(), Limit> {
+        // A request with a small body must still be able to wait for the memory of its replies.
+        if self.change_early(|uses| uses.parsed_early = bytes) {
+            return Ok(());
+        }
+        self.change(|uses| (uses.parsed_early, uses.parsed) = (0, uses.parsed.max(bytes)), Rule::Growth)
     }
 
-    /// Reserves memory for what is made of the body or of replies.
+    /// After [`Self::hold_parsed`] has failed, and all but the body was dropped: waits for room to parse it again.
+    ///
+    /// # Errors
+    /// If there is none after a short wait.
+    pub async fn wait_to_parse(
+        &self,
+        body_bytes: usize,
+        parsed_bytes: usize,
+        deadline: Instant,
+    ) -> Result<(), Limit> {
+        let (budget, caller) = self.owner();
+        let priority = budget.priority(caller);
+        let rule = if priority.is_some() { Rule::Always } else { Rule::Growth };
+        self.change(|uses| *uses = Uses { body: Amount::arrived(body_bytes), ..Uses::default() }, rule)?;
+        self.state.lock().shortage = None;
+        let whole = |uses: &mut Uses| (uses.body, uses.parsed) = (Amount::body(body_bytes), parsed_bytes);
+        self.grow(whole, deadline, priority).await
+    }
+
+    /// Reserves memory for what is made of replies.
     ///
     /// # Errors
     /// If there is none.
@@ -139,22 +181,46 @@ impl Allowance {
         Ok(())
     }
 
-    /// [`Self::change`], which waits for room unless the request holds memory already.
-    async fn grow(&self, edit: impl Fn(&mut Uses), deadline: Instant) -> Result<(), Limit> {
+    /// Makes a change to the early memory, unless that is full or the request has had its turn.
+    fn change_early(&self, edit: impl FnOnce(&mut Uses)) -> bool {
+        let state = &mut *self.state.lock();
+        let mut uses = state.uses;
+        edit(&mut uses);
+        let is_changed =
+            !state.reservation.has_memory() && state.reservation.resize(uses.amount(), Rule::Growth).is_ok();
+        if is_changed {
+            state.uses = uses;
+        }
+        is_changed
+    }
+
+    fn owner(&self) -> (Arc<Budget>, u64) {
+        let reservation = &self.state.lock().reservation;
+        (Arc::clone(reservation.budget()), reservation.caller())
+    }
+
+    /// [`Self::change`], which waits for room unless the request has had its turn.
+    async fn grow(
+        &self,
+        edit: impl Fn(&mut Uses),
+        deadline: Instant,
+        priority: Option<SemaphorePermit<'_>>,
+    ) -> Result<(), Limit> {
         let until = wait_until(deadline);
         let _turn = self.turn.lock().await;
-        let (mut uses, empty) = {
-            let State { reservation, uses, .. } = &*self.state.lock();
-            (
-                *uses,
-                (!reservation.has_memory()).then(|| reservation.budget().reservation(reservation.caller())),
-            )
+        let (mut uses, held) = {
+            let state = self.state.lock();
+            (state.uses, state.reservation.counted())
         };
-        let Some(empty) = empty else { return self.change(edit, Rule::Growth) };
+        if held.memory > 0 {
+            return self.change(edit, Rule::Growth);
+        }
+        let counted_bodies = uses.body.bodies;
         edit(&mut uses);
-        // The bytes of a small body are counted already.
-        let amount = Amount { bodies: 0, ..uses.amount() };
-        let reserved = empty.budget().reserve(empty.caller(), amount, until).await;
+        let amount =
+            Amount { bodies: uses.body.bodies.saturating_sub(counted_bodies), early: 0, ..uses.amount() };
+        let (budget, caller) = self.owner();
+        let reserved = budget.wait_for_room(caller, amount, until, priority).await;
         let state = &mut *self.state.lock();
         let _until_it_is_counted = reserved.inspect_err(|&limit| state.shortage = Some(limit))?;
         edit(&mut state.uses);
@@ -192,7 +258,7 @@ impl Credit {
         let Some(allowance) = &self.allowance else { return Err(Limit::Memory) };
         let bytes = needs_bytes.min(crate::limits::MESSAGE_BYTES_MAX as u64) as usize;
         let start = Instant::now();
-        let grown = allowance.grow(|uses| uses.needed += bytes, deadline).await;
+        let grown = allowance.grow(|uses| uses.needed += bytes, deadline, None).await;
         // Calls that run together wait together.
         let waited = &mut allowance.state.lock().waited;
         *waited = start.elapsed().max(*waited);

@@ -15,22 +15,24 @@
 //! | A light caller's, at once | 1/16 | all |
 //!
 //! A request that is larger than 5/8 of the budget counts as that much. So it runs without another large one.
+//!
+//! Requests that wait while they hold memory could wait for each other. So what they hold before their turn, such as a
+//! body that is still arriving, is **early** memory: a further eighth, which the levels do not count.
+//!
+//! Anybody can have many accounts, so **end users** also have a joint limit, which leaves a quarter to the tokens of
+//! applications. Those wait behind one end user at most, and meanwhile end users leave the room that is waited for.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::ops::{Add, Sub};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-/// A body or a reply of this size is part of the cost of its connection, and needs no memory from the budget.
-pub const SMALL_BYTES_MAX: usize = 16 << 10;
-/// A body is held as it came, as it was parsed, on its way to a node, and in the response that repeats it.
-const BODY_COPIES: usize = 4;
-/// A reply is held as documents, and in the message or response that is made of them.
-const REPLY_COPIES: usize = 2;
+use super::{Amount, Limit, SMALL_BYTES_MAX};
+use crate::exchange::caller::is_end_user;
+
 /// A credit that serves most pages, and that many requests can have at once.
 const MODEST_CREDIT_BYTES: usize = 256 << 10;
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -45,108 +47,6 @@ pub fn wait_until(deadline: Instant) -> Instant {
 
 fn is_recent(refusal: Option<Instant>) -> bool {
     refusal.is_some_and(|at| at.elapsed() < WANTED_FOR)
-}
-
-/// The limit that leaves no room.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Limit {
-    #[error("too much data in flight for the server's memory; retry, or send fewer large requests at a time")]
-    Memory,
-    #[error("too much request data in flight (limits.body-bytes-max)")]
-    Bodies,
-    #[error("too much response data in flight (limits.answer-bytes-max)")]
-    Replies,
-    #[error("too many events are waiting for slow consumers (limits.answer-bytes-max); resume later")]
-    Events,
-}
-
-/// Bytes of memory, and the bytes of data that count against a router's other limits.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Amount {
-    pub memory: usize,
-    pub bodies: usize,
-    pub replies: usize,
-    pub events: usize,
-}
-
-fn unless_small(bytes: usize) -> usize {
-    if bytes <= SMALL_BYTES_MAX { 0 } else { bytes }
-}
-
-impl Amount {
-    pub const UNLIMITED: Self = Self::each(usize::MAX / 4);
-
-    const fn each(bytes: usize) -> Self {
-        Self { memory: bytes, bodies: bytes, replies: bytes, events: bytes }
-    }
-
-    pub const fn memory(memory: usize) -> Self {
-        Self { memory, ..Self::each(0) }
-    }
-
-    /// A body of which `received` bytes have arrived. What is only announced takes nothing of `limits.body-bytes-max`.
-    pub fn body(announced: usize, received: usize) -> Self {
-        Self { bodies: received, ..Self::memory(unless_small(announced.max(received)) * BODY_COPIES) }
-    }
-
-    /// Replies of nodes, until the response is made of them.
-    pub fn reply(bytes: usize) -> Self {
-        Self {
-            replies: unless_small(bytes),
-            ..Self::memory(unless_small(bytes).saturating_mul(REPLY_COPIES))
-        }
-    }
-
-    /// A response that waits for its client.
-    pub fn response(bytes: usize) -> Self {
-        Self { replies: unless_small(bytes), ..Self::memory(unless_small(bytes)) }
-    }
-
-    pub(super) fn parsed(bytes: usize) -> Self {
-        Self::memory(unless_small(bytes))
-    }
-
-    /// Credit that may not be needed.
-    pub(super) fn spare(bytes: usize) -> Self {
-        Self::memory(bytes.saturating_mul(REPLY_COPIES))
-    }
-
-    fn zip(self, other: Self, join: impl Fn(usize, usize) -> usize) -> Self {
-        Self {
-            memory: join(self.memory, other.memory),
-            bodies: join(self.bodies, other.bodies),
-            replies: join(self.replies, other.replies),
-            events: join(self.events, other.events),
-        }
-    }
-
-    pub fn of(self, limit: Limit) -> usize {
-        match limit {
-            Limit::Memory => self.memory,
-            Limit::Bodies => self.bodies,
-            Limit::Replies => self.replies,
-            Limit::Events => self.events,
-        }
-    }
-}
-
-impl Add for Amount {
-    type Output = Self;
-
-    fn add(self, other: Self) -> Self {
-        self.zip(other, usize::saturating_add)
-    }
-}
-
-impl Sub for Amount {
-    type Output = Self;
-
-    fn sub(self, other: Self) -> Self {
-        self.zip(other, |held, released| {
-            assert!(held >= released, "{released} of {held} reserved bytes are released");
-            held - released
-        })
-    }
 }
 
 /// On what terms a reservation grows.
@@ -184,29 +84,38 @@ pub struct Budget {
     max: Amount,
     /// The most that one reservation counts.
     largest: Amount,
+    /// See [`Self::priority`].
+    priority_of_applications: Semaphore,
+    priority_of_end_users: Semaphore,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
     total: Amount,
+    /// The part of it that end users hold.
+    end_users: Amount,
     /// Only those that hold something or wait.
     callers: HashMap<u64, Caller>,
     /// The callers that wait.
     turns: VecDeque<u64>,
     /// The caller whose turn it is waits for others to release memory.
     is_blocked: bool,
+    /// The memory that it waits for, if that holds up an application's request. Otherwise 0.
+    kept_for_application: usize,
     /// The last refusal for lack of room for anybody.
     refused_at: Option<Instant>,
     /// The last such refusal of a caller that wanted no more than its share.
     crowded_out_at: Option<Instant>,
+    /// The last refusal of early memory.
+    early_refused_at: Option<Instant>,
     last_number: u64,
 }
 
 #[derive(Default)]
 struct Caller {
     held: Amount,
-    /// By their numbers, which is the order of their arrival.
+    /// By their numbers, which is the order of their arrival. A request with priority has 0.
     waiting: BTreeMap<u64, Waiter>,
     refused_at: Option<Instant>,
 }
@@ -219,26 +128,63 @@ struct Waiter {
 impl State {
     fn replace(&mut self, caller: u64, old: Amount, new: Amount) {
         self.total = self.total - old + new;
+        if is_end_user(caller) {
+            self.end_users = self.end_users - old + new;
+        }
         let own = self.callers.entry(caller).or_default();
         own.held = own.held - old + new;
         if own.held == Amount::default() && own.waiting.is_empty() {
             self.callers.remove(&caller);
         }
     }
+
+    /// Gives `caller` its next turn, and returns the position. All end users together get only one turn between two of
+    /// applications.
+    fn line_up(&mut self, caller: u64) -> usize {
+        let mut position = self.turns.len();
+        if !is_end_user(caller) {
+            let last_application = self.turns.iter().rposition(|&other| !is_end_user(other));
+            position = position.min(last_application.map_or(1, |last| last + 2));
+        }
+        self.turns.insert(position, caller);
+        position
+    }
+
+    /// Moves `caller` to the front, but an end user not ahead of the first application.
+    fn put_first(&mut self, caller: u64) {
+        self.turns.retain(|&other| other != caller);
+        let application = self.turns.iter().position(|&other| !is_end_user(other));
+        let position = application.filter(|_| is_end_user(caller)).map_or(0, |first| first + 1);
+        self.turns.insert(position, caller);
+    }
+
+    /// Whether `own` has some of what `part` selects, and at least as much as the average caller.
+    fn is_above_mean(&self, own: &Caller, part: impl Fn(Amount) -> usize) -> bool {
+        part(own.held) > 0 && part(own.held).saturating_mul(self.callers.len()) >= part(self.total)
+    }
 }
 
 impl Budget {
     pub fn new(max: Amount) -> Arc<Self> {
+        let max = Amount { early: (max.memory / 8).min(max.bodies / 2), ..max };
         let largest = Amount { memory: max.memory / 8 * 5, ..max.zip(max, |max, _| max - max / 4) };
-        Arc::new(Self { max, largest, state: Mutex::default() })
+        Arc::new(Self {
+            max,
+            largest,
+            priority_of_applications: Semaphore::new(1),
+            priority_of_end_users: Semaphore::new(1),
+            state: Mutex::default(),
+        })
     }
 
     pub fn max(&self) -> Amount {
         self.max
     }
 
+    /// Its `memory` includes the early memory.
     pub fn reserved(&self) -> Amount {
-        self.state.lock().total
+        let total = self.state.lock().total;
+        total + Amount::memory(total.early)
     }
 
     /// The fraction of `limit` that is in use.
@@ -251,8 +197,8 @@ impl Budget {
         Reservation { budget: Arc::clone(self), caller, counted: Amount::default() }
     }
 
-    /// Waits for room, in turn with other callers. The request must hold no other memory, or requests could wait for
-    /// each other.
+    /// Waits for room, in turn with other callers. The request must hold only early memory, or requests could wait
+    /// for each other.
     ///
     /// # Errors
     /// The limit that still leaves no room at `until`.
@@ -261,6 +207,24 @@ impl Budget {
         caller: u64,
         amount: Amount,
         until: Instant,
+    ) -> Result<Reservation, Limit> {
+        self.wait_for_room(caller, amount, until, None).await
+    }
+
+    /// The right to go first, for a request that has had its turn and found that it needs more. Otherwise such requests
+    /// could take each other's room for ever. One end user and one application can have it at a time.
+    pub(super) fn priority(&self, caller: u64) -> Option<SemaphorePermit<'_>> {
+        let own =
+            if is_end_user(caller) { &self.priority_of_end_users } else { &self.priority_of_applications };
+        own.try_acquire().ok()
+    }
+
+    pub(super) async fn wait_for_room(
+        self: &Arc<Self>,
+        caller: u64,
+        amount: Amount,
+        until: Instant,
+        priority: Option<SemaphorePermit<'_>>,
     ) -> Result<Reservation, Limit> {
         let amount = amount.zip(self.largest, usize::min);
         let (wake, woken) = oneshot::channel();
@@ -273,10 +237,12 @@ impl Budget {
                 return Ok(Reservation { budget: Arc::clone(self), caller, counted: amount });
             };
             state.last_number += 1;
-            let number = state.last_number;
+            let number = if priority.is_some() { 0 } else { state.last_number };
             state.callers.entry(caller).or_default().waiting.insert(number, Waiter { amount, wake });
-            if is_first {
-                state.turns.push_back(caller);
+            if priority.is_some() {
+                state.put_first(caller);
+            } else if is_first {
+                state.line_up(caller);
             }
             self.admit_waiting(&mut state);
             (obstacle, Queued { reservation: self.reservation(caller), number, amount })
@@ -292,11 +258,39 @@ impl Budget {
     /// Whether requests lack memory that `caller` holds. Its transfers that do not move on must then end.
     pub fn is_wanted_from(&self, caller: u64) -> bool {
         let state = self.state.lock();
-        let Some(own) = state.callers.get(&caller).filter(|own| own.held.memory > 0) else { return false };
-        let is_above_mean = own.held.memory.saturating_mul(state.callers.len()) >= state.total.memory;
+        let bytes = |held: Amount| held.memory + held.early;
+        let Some(own) = state.callers.get(&caller).filter(|own| bytes(own.held) > 0) else { return false };
         (!own.waiting.is_empty() && !state.is_blocked)
             || is_recent(own.refused_at)
-            || (is_above_mean && (state.is_blocked || is_recent(state.refused_at)))
+            || (state.is_above_mean(own, bytes) && (state.is_blocked || is_recent(state.refused_at)))
+            || (state.is_above_mean(own, |held| held.early) && is_recent(state.early_refused_at))
+    }
+
+    /// Whether an application waits for memory that end users hold, and `caller` is one of the heavier of them. Its slow
+    /// transfers must then end.
+    pub fn holds_up_application(&self, caller: u64) -> bool {
+        let state = self.state.lock();
+        is_end_user(caller)
+            && self.takes_kept_room(&state, state.end_users)
+            && state.callers.get(&caller).is_some_and(|own| state.is_above_mean(own, |held| held.memory))
+    }
+
+    fn takes_kept_room(&self, state: &State, end_users: Amount) -> bool {
+        state.kept_for_application > 0
+            && end_users.memory + state.kept_for_application > self.max.memory / 8 * 6
+    }
+
+    /// End users together may hold the largest request and a sixteenth of the limit. Light ones get another sixteenth.
+    fn exceeds_joint_limit(&self, limit: Limit, end_users: Amount, own: Amount) -> bool {
+        let sixteenth = self.max.of(limit) / 16;
+        end_users.of(limit)
+            > self.largest.of(limit) + if own.of(limit) <= sixteenth { 2 * sixteenth } else { sixteenth }
+    }
+
+    /// A request that is larger than a share can run if its caller holds little else.
+    fn has_share(&self, own: Amount, request: Amount) -> bool {
+        let eighth = self.max.memory / 8;
+        own.memory <= 4 * eighth || own.memory - request.memory <= eighth
     }
 
     /// Whether `caller` holds more than its share while another lacks room within its own. Its slow transfers must then
@@ -320,6 +314,10 @@ impl Budget {
 
     fn note_refusal(&self, state: &mut State, caller: u64, obstacle: Obstacle) {
         let now = Some(Instant::now());
+        if obstacle.limit == Limit::Early {
+            state.early_refused_at = now;
+            return;
+        }
         if let Some(own) = state.callers.get_mut(&caller).filter(|_| obstacle.is_own_share) {
             own.refused_at = now;
             return;
@@ -341,11 +339,13 @@ impl Budget {
     ) -> Result<(), Obstacle> {
         let own = state.callers.get(&caller).map_or(Amount::default(), |own| own.held) - old + new;
         let total = state.total - old + new;
-        for limit in [Limit::Bodies, Limit::Replies, Limit::Events] {
+        let end_users = is_end_user(caller).then(|| state.end_users - old + new);
+        let are_over = |limit| end_users.is_some_and(|held| self.exceeds_joint_limit(limit, held, own));
+        for limit in [Limit::Bodies, Limit::Replies, Limit::Events, Limit::Early] {
             let (max, total) = (self.max.of(limit), total.of(limit));
             // Light callers together may pass these limits by an eighth.
             let is_light = own.of(limit) <= max / 16 && total.saturating_sub(max) <= max / 8;
-            if new.of(limit) > old.of(limit) && total > max && !is_light {
+            if new.of(limit) > old.of(limit) && ((total > max && !is_light) || are_over(limit)) {
                 return Err(Obstacle { limit, is_own_share: false, wanted: own });
             }
         }
@@ -356,8 +356,7 @@ impl Budget {
         let eighth = self.max.memory / 8;
         let is_light = own.memory <= eighth / 2 && total.memory <= self.max.memory;
         let is_small = new.memory <= eighth / 16 && own.memory <= 5 * eighth;
-        // A request that is larger than a share can run if its caller holds little else.
-        let has_share = own.memory <= 4 * eighth || own.memory - new.memory <= eighth;
+        let has_share = self.has_share(own, new);
         let fits = match terms {
             Terms::Spare { eighths } => {
                 state.turns.is_empty()
@@ -371,6 +370,17 @@ impl Budget {
                     || (has_turn && has_share && total.memory <= 6 * eighth)
             }
         };
+        let fits = match end_users {
+            Some(held) => {
+                let has_turn = matches!(terms, Terms::New { has_turn: true });
+                fits && !are_over(Limit::Memory) && (has_turn || !self.takes_kept_room(state, held))
+            }
+            None => {
+                let is_in_own_quarter = state.end_users.memory > 4 * eighth
+                    && total.memory - state.end_users.memory <= 2 * eighth;
+                fits || (is_in_own_quarter && !matches!(terms, Terms::Spare { .. }))
+            }
+        };
         let is_own_share = matches!(terms, Terms::New { .. }) && !has_share;
         if fits { Ok(()) } else { Err(Obstacle { limit: Limit::Memory, is_own_share, wanted: own }) }
     }
@@ -378,8 +388,13 @@ impl Budget {
     /// Callers take turns, one request at a time. Only one that has its share is passed over, so that a large request
     /// is not passed for ever.
     fn admit_waiting(&self, state: &mut State) {
+        let waits_with_share = |own: &Caller| {
+            own.waiting
+                .first_key_value()
+                .is_some_and(|(_, first)| self.has_share(own.held + first.amount, first.amount))
+        };
         let mut position = 0;
-        state.is_blocked = false;
+        (state.is_blocked, state.kept_for_application) = (false, 0);
         while let Some(&caller) = state.turns.get(position) {
             let first = state.callers.get(&caller).and_then(|own| own.waiting.first_key_value());
             let Some(amount) = first.map(|(_, waiter)| waiter.amount) else {
@@ -388,6 +403,11 @@ impl Budget {
             match self.check(state, caller, Amount::default(), amount, Terms::New { has_turn: true }) {
                 Err(Obstacle { is_own_share: true, .. }) => position += 1,
                 Err(Obstacle { is_own_share: false, .. }) => {
+                    let mut applications =
+                        state.turns.iter().skip(position).filter(|&&other| !is_end_user(other));
+                    if applications.any(|other| state.callers.get(other).is_some_and(waits_with_share)) {
+                        state.kept_for_application = amount.memory;
+                    }
                     state.is_blocked = true;
                     return;
                 }
@@ -397,7 +417,7 @@ impl Budget {
                     // If it has just given up, its `Queued` releases the memory.
                     let _ = waiting.pop_first().map(|(_, waiter)| waiter.wake.send(()));
                     if !waiting.is_empty() {
-                        state.turns.push_back(caller);
+                        position = position.min(state.line_up(caller));
                     }
                     state.replace(caller, Amount::default(), amount);
                 }
@@ -442,6 +462,10 @@ pub struct Reservation {
 impl Reservation {
     pub fn has_memory(&self) -> bool {
         self.counted.memory > 0
+    }
+
+    pub(super) fn counted(&self) -> Amount {
+        self.counted
     }
 
     pub fn budget(&self) -> &Arc<Budget> {
