@@ -15,6 +15,7 @@ from pathlib import Path
 
 from cluster import call
 from connection import RETRYABLE, Connection, Reply, Request
+from elements import Elements
 from features import COLLECTIONS, Features
 from machines import MIB, WAIT_SECONDS, Cluster, Failure, Machine, repeating, serve, wait_for
 from no_token import without_token
@@ -278,6 +279,7 @@ def main() -> None:
         features = Features(table)
         # The table's last routes leave work running in the background.
         routes = features.routes() | table.routes()
+        routes = Elements(table).routes(routes) | routes
         check_coverage(cluster, routes)
         chosen = {name: route for name, route in routes.items() if re.search(options.only, name)}
         if not chosen:
