@@ -141,8 +141,10 @@ class Elements:
         keys = [post | {"fields": fields, "expand": {"large": fields, "rows": fields}}] * self.most(100)
         return {
             "POST /v1/{collection}/{id}:update (fullest)": heavy(user("POST", f"/v1/scratch/{own}:update", changes)),
-            "POST /v1/{collection}:batchWrite (fullest)": heavy(
-                user("POST", "/v1/scratch-items:batchWrite", {"writes": writes})
+            # Its last writes are beyond the budget of work.
+            "POST /v1/{collection}:batchWrite (fullest)": replace(
+                heavy(user("POST", "/v1/scratch-items:batchWrite", {"writes": writes})),
+                limits=frozenset({"write-too-costly"}),
             ),
             "POST /v1/partitions/{id}:transact (fullest)": heavy(
                 user("POST", f"/v1/partitions/{own}:transact", {"ops": ops})
