@@ -8,6 +8,7 @@ use std::fmt;
 use std::time::Duration;
 
 use borough_proto::error::{Outcome, Problem, ProblemType};
+use borough_proto::escape;
 use borough_proto::problem::{FullProblem, ProblemKind};
 
 use crate::batch::ItemKey;
@@ -54,9 +55,10 @@ pub struct Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Problem { title, status, detail, .. } = &self.problem;
-        write!(f, "{}: {title} ({status}): {detail}", self.operation)?;
+        // Both can have a user's key.
+        write!(f, "{}: {title} ({status}): {}", escape::line(&self.operation), escape::line(detail))?;
         if let Some(key) = &self.stopped_at {
-            write!(f, "; stopped at {key} after changing 0 documents")?;
+            write!(f, "; stopped at {} after changing 0 documents", escape::line(&key.to_string()))?;
         }
         match &self.request_id {
             Some(id) => write!(f, " [request {id}]"),

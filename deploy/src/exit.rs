@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use borough_client::Error as ClientError;
 use borough_transfer::stdio::StdoutClosed;
 pub use borough_transfer::stdio::{print, say};
+pub(crate) use borough_transfer::stdio::{print_data, print_raw, say_lines};
 
 use crate::hints::explain;
 use crate::settings::ConfigError;
@@ -54,7 +55,7 @@ impl Failure {
         {
             return ExitCode::SUCCESS;
         }
-        say(&self.to_string());
+        say_lines(&self.to_string());
         ExitCode::from(self.code())
     }
 }

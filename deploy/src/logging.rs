@@ -2,9 +2,12 @@
 
 use std::io::IsTerminal;
 
+use borough_proto::escape;
 use tracing::Level;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
@@ -34,9 +37,22 @@ pub fn init(args: &LogArgs, default_filter: &str) -> Result<(), Failure> {
     let private = filter_fn(|line| !can_quote_data(line.target(), *line.level()));
     let set = match args.log_format {
         LogFormat::Json => builder.json().flatten_event(true).finish().with(private).try_init(),
-        LogFormat::Text => builder.with_ansi(colour()).finish().with(private).try_init(),
+        LogFormat::Text => {
+            builder.with_ansi(colour()).fmt_fields(EscapedFields).finish().with(private).try_init()
+        }
     };
     set.map_err(|error| Failure::Failed(anyhow::anyhow!("cannot set up logging: {error}")))
+}
+
+/// Keeps each entry of a text log on one line, whatever keys it quotes.
+struct EscapedFields;
+
+impl<'w> FormatFields<'w> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escape::line(&text))
+    }
 }
 
 /// The libraries' lines that no filter turns on, because they have documents' values.

@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use borough_proto::escape;
 use comfy_table::presets::{NOTHING, UTF8_FULL_CONDENSED};
 use comfy_table::{CellAlignment, ContentArrangement, Table};
 use console::{Term, truncate_str};
@@ -28,7 +29,7 @@ pub fn is_interactive() -> bool {
 
 /// Asks a yes-or-no question. The default is no.
 pub fn confirm(question: &str) -> io::Result<bool> {
-    write!(io::stderr(), "{question} [y/N] ")?;
+    write!(io::stderr(), "{} [y/N] ", escape::lines(question))?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
@@ -66,7 +67,7 @@ pub fn wrap(text: &str, columns: u16) -> String {
 pub fn frame(text: &str, size: Size) -> String {
     // The cursor rests on the last row.
     let rows = usize::from(size.rows).saturating_sub(1);
-    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    let mut lines: Vec<String> = escape::lines(text).lines().map(str::to_owned).collect();
     if lines.len() > rows {
         let hidden = lines.split_off(rows.saturating_sub(1)).len();
         lines.push(format!("… {hidden} more lines"));

@@ -27,6 +27,8 @@ pub mod diagnostics;
 pub mod doctor;
 pub mod document;
 pub mod error;
+#[doc(hidden)]
+pub mod escape;
 pub mod etags;
 #[cfg(feature = "exchange")]
 pub mod exchange;

@@ -21,7 +21,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::cli::ImportArgs;
 use crate::export::one_line;
-use crate::stdio::{print, say};
+use crate::stdio::{print_data, say};
 
 mod advice;
 pub(crate) mod collections;
@@ -184,7 +184,7 @@ async fn preview(
             report.row(document.place, Status::Valid)?;
         }
     }
-    report.bar.suspend(|| print(&shown.concat()))
+    report.bar.suspend(|| print_data(&shown.concat()))
 }
 
 /// Shown on a terminal only.

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cli::Target;
 use crate::import::REQUEST_DEADLINE;
-use crate::stdio::{print, say};
+use crate::stdio::{print_data, say};
 
 mod abort;
 mod cutover;
@@ -54,7 +54,7 @@ const FENCE_CHECK_MAX: Duration = Duration::from_secs(5);
 pub async fn plan(from: &str, name: Option<String>, rows: usize) -> Result<()> {
     let proposal = Box::pin(propose(&Database::parse(from)?, name, rows)).await?;
     proposal.warnings.iter().for_each(|warning| say(warning));
-    print(&proposal.text)
+    print_data(&proposal.text)
 }
 
 /// A plan with its two ends, which every step takes.

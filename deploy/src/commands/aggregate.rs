@@ -8,7 +8,7 @@ use borough_transfer::export::one_line;
 use crate::cli::AggregateArgs;
 use crate::commands::client;
 use crate::commands::documents::{COUNT_DEADLINE, sort_keys};
-use crate::exit::{print, say};
+use crate::exit::{print_data, say};
 
 /// # Errors
 /// When no index narrows the filter, or the result is past a limit.
@@ -25,7 +25,7 @@ pub async fn run(args: AggregateArgs) -> Result<()> {
     let select: Vec<_> = args.select.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
     let AggregateReply { items, warnings, .. } = search.aggregate_with_warnings(&group_by, &select).await?;
     for item in &items {
-        print(&format!("{}\n", one_line(&serde_json::to_string(item)?)))?;
+        print_data(&format!("{}\n", one_line(&serde_json::to_string(item)?)))?;
     }
     for warning in warnings {
         say(&format!("warning: {warning}"));

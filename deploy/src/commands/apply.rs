@@ -19,7 +19,7 @@ use crate::cli::ApplyArgs;
 use crate::commands::client;
 use crate::commands::operations::{admin, follow};
 use crate::commands::references::follow_check;
-use crate::exit::{print, say, warn};
+use crate::exit::{print, print_data, say, warn};
 use crate::text;
 
 mod backlogs;
@@ -42,7 +42,7 @@ pub async fn run(args: ApplyArgs) -> Result<()> {
     let Some(path) = &args.file else {
         let census = Census::take(&admin).await;
         let own = load(&admin, &census, |name| name.starts_with(prefix)).await?.0.without_prefix(prefix);
-        return print(&if args.json { write::json(&own) } else { write::toml(&own) });
+        return print_data(&if args.json { write::json(&own) } else { write::toml(&own) });
     };
     let wanted = read_file(path)?.with_prefix(prefix);
     require_references(&admin, &wanted).await?;

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::cli::BenchArgs;
 use crate::commands::client;
-use crate::exit::{Failure, print};
+use crate::exit::{Failure, print, print_data};
 use crate::text;
 
 /// A collection that was just created is known to every router after this.
@@ -36,7 +36,7 @@ pub async fn run(args: BenchArgs) -> Result<(), Failure> {
     }
     let report = watched(&load, &args).await?;
     if args.json {
-        print(&format!("{}\n", serde_json::to_string(&report).context("cannot encode the report")?))?;
+        print_data(&format!("{}\n", serde_json::to_string(&report).context("cannot encode the report")?))?;
     } else {
         print(&report.to_string())?;
     }

@@ -6,7 +6,7 @@ use borough_launch::git;
 use borough_proto::tls::Role;
 
 use crate::cli::{CertCommand, IssueArgs};
-use crate::exit::{print, warn};
+use crate::exit::{print_data, warn};
 
 mod renew;
 mod revoke;
@@ -55,5 +55,5 @@ pub async fn run(command: CertCommand) -> Result<()> {
     if let Some(folder) = written.first().and_then(|path| path.parent()) {
         git::ignore(folder, &KEYS);
     }
-    written.iter().try_for_each(|path| print(&format!("{}\n", path.display())))
+    written.iter().try_for_each(|path| print_data(&format!("{}\n", path.display())))
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::cli::{CollectionCommand, CreateArgs, QuotaArgs, Target};
 use crate::commands::client;
-use crate::exit::{print, warn};
+use crate::exit::{print_data, warn};
 use crate::terminal;
 
 /// Runs one of them; collections are printed as JSON, one a line.
@@ -171,7 +171,7 @@ fn check_agreement(args: &CreateArgs, found: &Collection) -> Result<()> {
 
 /// Prints a value as one line of JSON.
 pub fn line<T: Serialize>(value: &T) -> Result<()> {
-    print(&format!("{}\n", serde_json::to_string(value)?))
+    print_data(&format!("{}\n", serde_json::to_string(value)?))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use crate::cli::DevArgs;
-use crate::exit::{Failure, print, say};
+use crate::exit::{Failure, print, say, say_lines};
 use crate::local_cluster::{LocalCluster, Options, READY_POLL, Secure, Server, Zones, read_map};
 use crate::shutdown;
 
@@ -164,7 +164,7 @@ async fn wait_ready(cluster: &mut LocalCluster, description: &mut describe::Desc
         }
         if reported.elapsed() > Duration::from_secs(5) {
             reported = Instant::now();
-            say(&format!("borough dev: waiting: {missing}{}", last_warnings(cluster)));
+            say_lines(&format!("borough dev: waiting: {missing}{}", last_warnings(cluster)));
         }
         tokio::time::sleep(READY_POLL).await;
     }
@@ -302,7 +302,7 @@ impl Supervisor {
         match server.start().await {
             Ok(()) => say(&format!("borough dev: restarted {}", title(server))),
             Err(error) => {
-                say(&format!("borough dev: {error:#}"));
+                say_lines(&format!("borough dev: {error:#}"));
                 self.back_off();
             }
         }

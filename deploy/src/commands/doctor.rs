@@ -6,13 +6,14 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Result, ensure};
 use borough_client::{Admin, Error};
 use borough_proto::doctor::{Evidence, Level, Report};
+use borough_proto::escape;
 use borough_proto::http_api::{ClusterStatus, TokenList, Whoami};
 use borough_proto::http_client::BadCertificate;
 use serde::de::DeserializeOwned;
 
 use crate::cli::{DoctorArgs, Target};
 use crate::commands::client;
-use crate::exit::print;
+use crate::exit::{print, print_data};
 use crate::hints::explain;
 use crate::plain_http::Http;
 use crate::terminal;
@@ -25,7 +26,9 @@ const QUICK_TIMEOUT: Duration = Duration::from_secs(4);
 fn text(report: &Report) -> String {
     let of = |level| report.findings.iter().filter(move |finding| finding.level == level);
     let problems = |level, name| -> String {
-        of(level).map(|found| format!("{name}: {}\n  fix: {}\n", found.problem, found.fix)).collect()
+        of(level)
+            .map(|found| format!("{name}: {}\n  fix: {}\n", escape::line(&found.problem), found.fix))
+            .collect()
     };
     let passed: Vec<_> = of(Level::Ok).map(|finding| finding.check.as_str()).collect();
     let passed = if passed.is_empty() { String::new() } else { format!("ok: {}\n", passed.join(", ")) };
@@ -62,7 +65,7 @@ pub async fn run(args: DoctorArgs) -> Result<()> {
     }
     let errors = report.findings.iter().filter(|finding| finding.level == Level::Error).count();
     if args.json {
-        print(&format!("{}\n", serde_json::to_string(&report)?))?;
+        print_data(&format!("{}\n", serde_json::to_string(&report)?))?;
     } else {
         print(&text(&report))?;
     }

@@ -18,7 +18,7 @@ use crate::cli::{
     CountArgs, DeleteAllArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, UpdateArgs,
 };
 use crate::commands::{client, query};
-use crate::exit::print;
+use crate::exit::print_data;
 use crate::{terminal, text};
 
 /// A count may have to walk many keys.
@@ -48,7 +48,7 @@ pub async fn get(args: GetArgs) -> Result<()> {
         found => found?,
     };
     match found {
-        Some(document) if !args.expand.is_empty() => print(&query::line(&document)),
+        Some(document) if !args.expand.is_empty() => print_data(&query::line(&document)),
         Some(document) => print_line(document.value.get()),
         None => bail!("no such document: {}", name(&args.key)),
     }
@@ -257,7 +257,7 @@ pub async fn count(args: CountArgs) -> Result<()> {
 }
 
 fn print_line(text: &str) -> Result<()> {
-    print(&format!("{text}\n"))
+    print_data(&format!("{text}\n"))
 }
 
 fn name(key: &Key) -> String {

@@ -5,7 +5,7 @@ use borough_proto::http_api::{ClusterEvent, format_time};
 
 use crate::cli::EventsArgs;
 use crate::commands::client;
-use crate::exit::{print, say};
+use crate::exit::{print, print_data, say};
 
 /// Prints one line for each event, the newest last, or JSON.
 ///
@@ -19,7 +19,7 @@ pub async fn run(args: EventsArgs) -> Result<()> {
         result => result?,
     };
     if args.json {
-        return print(&format!("{}\n", serde_json::to_string(&list)?));
+        return print_data(&format!("{}\n", serde_json::to_string(&list)?));
     }
     for node in &list.unreachable {
         say(&format!("warning: node {node} did not respond or runs an older version; events may be missing"));

@@ -4,12 +4,12 @@ use anyhow::{Context as _, Result};
 use clap::CommandFactory as _;
 
 use crate::cli::{Cli, GenerateCommand, Service};
-use crate::exit::print;
+use crate::exit::print_data;
 use crate::settings::reference::render;
 
 pub fn run(command: GenerateCommand) -> Result<()> {
     match command {
-        GenerateCommand::Settings { service, format } => print(&match service {
+        GenerateCommand::Settings { service, format } => print_data(&match service {
             Service::Node => render::<borough_node::Config>(format)?,
             Service::Router => render::<borough_router::Config>(format)?,
         }),
@@ -17,7 +17,7 @@ pub fn run(command: GenerateCommand) -> Result<()> {
             // Buffered, because the generator panics on a closed pipe.
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "borough", &mut script);
-            print(&String::from_utf8(script)?)
+            print_data(&String::from_utf8(script)?)
         }
         GenerateCommand::Man { dir } => std::fs::create_dir_all(&dir)
             .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))

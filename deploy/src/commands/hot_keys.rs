@@ -5,7 +5,7 @@ use borough_proto::diagnostics::{HotKey, HotKeys};
 
 use crate::cli::HotArgs;
 use crate::commands::client;
-use crate::exit::{print, say};
+use crate::exit::{print, print_data, say};
 use crate::terminal;
 
 /// Prints the keys as a table or as JSON.
@@ -15,7 +15,7 @@ use crate::terminal;
 pub async fn run(args: HotArgs) -> Result<()> {
     let json = client(&args.target)?.admin().get("hot-keys").await?;
     if args.json {
-        return print(&format!("{}\n", String::from_utf8_lossy(&json).trim_end()));
+        return print_data(&format!("{}\n", String::from_utf8_lossy(&json).trim_end()));
     }
     let hot: HotKeys = serde_json::from_slice(&json).context("cannot parse the hot keys")?;
     for node in &hot.unreachable {

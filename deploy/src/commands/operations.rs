@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use borough_client::{Admin, Error};
+use borough_proto::escape;
 use borough_proto::http_api::{
     ClusterStatus, MoveStatus, NodeStatus, OperationStatus, PlannedShare, RebalancePlan, StorageEngine,
 };
@@ -309,7 +310,12 @@ fn summary(title: &str, operation: &OperationStatus) -> String {
         Some(_) if operation.kind == "purge" => "note",
         _ => "waits",
     };
-    let waits = operation.waits.as_ref().map(|why| format!(", {label}: {why}")).unwrap_or_default();
+    let waits = operation
+        .waits
+        .as_deref()
+        .map(escape::line)
+        .map(|why| format!(", {label}: {why}"))
+        .unwrap_or_default();
     format!(
         "operation {} ({title}) {}: {} of {} {unit}, {} of {}{waits}\n",
         operation.id,
@@ -337,12 +343,24 @@ pub async fn follow(admin: &Admin, mut operation: OperationStatus) -> Result<Ope
         let seconds = began.elapsed().as_secs_f64().max(0.001);
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate to look at")]
         let rate = (operation.bytes_done as f64 / seconds) as u64;
-        let waits = operation.waits.as_ref().map(|why| format!(" waits: {why}")).unwrap_or_default();
+        let waits = operation
+            .waits
+            .as_deref()
+            .map(escape::line)
+            .map(|why| format!(" waits: {why}"))
+            .unwrap_or_default();
         bar.set_length(if by_bytes { operation.bytes_total } else { operation.moves_total });
         bar.set_position(if by_bytes { operation.bytes_done } else { operation.moves_done });
         let (done, total) = (HumanBytes(operation.bytes_done), HumanBytes(operation.bytes_total));
         bar.set_prefix(format!("{done} of {total}, {}/s", HumanBytes(rate)));
-        bar.set_message(operation.waits.as_ref().map(|why| format!("waiting: {why}")).unwrap_or_default());
+        bar.set_message(
+            operation
+                .waits
+                .as_deref()
+                .map(escape::line)
+                .map(|why| format!("waiting: {why}"))
+                .unwrap_or_default(),
+        );
         let now = format!("{} of {} {unit}{waits}", operation.moves_done, operation.moves_total);
         if bar.is_hidden() && now != line {
             say(&format!("operation {id}: {now}"));
@@ -372,7 +390,12 @@ pub(super) async fn watch(admin: &Admin, started: OperationStatus) -> Result<()>
     if operation.state == "done" {
         Ok(())
     } else {
-        let reason = operation.waits.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        let reason = operation
+            .waits
+            .as_deref()
+            .map(escape::line)
+            .map(|reason| format!(": {reason}"))
+            .unwrap_or_default();
         bail!("operation {id} did not complete: {}{reason}", operation.state)
     }
 }

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::cli::QueryArgs;
 use crate::commands::client;
 use crate::commands::documents::{COUNT_DEADLINE, sort_keys};
-use crate::exit::{print, say};
+use crate::exit::{print_data, say};
 
 /// The warnings, the total and the plan of each page go to standard error.
 ///
@@ -35,7 +35,7 @@ pub async fn run(args: QueryArgs) -> Result<()> {
             eprintln!("plan: {}", serde_json::to_string(plan)?);
         }
         for item in page.items.iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
-            print(&line(item))?;
+            print_data(&line(item))?;
             left -= 1;
         }
         if left == 0 {

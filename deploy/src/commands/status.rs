@@ -5,11 +5,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, Result};
 use borough_client::Admin;
 use borough_proto::conditions::Severity;
+use borough_proto::escape;
 use borough_proto::http_api::{ClusterDetails, ClusterStatus};
 
 use crate::cli::StatusArgs;
 use crate::commands::{client, operations};
-use crate::exit::{print, say};
+use crate::exit::{print, print_data, print_raw, say};
 use crate::hints::explain;
 use crate::terminal::{self, CLEAR, Size};
 
@@ -37,7 +38,8 @@ pub async fn run(args: StatusArgs) -> Result<()> {
                 return Err(error.into());
             }
         };
-        print(&render(&json, &args, window())?)?;
+        let text = render(&json, &args, window())?;
+        if args.json { print_data(&text) } else { print(&text) }?;
         if window().is_none() && !args.json {
             // Scripts parse the tables on stdout.
             let status = parse(&json)?;
@@ -47,7 +49,7 @@ pub async fn run(args: StatusArgs) -> Result<()> {
         return Ok(());
     }
     if window().is_some() {
-        print(CLEAR)?;
+        print_raw(CLEAR)?;
     }
     loop {
         let response = admin.get("cluster").await;
@@ -60,11 +62,11 @@ pub async fn run(args: StatusArgs) -> Result<()> {
             }
             (Err(error), None) => format!("{:#}\n", anyhow::Error::from(error)),
         };
-        print(&match window {
-            Some(size) => terminal::frame(&text, size),
-            None if args.json => text,
-            None => format!("{CLEAR}{text}"),
-        })?;
+        match window {
+            Some(size) => print_raw(&terminal::frame(&text, size)),
+            None if args.json => print_data(&text),
+            None => print_raw(&format!("{CLEAR}{}", escape::lines(&text))),
+        }?;
         tokio::time::sleep(REFRESH).await;
     }
 }
@@ -119,9 +121,9 @@ fn raised(status: &ClusterDetails) -> Vec<borough_client::Condition> {
 }
 
 fn conditions(status: &ClusterDetails) -> String {
-    let lines = raised(status)
-        .into_iter()
-        .map(|found| format!("{}: {}\n  fix: {}\n", found.severity.name(), found.message, found.remedy));
+    let lines = raised(status).into_iter().map(|found| {
+        format!("{}: {}\n  fix: {}\n", found.severity.name(), escape::line(&found.message), found.remedy)
+    });
     lines.collect()
 }
 

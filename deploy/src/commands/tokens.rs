@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 use crate::cli::{AuthCommand, CreateTokenArgs, Target, TokenCommand};
 use crate::commands::client;
 use crate::commands::cluster;
-use crate::exit::{print, say};
+use crate::exit::{print, print_data, say};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -22,7 +22,7 @@ pub async fn token(command: TokenCommand) -> Result<()> {
         TokenCommand::Create(args) => create(args).await,
         TokenCommand::List(target) => {
             let tokens = client(&target)?.admin().tokens().await?;
-            tokens.iter().try_for_each(|token| print(&format!("{}\n", serde_json::to_string(token)?)))
+            tokens.iter().try_for_each(|token| print_data(&format!("{}\n", serde_json::to_string(token)?)))
         }
         TokenCommand::Revoke { name, target } => {
             ensure!(

@@ -10,7 +10,7 @@ use borough_proto::limits::PAGE_SIZE_MAX;
 
 use crate::cli::{WatchArgs, WatchStart};
 use crate::commands::client;
-use crate::exit::print;
+use crate::exit::print_data;
 
 /// Longer than any token.
 const TOKEN_FILE_BYTES_MAX: u64 = 16 << 10;
@@ -25,7 +25,7 @@ pub async fn run(args: WatchArgs) -> Result<()> {
     loop {
         watch = watch.page_size(left.clamp(1, PAGE_SIZE_MAX.into()).try_into()?);
         let events = watch.raw_batch().await.map_err(|error| explain(error, args.token_file.as_deref()))?;
-        print(&events.iter().flat_map(|event| [event.get(), "\n"]).collect::<String>())?;
+        print_data(&events.iter().flat_map(|event| [event.get(), "\n"]).collect::<String>())?;
         // Saved after printing, so that a crash repeats events instead of losing them.
         if let Some((path, token)) = args.token_file.as_ref().zip(watch.token()) {
             save(path, token).with_context(|| format!("cannot save the position in {}", path.display()))?;

@@ -9,6 +9,7 @@ mod builds;
 mod client;
 mod commands;
 mod cost;
+mod escapes;
 mod expand;
 mod global;
 mod long;
@@ -53,6 +54,7 @@ async fn contract() -> Result<()> {
     let mut cases = Cases::new();
     cases.run("nulls, nested fields, large numbers and large documents", queries::nulls(http)).await;
     cases.run("commands, export and import", commands::round_trip(http)).await;
+    cases.run("messages escape the control characters of keys", escapes::run(http)).await;
     cases.run("all indexes match their documents", commands::check(http)).await;
     results.into_iter().collect::<Result<()>>().and(cases.finish()).with_context(|| cluster.logs(10))?;
     check_eq!(http.faults(), [""; 0]);

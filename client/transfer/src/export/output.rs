@@ -5,7 +5,7 @@ use std::io::IsTerminal;
 use anyhow::Result;
 use indicatif::{HumanCount, ProgressBar, ProgressStyle};
 
-use crate::stdio::print;
+use crate::stdio::print_data;
 
 const BLOCK_BYTES: usize = 256 << 10;
 
@@ -31,13 +31,13 @@ impl Output {
         if self.block.len() >= BLOCK_BYTES {
             self.bar.set_message(HumanCount(self.lines).to_string());
             self.bar.inc(self.block.len() as u64);
-            print(&std::mem::take(&mut self.block))?;
+            print_data(&std::mem::take(&mut self.block))?;
         }
         Ok(())
     }
 
     pub fn finish(self) -> Result<()> {
         self.bar.finish_and_clear();
-        print(&self.block)
+        print_data(&self.block)
     }
 }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use borough_client::{Admin, Error};
+use borough_proto::escape;
 
 use super::report::Report;
 use crate::cli::ImportArgs;
@@ -61,7 +62,11 @@ pub async fn wait(admin: &Admin, operation: &str) -> Result<()> {
         match (build.state.as_str(), build.waits) {
             ("done", _) => return Ok(()),
             ("running", Some(reason)) if build.bytes_done == bytes => {
-                ensure!(progressed.elapsed() < BLOCKED_MAX, "it continues once this is resolved: {reason}");
+                ensure!(
+                    progressed.elapsed() < BLOCKED_MAX,
+                    "it continues once this is resolved: {}",
+                    escape::line(&reason)
+                );
             }
             ("running", _) => (bytes, progressed) = (build.bytes_done, Instant::now()),
             (state, _) => bail!("operation {operation} is {state}"),

@@ -1,7 +1,6 @@
 //! Writes, verifies or reads one batch, retrying until every document has a result.
 
 use std::fmt::Display;
-use std::io::{IsTerminal as _, stderr};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -14,7 +13,7 @@ use super::compare::compare;
 use super::rows::{Body, Destination, Document, Item, Status};
 use crate::cli::ImportArgs;
 use crate::export::{explain, router_lacks_records};
-use crate::stdio::say;
+use crate::stdio::{erase_line, say};
 
 /// A batch that makes no progress for this long ends the import.
 pub const STALL_MAX: Duration = Duration::from_secs(120);
@@ -144,8 +143,8 @@ impl<'a> Sender<'a> {
             if limit == STALL_MAX
                 && let Some(notice) = STALLS.notice(&fault, progressed, Instant::now())
             {
-                // On a terminal, erase the progress bar. It is drawn again on the next line.
-                say(&format!("{}{notice}", if stderr().is_terminal() { "\r\x1b[2K" } else { "" }));
+                erase_line();
+                say(&notice);
             }
             tokio::time::sleep(fault.retry_after().unwrap_or_default().max(PAUSES.pause(pauses))).await;
             pauses += 1;

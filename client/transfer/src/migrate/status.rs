@@ -7,6 +7,7 @@ use borough_postgres::migration::source::{Lock, Source};
 use borough_postgres::migration::table::Table;
 use borough_postgres::migration::{fence, slot, unplanned};
 use borough_postgres::sql::TableName;
+use borough_proto::escape;
 use borough_proto::http_api::parse_time;
 use indicatif::HumanBytes;
 
@@ -116,7 +117,8 @@ async fn way_back(migration: &Migration, state: &State, now: f64) -> Result<()> 
 }
 
 pub fn require_none(obstacles: &[String]) -> Result<()> {
-    ensure!(obstacles.is_empty(), "not ready to cut over:\n  {}", obstacles.join("\n  "));
+    let lines: Vec<_> = obstacles.iter().map(|obstacle| escape::line(obstacle)).collect();
+    ensure!(lines.is_empty(), "not ready to cut over:\n  {}", lines.join("\n  "));
     Ok(())
 }
 

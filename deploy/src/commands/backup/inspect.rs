@@ -9,7 +9,7 @@ use indicatif::{HumanBytes, HumanCount};
 use super::open;
 use super::output::{Output, counted, kind};
 use crate::cli::BackupSource;
-use crate::exit::{print, say};
+use crate::exit::{print, print_data, say};
 use crate::terminal::{self, new_table};
 
 const RECENT_CUTS: u64 = 20;
@@ -41,7 +41,7 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
                 read => read.map(|(cut, _)| cut),
             };
             match read.map(|cut| CutSummary::from(&cut)) {
-                Ok(cut) if source.json => print(&(serde_json::to_string(&cut)? + "\n"))?,
+                Ok(cut) if source.json => print_data(&(serde_json::to_string(&cut)? + "\n"))?,
                 Ok(cut) => _ = table.add_row(row(&cut)),
                 Err(damage) => problems.push(damage.to_string()),
             }

@@ -10,7 +10,7 @@ use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressStyle};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::exit::{print, say};
+use crate::exit::{print, print_data, say, say_lines};
 
 const TICK: Duration = Duration::from_millis(250);
 
@@ -67,7 +67,7 @@ impl Output {
         if self.json {
             drop(print_event(event, &json!({"message": text})));
         } else {
-            self.bar.suspend(|| say(text));
+            self.bar.suspend(|| say_lines(text));
         }
     }
 
@@ -88,7 +88,7 @@ fn print_event(event: &str, fields: &impl Serialize) -> Result<()> {
         #[serde(flatten)]
         fields: T,
     }
-    print(&(serde_json::to_string(&Line { event, fields })? + "\n"))
+    print_data(&(serde_json::to_string(&Line { event, fields })? + "\n"))
 }
 
 pub fn counted(count: u64, noun: &str) -> String {

@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 use super::output::Output;
 use super::{RETRY_FIRST, metrics, nodes, open};
 use crate::cli::{BackupSource, NodeAccess, StandbyCommand};
-use crate::exit::print;
+use crate::exit::{print, print_data};
 use crate::hints::explain;
 use crate::shutdown;
 
@@ -130,7 +130,7 @@ async fn status(source: &BackupSource, cluster: &NodeAccess) -> Result<()> {
     let status =
         Standby::new(&connection.client, &|event| output.show(event)).status(storage.as_ref()).await?;
     if source.json {
-        return print(&(serde_json::to_string(&status)? + "\n"));
+        return print_data(&(serde_json::to_string(&status)? + "\n"));
     }
     let state = match status.state {
         StandbyState::Loading => "loading",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use borough_proto::escape;
 use borough_proto::http_api::{ClusterStatus, NodeStatus, OperationStatus};
 use comfy_table::ColumnConstraint;
 use comfy_table::presets::NOTHING;
@@ -80,7 +81,12 @@ fn operation(operation: &OperationStatus, index_builds: &BTreeMap<String, String
     let title = operation.title(index_builds);
     let (done, total) = (HumanBytes(operation.bytes_done), HumanBytes(operation.bytes_total));
     let unit = crate::commands::operations::unit(operation);
-    let waiting = operation.waits.as_ref().map(|reason| format!("; waiting: {reason}")).unwrap_or_default();
+    let waiting = operation
+        .waits
+        .as_deref()
+        .map(escape::line)
+        .map(|reason| format!("; waiting: {reason}"))
+        .unwrap_or_default();
     format!("operation {id} ({title}) {state}: {moves_done}/{moves_total} {unit}, {done} of {total}{waiting}")
 }
 

@@ -1,5 +1,6 @@
 //! The full status tables, for pipes and files. Scripts parse this format, so it must not change.
 
+use borough_proto::escape;
 use borough_proto::http_api::{ClusterStatus, NodeStatus, ShardStatus};
 use indicatif::HumanBytes;
 
@@ -90,7 +91,7 @@ fn operations(status: &ClusterStatus) -> String {
             operation.state.clone(),
             format!("{} / {}", operation.moves_done, operation.moves_total),
             format!("{} / {}", HumanBytes(operation.bytes_done), HumanBytes(operation.bytes_total)),
-            operation.waits.clone().unwrap_or_default(),
+            escape::line(operation.waits.as_deref().unwrap_or_default()).into_owned(),
         ]);
     }
     format!("{table}\n")

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use borough_backup::CutSummary;
 use borough_node::recover::report::{Conflict, Report, Shard, Transaction, Unreadable};
+use borough_proto::escape;
 
 use crate::commands::backup::output::counted;
 
@@ -72,7 +73,8 @@ fn section(title: &str, lines: impl Iterator<Item = impl Display>) -> String {
 }
 
 fn shown(mut items: impl Iterator<Item = impl Display>) -> Vec<String> {
-    let mut shown: Vec<_> = items.by_ref().take(SHOWN_MAX).map(|item| item.to_string()).collect();
+    let mut shown: Vec<_> =
+        items.by_ref().take(SHOWN_MAX).map(|item| escape::line(&item.to_string()).into_owned()).collect();
     shown.extend(Some(items.count()).filter(|&more| more > 0).map(|more| format!("and {more} more")));
     shown
 }
