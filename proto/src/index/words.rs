@@ -32,6 +32,7 @@
 mod field;
 mod query;
 mod rows;
+mod summary;
 mod tables;
 #[cfg(test)]
 mod tests;

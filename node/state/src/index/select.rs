@@ -259,6 +259,8 @@ struct Candidate {
     rank: Bytes,
     key: Bytes,
     record: Bytes,
+    /// It was found by the overflow row of a word index, and so has most likely none of the words.
+    overflows: bool,
 }
 
 /// A selection in progress.
@@ -332,7 +334,12 @@ impl Merge {
     /// # Errors
     /// `Damaged`.
     pub fn test_costly(&mut self, work: &Work) -> Result<(), StoreError> {
-        let Some(Candidate { shard, rank, key, record }) = self.costly.take() else { return Ok(()) };
+        let Some(Candidate { shard, rank, key, record, overflows }) = self.costly.take() else {
+            return Ok(());
+        };
+        if overflows && self.selector.rules_out(&key, &record)? {
+            return Ok(());
+        }
         self.test(shard, &rank, &key, &record, work)
     }
 
@@ -463,6 +470,8 @@ impl Merge {
             self.add(shard, rank, None, Bytes::new());
             return Ok(());
         }
+        let overflows =
+            select.words.is_some() && key.strip_suffix(rest).is_some_and(wire::WordRows::is_overflow);
         let stored: Bytes;
         let (key, record) = match record {
             Some(record) => (key, record),
@@ -474,7 +483,7 @@ impl Merge {
         self.reply.bytes_read += bytes_u64(record.len() * tested.max(1));
         self.effort += record.len() * (*passes).max(1);
         if record.len() * passes > CHUNK_DOCUMENT_EFFORT_MAX {
-            self.costly = Some(Candidate { shard, rank: rank.clone(), key: key.clone(), record });
+            self.costly = Some(Candidate { shard, rank: rank.clone(), key: key.clone(), record, overflows });
             return Ok(());
         }
         self.test(shard, rank, key, &record, &Work::unlimited())

@@ -96,7 +96,7 @@ pub(in crate::index) fn wanted(queries: &[&Query]) -> wire::WordRows {
     }
 }
 
-fn terms(word: &str) -> impl Iterator<Item = &[u8]> {
+pub(super) fn terms(word: &str) -> impl Iterator<Item = &[u8]> {
     let is_pairs = is_run(word);
     word.char_indices().take(if is_pairs { word.len() } else { 1 }).filter_map(move |(start, _)| {
         let rest = word.get(start..)?;
@@ -109,4 +109,9 @@ fn terms(word: &str) -> impl Iterator<Item = &[u8]> {
 /// tag of text, each byte plus one, and a terminating zero. UTF-8 has no byte 255, so the sum cannot overflow.
 fn encoded(term: &[u8]) -> Vec<u8> {
     [5].into_iter().chain(term.iter().map(|byte| byte + 1)).chain([0]).collect()
+}
+
+/// The term, or the start of one, that has this encoding.
+pub(super) fn decoded(encoded: &[u8]) -> Vec<u8> {
+    encoded.iter().skip(1).map_while(|byte| byte.checked_sub(1)).collect()
 }

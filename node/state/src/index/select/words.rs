@@ -11,10 +11,12 @@ mod tests;
 
 use std::ops::Bound;
 
+use borough_proto::index::row::Source;
 use borough_proto::limits::LOOKED_UP_WORDS_MAX;
 use bytes::Bytes;
 
 use super::{Run, Selector};
+use crate::record::Borrowed;
 use crate::store::StoreError;
 use crate::{View, keys};
 
@@ -58,6 +60,15 @@ impl Selector {
             }
         }
         Ok(rarest)
+    }
+
+    /// Whether a document that has the overflow row certainly lacks one of the words.
+    pub(super) fn rules_out(&self, key: &[u8], record: &Bytes) -> Result<bool, StoreError> {
+        let (Some(words), Some((id, sort))) = (&self.select.words, keys::parse_document_key(key)) else {
+            return Ok(false);
+        };
+        let Borrowed { flags, body, .. } = Borrowed::decode(record)?;
+        Ok(words.rules_out(key, Source { id, sort, flags, body }))
     }
 
     /// Whether a row's document has an earlier row under the prefix that is read as one range.
