@@ -107,6 +107,17 @@ pub struct FullProblem {
     #[doc(hidden)]
     #[serde(rename = "needsQuery", default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_query: bool,
+    #[serde(skip)]
+    pub(crate) mention: Option<Box<Mention>>,
+}
+
+/// The start of a detail that names collections which the request has not.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Mention {
+    collections: Vec<String>,
+    text: String,
+    /// Takes its place for a caller who has no access to one of them.
+    instead: String,
 }
 
 impl FullProblem {
@@ -145,6 +156,26 @@ impl FullProblem {
         self
     }
 
+    /// Notes that the detail names these collections, which the caller may not know of. `instead` names none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn naming(mut self, collections: &[&str], instead: impl Into<String>) -> Self {
+        let collections = collections.iter().map(|&name| name.to_owned()).collect();
+        self.mention =
+            Some(Box::new(Mention { collections, text: self.detail.clone(), instead: instead.into() }));
+        self
+    }
+
+    /// Rewords a detail that is [naming](Self::naming) a collection which the caller does not know.
+    #[doc(hidden)]
+    pub fn conceal(&mut self, knows: impl Fn(&str) -> bool) {
+        let Some(mention) = self.mention.take() else { return };
+        if !mention.collections.iter().all(|name| knows(name)) {
+            let added = self.detail.strip_prefix(&mention.text).unwrap_or_default();
+            self.detail = format!("{}{added}", mention.instead);
+        }
+    }
+
     /// Locates the problem inside one operation of a transaction.
     #[must_use]
     pub fn within_op(mut self, position: usize) -> Self {
@@ -165,6 +196,7 @@ impl From<Problem> for FullProblem {
             can_scan: false,
             suggested_index: None,
             needs_query: false,
+            mention: None,
         }
     }
 }

@@ -248,7 +248,14 @@ pub fn check_ttls(map: &ClusterMap, ops: &[wire::Op]) -> Result<(), FullProblem>
         let creates_with_ttl =
             matches!(&op.action, Some(Action::Update(update)) if update.create_ttl_ms.is_some());
         if op.ttl_ms.is_some() || creates_with_ttl {
-            definition::check_expiry(map.wire(), map.references_to(op.collection), op.collection, "ttl")?;
+            for info in map.references_to(op.collection) {
+                definition::check_expiry(map.wire(), std::iter::once(info), op.collection, "ttl").map_err(
+                    |invalid| {
+                        FullProblem::from(invalid)
+                            .naming(&[info.collection_name(map.wire())], refusal::TARGETS_CANNOT_EXPIRE)
+                    },
+                )?;
+            }
         }
     }
     Ok(())

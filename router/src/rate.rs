@@ -95,6 +95,11 @@ impl ClientLimit {
         headers
     }
 
+    /// The number of requests that a client may send after it has waited for a second.
+    pub fn after_pause(&self) -> u32 {
+        self.burst.min(self.config.per_second)
+    }
+
     /// Forgets clients that are back at their full burst. If too many are left even so, returns a replacement (I8).
     pub fn forget_idle(&self) -> Option<Self> {
         self.limiter.retain_recent();

@@ -13,16 +13,18 @@ use crate::{ClusterMap, ShardId, wire};
 
 mod aggregate;
 mod expand;
+mod own_ids;
 mod pace;
 mod query;
 mod sample;
+mod scope;
 mod select;
 mod snapshot;
 mod sort;
 mod walk;
 
 #[doc(hidden)]
-pub use expand::Referrer;
+pub use expand::{Expanded, Referrer};
 pub use query::Found;
 pub use select::Selected;
 
@@ -37,16 +39,22 @@ pub trait ReadContext: Send + Sync {
         self.freshness(shard)
     }
 
-    /// Whether the caller may see a target of `expand`.
+    /// The only ids that the caller may read in this collection, or `None` for all. The reader asks for no others.
     #[doc(hidden)]
-    fn may_read(&self, _collection: &str, _id: &str) -> bool {
-        true
+    fn readable_ids(&self, _collection: &str) -> Option<Vec<&str>> {
+        None
     }
 
-    /// Counts one batch of such targets against the caller's limits.
+    /// Counts one batch of the targets of `expand` against the caller's limits.
     #[doc(hidden)]
     fn admit_batch(&self, _is_first: bool) -> Result<(), FullProblem> {
         Ok(())
+    }
+
+    /// The number of such batches that those limits admit after a second's pause.
+    #[doc(hidden)]
+    fn batches_after_pause(&self) -> usize {
+        usize::MAX
     }
 
     /// The shards that may hold a document that the request's session has seen. By default, all of them.

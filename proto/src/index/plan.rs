@@ -173,7 +173,7 @@ fn extended(prefix: &[u8], value: &Value<'_>, ignore_case: bool) -> Vec<u8> {
 }
 
 /// The first position after all that start with `prefix`.
-pub(super) fn after(prefix: &[u8]) -> Vec<u8> {
+pub(crate) fn after(prefix: &[u8]) -> Vec<u8> {
     let mut position = prefix.to_vec();
     while let Some(last) = position.pop() {
         if let Some(next) = last.checked_add(1) {

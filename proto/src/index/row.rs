@@ -51,6 +51,11 @@ impl<'a> Source<'a> {
         })
     }
 
+    /// What messages call it, such as `document "acme"/"7"`.
+    pub(crate) fn label(&self) -> String {
+        format!("document {:?}{}", self.id, self.sort.map(|sort| format!("/{sort:?}")).unwrap_or_default())
+    }
+
     /// The `id` or `sort` that a read adds at `path`.
     pub(crate) fn added(&self, path: &str) -> Option<&'a str> {
         match path {

@@ -121,6 +121,8 @@ pub struct Selection {
     pub(crate) guard: Option<Guard>,
     /// The filter has named the partition, and the request has not. Only on the first page.
     pub(crate) is_partition_inferred: bool,
+    /// For such a query in a URL, the reader keeps this between the page and its warnings.
+    pub(crate) own_ids_warning: Option<String>,
     /// Only on the first page.
     pub(crate) omission: Option<Omission>,
     /// The first page as it would be ordered otherwise, in case this one leaves out documents or costs too much.
@@ -312,6 +314,7 @@ impl Selection {
             is_write: false,
             guard: None,
             is_partition_inferred: false,
+            own_ids_warning: None,
             omission: None,
             sorted_instead: None,
             sort: None,

@@ -10,6 +10,9 @@ use crate::problem::{FullProblem, ProblemKind};
 use crate::wire::{self, OpStatus, op_reply::ReferenceRefusal};
 use crate::{ClusterMap, CollectionId};
 
+pub(super) const TARGETS_CANNOT_EXPIRE: &str =
+    "these documents cannot have a TTL, because they are the targets of an enforced reference";
+
 impl FullProblem {
     /// Explains a refusal caused by an index, a rule, a counter or a lock. `added` has the operation's [`crate::add::fields`].
     pub fn of_reply(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Self> {
@@ -74,39 +77,52 @@ fn of_reference(reply: &wire::OpReply, map: &ClusterMap) -> Option<FullProblem> 
         || "a reference that was just created or deleted".to_owned(),
         |info| format!("reference {} of {source}", info.name),
     );
-    let (mut problem, field) = match reply.reference_refusal() {
+    let (mut problem, field, instead) = match reply.reference_refusal() {
         ReferenceRefusal::Unspecified => return None,
         ReferenceRefusal::MissingTarget => {
             let detail = format!(
                 "{subject}: the document must name a document in {target} that exists and has no TTL"
             );
-            (FullProblem::new(ProblemKind::MISSING_REFERENCE, detail), field)
+            let instead =
+                "the document must name a document in another collection that exists and has no TTL";
+            (FullProblem::new(ProblemKind::MISSING_REFERENCE, detail), field, instead)
         }
         ReferenceRefusal::StillReferenced => {
             let detail = format!(
                 "{subject}: documents still refer to a document in {target} that would be deleted; \
                  change or delete them first"
             );
-            (FullProblem::new(ProblemKind::STILL_REFERENCED, detail), None)
+            let instead = "documents in another collection still refer to a document that would be deleted";
+            (FullProblem::new(ProblemKind::STILL_REFERENCED, detail), None, instead)
         }
         ReferenceRefusal::CascadeTooLarge => {
             let detail = format!(
                 "{subject}: the deletion would change more than {CASCADE_DOCUMENTS_MAX} documents or \
                  {CASCADE_BYTES_MAX} bytes; first delete or change the documents in {source} that refer to {target}"
             );
-            (FullProblem::new(ProblemKind::CASCADE_TOO_LARGE, detail).over(CASCADE_DOCUMENTS_MAX), None)
+            let instead = "the deletion would change too many documents in other collections";
+            (
+                FullProblem::new(ProblemKind::CASCADE_TOO_LARGE, detail).over(CASCADE_DOCUMENTS_MAX),
+                None,
+                instead,
+            )
         }
         ReferenceRefusal::TargetTtl => {
             let detail = format!("{subject} is enforced, so documents in {target} cannot have a TTL");
-            (FullProblem::new(ProblemType::BadParameter, detail), Some("ttl".to_owned()))
+            (
+                FullProblem::new(ProblemType::BadParameter, detail),
+                Some("ttl".to_owned()),
+                TARGETS_CANNOT_EXPIRE,
+            )
         }
         ReferenceRefusal::TooManyKeys => {
             let detail = format!("{subject}: an array can have at most {ARRAY_ELEMENTS_MAX} distinct keys");
-            (FullProblem::new(ProblemKind::INDEX_VALUE, detail).over(ARRAY_ELEMENTS_MAX), field)
+            let instead = "the array of a reference has too many distinct keys";
+            (FullProblem::new(ProblemKind::INDEX_VALUE, detail).over(ARRAY_ELEMENTS_MAX), field, instead)
         }
     };
     problem.field = field;
-    Some(problem)
+    Some(problem.naming(&[source, target], instead))
 }
 
 /// Never mentions the value or its owner, which the caller may have no right to see.

@@ -106,16 +106,24 @@ impl<'a> Named<'a> {
                 FullProblem::new(Kind::TooLarge, detail).at("return").over(RETURNED_BYTES_MAX)
             }
             OpStatus::TooMuchWork if reply.over_budget => {
-                let cascade = map.index(reply.index).filter(|info| info.reference.is_some());
-                let first = cascade.map_or_else(String::new, |info| {
-                    format!("first delete or change the documents that use {}, ", info.label(map.wire()))
-                });
-                let detail = format!(
-                    "the request used up its budget of work in one shard at {} (limits.request-work-max); \
-                     {first}send fewer operations, or simplify their conditions and updates or the collection's rules and indexes",
-                    self.name()
-                );
-                FullProblem::new(ProblemKind::WRITE_TOO_COSTLY, detail)
+                let detail = |first: &str| {
+                    format!(
+                        "the request used up its budget of work in one shard at {} (limits.request-work-max); \
+                         {first}send fewer operations, or simplify their conditions and updates or the collection's rules and indexes",
+                        self.name()
+                    )
+                };
+                match map.index(reply.index).filter(|info| info.reference.is_some()) {
+                    Some(info) => {
+                        let first = format!(
+                            "first delete or change the documents that use {}, ",
+                            info.label(map.wire())
+                        );
+                        FullProblem::new(ProblemKind::WRITE_TOO_COSTLY, detail(&first))
+                            .naming(&[info.collection_name(map.wire())], detail(""))
+                    }
+                    None => FullProblem::new(ProblemKind::WRITE_TOO_COSTLY, detail("")),
+                }
             }
             OpStatus::TooMuchWork => {
                 let detail = format!(

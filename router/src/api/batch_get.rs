@@ -163,7 +163,13 @@ async fn read(call: &Call<'_>, keys: &[Wanted<'_>], query: &Query) -> Result<Res
             let document = if let Got::Document(document) = got { Some(document) } else { None };
             referrers.push(Referrer { document, expansion: wanted.expansion.as_ref() });
         }
-        expanded = Box::pin(expand::load(call, &referrers, &mut trace)).await?;
+        let loaded = Box::pin(expand::load(call, &referrers, &mut trace)).await?;
+        for (own, got) in loaded.into_iter().zip(&mut got) {
+            expanded.push(own.unwrap_or_else(|problem| {
+                *got = Got::Refused(problem);
+                None
+            }));
+        }
     }
     let mut projected = Vec::new();
     for (wanted, got) in keys.iter().zip(&mut got) {

@@ -75,6 +75,9 @@ pub async fn batch_write(
             answer.map(|answer| answer.body.units).map_err(|error| Refusal::from(error).into_problem());
         batch.fill(&call.app.forwarder.watch().map(), positions, replies);
     }
+    for refused in batch.items.iter_mut().filter_map(|item| item.result.as_mut().err()) {
+        refused.problem.conceal(|collection| call.caller.knows(collection));
+    }
     let mut response = json(StatusCode::OK, render(&batch.items));
     trace.write(response.headers_mut());
     Ok(response)

@@ -33,7 +33,9 @@ pub(super) fn authorize(
             let Some(source) = map.collection_by_id(CollectionId(info.collection)) else { continue };
             call.may_access(Right::Write, &source.name, &op.id).map_err(|refusal| {
                 let why = format!("this deletion can write there, through {}", info.label(map.wire()));
-                locate(refusal.detail(&why), position)
+                let instead =
+                    "this deletion needs the right \"write\" on every collection that its cascades can reach";
+                locate(refusal.detail(&why).naming(&source.name, instead), position)
             })?;
             if !checked.collections.contains(&source.id) {
                 checked.collections.push(source.id);

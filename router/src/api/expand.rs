@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use borough_proto::error::ProblemType;
-use borough_proto::exchange::reader::Referrer;
+use borough_proto::exchange::reader::{Expanded, Referrer};
 use borough_proto::http_api::Expand;
 use borough_proto::index::expansion::Expansion;
 use borough_proto::limits::BATCH_ITEMS_MAX;
@@ -44,7 +44,10 @@ pub async fn check(
     let expansion = planner.plan().await?;
     for collection in expansion.collections() {
         let allowed = call.caller.may(Right::Read, Some(collection), Ids::InBody);
-        allowed.map_err(|denied| call.app.deny(call.head, call.caller, denied).field("expand"))?;
+        allowed.map_err(|denied| {
+            let instead = "expand needs a token with the right \"read\" on the reference's target collection";
+            call.app.deny(call.head, call.caller, denied).naming(collection, instead).field("expand")
+        })?;
     }
     Ok(expansion)
 }
@@ -78,7 +81,7 @@ pub fn count_batch(call: &Call<'_>, is_first: bool) -> Result<(), Refusal> {
     })
 }
 
-/// The JSON of each item's `expanded`. `trace` has the answers that gave the documents, and gets those of the targets.
+/// The result for each item. `trace` has the answers that gave the documents, and gets those of the targets.
 ///
 /// # Errors
 /// 400 past a limit, or the first error of a shard.
@@ -86,7 +89,7 @@ pub async fn load(
     call: &Call<'_>,
     referrers: &[Referrer<'_>],
     trace: &mut Trace,
-) -> Result<Vec<Option<Bytes>>, Refusal> {
+) -> Result<Vec<Expanded>, Refusal> {
     let map = call.map().await?;
     let mut reader = reader(call, &map);
     reader.context.trace = std::mem::take(trace);
@@ -132,6 +135,7 @@ pub async fn get(
     }
     let referrers = [Referrer { document: Some(&document), expansion: Some(&expansion) }];
     let expanded = Box::pin(load(call, &referrers, &mut trace)).await?;
+    let expanded = expanded.into_iter().collect::<Result<Vec<_>, _>>()?;
     if query.stored {
         document.flags = 0;
     }

@@ -38,12 +38,17 @@ impl ReadContext for Reading<'_> {
         Some(freshness)
     }
 
-    fn may_read(&self, collection: &str, id: &str) -> bool {
-        self.call.caller.can_read(collection, id)
+    fn readable_ids(&self, collection: &str) -> Option<Vec<&str>> {
+        self.call.caller.readable_ids(collection)
     }
 
     fn admit_batch(&self, is_first: bool) -> Result<(), FullProblem> {
         super::expand::count_batch(self.call, is_first).map_err(Refusal::into_problem)
+    }
+
+    fn batches_after_pause(&self) -> usize {
+        let limit = self.call.app.limit.load_full();
+        limit.map_or(usize::MAX, |limit| limit.after_pause() as usize)
     }
 
     fn seen_shards(&self, map: &ClusterMap) -> Vec<ShardId> {

@@ -84,7 +84,10 @@ async fn check_worker(
     let deny = |denied| call.app.deny(call.head, caller, denied);
     let map = call.map().await?;
     let source = map.collection_by_id(CollectionId(info.collection)).ok_or_else(|| not_found(&info.name))?;
-    caller.may(Right::Read, Some(&source.name), Ids::All).map_err(deny)?;
+    caller.may(Right::Read, Some(&source.name), Ids::All).map_err(|denied| {
+        deny(denied)
+            .naming(&source.name, "a worker needs the right \"read\" on the subscription's collection")
+    })?;
     let check = || {
         let map = call.app.forwarder.watch().map();
         map.subscription_by_id(info.id).map_or(Ok(()), |info| caller.may_consume(info))

@@ -155,6 +155,20 @@ impl<'a> Caller<'a> {
         self.may(Right::Read, Some(collection), Ids::One(id)).is_ok()
     }
 
+    /// The only ids that it may read in `collection`. `None` if it may read all.
+    pub fn readable_ids(self, collection: &str) -> Option<Vec<&'a str>> {
+        self.0?.granting(Right::Read, Some(collection)).map(|grant| grant.partition.as_deref()).collect()
+    }
+
+    /// Whether a refusal may name `collection`: it has access to some of its documents, or may list all collections.
+    pub fn knows(self, collection: &str) -> bool {
+        let has_access = |right| self.may(right, Some(collection), Ids::InBody).is_ok();
+        has_access(Right::Read)
+            || has_access(Right::Write)
+            || self.has(Right::Admin)
+            || self.has(Right::Schema)
+    }
+
     /// Whether it has `right` for the whole cluster.
     pub fn has(self, right: Right) -> bool {
         self.0.is_none_or(|principal| {

@@ -45,6 +45,18 @@ impl Refusal {
         self
     }
 
+    /// See [`FullProblem::naming`].
+    pub fn naming(mut self, collection: &str, instead: &str) -> Self {
+        self.0.problem = self.0.problem.naming(&[collection], instead);
+        self
+    }
+
+    /// See [`FullProblem::conceal`].
+    pub fn conceal(mut self, knows: impl Fn(&str) -> bool) -> Self {
+        self.0.problem.conceal(knows);
+        self
+    }
+
     pub fn field(mut self, field: &str) -> Self {
         self.0.problem.field = Some(field.to_owned());
         self

@@ -155,6 +155,29 @@ async fn too_many_or_too_large_targets_are_refused() {
 }
 
 #[tokio::test]
+async fn a_batch_refuses_only_the_item_that_takes_most_of_a_limit() {
+    let world = blog().await;
+    store(&world, "users/big", json!({"text": "x".repeat(EXPAND_BYTES_MAX / 100)})).await;
+    store(&world, "posts/eve/large", json!({"readers": vec!["big"; 100]})).await;
+    store(&world, "posts/eve/many", json!({"readers": vec![7; EXPAND_TARGETS_MAX + 1]})).await;
+    store(&world, "posts/eve/fits", json!({"readers": vec![7; EXPAND_TARGETS_MAX]})).await;
+    store(&world, "posts/eve/third", json!({"readers": vec![7; EXPAND_TARGETS_MAX / 3 + 1]})).await;
+    let batch = async |keys: &[(&str, &str)]| {
+        let key = |&(id, sort): &(&str, &str)| json!({"collection": "posts", "id": id, "sort": sort, "expand": {"readers": true}});
+        let body = json!({"keys": keys.iter().map(key).collect::<Vec<_>>()});
+        world.send("POST", "/v1:batchGet", &[], body.to_string()).await.json()
+    };
+    let reply =
+        batch(&[("eve", "fits"), ("ann", "2"), ("eve", "large"), ("eve", "many"), ("ann", "2")]).await;
+    let items = reply["items"].as_array().unwrap();
+    assert_eq!(items.iter().map(|item| &item["status"]).collect::<Vec<_>>(), [400, 200, 400, 400, 200]);
+    assert!(items[0]["problem"]["detail"].as_str().unwrap().contains(r#""eve"/"fits""#), "{reply}");
+    assert_eq!(items[4]["expanded"]["readers"][0]["name"], "Bob");
+    assert_eq!(batch(&[("eve", "third"); 3]).await["status"], 400);
+    assert_eq!(batch(&[("eve", "many")]).await["status"], 400);
+}
+
+#[tokio::test]
 async fn every_batch_of_targets_counts_against_the_rate_limit() {
     let rate_limit = RateLimitConfig { per_second: 1, burst: 5, trust_forwarded: true };
     let world = with_references(Config { rate_limit, ..Config::default() }).await;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::costly;
-use borough_proto::exchange::reader::Referrer;
+use borough_proto::exchange::reader::{Expanded, Referrer};
 use borough_proto::http_api::{BatchKey, ReadKey};
 use borough_proto::index::Projection;
 use borough_proto::index::expansion::Expansion;
@@ -73,7 +73,7 @@ impl Direct {
             None => Vec::new(),
         };
         let mut answers = way.read_many(&asked, part).await;
-        let mut expanded = Vec::new();
+        let (mut expanded, mut refused) = (Vec::new(), Vec::new());
         // Before the documents lose the fields of their references.
         if expansions.iter().any(Option::is_some) {
             let mut referrers: Vec<_> = expansions
@@ -89,6 +89,13 @@ impl Direct {
                 }
             }
             let loaded = Box::pin(way.reader().expand(&referrers)).await;
+            let json = |(position, own): (usize, Expanded)| {
+                own.unwrap_or_else(|problem| {
+                    refused.push((position, problem));
+                    None
+                })
+            };
+            let loaded = loaded.map(|all| all.map(|items| items.into_iter().enumerate().map(json).collect()));
             expanded = way.expanded(loaded)?;
         }
         let mut projected = Vec::new();
@@ -120,6 +127,11 @@ impl Direct {
                     Err(error) => fail(item, of_error(error)),
                 }
             }
+        }
+        for (position, problem) in refused {
+            let Some(item) = items.get_mut(position) else { continue };
+            (item.etag, item.document) = (None, None);
+            fail(item, problem);
         }
         Ok(BatchReply { items })
     }

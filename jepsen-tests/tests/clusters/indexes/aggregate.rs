@@ -1,7 +1,7 @@
 //! `:aggregate`, and the shapes of the queries that scan.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::limits::GROUPS_MAX;
+use borough_proto::limits::{AGGREGATE_VALUE_BYTES_MAX, GROUPS_MAX};
 use borough_proto::problem::ProblemKind;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::Http;
@@ -35,8 +35,25 @@ pub async fn of_articles(http: &Http) -> Result<()> {
     Ok(())
 }
 
+/// A value that is too large costs only its own group, and a document with too many groups is named.
+async fn one_document(http: &Http) -> Result<()> {
+    http.create_collection("labelled", &json!({})).await?;
+    let large = "x".repeat(AGGREGATE_VALUE_BYTES_MAX);
+    load(http, "labelled", [json!({"tags": ["a"]}), json!({"tags": ["a", large]})]).await?;
+    let by_tag = json!({"groupBy": [".tags[]"], "select": {"n": {"count": true}}});
+    let reply = http.post("/v1/labelled:aggregate", &by_tag).expect(200).await?.json()?;
+    check_eq!(reply["items"], json!([{"group": {".tags[]": "a"}, "values": {"n": 2}}]));
+    ensure!(reply["warnings"][0].as_str().is_some_and(|text| text.contains(r#"document "1""#)), "{reply}");
+
+    http.put("/v1/labelled/wide", &json!({"tags": Vec::from_iter(0..GROUPS_MAX)})).expect(201).await?;
+    let problem = http.post("/v1/labelled:aggregate", &by_tag).refused(ProblemKind::QUERY_TOO_COSTLY).await?;
+    ensure!(problem.detail.contains(r#"document "wide""#), "{}", problem.detail);
+    Ok(())
+}
+
 pub async fn run(http: &Http) -> Result<()> {
     of_articles(http).await?;
+    one_document(http).await?;
     let unindexed = json!({"filter": "draft = true", "groupBy": ["score"]});
     http.post("/v1/articles:aggregate", &unindexed).refused(ProblemKind::NO_INDEX).await?;
     let printed =

@@ -46,7 +46,8 @@ pub async fn run(cluster: &Cluster) -> Result<()> {
     short_pages(http).await?;
     Box::pin(in_client(cluster)).await?;
     commands(http).await?;
-    huge_array(http).await
+    huge_array(http).await?;
+    Box::pin(huge_array_in_batch(cluster)).await
 }
 
 /// However the matches are found, pages that their targets fill give the same documents as plain ones.
@@ -110,15 +111,48 @@ async fn commands(http: &Http) -> Result<()> {
     Ok(())
 }
 
-/// The page ends before a document that names too many targets, and the next one is refused for it.
+/// A document that names more than a response holds gets nulls and a warning, and the listing goes on.
 async fn huge_array(http: &Http) -> Result<()> {
-    let memo = json!({"n": MEMOS, "copies": vec![1; EXPAND_TARGETS_MAX + 1]});
-    http.put("/v1/memos/huge", &memo).expect(201).await?;
-    let mut body = json!({"filter": "n >= 0", "orderBy": "n", "expand": {"copies": ["name"]}});
-    let first = query(http, "memos", &body).await?;
-    check_eq!(first["items"].as_array().map(Vec::len), Some(MEMOS));
-    body["pageToken"] = first["nextPageToken"].clone();
-    let problem = http.post("/v1/memos:query", &body).refused(ProblemKind::QUERY_TOO_COSTLY).await?;
-    ensure!(problem.detail.contains("\"huge\""), "{}", problem.detail);
+    for (id, n, copies) in
+        [("many", 3, json!(vec![1; EXPAND_TARGETS_MAX + 1])), ("large", 7, json!(vec!["ann"; 20]))]
+    {
+        let memo = json!({"n": n, "back": n, "by": "ann", "copies": copies});
+        http.put(&format!("/v1/memos/{id}"), &memo).expect(201).await?;
+    }
+    for mut body in [json!({"filter": "n >= 0", "orderBy": "n"}), json!({"scan": true, "orderBy": "back"})] {
+        body["expand"] = json!({"copies": true, "signer": ["name"]});
+        let (mut whole, mut warnings) = (0, Vec::new());
+        loop {
+            let page = query(http, "memos", &body).await?;
+            for item in page["items"].as_array().context("no items")? {
+                if item["id"] == "many" || item["id"] == "large" {
+                    check_eq!(item["expanded"], json!({"copies": null, "signer": null}));
+                    warnings.push(
+                        page["warnings"][0]
+                            .as_str()
+                            .is_some_and(|text| text.contains(&item["id"].to_string())),
+                    );
+                } else {
+                    whole += usize::from(item["expanded"]["signer"]["name"] == "Ann");
+                }
+            }
+            let Some(token) = page.get("nextPageToken") else { break };
+            body["pageToken"] = token.clone();
+        }
+        check_eq!((whole, warnings), (MEMOS, vec![true; 2]), "{body}");
+    }
+    Ok(())
+}
+
+/// In a batch, only that document fails.
+async fn huge_array_in_batch(cluster: &Cluster) -> Result<()> {
+    let http = &cluster.http();
+    for client in [http.rust_client().build()?, http.rust_client().direct(cluster.seeds()).build()?] {
+        let keys = ["many", "1"].map(|id| ReadKey::new("memos", id).expand("copies", Expand::all()));
+        let results = client.batch_get::<Value>(keys).await?;
+        let kind = results[0].as_ref().err().and_then(|error| ProblemKind::of(error.problem()?));
+        check_eq!(kind, Some(ProblemKind::QUERY_TOO_COSTLY));
+        ensure!(matches!(results[1], Ok(Some(_))), "{:?}", results[1]);
+    }
     Ok(())
 }

@@ -89,15 +89,44 @@ async fn filters_on_one_id(http: &Http) -> Result<()> {
     own["scan"] = json!(true);
     check_eq!(sorts(http, "replies", &own).await?, ["1"]);
 
-    // Nor can it once it has items, although it still answers for the ids that no other item stores.
+    // Among other tenants, the items of one id cause only a warning.
     http.put("/v1/replies/r1/2", &json!({})).expect(201).await?;
     http.put("/v1/replies/other/3", &json!({})).expect(201).await?;
     check_eq!(sorts(http, "replies", &own).await?.len(), 2);
     own["scan"] = json!(false);
-    http.post("/v1/replies:query", &own).refused(ProblemKind::NO_INDEX).await?;
-    http.get("/v1/replies?id=r1").expect(400).await?;
-    http.get(r#"/v1/replies:count?filter=id="r1""#).expect(400).await?;
-    check_eq!(sorts(http, "replies", &json!({"filter": r#"id = "other""#})).await?, ["3"]);
+    check_eq!(sorts(http, "replies", &own).await?, ["2"]);
+    ensure!(query(http, "replies", &own).await?["warnings"].is_array());
+    for path in ["/v1/replies?id=r1", r#"/v1/replies:count?filter=id="r1""#] {
+        ensure!(read(http, path, "warnings").await?.is_array(), "{path}");
+    }
+    check_eq!(query(http, "replies", &json!({"filter": r#"id = "other""#})).await?["warnings"], Value::Null);
+    one_tenant_stores_ids(http).await
+}
+
+/// However many items of one tenant store ids, no query is refused for them. That changes once most tenants do so.
+async fn one_tenant_stores_ids(http: &Http) -> Result<()> {
+    http.create_collection("drafts", &json!({"sortKey": true})).await?;
+    let fill = async |id: &str| {
+        let put = |n| json!({"collection": "drafts", "sort": format!("{n}"), "put": {"id": format!("t{n}")}});
+        let ops = json!({"ops": (0..300).map(put).collect::<Vec<_>>()});
+        http.post(&format!("/v1/partitions/{id}:transact"), &ops).expect(200).await.map(drop)
+    };
+    fill("eve").await?;
+    http.put("/v1/drafts/t1/a", &json!({})).expect(201).await?;
+    for n in 0..8 {
+        let filter = format!("id = \"t{n}\"");
+        let found = sorts(http, "drafts", &json!({"filter": filter, "strict": true})).await?;
+        check_eq!(found.len(), usize::from(n == 1), "{filter}");
+        let count = json!({"filter": filter, "select": {"n": {"count": true}}});
+        http.post("/v1/drafts:aggregate", &count).expect(200).await?;
+        check_eq!(read(http, &format!("/v1/drafts:count?filter={filter}"), "count").await?, found.len());
+    }
+    for n in 0..24 {
+        fill(&format!("tenant{n}")).await?;
+    }
+    http.post("/v1/drafts:query", &json!({"filter": r#"id = "t299""#}))
+        .refused(ProblemKind::NO_INDEX)
+        .await?;
     Ok(())
 }
 

@@ -119,6 +119,16 @@ pub async fn large_documents(http: &Http) -> Result<()> {
     body["pageSize"] = json!(3);
     check_eq!(members(&query(http, "essays", &body).await?, "id"), ["1", "2", "3"]);
 
+    // A page ends before values that start alike, so one user's documents do not end the listing.
+    for id in ["alike1", "alike2"] {
+        http.put(&format!("/v1/essays/{id}"), &json!({"own": "02".repeat(3000)})).expect(201).await?;
+    }
+    let body = json!({"filter": r#"id IN ("1", "alike1", "alike2", "3")"#, "orderBy": "own", "pageSize": 2, "fields": []});
+    check_eq!(
+        members(&json!({"items": pages(http, "essays", body).await?}), "id"),
+        ["1", "alike1", "alike2", "3"]
+    );
+
     let others: Vec<_> = (1..64).map(|n| format!("f{n} != 1")).collect();
     let filter = format!("own != null AND {}", others.join(" AND "));
     let body = json!({"filter": filter, "orderBy": "own", "scan": true, "fields": []});

@@ -12,7 +12,7 @@ use crate::format::Feature;
 use crate::http_api::{AggregateItem, AggregateReply};
 use crate::index::Invalid;
 use crate::index::aggregate::{AggregatePlan, Groups};
-use crate::limits::{AGGREGATE_BYTES_MAX, GROUPS_MAX};
+use crate::limits::{AGGREGATE_BYTES_MAX, AGGREGATE_VALUE_BYTES_MAX, GROUPS_MAX};
 use crate::problem::{FullProblem, ProblemKind};
 use crate::wire;
 
@@ -46,12 +46,13 @@ impl<C: ReadContext> Reader<'_, C> {
                 if let Some(detail) = part.refusal {
                     return Ok(Err(FullProblem::new(ProblemKind::QUERY_TOO_COSTLY, detail)));
                 }
+                groups.note(part.left_out, part.widest);
                 part.groups.into_iter().for_each(|group| groups.merge(group));
                 if groups.count() > GROUPS_MAX {
-                    return Ok(Err(too_large(GROUPS_MAX, "groups")));
+                    return Ok(Err(too_large(GROUPS_MAX, "groups", groups.take().widest)));
                 }
                 if groups.bytes() > AGGREGATE_BYTES_MAX {
-                    return Ok(Err(too_large(AGGREGATE_BYTES_MAX, "bytes of groups")));
+                    return Ok(Err(too_large(AGGREGATE_BYTES_MAX, "bytes of groups", groups.take().widest)));
                 }
                 self.reserve_up_to(&mut reserved, groups.bytes())?;
                 tokio::task::yield_now().await;
@@ -60,14 +61,16 @@ impl<C: ReadContext> Reader<'_, C> {
                 return Ok(Err(too_slow(&plan.selection)));
             }
         }
-        if let Some(problem) = Box::pin(self.refusal_for_own_ids(&plan.selection, groups.count() > 0)).await {
-            return Ok(Err(problem));
-        }
+        let doubt = match Box::pin(self.review_own_ids(&plan.selection, groups.count() > 0)).await {
+            Ok(doubt) => doubt,
+            Err(problem) => return Ok(Err(problem)),
+        };
         let mut warnings = match self.review(&plan.selection, &walk.checks, groups.count() > 0).await? {
             Ok(warnings) => warnings,
             Err(problem) => return Ok(Err(problem)),
         };
-        let mut groups = groups.take().groups;
+        let wire::AggregateGroups { mut groups, left_out, widest, .. } = groups.take();
+        warnings.extend(doubt.into_iter().chain(left_out.map(explain_left_out)));
         for invalid in plan.numbers_as_text(&groups) {
             if plan.selection.is_strict {
                 return Ok(Err(FullProblem::invalid(ProblemType::BadParameter, invalid)));
@@ -83,7 +86,7 @@ impl<C: ReadContext> Reader<'_, C> {
             let item = plan.item(group);
             bytes += json_bytes(&item);
             if bytes > AGGREGATE_BYTES_MAX {
-                return Ok(Err(too_large(AGGREGATE_BYTES_MAX, "bytes of groups")));
+                return Ok(Err(too_large(AGGREGATE_BYTES_MAX, "bytes of groups", widest)));
             }
             items.push(item);
             if items.len().is_multiple_of(CHUNK_GROUPS) {
@@ -108,7 +111,17 @@ fn json_bytes(item: &AggregateItem) -> usize {
     members.chain(item.skipped.keys().map(String::len)).sum()
 }
 
-fn too_large(limit: usize, what: &str) -> FullProblem {
-    let detail = format!("gives more than {limit} {what}; narrow the filter, or group by fewer fields");
+fn explain_left_out(wire::DocumentCount { document, count }: wire::DocumentCount) -> String {
+    let others = if count > 1 { format!(" and {} more", count - 1) } else { String::new() };
+    format!(
+        "the result lacks the groups of values over {AGGREGATE_VALUE_BYTES_MAX} bytes, which are in {document}{others}"
+    )
+}
+
+fn too_large(limit: usize, what: &str, widest: Option<wire::DocumentCount>) -> FullProblem {
+    let cause = widest.map(|most| format!(", and {} alone is in {} groups", most.document, most.count));
+    let cause = cause.unwrap_or_default();
+    let detail =
+        format!("gives more than {limit} {what}{cause}; narrow the filter, or group by fewer fields");
     FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, Invalid::new("groupBy", detail).limit(limit))
 }

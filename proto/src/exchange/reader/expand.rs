@@ -9,6 +9,9 @@
 //! 3. Read them in batches, with one message to each node. Their sizes are not known beforehand, so a batch takes no more
 //!    keys than a `:batchGet`. Another follows only while the response has room (I8).
 //! 4. Reserve the memory for the JSON of the referrers that fit, and write it.
+//!
+//! One user can store a document that names more than a response holds. It must not cost the others their results, so
+//! a page gives it nulls and a warning, and a batch refuses only that item.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -16,13 +19,14 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::time::Instant;
 
-use super::snapshot::READ_KEYS_MAX;
+use super::scope::Keys;
 use super::sort::too_long;
 use super::{ForwardError, ReadContext, Reader, Selected, Why, failure};
 use crate::document::put_presented;
 use crate::exchange::costly;
 use crate::exchange::memory::{self, Limit};
 use crate::index::expansion::{Expansion, Named};
+use crate::index::row::Source;
 use crate::index::{Invalid, Projection};
 use crate::limits::{
     BATCH_ITEMS_MAX, DOCUMENT_BYTES_MAX, EXPAND_BYTES_MAX, EXPAND_TARGETS_MAX, PAGE_BYTES_MAX,
@@ -58,28 +62,27 @@ impl<'a> Referrer<'a> {
         self.document.is_some() && self.expansion.is_some()
     }
 
+    fn label(self) -> String {
+        self.document.map(|document| Source::from(document).label()).unwrap_or_default()
+    }
+
     fn too_costly(self, limit: usize, unit: &str) -> FullProblem {
-        let sort = self.document.and_then(|document| document.sort.as_deref());
         let detail = format!(
-            "document {:?}{} takes the request past {limit} {unit}; expand fewer documents, references or fields",
-            self.id(),
-            sort.map(|sort| format!("/{sort:?}")).unwrap_or_default()
+            "{} takes the request past {limit} {unit}; expand fewer documents, references or fields",
+            self.label()
         );
         FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, Invalid::new("expand", detail).limit(limit))
     }
 }
 
+/// The JSON of an item's `expanded` if it has one, or why this item alone is refused.
+#[doc(hidden)]
+pub type Expanded = Result<Option<Bytes>, FullProblem>;
+
 /// A document to read, and what to show of it.
 struct Target<'a> {
     key: wire::DocumentKey,
     projection: Option<&'a Projection>,
-}
-
-/// A key to read. The order groups keys by their shards.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct ShardKey<'a> {
-    shard: ShardId,
-    key: &'a wire::DocumentKey,
 }
 
 /// One member of an `expanded`.
@@ -135,11 +138,28 @@ impl Targets<'_> {
 struct Prefix {
     expanded: Vec<Option<Bytes>>,
     /// Why the next item cannot be expanded.
-    refusal: Option<FullProblem>,
+    refusal: Option<Excess>,
+}
+
+/// A limit that the items of a response have reached.
+struct Excess {
+    problem: FullProblem,
+    /// The position of the item that takes more than half of the limit, if one does. `problem` names it.
+    culprit: Option<usize>,
+}
+
+impl Excess {
+    /// `used` is how much of the limit each item takes, up to the one that does not fit.
+    fn of(referrers: &[Referrer<'_>], used: &[usize], limit: usize, unit: &str) -> Option<Self> {
+        let has_left_half = used.iter().sum::<usize>() <= limit / 2;
+        let culprit = used.iter().position(|&own| own > limit / 2).or(has_left_half.then_some(used.len()));
+        let problem = referrers.get(culprit.unwrap_or(used.len()))?.too_costly(limit, unit);
+        Some(Self { problem, culprit })
+    }
 }
 
 impl<C: ReadContext> Reader<'_, C> {
-    /// The JSON of each item's `expanded`, or the problem if they are past a limit.
+    /// The result for each item, or the problem if they are past a limit together.
     ///
     /// # Errors
     /// The first error of a shard.
@@ -147,12 +167,26 @@ impl<C: ReadContext> Reader<'_, C> {
     pub async fn expand(
         &mut self,
         referrers: &[Referrer<'_>],
-    ) -> Result<Result<Vec<Option<Bytes>>, FullProblem>, ForwardError> {
-        let Prefix { expanded, refusal } = self.expand_prefix(referrers, usize::MAX).await?;
-        Ok(refusal.map_or(Ok(expanded), Err))
+    ) -> Result<Result<Vec<Expanded>, FullProblem>, ForwardError> {
+        let mut referrers = referrers.to_vec();
+        let is_batch = referrers.len() > 1;
+        let mut refused = BTreeMap::new();
+        loop {
+            let Prefix { expanded, refusal } = self.expand_prefix(&referrers, usize::MAX).await?;
+            let Some(Excess { problem, culprit }) = refusal else {
+                let result = |(position, json)| refused.remove(&position).map_or(Ok(json), Err);
+                return Ok(Ok(expanded.into_iter().enumerate().map(result).collect()));
+            };
+            let Some(position) = culprit.filter(|_| is_batch) else { return Ok(Err(problem)) };
+            if referrers.get_mut(position).and_then(|referrer| referrer.expansion.take()).is_none() {
+                return Ok(Err(problem));
+            }
+            refused.insert(position, problem);
+        }
     }
 
-    /// The same for a page, which ends early at a limit. Only its first document can be refused.
+    /// The JSON of each item's `expanded` in a page, which ends early at a limit. A document that no page could hold
+    /// gets a page of its own, with nulls and a warning.
     ///
     /// # Errors
     /// The first error of a shard.
@@ -162,20 +196,32 @@ impl<C: ReadContext> Reader<'_, C> {
         selected: &mut Selected,
         expansion: &Expansion,
     ) -> Result<Result<Vec<Option<Bytes>>, FullProblem>, ForwardError> {
-        let Selected { found, tokens, .. } = selected;
+        let Selected { found, tokens, warnings, .. } = selected;
         let mut referrers = Vec::with_capacity(found.documents.len());
         for document in &found.documents {
             referrers.push(Referrer { document: Some(document), expansion: Some(expansion) });
         }
-        let Prefix { expanded, refusal } = self.expand_prefix(&referrers, PAGE_BYTES_MAX as usize).await?;
-        if let Some(problem) = refusal.filter(|_| expanded.is_empty()) {
-            return Ok(Err(problem));
+        let Prefix { mut expanded, refusal } =
+            self.expand_prefix(&referrers, PAGE_BYTES_MAX as usize).await?;
+        if let Some(Excess { problem, culprit }) = refusal.filter(|_| expanded.is_empty()) {
+            let Some(referrer) = culprit.and_then(|first| referrers.get(first)) else {
+                return Ok(Err(problem));
+            };
+            warnings.push(format!(
+                "the targets of {} are shown as null: {}",
+                referrer.label(),
+                problem.detail
+            ));
+            expanded.push(Some(nulls(expansion)));
         }
         if expanded.len() < found.documents.len() {
-            let token = expanded.len().checked_sub(1).and_then(|last| tokens.get_mut(last)?.take());
-            let Some(token) = token else { return Ok(Err(too_long())) };
-            found.documents.truncate(expanded.len());
-            found.next_page_token = Some(token);
+            tokens.truncate(expanded.len());
+            let Some(last) = tokens.iter().rposition(Option::is_some) else {
+                return Ok(Err(too_long(found.documents.first())));
+            };
+            expanded.truncate(last + 1);
+            found.documents.truncate(last + 1);
+            found.next_page_token = tokens.get_mut(last).and_then(Option::take);
         }
         if let Some(fields) = expansion.own_fields.as_deref() {
             let wanted: Vec<_> = std::iter::repeat(fields).zip(&mut found.documents).collect();
@@ -191,8 +237,12 @@ impl<C: ReadContext> Reader<'_, C> {
         page_bytes_max: usize,
     ) -> Result<Prefix, ForwardError> {
         let named = find_keys(referrers, self.deadline).await?;
-        let mut refusal =
-            referrers.get(named.len()).map(|next| next.too_costly(EXPAND_TARGETS_MAX, "targets"));
+        let mut refusal = None;
+        if named.len() < referrers.len() {
+            let keys: Vec<usize> =
+                named.iter().map(|all| all.iter().map(|own| own.keys.len()).sum()).collect();
+            refusal = Excess::of(referrers, &keys, EXPAND_TARGETS_MAX, "targets");
+        }
         let document_bytes: usize = referrers.iter().copied().map(Referrer::bytes).sum();
         let mut targets = Targets { bytes_held: document_bytes, ..Targets::default() };
         let members = self.list_targets(referrers, named, &mut targets.all)?;
@@ -206,11 +256,15 @@ impl<C: ReadContext> Reader<'_, C> {
             let size = match self.load(referrer, own, &mut targets, bytes_max - bytes).await? {
                 Ok(size) if bytes + size <= bytes_max => size,
                 Ok(_) => {
-                    refusal = Some(referrer.too_costly(bytes_max, "bytes of targets"));
+                    refusal = Excess::of(referrers, &sizes, bytes_max, "bytes of targets");
                     break;
                 }
                 Err(problem) => {
-                    refusal = Some(problem);
+                    // A rate limit passes with time, unless the first item needs more than a pause allows.
+                    let is_lasting = ProblemKind::of(&problem) == Some(ProblemKind::QUERY_TOO_COSTLY)
+                        || targets.shown.len() / BATCH_ITEMS_MAX >= self.context.batches_after_pause();
+                    refusal =
+                        Some(Excess { problem, culprit: (is_lasting && sizes.is_empty()).then_some(0) });
                     break;
                 }
             };
@@ -253,7 +307,7 @@ impl<C: ReadContext> Reader<'_, C> {
             for (link, Named { is_array, keys }) in links.zip(named) {
                 let position = |key: Option<String>| {
                     let key = link.info.reference.as_ref()?.key_of(referrer.id(), &key?);
-                    if !self.context.may_read(&link.target, &key.id) {
+                    if !self.may_read(&link.target, &key.id) {
                         return None;
                     }
                     Some(*known.entry((key.clone(), link.fields_hash)).or_insert_with(|| {
@@ -335,33 +389,22 @@ impl<C: ReadContext> Reader<'_, C> {
     ) -> Result<Vec<Option<wire::Document>>, ForwardError> {
         let mut keys = Vec::with_capacity(targets.len());
         for target in targets {
-            keys.push(ShardKey { shard: self.shard_of(&target.key.id)?, key: &target.key });
+            keys.push((self.shard_of(&target.key.id)?, target.key.clone()));
         }
         // Targets can differ in their fields alone.
         keys.sort_unstable();
         keys.dedup();
-        let parts: Vec<_> = keys
-            .chunk_by(|one, other| one.shard == other.shard)
-            .flat_map(|same| same.chunks(READ_KEYS_MAX))
-            .collect();
-        let shards: Vec<_> = parts
-            .iter()
-            .filter_map(|part| part.first())
-            .map(|first| (first.shard, self.context.later_freshness(first.shard)))
-            .collect();
-        let keys_of = |place: usize| {
-            parts.get(place).copied().unwrap_or_default().iter().map(|wanted| wanted.key.clone()).collect()
-        };
-        let answers = self.forwarder.read_many(&shards, keys_of, self.deadline).await;
+        let parts = Keys::split(keys, |shard| self.context.later_freshness(shard));
+        let answers = self.send_keys(&parts).await.map_err(explain)?;
         let mut found = BTreeMap::new();
         let mut reply_bytes = 0;
         for (part, answer) in parts.iter().zip(answers) {
             let answer = answer.map_err(explain)?;
             self.context.observe(&answer);
-            for (wanted, item) in part.iter().zip(answer.body.items) {
+            for (key, item) in part.keys.iter().zip(answer.body.items) {
                 let Some(document) = item.document else { continue };
                 reply_bytes += document.body.len();
-                found.insert(wanted.key, document);
+                found.insert(key, document);
             }
         }
         let documents: Vec<_> = targets.iter().map(|target| found.get(&target.key).cloned()).collect();
@@ -377,6 +420,12 @@ impl<C: ReadContext> Reader<'_, C> {
         }
         Err(failure(ShardId(0), Why::Overloaded, &Limit::Memory.to_string()))
     }
+}
+
+/// An `expanded` in which every reference is null. Clients expect a member for each one that they have asked for.
+fn nulls(expansion: &Expansion) -> Bytes {
+    let members: Vec<_> = expansion.links.iter().map(|link| format!("\"{}\":null", link.info.name)).collect();
+    format!("{{{}}}", members.join(",")).into()
 }
 
 /// An item whose keys may be looked for on another thread.

@@ -110,10 +110,6 @@ impl<C: ReadContext> Reader<'_, C> {
             .iter()
             .map(|&(shard, _)| (shard, self.context.freshness(shard).filter(|_| !is_strict)))
             .collect();
-        let request = |place: usize, freshness| {
-            let scan = scans.get(place).map(|(_, scan)| scan.clone()).unwrap_or_default();
-            wire::data_request::Op::IndexScan(wire::IndexScan { freshness, ..scan })
-        };
         // Once a sort has a full page, further documents only replace others.
         let sort = scans.first().and_then(|(_, scan)| scan.select.as_ref()?.sort.as_ref());
         let adds = sort.is_none_or(|sort| sort.before.is_none());
@@ -121,7 +117,7 @@ impl<C: ReadContext> Reader<'_, C> {
             let mut documents = reply.items.iter().filter(|_| adds).flat_map(|item| &item.document);
             documents.try_for_each(|document| self.reserve(document))
         };
-        let answers = self.forwarder.scatter(&shards, nodes, request, reserve, self.deadline).await?;
+        let answers = self.send_scans(scans, &shards, nodes, reserve).await?;
         let mut replies = Vec::with_capacity(answers.len());
         for answer in answers {
             let answer = answer?;

@@ -1,19 +1,15 @@
 //! Reads a few documents, or counts them, to tell whether a plan misses matches that a scan would find.
 //!
-//! Two plans can do so. One that is ordered by an index misses the documents without the ordered field. One that reads
-//! the partition `acme` for the filter `id = "acme"` misses items elsewhere that store `"id": "acme"` as a field. A scan
-//! to find out would cost more than the query, so these checks are bounded in rows and time, and may have no answer.
+//! A plan that is ordered by an index misses the documents without the ordered field, and `own_ids.rs` has another case.
+//! A scan to find out would cost more than the query, so these checks are bounded in rows and time, and may have no answer.
 
 use tokio::time::{Instant, timeout_at};
 
-use super::{ForwardError, ReadContext, Reader, Why, failure};
-use crate::index::path::{self, Found};
+use super::{ReadContext, Reader};
+use crate::index::Expression;
 use crate::index::row::partition_prefix;
-use crate::index::search::{Omission, Selection, UrlPlan};
-use crate::index::value::Value;
-use crate::index::{Expression, Invalid};
+use crate::index::search::{Omission, UrlPlan};
 use crate::limits::QUERY_ROWS_MAX;
-use crate::problem::{FullProblem, ProblemKind};
 use crate::{ShardId, wire};
 
 /// A sample divides these rows among the shards, so that it costs about as much as a page.
@@ -24,10 +20,10 @@ const SHARD_BYTES_MAX: u32 = 256 << 10;
 const TIME_PART: u32 = 4;
 
 /// The matches among the first documents of some shards, cut down to the fields that were asked for.
-struct Sample {
-    matches: Vec<wire::Document>,
+pub(super) struct Sample {
+    pub matches: Vec<wire::Document>,
     /// The shards have no further documents.
-    is_complete: bool,
+    pub is_complete: bool,
 }
 
 impl<C: ReadContext> Reader<'_, C> {
@@ -35,6 +31,9 @@ impl<C: ReadContext> Reader<'_, C> {
     #[doc(hidden)]
     pub async fn page_warnings(&mut self, plan: &UrlPlan, has_matches: bool) -> Vec<String> {
         let mut warnings = self.warnings(plan, has_matches).await;
+        if let UrlPlan::Selection(selection) = plan {
+            warnings.extend(selection.own_ids_warning.clone());
+        }
         let (collection, partition, omission) = match plan {
             UrlPlan::Range(plan) => (plan.index.collection, &plan.partition, &plan.omission),
             UrlPlan::Selection(plan) => (plan.scan.collection, &plan.partition, &plan.omission),
@@ -92,42 +91,8 @@ impl<C: ReadContext> Reader<'_, C> {
         Instant::now() + self.deadline.saturating_duration_since(Instant::now()) / TIME_PART
     }
 
-    /// For a selection whose filter has named the partition: the refusal if a scan may also find items of other
-    /// partitions, which store that `id`.
-    pub(super) async fn refusal_for_own_ids(
-        &mut self,
-        selection: &Selection,
-        has_matches: bool,
-    ) -> Option<FullProblem> {
-        let is_due = selection.is_partition_inferred && selection.after.is_none();
-        let id = selection.partition.as_deref().filter(|_| is_due)?;
-        // The query needs that shard anyway, and a large collection then involves no other.
-        let home = self.shard_of(id).ok()?;
-        let mut shards = self.shards(None).ok()?;
-        shards.sort_by_key(|&shard| shard != home);
-        let select = wire::Select { fields: vec!["id".to_owned()], ..Default::default() };
-        let sample = self.read_sample(selection.scan.collection, &shards, select).await?;
-        let mut own_ids = sample.matches.iter().filter_map(own_id);
-        own_ids.any(|own| own == id || !sample.is_complete || !has_matches).then(|| {
-            let detail = "tests the \"id\" that these items store, and not their key; to find it, create an index on \
-                          id or set \"scan\": true, and to read a partition, use /v1/{collection}/{id}:query";
-            let problem = FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new("filter", detail));
-            FullProblem { can_scan: true, ..problem }
-        })
-    }
-
-    /// The same for a query that was given as URL parameters.
-    pub(super) async fn check_own_ids(
-        &mut self,
-        selection: &Selection,
-        has_matches: bool,
-    ) -> Result<(), ForwardError> {
-        let refusal = Box::pin(self.refusal_for_own_ids(selection, has_matches)).await;
-        refusal.map_or(Ok(()), |problem| Err(failure(ShardId(0), Why::Invalid, &problem.detail)))
-    }
-
     /// `None` if a shard does not answer in time.
-    async fn read_sample(
+    pub(super) async fn read_sample(
         &mut self,
         collection: u32,
         shards: &[ShardId],
@@ -160,11 +125,4 @@ impl<C: ReadContext> Reader<'_, C> {
         }
         Some(sample)
     }
-}
-
-/// Another string that it stores as its `id`. A stored number does not keep a string from finding the key.
-fn own_id(document: &wire::Document) -> Option<String> {
-    let Found::Value(json) = path::find(&document.body, "id") else { return None };
-    let Value::Text(own) = Value::from_json(json)? else { return None };
-    (own != document.id.as_str()).then(|| own.into_owned())
 }

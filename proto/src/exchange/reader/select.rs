@@ -226,7 +226,8 @@ impl<C: ReadContext> Reader<'_, C> {
                 let found = self.page_after(&mut run, selection.after.clone()).await?;
                 let checks = run.checks;
                 if selection.is_partition_inferred {
-                    self.check_own_ids(selection, !found.documents.is_empty()).await?;
+                    selection.own_ids_warning =
+                        self.check_own_ids(selection, !found.documents.is_empty()).await?;
                 }
                 if selection.is_partition_inferred || selection.has_word_index() {
                     // No index vouches for the fields of its filter, so the warnings need what the documents have shown.
@@ -259,6 +260,7 @@ impl<C: ReadContext> Reader<'_, C> {
         collection: u32,
         plan: Option<&UrlPlan>,
     ) -> Result<CountReply, ForwardError> {
+        let mut doubt = None;
         let count = match plan {
             None => self.count(collection, None).await,
             Some(UrlPlan::Range(plan)) => self.count(collection, Some(&**plan)).await,
@@ -266,9 +268,12 @@ impl<C: ReadContext> Reader<'_, C> {
                 let Some(ranges) = selection.ranges() else {
                     let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
                     let total = self.total(&mut run, false).await?.unwrap_or_default();
-                    self.check_own_ids(selection, total > 0).await?;
+                    let doubt = self.check_own_ids(selection, total > 0).await?;
                     return match self.review(selection, &run.checks, total > 0).await? {
-                        Ok(warnings) => Ok(CountReply { count: total, warnings }),
+                        Ok(warnings) => Ok(CountReply {
+                            count: total,
+                            warnings: warnings.into_iter().chain(doubt).collect(),
+                        }),
                         Err(problem) => Err(failure(ShardId(0), Why::Invalid, &problem.detail)),
                     };
                 };
@@ -276,11 +281,14 @@ impl<C: ReadContext> Reader<'_, C> {
                 let scan =
                     wire::IndexScan { collection, index: selection.scan.index, ranges, ..Default::default() };
                 let total = self.sum(self.shards(selection.partition.as_deref())?, scan).await?;
-                self.check_own_ids(selection, total > 0).await.map(|()| total)
+                doubt = self.check_own_ids(selection, total > 0).await?;
+                Ok(total)
             }
         };
         let count = count?;
-        let warnings = if let Some(plan) = plan { self.warnings(plan, count > 0).await } else { Vec::new() };
+        let mut warnings =
+            if let Some(plan) = plan { self.warnings(plan, count > 0).await } else { Vec::new() };
+        warnings.extend(doubt);
         Ok(CountReply { count, warnings })
     }
 
@@ -313,11 +321,11 @@ impl<C: ReadContext> Reader<'_, C> {
         {
             result = Box::pin(self.select_as_planned(sorted)).await?;
         }
-        let has_matches = result.as_ref().ok().map(|selected| !selected.found.documents.is_empty());
-        if let Some(has_matches) = has_matches
-            && let Some(problem) = Box::pin(self.refusal_for_own_ids(selection, has_matches)).await
-        {
-            return Ok(Err(problem));
+        if let Ok(selected) = &mut result {
+            match Box::pin(self.review_own_ids(selection, !selected.found.documents.is_empty())).await {
+                Ok(warning) => selected.warnings.extend(warning),
+                Err(problem) => return Ok(Err(problem)),
+            }
         }
         Ok(result)
     }

@@ -7,18 +7,15 @@
 //! Writers can therefore starve only a very large read: one of over 48 documents, of which over 32 are larger
 //! than 160 KiB and keep changing.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 
+use super::scope::{Keys, READ_KEYS_MAX};
 use super::{ForwardError, ReadContext, Reader, Why, failure};
-use crate::exchange::forward::nothing_applied;
 use crate::format::Feature;
 use crate::limits::{
     BATCH_ITEMS_MAX, DOCUMENT_BYTES_MAX, LOCKED_READ_BYTES_MAX, TRANSACTION_STORED_BYTES_MAX,
 };
 use crate::{ShardId, wire};
-
-/// Even the largest documents then fit into one message.
-pub(super) const READ_KEYS_MAX: usize = 32;
 
 /// Documents by the position of their key and their version.
 type Seen = HashMap<(usize, u64), wire::Document>;
@@ -88,24 +85,20 @@ impl<C: ReadContext> Reader<'_, C> {
         first: usize,
         seen: &mut Seen,
     ) -> Result<(Vec<u64>, usize), ForwardError> {
-        let mut by_shard: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
+        let mut placed = Vec::with_capacity(keys.len());
         for (position, key) in keys.iter().enumerate() {
-            by_shard.entry(self.shard_of(&key.id)?).or_default().push(position);
+            placed.push((self.shard_of(&key.id)?, position, key));
         }
-        let (shards, parts): (Vec<_>, Vec<_>) = by_shard
-            .iter()
-            .flat_map(|(&shard, all)| all.chunks(READ_KEYS_MAX).map(move |part| ((shard, None), part)))
-            .unzip();
-        let keys_of = |place: usize| {
-            let part = parts.get(place).copied().unwrap_or_default();
-            part.iter().filter_map(|&position| keys.get(position).cloned()).collect()
-        };
-        let answers = self.forwarder.read_many(&shards, keys_of, self.deadline).await;
+        placed.sort_unstable_by_key(|&(shard, position, _)| (shard, position));
+        let parts = Keys::split(placed.iter().map(|&(shard, _, key)| (shard, key.clone())), |_| None);
+        let answers = self.send_keys(&parts).await?;
+        let mut positions = placed.iter().map(|&(_, position, _)| position);
         let (mut versions, mut bytes) = (vec![0; keys.len()], 0);
         for (part, answer) in parts.iter().zip(answers) {
             let answer = answer?;
             self.context.observe(&answer);
-            for (&position, item) in part.iter().zip(answer.body.items) {
+            let own: Vec<_> = positions.by_ref().take(part.keys.len()).collect();
+            for (position, item) in own.into_iter().zip(answer.body.items) {
                 let (Some(version), Some(document)) = (versions.get_mut(position), item.document) else {
                     continue;
                 };
@@ -137,10 +130,7 @@ impl<C: ReadContext> Reader<'_, C> {
         let check = |(position, key)| {
             check_of(key, if large.contains(&position) { DOCUMENT_BYTES_MAX } else { share })
         };
-        let unit =
-            wire::Unit { ops: keys.iter().cloned().enumerate().map(check).collect(), ..Default::default() };
-        let answer = Box::pin(self.forwarder.write(shard, vec![unit], self.deadline)).await;
-        let replies = answer.map_err(nothing_applied)?.body.units.pop().unwrap_or_default().ops;
+        let replies = self.send_checks(shard, keys.iter().cloned().enumerate().map(check).collect()).await?;
         if replies.len() != keys.len() || !replies.iter().all(wire::OpReply::succeeded) {
             return Err(failure(shard, Why::Contended, "a document stayed locked until the deadline"));
         }

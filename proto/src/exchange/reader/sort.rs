@@ -8,6 +8,7 @@ use super::pace::{Pace, too_slow, with_advice};
 use super::select::too_much_skip;
 use super::{ForwardError, ReadContext, Reader, Selected};
 use crate::index::Invalid;
+use crate::index::row::Source;
 use crate::index::search::{Best, Selection, rounded_up};
 use crate::limits::{PAGE_BYTES_MAX, PAGE_SIZE_MAX, SORT_BYTES_READ_MAX, SORT_RANK_BYTES_MAX, SORT_ROWS_MAX};
 use crate::problem::{FullProblem, ProblemKind};
@@ -28,15 +29,21 @@ impl<C: ReadContext> Reader<'_, C> {
             let limit = if ranks_only { skip } else { skip + selection.page_size };
             let pass = wire::Sort { after, limit, counts: is_first && selection.total_size, ..sort.clone() };
             let best = self.best(selection, pass, ranks_only, &mut pace, &mut selected).await?;
-            let Best { rows, cut, .. } = match best {
+            let Best { mut rows, cut, .. } = match best {
                 Ok(best) => best,
                 Err(problem) => return Ok(Err(problem)),
             };
+            // No token fits between long values that start alike, so the page ends before them if it can.
+            while let Some(last) = rows.last_entry()
+                && cut.as_ref().is_some_and(|cut| rounded_up(last.key()) >= *cut)
+            {
+                let document = last.remove();
+                if ranks_only || rows.len() <= skip as usize {
+                    return Ok(Err(too_long(document.as_ref())));
+                }
+            }
             let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
             after = rows.keys().next_back().filter(|_| cut.is_some()).map(rounded_up);
-            if after.is_some() && after >= cut {
-                return Ok(Err(too_long()));
-            }
             if count > skip || after.is_none() {
                 // A document that moved in the index during the pass may have been seen with two ranks.
                 let (mut seen, mut ranks) = (BTreeSet::new(), Vec::new());
@@ -118,9 +125,11 @@ fn too_many_rows(selection: &Selection) -> FullProblem {
     FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, invalid)
 }
 
-pub(super) fn too_long() -> FullProblem {
+/// `document` has one of the values.
+pub(super) fn too_long(document: Option<&wire::Document>) -> FullProblem {
+    let example = document.map(|one| format!(", as in {}", Source::from(one).label())).unwrap_or_default();
     let detail = format!(
-        "the page ends between values whose first {SORT_RANK_BYTES_MAX} bytes are equal; order by a shorter field"
+        "the page ends between values whose first {SORT_RANK_BYTES_MAX} bytes are equal{example}; order by a shorter field"
     );
     FullProblem::invalid(
         ProblemKind::QUERY_TOO_COSTLY,

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::pace::Pace;
 use super::query::too_old;
+use super::scope::are_available;
 use super::select::part;
 use super::{ForwardError, ReadContext, Reader};
 use crate::format::Feature;
@@ -123,7 +124,7 @@ impl<C: ReadContext> Reader<'_, C> {
         let shards: Vec<_> = shards.into_iter().map(|shard| (shard, self.context.freshness(shard))).collect();
         let probe = Box::pin(async move {
             let Some(until) = probe_until else { return false };
-            forwarder.read_many(&shards, |_| Vec::new(), until).await.iter().all(Result::is_ok)
+            are_available(forwarder, &shards, until).await
         });
         let (is_available, answered) = futures::future::join(probe, self.scatter(&scans)).await;
         pace.was_available |= is_available;

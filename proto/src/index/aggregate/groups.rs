@@ -28,6 +28,8 @@ const DEPTH_MAX: usize = 16;
 const VALUE_BYTES: usize = 88;
 /// Grouping by the elements of an array can cost as much as reading it this often.
 const ELEMENT_PASSES: usize = 16;
+/// If there are too many groups, the refusal names a document that is in at least this many.
+const WIDE_GROUPS_MIN: usize = 100;
 
 /// Partial results, in the order of their keys.
 #[derive(Debug, Clone)]
@@ -39,6 +41,9 @@ pub struct Groups {
     bytes: usize,
     /// Why a document could not be added.
     refusal: Option<String>,
+    /// See [`wire::AggregateGroups`].
+    left_out: Option<wire::DocumentCount>,
+    widest: Option<wire::DocumentCount>,
     /// The current document's key, kept to reuse its memory.
     key: Vec<u8>,
 }
@@ -46,7 +51,16 @@ pub struct Groups {
 impl Groups {
     pub fn new(request: wire::Aggregate) -> Self {
         let array = request.group_by.iter().position(|key| path::has_each(&key.path));
-        Self { request, array, groups: BTreeMap::new(), bytes: 0, refusal: None, key: Vec::new() }
+        Self {
+            request,
+            array,
+            groups: BTreeMap::new(),
+            bytes: 0,
+            refusal: None,
+            left_out: None,
+            widest: None,
+            key: Vec::new(),
+        }
     }
 
     /// For a request from another process.
@@ -99,6 +113,11 @@ impl Groups {
 
     /// `found` is what the document has at each of [`Self::paths`].
     pub fn add(&mut self, document: Source<'_>, found: &[Found<'_>]) {
+        let grouped = found.iter().take(self.request.group_by.len()).enumerate();
+        let mut values = grouped.filter(|&(position, _)| self.array != Some(position));
+        if values.any(|(_, found)| matches!(found, Found::Value(json) if self.request.leaves_out(json))) {
+            return self.leave_out(document);
+        }
         let added = match self.array {
             Some(array) => self.add_elements(array, document, found),
             None => self.try_add(document, found),
@@ -106,6 +125,24 @@ impl Groups {
         if let Err(refusal) = added {
             self.refusal = Some(refusal);
         }
+    }
+
+    fn leave_out(&mut self, document: Source<'_>) {
+        self.note(Some(wire::DocumentCount { document: document.label(), count: 1 }), None);
+    }
+
+    /// Adds these members of a node's reply.
+    pub(crate) fn note(
+        &mut self,
+        left_out: Option<wire::DocumentCount>,
+        widest: Option<wire::DocumentCount>,
+    ) {
+        let add = |one: wire::DocumentCount, other: wire::DocumentCount| wire::DocumentCount {
+            document: one.document.min(other.document),
+            count: one.count.saturating_add(other.count),
+        };
+        self.left_out = self.left_out.take().into_iter().chain(left_out).reduce(add);
+        self.widest = self.widest.take().into_iter().chain(widest).max_by_key(|wide| wide.count);
     }
 
     /// Adds the document once for each distinct element of the array at this position, or as null if it has none.
@@ -127,7 +164,12 @@ impl Groups {
             }
         }
         let (mut distinct, mut bytes) = (BTreeMap::<Vec<u8>, &str>::new(), 0);
+        let mut has_large = false;
         for json in path::elements(whole, &key.path).unwrap_or_default() {
+            if request.leaves_out(json) {
+                has_large = true;
+                continue;
+            }
             let element = Field { key, document, found: Found::Value(json) };
             encoded.clear();
             element.encode(encoded)?;
@@ -141,7 +183,17 @@ impl Groups {
             }
             distinct.insert(encoded.clone(), json);
         }
-        let (mut values, null) = (found.to_vec(), distinct.is_empty().then_some(Found::Nothing));
+        if has_large {
+            self.leave_out(document);
+        }
+        if distinct.len() >= WIDE_GROUPS_MIN {
+            self.note(
+                None,
+                Some(wire::DocumentCount { document: document.label(), count: distinct.len() as u64 }),
+            );
+        }
+        let (mut values, null) =
+            (found.to_vec(), (distinct.is_empty() && !has_large).then_some(Found::Nothing));
         for element in distinct.into_values().map(Found::Value).chain(null) {
             if let Some(value) = values.get_mut(array) {
                 *value = element;
@@ -212,7 +264,19 @@ impl Groups {
     pub fn take(&mut self) -> wire::AggregateGroups {
         self.bytes = 0;
         let groups = std::mem::take(&mut self.groups).into_values().collect();
-        wire::AggregateGroups { groups, refusal: self.refusal.take() }
+        wire::AggregateGroups {
+            groups,
+            refusal: self.refusal.take(),
+            left_out: self.left_out.take(),
+            widest: self.widest.take(),
+        }
+    }
+}
+
+impl wire::Aggregate {
+    /// Whether the group of this value is left out. That makes no other group wrong, so it needs no refusal.
+    fn leaves_out(&self, json: &str) -> bool {
+        self.may_leave_out && json.len() > AGGREGATE_VALUE_BYTES_MAX
     }
 }
 
@@ -271,11 +335,7 @@ impl<'a> Field<'a> {
     }
 
     fn refusal(&self, what: &str) -> String {
-        let sort = self.document.sort.map(|sort| format!("/{sort:?}")).unwrap_or_default();
-        format!(
-            "document {:?}{sort} has {what} in {:?}; leave it out with a filter",
-            self.document.id, self.key.path
-        )
+        format!("{} has {what} in {:?}; leave it out with a filter", self.document.label(), self.key.path)
     }
 }
 

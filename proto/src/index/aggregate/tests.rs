@@ -157,6 +157,29 @@ fn the_groups_of_one_document_are_bounded() {
 }
 
 #[test]
+fn a_large_value_costs_only_its_own_group() {
+    let large = "x".repeat(crate::limits::AGGREGATE_VALUE_BYTES_MAX);
+    let documents = [
+        json!({"k": "a", "tags": ["a", large]}),
+        json!({"k": large, "tags": ["a"]}),
+        json!({"k": "a", "tags": [large]}),
+    ]
+    .map(|document| document.to_string());
+    let documents = documents.each_ref().map(String::as_str);
+    for (group_by, count, left_out) in
+        [(json!(["k"]), 2, 1), (json!([".tags[]"]), 2, 2), (json!(["k", ".tags[]"]), 1, 3)]
+    {
+        let mut plan = plan(json!({"groupBy": group_by})).unwrap();
+        let found = reply(&plan, &documents);
+        assert_eq!(found.groups.iter().map(|group| group.count).collect::<Vec<_>>(), [count], "{group_by}");
+        assert_eq!((found.refusal, found.left_out.unwrap().count), (None, left_out), "{group_by}");
+        // An older router would not tell its caller what is missing.
+        plan.request.may_leave_out = false;
+        assert!(reply(&plan, &documents).refusal.is_some(), "{group_by}");
+    }
+}
+
+#[test]
 fn a_refusal_names_the_item_of_a_partition() {
     let mut groups = Groups::new(plan(json!({"groupBy": [".tags[]"]})).unwrap().request);
     let document = json!({"tags": Vec::from_iter(0..20_000)}).to_string();

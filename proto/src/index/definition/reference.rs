@@ -79,7 +79,12 @@ impl IndexInfo {
     /// Such as `reference comments/ticket`.
     #[doc(hidden)]
     pub fn label(&self, map: &wire::ClusterMap) -> String {
-        format!("{} {}/{}", self.noun(), name_of(map, self.collection), self.name)
+        format!("{} {}/{}", self.noun(), self.collection_name(map), self.name)
+    }
+
+    /// Empty if `map` lacks its collection.
+    pub(crate) fn collection_name<'m>(&self, map: &'m wire::ClusterMap) -> &'m str {
+        name_of(map, self.collection)
     }
 
     /// Whether the two cannot both exist. Indexes and references have separate names.

@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use super::{Merged, Pending, Run, Wanted};
 use crate::exchange::costly;
-use crate::exchange::reader::snapshot::READ_KEYS_MAX;
+use crate::exchange::reader::scope::Keys;
 use crate::exchange::reader::{ForwardError, ReadContext, Reader, Why, failure};
 use crate::index::global;
 use crate::index::row::claim_owner;
@@ -155,19 +155,8 @@ impl<C: ReadContext> Reader<'_, C> {
             }
         }
         keys.sort_unstable_by_key(|&(shard, _)| shard);
-        let parts: Vec<_> = keys
-            .chunk_by(|one, other| one.0 == other.0)
-            .flat_map(|same| same.chunks(READ_KEYS_MAX))
-            .collect();
         let freshness = |shard| if run.is_strict { None } else { self.context.freshness(shard) };
-        let shards: Vec<_> = parts
-            .iter()
-            .filter_map(|part| part.first())
-            .map(|&(shard, _)| (shard, freshness(shard)))
-            .collect();
-        let keys_of = |place: usize| {
-            parts.get(place).copied().unwrap_or_default().iter().map(|(_, key)| key.clone()).collect()
-        };
+        let parts = Keys::split(keys, freshness);
         // An error without a cause means that the documents are too large.
         let came = |reply: &wire::ReadReply| -> Result<(), Option<ForwardError>> {
             for document in reply.items.iter().flat_map(|item| &item.document) {
@@ -179,7 +168,7 @@ impl<C: ReadContext> Reader<'_, C> {
             }
             Ok(())
         };
-        let answers = match self.forwarder.read_as_they_come(&shards, keys_of, came, self.deadline).await {
+        let answers = match self.send_keys_while(&parts, came).await? {
             Ok(answers) => answers,
             Err(error) => return error.map_or(Ok(false), Err),
         };

@@ -185,9 +185,10 @@ impl<C: ReadContext> Reader<'_, C> {
         Box::pin(timeout(wait, search)).await.ok().flatten()
     }
 
-    /// Some documents of the collection, with only their ids. A page cannot show those that a bound has left out.
+    /// Some documents of the collection or partition, with only their ids. A page cannot show those that a bound has left out.
     async fn sample_ids(&mut self, selection: &Selection) -> Option<Vec<Document>> {
-        let mut planned = self.plan_one(selection.scan.collection, None, "", true)?;
+        let mut planned =
+            self.plan_one(selection.scan.collection, selection.partition.as_deref(), "", true)?;
         planned.page_size = SAMPLED_IDS;
         planned.select.fields = vec!["id".to_owned()];
         let found = self.page_after(&mut Run::new(&planned), None).await.ok()?;

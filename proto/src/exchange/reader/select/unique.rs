@@ -99,8 +99,7 @@ impl<C: ReadContext> Reader<'_, C> {
     ) -> Result<Option<wire::Document>, ForwardError> {
         let shard = self.shard_of(&key.id)?;
         let freshness = if relaxed { self.context.freshness(shard) } else { None };
-        let read = wire::Read { keys: vec![key], freshness, for_claim: false };
-        let mut answer = self.forwarder.read(shard, read, self.deadline).await?;
+        let mut answer = self.send_key(shard, key, freshness).await?;
         self.context.observe(&answer);
         Ok(answer.body.items.pop().and_then(|item| item.document))
     }
