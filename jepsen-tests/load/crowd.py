@@ -24,6 +24,8 @@ HEAD_BYTES = 400_000
 TIMEOUT_MS = 60_000
 DATA, HEADERS, SETTINGS = 0, 1, 4
 END_STREAM, END_HEADERS = 1, 4
+# SETTINGS_INITIAL_WINDOW_SIZE of one byte.
+NARROW_WINDOW = (4).to_bytes(2) + (1).to_bytes(4)
 
 
 @dataclass(frozen=True)
@@ -42,8 +44,19 @@ def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
     return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
 
 
+def streams(fields: dict[str, str], count: int, flags: int = 0, settings: bytes = b"") -> bytes:
+    """The start of an HTTP/2 connection, and the headers of `count` requests. Later ones refer to HPACK's table."""
+    first = "".join(f"\x40{len(name):c}{name}{len(value):c}{value}" for name, value in fields.items()).encode()
+    later = bytes(0x80 | (61 + age) for age in range(len(fields), 0, -1))
+    heads = (frame(HEADERS, END_HEADERS | flags, 2 * turn + 1, later if turn else first) for turn in range(count))
+    return b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS, 0, 0, settings) + b"".join(heads)
+
+
+def get_on_streams(path: str, count: int, settings: bytes = b"") -> bytes:
+    return streams({":method": "GET", ":scheme": "http", ":path": path}, count, END_STREAM, settings)
+
+
 def grpc_calls(method: str, count: int) -> bytes:
-    """The start of an HTTP/2 connection, and the headers of `count` calls. Later calls refer to HPACK's table."""
     fields = {
         ":method": "POST",
         ":scheme": "http",
@@ -51,10 +64,7 @@ def grpc_calls(method: str, count: int) -> bytes:
         "content-type": "application/grpc",
         "user-agent": "borough",
     }
-    first = "".join(f"\x40{len(name):c}{name}{len(value):c}{value}" for name, value in fields.items()).encode()
-    later = bytes(0x80 | (61 + age) for age in range(len(fields), 0, -1))
-    calls = (frame(HEADERS, END_HEADERS, 2 * number + 1, later if number else first) for number in range(count))
-    return b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS, 0, 0) + b"".join(calls)
+    return streams(fields, count)
 
 
 def get(path: str) -> bytes:
@@ -92,6 +102,7 @@ def habits(head_bytes: int) -> list[Habit]:
         Habit("admin", "silence"),
         Habit("admin", "unfinished heads", head),
         Habit("admin", "unread metrics", get("/metrics")),
+        Habit("admin", "metrics on stalled streams", get_on_streams("/metrics", 200, NARROW_WINDOW)),
     ]
 
 
@@ -115,19 +126,23 @@ class Test:
         """Calls without TLS, as a machine does whose certificate has expired."""
         message = b"\x0a\x20" + bytes(32)
         body = frame(DATA, END_STREAM, 1, len(message).to_bytes(5) + message)
-        with socket.create_connection((self.machine.host, NODE_PORT), WAIT_SECONDS) as plain:
-            plain.sendall(grpc_calls("Renewals/Fetch", 1) + body)
+        self.expect_data(NODE_PORT, grpc_calls("Renewals/Fetch", 1) + body)
+
+    def expect_data(self, port: int, http2_request: bytes) -> None:
+        with socket.create_connection((self.machine.host, port), WAIT_SECONDS) as plain:
+            plain.sendall(http2_request)
             with plain.makefile("rb") as frames:
                 while head := frames.read(9):
                     if head[3] == DATA:
                         return
                     frames.read(int.from_bytes(head[:3]))
-        raise Failure("the request for a renewal got no reply")
+        raise Failure(f"a request with HTTP/2 got no reply from port {port}")
 
     def check_health(self) -> None:
         for url in self.machine.url, f"http://{self.machine.host}:{self.machine.admin_port}":
             if (response := call(f"{url}/readyz", opener=self.cluster.opener)).status != 200:
                 raise Failure(f"{url}/readyz got {response.status}: {response.text}")
+        self.expect_data(self.machine.admin_port, get_on_streams("/livez", 1))
 
     async def join(self, habit: Habit, stack: contextlib.ExitStack) -> None:
         loop = asyncio.get_running_loop()

@@ -105,6 +105,7 @@ struct Usage {
     heads_peak: usize,
     bodies: usize,
     is_stalled: bool,
+    streams_peak: usize,
     other: usize,
 }
 
@@ -113,7 +114,7 @@ impl Usage {
         // A buffer grows by doubling.
         let buffers = 2 * (self.input_peak.min(INPUT_BYTES_MAX) + self.heads_peak);
         let stalled = if self.is_stalled { STALLED_BYTES } else { 0 };
-        (FIXED_BYTES + buffers + self.bodies + stalled + self.other).max(SEAT_BYTES)
+        (FIXED_BYTES + buffers + self.bodies + stalled + self.streams_peak + self.other).max(SEAT_BYTES)
     }
 }
 
@@ -233,6 +234,10 @@ impl Lobby {
     }
 }
 
+pub(super) fn body_bytes(response: &Response<impl Body>) -> usize {
+    u32::try_from(response.body().size_hint().lower()).unwrap_or(u32::MAX) as usize
+}
+
 /// In the extensions of a response whose body is shared with others, and so is not charged.
 #[derive(Clone, Copy)]
 pub struct SharedBody;
@@ -272,7 +277,18 @@ impl Seat {
         self.update(|guest| guest.usage.other += bytes);
     }
 
-    /// Charges `response` until it is flushed, but not a body that `is_reserved` in the memory budget.
+    /// Raises the charge for the connection's HTTP/2 streams to `bytes`.
+    pub(super) fn hold_for_streams(&self, bytes: usize) {
+        let bytes = self.fitting(bytes);
+        self.update(|guest| guest.usage.streams_peak = guest.usage.streams_peak.max(bytes));
+    }
+
+    /// The largest page must still fit.
+    fn fitting(&self, bytes: usize) -> usize {
+        bytes.min(self.0.lobby.bound.bytes / 2)
+    }
+
+    /// Charges `response` until it is flushed, but not a body that `is_reserved` elsewhere.
     pub fn respond(&self, response: &Response<impl Body>, is_reserved: bool) {
         self.update(|guest| {
             let usage = &mut guest.usage;
@@ -281,9 +297,7 @@ impl Seat {
             usage.heads += fields.sum::<usize>() + 256;
             usage.heads_peak = usage.heads_peak.max(usage.heads);
             if !is_reserved && response.extensions().get::<SharedBody>().is_none() {
-                let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
-                // The largest page must still fit.
-                usage.bodies += bytes.min(self.0.lobby.bound.bytes / 2);
+                usage.bodies += self.fitting(body_bytes(response));
             }
             usage.input = 0;
             guest.progressed = Instant::now();
