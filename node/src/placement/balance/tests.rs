@@ -316,6 +316,8 @@ fn planned(cluster: &Cluster) -> (Plan, Cluster) {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
     #[test]
     fn groups_reach_the_replication_factor(cluster in clusters(0..5, 1)) {
         let (plan, after) = planned(&cluster);

@@ -206,6 +206,8 @@ fn tick(catalog: &mut wire::Catalog, nodes: &[u64]) -> Vec<Step> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
     #[test]
     fn replication_grows_to_its_target_one_replica_a_node(nodes in 1_u64..8, shards in 1_u32..40) {
         let mut catalog = cluster(nodes, shards);

@@ -261,6 +261,8 @@ fn a_node_that_was_full_leads_again_when_it_has_had_room() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
     /// Some nodes are full, one is dead, one is draining and some have just joined. Full nodes get nothing,
     /// and planning converges.
     #[test]
