@@ -141,7 +141,9 @@ def main() -> int:
             print(f"\n{title}:", *sorted(names), sep="\n  ")
     started = max((place for place, result in enumerate(results, 1) if result is not None), default=0)
     part = "deferred" if pieces == 1 else f"deferred-{piece}"
-    print(f"\nto repeat this choice: CI_SINCE={options.since} CI_SEED={options.seed} CI_FIRST={started} .ci/run {part}")
+    # CI_FIRST also defers the tests of a skipped part, which a named part without it does not.
+    limit = f" CI_FIRST={started}" if options.first is not None or options.seconds < math.inf else ""
+    print(f"\nto repeat this choice: CI_SINCE={options.since} CI_SEED={options.seed}{limit} .ci/run {part}")
     print(f"deferred: {results.count(True)} passed, {results.count(False)} failed, {results.count(None)} skipped")
     return 1 if False in results else 0
 

@@ -41,4 +41,8 @@ jobs:
       - if: matrix.part == 'site'
         uses: taiki-e/install-action@v2
         with: {tool: mdbook@0.5.2}
+      - if: startsWith(matrix.part, 'deferred')
+        uses: mamba-org/setup-micromamba@v2
+      - if: startsWith(matrix.part, 'deferred')
+        run: sudo apt-get update && sudo apt-get install -y kcat pgbouncer redis-server
       - run: .ci/run "$PART"
