@@ -95,9 +95,13 @@ impl ClientLimit {
         headers
     }
 
-    /// The number of requests that a client may send after it has waited for a second.
-    pub fn after_pause(&self) -> u32 {
-        self.burst.min(self.config.per_second)
+    pub fn burst(&self) -> u32 {
+        self.burst
+    }
+
+    /// The pause after which a client may send this many requests at once, or a whole burst.
+    pub fn pause_for(&self, requests: u32) -> Duration {
+        Duration::from_secs(requests.min(self.burst).into()) / self.config.per_second
     }
 
     /// Forgets clients that are back at their full burst. If too many are left even so, returns a replacement (I8).

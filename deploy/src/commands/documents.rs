@@ -261,10 +261,8 @@ fn print_line(text: &str) -> Result<()> {
 }
 
 fn name(key: &Key) -> String {
-    match &key.sort {
-        None => format!("{}/{}", key.collection, key.id),
-        Some(sort) => format!("{}/{}/{sort}", key.collection, key.id),
-    }
+    let sort = key.sort.as_ref().map(|sort| format!("/{sort}")).unwrap_or_default();
+    borough_proto::escape::line(&format!("{}/{}{sort}", key.collection, key.id)).into_owned()
 }
 
 fn receipt(written: &Written) -> String {

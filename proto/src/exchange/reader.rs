@@ -51,9 +51,9 @@ pub trait ReadContext: Send + Sync {
         Ok(())
     }
 
-    /// The number of such batches that those limits admit after a second's pause.
+    /// The number of such batches that those limits admit after a long pause.
     #[doc(hidden)]
-    fn batches_after_pause(&self) -> usize {
+    fn batches_max(&self) -> usize {
         usize::MAX
     }
 

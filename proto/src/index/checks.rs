@@ -10,7 +10,7 @@
 //! | `items[0].qty = 2` | A path with a subscript needs a leading dot | certain |
 //!
 //! A suspicion ends as soon as any document has a value that suits the path's use, because documents may differ. A
-//! certain mistake stays one, whatever other documents have.
+//! certain mistake stays one, but a read gets only a warning for it if other documents have the literal name.
 //!
 //! The planner makes a [`PathCheck`] for each path. Each node updates its copy with [`PathCheck::observe`], and sends it
 //! back. `exchange/reader/select/paths.rs` decides on the merged copies. A path with a leading dot is never checked.

@@ -46,9 +46,9 @@ impl ReadContext for Reading<'_> {
         super::expand::count_batch(self.call, is_first).map_err(Refusal::into_problem)
     }
 
-    fn batches_after_pause(&self) -> usize {
+    fn batches_max(&self) -> usize {
         let limit = self.call.app.limit.load_full();
-        limit.map_or(usize::MAX, |limit| limit.after_pause() as usize)
+        limit.map_or(usize::MAX, |limit| limit.burst() as usize)
     }
 
     fn seen_shards(&self, map: &ClusterMap) -> Vec<ShardId> {

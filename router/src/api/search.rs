@@ -60,7 +60,9 @@ pub async fn query(
     record(call, search.shape(&info.name, &selection), reader.context.rows_read);
     let mut selected = selected.map_err(|error| planner.explain(error))??;
     let expanded = match &expansion {
-        Some(expansion) => Box::pin(reader.expand_page(&mut selected, expansion)).await??,
+        Some(expansion) => Box::pin(reader.expand_page(&mut selected, expansion))
+            .await?
+            .map_err(|problem| expand::refusal(call, problem))?,
         None => Vec::new(),
     };
     let mut response = json(StatusCode::OK, page(&selected, &expanded, explain));

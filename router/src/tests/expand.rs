@@ -173,6 +173,8 @@ async fn a_batch_refuses_only_the_item_that_takes_most_of_a_limit() {
     assert_eq!(items.iter().map(|item| &item["status"]).collect::<Vec<_>>(), [400, 200, 400, 400, 200]);
     assert!(items[0]["problem"]["detail"].as_str().unwrap().contains(r#""eve"/"fits""#), "{reply}");
     assert_eq!(items[4]["expanded"]["readers"][0]["name"], "Bob");
+    let reply = batch(&[("eve", "third"), ("eve", "third"), ("eve", "many")]).await;
+    assert_eq!([0, 1, 2].map(|position| &reply["items"][position]["status"]), [200, 200, 400], "{reply}");
     assert_eq!(batch(&[("eve", "third"); 3]).await["status"], 400);
     assert_eq!(batch(&[("eve", "many")]).await["status"], 400);
 }
@@ -187,6 +189,7 @@ async fn every_batch_of_targets_counts_against_the_rate_limit() {
         let from = [("x-forwarded-for", "10.0.0.1")];
         let reply = world.send("GET", &format!("/v1/{path}?expand=readers"), &from, "").await;
         assert_eq!(reply.status, status, "{count}");
+        assert_eq!(reply.headers.get("retry-after").is_some_and(|seconds| seconds == "5"), status == 429);
     }
 }
 

@@ -29,6 +29,7 @@ pub async fn run(http: &Http) -> Result<()> {
     check_eq!(borough(http, "list escaped", "", 0).await?.out, row);
     check_eq!(borough(http, "export escaped", "", 0).await?.out, row);
     check(&borough(http, &format!("put escaped {KEY} {{}} --if-absent"), "", 1).await?)?;
+    check(&borough(http, &format!("get escaped {KEY}2"), "", 1).await?)?;
 
     // The document blocks this build, so the status names it.
     let index = indexes::path("escaped", "byN");

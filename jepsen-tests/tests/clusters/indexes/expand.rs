@@ -47,6 +47,7 @@ pub async fn run(cluster: &Cluster) -> Result<()> {
     Box::pin(in_client(cluster)).await?;
     commands(http).await?;
     huge_array(http).await?;
+    huge_array_among_long_values(http).await?;
     Box::pin(huge_array_in_batch(cluster)).await
 }
 
@@ -141,6 +142,25 @@ async fn huge_array(http: &Http) -> Result<()> {
         }
         check_eq!((whole, warnings), (MEMOS, vec![true; 2]), "{body}");
     }
+    Ok(())
+}
+
+/// No page can end between these two documents, so they get nulls together.
+async fn huge_array_among_long_values(http: &Http) -> Result<()> {
+    for (id, copies) in [("long1", EXPAND_TARGETS_MAX + 1), ("long2", 1)] {
+        let memo = json!({"title": format!("{}{id}", "a".repeat(5000)), "copies": vec![1; copies]});
+        http.put(&format!("/v1/memos/{id}"), &memo).expect(201).await?;
+    }
+    http.put("/v1/memos/short", &json!({"title": "b", "copies": []})).expect(201).await?;
+    let mut body =
+        json!({"scan": true, "filter": "title != null", "orderBy": "title", "expand": {"copies": true}});
+    let first = query(http, "memos", &body).await?;
+    check_eq!(
+        [0, 1].map(|position| first["items"][position]["expanded"].clone()),
+        [(); 2].map(|()| json!({"copies": null}))
+    );
+    body["pageToken"] = first["nextPageToken"].clone();
+    check_eq!(query(http, "memos", &body).await?["items"][0]["id"], "short");
     Ok(())
 }
 

@@ -307,6 +307,9 @@ async fn queries(http: &Http) -> Result<()> {
     ] {
         warns(http, "/v1/baskets:query", &query, Some(spelling)).await?;
     }
+    // One document has the literal name, and another an array.
+    let mixed = json!({"filter": "tags[0] = 1", "scan": true});
+    warns(http, "/v1/baskets:query", &mixed, Some("as in .tags[0]")).await?;
     let unindexed = json!({"filter": "items[0].qty = 1"});
     shows(http.post("/v1/baskets:query", &unindexed), ProblemKind::NO_INDEX, "as in .items[0].qty").await?;
     for aggregate in [json!({"select": {"t": {"sum": "qty * price"}}}), json!({"groupBy": ["round(price)"]})]

@@ -121,7 +121,7 @@ pub async fn large_documents(http: &Http) -> Result<()> {
 
     // A page ends before values that start alike, so one user's documents do not end the listing.
     for id in ["alike1", "alike2"] {
-        http.put(&format!("/v1/essays/{id}"), &json!({"own": "02".repeat(3000)})).expect(201).await?;
+        http.put(&format!("/v1/essays/{id}"), &json!({"own": "02".repeat(3000) + id})).expect(201).await?;
     }
     let body = json!({"filter": r#"id IN ("1", "alike1", "alike2", "3")"#, "orderBy": "own", "pageSize": 2, "fields": []});
     check_eq!(

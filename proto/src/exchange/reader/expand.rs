@@ -20,7 +20,6 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::time::Instant;
 
 use super::scope::Keys;
-use super::sort::too_long;
 use super::{ForwardError, ReadContext, Reader, Selected, Why, failure};
 use crate::document::put_presented;
 use crate::exchange::costly;
@@ -134,6 +133,25 @@ impl Targets<'_> {
     }
 }
 
+/// How far the items of a response are expanded.
+#[derive(Clone, Copy)]
+struct Extent {
+    keys_max: usize,
+    /// Of the targets.
+    bytes_max: usize,
+    /// Of the items and their targets. The item that passes it is the last one.
+    page_bytes_max: usize,
+}
+
+impl Extent {
+    const BATCH: Self =
+        Self { keys_max: EXPAND_TARGETS_MAX, bytes_max: EXPAND_BYTES_MAX, page_bytes_max: usize::MAX };
+    const PAGE: Self = Self { page_bytes_max: PAGE_BYTES_MAX as usize, ..Self::BATCH };
+    /// An item that needs more is refused alone, if its batch is past a limit.
+    const HALF: Self =
+        Self { keys_max: EXPAND_TARGETS_MAX / 2, bytes_max: EXPAND_BYTES_MAX / 2, ..Self::BATCH };
+}
+
 /// The result for the first items of a response.
 struct Prefix {
     expanded: Vec<Option<Bytes>>,
@@ -172,11 +190,20 @@ impl<C: ReadContext> Reader<'_, C> {
         let is_batch = referrers.len() > 1;
         let mut refused = BTreeMap::new();
         loop {
-            let Prefix { expanded, refusal } = self.expand_prefix(&referrers, usize::MAX).await?;
-            let Some(Excess { problem, culprit }) = refusal else {
+            let Prefix { expanded, refusal } = self.expand_prefix(&referrers, Extent::BATCH).await?;
+            let Some(Excess { problem, mut culprit }) = refusal else {
                 let result = |(position, json)| refused.remove(&position).map_or(Ok(json), Err);
                 return Ok(Ok(expanded.into_iter().enumerate().map(result).collect()));
             };
+            // The items before it have left too little room to tell how much the next one takes.
+            let next = expanded.len();
+            if let Some(alone) = referrers.get(next..=next)
+                && culprit.is_none()
+                && is_too_costly(&problem)
+            {
+                let excess = Box::pin(self.expand_prefix(alone, Extent::HALF)).await?.refusal;
+                culprit = excess.and_then(|excess| excess.culprit).map(|_| next);
+            }
             let Some(position) = culprit.filter(|_| is_batch) else { return Ok(Err(problem)) };
             if referrers.get_mut(position).and_then(|referrer| referrer.expansion.take()).is_none() {
                 return Ok(Err(problem));
@@ -201,27 +228,32 @@ impl<C: ReadContext> Reader<'_, C> {
         for document in &found.documents {
             referrers.push(Referrer { document: Some(document), expansion: Some(expansion) });
         }
-        let Prefix { mut expanded, refusal } =
-            self.expand_prefix(&referrers, PAGE_BYTES_MAX as usize).await?;
-        if let Some(Excess { problem, culprit }) = refusal.filter(|_| expanded.is_empty()) {
-            let Some(referrer) = culprit.and_then(|first| referrers.get(first)) else {
-                return Ok(Err(problem));
-            };
-            warnings.push(format!(
-                "the targets of {} are shown as null: {}",
-                referrer.label(),
-                problem.detail
-            ));
-            expanded.push(Some(nulls(expansion)));
-        }
-        if expanded.len() < found.documents.len() {
-            tokens.truncate(expanded.len());
-            let Some(last) = tokens.iter().rposition(Option::is_some) else {
-                return Ok(Err(too_long(found.documents.first())));
-            };
-            expanded.truncate(last + 1);
-            found.documents.truncate(last + 1);
-            found.next_page_token = tokens.get_mut(last).and_then(Option::take);
+        let Prefix { mut expanded, refusal } = self.expand_prefix(&referrers, Extent::PAGE).await?;
+        if expanded.len() < referrers.len() {
+            // No token fits between long values that start alike, so those items must share a page.
+            let has_token = |&position: &usize| tokens.get(position).is_some_and(Option::is_some);
+            let last = (0..expanded.len()).rfind(has_token);
+            let last = last.or_else(|| (expanded.len()..referrers.len()).find(has_token));
+            let count = last.map_or(referrers.len(), |last| last + 1);
+            if let Some([first, others @ ..]) = referrers.get(expanded.len()..count) {
+                let cause = match refusal {
+                    Some(Excess { problem, culprit: None }) if !is_too_costly(&problem) => {
+                        return Ok(Err(problem));
+                    }
+                    Some(Excess { problem, .. }) => problem.detail.clone(),
+                    None => {
+                        "the page is full, and cannot end between long values that start alike".to_owned()
+                    }
+                };
+                let more =
+                    if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+                warnings.push(format!("the targets of {}{more} are shown as null: {cause}", first.label()));
+            }
+            expanded.resize(count, Some(nulls(expansion)));
+            if count < found.documents.len() {
+                found.documents.truncate(count);
+                found.next_page_token = last.and_then(|last| tokens.get_mut(last)?.take());
+            }
         }
         if let Some(fields) = expansion.own_fields.as_deref() {
             let wanted: Vec<_> = std::iter::repeat(fields).zip(&mut found.documents).collect();
@@ -230,25 +262,24 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(Ok(expanded))
     }
 
-    /// Expands items until one is past a limit, or they and their targets have `page_bytes_max`.
+    /// Expands items until one is past a limit, or the page is full.
     async fn expand_prefix(
         &mut self,
         referrers: &[Referrer<'_>],
-        page_bytes_max: usize,
+        Extent { keys_max, bytes_max, page_bytes_max }: Extent,
     ) -> Result<Prefix, ForwardError> {
-        let named = find_keys(referrers, self.deadline).await?;
+        let named = find_keys(referrers, keys_max, self.deadline).await?;
         let mut refusal = None;
         if named.len() < referrers.len() {
             let keys: Vec<usize> =
                 named.iter().map(|all| all.iter().map(|own| own.keys.len()).sum()).collect();
-            refusal = Excess::of(referrers, &keys, EXPAND_TARGETS_MAX, "targets");
+            refusal = Excess::of(referrers, &keys, keys_max, "targets");
         }
         let document_bytes: usize = referrers.iter().copied().map(Referrer::bytes).sum();
         let mut targets = Targets { bytes_held: document_bytes, ..Targets::default() };
         let members = self.list_targets(referrers, named, &mut targets.all)?;
         // Clients accept no larger response than that of a batch of the largest documents.
-        let bytes_max =
-            EXPAND_BYTES_MAX.min((BATCH_ITEMS_MAX * DOCUMENT_BYTES_MAX).saturating_sub(document_bytes));
+        let bytes_max = bytes_max.min((BATCH_ITEMS_MAX * DOCUMENT_BYTES_MAX).saturating_sub(document_bytes));
         let mut sizes = Vec::with_capacity(members.len());
         let mut bytes = 0;
         let mut page_bytes = 0;
@@ -260,9 +291,10 @@ impl<C: ReadContext> Reader<'_, C> {
                     break;
                 }
                 Err(problem) => {
-                    // A rate limit passes with time, unless the first item needs more than a pause allows.
-                    let is_lasting = ProblemKind::of(&problem) == Some(ProblemKind::QUERY_TOO_COSTLY)
-                        || targets.shown.len() / BATCH_ITEMS_MAX >= self.context.batches_after_pause();
+                    // A rate limit passes with time, unless the first item needs more than a whole burst.
+                    let last = own.iter().flat_map(|member| member.positions.iter().flatten()).max();
+                    let is_lasting = is_too_costly(&problem)
+                        || last.is_some_and(|last| last / BATCH_ITEMS_MAX >= self.context.batches_max());
                     refusal =
                         Some(Excess { problem, culprit: (is_lasting && sizes.is_empty()).then_some(0) });
                     break;
@@ -422,6 +454,11 @@ impl<C: ReadContext> Reader<'_, C> {
     }
 }
 
+/// Unlike a rate limit, such a refusal does not pass with time.
+fn is_too_costly(problem: &FullProblem) -> bool {
+    ProblemKind::of(problem) == Some(ProblemKind::QUERY_TOO_COSTLY)
+}
+
 /// An `expanded` in which every reference is null. Clients expect a member for each one that they have asked for.
 fn nulls(expansion: &Expansion) -> Bytes {
     let members: Vec<_> = expansion.links.iter().map(|link| format!("\"{}\":null", link.info.name)).collect();
@@ -435,8 +472,12 @@ struct Naming {
     named: Option<Vec<Named>>,
 }
 
-/// What the first items name, as far as one request may have targets.
-async fn find_keys(referrers: &[Referrer<'_>], deadline: Instant) -> Result<Vec<Vec<Named>>, ForwardError> {
+/// What the first items name, as far as they have at most `keys_max` keys together.
+async fn find_keys(
+    referrers: &[Referrer<'_>],
+    keys_max: usize,
+    deadline: Instant,
+) -> Result<Vec<Vec<Named>>, ForwardError> {
     let mut items = Vec::with_capacity(referrers.len());
     let mut effort = 0;
     for referrer in referrers {
@@ -447,7 +488,7 @@ async fn find_keys(referrers: &[Referrer<'_>], deadline: Instant) -> Result<Vec<
             named: None,
         });
     }
-    let left = AtomicUsize::new(EXPAND_TARGETS_MAX);
+    let left = AtomicUsize::new(keys_max);
     let items = costly::read(items, effort, deadline, move |item: &mut Naming, work: &Work| {
         item.named = match (&item.document, &item.expansion) {
             (Some(document), Some(expansion)) => expansion.named_by(document, left.load(Relaxed), work),

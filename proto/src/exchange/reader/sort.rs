@@ -126,7 +126,7 @@ fn too_many_rows(selection: &Selection) -> FullProblem {
 }
 
 /// `document` has one of the values.
-pub(super) fn too_long(document: Option<&wire::Document>) -> FullProblem {
+fn too_long(document: Option<&wire::Document>) -> FullProblem {
     let example = document.map(|one| format!(", as in {}", Source::from(one).label())).unwrap_or_default();
     let detail = format!(
         "the page ends between values whose first {SORT_RANK_BYTES_MAX} bytes are equal{example}; order by a shorter field"

@@ -90,12 +90,16 @@ impl<C: ReadContext> Reader<'_, C> {
 
     async fn judge(&mut self, query: Reviewed<'_>) -> Result<Result<Vec<String>, FullProblem>, ForwardError> {
         let Reviewed { selection, checks, .. } = query;
-        for check in checks.iter().filter(|check| check.is_suspect()) {
-            if check.is_certain
-                || (check.is_expression && !Box::pin(self.is_present(selection, check)).await?)
-            {
+        let is_lenient = selection.guard.is_none() && !selection.is_write && !selection.is_strict;
+        let mut misread = Vec::new();
+        for check in
+            checks.iter().filter(|check| check.is_suspect() && (check.is_certain || check.is_expression))
+        {
+            // If others have the literal name, one user's array must not make their queries fail.
+            if (check.is_certain && !is_lenient) || !Box::pin(self.is_present(selection, check)).await? {
                 return Ok(Err(FullProblem::invalid(ProblemType::BadParameter, check.invalid())));
             }
+            misread.extend(check.is_certain.then(|| check.invalid()));
         }
         let mut guesses = Vec::new();
         let may_guess = checks.iter().any(PathCheck::is_suspect)
@@ -118,7 +122,7 @@ impl<C: ReadContext> Reader<'_, C> {
             let wait = self.deadline.saturating_duration_since(Instant::now()) / ADVICE_PART;
             let _ = Box::pin(timeout(wait, self.guess(query, false, &mut guesses))).await;
         }
-        let mut warnings: Vec<_> = guesses.into_iter().map(|invalid| invalid.detail).collect();
+        let mut warnings: Vec<_> = misread.into_iter().chain(guesses).map(|invalid| invalid.detail).collect();
         warnings.dedup();
         Ok(Ok(warnings))
     }
