@@ -86,16 +86,22 @@ impl Issuers {
         digest: Digest,
         public: &[Grant],
     ) -> Result<Arc<Principal>, Denied> {
-        let jwt = Jwt::parse(token).filter(|_| !self.issuers.is_empty()).ok_or_else(Denied::unknown)?;
-        // The headers `jku` and `x5u` are ignored, because keys come only from the issuer's configuration.
-        if jwt.header.get("crit").is_some() {
-            return Err(Denied::new(
-                Reason::Malformed,
-                "the token has critical extensions (crit), which are not supported",
-            ));
-        }
-        let (config, source) = self.issuer_of(&jwt.claims)?;
-        let keys = jwt.check_signature(source).await?;
+        let parse = || Jwt::parse(token).filter(|_| !self.issuers.is_empty()).ok_or_else(Denied::unknown);
+        // Anybody can send a token whose parsed form is sixty times its size, so that is not kept while keys are fetched.
+        let ((config, source), algorithm, kid) = {
+            let jwt = parse()?;
+            // The headers `jku` and `x5u` are ignored, because keys come only from the issuer's configuration.
+            if jwt.header.get("crit").is_some() {
+                return Err(Denied::new(
+                    Reason::Malformed,
+                    "the token has critical extensions (crit), which are not supported",
+                ));
+            }
+            (self.issuer_of(&jwt.claims)?, jwt.algorithm()?, text(jwt.header.get("kid")).map(str::to_owned))
+        };
+        let keys = source.including(kid.as_deref()).await?;
+        let jwt = parse()?;
+        jwt.check_signature(&keys, algorithm, kid.as_deref())?;
         let principal = Arc::new(principal(config, &jwt.claims, public)?);
         let verified = Verified {
             principal: Arc::clone(&principal),
@@ -149,14 +155,14 @@ impl<'a> Jwt<'a> {
         })
     }
 
-    /// Returns the set that has the token's key.
-    async fn check_signature(&self, source: &KeySource) -> Result<Keys, Denied> {
-        let algorithm = text(self.header.get("alg")).and_then(Algorithm::named).ok_or_else(|| {
+    fn algorithm(&self) -> Result<Algorithm, Denied> {
+        text(self.header.get("alg")).and_then(Algorithm::named).ok_or_else(|| {
             let detail = format!("the token's algorithm (alg) must be HS256, {}", Algorithm::PUBLIC_NAMES);
             Denied::new(Reason::Signature, detail)
-        })?;
-        let kid = text(self.header.get("kid"));
-        let keys = source.including(kid).await?;
+        })
+    }
+
+    fn check_signature(&self, keys: &Keys, algorithm: Algorithm, kid: Option<&str>) -> Result<(), Denied> {
         let candidates: Vec<_> =
             keys.iter().filter(|key| key.matches(kid) && key.algorithm == algorithm).collect();
         let detail = if candidates.is_empty() {
@@ -168,7 +174,7 @@ impl<'a> Jwt<'a> {
         } else if !candidates.iter().any(|key| key.verifies(self.signed.as_bytes(), &self.signature)) {
             "the token's signature is invalid"
         } else {
-            return Ok(keys);
+            return Ok(());
         };
         Err(Denied::new(Reason::Signature, detail))
     }
