@@ -18,6 +18,7 @@ from machines import MIB, NODE_PORT, WAIT_SECONDS, Cluster, Failure, repeating, 
 MEMORY_BYTES_MAX = 1024 * MIB
 # The router's bound is 85 MiB, and that of the other ports 32 MiB. The rest is for the allocator.
 GROWTH_BYTES_MAX = 160 * MIB
+QUEUE_BYTES_MAX = 160 << 10
 OPENING_MAX = 32
 # Just below the limit on a request's head.
 HEAD_BYTES = 400_000
@@ -67,6 +68,13 @@ def grpc_calls(method: str, count: int) -> bytes:
     return streams(fields, count)
 
 
+def bytes_queued(host: str, port: int) -> int:
+    """The longest send queue among the server's connections on this port."""
+    rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:])
+    address = f"{int.from_bytes(socket.inet_aton(host), sys.byteorder):08X}:{port:04X}"
+    return max(int(row[4].partition(":")[0], 16) for row in rows if row[1] == address)
+
+
 def get(path: str) -> bytes:
     return f"GET {path} HTTP/1.1\r\nHost: borough\r\n\r\n".encode()
 
@@ -79,6 +87,8 @@ class Habit:
     name: str
     data: bytes = b""
     has_tls: bool = False
+    # Its small segments keep the server's send buffer small, so that a response stays in the server's own memory.
+    is_narrow: bool = True
 
 
 # Three of the four records of the largest ClientHello.
@@ -93,6 +103,7 @@ def habits(head_bytes: int) -> list[Habit]:
         Habit("router", "silence after a handshake", has_tls=True),
         Habit("router", "unfinished heads", head, has_tls=True),
         Habit("router", "unread descriptions", get("/openapi.json"), has_tls=True),
+        Habit("router", "unread pipelines", 12 * get("/openapi.json"), has_tls=True, is_narrow=False),
         Habit("router", "unread console files", 20 * get("/console/documents.js"), has_tls=True),
         Habit("router", "unread metrics", get("/metrics"), has_tls=True),
         Habit("node", "silence"),
@@ -147,7 +158,8 @@ class Test:
     async def join(self, habit: Habit, stack: contextlib.ExitStack) -> None:
         loop = asyncio.get_running_loop()
         if habit.has_tls:
-            connection = stack.enter_context(contextlib.closing(Connection(self.machine, self.cluster.tls, True)))
+            connection = Connection(self.machine, self.cluster.tls, habit.is_narrow)
+            stack.callback(connection.close)
             # The server may close any of these connections.
             with contextlib.suppress(OSError):
                 await connection.write(habit.data)
@@ -181,6 +193,8 @@ class Test:
                 await asyncio.gather(*(keep_joining() for _ in range(OPENING_MAX)))
             # These wait in the backlogs behind the crowd, so the server has seen all of it afterwards.
             self.fetch_renewal()
+            if (queued := bytes_queued(self.machine.host, self.ports[habit.port])) > QUEUE_BYTES_MAX:
+                raise Failure(f"the kernel holds {queued} unsent bytes for one connection")
             self.check_health()
             self.act_as_light_user()
             await self.be_served(idle, self.read)

@@ -149,6 +149,7 @@ async fn serve_one(
             let holder = response.extensions_mut().remove();
             if let Some(seat) = waiting {
                 seat.respond(&response, holder.is_some());
+                hangup.limit_unsent(!seat.is_admitted());
             }
             if let Some(holder) = holder {
                 hangup.when_wanted(holder);

@@ -11,6 +11,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use borough_proto::exchange::memory::Budget;
+use borough_proto::listen::lobby;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
@@ -62,6 +63,13 @@ impl Hangup {
             let ready = shared.lock().tcp.ready(Interest::READABLE).now_or_never();
             ready.is_some_and(|ready| ready.is_ok_and(Ready::is_read_closed))
         })
+    }
+
+    /// See [`lobby::limit_unsent`].
+    pub fn limit_unsent(&self, is_limited: bool) {
+        if let Some(shared) = self.0.upgrade() {
+            lobby::limit_unsent(&shared.lock().tcp, is_limited);
+        }
     }
 
     /// Hangs up on a peer that does not read, once the memory of `holder` is wanted.

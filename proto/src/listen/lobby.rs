@@ -14,6 +14,7 @@ use std::time::Duration;
 use hyper::Response;
 use hyper::body::Body;
 use parking_lot::Mutex;
+use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -33,8 +34,8 @@ const FIXED_BYTES: usize = 8 << 10;
 pub const HTTP_BYTES: usize = 20 << 10;
 /// hyper and TLS hold no more input than this. The memory budget covers the bodies of requests.
 const INPUT_BYTES_MAX: usize = 512 << 10;
-/// The records that TLS holds for a peer that does not read.
-const STALLED_BYTES: usize = 80 << 10;
+/// The records that TLS holds for a peer that does not read, and what [`limit_unsent`] leaves in the kernel.
+const STALLED_BYTES: usize = 144 << 10;
 /// A lobby with fewer connections grants the grace period of this many.
 const GRACE_TURNS_MIN: u32 = 500;
 /// Counts as part of every wait, so that size decides among connections that have just made progress.
@@ -232,6 +233,16 @@ impl Lobby {
             let _due = tokio::time::timeout(wait, self.0.left.notified()).await;
         }
     }
+}
+
+/// Turns a limit on the kernel's queue of unsent bytes on or off. Without it, a peer that stops reading leaves megabytes
+/// there, which count towards a container's memory.
+pub fn limit_unsent(tcp: &TcpStream, is_limited: bool) {
+    // Zero stands for the system's default. It fails only on a dead connection.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(tcp).set_tcp_notsent_lowat(if is_limited { 16 << 10 } else { 0 });
+    #[cfg(not(target_os = "linux"))]
+    let _ = (tcp, is_limited);
 }
 
 pub(super) fn body_bytes(response: &Response<impl Body>) -> usize {

@@ -13,7 +13,7 @@ use tokio_util::task::TaskTracker;
 use tower::{Service, ServiceExt as _};
 
 use super::Listener;
-use super::lobby::{Bound, HTTP_BYTES, Lobby, Metered, body_bytes};
+use super::lobby::{Bound, HTTP_BYTES, Lobby, Metered, body_bytes, limit_unsent};
 
 /// The requests in flight on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 4;
@@ -36,6 +36,7 @@ where
         stop.run_until_cancelled(async { (listener.accept().await, lobby.enter().await) }).await
     {
         seat.hold(HTTP_BYTES);
+        limit_unsent(&tcp, true);
         let (pages, charged, stop) = (pages.clone(), seat.clone(), stop.clone());
         let service = service_fn(move |request: Request<Incoming>| {
             // HTTP/2 keeps a response until its peer opens the window, which the socket does not show. So every stream
