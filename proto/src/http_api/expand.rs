@@ -8,6 +8,7 @@ use serde::de::{Error, SeqAccess, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::field_path::extended_len;
+use crate::limits::{PROJECTION_FIELDS_MAX, REFERENCES_MAX};
 
 /// What `expand` returns of one reference's targets. In JSON it is `true`, or a list of fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,10 +43,16 @@ impl Expand {
             let comma = tail.get(dotted..).and_then(|later| later.find(','));
             let (field, later) = tail.split_at(comma.map_or(tail.len(), |comma| dotted + comma));
             rest = later.strip_prefix(',');
+            // One element beyond a limit is enough for the refusal.
+            if all.len() > REFERENCES_MAX {
+                break;
+            }
             let own = all.entry(name.trim().to_owned()).or_insert(Self { fields: Some(Vec::new()) });
             if path.is_none() {
                 own.fields = None;
-            } else if let Some(fields) = &mut own.fields {
+            } else if let Some(fields) =
+                own.fields.as_mut().filter(|fields| fields.len() <= PROJECTION_FIELDS_MAX)
+            {
                 fields.push(field.trim().to_owned());
             }
         }
@@ -91,6 +98,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_list_stops_just_beyond_its_limits() {
+        let names: Vec<_> = (0..1000).map(|number| format!("r{number}")).collect();
+        let parsed = Expand::parse_list(&format!("{}{}", "a.x,".repeat(1000), names.join(",")));
+        assert_eq!(parsed.len(), REFERENCES_MAX + 1);
+        assert_eq!(parsed["a"], Expand::only(vec!["x"; PROJECTION_FIELDS_MAX + 1]));
+    }
 
     #[test]
     fn a_list_means_the_same_as_its_json() {

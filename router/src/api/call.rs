@@ -252,6 +252,18 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// Reserves what a filter in the URL takes once it is parsed.
+    ///
+    /// # Errors
+    /// 503.
+    pub async fn hold_filter(&self, filter: &str) -> Result<(), Refusal> {
+        let bytes = json::filter_bytes(filter);
+        if bytes <= memory::SMALL_BYTES_MAX || self.memory.hold_parsed(bytes).is_ok() {
+            return Ok(());
+        }
+        Box::pin(self.idle(async { Ok(self.memory.wait_to_parse(0, bytes, self.deadline).await?) })).await
+    }
+
     /// [`Self::body`] of type `application/json`, and then [`Self::parse`].
     ///
     /// # Errors

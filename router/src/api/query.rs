@@ -94,6 +94,7 @@ pub async fn page(
     partition: Option<&str>,
     query: &Query,
 ) -> Result<Response, Refusal> {
+    call.hold_filter(&query.filter).await?;
     let planner = Planner { call, info, plan: || url_plan(call, info, partition, query) };
     let mut plan = planner.plan().await?;
     let of_sort_keys =
@@ -127,6 +128,7 @@ pub async fn page(
 /// As for [`page`].
 pub async fn count(call: &Call<'_>, info: &CollectionInfo) -> Result<Response, Refusal> {
     let query = Query::parse(call.head.uri.query(), &[Param::Filter])?;
+    call.hold_filter(&query.filter).await?;
     let by_key = || {
         let plan = UrlPlan::counting_by_key(&call.app.forwarder.watch().map(), info, &query.filter);
         plan.filter(|_| query.equal.is_empty() && query.order_by.is_empty())

@@ -14,6 +14,7 @@ use serde::de::{Deserialize, DeserializeSeed as _, Deserializer, Error, MapAcces
 use serde_path_to_error::{Path, Track};
 
 use super::refusal::Refusal;
+pub use bounds::filter_bytes;
 use bounds::{Meter, Shortage};
 
 mod bounds;
@@ -31,7 +32,9 @@ pub fn parse<'a, T: Deserialize<'a>>(
 ) -> Result<Result<T, Refusal>, Shortage> {
     let (meter, mut json) = (Meter::new(body.len(), reserve), serde_json::Deserializer::from_slice(body));
     let parsed = meter.seed::<Object<T>>().deserialize(&mut json);
-    match parsed.and_then(|Object(parsed)| json.end().map(|()| parsed)) {
+    let end =
+        |Object(parsed)| json.end().and_then(|()| meter.cover().map_err(Error::custom)).map(|()| parsed);
+    match parsed.and_then(end) {
         Ok(parsed) => Ok(Ok(parsed)),
         Err(error) => meter.shortage().map_or_else(|| Ok(Err(explain::<T>(body, &error))), Err),
     }

@@ -167,8 +167,11 @@ impl Query {
     }
 
     fn compare(&mut self, value: String, field: String) -> Result<(), Refusal> {
-        // A longer list is refused later.
-        if self.equal.iter().take(FILTER_COMPARISONS_MAX).any(|(earlier, _)| *earlier == field) {
+        // The planner refuses a list of this length, so the rest is not kept.
+        if self.equal.len() > FILTER_COMPARISONS_MAX {
+            return Ok(());
+        }
+        if self.equal.iter().any(|(earlier, _)| *earlier == field) {
             return Err(bad(&field, format!("parameter {field:?} appears twice")));
         }
         self.equal.push((field, value));

@@ -16,6 +16,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 /// When to try again after a refusal that names no time.
 const RETRY_AFTER_DEFAULT: Duration = Duration::from_secs(1);
+/// A refusal reserves no memory, so of a longer text it keeps only this many bytes at each end.
+const TEXT_END_BYTES: usize = 4 << 10;
 
 /// A problem and the headers that go with it.
 #[derive(Debug)]
@@ -140,7 +142,9 @@ impl Refusal {
     }
 
     pub fn into_response(self) -> Response {
-        let Parts { problem, headers } = *self.0;
+        let Parts { mut problem, headers } = *self.0;
+        let Problem { detail, field, .. } = &mut *problem.base;
+        field.iter_mut().chain([detail]).for_each(shorten);
         // A struct of strings and numbers always serialises.
         let body = serde_json::to_vec(&problem).unwrap_or_default();
         let mut response = Response::new(Body::from(body));
@@ -152,6 +156,14 @@ impl Refusal {
         }
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(names::PROBLEM));
         response
+    }
+}
+
+/// Cuts the middle out of a text that repeats a long input. The cause is at its start, and the advice at its end.
+fn shorten(text: &mut String) {
+    if text.len() > 2 * TEXT_END_BYTES {
+        let end = text.ceil_char_boundary(text.len() - TEXT_END_BYTES);
+        text.replace_range(text.floor_char_boundary(TEXT_END_BYTES)..end, "...");
     }
 }
 

@@ -73,3 +73,36 @@ async fn a_list_or_map_that_was_cut_fails_only_its_write_of_a_batch() {
     }
     assert_eq!(world.get("/v1/users/c").await.json()["list"], json!(vec![1; 5000]));
 }
+
+#[tokio::test]
+async fn the_values_of_a_filter_wait_for_room() {
+    let filter = |lists| vec![format!("a IN ({})", ["1"; 1000].join(",")); lists].join(" OR ");
+    let url = format!("/v1/users:count?filter={}", filter(2).replace(' ', "%20"));
+    for (method, path, body) in
+        [("POST", "/v1/users:query", json!({"filter": filter(4)}).to_string()), ("GET", &url, String::new())]
+    {
+        let world = World::with(Config { memory_budget_bytes: Some(2 << 20), ..Config::default() }).await;
+        let mut others = world.app.memory.reservation(1);
+        others.set(Amount { early: 1 << 18, ..Amount::memory(5 << 18) });
+        let mut more = world.app.memory.reservation(2);
+        more.set(Amount::memory(5 << 18));
+        let mut reading = Box::pin(world.send(method, path, &[], body));
+        while !world.app.memory.is_wanted_from(1) {
+            assert!(futures::poll!(&mut reading).is_pending(), "{method} has not waited");
+            tokio::task::yield_now().await;
+        }
+        drop((others, more));
+        assert_eq!(reading.await.status, 400, "no index serves the {method}");
+    }
+}
+
+#[tokio::test]
+async fn a_refusal_does_not_repeat_a_long_input() {
+    let world = World::new().await;
+    let long = "é".repeat(200_000);
+    for body in [json!({"ids": long}), json!({long.as_str(): 1})] {
+        let reply = world.send("POST", "/v1/users:batchGet", &[], body.to_string()).await;
+        assert!(reply.status == 400 && reply.body.len() < 20_000, "{} bytes", reply.body.len());
+        assert!(reply.json()["detail"].as_str().unwrap().contains("expected"));
+    }
+}

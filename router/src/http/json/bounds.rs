@@ -19,6 +19,15 @@ const ELEMENT_BYTES: usize = 80;
 /// What each step of a path in `fields` takes, once that is a tree.
 const PATH_STEP_BYTES: usize = 128;
 
+/// What each value of an `IN` takes, once the filter is parsed and planned.
+const FILTER_VALUE_BYTES: usize = 96;
+
+/// What a filter may take in memory besides its text. One that is too long is refused before it is parsed.
+pub fn filter_bytes(filter: &str) -> usize {
+    FILTER_VALUE_BYTES
+        * filter.bytes().take(limits::EXPRESSION_BYTES_MAX).filter(|&byte| byte == b',').count()
+}
+
 /// What a value is, as far as its limit goes.
 #[derive(Clone, Copy)]
 enum Shape {
@@ -31,6 +40,7 @@ enum Shape {
     Expand,
     Paths,
     Path,
+    Filter,
 }
 
 impl Shape {
@@ -45,6 +55,7 @@ impl Shape {
             "append" | "addToSet" | "remove" => Self::Arrays,
             "expand" => Self::Expand,
             "fields" => Self::Paths,
+            "filter" => Self::Filter,
             "groupBy" => Self::Elements(limits::GROUP_FIELDS_MAX),
             "select" => Self::Elements(limits::AGGREGATE_SELECT_MAX),
             "ackIds" => Self::Elements(limits::PULL_EVENTS_MAX),
@@ -60,7 +71,7 @@ impl Shape {
 
     fn limit(self) -> Option<usize> {
         match self {
-            Self::Unknown | Self::Path => None,
+            Self::Unknown | Self::Path | Self::Filter => None,
             Self::Elements(limit) => Some(limit),
             Self::Arrays => Some(limits::UPDATE_ARRAYS_MAX),
             Self::Expand => Some(limits::REFERENCES_MAX),
@@ -70,7 +81,7 @@ impl Shape {
 
     fn of_elements(self) -> Self {
         match self {
-            Self::Unknown | Self::Elements(_) | Self::Path => Self::Unknown,
+            Self::Unknown | Self::Elements(_) | Self::Path | Self::Filter => Self::Unknown,
             Self::Arrays => Self::Elements(limits::UPDATE_VALUES_MAX),
             Self::Expand => Self::Paths,
             Self::Paths => Self::Path,
@@ -116,10 +127,12 @@ impl<'a> Meter<'a> {
 
     fn count_element<T, E: Error>(&self) -> Result<(), E> {
         self.count(ELEMENT_BYTES + size_of::<T>());
-        if self.bytes.get() <= self.covered.get() {
-            return Ok(());
-        }
-        self.reserve_more().map_err(E::custom)
+        self.cover().map_err(E::custom)
+    }
+
+    /// Reserves all that has been counted.
+    pub fn cover(&self) -> Result<(), Limit> {
+        if self.bytes.get() <= self.covered.get() { Ok(()) } else { self.reserve_more() }
     }
 
     fn reserve_more(&self) -> Result<(), Limit> {
@@ -171,9 +184,13 @@ impl Hook for Place<'_> {
     }
 
     fn see_text(self, text: &str) {
-        if matches!(self.shape, Shape::Path) {
-            let path = text.bytes().take(limits::FIELD_PATH_BYTES_MAX);
-            self.meter.count(PATH_STEP_BYTES * (1 + path.filter(|byte| b".[".contains(byte)).count()));
+        match self.shape {
+            Shape::Path => {
+                let path = text.bytes().take(limits::FIELD_PATH_BYTES_MAX);
+                self.meter.count(PATH_STEP_BYTES * (1 + path.filter(|byte| b".[".contains(byte)).count()));
+            }
+            Shape::Filter => self.meter.count(filter_bytes(text)),
+            _ => {}
         }
     }
 }
