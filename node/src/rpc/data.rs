@@ -234,7 +234,6 @@ fn take_ready<'a>(
 }
 
 /// A request that is served by its own future.
-#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for every write")]
 enum Work<'a> {
     New(wire::DataRequest, Origin),
     Detached(Detached<'a>),
