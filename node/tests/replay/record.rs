@@ -36,21 +36,28 @@ struct Noted {
 /// Sorts the noted entries into logs. Tests also edit catalogs directly, so each entry of one is a log of its own.
 fn noted_logs(mut notes: Bytes) -> Vec<Log> {
     let mut logs: Vec<Log> = Vec::new();
-    let mut positions = BTreeMap::new();
+    let (mut by_shard, mut by_test) = (BTreeMap::new(), BTreeMap::new());
     while !notes.is_empty() {
         let Noted { test, shard, index, command, catalog } =
             Noted::decode_length_delimited(&mut notes).unwrap();
         let entry = Entry { index, command, hash: 0 };
-        let continues = |&position: &usize| {
-            catalog.is_none() && logs[position].entries.last().is_some_and(|last| last.index < index)
-        };
-        match positions.get(&(test.clone(), shard)).copied().filter(continues) {
-            Some(position) => logs[position].entries.push(entry),
-            None => {
-                positions.insert((test.clone(), shard), logs.len());
-                logs.push(Log { name: test, catalog, entries: vec![entry] });
-            }
+        if catalog.is_some() {
+            logs.push(Log { name: test, catalog, entries: vec![entry] });
+            continue;
         }
+        let last_index = |position: usize| logs[position].entries.last().map_or(0, |last| last.index);
+        let own = by_shard.get(&(test.clone(), shard)).copied();
+        // A shard is known by its address, which changes when a test's helper returns it.
+        let mut candidates = own.into_iter().chain(by_test.get(&test).copied());
+        let continued = candidates.find(|&position| last_index(position) + 1 == index);
+        let position = continued.or(own.filter(|&position| last_index(position) < index));
+        let position = position.unwrap_or_else(|| {
+            logs.push(Log { name: test.clone(), catalog: None, entries: Vec::new() });
+            logs.len() - 1
+        });
+        logs[position].entries.push(entry);
+        by_shard.insert((test.clone(), shard), position);
+        by_test.insert(test, position);
     }
     logs
 }
