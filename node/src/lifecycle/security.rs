@@ -113,7 +113,10 @@ impl Acceptor {
         let handshake = tokio::time::timeout(HANDSHAKE_MAX, Box::pin(self.accept(tcp, addr, &seat)));
         let Some(Ok(Some(accepted))) = seat.unless_evicted(handshake).await else { return };
         let server = if seat.is_admitted() { &self.servers.trusted } else { &self.servers.refused };
-        let _stopping = server.send(accepted).await;
+        let Some(Ok(turn)) = seat.unless_evicted(server.reserve()).await else { return };
+        // Only now, or a connection would be closed for the time that it has waited behind a crowd.
+        seat.hold(REFUSED_BYTES);
+        turn.send(accepted);
     }
 
     async fn accept(&self, tcp: TcpStream, addr: SocketAddr, seat: &Seat) -> Option<Accepted> {
@@ -123,7 +126,7 @@ impl Acceptor {
         let tcp = Metered::new(tcp, seat.clone());
         if first != [HANDSHAKE_BYTE] {
             if self.required {
-                return Some(self.refuse(tcp, addr, seat, TLS_REQUIRED.to_owned()));
+                return Some(self.refuse(tcp, addr, TLS_REQUIRED.to_owned()));
             }
             seat.admit();
             return Some(Stream::new(
@@ -147,12 +150,12 @@ impl Acceptor {
         let Some(certificate) = certificate.filter(|certificate| !certificate.role_names().is_empty()) else {
             let reason =
                 format!("the certificate of {} names no role such as node.borough.internal", addr.ip());
-            return Some(self.refuse(tls, addr, seat, reason));
+            return Some(self.refuse(tls, addr, reason));
         };
         let key = key_digest(&certificate.der);
         if self.credentials.is_revoked(&key) {
             let reason = format!("the certificate {:?}{REVOKED_ENDING}", certificate.subject);
-            return Some(self.refuse(tls, addr, seat, reason));
+            return Some(self.refuse(tls, addr, reason));
         }
         seat.admit();
         let now_ms = crate::clock::now_ms();
@@ -165,17 +168,11 @@ impl Acceptor {
         }))
     }
 
-    fn refuse(
-        &self,
-        stream: impl ByteStream + 'static,
-        addr: SocketAddr,
-        seat: &Seat,
-        reason: String,
-    ) -> Accepted {
+    fn refuse(&self, stream: impl ByteStream + 'static, addr: SocketAddr, reason: String) -> Accepted {
         self.warn(addr, &reason);
-        seat.hold(REFUSED_BYTES);
         let peer = Arc::new(Peer { addr, trust: Trust::Refused(reason) });
-        Stream::new(stream, peer, tokio::time::sleep(REFUSED_LIFETIME))
+        // The time starts when the server first reads.
+        Stream::new(stream, peer, async { tokio::time::sleep(REFUSED_LIFETIME).await })
     }
 
     fn warn(&self, peer: SocketAddr, reason: &str) {

@@ -32,6 +32,8 @@ const SEAT_BYTES: usize = 12 << 10;
 const FIXED_BYTES: usize = 8 << 10;
 /// What a connection must [hold](Seat::hold) once hyper serves it: its state and its empty buffers.
 pub const HTTP_BYTES: usize = 20 << 10;
+/// Besides what it must [hold](Seat::hold), an ordinary connection is charged no more before it shows credentials.
+const ORDINARY_BYTES: usize = 32 << 10;
 /// hyper and TLS hold no more input than this. The memory budget covers the bodies of requests.
 const INPUT_BYTES_MAX: usize = 512 << 10;
 /// The records that TLS holds for a peer that does not read, and what [`limit_unsent`] leaves in the kernel.
@@ -165,10 +167,12 @@ impl Shared {
         let before = guest.usage.charge();
         change(guest);
         state.bytes = state.bytes - before + guest.usage.charge();
+        let is_large = guest.usage.charge() - guest.usage.other > ORDINARY_BYTES;
         while state.bytes > self.bound.bytes {
-            // Other connections free their memory only when their tasks run, but this one is running.
+            // Other connections free their memory only when their tasks run, but this one is running. An ordinary one
+            // adds little meanwhile, and may be about to show credentials.
             let is_behind = state.leaving.values().sum::<usize>() > self.bound.bytes / 4;
-            let own = (is_behind && state.guests.contains_key(&id)).then_some(id);
+            let own = (is_behind && is_large && state.guests.contains_key(&id)).then_some(id);
             let Some(victim) = own.or_else(|| state.costliest(Duration::ZERO)) else { break };
             self.evict(state, victim);
         }
@@ -283,9 +287,13 @@ impl Seat {
         self.0.eviction.run_until_cancelled(serving).await
     }
 
-    /// Charges `bytes` for the rest of the connection's life.
+    /// Charges `bytes` for the rest of the connection's life, when the server begins to serve it. The wait until then was
+    /// not the peer's fault.
     pub fn hold(&self, bytes: usize) {
-        self.update(|guest| guest.usage.other += bytes);
+        self.update(|guest| {
+            guest.usage.other += bytes;
+            guest.progressed = Instant::now();
+        });
     }
 
     /// Raises the charge for the connection's HTTP/2 streams to `bytes`.

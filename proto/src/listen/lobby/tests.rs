@@ -107,3 +107,13 @@ async fn memory_that_evicted_connections_still_hold_is_not_given_out_again() {
     }
     assert_eq!(running.len(), 4);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_that_begins_to_be_served_outlasts_a_crowd() {
+    let (_lobby, seats) = filled(100, 100).await;
+    tokio::time::advance(100 * GRACE).await;
+    let (caller, crowd) = seats.split_last().unwrap();
+    crowd.iter().rev().take(50).for_each(|seat| seat.respond(&page(10 * SEAT_BYTES), false));
+    caller.hold(12 * SEAT_BYTES);
+    assert!(!caller.0.eviction.is_cancelled());
+}
