@@ -56,7 +56,7 @@ need_python_tools() {
 # Prepares the TypeScript and Python drivers of jepsen-tests/clients. The TypeScript client must be built.
 build_drivers() {
   need_python_tools
-  pip install --quiet --disable-pip-version-check --editable client/python
+  pip install --quiet --disable-pip-version-check --editable "client/python[pydantic]"
   need_conda npm:nodejs
   client/typescript/node_modules/.bin/tsc --project jepsen-tests/clients
 }
