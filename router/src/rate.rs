@@ -100,8 +100,8 @@ impl ClientLimit {
     }
 
     /// The pause after which a client may send this many requests at once, or a whole burst.
-    pub fn pause_for(&self, requests: u32) -> Duration {
-        Duration::from_secs(requests.min(self.burst).into()) / self.config.per_second
+    pub fn pause_for(&self, requests: usize) -> Duration {
+        Duration::from_secs(requests.min(self.burst as usize) as u64) / self.config.per_second
     }
 
     /// Forgets clients that are back at their full burst. If too many are left even so, returns a replacement (I8).

@@ -57,6 +57,10 @@ pub trait ReadContext: Send + Sync {
         usize::MAX
     }
 
+    /// Says how many such batches a retry needs, after one was refused.
+    #[doc(hidden)]
+    fn lacks_batches(&mut self, _count: usize) {}
+
     /// The shards that may hold a document that the request's session has seen. By default, all of them.
     fn seen_shards(&self, map: &ClusterMap) -> Vec<ShardId> {
         map.shards().iter().map(|shard| ShardId(shard.id)).collect()

@@ -99,7 +99,7 @@ impl<'a> Criteria<'a> {
                 operand: Operand::Parameter(value),
             });
         }
-        within("filter", comparisons.len(), FILTER_COMPARISONS_MAX, "comparisons")?;
+        list_within("filter", comparisons.len(), FILTER_COMPARISONS_MAX, "comparisons")?;
         within("orderBy", order.len(), INDEX_FIELDS_MAX, "fields")?;
         Ok(Self { comparisons, order })
     }

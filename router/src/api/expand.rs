@@ -7,7 +7,7 @@ use borough_proto::error::ProblemType;
 use borough_proto::exchange::reader::{Expanded, Referrer};
 use borough_proto::http_api::Expand;
 use borough_proto::index::expansion::Expansion;
-use borough_proto::limits::{BATCH_ITEMS_MAX, EXPAND_TARGETS_MAX};
+use borough_proto::limits::BATCH_ITEMS_MAX;
 use borough_proto::problem::FullProblem;
 use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::write::status::Named;
@@ -96,14 +96,13 @@ pub async fn load(
     reader.context.trace = std::mem::take(trace);
     let expanded = reader.expand(referrers).await;
     *trace = reader.context.trace;
-    expanded?.map_err(|problem| refusal(call, problem))
+    expanded?.map_err(|problem| refusal(call, problem, reader.context.batches_needed))
 }
 
 /// A retry that came before the rate limit admits all its batches would use them up again, and never succeed.
-pub fn refusal(call: &Call<'_>, problem: FullProblem) -> Refusal {
-    const BATCHES_MAX: u32 = (EXPAND_TARGETS_MAX / BATCH_ITEMS_MAX) as u32;
+pub fn refusal(call: &Call<'_>, problem: FullProblem, batches: usize) -> Refusal {
     match call.app.limit.load_full().filter(|_| problem.status == 429) {
-        Some(limit) => Refusal::from(problem).retry_after(limit.pause_for(BATCHES_MAX)),
+        Some(limit) => Refusal::from(problem).retry_after(limit.pause_for(batches)),
         None => problem.into(),
     }
 }

@@ -23,6 +23,8 @@ pub struct Reading<'a> {
     pub trace: Trace,
     /// Rows that the nodes have read for it.
     pub rows_read: u64,
+    /// What a retry of a refused `expand` needs of the rate limit.
+    pub batches_needed: usize,
 }
 
 impl ReadContext for Reading<'_> {
@@ -51,6 +53,10 @@ impl ReadContext for Reading<'_> {
         limit.map_or(usize::MAX, |limit| limit.burst() as usize)
     }
 
+    fn lacks_batches(&mut self, count: usize) {
+        self.batches_needed = count;
+    }
+
     fn seen_shards(&self, map: &ClusterMap) -> Vec<ShardId> {
         self.call.seen().map(|seen| seen.shards_in(map)).unwrap_or_default()
     }
@@ -69,7 +75,7 @@ impl ReadContext for Reading<'_> {
 }
 
 pub fn reader<'a>(call: &'a Call<'a>, map: &'a ClusterMap) -> Reader<'a, Reading<'a>> {
-    let context = Reading { call, trace: call.trace(), rows_read: 0 };
+    let context = Reading { call, trace: call.trace(), rows_read: 0, batches_needed: 0 };
     Reader { forwarder: &call.app.forwarder, map, deadline: call.deadline, context }
 }
 

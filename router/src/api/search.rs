@@ -62,7 +62,7 @@ pub async fn query(
     let expanded = match &expansion {
         Some(expansion) => Box::pin(reader.expand_page(&mut selected, expansion))
             .await?
-            .map_err(|problem| expand::refusal(call, problem))?,
+            .map_err(|problem| expand::refusal(call, problem, reader.context.batches_needed))?,
         None => Vec::new(),
     };
     let mut response = json(StatusCode::OK, page(&selected, &expanded, explain));

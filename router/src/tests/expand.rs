@@ -191,6 +191,21 @@ async fn every_batch_of_targets_counts_against_the_rate_limit() {
         assert_eq!(reply.status, status, "{count}");
         assert_eq!(reply.headers.get("retry-after").is_some_and(|seconds| seconds == "5"), status == 429);
     }
+    // A batch pays once for its targets, although a later item is refused.
+    store(&world, "posts/ann/many", json!({"readers": vec![7; EXPAND_TARGETS_MAX + 1]})).await;
+    let key = |sort| json!({"collection": "posts", "id": "ann", "sort": sort, "expand": {"readers": true}});
+    let body = json!({"keys": [key("201"), key("many"), key("many")]}).to_string();
+    let from = [("x-forwarded-for", "10.0.0.2")];
+    let reply = world.send("POST", "/v1:batchGet", &from, body.clone()).await.json();
+    assert_eq!([0, 1, 2].map(|position| &reply["items"][position]["status"]), [200, 400, 400], "{reply}");
+    // The pause is only as long as its three batches need.
+    let refused = loop {
+        let reply = world.send("POST", "/v1:batchGet", &from, body.clone()).await;
+        if reply.status == 429 {
+            break reply;
+        }
+    };
+    assert!(refused.headers["retry-after"].to_str().unwrap() <= "3", "{refused:?}");
 }
 
 #[tokio::test]

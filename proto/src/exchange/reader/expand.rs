@@ -164,6 +164,10 @@ struct Excess {
     problem: FullProblem,
     /// The position of the item that takes more than half of the limit, if one does. `problem` names it.
     culprit: Option<usize>,
+    /// The position of the first item that does not fit.
+    next: usize,
+    /// A retry would end there too. Only a rate limit can pass with time.
+    is_lasting: bool,
 }
 
 impl Excess {
@@ -172,7 +176,7 @@ impl Excess {
         let has_left_half = used.iter().sum::<usize>() <= limit / 2;
         let culprit = used.iter().position(|&own| own > limit / 2).or(has_left_half.then_some(used.len()));
         let problem = referrers.get(culprit.unwrap_or(used.len()))?.too_costly(limit, unit);
-        Some(Self { problem, culprit })
+        Some(Self { problem, culprit, next: used.len(), is_lasting: true })
     }
 }
 
@@ -191,12 +195,11 @@ impl<C: ReadContext> Reader<'_, C> {
         let mut refused = BTreeMap::new();
         loop {
             let Prefix { expanded, refusal } = self.expand_prefix(&referrers, Extent::BATCH).await?;
-            let Some(Excess { problem, mut culprit }) = refusal else {
+            let Some(Excess { problem, mut culprit, next, .. }) = refusal else {
                 let result = |(position, json)| refused.remove(&position).map_or(Ok(json), Err);
                 return Ok(Ok(expanded.into_iter().enumerate().map(result).collect()));
             };
             // The items before it have left too little room to tell how much the next one takes.
-            let next = expanded.len();
             if let Some(alone) = referrers.get(next..=next)
                 && culprit.is_none()
                 && is_too_costly(&problem)
@@ -237,7 +240,7 @@ impl<C: ReadContext> Reader<'_, C> {
             let count = last.map_or(referrers.len(), |last| last + 1);
             if let Some([first, others @ ..]) = referrers.get(expanded.len()..count) {
                 let cause = match refusal {
-                    Some(Excess { problem, culprit: None }) if !is_too_costly(&problem) => {
+                    Some(Excess { problem, is_lasting: false, .. }) => {
                         return Ok(Err(problem));
                     }
                     Some(Excess { problem, .. }) => problem.detail.clone(),
@@ -275,6 +278,11 @@ impl<C: ReadContext> Reader<'_, C> {
                 named.iter().map(|all| all.iter().map(|own| own.keys.len()).sum()).collect();
             refusal = Excess::of(referrers, &keys, keys_max, "targets");
         }
+        let is_page = page_bytes_max < usize::MAX;
+        // A batch has no use for a part of its targets.
+        if refusal.is_some() && !is_page {
+            return Ok(Prefix { expanded: Vec::new(), refusal });
+        }
         let document_bytes: usize = referrers.iter().copied().map(Referrer::bytes).sum();
         let mut targets = Targets { bytes_held: document_bytes, ..Targets::default() };
         let members = self.list_targets(referrers, named, &mut targets.all)?;
@@ -291,12 +299,13 @@ impl<C: ReadContext> Reader<'_, C> {
                     break;
                 }
                 Err(problem) => {
-                    // A rate limit passes with time, unless the first item needs more than a whole burst.
                     let last = own.iter().flat_map(|member| member.positions.iter().flatten()).max();
-                    let is_lasting = is_too_costly(&problem)
-                        || last.is_some_and(|last| last / BATCH_ITEMS_MAX >= self.context.batches_max());
-                    refusal =
-                        Some(Excess { problem, culprit: (is_lasting && sizes.is_empty()).then_some(0) });
+                    let batches = last.map_or(0, |last| last / BATCH_ITEMS_MAX + 1);
+                    let all_batches = targets.all.len().div_ceil(BATCH_ITEMS_MAX);
+                    self.context.lacks_batches(if is_page { batches } else { all_batches });
+                    let is_lasting = is_too_costly(&problem) || batches > self.context.batches_max();
+                    let culprit = (is_lasting && sizes.is_empty()).then_some(0);
+                    refusal = Some(Excess { problem, culprit, next: sizes.len(), is_lasting });
                     break;
                 }
             };
