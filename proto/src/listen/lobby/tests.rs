@@ -98,14 +98,14 @@ async fn a_response_is_charged_until_it_is_flushed() {
 
 #[tokio::test(start_paused = true)]
 async fn memory_that_evicted_connections_still_hold_is_not_given_out_again() {
-    let (_lobby, seats) = filled(100, 100).await;
+    let (lobby, seats) = filled(100, 100).await;
     tokio::time::advance(100 * GRACE).await;
-    let mut running = Vec::new();
-    for seat in seats.iter().rev().take(50) {
-        seat.respond(&page(10 * SEAT_BYTES), false);
-        running.extend((!seat.0.eviction.is_cancelled()).then_some(seat));
-    }
-    assert_eq!(running.len(), 4);
+    let (silent, running) = seats.split_at(50);
+    running.iter().for_each(|seat| seat.respond(&page(10 * SEAT_BYTES), false));
+    // The silent ones have had no turn to free their memory, so most pages close their own connections instead.
+    let unfreed = evicted(silent).len() * SEAT_BYTES;
+    assert!((1..=lobby.0.bound.bytes / 4 + SEAT_BYTES).contains(&unfreed), "{unfreed}");
+    assert!(evicted(running).len() > 40, "{:?}", evicted(running));
 }
 
 #[tokio::test(start_paused = true)]
