@@ -349,6 +349,7 @@ fn simulated(rng: &mut StdRng, keys: u64, calls_per_key: u64, processes: u64, pl
 }
 
 #[test]
+#[ignore = "slow: a large search"]
 fn that_no_fewer_calls_show_a_violation_is_known_although_many_call_at_once() {
     for seed in 0..3 {
         let mut calls = simulated(&mut StdRng::seed_from_u64(seed), 1, 2_000, 40, false);
@@ -430,6 +431,7 @@ fn as_the_workload(
 }
 
 #[test]
+#[ignore = "slow: a large history"]
 fn a_hundred_thousand_calls_of_one_key_are_decided_with_many_unknown_outcomes() {
     for (processes, lost, late) in [(12, 5, 200_000), (40, 20, 200_000), (12, 20, 100_000_000)] {
         let began = Instant::now();

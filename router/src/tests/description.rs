@@ -14,10 +14,11 @@ const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "POST", "PATCH", "DELETE"];
 #[tokio::test]
 async fn every_described_path_serves_exactly_the_methods_described() {
     let world = World::new().await;
+    let service = service(&world.app);
     let send = async |method: &str, path: &str| {
         let request =
             Request::builder().method(method).uri(path).header("host", "x").body(Body::from("{}")).unwrap();
-        service(&world.app).oneshot(request).await.unwrap()
+        service.clone().oneshot(request).await.unwrap()
     };
     let description = send("GET", "/openapi.json").await.into_body().collect().await.unwrap().to_bytes();
     let description: Value = serde_json::from_slice(&description).unwrap();

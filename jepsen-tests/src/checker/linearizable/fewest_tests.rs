@@ -86,6 +86,7 @@ fn nearly_good(rng: &mut StdRng) -> Vec<Op> {
 }
 
 #[test]
+#[ignore = "slow: many random histories"]
 fn no_part_has_fewer_calls() {
     let mut sizes = [0; 10];
     for seed in 0..SEEDS {

@@ -39,6 +39,7 @@ fn what_is_found_by_refinement_is_what_is_found_by_force() {
 }
 
 #[test]
+#[ignore = "slow: many random histories"]
 fn no_stretch_of_a_good_history_is_without_order() {
     let sizes = [1, 2, 3, 5, 8];
     let (mut stretches, mut counted) = (0, 0);

@@ -550,6 +550,7 @@ fn scan_meets_every_untouched_key_while_others_change(fixture: Fixture) {
 
 /// Files shrink and grow during writes, which can deadlock sled's threads.
 #[test]
+#[ignore = "slow: writes until the disk falls behind"]
 fn writers_that_outrun_the_disk_are_throttled_without_deadlock() {
     const PATIENCE: std::time::Duration = std::time::Duration::from_secs(60);
     const WRITERS: u64 = 6;

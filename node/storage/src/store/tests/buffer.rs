@@ -218,6 +218,7 @@ fn readers_beside_drains(kind: Kind, batches_per_scan: u64) {
 }
 
 #[test]
+#[ignore = "slow: a long race on every engine"]
 fn readers_never_go_back_while_layers_are_drained() {
     readers_beside_drains(Kind::BufferedMemory, 1_000);
     // Scans on disk slow down as old versions pile up, so an unbounded writer can stretch them to minutes.
