@@ -80,14 +80,14 @@ need_postgres() {
   command -v initdb >/dev/null || need "${initdb[0]}:postgresql"
 }
 
-# test_with_postgres MARKERS: runs those tests of migrations and the PostgreSQL sink on the debug build.
+# test_with_postgres MARKERS [NAMES]: runs those tests of migrations and the PostgreSQL sink on the debug build.
 test_with_postgres() {
   need python3:python3 openssl:openssl
   need_postgres
   command -v pgbouncer >/dev/null || need /usr/sbin/pgbouncer:pgbouncer
   need_python_tools
   pip install --quiet --disable-pip-version-check -r jepsen-tests/postgres/requirements.txt
-  BOROUGH_BIN=$CARGO_TARGET_DIR/debug/borough python3 -B -m pytest -q -p no:cacheprovider -m "$1" jepsen-tests/postgres
+  BOROUGH_BIN=$CARGO_TARGET_DIR/debug/borough python3 -B -m pytest -q -p no:cacheprovider -m "$1" -k "${2:-}" jepsen-tests/postgres
 }
 
 # Puts conda-forge's newest PostgreSQL first on the PATH. Root runs it as `nobody`, who may not reach the target folder.
