@@ -16,26 +16,34 @@ use borough_proto::wire::ReadReply;
 use http::{HeaderMap, HeaderValue};
 use tokio::sync::{Mutex, Semaphore};
 
+use self::catalog::Catalog;
+use self::cluster_calls::ClusterCalls;
+use self::collection_list::CollectionList;
+use self::pulls::Pulls;
+use self::rate::ClientLimit;
+use self::refreshes::Refreshes;
+use self::security::Security;
+use self::shared_reads::SharedReads;
 use crate::auth::Reason;
-use crate::capacity::Capacity;
-use crate::catalog::Catalog;
 use crate::changes::Watches;
-use crate::cluster_calls::ClusterCalls;
-use crate::collection_list::CollectionList;
 use crate::config::Config;
 use crate::fair::window::InFlightWindow;
 use crate::fair::{Holdings, Offered, OfferedToNodes};
 use crate::http::answer::{LEADER, NODE, SHARD};
 use crate::http::refusal::Refusal;
+use crate::logs::request_log::RequestLog;
 use crate::metrics::Metrics;
-use crate::pulls::Pulls;
-use crate::rate::ClientLimit;
-use crate::refreshes::Refreshes;
-use crate::request_log::RequestLog;
-use crate::security::Security;
-use crate::shared_reads::SharedReads;
+use crate::socket::capacity::Capacity;
 
 mod access;
+mod catalog;
+pub mod cluster_calls;
+mod collection_list;
+pub mod pulls;
+pub mod rate;
+mod refreshes;
+pub mod security;
+mod shared_reads;
 
 /// The memory budget of a router by itself, where the machine's memory is unknown.
 const MEMORY_BYTES_DEFAULT: usize = 1 << 30;

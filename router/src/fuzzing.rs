@@ -9,7 +9,7 @@ use borough_proto::exchange::Forwarder;
 use crate::app::App;
 use crate::config::Config;
 
-pub use crate::api::page_token::Place;
+pub use crate::api::query::page_token::Place;
 pub use crate::changes::cursor::{Cursor, Snapshot};
 pub use crate::http::headers::{CacheControl, Tags};
 pub use crate::http::path::escape;
@@ -20,6 +20,6 @@ pub use target::Target;
 /// # Errors
 /// When a file that `config` names is unusable.
 pub fn service(config: Config, forwarder: Arc<Forwarder>) -> Result<axum::Router, String> {
-    let security = crate::security::Security::load(&config).map_err(|error| error.to_string())?;
-    Ok(crate::entry::service(&Arc::new(App::new(config, forwarder, security))))
+    let security = crate::app::security::Security::load(&config).map_err(|error| error.to_string())?;
+    Ok(crate::server::entry::service(&Arc::new(App::new(config, forwarder, security))))
 }

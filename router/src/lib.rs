@@ -5,38 +5,19 @@
 
 mod api;
 mod app;
-mod audit;
 mod auth;
-mod bare;
-mod capacity;
-mod catalog;
 mod changes;
-mod cluster_calls;
-mod collection_list;
 mod config;
-mod connections;
-mod console;
-mod cors;
-mod entry;
 mod fair;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod http;
-mod listener;
+mod logs;
 mod metrics;
 mod openapi;
-mod overload;
-mod patience;
-mod pulls;
-mod rate;
-mod refreshes;
-mod reload;
-mod request;
-mod request_log;
 mod routes;
-mod security;
-mod serve;
-mod shared_reads;
+mod server;
+mod socket;
 #[cfg(test)]
 mod tests;
 
@@ -44,7 +25,7 @@ pub use config::{
     AnonymousConfig, AuthConfig, Config, CorsConfig, GrantConfig, JwtConfig, LimitsConfig, RateLimitConfig,
     TlsConfig, TokenConfig,
 };
-pub use reload::SettingsSource;
+pub use server::reload::SettingsSource;
 #[doc(hidden)]
-pub use serve::run_embedded;
-pub use serve::{Handle, RunError, run, run_with, run_with_handle};
+pub use server::serve::run_embedded;
+pub use server::serve::{Handle, RunError, run, run_with, run_with_handle};

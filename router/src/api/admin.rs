@@ -1,5 +1,16 @@
 //! The control plane: the status document and collections.
 
+pub mod confirm;
+pub mod diagnostics;
+pub mod health;
+pub mod indexes;
+pub mod markers;
+pub mod operations;
+mod redact;
+pub mod references;
+mod router_view;
+pub mod tokens;
+
 use std::num::NonZeroU64;
 
 use axum::body::Body;
@@ -16,7 +27,6 @@ use http::{Method, StatusCode};
 use tokio::sync::MutexGuard;
 
 use super::call::Call;
-use super::confirm;
 use super::preconditions::check_collection;
 use super::query::advising_reader;
 use crate::http::answer::{empty, json, json_value};
@@ -30,10 +40,10 @@ use crate::http::refusal::Refusal;
 /// 503 when no node answers within the deadline.
 pub async fn cluster(call: &Call<'_>) -> Result<Response, Refusal> {
     if Query::parse(call.head.uri.query(), &[Param::Source])?.from_router {
-        return Ok(json_value(StatusCode::OK, &super::router_view::status(call).await?));
+        return Ok(json_value(StatusCode::OK, &router_view::status(call).await?));
     }
     let status = call.app.cluster.status(call.deadline).await?;
-    super::redact::respond(call, status.json)
+    redact::respond(call, status.json)
 }
 
 /// `GET /admin/v1/collections`.
@@ -189,7 +199,7 @@ async fn doubt_rules(call: &Call<'_>, name: &str, options: &CollectionPatch) -> 
 /// Checks the default TTL and the rules, and that every node knows the options.
 async fn check_options(call: &Call<'_>, name: &str, options: &CollectionPatch) -> Result<(), Refusal> {
     if matches!(options.default_ttl, Some(Some(_))) {
-        Box::pin(super::references::check_default_ttl(call, name)).await?;
+        Box::pin(references::check_default_ttl(call, name)).await?;
     }
     let Some(needed) = needed_feature(options) else { return Ok(()) };
     let map = call.map().await?;

@@ -5,13 +5,14 @@ use axum::response::Response;
 use borough_proto::error::ProblemType;
 use http::Method;
 
+use super::admin::{diagnostics, health, indexes, markers, operations, references, tokens};
 use super::call::{Call, check_sort};
 use super::preconditions::{check_batch, check_post, check_unversioned};
-use super::watcher::Subject;
-use super::{
-    admin, batch_get, batch_write, delete_all, diagnostics, document, health, indexes, list, operations,
-    query, references, subscriptions, tokens, transact, unused_body, watch, write,
-};
+use super::query::{list, search};
+use super::read::{batch_get, document};
+use super::watch::watcher::Subject;
+use super::write::{batch_write, delete_all, transact};
+use super::{admin, query, subscriptions, unused_body, watch, write};
 use crate::http::answer::plain;
 use crate::http::path::{SLASH_HINT, Target};
 use crate::http::refusal::Refusal;
@@ -58,12 +59,12 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
         Target::Query { collection, id } => {
             let info = call.collection(collection).await?;
             check_post(headers)?;
-            Box::pin(super::search::query(call, body, &info, id.as_deref())).await
+            Box::pin(search::query(call, body, &info, id.as_deref())).await
         }
         Target::Aggregate { collection, id } => {
             let info = call.collection(collection).await?;
             check_post(headers)?;
-            Box::pin(super::search::aggregate(call, body, &info, id.as_deref())).await
+            Box::pin(search::aggregate(call, body, &info, id.as_deref())).await
         }
         Target::BatchGetKeys => {
             check_post(headers)?;
@@ -124,7 +125,7 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
         Target::Diagnostics => Box::pin(diagnostics::diagnostics(call)).await,
         Target::Findings => Box::pin(health::findings(call)).await,
         Target::Events => Box::pin(health::events(call)).await,
-        Target::Mark { replica } => Box::pin(super::markers::mark(call, *replica)).await,
+        Target::Mark { replica } => Box::pin(markers::mark(call, *replica)).await,
         Target::Rebalances => Box::pin(operations::rebalance(call)).await,
         Target::Operations => Box::pin(operations::show(call, None)).await,
         Target::Operation { id } => Box::pin(operations::show(call, Some(*id))).await,

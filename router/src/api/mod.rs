@@ -1,35 +1,12 @@
-//! The calls of the data plane and the control plane, one file each.
+//! The handlers of the routes, by subject, and what all of them share.
 
 pub mod admin;
-pub mod batch_get;
-pub mod batch_write;
 pub mod call;
-mod cascades;
-mod confirm;
-pub mod delete_all;
-mod diagnostics;
 pub mod dispatch;
-pub mod document;
-mod exact_expiry;
-mod expand;
-pub mod health;
-pub mod indexes;
-pub mod list;
-mod markers;
-pub mod operations;
-pub mod page_token;
 pub mod preconditions;
 pub mod query;
-mod redact;
-mod references;
-pub mod refresh;
-mod router_view;
-mod search;
-mod snapshot;
-pub mod subscriptions;
-pub mod tokens;
-pub mod transact;
+mod read;
+mod subscriptions;
 mod unused_body;
-pub mod watch;
-mod watcher;
-pub mod write;
+mod watch;
+mod write;

@@ -1,5 +1,9 @@
 //! Queries and counts, served by indexes, and sizes.
 
+pub mod list;
+pub mod page_token;
+pub mod search;
+
 use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::reader::{ReadContext, Reader};
@@ -10,8 +14,8 @@ use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::{ClusterMap, ShardId};
 use http::StatusCode;
 
+use self::list::Page;
 use super::call::Call;
-use super::list::Page;
 use crate::auth::{Ids, Right};
 use crate::http::answer::{Trace, json_value};
 use crate::http::query::{Param, Query};
@@ -45,7 +49,7 @@ impl ReadContext for Reading<'_> {
     }
 
     fn admit_batch(&self, is_first: bool) -> Result<(), FullProblem> {
-        super::expand::count_batch(self.call, is_first).map_err(Refusal::into_problem)
+        super::read::expand::count_batch(self.call, is_first).map_err(Refusal::into_problem)
     }
 
     fn batches_max(&self) -> usize {

@@ -1,5 +1,7 @@
 //! `:watch`: the change feed as a long poll or a stream.
 
+pub mod watcher;
+
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,14 +18,14 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderValue, Method};
 use tokio::time::Instant;
 
+use self::watcher::{Subject, Watcher, is_temporary};
 use super::call::Call;
-use super::watcher::{Subject, Watcher, is_temporary};
 use crate::app::App;
 use crate::changes::batch::{Batch, Format};
+use crate::http::patience::{Hangup, Holder};
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 use crate::http::watch_query::Start;
-use crate::patience::{Hangup, Holder};
 
 /// Renews an idle stream's token, and keeps proxies from closing it.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(10);

@@ -1,5 +1,11 @@
 //! `POST`, `PUT`, `PATCH` and `DELETE` of one document.
 
+pub mod batch_write;
+mod cascades;
+pub mod delete_all;
+mod exact_expiry;
+pub mod transact;
+
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::add;
@@ -18,7 +24,6 @@ use http::{Method, StatusCode};
 use uuid::Uuid;
 
 use super::call::{Call, shard_of};
-use super::cascades;
 use crate::auth::Right;
 use crate::http::answer::{Trace, empty, json, put_etag, put_expires};
 use crate::http::headers::Conditions;

@@ -14,8 +14,8 @@ use http::header::{CONTENT_LENGTH, EXPECT};
 use http_body_util::BodyExt as _;
 use tokio::time::Instant;
 
+use super::patience::CHECK_EVERY;
 use super::refusal::Refusal;
-use crate::patience::CHECK_EVERY;
 
 /// What is read of a body that is refused, so that its sender gets to read the answer on a connection that stays.
 const DRAIN_BYTES_MAX: usize = 8 << 20;

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use http_body_util::BodyExt as _;
 
+use super::patience::Holder;
 use super::refusal::Refusal;
-use crate::patience::Holder;
 
 impl From<Limit> for Refusal {
     fn from(limit: Limit) -> Self {

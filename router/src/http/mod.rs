@@ -6,6 +6,7 @@ pub mod headers;
 pub mod json;
 pub mod memory;
 pub mod path;
+pub mod patience;
 pub mod query;
 pub mod refusal;
 pub mod watch_query;

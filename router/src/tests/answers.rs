@@ -15,7 +15,7 @@ use super::fake::FakeNode;
 use super::process::start;
 use super::{Reply, World};
 use crate::config::{Config, LimitsConfig};
-use crate::entry::service;
+use crate::server::entry::service;
 
 const LIMIT: Duration = Duration::from_secs(30);
 

@@ -14,8 +14,8 @@ use tokio_util::task::TaskTracker;
 
 use super::fake::FakeNode;
 use super::process::{exchange, start, statuses};
-use crate::capacity::OVERFLOW_MAX;
 use crate::config::{Config, LimitsConfig};
+use crate::socket::capacity::OVERFLOW_MAX;
 
 /// Far above what a spare place is given for.
 const LIMIT: Duration = Duration::from_secs(30);

@@ -32,7 +32,7 @@ use tower::ServiceExt as _;
 
 use crate::app::App;
 use crate::config::Config;
-use crate::entry::service;
+use crate::server::entry::service;
 use fake::FakeNode;
 
 /// A router and its node. Both end with the test's runtime.
@@ -73,7 +73,7 @@ impl World {
         config.request_timeout = Duration::from_secs(5);
         let settings = ForwardSettings { attempt: Duration::from_millis(500), ..ForwardSettings::default() };
         let forwarder = Forwarder::start(vec![addr], settings, &tasks, &stop);
-        let security = crate::security::Security::load(&config).unwrap();
+        let security = crate::app::security::Security::load(&config).unwrap();
         let app = Arc::new(App::new(config, forwarder, security));
         Self { service: service(&app), app, node }
     }

@@ -18,7 +18,7 @@ use tokio_util::task::TaskTracker;
 use super::World;
 use super::fake::FakeNode;
 use crate::config::{Config, LimitsConfig, RateLimitConfig};
-use crate::serve::RunError;
+use crate::server::serve::RunError;
 
 #[tokio::test]
 async fn health_follows_the_cluster_and_the_drain() {

@@ -24,10 +24,10 @@ use http::{Method, StatusCode};
 use tokio::time::Instant;
 
 use super::{duration_ms, find, invalid, not_found, peek, read_body};
+use crate::api::admin::confirm;
+use crate::api::admin::operations::raise_format;
 use crate::api::admin::reached;
 use crate::api::call::Call;
-use crate::api::confirm;
-use crate::api::operations::raise_format;
 use crate::http::answer::{empty, json_value};
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;

@@ -17,8 +17,8 @@ use futures::future::join_all;
 use http::StatusCode;
 
 use super::{duration_ms, find_for_worker, invalid};
+use crate::api::admin::operations::raise_format;
 use crate::api::call::Call;
-use crate::api::operations::raise_format;
 use crate::auth::{Ids, Right};
 use crate::http::answer::json_value;
 use crate::http::refusal::Refusal;

@@ -25,8 +25,8 @@ use crate::auth::Caller;
 use crate::fair::Slot;
 use crate::http::answer::json;
 use crate::http::path::Target;
+use crate::http::patience::Hangup;
 use crate::http::refusal::Refusal;
-use crate::patience::Hangup;
 use crate::routes::Spec;
 
 const MAX_DEFAULT: u32 = 10;

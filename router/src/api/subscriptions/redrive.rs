@@ -14,9 +14,9 @@ use http::StatusCode;
 use tokio::time::{Instant, sleep};
 
 use super::{find, read_body};
+use crate::api::admin::operations::raise_format;
 use crate::api::call::Call;
-use crate::api::operations::raise_format;
-use crate::api::page_token::Place;
+use crate::api::query::page_token::Place;
 use crate::http::answer::json_value;
 use crate::http::refusal::Refusal;
 

@@ -1,0 +1,64 @@
+//! Waits until every shard has confirmed a change of a definition. One that has not may still serve by the old one.
+
+use std::time::Duration;
+
+use borough_proto::error::{Outcome, ProblemType};
+use borough_proto::format::Feature;
+use borough_proto::unconfirmed;
+
+use crate::api::call::Call;
+use crate::http::refusal::Refusal;
+
+/// Whether this router's map lists a change of `subject`.
+pub fn is_pending(call: &Call<'_>, subject: &str) -> bool {
+    call.app.forwarder.watch().map().wire().unconfirmed.iter().any(|change| change.subject == subject)
+}
+
+/// Waits for the changes of `subject` in this router's map. Below data format 4 it lists none, and the shards are asked
+/// if this request has `changed` something.
+///
+/// # Errors
+/// 504 with the outcome `applied`.
+pub async fn changes(call: &Call<'_>, subject: &str, changed: bool) -> Result<(), Refusal> {
+    let map = call.map().await?;
+    let is_confirmed = if changed && !map.has(Feature::ConfirmedChanges) {
+        unconfirmed::ask_leaders(&call.app.forwarder, &map, call.deadline).await.is_ok()
+    } else {
+        wait(call, subject).await
+    };
+    if is_confirmed {
+        return Ok(());
+    }
+    let detail = format!(
+        "the change to {subject} was made, but not every shard has confirmed it; it finishes by itself once all shards are available"
+    );
+    Err(Refusal::new(ProblemType::DeadlineExceeded, detail).outcome(Outcome::Applied))
+}
+
+/// Waits until a collection of this name can be created. The catalog checks too, but the caller learns less from it.
+///
+/// # Errors
+/// 503.
+pub(super) async fn name_is_free(call: &Call<'_>, name: &str) -> Result<(), Refusal> {
+    let subject = unconfirmed::collection(name);
+    if call.app.forwarder.watch().map().collection(name).is_some() || wait(call, &subject).await {
+        return Ok(());
+    }
+    Err(Refusal::new(ProblemType::Unavailable, unconfirmed::still_closing(&subject))
+        .retry_after(Duration::from_secs(1)))
+}
+
+/// Whether the changes were confirmed by the deadline. Later ones are not waited for.
+async fn wait(call: &Call<'_>, subject: &str) -> bool {
+    let watch = call.app.forwarder.watch();
+    let since = watch.map().epoch();
+    loop {
+        let map = watch.map();
+        if !map.wire().unconfirmed.iter().any(|change| change.epoch <= since && change.subject == subject) {
+            return true;
+        }
+        if !watch.reached(map.epoch() + 1, call.deadline).await {
+            return false;
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! `GET /admin/v1/hot-keys`, `query-shapes` and `diagnostics`. None of them needs a meta leader.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use axum::response::Response;
+use borough_proto::diagnostics::{Diagnostics, HOT_KEYS_MAX, HotKey, HotKeys, NodeDiagnostics};
+use borough_proto::exchange::fence::FencedChannel;
+use borough_proto::metrics::recorder;
+use borough_proto::wire::{self, traffic_client::TrafficClient};
+use borough_proto::{CollectionId, NodeId, format};
+use http::StatusCode;
+use tokio::time::{Instant, timeout_at};
+
+use crate::api::call::Call;
+use crate::http::answer::json_value;
+use crate::http::query::Query;
+use crate::http::refusal::Refusal;
+
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the nodes' replies by node id, and the ids of the nodes without one.
+pub(super) async fn ask_all<T, F: Future<Output = Option<T>>>(
+    call: &Call<'_>,
+    ask: impl Fn(FencedChannel) -> F,
+) -> Result<(BTreeMap<u64, T>, Vec<u64>), Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    let map = call.map().await?;
+    let deadline = call.deadline.min(Instant::now() + NODE_TIMEOUT);
+    let mut ids: Vec<u64> = map
+        .nodes()
+        .iter()
+        .filter(|node| node.state() != wire::NodeState::Removed)
+        .map(|node| node.id)
+        .collect();
+    let mut calls = Vec::new();
+    for &id in &ids {
+        let reply = call.app.forwarder.pool().unary_channel(NodeId(id)).map(&ask);
+        calls.push(async move { Some((id, timeout_at(deadline, reply?).await.ok()??)) });
+    }
+    let replies: BTreeMap<u64, T> = futures::future::join_all(calls).await.into_iter().flatten().collect();
+    ids.retain(|id| !replies.contains_key(id));
+    Ok((replies, ids))
+}
+
+/// Adds up the nodes' most used keys.
+///
+/// # Errors
+/// 400 for a query; 503 without a cluster map.
+pub async fn hot_keys(call: &Call<'_>) -> Result<Response, Refusal> {
+    let (replies, unreachable) = ask_all(call, |channel| async move {
+        TrafficClient::new(channel).hot_keys(wire::HotKeysRequest {}).await.ok()
+    })
+    .await?;
+    let map = call.map().await?;
+    let mut items: BTreeMap<wire::DocumentKey, HotKey> = BTreeMap::new();
+    for (node, reply) in replies {
+        for rate in reply.into_inner().keys {
+            let key = rate.key.unwrap_or_default();
+            let Some(collection) = map.collection_by_id(CollectionId(key.collection)) else { continue };
+            let item = items.entry(key.clone()).or_default();
+            item.shard = map.shard_of_id(&key.id).map_or(0, |shard| shard.id);
+            (item.collection, item.id, item.sort) = (collection.name.clone(), key.id, key.sort);
+            item.nodes.push(node);
+            item.reads_per_second += rate.reads_per_second;
+            item.writes_per_second += rate.writes_per_second;
+        }
+    }
+    let mut hot = HotKeys::default();
+    (hot.items, hot.unreachable) = (items.into_values().collect(), unreachable);
+    let rate = |item: &HotKey| item.reads_per_second + item.writes_per_second;
+    hot.items.sort_by(|a, b| rate(b).total_cmp(&rate(a)));
+    hot.items.truncate(HOT_KEYS_MAX);
+    Ok(json_value(StatusCode::OK, &hot))
+}
+
+/// The queries through this router that scan or sort.
+///
+/// # Errors
+/// 400 for a query.
+pub fn query_shapes(call: &Call<'_>) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    Ok(json_value(StatusCode::OK, &call.app.log.shapes.list(Instant::now())))
+}
+
+/// Collects what this router and the nodes report about themselves.
+///
+/// # Errors
+/// 400 for a query; 503 without a cluster map.
+pub async fn diagnostics(call: &Call<'_>) -> Result<Response, Refusal> {
+    Ok(json_value(StatusCode::OK, &collect(call).await?))
+}
+
+pub(super) async fn collect(call: &Call<'_>) -> Result<Diagnostics, Refusal> {
+    let (nodes, unreachable) = ask_all(call, diagnose).await?;
+    let mut report = Diagnostics::default();
+    report.router_version = env!("CARGO_PKG_VERSION").to_owned();
+    report.router_build = recorder::build();
+    report.data_format = Some(format::of(&*call.map().await?));
+    report.router_tls = recorder::exposure();
+    report.router_clock_ms = Some(borough_proto::token::now_ms());
+    (report.nodes, report.unreachable) = (nodes.into_values().collect(), unreachable);
+    Ok(report)
+}
+
+async fn diagnose(channel: FencedChannel) -> Option<NodeDiagnostics> {
+    let mut client = TrafficClient::new(channel);
+    let (sent_ms, sent) = (UNIX_EPOCH.elapsed().ok()?.as_millis() as i64, Instant::now());
+    let reply = client.diagnose(wire::DiagnoseRequest {}).await.ok()?.into_inner();
+    let mut node: NodeDiagnostics = serde_json::from_str(&reply.json).ok()?;
+    // The node read its clock at some point during the round trip.
+    node.clock_error_ms = sent.elapsed().as_millis() as i64 / 2 + 1;
+    node.clock_offset_ms = reply.clock_ms.saturating_sub(sent_ms + node.clock_error_ms);
+    Some(node)
+}

@@ -1,0 +1,274 @@
+//! Index definitions: `/admin/v1/collections/{name}/indexes`. References are found, created and deleted here too.
+
+use axum::body::Body;
+use axum::response::Response;
+use borough_proto::error::ProblemType;
+use borough_proto::http_api::{Index, IndexDefinition, IndexField, IndexList};
+use borough_proto::index::{Invalid, conflict, definition};
+use borough_proto::limits::{DOCUMENT_BYTES_MAX, PAGE_BYTES_MAX};
+use borough_proto::problem::ProblemKind;
+use borough_proto::wire::{self, CollectionInfo};
+use borough_proto::{ClusterMap, ShardId, format, unconfirmed};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use http::header::{HeaderValue, IF_MATCH, IF_NONE_MATCH, LOCATION};
+use http::{Method, StatusCode};
+use tokio::time::Instant;
+
+use super::confirm;
+use super::reached;
+use crate::api::call::Call;
+use crate::api::query::advising_reader;
+use crate::http::answer::{empty, json_value};
+use crate::http::query::Query;
+use crate::http::refusal::Refusal;
+
+/// Shards that are asked at the same time whether a collection is empty. Each may send a document.
+const SHARDS_AT_ONCE_MAX: usize = 8;
+
+/// The index or reference that a path names.
+#[derive(Clone, Copy)]
+pub(super) struct Named<'a> {
+    pub info: &'a CollectionInfo,
+    pub name: &'a str,
+    pub is_reference: bool,
+}
+
+impl<'a> Named<'a> {
+    fn index(info: &'a CollectionInfo, name: &'a str) -> Self {
+        Self { info, name, is_reference: false }
+    }
+}
+
+/// Lists a collection's indexes.
+///
+/// # Errors
+/// 404, 503.
+pub async fn list(call: &Call<'_>, collection: &str) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    let info = call.collection(collection).await?;
+    let list: IndexList = call.map().await?.indexes_of(info.id).map(Index::from).collect();
+    Ok(json_value(StatusCode::OK, &list))
+}
+
+/// Shows, creates or deletes one index.
+///
+/// # Errors
+/// 400, 404, 409 (another definition, or an outdated node), 503, 504.
+pub async fn one(
+    call: &Call<'_>,
+    body: &mut Body,
+    collection: &str,
+    name: &str,
+) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    match call.head.method {
+        Method::GET | Method::HEAD => {
+            let info = call.collection(collection).await?;
+            Ok(json_value(StatusCode::OK, &Index::from(&find(call, Named::index(&info, name)).await?)))
+        }
+        Method::PUT => put(call, body, &*call.collection(collection).await?, name).await,
+        Method::DELETE => delete(call, Named::index(&*call.collection(collection).await?, name)).await,
+        _ => Err(Refusal::method("GET, HEAD, PUT, DELETE", "indexes do not support this method")),
+    }
+}
+
+pub(super) async fn delete(call: &Call<'_>, named: Named<'_>) -> Result<Response, Refusal> {
+    let (subject, found) = (unconfirmed::index(&named.info.name, named.name), find(call, named).await);
+    let has_claims = found.as_ref().is_ok_and(wire::IndexInfo::has_claims);
+    match found {
+        Ok(index) => drop(change(call, index, true).await?),
+        // A repeated request waits for the deletion that the first one began.
+        Err(refusal) if refusal.status() == 404 && confirm::is_pending(call, &subject) => {}
+        Err(refusal) => return Err(refusal),
+    }
+    confirm::changes(call, &subject, has_claims).await?;
+    // The index refuses writes until a shard drops it, which its leader does before it answers. An unavailable shard
+    // fails nothing, because it drops the index when it returns.
+    let map = call.map().await?;
+    let _ = unconfirmed::ask_leaders(&call.app.forwarder, &map, end_of_waiting(call)).await;
+    Ok(empty(StatusCode::NO_CONTENT))
+}
+
+/// The rest of the time is for the response, which must not be a timeout.
+fn end_of_waiting(call: &Call<'_>) -> Instant {
+    call.arrived + (call.deadline - call.arrived) * 3 / 4
+}
+
+/// Refreshes the map unless the index is ready, so that the answer agrees with the state of its operation.
+pub(super) async fn find(call: &Call<'_>, named: Named<'_>) -> Result<wire::IndexInfo, Refusal> {
+    if let Some(index) = known(call, named).filter(|index| index.state() == wire::IndexState::Ready) {
+        return Ok(index);
+    }
+    call.app.catalog.catch_up(call.arrived, call.deadline).await?;
+    known(call, named).ok_or_else(|| {
+        let noun = if named.is_reference { "reference" } else { "index" };
+        let detail = format!("collection {:?} has no {noun} {:?}", named.info.name, named.name);
+        Refusal::new(ProblemType::NotFound, detail).field(noun)
+    })
+}
+
+pub(super) fn known(call: &Call<'_>, named: Named<'_>) -> Option<wire::IndexInfo> {
+    let is_named = |index: &&wire::IndexInfo| {
+        index.collection == named.info.id
+            && index.name == named.name
+            && index.reference.is_some() == named.is_reference
+    };
+    call.app.forwarder.watch().map().wire().indexes.iter().find(is_named).cloned()
+}
+
+async fn put(
+    call: &Call<'_>,
+    body: &mut Body,
+    info: &CollectionInfo,
+    name: &str,
+) -> Result<Response, Refusal> {
+    let wanted: IndexDefinition = call.json(body, DOCUMENT_BYTES_MAX).await?;
+    if wanted.condition.is_none() && wanted.fields.iter().any(|field| field.partial) {
+        let detail = "the fields are those of a partial index, so the definition needs its \"where\"";
+        return Err(Refusal::new(ProblemType::BadRequest, detail).field("where"));
+    }
+    let (map, written) = (call.map().await?, wanted.fields.clone());
+    let wanted = wire::IndexInfo::defined(wanted, format::of(&map));
+    let wanted = wire::IndexInfo { collection: info.id, name: name.to_owned(), ..wanted };
+    definition::validate(&wanted, map.wire())?;
+    // An older meta leader would drop the options that it does not know.
+    format::check_nodes_for(map.wire(), wanted.format())
+        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+    let named = Named::index(info, name);
+    let is_new = known(call, named).is_none();
+    let doubts = if is_new {
+        Box::pin(check_definition(call, &map, info, &written, &wanted.condition)).await?
+    } else {
+        Vec::new()
+    };
+    let (reply, index) = create(call, &map, named, wanted).await?;
+    let mut shown = with_warnings(&index, &call.app.forwarder.watch().map());
+    shown.warnings.extend(if doubts.is_empty() { Vec::from_iter(index.doubt()) } else { doubts });
+    Ok(with_status(&reply, json_value(StatusCode::OK, &shown)))
+}
+
+/// Creates `wanted` unless it exists, and returns it with its state. On an empty collection, it waits for the build.
+pub(super) async fn create(
+    call: &Call<'_>,
+    map: &ClusterMap,
+    named: Named<'_>,
+    wanted: wire::IndexInfo,
+) -> Result<(wire::CatalogReply, wire::IndexInfo), Refusal> {
+    let until = end_of_waiting(call);
+    let is_built = !wanted.is_in_shards()
+        || known(call, named).is_some_and(|index| index.state() == wire::IndexState::Ready);
+    let is_quick = async { Ok(!is_built && is_empty(call, map, named.info, until).await) };
+    let (reply, is_quick) = tokio::try_join!(change(call, wanted.clone(), false), is_quick)?;
+    if is_quick {
+        wait_for_build(call, named, until).await;
+    }
+    let index = known(call, named).unwrap_or(wire::IndexInfo { operation: reply.operation, ..wanted });
+    Ok((reply, index))
+}
+
+/// Makes `response` a 202 if something was created, and names its operation if it has one.
+pub(super) fn with_status(reply: &wire::CatalogReply, mut response: Response) -> Response {
+    if reply.changed {
+        *response.status_mut() = StatusCode::ACCEPTED;
+    }
+    if reply.changed
+        && reply.operation != 0
+        && let Ok(location) = HeaderValue::try_from(format!("/admin/v1/operations/{}", reply.operation))
+    {
+        response.headers_mut().insert(LOCATION, location);
+    }
+    response
+}
+
+/// Compares a new index with the stored documents. It refuses a certain mistake in a field, and returns warnings for
+/// likely ones.
+async fn check_definition(
+    call: &Call<'_>,
+    map: &ClusterMap,
+    info: &CollectionInfo,
+    fields: &[IndexField],
+    condition: &str,
+) -> Result<Vec<String>, Refusal> {
+    let mut warnings = Vec::new();
+    let Some(mut reader) = advising_reader(call, map, info) else { return Ok(warnings) };
+    for (position, field) in fields.iter().enumerate() {
+        let Ok(Some(check)) = reader.check_path(info.id, &field.field).await else { continue };
+        if check.is_certain {
+            return Err(Invalid::new(format!("fields[{position}].field"), check.advice).into());
+        }
+        warnings.push(check.advice);
+    }
+    if !condition.is_empty() {
+        warnings.extend(reader.check_condition(info.id, condition).await);
+    }
+    Ok(warnings)
+}
+
+fn with_warnings(info: &wire::IndexInfo, map: &ClusterMap) -> Index {
+    let mut index = Index::from(info);
+    let definition = index.definition();
+    for other in map.indexes_of(info.collection).map(Index::from) {
+        let conflicts = conflict::between((&info.name, &definition), (&other.name, &other.definition()));
+        index.warnings.extend(conflicts.into_iter().map(|conflict| conflict.message));
+    }
+    index
+}
+
+/// Whether every shard says by `until` that it has no document of the collection.
+async fn is_empty(call: &Call<'_>, map: &ClusterMap, info: &CollectionInfo, until: Instant) -> bool {
+    let shards: Vec<_> = map.shards().iter().map(|shard| ShardId(shard.id)).collect();
+    for shards in shards.chunks(SHARDS_AT_ONCE_MAX) {
+        let mut scans = FuturesUnordered::new();
+        for &shard in shards {
+            let scan = wire::Scan {
+                collection: info.id,
+                limit: 1,
+                limit_bytes: PAGE_BYTES_MAX,
+                ..Default::default()
+            };
+            scans.push(call.app.forwarder.scan(shard, scan, until));
+        }
+        while let Some(answer) = scans.next().await {
+            if !answer.is_ok_and(|answer| answer.body.items.is_empty() && !answer.body.more) {
+                return false;
+            }
+        }
+    }
+    true
+}
+
+/// Waits until the build has ended or cannot end soon, because it is paused or a split or merge runs.
+async fn wait_for_build(call: &Call<'_>, named: Named<'_>, until: Instant) {
+    let watch = call.app.forwarder.watch();
+    loop {
+        let epoch = watch.map().epoch();
+        let is_building = known(call, named).is_some_and(|index| index.state() == wire::IndexState::Building);
+        let is_held = watch.map().wire().running_reshard().is_some();
+        if !is_building || is_held || !watch.reached(epoch + 1, until).await {
+            return;
+        }
+    }
+}
+
+async fn change(
+    call: &Call<'_>,
+    index: wire::IndexInfo,
+    delete: bool,
+) -> Result<wire::CatalogReply, Refusal> {
+    if let Some(header) =
+        [IF_MATCH, IF_NONE_MATCH].iter().find(|header| call.head.headers.contains_key(*header))
+    {
+        let detail = format!("the {header} header is not supported here; PUT never replaces a definition");
+        return Err(Refusal::new(ProblemType::BadRequest, detail).field(header.as_str()));
+    }
+    let change = wire::IndexChange { index: Some(index), delete, stamp_ms: 0 };
+    let reply = call.app.cluster.change_index(change, call.deadline).await?;
+    if !reply.refused.is_empty() {
+        let kind =
+            if reply.outdated_node { ProblemKind::OUTDATED_NODE } else { ProblemType::Conflict.into() };
+        return Err(Refusal::new(kind, reply.refused));
+    }
+    reached(call, reply.epoch).await?;
+    Ok(reply)
+}

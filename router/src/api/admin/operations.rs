@@ -1,0 +1,202 @@
+//! The control plane: where replicas are, the work that moves them, and the data format.
+
+use axum::body::Body;
+use axum::response::Response;
+use borough_proto::error::ProblemType;
+use borough_proto::format::{self, Feature};
+use borough_proto::http_api::{FormatUpgrade, RepairTime, SetEngine, SetReplicas};
+use borough_proto::limits::{DOCUMENT_BYTES_MAX, REPLICAS_MAX};
+use borough_proto::problem::ProblemKind;
+use borough_proto::wire::{self, Control, operate_request::Call as Request};
+use http::StatusCode;
+use http::header::{HeaderValue, LOCATION};
+
+use super::reached;
+use crate::api::call::Call;
+use crate::api::preconditions::check_post;
+use crate::http::answer::{empty, json, json_value};
+use crate::http::path::NodeChange;
+use crate::http::query::{Param, Query};
+use crate::http::refusal::Refusal;
+
+/// `POST /admin/v1/rebalances`: the plan, or the operation that was started.
+///
+/// # Errors
+/// 409 when the cluster refuses, 503, 504.
+pub async fn rebalance(call: &Call<'_>) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
+    let query = Query::parse(call.head.uri.query(), &[Param::ValidateOnly])?;
+    let validate_only = query.validate_only;
+    let reply = ask(call, Request::Rebalance(wire::Rebalance { validate_only })).await?;
+    if validate_only { Ok(json(StatusCode::OK, reply.json)) } else { started(reply) }
+}
+
+/// `GET /admin/v1/operations` and `/admin/v1/operations/{id}`.
+///
+/// # Errors
+/// 404, 503.
+pub async fn show(call: &Call<'_>, id: Option<u64>) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    let reply = ask(call, Request::Get(id.unwrap_or(0))).await?;
+    super::redact::respond(call, reply.json)
+}
+
+/// `POST /admin/v1/operations/{id}:pause`, `:resume`, `:cancel`: the operation as it is then.
+///
+/// # Errors
+/// 404, 409 when it has ended, 503, 504.
+pub async fn control(call: &Call<'_>, operation: u64, control: Control) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
+    Query::parse(call.head.uri.query(), &[])?;
+    let control = wire::ControlOperation { operation, control: control.into() };
+    let reply = ask(call, Request::Control(control)).await?;
+    Ok(json(StatusCode::OK, reply.json))
+}
+
+/// `POST /admin/v1/nodes/{id}:drain`, `:undrain`, `:remove`: the operation where there is one, 204 when it is done.
+///
+/// # Errors
+/// 404, 409 when it cannot be done, 503, 504.
+pub async fn change_node(call: &Call<'_>, id: u64, change: NodeChange) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
+    let removes = matches!(change, NodeChange::Remove);
+    let force = Query::parse(call.head.uri.query(), if removes { &[Param::Force] } else { &[] })?.force;
+    if force {
+        check_nodes(call, Feature::ForcedRemoval.format()).await?;
+    }
+    let request = match change {
+        NodeChange::Drain => Request::Drain(id),
+        NodeChange::Undrain => Request::Undrain(id),
+        NodeChange::Remove if force => Request::ForceRemove(id),
+        NodeChange::Remove => Request::Remove(id),
+    };
+    let reply = ask(call, request).await?;
+    reached(call, reply.epoch).await?;
+    if reply.operation == 0 { Ok(empty(StatusCode::NO_CONTENT)) } else { started(reply) }
+}
+
+/// `POST /admin/v1/shards/{id}:split` and `:merge`: the operation that was started.
+///
+/// # Errors
+/// 404, 409 when it is not possible or would not help, 503, 504.
+pub async fn reshard(call: &Call<'_>, shard: u32, merge: bool) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
+    let force = Query::parse(call.head.uri.query(), if merge { &[] } else { &[Param::Force] })?.force;
+    Feature::Resharding
+        .check_nodes(call.map().await?.wire())
+        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+    started(ask(call, Request::Reshard(wire::StartReshard { shard, merge, force })).await?)
+}
+
+/// `POST /admin/v1/cluster:setReplicas`: the operation that was started, or is under way for the same count.
+///
+/// # Errors
+/// 400; 409 when there are too few nodes, one is too old, or another count is being set; 503, 504.
+pub async fn set_replicas(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
+    Query::parse(call.head.uri.query(), &[])?;
+    let SetReplicas { replicas, .. } = call.json(body, DOCUMENT_BYTES_MAX).await?;
+    if !(1..=REPLICAS_MAX).contains(&replicas) {
+        let detail = format!("replicas: must be 1 to {REPLICAS_MAX}");
+        return Err(Refusal::new(ProblemType::BadRequest, detail).field("replicas"));
+    }
+    check_nodes(call, Feature::SetReplicas.format()).await?;
+    let reply = ask(call, Request::SetReplicas(replicas)).await?;
+    reached(call, reply.epoch).await?;
+    let mut response = started(reply)?;
+    response.extensions_mut().insert(crate::logs::audit::Replicas(replicas));
+    Ok(response)
+}
+
+/// `POST /admin/v1/cluster:setEngine`: the operation that was started, or is under way for the same engine.
+///
+/// # Errors
+/// 400; 409 when a node is too old, down or short of disk space, or the other engine is being set; 503, 504.
+pub async fn set_engine(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
+    Query::parse(call.head.uri.query(), &[])?;
+    let SetEngine { engine, .. } = call.json(body, DOCUMENT_BYTES_MAX).await?;
+    check_nodes(call, Feature::ClusterEngine.format()).await?;
+    let reply = ask(call, Request::SetEngine(wire::StorageEngine::from(engine).into())).await?;
+    reached(call, reply.epoch).await?;
+    let mut response = started(reply)?;
+    response.extensions_mut().insert(engine);
+    Ok(response)
+}
+
+/// `POST /admin/v1/cluster:purge`: the operation that covers everything deleted before the request.
+///
+/// # Errors
+/// 409 when the data format cannot rise to 4; 503, 504.
+pub async fn purge(call: &Call<'_>) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
+    Query::parse(call.head.uri.query(), &[])?;
+    raise_format(call, Feature::Purge.format()).await?;
+    started(ask(call, Request::Purge(true)).await?)
+}
+
+/// `POST /admin/v1/cluster:repairTime`: the plan, or the operation that was started or is under way.
+///
+/// # Errors
+/// 400; 409 when the clocks disagree, there is nothing to repair or the data format cannot rise to 5; 503, 504.
+pub async fn repair_time(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
+    let validate_only = Query::parse(call.head.uri.query(), &[Param::ValidateOnly])?.validate_only;
+    let RepairTime { ttl_max_ms, .. } = call.json(body, DOCUMENT_BYTES_MAX).await?;
+    check_nodes(call, Feature::TimeRepair.format()).await?;
+    let request =
+        wire::TimeRepairRequest { validate_only, ttl_max_ms, router_ms: borough_proto::token::now_ms() };
+    let reply = ask(call, Request::RepairTime(request)).await?;
+    if validate_only {
+        return Ok(json(StatusCode::OK, reply.json));
+    }
+    reached(call, reply.epoch).await?;
+    started(reply)
+}
+
+/// `POST /admin/v1/cluster:upgrade`.
+///
+/// # Errors
+/// 409 that names a node which is too old or down; 503, 504.
+pub async fn upgrade(call: &Call<'_>) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
+    Query::parse(call.head.uri.query(), &[])?;
+    let mut upgrade = FormatUpgrade::default();
+    upgrade.previous_format = raise_format(call, format::CURRENT).await?;
+    upgrade.format = format::of(&*call.map().await?);
+    Ok(json_value(StatusCode::OK, &upgrade))
+}
+
+/// Raises the data format to `wanted` if it is lower, and returns what it was.
+pub async fn raise_format(call: &Call<'_>, wanted: u32) -> Result<u32, Refusal> {
+    let previous = check_nodes(call, wanted).await?;
+    if previous < wanted {
+        reached(call, ask(call, Request::RaiseFormat(wanted)).await?.epoch).await?;
+    }
+    Ok(previous)
+}
+
+/// Checks that every node supports the format `wanted`, and returns the cluster's format. An old node does not know
+/// the calls that need it, so it could not say why it refuses them.
+async fn check_nodes(call: &Call<'_>, wanted: u32) -> Result<u32, Refusal> {
+    if format::of(&*call.map().await?) < wanted {
+        call.app.catalog.catch_up(call.arrived, call.deadline).await?;
+    }
+    let map = call.map().await?;
+    format::check_nodes_for(map.wire(), wanted)
+        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+    Ok(format::of(&map))
+}
+
+async fn ask(call: &Call<'_>, request: Request) -> Result<wire::OperateReply, Refusal> {
+    call.app.cluster.operate(request, call.deadline).await
+}
+
+fn started(reply: wire::OperateReply) -> Result<Response, Refusal> {
+    let location = format!("/admin/v1/operations/{}", reply.operation);
+    let mut response = json(StatusCode::ACCEPTED, reply.json);
+    if let Ok(location) = HeaderValue::try_from(location) {
+        response.headers_mut().insert(LOCATION, location);
+    }
+    Ok(response)
+}

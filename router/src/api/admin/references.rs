@@ -1,0 +1,136 @@
+//! Definitions of references: `/admin/v1/collections/{name}/references`. The catalog treats them as indexes.
+
+use axum::body::Body;
+use axum::response::Response;
+use borough_proto::ClusterMap;
+use borough_proto::error::ProblemType;
+use borough_proto::format::Feature;
+use borough_proto::http_api::{OnDelete, ReferenceDefinition, ReferenceList};
+use borough_proto::index::{Invalid, definition};
+use borough_proto::limits::DOCUMENT_BYTES_MAX;
+use borough_proto::problem::ProblemKind;
+use borough_proto::wire::{CollectionInfo, IndexInfo};
+use http::{Method, StatusCode};
+
+use super::indexes::{self, Named};
+use crate::api::call::Call;
+use crate::api::query::advising_reader;
+use crate::http::answer::json_value;
+use crate::http::query::Query;
+use crate::http::refusal::Refusal;
+
+/// Lists a collection's references.
+///
+/// # Errors
+/// 404, 503.
+pub async fn list(call: &Call<'_>, collection: &str) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    let info = call.collection(collection).await?;
+    let map = call.map().await?;
+    let list: ReferenceList = map.references_of(info.id).map(|own| own.shown_reference(map.wire())).collect();
+    Ok(json_value(StatusCode::OK, &list))
+}
+
+/// Shows, creates or deletes one reference.
+///
+/// # Errors
+/// 400, 404, 409 (another definition, a restore, or an outdated node), 503, 504.
+pub async fn one(
+    call: &Call<'_>,
+    body: &mut Body,
+    collection: &str,
+    name: &str,
+) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    if !matches!(call.head.method, Method::GET | Method::HEAD | Method::PUT | Method::DELETE) {
+        return Err(Refusal::method("GET, HEAD, PUT, DELETE", "references do not support this method"));
+    }
+    let info = call.collection(collection).await?;
+    let named = Named { info: &info, name, is_reference: true };
+    match call.head.method {
+        Method::PUT => Box::pin(put(call, body, named)).await,
+        Method::DELETE => indexes::delete(call, named).await,
+        _ => {
+            let found = indexes::find(call, named).await?;
+            Ok(json_value(StatusCode::OK, &found.shown_reference(call.map().await?.wire())))
+        }
+    }
+}
+
+async fn put(call: &Call<'_>, body: &mut Body, named: Named<'_>) -> Result<Response, Refusal> {
+    let written: ReferenceDefinition = call.json(body, DOCUMENT_BYTES_MAX).await?;
+    let target = match call.collection(&written.to).await {
+        Err(refusal) if refusal.status() == 404 => {
+            return Err(Invalid::new("to", format!("there is no collection {:?}", written.to)).into());
+        }
+        found => found?,
+    };
+    let (map, source) = (call.map().await?, named.info);
+    let wanted = IndexInfo::of_reference(named.name, &written, source, &target);
+    definition::check_reference(map.wire(), &wanted)?;
+    // An older meta leader would take it for an index.
+    Feature::References
+        .check_nodes(map.wire())
+        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+    // The check could end before all documents are installed. A standby has a refusal of its own.
+    if map.restore_of(source.id).is_some() && map.standby().is_none() {
+        let detail =
+            format!("collection {:?} is being restored; define the reference afterwards", source.name);
+        return Err(Refusal::new(ProblemType::Conflict, detail));
+    }
+    let mut warnings = Vec::new();
+    if indexes::known(call, named).is_none() {
+        warnings.extend(Box::pin(check_field(call, &map, source, wanted.reference_path())).await?);
+    }
+    if warnings.is_empty() {
+        warnings.extend(wanted.doubt());
+    }
+    // That advice is shared with queries and indexes, which take more kinds of paths.
+    if let Some(warning) = warnings.first_mut() {
+        warning.push_str(
+            ". A reference takes no path with brackets, and ignores the keys in an array of objects; \
+             store those in an array of their own",
+        );
+    }
+    if source.require_preconditions && matches!(written.on_delete, Some(OnDelete::Cascade | OnDelete::Unset))
+    {
+        warnings.push(format!(
+            "collection {:?} requires preconditions, but deleting a target changes its documents without one",
+            source.name
+        ));
+    }
+    let (reply, found) = indexes::create(call, &map, named, wanted).await?;
+    let mut shown = found.shown_reference(call.app.forwarder.watch().map().wire());
+    shown.warnings = warnings;
+    Ok(indexes::with_status(&reply, json_value(StatusCode::OK, &shown)))
+}
+
+/// Compares the field with the stored documents. It refuses a certain mistake, and returns a warning for a likely one.
+async fn check_field(
+    call: &Call<'_>,
+    map: &ClusterMap,
+    info: &CollectionInfo,
+    field: &str,
+) -> Result<Option<String>, Refusal> {
+    let Some(mut reader) = advising_reader(call, map, info) else { return Ok(None) };
+    let Ok(Some(check)) = reader.check_path(info.id, field).await else { return Ok(None) };
+    if check.is_certain { Err(Invalid::new("field", check.advice).into()) } else { Ok(Some(check.advice)) }
+}
+
+/// Checks that the collection of this name may get a default TTL. The catalog checks too, but cannot name the member.
+///
+/// # Errors
+/// 400, 503.
+pub(super) async fn check_default_ttl(call: &Call<'_>, name: &str) -> Result<(), Refusal> {
+    let check = || {
+        let map = call.app.forwarder.watch().map();
+        let id = map.collection(name).map_or(0, |info| info.id);
+        definition::check_expiry(map.wire(), map.references_to(id), id, "defaultTtl")
+    };
+    if check().is_ok() {
+        return Ok(());
+    }
+    // Another router may have deleted the reference just now.
+    call.app.catalog.catch_up(call.arrived, call.deadline).await?;
+    Ok(check()?)
+}

@@ -1,0 +1,168 @@
+//! Catalog tokens, `whoami`, and the calls that turn authentication on.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::Response;
+use borough_proto::error::ProblemType;
+use borough_proto::format::{self, Feature};
+use borough_proto::http_api::{CreatedToken, Token, TokenList, TokenRequest, Whoami, check_token_name};
+use borough_proto::limits::DOCUMENT_BYTES_MAX;
+use borough_proto::wire::security_change::Action;
+use borough_proto::{token, wire};
+use http::header::LOCATION;
+use http::{HeaderValue, Method, StatusCode};
+
+use super::operations::raise_format;
+use super::reached;
+use crate::api::call::Call;
+use crate::api::preconditions::{check_post, check_unversioned};
+use crate::auth::{Principal, Right, Source};
+use crate::http::answer::{empty, json_value};
+use crate::http::path::Target;
+use crate::http::query::Query;
+use crate::http::refusal::Refusal;
+use crate::routes::Spec;
+
+/// How long `whoami` waits for news of the data format.
+const FORMAT_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// `GET` and `POST` of `/admin/v1/tokens`.
+///
+/// # Errors
+/// 400, 409, 503, 504.
+pub async fn all(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    match call.head.method {
+        Method::GET | Method::HEAD => Ok(json_value(StatusCode::OK, &listed(call).await?)),
+        Method::POST => create(call, body).await,
+        _ => Err(Refusal::method("GET, HEAD, POST", "use GET to list tokens or POST to create one")),
+    }
+}
+
+pub(super) async fn listed(call: &Call<'_>) -> Result<TokenList, Refusal> {
+    let mut list = TokenList::default();
+    list.items.extend(call.map().await?.security().tokens.iter().map(Token::from));
+    let auth = call.app.security.auth.load();
+    list.items
+        .extend(auth.config.tokens.iter().map(|token| Token::from_file(token.name.clone(), token.grant())));
+    list.items.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(list)
+}
+
+async fn create(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
+    let request: TokenRequest = call.json(body, DOCUMENT_BYTES_MAX).await?;
+    let secret = token::generate();
+    let info = token::record(request, &secret)
+        .map_err(|error| Refusal::new(ProblemType::BadRequest, error.to_string()).field(error.field))?;
+    not_in_file(call, &info.name)?;
+    reauthorize(call).await?;
+    if token::has_narrow_right(&info) {
+        raise_format(call, Feature::NarrowRights.format())
+            .await
+            .map_err(|refusal| refusal.field("rights"))?;
+    }
+    let created = CreatedToken::new(Token::from(&info), secret);
+    let reply = call.app.cluster.change_security(Action::CreateToken(info), call.deadline).await?;
+    // The secret cannot be shown again, so it is returned even if this router's map lags.
+    let _lags = reached(call, reply.epoch).await;
+    let mut response = json_value(StatusCode::CREATED, &created);
+    if let Ok(location) = HeaderValue::try_from(format!("/admin/v1/tokens/{}", created.info.name)) {
+        response.headers_mut().insert(LOCATION, location);
+    }
+    Ok(response)
+}
+
+/// Checks the caller against the current catalog. With an outdated map, a revoked token could create its successor.
+async fn reauthorize(call: &Call<'_>) -> Result<(), Refusal> {
+    call.app.catalog.catch_up(call.arrived, call.deadline).await?;
+    call.app.authorize(call.head, Some(&Spec::of(&Target::Tokens, &call.head.method))).await.map(drop)
+}
+
+fn not_in_file(call: &Call<'_>, name: &str) -> Result<(), Refusal> {
+    if call.app.security.auth.load().config.tokens.iter().any(|token| token.name == name) {
+        let detail =
+            format!("token {name:?} is defined in this router's auth.tokens setting; change it there");
+        return Err(Refusal::new(ProblemType::Conflict, detail));
+    }
+    Ok(())
+}
+
+/// `DELETE /admin/v1/tokens/{name}`.
+///
+/// # Errors
+/// 400, 404, 409, 503, 504.
+pub async fn revoke(call: &Call<'_>, name: &str) -> Result<Response, Refusal> {
+    if call.head.method != Method::DELETE {
+        return Err(Refusal::method(
+            "DELETE",
+            "a token can only be revoked; GET /admin/v1/tokens lists them",
+        ));
+    }
+    Query::parse(call.head.uri.query(), &[])?;
+    check_unversioned(&call.head.headers)?;
+    reauthorize(call).await?;
+    if !call.map().await?.security().tokens.iter().any(|token| token.name == name) {
+        not_in_file(call, name)?;
+        check_token_name(name).map_err(|rule| Refusal::new(ProblemType::BadId, rule).field("name"))?;
+        // An unknown name may be a token given by mistake, so it is not repeated or sent to a node.
+        return Err(Refusal::new(ProblemType::NotFound, "there is no token of this name").field("name"));
+    }
+    let reply = call.app.cluster.change_security(Action::RevokeToken(name.to_owned()), call.deadline).await?;
+    reached(call, reply.epoch).await?;
+    Ok(empty(StatusCode::NO_CONTENT))
+}
+
+/// `POST /admin/v1/auth:require`, or `/admin/v1/cluster:secure` with `guard`.
+///
+/// # Errors
+/// 409 if the caller or this router would be locked out; 503, 504.
+pub async fn require(call: &Call<'_>, guard: bool) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    check_post(&call.head.headers)?;
+    let map = call.map().await?;
+    // Identified again, because its rights are ignored while tokens are not required.
+    let caller = call.app.security.auth.load_full().identify(&call.head.headers, &map).await;
+    if !caller.is_ok_and(|caller| {
+        caller.source == Source::Catalog && caller.granting(Right::Admin, None).next().is_some()
+    }) {
+        let detail = "send this request with an admin token from `borough token create NAME --right admin`, \
+                      so that it cannot lock you out";
+        return Err(Refusal::new(ProblemType::Conflict, detail));
+    }
+    if guard && call.app.config.is_exposed() {
+        let detail = "this router would not start in a guarded cluster: set tls.cert or tls.behind-proxy on every router first";
+        return Err(Refusal::new(ProblemType::Conflict, detail));
+    }
+    let action = Action::RequireTokens(wire::RequireTokens { guard });
+    reached(call, call.app.cluster.change_security(action, call.deadline).await?.epoch).await?;
+    Ok(empty(StatusCode::NO_CONTENT))
+}
+
+/// `GET /admin/v1/whoami`. It needs only this router's memory, so it works without a quorum.
+///
+/// # Errors
+/// 400 for a query parameter.
+pub async fn whoami(call: &Call<'_>) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    let anyone = Principal::new("anonymous", Source::Anonymous, Vec::new(), &[], None).unrestricted();
+    let principal = call.caller.0.unwrap_or(&anyone);
+    let rights = Right::ALL.iter().filter(|&&right| principal.granting(right, None).next().is_some());
+    let mut shown = Whoami::default();
+    shown.name.clone_from(&principal.name);
+    shown.source = principal.source.name().to_owned();
+    shown.rights = rights.map(|right| right.name().to_owned()).collect();
+    shown.grants.clone_from(&principal.grants);
+    shown.tokens_required = call.app.requires_tokens();
+    shown.guarded = call.app.forwarder.watch().map().security().guarded;
+    let known =
+        || Some(call.app.forwarder.watch().map()).filter(|map| map.epoch() > 0).map(|map| format::of(&map));
+    if known().is_some_and(|format| format < format::CURRENT) {
+        // The caller's last write may have raised it on a node. Without a quorum, the old value is still right.
+        let _ =
+            call.app.catalog.catch_up(call.arrived, call.deadline.min(call.arrived + FORMAT_WAIT_MAX)).await;
+    }
+    shown.data_format = known();
+    Ok(json_value(StatusCode::OK, &shown))
+}

@@ -1,0 +1,77 @@
+//! `:deleteAll`: deletes or erases the documents of one id in a collection, or in every collection.
+
+use axum::body::Body;
+use axum::response::Response;
+use borough_proto::error::ProblemType;
+use borough_proto::http_api::DeleteAllRequest;
+use borough_proto::write::delete_all::{self, Scope};
+use http::StatusCode;
+use http::header::{IF_MATCH, IF_NONE_MATCH};
+
+use super::cascades;
+use crate::api::call::Call;
+use crate::auth::Right;
+use crate::http::answer::json_value;
+use crate::http::query::Query;
+use crate::http::refusal::Refusal;
+
+const BODY_BYTES_MAX: usize = 4096;
+
+/// 200 with the number of documents deleted, and whether that was all.
+///
+/// # Errors
+/// A [`Refusal`] with the write's outcome.
+pub async fn delete_all(
+    call: &Call<'_>,
+    body: &mut Body,
+    collection: Option<&str>,
+    id: &str,
+) -> Result<Response, Refusal> {
+    Query::parse(call.head.uri.query(), &[])?;
+    if let Some(header) =
+        [IF_MATCH, IF_NONE_MATCH].into_iter().find(|name| call.head.headers.contains_key(name))
+    {
+        let detail = format!(":deleteAll does not support the {header} header");
+        return Err(Refusal::new(ProblemType::BadRequest, detail).field(header.as_str()));
+    }
+    let text = call.untyped_body(body, BODY_BYTES_MAX).await?;
+    let request: DeleteAllRequest =
+        if text.is_empty() { DeleteAllRequest::default() } else { call.parse(&text).await? };
+    let mut info = None;
+    let everywhere = call.caller.writes_everywhere(id);
+    match collection {
+        Some(name) => info = Some(call.collection(name).await?),
+        // Rights are checked by name, so no collection may be missing from the map.
+        None if !everywhere => call.app.catalog.catch_up(call.arrived, call.deadline).await?,
+        None => {}
+    }
+    let map = call.map().await?;
+    let scope = match &info {
+        Some(info) => Scope::Collection(info),
+        None if everywhere => Scope::All,
+        None => {
+            for info in &map.wire().collections {
+                // The usual message would name a collection that the caller may not know of.
+                call.may_access(Right::Write, &info.name, id).map_err(|refusal| {
+                    refusal.reworded(
+                        "deleting an id in every collection needs the right \"write\" on all of them",
+                    )
+                })?;
+            }
+            Scope::Known
+        }
+    };
+    let (shard, mut unit) = delete_all::unit_with(&map, scope, id, call.key()?.as_ref(), request)?;
+    cascades::authorize(call, &map, &mut unit, |refusal, _| refusal)?;
+    let mut answer = call.app.forwarder.write(shard, vec![unit], call.deadline).await?;
+    let mut trace = call.trace();
+    trace.note_write(&answer);
+    let reply = answer.body.units.pop().and_then(|mut unit| unit.ops.pop()).unwrap_or_default();
+    let deletion = delete_all::conclude(&call.app.forwarder.watch().map(), id, &reply);
+    let mut result = deletion.map_err(Refusal::from).map(|deletion| json_value(StatusCode::OK, &deletion));
+    trace.write(match &mut result {
+        Ok(response) => response.headers_mut(),
+        Err(refusal) => refusal.headers_mut(),
+    });
+    result
+}

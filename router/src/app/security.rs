@@ -1,0 +1,67 @@
+//! The router's certificates and access rules.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use borough_proto::exchange::channel::ChannelSettings;
+use borough_proto::exchange::local::{self, LocalNode};
+use borough_proto::tls::{ClusterTls, Credentials, Role, TlsError};
+
+use crate::auth::Auth;
+use crate::config::{Config, CorsConfig};
+use crate::logs::audit;
+
+/// A setting, and what is wrong with its file.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    #[error("{0}")]
+    Auth(String),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+}
+
+pub struct Security {
+    pub auth: ArcSwap<Auth>,
+    pub cors: ArcSwap<CorsConfig>,
+    pub rest_tls: Option<Arc<Credentials>>,
+    pub cluster_tls: Option<Arc<Credentials>>,
+    /// How connections to nodes are made.
+    pub channel: ChannelSettings,
+    pub refused: audit::Refused,
+}
+
+impl Security {
+    /// Reads the files that `config` names.
+    ///
+    /// # Errors
+    /// [`LoadError`].
+    pub fn load(config: &Config) -> Result<Self, LoadError> {
+        Self::load_as(config, Role::Router)
+    }
+
+    /// [`Self::load`] for a router inside `node`. It calls other nodes with the node's certificate.
+    ///
+    /// # Errors
+    /// As [`Self::load`].
+    pub fn load_beside(config: &Config, node: &'static dyn LocalNode) -> Result<Self, LoadError> {
+        let mut security = Self::load_as(config, Role::Node)?;
+        local::enable(&mut security.channel, node);
+        // The node reloads it for both.
+        security.cluster_tls = None;
+        Ok(security)
+    }
+
+    fn load_as(config: &Config, role: Role) -> Result<Self, LoadError> {
+        let mut channel = config.channel();
+        let cluster_tls = ClusterTls::enable(&mut channel, &config.cluster_tls, role);
+        let rest_tls = config.tls.is_on().then(|| Credentials::rest(&config.tls.cert, &config.tls.key));
+        Ok(Self {
+            auth: ArcSwap::from_pointee(Auth::new(&config.auth, None).map_err(LoadError::Auth)?),
+            cors: ArcSwap::from_pointee(config.cors.clone()),
+            rest_tls: rest_tls.transpose()?,
+            cluster_tls: cluster_tls?,
+            channel,
+            refused: audit::Refused::default(),
+        })
+    }
+}

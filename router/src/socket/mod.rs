@@ -1,0 +1,5 @@
+//! Accepts TCP connections within the limits, below any request.
+
+mod bare;
+pub mod capacity;
+pub mod listener;
