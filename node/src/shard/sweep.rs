@@ -1,7 +1,7 @@
 //! Proposes the sweeps of the shards that a node leads.
 //!
 //! - A **sweep** is a log entry that removes a bounded number of expired documents, documents of deleted collections,
-//!   old idempotency records and idle sessions (`node/state/src/expire.rs`).
+//!   old idempotency records and idle sessions (`node/state/src/maintenance/expire.rs`).
 //! - A **round** sweeps each shard once, and then repeats for a bounded time where more is left. One starts every second.
 //! - A shard has a **backlog** if a sweep leaves expired documents to the next one.
 //! - A shard is **behind** if it has a backlog and gains documents about as fast as sweeps remove them.

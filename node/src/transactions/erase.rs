@@ -1,7 +1,7 @@
 //! Coordinates an erasure across shards, once the id's documents are deleted.
 //!
 //! A **copy** is the body of a deleted document that a shard still stores, and a **step** is a log entry that removes
-//! some copies (`node/state/src/erase.rs`). The **owning shard** is the one that the id hashes to. Its leader:
+//! some copies (`node/state/src/maintenance/erase.rs`). The **owning shard** is the one that the id hashes to. Its leader:
 //!
 //! 1. removes the copies in the owning shard;
 //! 2. removes the copies in all other shards, because the stored response of a transaction across shards can hold the

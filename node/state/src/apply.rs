@@ -3,6 +3,14 @@
 //! An entry's effects form one batch (I4). Time comes from the entry's stamp and only a repair sets it back (I5).
 //! A duplicate gets its first outcome, or is reported as stale (I9).
 
+pub(crate) mod budget;
+pub(crate) mod effort;
+mod invariants;
+pub(crate) mod outcome;
+pub(crate) mod overlay;
+pub(crate) mod validate;
+pub(crate) mod visit;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -11,22 +19,22 @@ use borough_proto::wire;
 use bytes::Bytes;
 use prost::Message;
 
-use super::budget::Budget;
-use super::changes::Rules;
-use super::dedup::retention::TrimmedKeys;
-use super::expire::Swept;
-use super::index::{Indexes, Referring};
-use super::overlay::Overlay;
-use super::quota::Quotas;
-use super::reshard::Phase;
-use super::sessions::{Lookup, Sessions};
-use super::size::Sizes;
-use super::subscriptions::{Queues, Windows};
-use super::txn::{self, Event, Table};
-use super::{Header, View, keys};
+use self::budget::Budget;
+use self::overlay::Overlay;
+use crate::changes::Rules;
+use crate::dedup::retention::TrimmedKeys;
+use crate::dedup::sessions::{Lookup, Sessions};
+use crate::documents::quota::Quotas;
+use crate::documents::size::Sizes;
 use crate::fault::defect::{self, Defect};
+use crate::index::{Indexes, Referring};
+use crate::maintenance::expire::Swept;
 use crate::planted;
+use crate::reshard::Phase;
 use crate::store::{Batch, StoreError};
+use crate::subscriptions::{Queues, Windows};
+use crate::txn::{self, Event, Table};
+use crate::{Header, View, keys};
 
 /// Builds one batch from any number of log entries, in log order.
 #[derive(Debug)]

@@ -26,11 +26,11 @@ pub use reserve::read_reserve;
 pub use retention::{holds, is_trim_due};
 pub use rules::{Rule, Rules};
 
-use super::apply::{Apply, bytes_u64};
-use super::record::{CLAIM, Record};
-use super::{View, damaged, keys};
+use crate::apply::{Apply, bytes_u64};
+use crate::documents::record::{CLAIM, Record};
 use crate::fault::defect::{self, Defect};
 use crate::store::{KeyRange, StoreError};
+use crate::{View, damaged, keys};
 
 /// A document before and after a change. `old` may have expired, and has no body in an erasure.
 pub(super) struct Change<'a> {

@@ -7,6 +7,7 @@
 
 pub(crate) mod erase;
 pub mod retention;
+pub(crate) mod sessions;
 #[cfg(test)]
 mod tests;
 

@@ -28,9 +28,9 @@ pub use select::{Merge, Selector};
 pub use tally::Tallies;
 pub use tasks::{next_backfill, progress, released_claims, violations};
 
-use super::closed::Closed;
-use super::{View, damaged, keys, load_all};
+use crate::maintenance::closed::Closed;
 use crate::store::StoreError;
+use crate::{View, damaged, keys, load_all};
 
 /// One shard's state of an index.
 #[derive(Clone, PartialEq, Message)]

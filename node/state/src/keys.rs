@@ -64,7 +64,7 @@ pub fn is_memory_of_requests(key: &[u8]) -> bool {
 }
 
 /// The key under which a document is kept. An id is at most 65,535 bytes: apply refuses longer ones, and
-/// [`validate`](super::validate()) much shorter ones.
+/// [`validate`](crate::validate()) much shorter ones.
 pub fn document_key(collection: u32, id: &str, sort: Option<&str>) -> Bytes {
     let mut key = partition(collection, id, sort.map_or(0, str::len));
     key.put_slice(sort.unwrap_or_default().as_bytes());

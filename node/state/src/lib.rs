@@ -39,47 +39,20 @@
 //! | `m` | | [`Header`] |
 //! | `r` | reserved to the raft layer | |
 
-mod add;
 mod apply;
-mod budget;
 pub mod changes;
-mod closed;
-pub mod copy;
 pub mod dedup;
-mod delete_all;
-mod effort;
-mod emptied;
-mod erase;
-mod expire;
+mod documents;
 pub mod index;
-pub mod install;
-mod invariants;
 mod keys;
-#[doc(hidden)]
-pub mod leftovers;
-mod merge;
-mod operation;
-mod outcome;
-mod overlay;
+mod maintenance;
 mod planted;
-mod quota;
-mod read;
-mod record;
 pub mod reshard;
-mod rules;
-mod sessions;
-#[doc(hidden)]
-pub mod size;
 pub mod subscriptions;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod tests;
-mod time_repair;
 pub mod txn;
-mod update;
-mod user_data;
-mod validate;
-mod visit;
 
 use borough_proto::format::Feature;
 use borough_storage::{fault, store};
@@ -88,29 +61,34 @@ use prost::Message;
 
 use crate::store::{KeyRange, Scan, Space, StoreError};
 
+#[doc(hidden)]
+pub use apply::effort::OpEffort;
+#[doc(hidden)]
+pub use apply::outcome::excess_returns;
+pub use apply::outcome::{OUTCOME_BYTES_MAX, outcome_fits};
+pub use apply::validate::{OPS_MAX, UNITS_MAX, validate};
 pub use apply::{Applied, Apply, Memory, begin, resume};
+pub use dedup::sessions::recorded_reply;
 #[doc(hidden)]
-pub use delete_all::locked_for;
+pub use documents::delete_all::locked_for;
+pub use documents::operation::{refused_at, status};
+pub use documents::read::{Page, page, read, scan, scan_range};
+pub use documents::record::{CLAIM, Visibility, decode_document, visibility};
 #[doc(hidden)]
-pub use effort::OpEffort;
-#[doc(hidden)]
-pub use emptied::Emptied;
-#[doc(hidden)]
-pub use expire::sweep_due_keeping;
-pub use expire::{SweepLimits, Swept, collections_held, sweep_due};
+pub use documents::size;
+pub use documents::{copy, install};
 #[doc(hidden)]
 pub use keys::idempotency as idempotency_key;
 pub use keys::{collection_range, document_key, is_memory_of_requests, parse_key, stored_key};
-pub use operation::{refused_at, status};
 #[doc(hidden)]
-pub use outcome::excess_returns;
-pub use outcome::{OUTCOME_BYTES_MAX, outcome_fits};
-pub use read::{Page, page, read, scan, scan_range};
-pub use record::{CLAIM, Visibility, decode_document, visibility};
-pub use sessions::recorded_reply;
+pub use maintenance::emptied::Emptied;
 #[doc(hidden)]
-pub use user_data::holds_user_data;
-pub use validate::{OPS_MAX, UNITS_MAX, validate};
+pub use maintenance::expire::sweep_due_keeping;
+pub use maintenance::expire::{SweepLimits, Swept, collections_held, sweep_due};
+#[doc(hidden)]
+pub use maintenance::leftovers;
+#[doc(hidden)]
+pub use maintenance::user_data::holds_user_data;
 
 /// How far a session's sequence numbers may run ahead of its watermark. The outcome of an older command is dropped
 /// even if it was not acknowledged. A resend of it is reported as *stale*, and never applied again (I8, I9).

@@ -1,4 +1,4 @@
-//! Removes an erased id's documents from change records. Format 4. `crate::erase` defines the terms.
+//! Removes an erased id's documents from change records. Format 4. `crate::maintenance::erase` defines the terms.
 //!
 //! The record of a deletion or an expiry only loses its image of the old document. The record of a write would mean
 //! nothing without its document, so it gets the kind `Erased`: feeds skip it, and backups read it as a deletion. If the
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::decode;
-use crate::erase::ErasureTarget;
+use crate::maintenance::erase::ErasureTarget;
 use crate::store::StoreError;
 use crate::subscriptions::{backup, has_event};
 use crate::{Apply, View, dedup};

@@ -19,7 +19,7 @@ use super::reserve::{Mark, Reserves};
 use super::retention::Outline;
 use super::{Rule, Rules, decode, hash_of, position_of};
 use crate::apply::{bytes_u64, subtract};
-use crate::size::Usage;
+use crate::documents::size::Usage;
 use crate::store::StoreError;
 use crate::{Apply, Header, View};
 

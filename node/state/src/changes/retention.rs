@@ -11,8 +11,8 @@ use prost::Message;
 use super::lost_ids::{IDS_AS_WRITTEN_MAX, IDS_MAX};
 use super::reserve::{Mark, Reserves};
 use super::{Rules, decode, record_range};
+use crate::apply::overlay::Overlay;
 use crate::apply::{Apply, begin_trial, bytes_u64};
-use crate::overlay::Overlay;
 use crate::store::StoreError;
 use crate::{Header, View, keys};
 

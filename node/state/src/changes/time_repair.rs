@@ -6,8 +6,8 @@ use prost::Message;
 
 use super::decode;
 use super::retention::holds_in;
+use crate::maintenance::time_repair::Repair;
 use crate::store::StoreError;
-use crate::time_repair::Repair;
 use crate::{Apply, View, keys};
 
 impl<V: View + ?Sized> Apply<'_, V> {

@@ -1,4 +1,4 @@
-//! Removes an erased id's documents from idempotency records. Format 4. `crate::erase` defines the terms.
+//! Removes an erased id's documents from idempotency records. Format 4. `crate::maintenance::erase` defines the terms.
 //!
 //! The rest of each record stays, because a retry of its request would otherwise be applied a second time.
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::KeyRecord;
-use crate::erase::ErasureTarget;
+use crate::maintenance::erase::ErasureTarget;
 use crate::store::StoreError;
 use crate::{Apply, View, keys};
 

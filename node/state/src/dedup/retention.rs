@@ -14,7 +14,7 @@ use borough_proto::idempotency::only_delete;
 use borough_proto::{limits, wire};
 
 use super::usage;
-use crate::expire::{SWEPT_BYTES_MAX, before};
+use crate::maintenance::expire::{SWEPT_BYTES_MAX, before};
 use crate::store::StoreError;
 use crate::{Apply, Header, View, damaged, keys};
 

@@ -10,7 +10,7 @@ use proptest::test_runner::{Config, TestRunner};
 
 use super::retention::{KeyLimits, exceeds_share};
 use super::*;
-use crate::copy::Selection;
+use crate::documents::copy::Selection;
 use crate::reshard::{source, target};
 use crate::tests::{Shard, command, delete, dump, merge, op, put};
 use crate::{SweepLimits, sweep_due_keeping};
@@ -434,7 +434,7 @@ fn a_restore_adopts_no_stamp_from_the_future() {
     };
     for (stamp_ms, installed_ms) in [(5, 5), (1_000_000, 10)] {
         let mut record = copy(stamp_ms);
-        crate::install::replace_future_stamps(&mut record, 10);
+        crate::documents::install::replace_future_stamps(&mut record, 10);
         assert_eq!(record, copy(installed_ms));
     }
 }

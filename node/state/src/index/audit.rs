@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::references::{is_lasting, stored_targets};
 use super::rows::ParsedKey;
 use super::{Indexes, number};
-use crate::record::Record;
+use crate::documents::record::Record;
 use crate::store::StoreError;
 use crate::{View, keys};
 

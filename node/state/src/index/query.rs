@@ -10,11 +10,12 @@ use prost::Message;
 use super::rows::RowRecord;
 use super::total::{Step, Total};
 use super::{Indexes, Merge, Selector, Tallies};
-use crate::record::Record;
-use crate::size::document_bytes;
+use crate::documents::read;
+use crate::documents::record::Record;
+use crate::documents::size::document_bytes;
 use crate::store::snapshot::{Instance, PointInTime, VersionedSpace};
 use crate::store::{KeyRange, StoreError};
-use crate::{View, damaged, keys, read};
+use crate::{View, damaged, keys};
 
 /// Entries after which a count answers with a partial result, so that no request runs for long.
 const COUNTED_MAX: usize = 50_000;

@@ -12,8 +12,8 @@ use prost::Message;
 
 use super::misfits::Rule;
 use super::{Index, number};
+use crate::documents::record::Record;
 use crate::fault::defect::{self, Defect};
-use crate::record::Record;
 use crate::store::StoreError;
 use crate::{Apply, View, damaged, keys, status};
 

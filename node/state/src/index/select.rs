@@ -23,11 +23,12 @@ use prost::Message as _;
 use super::rows::RowRecord;
 use super::{Index, Indexes};
 use crate::apply::bytes_u64;
+use crate::documents::read;
+use crate::documents::record::{Borrowed, Record};
 use crate::fault::defect::{self, Defect};
-use crate::record::{Borrowed, Record};
 use crate::store::{KeyRange, Scan, StoreError};
 use crate::txn::Table;
-use crate::{View, damaged, keys, read};
+use crate::{View, damaged, keys};
 
 /// Searching this many bytes of a document counts as one more step of a chunk.
 const STEP_BYTES: usize = 256;

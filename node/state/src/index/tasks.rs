@@ -14,9 +14,10 @@ use super::references::Finder;
 use super::rows::ParsedKey;
 use super::{Index, number};
 use crate::apply::bytes_u64;
-use crate::record::Record;
+use crate::documents::read;
+use crate::documents::record::Record;
 use crate::store::{KeyRange, StoreError};
-use crate::{Apply, View, keys, read};
+use crate::{Apply, View, keys};
 
 /// Records that one entry removes of a dropped index. All replicas must agree on it.
 const DROP_KEYS_MAX: usize = 1000;

@@ -10,8 +10,8 @@ use borough_proto::wire;
 use bytes::Bytes;
 
 use super::{Indexes, number};
-use crate::record::Record;
-use crate::size::{self, size_of_record};
+use crate::documents::record::Record;
+use crate::documents::size::{self, size_of_record};
 use crate::store::StoreError;
 use crate::{View, keys};
 

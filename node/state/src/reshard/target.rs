@@ -6,9 +6,9 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::Phase;
+use crate::documents::record::Record;
 use crate::fault::defect::{self, Defect};
 use crate::index::Index;
-use crate::record::Record;
 use crate::store::StoreError;
 use crate::{Apply, SLOT_MAX, View, keys};
 

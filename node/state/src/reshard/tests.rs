@@ -429,7 +429,7 @@ fn an_id_is_large_only_with_more_than_half_of_the_bytes() {
 
 #[test]
 fn a_target_keeps_closed_what_its_sources_have_closed() {
-    use crate::closed::tests::closed_ids;
+    use crate::maintenance::closed::tests::closed_ids;
     use crate::tests::close;
     let mut sources = [(LOW, source(0, u64::MAX)), (HIGH, source(0, u64::MAX))];
     sources[0].1.apply(close(4, 5));

@@ -16,7 +16,7 @@ use prost::Message;
 
 use super::jobs::{parse_waiting_key, waiting_key};
 use super::{COPY, ENTRY, Entry, Queue, Queues, WAITING, has_event, key, parse_key, record_of};
-use crate::install::FLOOR_MAX;
+use crate::documents::install::FLOOR_MAX;
 use crate::store::StoreError;
 use crate::{Apply, View, changes, keys};
 

@@ -1,4 +1,4 @@
-//! Removes an erased id's documents from the backlogs of subscriptions. Format 4. `crate::erase` defines the terms.
+//! Removes an erased id's documents from the backlogs of subscriptions. Format 4. `crate::maintenance::erase` defines the terms.
 //!
 //! The event of a write is cancelled like a job. The event of a deletion or an expiry is still delivered, without its
 //! image of the old document. Delayed jobs need nothing here, because the deletion of their documents has cancelled them.
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{COPY, ENTRY, Entry, Queue, has_event, key, parse_key};
-use crate::erase::ErasureTarget;
+use crate::maintenance::erase::ErasureTarget;
 use crate::store::{KeyRange, StoreError};
 use crate::{Apply, View, changes};
 

@@ -13,8 +13,8 @@ use prost::Message;
 
 use super::jobs::{document_key, source};
 use super::{COPY, ENTRY, Entry, Queue, WAITING, parse_key};
+use crate::maintenance::time_repair::Repair;
 use crate::store::{KeyRange, StoreError};
-use crate::time_repair::Repair;
 use crate::{Apply, View, changes, keys};
 
 pub(crate) fn waiting_ranges() -> Vec<KeyRange> {

@@ -1,8 +1,8 @@
 //! Copying a shard: pages, installation, progress and raised positions.
 
 use super::*;
-use crate::copy::Selection;
-use crate::install::{FLOOR_MAX, progress};
+use crate::documents::copy::Selection;
+use crate::documents::install::{FLOOR_MAX, progress};
 use crate::{collections_held, keys};
 
 fn batch(step: u64, records: Vec<wire::CopyRecord>) -> wire::Command {

@@ -35,8 +35,8 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use serde_json::Value as Json;
 
-use super::{Header, Memory, View, load_header, resume};
 use crate::store::{Batch, KeyRange, Scan, StoreError};
+use crate::{Header, Memory, View, load_header, resume};
 
 /// Ordered bytes in memory.
 #[derive(Debug, Default)]
@@ -134,7 +134,7 @@ impl Shard {
 
     pub fn read(&self, id: &str, now_ms: u64) -> Option<String> {
         let key = wire::DocumentKey { collection: 1, id: id.to_owned(), sort: None };
-        super::read(&self.view, &key, now_ms)
+        crate::read(&self.view, &key, now_ms)
             .unwrap()
             .map(|document| String::from_utf8(document.body.to_vec()).unwrap())
     }

@@ -29,7 +29,7 @@ fn recount(view: &MemoryView) -> Header {
     let mut header = Header { time_ms, format, measured, ..Header::default() };
     let mut expected_index = Vec::new();
     for (key, record) in of(keys::DOCUMENT) {
-        let document = super::super::decode_document(key, record).unwrap();
+        let document = crate::decode_document(key, record).unwrap();
         header.documents += 1;
         header.document_bytes +=
             (document.id.len() + document.sort.map_or(0, |sort| sort.len()) + document.body.len()) as u64;

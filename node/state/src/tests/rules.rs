@@ -160,7 +160,7 @@ fn a_sweep_removes_what_has_expired_and_nothing_else() {
     assert!(shard.read("d", 0).is_some() && shard.read("e", 0).is_some());
     // A stale index entry is removed without its document.
     shard.view.write(Batch {
-        changes: vec![(keys::expiry(5, &super::super::document_key(1, "e", None)), Some(Bytes::new()))],
+        changes: vec![(keys::expiry(5, &crate::document_key(1, "e", None)), Some(Bytes::new()))],
     });
     shard.apply(sweep(110, KEEP_KEYS));
     assert!(shard.read("e", 0).is_some());
@@ -399,7 +399,7 @@ impl WrongFlags for wire::Op {
 #[test]
 fn damage_is_an_error_and_not_a_panic() {
     use bytes::BufMut as _;
-    let key = super::super::document_key(1, "a", None);
+    let key = crate::document_key(1, "a", None);
     for (damaged, command) in [
         (key.clone(), command(1, vec![unit(vec![check("a")])])),
         (keys::idempotency("k", 0), command(1, vec![with_key(vec![], "k", 1)])),

@@ -189,7 +189,7 @@ proptest! {
         for (key, value) in dump(view) {
             let time_ms = match key[0] {
                 keys::EXPIRY | keys::IDEMPOTENCY_AGE | keys::IDEMPOTENCY_BODY => keys::parse_number(&key[1..]).unwrap(),
-                keys::SESSION => crate::sessions::decode_session(value).unwrap().last_ms,
+                keys::SESSION => crate::dedup::sessions::decode_session(value).unwrap().last_ms,
                 _ => 0,
             };
             prop_assert!(time_ms < NOW, "{:?}", key);

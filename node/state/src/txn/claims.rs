@@ -7,8 +7,8 @@ use borough_proto::wire::{self, ValueChange, value_change::Kind};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::operation::is_well_formed;
-use crate::record::{CLAIM, Record};
+use crate::documents::operation::is_well_formed;
+use crate::documents::record::{CLAIM, Record};
 use crate::store::StoreError;
 use crate::{Apply, View, keys};
 

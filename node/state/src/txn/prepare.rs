@@ -13,12 +13,12 @@ use prost::Message;
 
 use super::{Event, Prepared, blocked, in_state, locks_of};
 use crate::changes::{Change, kind_of};
+use crate::documents::record::Record;
+use crate::documents::size::size_of_record;
 use crate::fault::defect::{self, Defect};
 use crate::index::Cascaded;
-use crate::record::Record;
-use crate::size::size_of_record;
+use crate::maintenance::time_repair::Repair;
 use crate::store::StoreError;
-use crate::time_repair::Repair;
 use crate::{Apply, View, damaged, keys};
 
 #[derive(Clone, PartialEq, Message)]

@@ -10,9 +10,10 @@ use prost::Message;
 
 use super::LockSet;
 use super::prepare::PrepareRecord;
+use crate::documents::read;
 use crate::fault::defect::{self, Defect};
 use crate::store::{KeyRange, StoreError};
-use crate::{View, keys, load_all, read};
+use crate::{View, keys, load_all};
 
 /// A transaction that is prepared here and not resolved yet.
 #[derive(Debug)]

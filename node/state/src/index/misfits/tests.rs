@@ -5,7 +5,7 @@ use borough_proto::wire::{self, OpStatus, Txn, index_task::Task, step::Kind};
 use bytes::Bytes;
 
 use crate::index::{Index, Indexes, next_backfill, progress, violations};
-use crate::leftovers::has_deleted_key;
+use crate::maintenance::leftovers::has_deleted_key;
 use crate::tests::{Shard, check, command, delete, given, put, statuses, ttl, unit};
 use crate::txn::step_unit;
 

@@ -16,9 +16,9 @@ use super::lookup::collection_of;
 use super::{Stop, refusal, refusal_of, stop_if};
 use crate::apply::bytes_u64;
 use crate::changes::Change;
+use crate::documents::merge::{self, Edits, Merged};
+use crate::documents::record::Record;
 use crate::index::Index;
-use crate::merge::{self, Edits, Merged};
-use crate::record::Record;
 use crate::store::StoreError;
 use crate::{Apply, SLOT_MAX, View, keys, status};
 

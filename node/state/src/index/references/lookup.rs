@@ -14,11 +14,11 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::apply::bytes_u64;
+use crate::apply::overlay::Overlay;
+use crate::documents::record::{Borrowed, Record};
 use crate::index::misfits::Rule;
 use crate::index::rows::RowRecord;
 use crate::index::{Index, Indexes};
-use crate::overlay::Overlay;
-use crate::record::{Borrowed, Record};
 use crate::store::{KeyRange, StoreError};
 use crate::{Apply, View, Visibility, damaged, keys, visibility};
 

@@ -9,9 +9,9 @@ use borough_proto::wire::{self, OpStatus, op_reply::ReferenceRefusal};
 
 use super::lookup::{Finder, Referrer, collection_of, is_lasting, referrers};
 use super::{Notes, refusal};
+use crate::documents::record::Record;
 use crate::index::Index;
 use crate::index::misfits::Rule;
-use crate::record::Record;
 use crate::store::StoreError;
 use crate::{Apply, View, status};
 

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use super::cascade::{OldBody, OnConflict};
 use super::lookup::{Referrer, collection_of, first_referrer, referrers, stored_targets};
 use super::{Stop, refusal_of, stop_if};
-use crate::delete_all::{STEP_BYTES_MAX, STEP_DOCUMENTS_MAX};
+use crate::documents::delete_all::{STEP_BYTES_MAX, STEP_DOCUMENTS_MAX};
 use crate::index::Index;
 use crate::index::misfits::Rule;
 use crate::store::StoreError;

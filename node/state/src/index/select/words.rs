@@ -16,7 +16,7 @@ use borough_proto::limits::LOOKED_UP_WORDS_MAX;
 use bytes::Bytes;
 
 use super::{Run, Selector};
-use crate::record::Borrowed;
+use crate::documents::record::Borrowed;
 use crate::store::StoreError;
 use crate::{View, keys};
 

@@ -1,0 +1,361 @@
+//! Runs operations on documents: preconditions, the new record, and the counters and expiry entries that follow it.
+
+use borough_proto::format::Feature;
+use borough_proto::index::path::Lookup;
+use borough_proto::key::hash_id;
+use borough_proto::limits;
+use borough_proto::wire::{self, OpStatus, op::Action};
+use borough_proto::work::Work;
+use bytes::Bytes;
+
+use super::record::{CLAIM, Record};
+use super::size::{document_bytes, size_of_record};
+use super::{add, merge, update};
+use crate::apply::Apply;
+use crate::changes::{Change, kind_of};
+use crate::store::StoreError;
+use crate::{SLOT_MAX, View, excess_returns, keys};
+
+impl<V: View + ?Sized> Apply<'_, V> {
+    /// Runs `ops` until one fails. The caller then rolls the unit back.
+    pub(crate) fn run(&mut self, ops: &[wire::Op]) -> Result<Vec<wire::OpReply>, StoreError> {
+        self.referring.begin_unit(ops.len());
+        let (mut replies, mut touched_bytes) = (Vec::with_capacity(ops.len()), 0);
+        for (op, slot) in ops.iter().zip(self.position..) {
+            // Slots are in the order of the changes, so a cascade moves those of the later operations.
+            let slot = slot + self.referring.cascaded.len();
+            self.referring.op = replies.len();
+            let mut reply = if slot <= SLOT_MAX {
+                self.run_one(slot, op, &mut touched_bytes)?
+            } else {
+                status(OpStatus::Unspecified)
+            };
+            if reply.status() == OpStatus::Deleted
+                && !op.deletes_all()
+                && let Some(refusal) = self.cascade(op)?
+            {
+                reply = refusal;
+            }
+            // An index holds the write back, so the whole unit is tried again.
+            if reply.status() == OpStatus::Blocked && reply.index != 0 {
+                return Ok(vec![status(OpStatus::Blocked); ops.len()]);
+            }
+            if !reply.succeeded() {
+                return Ok(refused_at(ops.len(), replies.len(), reply));
+            }
+            // Up to this many operations, the limits of one document bound the bytes. Larger units need format 4.
+            if ops.len() > limits::BATCH_ITEMS_MAX
+                && (touched_bytes > limits::TRANSACTION_STORED_BYTES_MAX
+                    || self.changes.len() > limits::TRANSACTION_CLAIMS_MAX)
+            {
+                return Ok(refused_at(ops.len(), replies.len(), status(OpStatus::TooMuchWork)));
+            }
+            if !reply.document.is_empty() && self.header.has(Feature::Erasure) {
+                (reply.owner_hash, reply.owner_collection) = (hash_id(&op.id), op.collection);
+            }
+            replies.push(reply);
+        }
+        if let Some(refusal) = excess_returns(&replies) {
+            return Ok(refusal);
+        }
+        if let Some(refusal) = self.check_references(ops.len())? {
+            return Ok(refusal);
+        }
+        if let Some(refusal) = self.check_quotas(ops.len())? {
+            return Ok(refusal);
+        }
+        if ops.len() + self.referring.cascaded.len() > 1 {
+            crate::txn::drop_superseded(&mut self.changes);
+        }
+        Ok(replies)
+    }
+
+    /// Adds the bytes of the old and the new document, and of changed index rows, to `touched_bytes`.
+    fn run_one(
+        &mut self,
+        slot: usize,
+        op: &wire::Op,
+        touched_bytes: &mut usize,
+    ) -> Result<wire::OpReply, StoreError> {
+        let version = self.header.position(self.entry, slot);
+        let Some(action) = op.action.as_ref().filter(|_| is_well_formed(&op.id, op.sort.as_deref())) else {
+            return Ok(status(OpStatus::Unspecified));
+        };
+        let key = keys::document_key(op.collection, &op.id, op.sort.as_deref());
+        let old = self.stored(&key)?;
+        *touched_bytes += old.as_ref().map_or(0, |record| record.body.len());
+        let live = old.as_ref().filter(|record| record.is_visible(self.header.time_ms));
+        let format = self.header.format;
+        let (share, body) = (self.budget.for_operation(), live.map_or(&[][..], |live| &live.body[..]));
+        let rewrites = matches!(action, Action::Merge(_) | Action::Add(_) | Action::Update(_));
+        let lookup = if rewrites { Lookup::paid(body, &share.work) } else { Lookup::new(body, &share.work) };
+        let names_state = |wanted: &wire::Precondition| wanted.if_absent || !wanted.if_match.is_empty();
+        let was_read = op.precondition.as_ref().is_some_and(names_state);
+        let read = if was_read { self.referring.before_cascades(&key) } else { None };
+        let stopped = unmet(op, action, live, read, &lookup, format);
+        if let Some(reply) = self.budget.settle(&share).or(stopped) {
+            return Ok(reply);
+        }
+        let deadline = op.ttl_ms.map(|ttl_ms| self.header.time_ms.saturating_add(ttl_ms));
+        let kept = live.filter(|_| rewrites && !op.clears_expiry()).map(|live| self.repaired_deadline(live));
+        let expires_ms = deadline.or(kept.transpose()?.flatten());
+        let patched = |merged: merge::Merged| {
+            (OpStatus::Merged, Some(Record { flags: merged.flags, version, expires_ms, body: merged.body }))
+        };
+        let result = match (action, live) {
+            (Action::Put(put), _) if put.document.len() > limits::DOCUMENT_BYTES_MAX => {
+                Err(status(OpStatus::TooLarge))
+            }
+            (Action::Put(put), _) => Ok((
+                if live.is_some() { OpStatus::Replaced } else { OpStatus::Created },
+                Some(Record { flags: put.flags, version, expires_ms: deadline, body: put.document.clone() }),
+            )),
+            (Action::Merge(merge), Some(live)) => {
+                merge::document(&live.body, &merge.patch, &op.id, op.sort.as_deref())
+                    .map(patched)
+                    .map_err(|refused| status(refused.into()))
+            }
+            (Action::Add(add), Some(_)) => {
+                match update::misread(&lookup, add.fields.iter().map(|field| &field.path), format) {
+                    Some(refusal) => Err(refusal),
+                    None => add::document(&lookup, add, op).map(patched),
+                }
+            }
+            (Action::Update(update), Some(_)) => update::document(&lookup, update, op, format).map(patched),
+            (Action::Update(update), None) => match &update.create {
+                Some(start) => {
+                    update::document(&Lookup::paid(&start.document, &share.work), update, op, format).map(
+                        |merged| {
+                            let expires_ms =
+                                update.create_ttl_ms.map(|ttl_ms| self.header.time_ms.saturating_add(ttl_ms));
+                            (
+                                OpStatus::Created,
+                                Some(Record { flags: merged.flags, version, expires_ms, body: merged.body }),
+                            )
+                        },
+                    )
+                }
+                None => Err(status(OpStatus::NotFound)),
+            },
+            (Action::DeleteAll(all), _) => return self.delete_all(op, all),
+            (Action::Delete(_), Some(_)) => Ok((OpStatus::Deleted, None)),
+            (Action::Merge(_) | Action::Add(_) | Action::Delete(_), None) => Err(status(OpStatus::NotFound)),
+            (Action::Reindex(index), Some(live)) => return self.reindex(*index, &key, live),
+            (Action::Check(check), Some(found))
+                if (1..=check.return_bytes_max as usize).contains(&found.body.len()) =>
+            {
+                let (document, flags) = (found.body.clone(), found.flags);
+                return Ok(wire::OpReply { document, flags, ..success(OpStatus::Checked, live) });
+            }
+            (Action::Check(_) | Action::Reindex(_), _) => {
+                return Ok(with_document(success(OpStatus::Checked, live), op, live));
+            }
+        };
+        match self.budget.settle(&share).map_or(result, Err) {
+            Ok((done, record)) => {
+                if record.as_ref().is_some_and(|record| record.expires_ms.is_some())
+                    && (op.ttl_ms.is_some() || live.is_none())
+                    && let Some(refusal) = self.indexes.refuse_ttl(op.collection)
+                {
+                    return Ok(refusal);
+                }
+                if let Some(refusal) = record.as_ref().and_then(|record| self.check_rules(op, record)) {
+                    return Ok(refusal);
+                }
+                debug_assert!(
+                    !self.transactions.conflicts(&key, true),
+                    "entry {} writes {key:?}, which is locked by {:?}",
+                    self.entry,
+                    self.transactions.holders(&key)
+                );
+                if let Some(kind) = kind_of(done) {
+                    self.record_change(
+                        slot,
+                        &Change { kind, key: &key, old: old.as_ref(), new: record.as_ref() },
+                    );
+                }
+                self.note_growth(self.referring.op, &key, old.as_ref(), record.as_ref());
+                let changed_before = self.overlay.changed_bytes;
+                let bytes = old.iter().chain(&record).map(|record| record.body.len()).sum();
+                let share = self.budget.for_write(bytes, record.is_none());
+                let violation = self.replace_within(key, old.as_ref(), record.as_ref(), &share.work)?;
+                let violation = self.budget.settle(&share).or(violation);
+                *touched_bytes += self.overlay.changed_bytes - changed_before;
+                let shown = record.as_ref().or(live);
+                Ok(violation.unwrap_or_else(|| with_document(success(done, record.as_ref()), op, shown)))
+            }
+            Err(refusal) => Ok(refusal),
+        }
+    }
+
+    /// The record under `key`, even if it has expired.
+    pub(crate) fn stored(&self, key: &[u8]) -> Result<Option<Record>, StoreError> {
+        self.overlay.get(key)?.as_ref().map(Record::decode).transpose()
+    }
+
+    /// Changes a document together with its index rows (I13). Returns a refusal if a new value does not fit an index;
+    /// the change is made regardless.
+    pub(crate) fn replace(
+        &mut self,
+        key: Bytes,
+        old: Option<&Record>,
+        new: Option<&Record>,
+    ) -> Result<Option<wire::OpReply>, StoreError> {
+        self.replace_within(key, old, new, &Work::unlimited())
+    }
+
+    /// If that exhausts `work`, rows are missing and the unit must be rolled back.
+    pub(crate) fn replace_within(
+        &mut self,
+        key: Bytes,
+        old: Option<&Record>,
+        new: Option<&Record>,
+        work: &Work,
+    ) -> Result<Option<wire::OpReply>, StoreError> {
+        let violation =
+            if self.indexes.is_empty() { None } else { self.update_indexes(&key, old, new, work)? };
+        match (old, new) {
+            (_, Some(new)) => self.write(key, old, new)?,
+            (Some(old), None) => self.remove(key, old, old.body.len())?,
+            (None, None) => {}
+        }
+        Ok(violation)
+    }
+
+    fn write(&mut self, key: Bytes, old: Option<&Record>, record: &Record) -> Result<(), StoreError> {
+        self.resize(&key, size_of_record(&key, Some(record)) - size_of_record(&key, old))?;
+        let expired_at = old.and_then(|old| old.expires_ms);
+        if expired_at != record.expires_ms {
+            if let Some(expires_ms) = expired_at {
+                self.overlay.remove(keys::expiry(expires_ms, &key));
+            }
+            if let Some(expires_ms) = record.expires_ms {
+                self.overlay.put(keys::expiry(expires_ms, &key), Bytes::new());
+            }
+        }
+        if let Some(old) = old {
+            self.uncount(&key, old, old.body.len());
+        }
+        self.header.documents += u64::from(record.flags & CLAIM == 0);
+        self.header.document_bytes += document_bytes(&key, record.body.len());
+        self.overlay.put(key, record.encode());
+        Ok(())
+    }
+
+    /// Removes a document but not its index rows. `old` need not have its body.
+    pub(crate) fn remove(&mut self, key: Bytes, old: &Record, body_bytes: usize) -> Result<(), StoreError> {
+        if old.flags & CLAIM == 0 {
+            self.resize(&key, -document_bytes(&key, body_bytes).cast_signed())?;
+        }
+        if let Some(expires_ms) = old.expires_ms {
+            self.overlay.remove(keys::expiry(expires_ms, &key));
+        }
+        self.uncount(&key, old, body_bytes);
+        self.overlay.remove(key);
+        Ok(())
+    }
+
+    fn uncount(&mut self, key: &[u8], old: &Record, body_bytes: usize) {
+        self.header.documents = self.reduced(self.header.documents, u64::from(old.flags & CLAIM == 0));
+        self.header.document_bytes =
+            self.reduced(self.header.document_bytes, document_bytes(key, body_bytes));
+    }
+}
+
+/// No node proposes other keys (see `validate`), but log entries are not trusted either (I10).
+pub(crate) fn is_well_formed(id: &str, sort: Option<&str>) -> bool {
+    u16::try_from(id.len()).is_ok() && sort != Some("")
+}
+
+/// The reply to an operation whose options or precondition stop it.
+///
+/// `read` is the document before the unit's own cascades, if the operation names a version or needs it to be absent.
+/// No sender can know a later state.
+fn unmet<'a>(
+    op: &'a wire::Op,
+    action: &Action,
+    live: Option<&Record>,
+    read: Option<&Record>,
+    lookup: &Lookup<'a, '_>,
+    format: u32,
+) -> Option<wire::OpReply> {
+    let creates = matches!(action, Action::Update(update) if update.create.is_some());
+    let needs_document = !creates
+        && matches!(action, Action::Merge(_) | Action::Add(_) | Action::Update(_) | Action::Delete(_));
+    let refused = op.precondition.as_ref().and_then(|precondition| refusal(precondition, read.or(live)));
+    let condition = op.options.as_ref().and_then(|options| options.condition.as_ref());
+    match live {
+        None if read.is_some() && refused.is_some() => return refused,
+        // A cascade has deleted its referrers with it, so it must not seem to have been replaced.
+        None if read.is_some() && (creates || matches!(action, Action::Put(_))) => {
+            return Some(status(OpStatus::PreconditionFailed));
+        }
+        None if op.if_exists() => return Some(status(OpStatus::Skipped)),
+        // A cascade has done its work.
+        None if read.is_some() && condition.is_none() && matches!(action, Action::Delete(_)) => {
+            return Some(with_document(status(OpStatus::Deleted), op, read));
+        }
+        None if needs_document => return Some(status(OpStatus::NotFound)),
+        None | Some(_) => {}
+    }
+    refused.or_else(|| {
+        let condition = condition?;
+        let holds = live.map_or(Ok(creates), |live| update::holds(condition, op, live.flags, lookup, format));
+        let version = live.map_or(0, |live| live.version);
+        (holds != Ok(true)).then(|| {
+            wire::OpReply { version, ..status(OpStatus::ConditionFailed) }.with_misread(holds.err(), format)
+        })
+    })
+}
+
+/// Adds the document to the reply of an operation that shows it.
+fn with_document(mut reply: wire::OpReply, op: &wire::Op, record: Option<&Record>) -> wire::OpReply {
+    let shows =
+        op.has_return() || matches!(op.action, Some(Action::Merge(_) | Action::Add(_) | Action::Update(_)));
+    if let Some(record) = record.filter(|_| shows) {
+        (reply.document, reply.flags, reply.returned) = (record.body.clone(), record.flags, op.has_return());
+    }
+    reply
+}
+
+/// The refusal if the precondition does not hold for the `live` record.
+fn refusal(precondition: &wire::Precondition, live: Option<&Record>) -> Option<wire::OpReply> {
+    let version = live.map(|record| record.version);
+    let among = |versions: &[u64]| version.is_some_and(|version| versions.contains(&version));
+    let failed = if precondition.if_absent && live.is_some() {
+        OpStatus::Exists
+    } else if (precondition.if_present && live.is_none())
+        || (!precondition.if_match.is_empty() && !among(&precondition.if_match))
+        || among(&precondition.if_none_match)
+    {
+        OpStatus::PreconditionFailed
+    } else {
+        return None;
+    };
+    let mut reply = status(failed);
+    reply.version = version.unwrap_or_default();
+    Some(reply)
+}
+
+/// The reply to an operation that leaves `record`.
+fn success(done: OpStatus, record: Option<&Record>) -> wire::OpReply {
+    let mut reply = status(done);
+    if let Some(record) = record {
+        (reply.version, reply.expires_ms) = (record.version, record.expires_ms);
+    }
+    reply
+}
+
+/// A reply with only a status.
+pub fn status(status: OpStatus) -> wire::OpReply {
+    wire::OpReply { status: status.into(), ..Default::default() }
+}
+
+/// The replies to `count` operations of which the one at `position` was refused.
+pub fn refused_at(count: usize, position: usize, refusal: wire::OpReply) -> Vec<wire::OpReply> {
+    let mut replies = vec![status(OpStatus::Aborted); count];
+    if let Some(reply) = replies.get_mut(position) {
+        *reply = refusal;
+    }
+    replies
+}
