@@ -8,7 +8,7 @@ use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{
     AggregateItem, AggregateReply, AggregateRequest, Aggregation, QueryItem, QueryPlan, QueryRequest,
 };
-use borough_proto::index::Expression;
+use borough_proto::query::Expression;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, TryStreamExt as _};
 use serde::de::DeserializeOwned;

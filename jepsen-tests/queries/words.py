@@ -1,4 +1,4 @@
-"""What a word search means, by brute force. It follows the rules at the top of proto/src/index/words.rs.
+"""What a word search means, by brute force. It follows the rules at the top of proto/src/query/language/words.rs.
 
 It uses Python's Unicode tables instead of Borough's, so a test must avoid characters that are newer than Unicode 14.
 """

@@ -129,7 +129,7 @@ pub struct QueryArgs {
 
 fn field(text: &str) -> Result<IndexField, String> {
     // A quoted name can have commas and colons.
-    let rest = text.get(borough_proto::index::path::extended_len(text)..).unwrap_or_default();
+    let rest = text.get(borough_proto::query::path::extended_len(text)..).unwrap_or_default();
     if rest.contains(',') {
         return Err("repeat --field for each field instead of using commas".to_owned());
     }

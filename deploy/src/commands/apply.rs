@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use borough_client::{Admin, Error};
 use borough_proto::http_api::{CollectionOptions, CollectionPatch, ReferenceDefinition};
-use borough_proto::index::conflict;
+use borough_proto::query::conflict;
 use borough_transfer::export::Census;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

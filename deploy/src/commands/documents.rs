@@ -9,7 +9,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use borough_client::{Client, Error, Json, Listing, Written};
 use borough_proto::document::{DocumentError, inspect_unbounded};
 use borough_proto::http_api::{Object, UpdateRequest};
-use borough_proto::index::filter::Criteria;
+use borough_proto::query::filter::Criteria;
 use borough_proto::write::TTL_NONE;
 use borough_transfer::export::{listing, one_line};
 use futures::TryStreamExt;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use borough_client::{Client, Doc, Expand, Json, Search};
-use borough_proto::index::filter::Criteria;
-use borough_proto::index::path;
 use borough_proto::limits::PAGE_SIZE_MAX;
+use borough_proto::query::filter::Criteria;
+use borough_proto::query::path;
 use borough_transfer::export::one_line;
 use futures::TryStreamExt as _;
 use serde_json::Value;

@@ -7,13 +7,13 @@ use std::cmp::Ordering;
 use std::iter::successors;
 
 use borough_proto::http_api::{IndexDefinition, IndexField, QueryRequest};
-use borough_proto::index::Expression;
-use borough_proto::index::filter::{Comparison, Criteria, Operand, Operator};
-use borough_proto::index::path::{Found, find};
-use borough_proto::index::plan::Plan;
-use borough_proto::index::row::{Source, row, rows};
-use borough_proto::index::search::{Search, Selection};
-use borough_proto::index::value::Value;
+use borough_proto::query::Expression;
+use borough_proto::query::filter::{Comparison, Criteria, Operand, Operator};
+use borough_proto::query::path::{Found, find};
+use borough_proto::query::plan::Plan;
+use borough_proto::query::row::{Source, row, rows};
+use borough_proto::query::search::{Search, Selection};
+use borough_proto::query::value::Value;
 use borough_proto::{ClusterMap, wire};
 use serde_json::json;
 

@@ -7,8 +7,8 @@
 
 use borough_proto::format::Feature;
 use borough_proto::http_api::valid_collection_name;
-use borough_proto::index::definition::check_expiry;
-use borough_proto::index::rules::{check_format, check_room};
+use borough_proto::query::definition::check_expiry;
+use borough_proto::query::rules::{check_format, check_room};
 use borough_proto::{GroupId, ShardId, key, limits, wire};
 use wire::catalog_command::Change;
 

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use anyhow::Result;
-use borough_proto::index::row::{Source, claim_key, rows};
+use borough_proto::query::row::{Source, claim_key, rows};
 use borough_proto::wire;
 use bytes::Bytes;
 use prost::Message as _;

@@ -2,7 +2,7 @@
 
 use borough_proto::ClusterMap;
 use borough_proto::document::{self, DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
-use borough_proto::index::row::{Source, row};
+use borough_proto::query::row::{Source, row};
 use borough_proto::subscription::write_event;
 use borough_proto::wire::{self, ChangeRecord, Images, dead_letters::Item};
 use bytes::{Bytes, BytesMut};

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use borough_proto::ShardId;
-use borough_proto::index::row::{claim_owner, claims_of};
+use borough_proto::query::row::{claim_owner, claims_of};
 use borough_proto::wire::{self, Claim, Fault, FaultCode, index_task::Task};
 use futures::future::try_join_all;
 use tokio::time::Instant;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use borough_proto::index::row::{Source, claims_of};
+use borough_proto::query::row::{Source, claims_of};
 use borough_proto::wire::step_reply::State;
 use borough_proto::wire::value_change::Kind as Change;
 use borough_proto::wire::{self, Claim, DocumentKey, OpStatus, Txn, ValueChange, op::Action, step::Kind};

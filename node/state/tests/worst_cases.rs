@@ -6,7 +6,7 @@
 use std::error::Error;
 use std::time::Instant;
 
-use borough_proto::index::Projection;
+use borough_proto::query::Projection;
 use borough_proto::wire;
 use borough_proto::work::BUDGET_DEFAULT;
 use borough_state::tests::{Shard, budgeted, define, planned, put, unit};

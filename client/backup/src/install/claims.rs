@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 
 use anyhow::Result;
-use borough_proto::index::row::{Source, claims_of};
+use borough_proto::query::row::{Source, claims_of};
 use borough_proto::wire::{self, CopyRecord};
 use bytes::Bytes;
 use prost::Message as _;

@@ -6,7 +6,7 @@
 
 use anyhow::Result;
 use borough_proto::ClusterMap;
-use borough_proto::index::definition::check_reference;
+use borough_proto::query::definition::check_reference;
 use borough_proto::wire::{self, IndexInfo, IndexState};
 
 use super::Job;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Result;
 use borough_proto::conditions::text;
 use borough_proto::exchange::backup::{BackupClient, BackupError};
-use borough_proto::index::row::{Source, claims_of};
+use borough_proto::query::row::{Source, claims_of};
 use borough_proto::wire::{self, CopyRecord};
 use tokio::time::{Instant, sleep};
 

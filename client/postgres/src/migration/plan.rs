@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use borough_proto::http_api::{IndexDefinition, ReferenceDefinition, valid_collection_name};
-use borough_proto::index::definition;
+use borough_proto::query::definition;
 use borough_proto::{limits, subscription, wire};
 use serde::Deserialize;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, bail};
-use borough_proto::index::row;
+use borough_proto::query::row;
 use borough_proto::{limits, wire};
 use serde_json::value::RawValue;
 

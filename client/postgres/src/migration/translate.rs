@@ -10,8 +10,8 @@
 
 use std::fmt;
 
-use borough_proto::index::Expression;
 use borough_proto::limits::CONDITION_BYTES_MAX;
+use borough_proto::query::Expression;
 use serde_json::Value;
 
 use super::catalog::Column;

@@ -6,10 +6,10 @@ use borough_proto::exchange::{Answer, ForwardError};
 use borough_proto::http_api::{
     AggregateReply, AggregateRequest, Page, QueryItem, QueryPage, QueryRequest, Size,
 };
-use borough_proto::index::aggregate::Aggregate;
-use borough_proto::index::expansion::Expansion;
-use borough_proto::index::search::{Search, UrlPlan};
 use borough_proto::problem::FullProblem;
+use borough_proto::query::aggregate::Aggregate;
+use borough_proto::query::expansion::Expansion;
+use borough_proto::query::search::{Search, UrlPlan};
 use borough_proto::{ClusterMap, ShardId, wire};
 use bytes::Bytes;
 use tokio::time::Instant;

@@ -14,7 +14,7 @@ use anyhow::Result;
 use borough_client::Error;
 use borough_proto::document::{flags, inspect};
 use borough_proto::http_api::Index;
-use borough_proto::index::row::{Source, claims_of};
+use borough_proto::query::row::{Source, claims_of};
 use borough_proto::wire::IndexInfo;
 use futures::{StreamExt as _, stream};
 

@@ -1,12 +1,12 @@
 //! Finds what the cluster would refuse, so that a bad file is not applied halfway.
 
 use borough_proto::http_api::{IndexScope, valid_collection_name};
-use borough_proto::index::definition;
-use borough_proto::index::rules::check_arrays;
 use borough_proto::limits::{
     COLLECTION_NAME_BYTES_MAX, COLLECTION_SUBSCRIPTIONS_MAX, COLLECTIONS_MAX, CONSUMERS_MAX,
     SUBSCRIPTIONS_MAX,
 };
+use borough_proto::query::definition;
+use borough_proto::query::rules::check_arrays;
 use borough_proto::{subscription, wire};
 use serde_json::Value;
 

@@ -7,7 +7,7 @@ use std::fmt;
 
 use anyhow::{Result, ensure};
 use borough_proto::http_api::{IndexDefinition, ReferenceDefinition};
-use borough_proto::index::{conflict, path};
+use borough_proto::query::{conflict, path};
 use borough_proto::subscription::{TYPES, idle_warning};
 use borough_proto::wire::SubscriptionInfo;
 use serde_json::Value;

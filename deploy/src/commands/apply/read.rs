@@ -5,9 +5,9 @@ use std::fmt;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use borough_proto::http_api::{CollectionPatch, IndexDefinition, SubscriptionOptions, format_ttl};
-use borough_proto::index::path::{canonical, doubt_field};
 use borough_proto::limits::RETRY_DELAY_MAX;
 use borough_proto::place::{join, place};
+use borough_proto::query::path::{canonical, doubt_field};
 use borough_proto::subscription::TYPES;
 use serde::de::{self, DeserializeOwned, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result};
 use borough_client::Client;
 use borough_proto::http_api::Aggregation;
-use borough_proto::index::Expression;
+use borough_proto::query::Expression;
 use futures::TryStreamExt as _;
 
 use super::definitions::{Definitions, rules};

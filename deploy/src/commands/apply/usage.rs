@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result};
 use borough_client::{Client, Error};
-use borough_proto::index::conflict;
+use borough_proto::query::conflict;
 use serde_json::Value;
 
 use super::definitions::{Definitions, text};

@@ -3,8 +3,8 @@
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::ReadKey;
-use borough_proto::index::Expression;
 use borough_proto::problem::ProblemKind;
+use borough_proto::query::Expression;
 use futures::TryStreamExt as _;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};

@@ -57,7 +57,7 @@ fn every_metric_in_the_sources_is_in_the_table() -> Result<()> {
     for metric in ALL {
         actual.remove(metric.name);
     }
-    assert!(actual.is_empty(), "add these metrics to proto/src/metrics.rs: {actual:?}");
+    assert!(actual.is_empty(), "add these metrics to proto/src/runtime/metrics.rs: {actual:?}");
     Ok(())
 }
 

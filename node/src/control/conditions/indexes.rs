@@ -1,7 +1,7 @@
 //! Index builds and checks of references that wait for documents to be repaired, and definitions whose paths look mistaken. Neither ends by itself.
 
 use borough_proto::conditions::{Condition, Kind};
-use borough_proto::index::rules;
+use borough_proto::query::rules;
 use borough_proto::wire::{IndexInfo, IndexState};
 
 use super::Facts;

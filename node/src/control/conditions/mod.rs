@@ -2,7 +2,7 @@
 //! the console, the events and `borough_cluster_conditions` all show this one list.
 //!
 //! Each subject has a file with a pure function of [`Facts`], listed in [`RULES`]. Its kinds are in
-//! `proto/src/conditions.rs`.
+//! `proto/src/contract/health/conditions.rs`.
 
 use std::cmp::Reverse;
 

@@ -2,7 +2,7 @@
 
 use borough_proto::format::Feature;
 use borough_proto::http_api::REFERENCE_INFIX;
-use borough_proto::index::{definition, rules};
+use borough_proto::query::{definition, rules};
 use borough_proto::wire::{self, IndexState, OperationKind, OperationState};
 
 use super::{changed, operations, references, refuse};

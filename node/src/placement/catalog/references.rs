@@ -1,6 +1,6 @@
 //! Keeps references valid while their targets are deleted or restored. `indexes` creates and deletes them.
 
-use borough_proto::index::definition::check_reference;
+use borough_proto::query::definition::check_reference;
 use borough_proto::wire::{self, IndexInfo};
 
 use super::indexes;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
-use borough_proto::index::row::{claim_of, claim_owner};
+use borough_proto::query::row::{claim_of, claim_owner};
 use borough_proto::wire;
 
 use super::cluster::{Cluster, Leader, SHARDS, Shard};

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use borough_proto::document::{flags, inspect};
-use borough_proto::index::global;
+use borough_proto::query::global;
 use borough_proto::wire::{self, op::Action};
 use borough_proto::work::{BUDGET_DEFAULT, Work};
 use borough_proto::{limits, update};

@@ -3,8 +3,8 @@
 //! The result is that of adding to one field after another. Fields that cannot affect each other share one rewrite.
 
 use borough_proto::decimal::Decimal;
-use borough_proto::index::path::{Found, Lookup, Step, is_extended, steps};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
+use borough_proto::query::path::{Found, Lookup, Step, is_extended, steps};
 use borough_proto::wire::{self, OpStatus};
 
 use super::merge::{self, Edits, Merged};

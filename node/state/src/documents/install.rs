@@ -1,7 +1,7 @@
 //! Installs copied records, with the copy's progress in the same batch (I4), and raises positions above their versions.
 
 use borough_proto::age::is_future;
-use borough_proto::index::row::claim_owner;
+use borough_proto::query::row::claim_owner;
 use borough_proto::{limits, wire};
 use bytes::Bytes;
 use prost::Message;

@@ -1,9 +1,9 @@
 //! Runs operations on documents: preconditions, the new record, and the counters and expiry entries that follow it.
 
 use borough_proto::format::Feature;
-use borough_proto::index::path::Lookup;
 use borough_proto::key::hash_id;
 use borough_proto::limits;
+use borough_proto::query::path::Lookup;
 use borough_proto::wire::{self, OpStatus, op::Action};
 use borough_proto::work::Work;
 use bytes::Bytes;

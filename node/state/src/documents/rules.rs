@@ -3,7 +3,7 @@
 //! Deletes are not checked, so a document that is older than a rule can always be removed. A document that
 //! fails several rules is refused with the name that sorts first.
 
-use borough_proto::index::row::Source;
+use borough_proto::query::row::Source;
 use borough_proto::wire::{self, OpStatus};
 
 use super::record::Record;

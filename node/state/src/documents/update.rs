@@ -7,9 +7,9 @@ mod tests;
 use std::collections::BTreeSet;
 
 use borough_proto::format::Feature;
-use borough_proto::index::Expression;
-use borough_proto::index::path::{self, Found, Lookup, is_extended};
-use borough_proto::index::row::Source;
+use borough_proto::query::Expression;
+use borough_proto::query::path::{self, Found, Lookup, is_extended};
+use borough_proto::query::row::Source;
 use borough_proto::wire::{self, OpStatus};
 use borough_proto::work::Work;
 

@@ -22,9 +22,9 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use borough_proto::index::path::Lookup;
-use borough_proto::index::reference::Unfit;
-use borough_proto::index::row::Source;
+use borough_proto::query::path::Lookup;
+use borough_proto::query::reference::Unfit;
+use borough_proto::query::row::Source;
 use borough_proto::wire::{self, OpStatus, op_reply::ReferenceRefusal};
 use bytes::Bytes;
 

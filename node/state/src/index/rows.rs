@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use borough_proto::format::Feature;
-use borough_proto::index::path::Lookup;
-use borough_proto::index::row::{BadValue, Placed, Source, claims_of_row, partition_prefix, rows, rows_in};
+use borough_proto::query::path::Lookup;
+use borough_proto::query::row::{BadValue, Placed, Source, claims_of_row, partition_prefix, rows, rows_in};
 use borough_proto::wire::{self, IndexInfo, OpStatus, value_change::Kind};
 use borough_proto::work::Work;
 use bytes::Bytes;

@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
-use borough_proto::index::row::{self, invert};
-use borough_proto::index::search::{Fold, Refinement};
-use borough_proto::index::{Invalid, global};
 use borough_proto::limits::{IN_VALUES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
+use borough_proto::query::row::{self, invert};
+use borough_proto::query::search::{Fold, Refinement};
+use borough_proto::query::{Invalid, global};
 use borough_proto::wire;
 use borough_proto::work::Work;
 use bytes::Bytes;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_proto::index::row::Placed;
 use borough_proto::key::hash_id;
+use borough_proto::query::row::Placed;
 use borough_proto::wire::{self, index_task::Task};
 use bytes::Bytes;
 use prost::Message;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use borough_proto::index::row::claim_owner;
+use borough_proto::query::row::claim_owner;
 use borough_proto::wire::{self, ValueChange, value_change::Kind};
 use bytes::Bytes;
 use prost::Message;

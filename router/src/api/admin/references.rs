@@ -6,9 +6,9 @@ use borough_proto::ClusterMap;
 use borough_proto::error::ProblemType;
 use borough_proto::format::Feature;
 use borough_proto::http_api::{OnDelete, ReferenceDefinition, ReferenceList};
-use borough_proto::index::{Invalid, definition};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::problem::ProblemKind;
+use borough_proto::query::{Invalid, definition};
 use borough_proto::wire::{CollectionInfo, IndexInfo};
 use http::{Method, StatusCode};
 

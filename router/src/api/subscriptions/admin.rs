@@ -11,9 +11,9 @@ use borough_proto::http_api::{
     Backlog, SeekRequest, SubscriptionList, SubscriptionOptions, SubscriptionStatus, TOKEN_PREFIX, WhenFull,
     WhenIdle, format_time, parse_time,
 };
-use borough_proto::index::path;
 use borough_proto::limits::{CONSUMER_BYTES_MAX, CONSUMERS_MAX, FIELD_PATH_BYTES_MAX, RETRY_DELAY_MAX};
 use borough_proto::problem::ProblemKind;
+use borough_proto::query::path;
 use borough_proto::subscription::{MAX_ATTEMPTS_DEFAULT, NAME_RULE, TYPES, idle_warning, valid_name};
 use borough_proto::wire::subscription_change::{Action, Seek};
 use borough_proto::wire::{self, SubscriptionInfo};

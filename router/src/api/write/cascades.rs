@@ -3,7 +3,7 @@
 //! They stay within the deleted document's id. References that are still being checked count too, because they can become
 //! enforced before the deletion arrives.
 
-use borough_proto::index::definition::cascades_of;
+use borough_proto::query::definition::cascades_of;
 use borough_proto::wire::{self, op::Action};
 use borough_proto::{ClusterMap, CollectionId};
 

@@ -119,7 +119,7 @@ pub fn conditions() -> Result<String> {
 
 /// Events have no enum. The comment on `ClusterEvent::kind`, which is also the API's description, lists their kinds.
 fn event_kinds() -> Result<Vec<String>> {
-    let source = read("proto/src/http_api/health.rs")?;
+    let source = read("proto/src/contract/rest/http_api/health.rs")?;
     let (_, fields) = source.split_once("pub struct ClusterEvent {").context("no ClusterEvent")?;
     let (comments, _) = fields.split_once("pub kind:").context("ClusterEvent has no kind")?;
     Ok(comments.split('`').skip(1).step_by(2).map(str::to_owned).collect())

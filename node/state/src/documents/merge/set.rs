@@ -7,7 +7,7 @@ mod tests;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use borough_proto::index::path::{Lookup, Reached, Step, steps};
+use borough_proto::query::path::{Lookup, Reached, Step, steps};
 use borough_proto::wire::OpStatus;
 
 /// A new value, with the names of the objects that must be made around it, innermost first.

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use borough_proto::index::path::Lookup;
-use borough_proto::index::reference::array_without;
 use borough_proto::limits::{CASCADE_BYTES_MAX, CASCADE_DOCUMENTS_MAX, TRANSACTION_CLAIMS_MAX};
+use borough_proto::query::path::Lookup;
+use borough_proto::query::reference::array_without;
 use borough_proto::wire::{self, ChangeKind, OpStatus, op_reply::ReferenceRefusal, reference::OnDelete};
 use borough_proto::work::Work;
 use bytes::Bytes;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_proto::index::path::Lookup;
-use borough_proto::index::reference::{Unfit, distinct_keys, row_value};
-use borough_proto::index::row::{Source, partition_prefix};
+use borough_proto::query::path::Lookup;
+use borough_proto::query::reference::{Unfit, distinct_keys, row_value};
+use borough_proto::query::row::{Source, partition_prefix};
 use borough_proto::wire::op_reply::ReferenceRefusal;
 use borough_proto::wire::{self, IndexInfo, op::Action, reference::OnDelete, subscription_task::Task};
 use borough_proto::work::Work;

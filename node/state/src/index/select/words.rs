@@ -11,8 +11,8 @@ mod tests;
 
 use std::ops::Bound;
 
-use borough_proto::index::row::Source;
 use borough_proto::limits::LOOKED_UP_WORDS_MAX;
+use borough_proto::query::row::Source;
 use bytes::Bytes;
 
 use super::{Run, Selector};

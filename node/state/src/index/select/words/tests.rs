@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use borough_proto::http_api::{IndexDefinition, IndexField, QueryRequest};
-use borough_proto::index::search::Search;
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, INDEXED_WORDS_MAX};
+use borough_proto::query::search::Search;
 use borough_proto::wire::{self, IndexState, OpStatus, index_task::Task};
 use borough_proto::work::BUDGET_DEFAULT;
 use borough_proto::{ClusterMap, format};

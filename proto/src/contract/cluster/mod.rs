@@ -1,0 +1,10 @@
+//! A cluster's shape: its ids, its map, the hash that places a document, and its data format.
+
+pub mod cluster_map;
+pub mod format;
+pub mod id;
+pub mod key;
+pub mod replicas;
+#[doc(hidden)]
+pub mod shard_count;
+pub mod standby;

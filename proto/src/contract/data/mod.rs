@@ -1,0 +1,13 @@
+//! What shards hold and send: documents and their values, changes, subscriptions and sessions.
+
+pub mod change;
+pub mod decimal;
+pub mod document;
+pub(crate) mod field_path;
+pub mod idempotency;
+pub mod positions;
+pub mod session;
+pub mod subscription;
+pub mod time;
+#[doc(hidden)]
+pub mod work;

@@ -1,0 +1,9 @@
+//! The JSON types, headers and errors of the REST API.
+
+pub mod error;
+pub mod etags;
+pub mod http_api;
+#[cfg(feature = "openapi")]
+pub mod openapi;
+pub mod place;
+pub mod problem;

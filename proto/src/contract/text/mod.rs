@@ -1,0 +1,8 @@
+//! Values as people write and read them.
+
+#[doc(hidden)]
+pub mod age;
+#[doc(hidden)]
+pub mod escape;
+pub mod secret;
+pub mod units;

@@ -1,0 +1,10 @@
+//! Secondary indexes and references: what may be defined, and how a document becomes rows.
+
+pub mod conflict;
+pub mod definition;
+pub mod global;
+pub(crate) mod job;
+#[doc(hidden)]
+pub mod reference;
+pub mod row;
+pub mod value;

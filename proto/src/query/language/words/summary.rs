@@ -1,0 +1,178 @@
+//! Remembers how the words of overflowing documents begin, so that a search can pass them without splitting their text.
+//!
+//! Every search reads each document that has the overflow row, and any user can store such documents. A **summary** is
+//! a Bloom filter of the first bytes of a document's terms. It covers all of its strings, and so suits any index.
+//! Summaries are only in memory, and each holds for exactly the bytes that it was made of.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+
+use super::rows::{OVERFLOW, decoded, terms};
+use super::{split, string};
+use crate::query::row::Source;
+use crate::wire;
+
+/// A summary has the starts of each term that have these lengths.
+const LENGTHS: [usize; 10] = [1, 2, 3, 4, 6, 9, 12, 16, 24, 32];
+/// A document is this many times as large as its summary.
+const SIZE_RATIO: usize = 4;
+const CACHE_BYTES_MAX: usize = 16 << 20;
+/// What an entry takes besides its key and its summary.
+const ENTRY_BYTES: usize = 160;
+/// A full cache is emptied after this many misses. Making a summary costs more than a test, so it replaces none sooner.
+const MISSES_MAX: usize = 10_000;
+
+static CACHE: Mutex<Cache> = Mutex::new(Cache::EMPTY);
+
+struct Cache {
+    /// By the document's key and a hash of its body. With the key, a forged collision harms only the forger's document.
+    summaries: BTreeMap<(Vec<u8>, u128), Arc<Summary>>,
+    bytes: usize,
+    misses: usize,
+}
+
+impl Cache {
+    const EMPTY: Self = Self { summaries: BTreeMap::new(), bytes: 0, misses: 0 };
+
+    fn lock() -> MutexGuard<'static, Self> {
+        CACHE.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes room for an entry, or counts a miss.
+    fn reserve(&mut self, bytes: usize) -> bool {
+        if self.misses >= MISSES_MAX {
+            *self = Self::EMPTY;
+        }
+        let fits = self.bytes + bytes <= CACHE_BYTES_MAX;
+        if fits {
+            self.bytes += bytes;
+        } else {
+            self.misses += 1;
+        }
+        fits
+    }
+}
+
+struct Summary(Vec<u8>);
+
+impl Summary {
+    fn bytes_for(document: Source<'_>) -> usize {
+        document.body.len() / SIZE_RATIO + 1
+    }
+
+    fn of(document: Source<'_>) -> Option<Self> {
+        let mut words = String::new();
+        [document.id, document.sort.unwrap_or_default()].iter().for_each(|key| split(key, &mut words));
+        let mut rest = str::from_utf8(document.body).ok()?;
+        while let Some(json) = next_string(&mut rest) {
+            split(&string(json)?, &mut words);
+        }
+        let mut bits = vec![0; Self::bytes_for(document)];
+        for term in words.split_terminator(' ').flat_map(terms) {
+            for (byte, mask) in places(term, bits.len()) {
+                *bits.get_mut(byte)? |= mask;
+            }
+        }
+        Some(Self(bits))
+    }
+
+    fn may_have_start(&self, start: &[u8]) -> bool {
+        places(start, self.0.len()).all(|(byte, mask)| self.0.get(byte).is_some_and(|bits| bits & mask != 0))
+    }
+}
+
+/// The bits that stand for the starts of `term`, each as a byte's position and a mask.
+fn places(term: &[u8], bytes: usize) -> impl Iterator<Item = (usize, u8)> {
+    let hashes = LENGTHS.iter().map_while(|&length| term.get(..length)).map(xxh3_64);
+    let halves = hashes.flat_map(|hash| [hash as u32, (hash >> 32) as u32]);
+    halves.map(move |half| ((half >> 3) as usize % bytes, 1 << (half & 7)))
+}
+
+/// Takes the next string, with its quotes, from JSON.
+fn next_string<'a>(rest: &mut &'a str) -> Option<&'a str> {
+    let text = rest.get(rest.find('"')?..)?;
+    let mut end = 1;
+    loop {
+        match text.as_bytes().get(end)? {
+            b'"' => break,
+            b'\\' => end += 2,
+            _ => end += 1,
+        }
+    }
+    let (json, later) = text.split_at_checked(end + 1)?;
+    *rest = later;
+    Some(json)
+}
+
+impl wire::WordRows {
+    /// Whether the values of a row in a word index, which may follow other bytes, are those of the overflow row. Those
+    /// of a term end with a zero.
+    #[doc(hidden)]
+    pub fn is_overflow(values: &[u8]) -> bool {
+        values.ends_with(OVERFLOW)
+    }
+
+    /// Whether `document`, which is stored under `key`, certainly lacks one of these words.
+    #[doc(hidden)]
+    pub fn rules_out(&self, key: &[u8], document: Source<'_>) -> bool {
+        let Some(summary) = summary(key, document) else { return false };
+        !self.whole.iter().chain([&self.prefix]).all(|term| summary.may_have_start(&decoded(term)))
+    }
+}
+
+/// `None` if the cache has no room for it.
+fn summary(key: &[u8], document: Source<'_>) -> Option<Arc<Summary>> {
+    let name = (key.to_vec(), xxh3_128(document.body));
+    {
+        let mut cache = Cache::lock();
+        if let Some(known) = cache.summaries.get(&name) {
+            return Some(Arc::clone(known));
+        }
+        if !cache.reserve(ENTRY_BYTES + key.len() + Summary::bytes_for(document)) {
+            return None;
+        }
+    }
+    let made = Arc::new(Summary::of(document)?);
+    Cache::lock().summaries.insert(name, Arc::clone(&made));
+    Some(made)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    use super::*;
+    use crate::query::words::{Query, wanted};
+
+    fn rules_out(body: &str, text: &str) -> bool {
+        let document = Source { id: "Key", sort: Some("7"), flags: 0, body: body.as_bytes() };
+        wanted(&[&Query::new(text)]).rules_out(b"key", document)
+    }
+
+    #[test]
+    fn a_long_document_is_passed_for_words_that_it_lacks() {
+        let words: Vec<_> = (0..20_000).map(|number| format!("wörd{number}")).collect();
+        let body = json!({"a": words.join(" ")}).to_string();
+        let passed = (0..100).filter(|number| rules_out(&body, &format!("other{number}"))).count();
+        assert!(passed > 95, "{passed}");
+        assert!(!rules_out(&body, "word19999 key 7"));
+        assert!(!rules_out(&body.replace("wörd1 ", "other1 "), "other1"), "an old summary was used");
+    }
+
+    proptest! {
+        #[test]
+        fn a_document_is_never_passed_for_its_own_words(
+            texts in prop::collection::vec("([abÁß\"\\\\ \n]|x{30}|[東京都]){0,12}", 1..4),
+            length in 1..40_usize,
+        ) {
+            let body = json!({"a": texts, "padding": " ".repeat(1000)}).to_string().replace('Á', "\\u00c1");
+            for text in &texts {
+                let start: String = text.chars().take(length).collect();
+                prop_assert!(!rules_out(&body, text) && !rules_out(&body, &start), "{start:?} in {body}");
+            }
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! The query engine, the second layer. It uses the contract and no socket.
+
+mod index;
+mod language;
+mod planner;
+pub(crate) mod writes;
+
+pub use expression::Expression;
+pub(crate) use index::job;
+#[doc(hidden)]
+pub use index::reference;
+pub use index::{conflict, definition, global, row, value};
+pub(crate) use language::{case_folding, expression, like, projection, spelling, words};
+pub use language::{filter, path, rules};
+#[doc(hidden)]
+pub use planner::expansion;
+pub use planner::{aggregate, plan, search};
+pub(crate) use planner::{arrays, shape};
+pub use projection::Projection;
+
+use crate::error::ProblemType;
+use crate::problem::{FullProblem, ProblemKind};
+
+/// A member of a request that is not acceptable.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{field}: {detail}")]
+#[non_exhaustive]
+pub struct Invalid {
+    pub field: String,
+    pub detail: String,
+    /// The limit that was exceeded, if any.
+    pub limit: Option<usize>,
+    pub(crate) beyond_range: Option<BeyondRange>,
+}
+
+/// What a query has that no single range of an index can serve, but a [`search::Search`] may.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BeyondRange {
+    /// Such as `IN`.
+    Operator,
+    MixedDirections,
+}
+
+impl Invalid {
+    pub fn new(field: impl Into<String>, detail: impl Into<String>) -> Self {
+        Self { field: field.into(), detail: detail.into(), limit: None, beyond_range: None }
+    }
+
+    fn because(self, reason: BeyondRange) -> Self {
+        Self { beyond_range: Some(reason), ..self }
+    }
+
+    #[must_use]
+    pub fn limit(self, limit: usize) -> Self {
+        Self { limit: Some(limit), ..self }
+    }
+}
+
+impl FullProblem {
+    pub fn invalid(kind: impl Into<ProblemKind>, invalid: Invalid) -> Self {
+        let mut problem = Self::new(kind, invalid.to_string());
+        problem.field = Some(invalid.field);
+        problem.limit = invalid.limit.map(|limit| limit as u64);
+        problem
+    }
+}
+
+impl From<Invalid> for FullProblem {
+    fn from(invalid: Invalid) -> Self {
+        Self::invalid(ProblemType::BadRequest, invalid)
+    }
+}

@@ -1,0 +1,10 @@
+//! Chooses the index and the rows that serve a query, and points out likely mistakes in it.
+
+pub mod aggregate;
+pub(crate) mod arrays;
+pub(crate) mod checks;
+#[doc(hidden)]
+pub mod expansion;
+pub mod plan;
+pub mod search;
+pub(crate) mod shape;

@@ -1,0 +1,262 @@
+//! The index that would serve a query best, and the error that names it.
+
+use serde_json::json;
+
+use super::fit::Fit;
+use super::scope::Scope;
+use super::terms::{Key, Relation, Term, Terms};
+use super::words::BY_MATCH;
+use crate::format::Feature;
+use crate::http_api::{FieldType, Index};
+use crate::limits::{IN_VALUES_MAX, INDEX_FIELDS_MAX};
+use crate::problem::{FullProblem, ProblemKind};
+use crate::query::shape::{GUESSED_TYPES, suggested_name};
+use crate::query::{Invalid, arrays, path, plan};
+use crate::wire::{self, FieldKind, IndexField, IndexState};
+
+fn indexed<'a>(scope: &Scope<'a>, path: &str) -> Option<&'a IndexField> {
+    scope.usable.iter().copied().flat_map(|index| &index.fields).find(|field| field.path == path)
+}
+
+/// Fields with listed values come first, then those of the order, or else one with a range.
+pub(super) fn ideal(scope: &Scope<'_>, terms: &Terms<'_>) -> wire::IndexInfo {
+    let field = |path: &str| {
+        let (known, compared) = (indexed(scope, path), terms.on(path).flat_map(|term| term.kinds()).next());
+        let time = compared.or(terms.says_time(path).then_some(FieldKind::Timestamp));
+        let time = time.filter(|&kind| kind == FieldKind::Timestamp);
+        let kind = time.or(known.map(IndexField::kind)).or(compared).unwrap_or_default();
+        let has_ilike = terms.on(path).any(Term::is_ilike);
+        let ignore_case = kind == FieldKind::String && known.map_or(has_ilike, |field| field.ignore_case);
+        let array = terms.has_element_of(path);
+        IndexField { path: path.to_owned(), kind: kind.into(), ignore_case, array, ..Default::default() }
+    };
+    let is_listed = |path: &str| terms.on(path).any(|term| term.relation == Relation::OneOf);
+    let sorting = terms.order.iter().skip_while(|key| is_listed(&key.path));
+    let sorting: Vec<_> = sorting.take_while(|key| key.path != BY_MATCH).collect();
+    let reverse = sorting.first().is_some_and(|key| key.descending);
+    let mut last: Vec<_> = sorting
+        .iter()
+        .map(|key| IndexField { descending: key.descending != reverse, ..field(&key.path) })
+        .collect();
+    if last.is_empty() {
+        let narrows = |term: &Term<'_>| term.is_range() && term.is_served_by(&field(term.path));
+        let range = terms.list.iter().find(|term| narrows(term) && !is_listed(term.path));
+        last.extend(range.filter(|_| terms.order.len() < INDEX_FIELDS_MAX).map(|term| field(term.path)));
+    }
+    let mut listed: Vec<_> = terms.list.iter().filter(|term| !term.is_range()).collect();
+    // If not all fit, those that the order needs count most, then those that exclude null.
+    listed.sort_by_key(|term| {
+        let has_null = term.values.iter().any(|value| value.kind().is_none());
+        (terms.order.iter().all(|key| key.path != term.path), has_null)
+    });
+    let (mut fields, mut runs) = (Vec::<IndexField>::new(), 1);
+    for term in listed {
+        let (array, count) = (term.relation == Relation::Has, term.values.len().max(1));
+        let clashes =
+            fields.iter().chain(&last).any(|field| field.path == term.path || (array && field.array));
+        if !clashes && fields.len() + last.len() < INDEX_FIELDS_MAX && runs * count <= IN_VALUES_MAX {
+            runs *= count;
+            fields.push(IndexField { array, ..field(term.path) });
+        }
+    }
+    fields.extend(last);
+    let partition_scope = scope.partition.is_some();
+    let keeps_nulls = partition_scope && scope.map.has(Feature::NullRows);
+    wire::IndexInfo { fields, partition_scope, keeps_nulls, ..Default::default() }
+}
+
+/// The problem for a query that no index serves, with the best advice for it.
+pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
+    if let Some(fit) = scope.word_fits(terms).iter().find(|fit| fit.index.state() != IndexState::Ready) {
+        return plan::building(fit.index);
+    }
+    let exact = scope.search.exact;
+    let advice = || {
+        let missing = if exact { creation(scope, terms) } else { missing(scope, terms) };
+        let partial = partial(scope, terms)
+            .map(|partial| format!("{partial}; as it is, the query "))
+            .unwrap_or_default();
+        match (missing, exact) {
+            (Some(missing), true) => format!("{partial}{missing}"),
+            (Some(missing), false) => format!("{partial}{missing}, or set \"scan\": true"),
+            (None, true) => {
+                format!(
+                    "{partial}cannot be served by a single index; use POST /v1/{}:query",
+                    scope.collection.name
+                )
+            }
+            (None, false) => {
+                "no index can narrow it; add a condition that one serves (=, IN, :, a range or a prefix), \
+                 or set \"scan\": true to read the whole collection"
+                    .to_owned()
+            }
+        }
+    };
+    let parameter = if terms.list.is_empty() && !terms.has_others { "orderBy" } else { "filter" };
+    let hint = hint(scope, terms);
+    let can_scan = hint.is_none() && !exact;
+    let needs_query = hint.is_none() && exact && creation(scope, terms).is_none();
+    let problem =
+        FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, hint.unwrap_or_else(advice)));
+    let suggested_index =
+        needed(scope, terms).filter(|_| can_scan).map(|index| Box::new(Index::from(&index).definition()));
+    let recased = |path: &str| {
+        let mut indexed =
+            scope.usable.iter().flat_map(|index| &index.fields).map(|field| field.path.as_str());
+        let meant = indexed.find(|own| *own != path && path::mistakes::is_alike(own, path))?;
+        Some(format!("names must match exactly, and an index has {meant} in place of {path}"))
+    };
+    let guess = scope
+        .search
+        .checks
+        .iter()
+        .find_map(|check| path::guess(&check.path).or_else(|| recased(&check.path)));
+    let problem = guess.iter().fold(problem, |problem, guess| problem.and(guess));
+    FullProblem { can_scan, suggested_index, needs_query, ..problem }
+}
+
+/// What a query that scans or sorts needs in order to do neither.
+pub(super) fn remedy(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+    let best = scope.search.best(scope, terms, None).map(|fit| fit.index);
+    let by_words = scope.word_fits(terms).first().map(|fit| fit.index);
+    let Some(index) = by_words.or(best.filter(|index| !terms.is_misordered_by(index))) else {
+        return missing(scope, terms);
+    };
+    // No index that could be created has the order of such a search.
+    if scope.misorders_ids(terms, index) && scope.search.request.scan != Some(true) {
+        return None;
+    }
+    let needed = match (index.state() == IndexState::Ready, scope.search.request.scan == Some(true)) {
+        (false, _) => "when that is ready",
+        (true, true) => "without \"scan\"",
+        (true, false) => "from its first page",
+    };
+    Some(format!("can use index {} {needed}", index.name))
+}
+
+/// The index for the whole query, or else for a branch of an `OR`, or else for the order.
+fn missing(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+    let for_branch = |place: usize| {
+        let all = terms.in_branches(place)?.into_iter();
+        let unserved = all.filter(|branch| scope.narrowest(branch).is_none());
+        let needed: Vec<_> = unserved.map(|branch| creation(scope, &branch)).collect::<Option<_>>()?;
+        needed.first().map(|first| format!("has a branch of OR that {first}"))
+    };
+    let for_order = || {
+        let (path, index) = (&terms.order.first()?.path, ideal(scope, terms));
+        Fit::new(&index, terms)?;
+        Some(format!(
+            "{}, and since that may lack documents without {path:?}, add the condition {} != null",
+            definition(scope, &index),
+            json!(path)
+        ))
+    };
+    creation(scope, terms).or_else(|| (0..terms.nodes.len()).find_map(for_branch)).or_else(for_order)
+}
+
+/// Names a partial index that would narrow the query, but may lack some of its matches.
+pub(super) fn partial(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+    let index = scope.map.indexes_of(scope.collection.id).find(|index| {
+        index.partition_scope == scope.partition.is_some()
+            && scope.usable.iter().chain(&scope.word_indexes).all(|usable| usable.id != index.id)
+            && (Fit::new(index, terms).is_some() || Fit::of_words(index, terms).is_some())
+    })?;
+    let (name, condition) = (&index.name, &index.condition);
+    Some(if terms.is_within(index, &[]) {
+        format!("index {name} is partial, and its condition heeds case in a field where queries ignore it")
+    } else {
+        format!("index {name} is partial, and serves only a filter that implies {condition}")
+    })
+}
+
+/// For a query that probably means something else, so that an index for it would find nothing.
+pub(super) fn hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+    let of_term = |term: &Term<'_>| {
+        let (path, field) = (term.path, indexed(scope, term.path)?);
+        let has_text = term.kinds().contains(&FieldKind::String);
+        match (term.relation == Relation::Has, field.array) {
+            (false, true) => Some(arrays::explain(path)),
+            (true, false) => Some(arrays::explain_single(path)),
+            _ if term.respells_key(field) => {
+                let kind = FieldType::from(field.kind());
+                Some(format!("{path:?} is indexed as a {kind}; to use that index, compare it with a {kind}"))
+            }
+            _ => (has_text && field.kind() == FieldKind::Timestamp).then(|| {
+                format!(r#"{path:?} is indexed as a timestamp; compare it with a whole time, as in TIMESTAMP "2026-03-01""#)
+            }),
+        }
+    };
+    let of_key = |key: &&Key| indexed(scope, &key.path)?.array.then(|| arrays::explain(&key.path));
+    let of_order = || order_hint(scope, terms).or_else(|| terms.order.iter().find_map(of_key));
+    terms.list.iter().find_map(of_term).or_else(of_order).or_else(|| {
+        let path = &terms.order.iter().find(|key| terms.has_element_of(&key.path))?.path;
+        Some(format!("looks for an element of {path:?}, and an array has no order; remove it from orderBy"))
+    })
+}
+
+/// Likewise for an order, which would leave the documents unsorted.
+pub(super) fn order_hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+    let paths = terms.order.iter().map(|key| key.path.as_str());
+    paths.filter(|path| indexed(scope, path).is_none()).find_map(|path| {
+        let meant = order_meant_by(path)?;
+        Some(format!(
+            "no index has a field named {path:?}; for a direction, write {meant:?}. \
+             If the field really has that name, create an index on it"
+        ))
+    })
+}
+
+/// How `orderBy` spells what other APIs write as `-created`, `created:desc` or `created.desc`.
+fn order_meant_by(path: &str) -> Option<String> {
+    let signed = [('-', "desc"), ('+', "asc")]
+        .into_iter()
+        .find_map(|(sign, way)| Some((path.strip_prefix(sign)?, way)));
+    let (field, direction) = signed.or_else(|| {
+        let (field, suffix) = path.rsplit_once([':', '.', '|'])?;
+        match suffix.to_ascii_lowercase().as_str() {
+            "desc" | "descending" | "-1" => Some((field, "desc")),
+            "asc" | "ascending" => Some((field, "asc")),
+            _ => None,
+        }
+    })?;
+    (!field.is_empty()).then(|| format!("{} {direction}", path::parsable(field)))
+}
+
+/// The request that creates the ideal index, if that would serve the query.
+pub(super) fn creation(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+    needed(scope, terms).map(|index| definition(scope, &index))
+}
+
+fn needed(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<wire::IndexInfo> {
+    if let Some(for_words) = scope.ideal_for_words(terms) {
+        return Some(for_words);
+    }
+    let ideal = ideal(scope, terms);
+    let has_all = |fit: &Fit<'_>| fit.narrows || ideal.keeps_nulls || terms.allows_order_alone();
+    Fit::new(&ideal, terms).filter(|fit| (fit.is_whole || !scope.search.exact) && has_all(fit))?;
+    Some(ideal)
+}
+
+fn definition(scope: &Scope<'_>, index: &wire::IndexInfo) -> String {
+    let paths: Vec<_> = index.fields.iter().map(|field| field.path.as_str()).collect();
+    let fields = index.fields.iter().map(|field| {
+        let array = if field.array { r#","array":true"# } else { "" };
+        let descending = if field.descending { r#","descending":true"# } else { "" };
+        let case = if field.ignore_case { r#","ignoreCase":true"# } else { "" };
+        format!(
+            r#"{{"field":{},"type":"{}"{array}{descending}{case}}}"#,
+            json!(field.path),
+            FieldType::from(field.kind())
+        )
+    });
+    let fields = fields.collect::<Vec<_>>().join(",");
+    let partition = if index.partition_scope { r#","scope":"partition""# } else { "" };
+    let has_types = index.has_words() || paths.iter().all(|path| indexed(scope, path).is_some());
+    let caution = if has_types { "" } else { GUESSED_TYPES };
+    format!(
+        r#"needs an index on ({}); {caution}create it with PUT /admin/v1/collections/{}/indexes/{} {{"fields":[{fields}]{partition}}}"#,
+        paths.join(", "),
+        scope.collection.name,
+        suggested_name(scope.map, scope.collection.id, &paths)
+    )
+}

@@ -1,0 +1,357 @@
+//! The ways to find a search's matches in one collection: an index, keys, the branches of an `OR`, or a scan.
+//!
+//! If no ready index serves both the filter and the order, the nodes sort. The matches then come from the
+//! first source that applies: the keys in a condition on `id`, the index that narrows the filter most, a
+//! source for each branch of an `OR`, or the items of the request's partition. A document that matches
+//! several branches of an `OR` belongs to the first of them, so that it is returned once.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use prost::Message as _;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::fit::Fit;
+use super::terms::{Relation, Terms};
+use super::words::{BY_MATCH, MATCH};
+use super::{Search, Selection};
+use crate::ClusterMap;
+use crate::format::Feature;
+use crate::limits::{ID_BYTES_MAX, IN_VALUES_MAX, PAGE_SIZE_DEFAULT};
+use crate::query::value::Value;
+use crate::query::{Expression, path, row};
+use crate::wire::{self, IndexInfo, IndexState};
+
+impl IndexInfo {
+    /// Whether `filter` repeats its condition, so that the documents which that leaves out cannot match.
+    pub(crate) fn is_complete_for(&self, filter: Option<&Expression>) -> bool {
+        self.condition.is_empty()
+            || filter.is_some_and(|filter| {
+                Expression::parse(&self.condition).is_ok_and(|own| filter.implies(&own))
+            })
+    }
+}
+
+/// A search, and where it runs.
+pub(super) struct Scope<'a> {
+    pub search: &'a Search,
+    pub map: &'a ClusterMap,
+    pub collection: &'a wire::CollectionInfo,
+    pub partition: Option<&'a str>,
+    /// The indexes that have all matches of the filter, or of a branch that they serve. Others have no effect on the
+    /// search. The oldest come first, but those whose condition is only inferred come last.
+    pub usable: Vec<&'a IndexInfo>,
+    /// Likewise the word indexes, which say nothing about the case or type of their fields.
+    pub word_indexes: Vec<&'a IndexInfo>,
+    /// If there is a partial index: the fields in which the filter may ignore case.
+    folded: Vec<String>,
+}
+
+/// How the matches of some terms are found.
+pub(super) enum Access<'a> {
+    Ids(BTreeSet<String>),
+    Index(Box<Fit<'a>>),
+    /// All documents of the collection or the partition.
+    Scan {
+        reverse: bool,
+    },
+}
+
+impl<'a> Scope<'a> {
+    pub fn new(
+        search: &'a Search,
+        map: &'a ClusterMap,
+        collection: &'a wire::CollectionInfo,
+        partition: Option<&'a str>,
+    ) -> Self {
+        let filter = search.filter.as_ref();
+        let (mut usable, mut folded): (Vec<_>, _) =
+            (map.indexes_of(collection.id).filter(|_| !search.is_definition).collect(), Vec::new());
+        if usable.iter().any(|index| !index.condition.is_empty()) {
+            let terms = Terms::new(filter, &[]);
+            let branches: Vec<_> =
+                (0..terms.nodes.len()).filter_map(|place| terms.in_branches(place)).flatten().collect();
+            let is_usable = |index: &IndexInfo, folded: &[String]| {
+                let serves =
+                    |branch: &Terms<'_>| Fit::new(index, branch).is_some() && branch.is_within(index, folded);
+                terms.is_within(index, folded) || branches.iter().any(serves)
+            };
+            usable.retain(|index| is_usable(index, &[]));
+            let fields = usable.iter().flat_map(|index| &index.fields).filter(|field| field.ignore_case);
+            folded = fields.map(|field| field.path.clone()).collect();
+            usable.retain(|index| folded.is_empty() || is_usable(index, &folded));
+            usable.sort_by_cached_key(|index| !index.is_complete_for(filter));
+        }
+        let word_indexes = usable.iter().copied().filter(|index| index.has_words()).collect();
+        usable.retain(|index| !index.has_words());
+        Self { search, map, collection, partition, usable, word_indexes, folded }
+    }
+
+    /// The definition that decides on a field's case and type: that in an index which is `used`, or else the oldest.
+    /// An index decides even where it is not used, so that results do not depend on the plan.
+    pub fn field(&self, used: &[&'a IndexInfo], path: &str) -> Option<&'a wire::IndexField> {
+        let ready = self.usable.iter().filter(|index| index.state() == IndexState::Ready);
+        let used = used.iter().filter(|index| !index.has_words());
+        used.chain(ready).copied().flat_map(|index| &index.fields).find(|field| field.path == path)
+    }
+
+    fn ignores_case(&self, used: &[&'a IndexInfo], path: &str) -> bool {
+        self.field(used, path).is_some_and(|field| field.ignore_case)
+    }
+
+    pub fn sort_key(&self, path: &str) -> wire::SortKey {
+        let as_time = self.usable.iter().any(|index| index.says_time(path))
+            || self.search.filter.as_ref().is_some_and(|filter| filter.says_time(path));
+        wire::SortKey {
+            path: path.to_owned(),
+            descending: false,
+            ignore_case: self.ignores_case(&[], path),
+            as_time,
+            by_id: path == "id" && !as_time && self.orders_by_id(),
+            by_match: false,
+        }
+    }
+
+    /// How the indexes that can serve `terms` do so.
+    pub fn fits(&self, terms: &Terms<'_>) -> Vec<Fit<'a>> {
+        let indexes =
+            self.usable.iter().copied().filter(|index| index.partition_scope == self.partition.is_some());
+        let ids = self.id_order();
+        let indexes = indexes.filter(|index| self.agrees_on_ids(index, ids));
+        let fits = indexes.filter_map(|index| Fit::with_id_order(index, terms, ids));
+        let mut fits: Vec<_> = fits.filter(|fit| terms.is_within(fit.index, &self.folded)).collect();
+        // An inference must not change the case in which another index has served the query so far.
+        let is_stated = |index: &IndexInfo| index.is_complete_for(self.search.filter.as_ref());
+        let overrules = |one: &IndexInfo, other: &IndexInfo| {
+            let differs = |own: &wire::IndexField| {
+                other
+                    .fields
+                    .iter()
+                    .any(|theirs| theirs.path == own.path && theirs.ignore_case != own.ignore_case)
+            };
+            one.fields.iter().any(differs)
+                && one.state() == IndexState::Ready
+                && is_stated(one)
+                && !is_stated(other)
+        };
+        let fitting: Vec<_> = fits.iter().map(|fit| fit.index).collect();
+        fits.retain(|fit| !fitting.iter().any(|other| overrules(other, fit.index)));
+        fits
+    }
+
+    /// How the word indexes that can serve `terms` do so. They may not be ready.
+    pub fn word_fits(&self, terms: &Terms<'_>) -> Vec<Fit<'a>> {
+        let indexes = self
+            .word_indexes
+            .iter()
+            .copied()
+            .filter(|index| index.partition_scope == self.partition.is_some());
+        let fits = indexes.filter_map(|index| Fit::of_words(index, terms));
+        fits.filter(|fit| terms.is_within(fit.index, &self.folded)).collect()
+    }
+
+    /// A ready index in which the filter leaves one value for each field. Rows with equal values are in key order.
+    pub fn in_key_order(&self, continued: Option<u32>, reverse: bool) -> Option<Fit<'a>> {
+        let is_one_run = |fit: &Fit<'_>| {
+            fit.index.state() == IndexState::Ready
+                && fit.choices.len() == fit.index.fields.len()
+                && fit.choices.iter().all(|choice| choice.values.len() == 1)
+        };
+        let fits = self.fits(&Terms::new(self.search.filter.as_ref(), &[])).into_iter().filter(is_one_run);
+        let mut fit = fits.min_by_key(|fit| Reverse((continued == Some(fit.index.id), fit.merit())))?;
+        fit.reverse = reverse;
+        Some(fit)
+    }
+
+    /// The only ids that can match. Only in an unsorted collection is a document's own `id` always its key.
+    pub fn ids(&self, terms: &Terms<'_>) -> Option<BTreeSet<String>> {
+        let ready = self.usable.iter().filter(|index| index.state() == IndexState::Ready);
+        let mut fields = ready.flat_map(|index| &index.fields);
+        if self.collection.sort_key
+            || self.partition.is_some()
+            || self.search.exact
+            || fields.any(|field| field.path == "id" && field.ignore_case)
+        {
+            return None;
+        }
+        let listed = terms.on("id").filter(|term| term.relation == Relation::OneOf && !term.is_time);
+        let term =
+            listed.min_by_key(|term| term.values.len()).filter(|term| term.values.len() <= IN_VALUES_MAX)?;
+        let ids = term.values.iter().filter_map(|&value| match value {
+            Value::Text(id) => (id.len() <= ID_BYTES_MAX).then(|| id.to_string()),
+            Value::Number(id) => id.fits_counter().then(|| id.to_string()),
+            Value::Null | Value::Boolean(_) => None,
+        });
+        Some(ids.collect())
+    }
+
+    /// The keys or the ready index that narrow `terms`, which have no order.
+    pub fn narrowest(&self, terms: &Terms<'_>) -> Option<Access<'a>> {
+        self.ids(terms).map(Access::Ids).or_else(|| {
+            let ready = self.fits(terms).into_iter().filter(|fit| fit.index.state() == IndexState::Ready);
+            let best = ready.min_by_key(|fit| Reverse(fit.merit()));
+            let by_words =
+                self.by_words(terms, None).filter(|_| best.as_ref().is_none_or(|fit| fit.claim().is_none()));
+            by_words.or(best).map(|fit| Access::Index(Box::new(fit)))
+        })
+    }
+
+    /// Finds the matches in some order, for the nodes to sort.
+    pub fn unordered(&self) -> Option<Selection> {
+        let whole = Access::Scan { reverse: false };
+        if self.search.reads_by_key() {
+            let ids = self.ids(&Terms::new(self.search.filter.as_ref(), &[]));
+            return Some(self.selection(ids.map_or(whole, Access::Ids), &[]));
+        }
+        self.narrowed().or_else(|| self.partition.map(|_| self.selection(whole, &[])))
+    }
+
+    /// The same, if that need not read all documents of the collection or the partition.
+    pub fn narrowed(&self) -> Option<Selection> {
+        let terms = Terms::new(self.search.filter.as_ref(), &[]);
+        let narrowed = self.narrowest(&terms).map(|access| self.selection(access, &[]));
+        narrowed.or_else(|| (0..terms.nodes.len()).find_map(|place| self.union(&terms, place)))
+    }
+
+    /// Reads each branch of the `OR` that is the filter's term in this place.
+    fn union(&self, terms: &Terms<'_>, place: usize) -> Option<Selection> {
+        let accesses = terms.in_branches(place)?.into_iter().map(|branch| self.narrowest(&branch));
+        let accesses: Vec<_> = accesses.collect::<Option<_>>()?;
+        let used: Vec<_> =
+            accesses.iter().filter_map(Access::index).filter(|index| !index.has_words()).collect();
+        // All branches must test the same filter, and each index must have all the matches of its branch.
+        let mut fields = used.iter().flat_map(|index| &index.fields);
+        if fields.any(|field| field.ignore_case != self.ignores_case(&used, &field.path)) {
+            return None;
+        }
+        let mut union = self.selection(Access::Scan { reverse: false }, &used);
+        for (number, access) in (0..).zip(accesses) {
+            let mut branch = self.selection(access, &used);
+            branch.select.filter.clone_from(&union.select.filter);
+            branch.select.ignore_case.clone_from(&union.select.ignore_case);
+            branch.select.branch = Some(wire::Branch { term: u32::try_from(place).ok()?, number });
+            union.branches.push(branch);
+        }
+        Some(union)
+    }
+
+    /// `used` has further indexes that decide on case.
+    pub fn selection(&self, access: Access<'a>, used: &[&'a IndexInfo]) -> Selection {
+        let Search { request, filter, .. } = self.search;
+        let index = access.index();
+        let (fit, ids, reverse) = match access {
+            Access::Ids(ids) => (None, Some(ids), false),
+            Access::Index(fit) => (Some(*fit), None, false),
+            Access::Scan { reverse } => (None, None, reverse),
+        };
+        let claim = fit.as_ref().and_then(Fit::claim);
+        let mut scan = wire::IndexScan { collection: self.collection.id, reverse, ..Default::default() };
+        let mut select = wire::Select::default();
+        if let Some(id) = self.partition {
+            select
+                .choices
+                .push(wire::Choice { values: vec![row::partition_prefix(id).into()], ..Default::default() });
+            self.search.narrow_to_range(&mut scan);
+        }
+        if let Some(filter) = filter.as_ref().filter(|_| !fit.as_ref().is_some_and(|fit| fit.is_precise)) {
+            let used: Vec<_> = index.into_iter().chain(used.iter().copied()).collect();
+            let paths = filter.fields.iter().map(|field| field.path.clone());
+            select.filter = request.filter.clone().unwrap_or_default();
+            select.ignore_case = paths.filter(|path| self.ignores_case(&used, path)).collect();
+        }
+        if let Some(fit) = fit {
+            (scan.index, scan.reverse) = (fit.index.id, fit.reverse);
+            (scan.start, scan.end) = (fit.start.into(), fit.end.into());
+            select.choices.extend(fit.choices);
+            select.words = fit.words;
+            select.gap = fit
+                .gap
+                .map(|gap| Box::new(wire::PositionRange { start: gap.start.into(), end: gap.end.into() }));
+        }
+        let fingerprint =
+            xxh3_64_with_seed(&select.encode_to_vec(), xxh3_64_with_seed(&scan.encode_to_vec(), 0));
+        // A read by ids returns documents in the order of a scan, so each can continue from the other's page token. The
+        // choice of ids is added after the fingerprint is computed, because a different fingerprint would refuse that
+        // token. The choice has no values yet: the reader fills in the ids of each shard (`exchange/reader/walk.rs`).
+        if ids.is_some() {
+            select.choices.push(wire::Choice { rank: Some(0), ..Default::default() });
+        }
+        if filter.as_ref().is_some_and(Expression::bounds_id) {
+            select.set_id_order(self.id_order());
+        }
+        select.checks.clone_from(&self.search.checks);
+        for check in &mut select.checks {
+            let first = check.path.split_once('.').map(|(name, _)| name);
+            check.is_qualified = first.is_some_and(|name| name.eq_ignore_ascii_case(&self.collection.name));
+        }
+        select.projects = request.fields.is_some();
+        select.fields = request.fields.clone().unwrap_or_default();
+        let is_dotted = select.fields.iter().any(|field| path::is_extended(field));
+        let least = if is_dotted { Feature::ExtendedQueries } else { Feature::Queries };
+        Selection {
+            index: index.cloned(),
+            partition: self.partition.map(str::to_owned),
+            scan,
+            select,
+            claim,
+            after: None,
+            page_size: request.page_size.unwrap_or(PAGE_SIZE_DEFAULT),
+            skip: request.skip.unwrap_or(0),
+            total_size: request.total_size == Some(true),
+            expands: request.expand.is_some(),
+            advice: None,
+            ids,
+            branches: Vec::new(),
+            turn: None,
+            is_stricter_than_if: false,
+            doubts: Vec::new(),
+            text_times: Vec::new(),
+            key_doubt: None,
+            is_strict: false,
+            is_write: false,
+            guard: None,
+            is_partition_inferred: false,
+            own_ids_warning: None,
+            omission: None,
+            sorted_instead: None,
+            sort: None,
+            format: least.format().max(filter.as_ref().map_or(0, Expression::format)),
+            fingerprint,
+        }
+    }
+
+    /// Has the nodes sort. Its tokens do not depend on how the matches are found, which a new index may change.
+    pub fn sorted(&self, selection: Selection) -> Selection {
+        let keys = self.search.order.iter().map(|key| {
+            let ascending = if key.path == BY_MATCH {
+                wire::SortKey { path: MATCH.to_owned(), by_match: true, ..Default::default() }
+            } else {
+                self.sort_key(&key.path)
+            };
+            wire::SortKey { descending: key.descending, ..ascending }
+        });
+        self.sorted_by(selection, keys.collect())
+    }
+
+    pub fn sorted_by(&self, mut selection: Selection, keys: Vec<wire::SortKey>) -> Selection {
+        let sort = wire::Sort { keys, ..Default::default() };
+        let texts = [self.search.request.filter.as_deref(), self.partition].map(Option::unwrap_or_default);
+        let mut seed = xxh3_64_with_seed(&sort.encode_to_vec(), self.collection.id.into());
+        if self.search.has_range() {
+            seed = xxh3_64_with_seed(&selection.scan.encode_to_vec(), seed);
+        }
+        selection.fingerprint =
+            texts.iter().fold(seed, |seed, text| xxh3_64_with_seed(text.as_bytes(), seed));
+        selection.sort = Some(sort);
+        selection
+    }
+}
+
+impl<'a> Access<'a> {
+    fn index(&self) -> Option<&'a IndexInfo> {
+        match self {
+            Self::Index(fit) => Some(fit.index),
+            Self::Ids(_) | Self::Scan { .. } => None,
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! Whether a write's `if` can stand in for a filter. An `if` knows no indexes, so it compares text as it is written.
+
+use super::scope::Scope;
+use crate::query::Expression;
+use crate::query::expression::Test;
+use crate::query::filter::Operator;
+use crate::wire::{FieldKind, IdOrder};
+
+/// Whether the filter may leave out a document for which the same text holds as an `if`.
+pub(super) fn than_if(scope: &Scope<'_>, text: &str) -> bool {
+    let Ok(filter) = Expression::parse(text) else { return true };
+    if scope.id_order() != IdOrder::Stored {
+        return true;
+    }
+    let tests = filter.signed_tests();
+    let is_reinterpreted = |field: usize| {
+        let path = filter.fields.get(field).map(|field| &field.path);
+        let mut declared =
+            scope.usable.iter().flat_map(|index| &index.fields).filter(|own| Some(&own.path) == path);
+        declared.any(|own| own.ignore_case || own.kind() == FieldKind::Timestamp)
+            || path.is_some_and(|path| filter.says_time(path))
+    };
+    tests.iter().any(|&(field, test, is_negated)| {
+        let reads_text =
+            !matches!(test, Test::Time(_)) && (test.needs_single_value() || matches!(test, Test::Has(_)));
+        // Equal texts are also equal in any case, and as times.
+        let is_range = matches!(test, Test::Compare(operator, _) if *operator != Operator::Equal);
+        reads_text && (is_negated || is_range) && is_reinterpreted(field)
+    })
+}

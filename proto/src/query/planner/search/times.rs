@@ -1,0 +1,83 @@
+//! Compares a string as a time where the filter or an index says that its field is one.
+//!
+//! It writes `TIMESTAMP` into the filter's text, so nodes of every release that knows times read it alike.
+//!
+//! A string still compares as text if it is not a time, or if a `string` index on the field could serve the
+//! comparison. A write's `if`, a partial index's `where` and a rule are never rewritten, so they need
+//! `TIMESTAMP`.
+
+use super::Search;
+use super::scope::Scope;
+use crate::ClusterMap;
+use crate::query::{Expression, Invalid};
+use crate::wire::{self, FieldKind, IndexInfo, IndexState};
+
+impl IndexInfo {
+    pub(super) fn has_field(&self, path: &str, kind: FieldKind) -> bool {
+        self.fields.iter().any(|field| field.path == path && field.kind() == kind)
+    }
+
+    /// Until an index is ready, documents may have other values there.
+    pub(super) fn says_time(&self, path: &str) -> bool {
+        self.state() == IndexState::Ready && self.has_field(path, FieldKind::Timestamp)
+    }
+
+    /// Whether it may serve `filter` only while that compares the field as text. No plan is asked, so that results do
+    /// not depend on one.
+    fn needs_text(&self, filter: &Expression, path: &str) -> bool {
+        let is_tested = |field: &&wire::IndexField| filter.fields.iter().any(|own| own.path == field.path);
+        let mut reached = self.fields.iter().take_while(is_tested);
+        let is_in_condition = || {
+            let condition = Expression::parse(&self.condition);
+            condition.is_ok_and(|own| own.times_as_text().contains(&path) && filter.implies(&own))
+        };
+        self.state() == IndexState::Ready
+            && (reached.any(|field| field.path == path && field.kind() == FieldKind::String)
+                || is_in_condition())
+    }
+}
+
+impl Search {
+    /// The search with `TIMESTAMP` before such strings. `None` if it has none.
+    pub(super) fn with_times(
+        &self,
+        map: &ClusterMap,
+        collection: &wire::CollectionInfo,
+        partition: Option<&str>,
+    ) -> Result<Option<Self>, Invalid> {
+        let Some((text, filter)) = self.request.filter.as_deref().zip(self.filter.as_ref()) else {
+            return Ok(None);
+        };
+        if self.is_definition {
+            return Ok(None);
+        }
+        let mut paths = filter.times_as_text();
+        paths.retain(|path| {
+            filter.says_time(path) || map.indexes_of(collection.id).any(|index| index.says_time(path))
+        });
+        if paths.is_empty() {
+            return Ok(None);
+        }
+        let scope = Scope::new(self, map, collection, partition);
+        let serving = scope.usable.iter().filter(|index| index.partition_scope == partition.is_some());
+        paths.retain(|path| !serving.clone().any(|index| index.needs_text(filter, path)));
+        // A partial index speaks only for the documents that it has, and its own condition may compare times.
+        let tried = self.with_filter(Expression::with_timestamps(text, &paths))?;
+        let usable = Scope::new(&tried, map, collection, partition).usable;
+        let count = paths.len();
+        paths.retain(|path| filter.says_time(path) || usable.iter().any(|index| index.says_time(path)));
+        if paths.len() == count {
+            return Ok(Some(tried));
+        }
+        self.with_filter(Expression::with_timestamps(text, &paths)).map(Some)
+    }
+
+    fn with_filter(&self, text: String) -> Result<Self, Invalid> {
+        let mut search = Self { filter: Some(Expression::parse(&text)?), ..self.clone() };
+        search.request.filter = Some(text);
+        for (path, test) in &self.parameters {
+            search.filter = Some(Expression::and(search.filter.take(), path, test.clone()));
+        }
+        Ok(search)
+    }
+}

@@ -1,0 +1,120 @@
+use crate::http_api::{IndexDefinition, IndexField, QueryRequest};
+use crate::problem::{FullProblem, ProblemKind};
+use crate::query::search::{Search, Selection, UrlPlan};
+use crate::query::{conflict, definition};
+use crate::wire::IndexState;
+use crate::{ClusterMap, wire};
+
+const SEARCH: &str = r#"WORDS(body) MATCH "cafe log""#;
+
+fn text() -> IndexDefinition {
+    IndexDefinition::new([IndexField::words("subject"), IndexField::words("body")])
+}
+
+/// The indexes have the ids 1, 2 and so on.
+fn map(definitions: Vec<IndexDefinition>, state: IndexState) -> ClusterMap {
+    let index = |(id, definition): (u32, IndexDefinition)| wire::IndexInfo {
+        id,
+        state: state.into(),
+        ..definition.into()
+    };
+    let indexes = (1..).zip(definitions).map(index).collect();
+    ClusterMap::try_from(wire::ClusterMap { indexes, ..Default::default() }).unwrap()
+}
+
+fn plan(map: &ClusterMap, filter: &str, order_by: &str) -> Result<Selection, FullProblem> {
+    let (filter, order_by) = (Some(filter.to_owned()), Some(order_by.to_owned()));
+    let request = QueryRequest { filter, order_by, ..Default::default() };
+    Search::new(request)?.plan(map, &wire::CollectionInfo::default(), None)
+}
+
+#[test]
+fn a_word_index_serves_only_the_searches_that_it_covers() {
+    let subject = IndexDefinition::new([IndexField::string("subject").ignore_case()]);
+    let partial = IndexDefinition::new([IndexField::number("n")]).only_where("n > 0");
+    assert!(conflict::between(("text", &text()), ("subject", &subject)).is_empty());
+    let map = map(vec![text(), subject, partial], IndexState::Ready);
+    for (filter, order_by, indexes) in [
+        (SEARCH.to_owned(), "", vec![1]),
+        (format!(r#"{SEARCH} AND subject = "A""#), "MATCH desc, n", vec![1]),
+        (format!(r#"{SEARCH} OR subject = "A""#), "", vec![1, 2]),
+        (format!(r#"NOT {SEARCH} AND subject = "A""#), "", vec![2]),
+        (r#"WORDS(body, other) MATCH "x" AND n = 1"#.to_owned(), "", vec![3]),
+        (r#"subject = "A" AND body != "x""#.to_owned(), "", vec![2]),
+    ] {
+        let selection = plan(&map, &filter, order_by).unwrap();
+        let read: Vec<_> = selection.sources().iter().map(|source| source.scan.index).collect();
+        assert_eq!(read, indexes, "{filter}");
+        assert_eq!(selection.select.ignore_case == ["subject"], filter.contains("subject"), "{filter}");
+    }
+    let by_body = IndexDefinition::new([IndexField::string("body")]);
+    assert_eq!(plan(&map, r#"body = "x""#, "").unwrap_err().suggested_index, Some(Box::new(by_body)));
+}
+
+#[test]
+fn match_is_an_order_only_beside_a_search() {
+    let map = map(vec![text()], IndexState::Ready);
+    for (filter, order_by, by_match) in [
+        (SEARCH, "MATCH desc", true),
+        (SEARCH, r#""MATCH" desc"#, true),
+        (SEARCH, ".MATCH desc", false),
+        (SEARCH, "match desc", false),
+        (r#"id = "a""#, "MATCH desc", false),
+    ] {
+        let selection = plan(&map, filter, order_by).unwrap();
+        assert_eq!(selection.sort.unwrap().keys[0].by_match, by_match, "{filter}, {order_by}");
+    }
+}
+
+#[test]
+fn a_search_without_its_index_names_it() {
+    let (none, wanted) =
+        (map(Vec::new(), IndexState::Ready), IndexDefinition::new([IndexField::words("body")]));
+    let problem = plan(&none, SEARCH, "MATCH desc").unwrap_err();
+    assert!(problem.detail.contains(r#"{"fields":[{"field":"body","type":"words"}]}"#), "{}", problem.detail);
+    assert_eq!((problem.can_scan, problem.suggested_index), (true, Some(Box::new(wanted))));
+    let building = plan(&map(vec![text()], IndexState::Building), SEARCH, "").unwrap_err();
+    assert_eq!(ProblemKind::of(&building), Some(ProblemKind::INDEX_BUILDING));
+    let partial = map(vec![text().only_where("open = true")], IndexState::Ready);
+    assert!(plan(&partial, SEARCH, "").unwrap_err().detail.contains("is partial"));
+    assert!(plan(&partial, &format!("open = true AND {SEARCH}"), "").is_ok());
+}
+
+#[test]
+fn a_url_takes_a_search_that_its_index_serves_whole() {
+    let url = |map: &ClusterMap, filter: &str, order_by: &str| {
+        UrlPlan::new(map, &wire::CollectionInfo::default(), None, (filter, order_by, &[]))
+    };
+    let (ready, none) = (map(vec![text()], IndexState::Ready), map(Vec::new(), IndexState::Ready));
+    let UrlPlan::Selection(selection) = url(&ready, SEARCH, "").unwrap() else { panic!("a range") };
+    // Counting the rows of its ranges would count words.
+    assert!(selection.has_word_index() && selection.ranges().is_none());
+    let building = url(&map(vec![text()], IndexState::Building), SEARCH, "").unwrap_err();
+    assert_eq!(ProblemKind::of(&building), Some(ProblemKind::INDEX_BUILDING));
+    for refused in [
+        url(&none, SEARCH, ""),
+        url(&ready, SEARCH, "MATCH desc"),
+        url(&ready, &format!("n = 1 AND {SEARCH}"), ""),
+        url(&ready, &format!("NOT {SEARCH}"), ""),
+    ] {
+        let detail = refused.unwrap_err().detail.clone();
+        assert!(detail.contains("word index") && detail.contains(":query"), "{detail}");
+    }
+}
+
+#[test]
+fn bad_definitions_name_their_member() {
+    let map = wire::ClusterMap { collections: vec![wire::CollectionInfo::default()], ..Default::default() };
+    for (wanted, member) in [
+        (text(), None),
+        (IndexDefinition::new([IndexField::words(".items[].name")]), None),
+        (text().unique(), Some("unique")),
+        (text().global(), Some("scope")),
+        (text().only_where(SEARCH), Some("where")),
+        (IndexDefinition::new([IndexField::string("a"), IndexField::words("b")]), Some("fields[1].type")),
+        (IndexDefinition::new([IndexField::words("a").array()]), Some("fields[0]")),
+    ] {
+        let index = wire::IndexInfo { name: "text".to_owned(), ..wanted.into() };
+        assert_eq!(definition::validate(&index, &map).err().map(|invalid| invalid.field).as_deref(), member);
+    }
+}

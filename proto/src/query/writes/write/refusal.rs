@@ -1,0 +1,188 @@
+//! The problem of a write that an index, a reference, a rule, a counter or a lock has refused.
+
+use crate::error::ProblemType;
+use crate::http_api::FieldType;
+use crate::limits::{
+    ARRAY_ELEMENTS_MAX, CASCADE_BYTES_MAX, CASCADE_DOCUMENTS_MAX, INDEX_VALUE_BYTES_MAX, NUMBER_DIGITS_MAX,
+};
+use crate::problem::{FullProblem, ProblemKind};
+use crate::query::path;
+use crate::wire::{self, OpStatus, op_reply::ReferenceRefusal};
+use crate::{ClusterMap, CollectionId};
+
+pub(super) const TARGETS_CANNOT_EXPIRE: &str =
+    "these documents cannot have a TTL, because they are the targets of an enforced reference";
+
+impl FullProblem {
+    /// Explains a refusal caused by an index, a rule, a counter or a lock. `added` has the operation's [`crate::add::fields`].
+    pub fn of_reply(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Self> {
+        let problem = Self::of_status(reply, map, added)?;
+        let advice = match reply.status() {
+            _ if !reply.misread.is_empty() => reply.misread_advice(),
+            OpStatus::NotANumber | OpStatus::NotAnArray | OpStatus::NoSuchPlace => {
+                problem.field.as_deref().and_then(path::guess)
+            }
+            _ => None,
+        };
+        Some(advice.iter().fold(problem, |problem, advice| problem.and(advice)))
+    }
+
+    fn of_status(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Self> {
+        match reply.status() {
+            OpStatus::Blocked => {
+                Some(Self::new(ProblemKind::CONTENDED, "the document stayed locked until the deadline"))
+            }
+            OpStatus::BadValue if !reply.rule.is_empty() => {
+                // Without the condition, which only administrators may read.
+                let detail = format!("the document that the write would store fails the rule {}", reply.rule);
+                Some(Self {
+                    rule: Some(reply.rule.clone()),
+                    ..Self::new(ProblemKind::RULE_VIOLATION, detail)
+                })
+            }
+            OpStatus::Taken | OpStatus::BadValue => {
+                Some(of_reference(reply, map).unwrap_or_else(|| of_index(reply, map)))
+            }
+            OpStatus::OutOfBounds | OpStatus::NotANumber => {
+                Some(of_counter(reply, added.get(reply.field as usize)?))
+            }
+            OpStatus::NotAnArray => {
+                let path = &added.get(reply.field as usize)?.path;
+                Some(Self::new(ProblemKind::NOT_AN_ARRAY, format!("{path:?} is not an array")).at(path))
+            }
+            OpStatus::NoSuchPlace if !reply.misread.is_empty() => {
+                let path = &added.get(reply.field as usize)?.path;
+                Some(Self::new(ProblemType::InvalidMerge, "the path lacks its leading dot").at(path))
+            }
+            OpStatus::NoSuchPlace => {
+                let path = &added.get(reply.field as usize)?.path;
+                let detail = format!(
+                    "{path:?} cannot be changed: a parent has another type, or an array has no element at that position"
+                );
+                Some(Self::new(ProblemType::InvalidMerge, detail).at(path))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Never mentions a referring document, which the caller may have no right to see.
+fn of_reference(reply: &wire::OpReply, map: &ClusterMap) -> Option<FullProblem> {
+    let name_of = |id| map.collection_by_id(CollectionId(id)).map(|info| info.name.as_str());
+    let known = map.index(reply.index);
+    let source = known.and_then(|info| name_of(info.collection)).unwrap_or("its collection");
+    let target = known.and_then(|info| name_of(info.reference.as_ref()?.target)).unwrap_or("its target");
+    let field = known.map(|info| info.reference_path().to_owned());
+    let subject = known.map_or_else(
+        || "a reference that was just created or deleted".to_owned(),
+        |info| format!("reference {} of {source}", info.name),
+    );
+    let (mut problem, field, instead) = match reply.reference_refusal() {
+        ReferenceRefusal::Unspecified => return None,
+        ReferenceRefusal::MissingTarget => {
+            let detail = format!(
+                "{subject}: the document must name a document in {target} that exists and has no TTL"
+            );
+            let instead =
+                "the document must name a document in another collection that exists and has no TTL";
+            (FullProblem::new(ProblemKind::MISSING_REFERENCE, detail), field, instead)
+        }
+        ReferenceRefusal::StillReferenced => {
+            let detail = format!(
+                "{subject}: documents still refer to a document in {target} that would be deleted; \
+                 change or delete them first"
+            );
+            let instead = "documents in another collection still refer to a document that would be deleted";
+            (FullProblem::new(ProblemKind::STILL_REFERENCED, detail), None, instead)
+        }
+        ReferenceRefusal::CascadeTooLarge => {
+            let detail = format!(
+                "{subject}: the deletion would change more than {CASCADE_DOCUMENTS_MAX} documents or \
+                 {CASCADE_BYTES_MAX} bytes; first delete or change the documents in {source} that refer to {target}"
+            );
+            let instead = "the deletion would change too many documents in other collections";
+            (
+                FullProblem::new(ProblemKind::CASCADE_TOO_LARGE, detail).over(CASCADE_DOCUMENTS_MAX),
+                None,
+                instead,
+            )
+        }
+        ReferenceRefusal::TargetTtl => {
+            let detail = format!("{subject} is enforced, so documents in {target} cannot have a TTL");
+            (
+                FullProblem::new(ProblemType::BadParameter, detail),
+                Some("ttl".to_owned()),
+                TARGETS_CANNOT_EXPIRE,
+            )
+        }
+        ReferenceRefusal::TooManyKeys => {
+            let detail = format!("{subject}: an array can have at most {ARRAY_ELEMENTS_MAX} distinct keys");
+            let instead = "the array of a reference has too many distinct keys";
+            (FullProblem::new(ProblemKind::INDEX_VALUE, detail).over(ARRAY_ELEMENTS_MAX), field, instead)
+        }
+    };
+    problem.field = field;
+    Some(problem.naming(&[source, target], instead))
+}
+
+/// Never mentions the value or its owner, which the caller may have no right to see.
+fn of_index(reply: &wire::OpReply, map: &ClusterMap) -> FullProblem {
+    let taken = reply.status() == OpStatus::Taken;
+    let kind = if taken { ProblemKind::UNIQUE_VIOLATION } else { ProblemKind::INDEX_VALUE };
+    let known =
+        map.index(reply.index).and_then(|index| Some((index, index.fields.get(reply.field as usize)?)));
+    let Some((index, field)) = known else {
+        return FullProblem::new(kind, "the document violates an index that is being created or was deleted");
+    };
+    let (size, limit) = match field.kind() {
+        wire::FieldKind::Number => (format!(" of at most {NUMBER_DIGITS_MAX} digits"), NUMBER_DIGITS_MAX),
+        wire::FieldKind::Timestamp => {
+            (r#" such as "2026-03-01T09:00:00Z""#.to_owned(), INDEX_VALUE_BYTES_MAX)
+        }
+        wire::FieldKind::String | wire::FieldKind::Boolean | wire::FieldKind::Words => {
+            (String::new(), INDEX_VALUE_BYTES_MAX)
+        }
+    };
+    let rule = if taken {
+        let paths: Vec<_> = index.fields.iter().map(|field| format!("{:?}", field.path)).collect();
+        format!("{} must be unique; another document has this value", paths.join(" together with "))
+    } else if field.array {
+        let (path, expected, elements) = (&field.path, FieldType::from(field.kind()), index.elements_max());
+        format!(
+            "{path:?} must be null or an array of at most {elements} distinct {expected}s{size}, \
+             and the indexed values must fit in {INDEX_VALUE_BYTES_MAX} bytes for each"
+        )
+    } else {
+        let (path, expected) = (&field.path, FieldType::from(field.kind()));
+        format!(
+            "{path:?} must be null or a {expected}{size}, and the indexed values must fit in {INDEX_VALUE_BYTES_MAX} bytes"
+        )
+    };
+    let through_array = || {
+        let (parent, rest) = field.path.split_once('.').filter(|_| index.unique && index.checks_paths())?;
+        let advice = format!("to reach into an array, the index needs a path such as .{parent}[].{rest}");
+        (!parent.is_empty()).then_some(advice)
+    };
+    let doubt = index.doubt().or_else(through_array).filter(|_| !taken && index.defined_in > 0);
+    let doubt = doubt.map(|doubt| format!("; {doubt}")).unwrap_or_default();
+    let mut problem = FullProblem::new(kind, format!("index {}: {rule}{doubt}", index.name));
+    problem.index = Some(index.name.clone());
+    problem.field = Some(field.path.clone());
+    problem.limit = (!taken).then_some(if field.array { index.elements_max() } else { limit } as u64);
+    problem
+}
+
+fn of_counter(reply: &wire::OpReply, field: &wire::AddField) -> FullProblem {
+    let wire::AddField { path, amount, at_least, at_most } = field;
+    let mut problem = if reply.status() == OpStatus::OutOfBounds {
+        let below = at_least.iter().map(|bound| format!("below {bound}"));
+        let sides: Vec<_> = below.chain(at_most.iter().map(|bound| format!("above {bound}"))).collect();
+        let detail = format!("adding {amount} would leave {path:?} {}", sides.join(" or "));
+        FullProblem::new(ProblemKind::OUT_OF_BOUNDS, detail)
+    } else {
+        let detail = format!("{path:?} is not a number, or the sum has more than {NUMBER_DIGITS_MAX} digits");
+        FullProblem::new(ProblemKind::NOT_A_NUMBER, detail)
+    };
+    problem.field = Some(path.clone());
+    problem
+}

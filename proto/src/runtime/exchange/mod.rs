@@ -1,0 +1,37 @@
+//! The caller's side of the data plane: what the router and a direct client share.
+//!
+//! [`mux`] carries many calls over one stream, [`pool`] keeps one such stream for each node,
+//! [`watch`] keeps the cluster map current, [`forward`] sends a request to the right node until it has
+//! an answer or the caller's deadline passes. It knows no HTTP and no JSON.
+
+pub mod backoff;
+pub mod backup;
+#[doc(hidden)]
+pub mod cause;
+pub mod changes;
+pub mod channel;
+#[doc(hidden)]
+pub mod cluster_time;
+mod data;
+pub mod fence;
+pub mod forward;
+pub mod leader;
+mod load;
+#[doc(hidden)]
+pub mod local;
+pub mod mux;
+pub mod pool;
+pub mod reader;
+pub mod topology;
+pub mod trace;
+pub mod turn;
+pub mod watch;
+
+#[cfg(test)]
+mod scripted;
+
+pub use data::DataProtocol;
+pub use forward::{Answer, ForwardError, ForwardSettings, Forwarder, Why};
+pub use load::admission;
+#[doc(hidden)]
+pub use load::{caller, costly, memory};

@@ -1,0 +1,398 @@
+//! Decides on the paths that a query's nodes have found suspect, and on its doubtful comparisons.
+//!
+//! A page may hold only documents that lack a field, so the collection is searched before a name is called a mistake.
+
+use serde_json::json;
+use tokio::time::{Instant, timeout};
+
+use super::super::query::scan_of;
+use super::super::{ForwardError, Found, ReadContext, Reader};
+use super::{Run, Selected};
+use crate::CollectionId;
+use crate::error::ProblemType;
+use crate::http_api::QueryRequest;
+use crate::problem::FullProblem;
+use crate::query::Invalid;
+use crate::query::search::{Doubt, KeyDoubt, Search, Selection, UrlPlan};
+use crate::wire::{Document, PathCheck, PathUse};
+
+/// Each doubt or time may cost two scans. A guarded write tries them all, as far as its filter's size and its deadline allow.
+const SEARCHES_MAX: usize = 8;
+/// Each suspect path may cost a scan.
+const SUSPECTS_MAX: usize = 4;
+/// The ids that are read to judge a bound on `id`.
+const SAMPLED_IDS: u32 = 200;
+/// A finished query waits this part of its remaining time for warnings, which may need shards that it did not.
+const ADVICE_PART: u32 = 4;
+
+/// A query that has run.
+#[derive(Clone, Copy)]
+struct Reviewed<'a> {
+    selection: &'a Selection,
+    checks: &'a [PathCheck],
+    has_matches: bool,
+    /// Another page follows.
+    has_more: bool,
+}
+
+impl Reviewed<'_> {
+    /// Whether it is for a write that a mistake must not widen. One that finds nothing can do no harm.
+    fn is_guarded(self) -> bool {
+        self.selection.guard.is_some() && (self.has_matches || self.has_more)
+    }
+}
+
+/// The refusal for a guess, which may be wrong.
+fn overridable(selection: &Selection, mut invalid: Invalid) -> FullProblem {
+    if selection.guard.is_some() {
+        invalid.detail += ". To write anyway, pass strict: false";
+    }
+    FullProblem::invalid(ProblemType::BadParameter, invalid)
+}
+
+impl Selected {
+    /// Refuses the page of a write in which a copied item matches by its old key, or an id of digits only as text.
+    pub(super) fn checked_for_keys(mut self, selection: &Selection) -> Result<Self, FullProblem> {
+        if let Some(guard) = &selection.guard {
+            if let Some(doubt @ KeyDoubt::Digits(_)) = selection.key_doubt.as_deref()
+                && let Some(detail) = doubt.raised_by(&self.found.documents)
+            {
+                return Err(overridable(selection, Invalid::new("filter", detail)));
+            }
+            guard.check_keys(&mut self.found.documents).map_err(|invalid| overridable(selection, invalid))?;
+        }
+        Ok(self)
+    }
+}
+
+impl<C: ReadContext> Reader<'_, C> {
+    /// The warnings about a query that has run, or its refusal. A right program may meet any of the guesses, so only
+    /// `strict` refuses them all.
+    pub(in crate::runtime::exchange::reader) async fn review(
+        &mut self,
+        selection: &Selection,
+        checks: &[PathCheck],
+        has_matches: bool,
+    ) -> Result<Result<Vec<String>, FullProblem>, ForwardError> {
+        self.judge(Reviewed { selection, checks, has_matches, has_more: false }).await
+    }
+
+    /// The same for a query that has read only as far as this page.
+    pub(super) async fn review_page(
+        &mut self,
+        selection: &Selection,
+        checks: &[PathCheck],
+        page: &Found,
+    ) -> Result<Result<Vec<String>, FullProblem>, ForwardError> {
+        let (has_matches, has_more) = (!page.documents.is_empty(), page.next_page_token.is_some());
+        self.judge(Reviewed { selection, checks, has_matches, has_more }).await
+    }
+
+    async fn judge(&mut self, query: Reviewed<'_>) -> Result<Result<Vec<String>, FullProblem>, ForwardError> {
+        let Reviewed { selection, checks, .. } = query;
+        let is_lenient = selection.guard.is_none() && !selection.is_write && !selection.is_strict;
+        let mut misread = Vec::new();
+        for check in
+            checks.iter().filter(|check| check.is_suspect() && (check.is_certain || check.is_expression))
+        {
+            // If others have the literal name, one user's array must not make their queries fail.
+            if (check.is_certain && !is_lenient) || !Box::pin(self.is_present(selection, check)).await? {
+                return Ok(Err(FullProblem::invalid(ProblemType::BadParameter, check.invalid())));
+            }
+            misread.extend(check.is_certain.then(|| check.invalid()));
+        }
+        let mut guesses = Vec::new();
+        let may_guess = checks.iter().any(PathCheck::is_suspect)
+            || !selection.doubts.is_empty()
+            || !selection.text_times.is_empty();
+        // Before a later page, the caller may have deleted the documents that suited the query. A write is still
+        // checked there, because the first page may have had no document with the field that was meant.
+        let is_first = selection.after.is_none();
+        if may_guess && (is_first || query.is_guarded()) {
+            Box::pin(self.guess(query, true, &mut guesses)).await?;
+        }
+        if guesses.is_empty() && query.is_guarded() {
+            guesses.extend(Box::pin(self.unknown_field(query)).await?);
+        }
+        if let Some(invalid) = guesses.drain(..).next() {
+            return Ok(Err(overridable(selection, invalid)));
+        }
+        if may_guess && (is_first || (selection.is_write && query.has_matches)) {
+            // The query has its result, which a slow or failed search for advice must not take away.
+            let wait = self.deadline.saturating_duration_since(Instant::now()) / ADVICE_PART;
+            let _ = Box::pin(timeout(wait, self.guess(query, false, &mut guesses))).await;
+        }
+        let mut warnings: Vec<_> = misread.into_iter().chain(guesses).map(|invalid| invalid.detail).collect();
+        warnings.dedup();
+        Ok(Ok(warnings))
+    }
+
+    /// The likely mistakes in a query that an index has served whole. It reads documents only for a doubtful value.
+    #[doc(hidden)]
+    pub async fn warnings(&mut self, plan: &UrlPlan, has_matches: bool) -> Vec<String> {
+        let reviewed = match plan {
+            UrlPlan::Range(plan) if plan.text_times.is_empty() => return Vec::new(),
+            UrlPlan::Range(plan) => {
+                let mut selection = Box::new(Selection::of_range(plan, scan_of(plan)));
+                selection.text_times.clone_from(&plan.text_times);
+                let paths = plan.text_times.iter().map(|time| time.path.as_str());
+                let checks: Vec<_> =
+                    paths.filter_map(|path| PathCheck::of(path, "filter", PathUse::OneValue)).collect();
+                Box::pin(self.review(&selection, &checks, has_matches)).await
+            }
+            UrlPlan::Selection(selection) => {
+                Box::pin(self.review(selection, &selection.select.checks, has_matches)).await
+            }
+        };
+        let mut warnings = reviewed.ok().and_then(Result::ok).unwrap_or_default();
+        if let UrlPlan::Selection(selection) = plan {
+            warnings.extend(Box::pin(self.doubt_order(selection, &[])).await);
+        }
+        warnings
+    }
+
+    /// Warns if a page's order by key may disagree with the bounds of a filter.
+    pub(in crate::runtime::exchange::reader) async fn review_order(
+        &mut self,
+        selection: &Selection,
+        selected: &mut Selected,
+    ) {
+        let warning = self.doubt_order(selection, &selected.found.documents).await;
+        selected.warnings.extend(warning);
+    }
+
+    async fn doubt_order(&mut self, selection: &Selection, page: &[Document]) -> Option<String> {
+        let doubt = selection.key_doubt.as_deref()?;
+        let KeyDoubt::Cursors(bounds) = doubt else { return doubt.raised_by(page) };
+        if selection.after.is_some() {
+            return None;
+        }
+        let wait = self.deadline.saturating_duration_since(Instant::now()) / ADVICE_PART;
+        let search = async {
+            let mut sample = Vec::new();
+            for bound in bounds.iter().take(SEARCHES_MAX) {
+                let own = format!("id = {}", json!(bound.text));
+                let is_id = self.exists(selection, &own).await.ok()? == Some(true);
+                if is_id && !bound.is_number() {
+                    continue;
+                }
+                if sample.is_empty() {
+                    sample = self.sample_ids(selection).await?;
+                }
+                let documents: Vec<_> = page.iter().chain(&sample).collect();
+                if let Some(warning) = bound.doubt(is_id, &documents) {
+                    return Some(warning);
+                }
+            }
+            None
+        };
+        Box::pin(timeout(wait, search)).await.ok().flatten()
+    }
+
+    /// Some documents of the collection or partition, with only their ids. A page cannot show those that a bound has left out.
+    async fn sample_ids(&mut self, selection: &Selection) -> Option<Vec<Document>> {
+        let mut planned =
+            self.plan_one(selection.scan.collection, selection.partition.as_deref(), "", true)?;
+        planned.page_size = SAMPLED_IDS;
+        planned.select.fields = vec!["id".to_owned()];
+        let found = self.page_after(&mut Run::new(&planned), None).await.ok()?;
+        Some(found.documents)
+    }
+
+    async fn is_present(&mut self, selection: &Selection, check: &PathCheck) -> Result<bool, ForwardError> {
+        Ok(self.probe(selection.scan.collection, selection.partition.as_deref(), check).await?.is_present)
+    }
+
+    /// Explains the first path that the guard requires and no document has.
+    async fn unknown_field(&mut self, query: Reviewed<'_>) -> Result<Option<Invalid>, ForwardError> {
+        let Reviewed { selection, checks, .. } = query;
+        let Some(guard) = &selection.guard else { return Ok(None) };
+        let is_known = |check: &PathCheck| check.is_present || check.has_null;
+        for path in &guard.required {
+            if checks.iter().any(|check| check.path == *path && is_known(check)) {
+                continue;
+            }
+            let (member, partition) = ("filter".to_owned(), selection.partition.as_deref());
+            let check =
+                PathCheck { path: path.clone(), member, excludes_value: true, ..PathCheck::default() };
+            if !is_known(&self.probe(selection.scan.collection, partition, &check).await?) {
+                let detail =
+                    format!("no document was found with {path:?}, and the filter matches those that lack it");
+                return Ok(Some(Invalid::new("filter", detail)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Adds to `guesses` the likely mistakes that the query is refused for if `refusing`, and else the others.
+    async fn guess(
+        &mut self,
+        query: Reviewed<'_>,
+        refusing: bool,
+        guesses: &mut Vec<Invalid>,
+    ) -> Result<(), ForwardError> {
+        let Reviewed { selection, checks, has_matches, has_more } = query;
+        let (is_strict, is_guarded) = (selection.is_strict && selection.after.is_none(), query.is_guarded());
+        let is_due = |widens: bool| refusing == (is_strict || (is_guarded && widens));
+        let (guards_write, is_first) = (refusing && is_guarded, selection.after.is_none());
+        let (collection, partition) = (selection.scan.collection, selection.partition.as_deref());
+        let mut searches_left = if guards_write { usize::MAX } else { SEARCHES_MAX };
+        for check in checks
+            .iter()
+            .filter(|check| check.is_suspect() && !check.is_certain && !check.is_expression)
+            .filter(|check| is_due(check.excludes_value))
+            .take(if guards_write { checks.len() } else { SUSPECTS_MAX })
+        {
+            let is_present = if refusing || is_first {
+                Box::pin(self.is_present(selection, check)).await?
+            } else {
+                // A scan for each page would slow a long write down too much for a warning.
+                Box::pin(self.finds_in_sample(collection, partition, check.presence())).await == Some(true)
+            };
+            if !is_present {
+                guesses.push(check.invalid());
+            }
+        }
+        for time in &selection.text_times {
+            let is_own = |check: &&PathCheck| check.path == time.path && check.used() == PathUse::OneValue;
+            let Some(check) = checks.iter().find(is_own).filter(|_| is_due(!time.is_lookup)) else {
+                continue;
+            };
+            let is_suited = time.is_lookup && has_matches;
+            let may_search = is_first && searches_left > 0 && check.kind.is_none();
+            let stored = if may_search && !is_suited && time.is_unusual() {
+                searches_left -= 1;
+                Box::pin(self.probe(collection, partition, check)).await?.time
+            } else {
+                check.time.clone()
+            };
+            let Some(detail) = time.advice(&stored).filter(|_| !stored.is_empty()) else { continue };
+            guesses.push(Invalid::new("filter", detail));
+        }
+        for Doubt { expected, written, meant, detail, is_negated } in &selection.doubts {
+            let is_raised = expected.as_ref().is_none_or(|expected| {
+                // Later pages have no doubts, so a write cannot wait for them to show the field's type.
+                let differs = |check: &PathCheck| match check.kind {
+                    Some(_) => check.kind() != expected.kind,
+                    None => selection.is_write && has_more,
+                };
+                checks.iter().any(|check| check.path == expected.path && differs(check))
+            });
+            if !is_raised || !is_due(*is_negated) || searches_left == 0 {
+                continue;
+            }
+            searches_left -= 1;
+            // A collection that is too large to search must not lose the guard.
+            if let Some(written) = written
+                && Box::pin(self.exists(selection, written)).await?.unwrap_or(!guards_write)
+            {
+                continue;
+            }
+            if Box::pin(self.exists(selection, meant)).await? == Some(true) {
+                guesses.push(Invalid::new("filter", detail));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a document in the collection or partition of `selection` meets `filter`. `None` if one page cannot tell.
+    async fn exists(&mut self, selection: &Selection, filter: &str) -> Result<Option<bool>, ForwardError> {
+        let plan =
+            |scan| self.plan_one(selection.scan.collection, selection.partition.as_deref(), filter, scan);
+        let planned = plan(false).filter(|planned| planned.sort.is_none()).or_else(|| plan(true));
+        // The query itself may run on older nodes than this one can.
+        let Some(planned) = planned.filter(|planned| self.check_nodes(planned.format).is_ok()) else {
+            return Ok(None);
+        };
+        let mut run = Run { homes: self.homes_of_ids(&planned)?, ..Run::new(&planned) };
+        let found = self.page_after(&mut run, None).await?;
+        let exists = !found.documents.is_empty();
+        Ok((exists || found.next_page_token.is_none()).then_some(exists))
+    }
+
+    /// The query for one key.
+    fn plan_one(
+        &self,
+        collection: u32,
+        partition: Option<&str>,
+        filter: &str,
+        scan: bool,
+    ) -> Option<Selection> {
+        let request = QueryRequest {
+            filter: Some(filter.to_owned()),
+            scan: Some(scan),
+            page_size: Some(1),
+            fields: Some(Vec::new()),
+            ..QueryRequest::default()
+        };
+        let info = self.map.collection_by_id(CollectionId(collection))?;
+        Search::new(request).ok()?.plan(self.map, info, partition).ok()
+    }
+
+    /// Checks a path that is about to be indexed against the stored documents. `None` if they suggest no mistake.
+    ///
+    /// # Errors
+    /// The first error of a shard.
+    #[doc(hidden)]
+    pub async fn check_path(
+        &mut self,
+        collection: u32,
+        path: &str,
+    ) -> Result<Option<PathCheck>, ForwardError> {
+        // Only the checks of a filter see the documents that do not match.
+        let Some(check) = PathCheck::of(path, "filter", PathUse::AnyValue) else { return Ok(None) };
+        Ok(Some(self.probe(collection, None, &check).await?).filter(PathCheck::is_suspect))
+    }
+
+    /// The warnings that a query would get for a rule or for the `where` of an index, as far as the documents can be
+    /// read in time.
+    #[doc(hidden)]
+    pub async fn check_condition(&mut self, collection: u32, condition: &str) -> Vec<String> {
+        let request = QueryRequest {
+            filter: Some(condition.to_owned()),
+            scan: Some(true),
+            // A query for keys alone is doubted less.
+            fields: Some(vec!["id".to_owned()]),
+            ..QueryRequest::default()
+        };
+        let planned = self.map.collection_by_id(CollectionId(collection)).and_then(|info| {
+            Search::new(request).ok()?.into_definition().plan(self.map, info, None).ok().map(Box::new)
+        });
+        let mut guesses = Vec::new();
+        if let Some(selection) = planned {
+            let _ = Box::pin(self.guess_about_definition(&selection, &mut guesses)).await;
+        }
+        let mut warnings: Vec<_> = guesses.into_iter().map(|invalid| invalid.detail).collect();
+        warnings.dedup();
+        warnings
+    }
+
+    async fn guess_about_definition(
+        &mut self,
+        selection: &Selection,
+        guesses: &mut Vec<Invalid>,
+    ) -> Result<(), ForwardError> {
+        let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
+        let has_matches = !self.page_after(&mut run, None).await?.documents.is_empty();
+        guesses.extend(run.checks.iter().filter(|check| check.is_certain).map(PathCheck::invalid));
+        let query = Reviewed { selection, checks: &run.checks, has_matches, has_more: false };
+        Box::pin(self.guess(query, false, guesses)).await
+    }
+
+    /// Scans for one document that has the path, as far as one page of a query may.
+    async fn probe(
+        &mut self,
+        collection: u32,
+        partition: Option<&str>,
+        check: &PathCheck,
+    ) -> Result<PathCheck, ForwardError> {
+        let planned = self.plan_one(collection, partition, &check.presence(), true);
+        let Some(mut selection) = planned else { return Ok(check.clone()) };
+        selection.select.checks = vec![check.clone()];
+        let mut run = Run::new(&selection);
+        let found = self.page_after(&mut run, None).await?;
+        let mut check = run.checks.pop().unwrap_or_else(|| check.clone());
+        check.is_present |= !found.documents.is_empty();
+        Ok(check)
+    }
+}
