@@ -45,9 +45,20 @@ def listed(executable: str, *options: str) -> list[str]:
     return [line.removesuffix(": test") for line in lines if line.endswith(": test")]
 
 
+def own_module(name: str, main: Path) -> Path:
+    """The outermost module in the test's name that has code of its own, and does not just group other modules."""
+    module = main.parent
+    for part in name.split("::"):
+        module /= part
+        file = module.with_suffix(".rs")
+        if not file.exists() or "fn " in file.read_text():
+            break
+    return module.relative_to(ROOT)
+
+
 def subject(name: str, main: Path) -> tuple[str, ...]:
-    """The test's own top-level module, and the paths that deferred.toml gives it."""
-    module = main.relative_to(ROOT).with_name(name.removeprefix("slow::").split("::")[0])
+    """The test's own module, and the paths that deferred.toml gives it."""
+    module = own_module(name, main)
     named = (it for it in SETTINGS["subjects"] if any(part in name for part in it["tests"]))
     return (f"{module}.rs", f"{module}/", *(path for it in named for path in it["paths"]))
 

@@ -116,13 +116,14 @@ workspace=(--workspace --all-features --locked)
 # The fault tests that `.ci/run` defers to the time that its other parts leave, as filters. See deferred.py.
 # shellcheck disable=SC2034
 deferred=(
-  slow::{bounded_disk,costly,damage,full_disks,full_follower,future_cuts,growth,identity,locality,lost_quorum}::
-  slow::{operator_faults,preload,relay,replica_count,serve_faults,slow_links,slow_start,time_repair}::
-  slow::{clocks,defects,readiness}:: slow::embedded::flood:: slow::moves::settings::
-  slow::{moves::moves_survive,remedies::for_several_nodes}
-  slow::resharding::shrinking::{a_cluster_replaces,an_interrupted}
-  slow::erasure::logs::
-  slow::{remedies::for_one_node,resharding::large::a_follower,rollback_warnings::so_does,tenants::tenants_cannot}
+  slow::{defects,preload}:: slow::remedies::{for_one_node,for_several_nodes}
+  slow::lifecycle::{identity,operator_faults,readiness,serve_faults,slow_start}:: slow::lifecycle::rollback_warnings::so_does
+  slow::load::{costly::,embedded::flood::,tenants::tenants_cannot}
+  slow::outages::{lost_quorum,relay,slow_links}::
+  slow::placement::{growth,locality,moves::settings,replica_count}:: slow::placement::moves::moves_survive
+  slow::resharding::{large::a_follower,shrinking::a_cluster_replaces,shrinking::an_interrupted}
+  slow::storage::{bounded_disk,damage,erasure::logs,full_disks,full_follower}::
+  slow::time::{clocks,future_cuts,time_repair}::
   slow::chaos::{a_run_goes_on,backups_are_consistent_while_,documents_go_when,increments_cut}
   slow::chaos::{resent_writes_apply_once_over,sessions_of_the_client,reads_are_as_fresh,unique_values_have_one_owner}
   slow::chaos::{transactions_and_indexes_share,transfers_are_atomic,watchers_miss_no_change_while_leaders}

@@ -1,4 +1,4 @@
-//! One chaos run for each main kind of fault, for the README's test command. `clusters/chaos.rs` has the others.
+//! One chaos run for each main kind of fault, for the README's test command. `clusters/slow/chaos.rs` has the others.
 //!
 //! This is a target of its own, so that the command need not compile all cluster tests.
 

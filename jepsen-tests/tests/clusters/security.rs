@@ -1,6 +1,7 @@
 //! Tokens, JWTs and TLS, against real processes.
 
 mod access;
+mod auth;
 mod certificates;
 mod consumers;
 mod feeds;

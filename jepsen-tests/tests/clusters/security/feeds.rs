@@ -7,8 +7,8 @@ use serde_json::json;
 
 use super::jwt::{READ, hs256, shared_secret_issuer};
 use super::{Shell, bearer, one_node, router_with};
-use crate::watch::record;
-use crate::watch::streams::{SSE, Stream};
+use crate::events::watch::record;
+use crate::events::watch::streams::{SSE, Stream};
 
 const ORIGIN: (&str, &str) = ("origin", "https://app.example");
 
