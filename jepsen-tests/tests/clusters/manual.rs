@@ -1,7 +1,6 @@
-//! Checks the manual against the product: runs its examples and generates its reference tables from
-//! the code. `docs/internals/testing.md` describes how to write an example.
+//! Checks the manual against the product: runs its examples, and checks its links and its length.
+//! `docs/internals/testing.md` describes how to write an example.
 
-mod generated;
 mod page;
 mod reference;
 mod shell;

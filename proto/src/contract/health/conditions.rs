@@ -65,7 +65,7 @@ macro_rules! kinds {
     };
 }
 
-// Each kind needs an entry in jepsen-tests/tests/clusters/manual/generated/conditions.toml, for the manual.
+// Each kind needs an entry in docs/reference/sources/conditions.toml, for the manual.
 kinds! {
     NO_QUORUM "no_quorum" "status";
 

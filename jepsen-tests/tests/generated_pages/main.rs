@@ -1,7 +1,7 @@
 //! Renders `docs/reference/generated/` and the sample settings files, and checks that the committed files are current.
 //!
-//! Names and values come from the code. Wording that the code lacks is in the TOML files in `generated/`, which are
-//! read at run time, so that a change of wording needs no build. `deploy/config/update` rewrites the files.
+//! Names and values come from the code. Wording that the code lacks is in the TOML files in `docs/reference/sources/`,
+//! which are read at run time, so that a change of wording needs no build. `deploy/config/update` rewrites the files.
 
 mod commands;
 mod limits;
@@ -9,6 +9,7 @@ mod monitoring;
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use borough::settings::reference::{Format, render};
@@ -16,18 +17,14 @@ use borough_proto::problem::ProblemKind;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::page::{read, root};
-use super::report;
-
-const WORDING: &str = "jepsen-tests/tests/clusters/manual/generated";
+const WORDING: &str = "docs/reference/sources";
 
 #[test]
 fn the_generated_files_are_current() -> Result<()> {
     let update = std::env::var_os("UPDATE_GENERATED").is_some();
-    let root = root()?;
     let mut failures = Vec::new();
     for (name, text) in files()? {
-        let path = root.join(&name);
+        let path = in_repository(&name);
         if update {
             fs::create_dir_all(path.parent().context("no folder")?)?;
             fs::write(&path, text)?;
@@ -35,7 +32,17 @@ fn the_generated_files_are_current() -> Result<()> {
             failures.push(format!("{name} is out of date: run deploy/config/update"));
         }
     }
-    report(&failures)
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+fn in_repository(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name)
+}
+
+/// Reads a file by its path in the repository.
+fn read(name: &str) -> Result<String> {
+    fs::read_to_string(in_repository(name)).with_context(|| format!("cannot read {name}"))
 }
 
 /// The path and the content of every generated file.
