@@ -31,7 +31,7 @@ CLAP_GROWTH = GROWTH | {"constructible_struct_adds_private_field"}
 CLAP_TRAITS = {"Args", "Subcommand", "ValueEnum"}
 # Matched against `FILE TYPE`.
 PROTOBUF = r".*/borough\.v1\.rs \w+|node/state/src/lib\.rs Header"
-SETTINGS = r"(node|node/storage|router)/src/config(/\w+)?\.rs \w+|proto/src/runtime/tls\.rs (ClusterTlsConfig|Mode)"
+SETTINGS = r"(node|node/placement|node/storage|router)/src/config(/\w+)?\.rs \w+|proto/src/runtime/tls\.rs (ClusterTlsConfig|Mode)"
 MISSING = {
     f"{kind}_missing"
     for kind in ("module", "struct", "enum", "trait", "function", "pub_module_level_const", "pub_static")
@@ -42,12 +42,24 @@ def output(*command: str) -> str:
     return subprocess.check_output(command, cwd=ROOT, text=True)
 
 
-def released_crates(commit: str) -> list[str]:
+def released_crates(commit: str) -> dict[str, str]:
+    """The name and the folder of each crate that programs may use."""
+
     def manifest(folder: str) -> Any:
         return tomllib.loads(output("git", "show", f"{commit}:{Path(folder, 'Cargo.toml')}"))
 
     members = manifest("")["workspace"]["members"]
-    return [manifest(member)["package"]["name"] for member in members if not member.startswith("jepsen-tests")]
+    return {manifest(member)["package"]["name"]: member for member in members if not member.startswith("jepsen-tests")}
+
+
+def extracted_crates(commit: str) -> dict[str, str]:
+    """The crates that took over released items after `commit`, each with the commit that added it."""
+    crates = released_crates(commit)
+    return {
+        crate: output("git", "log", "-1", "--format=%h", "--diff-filter=A", "--", f"{folder}/Cargo.toml").strip()
+        for crate, folder in released_crates("HEAD").items()
+        if crate not in crates
+    }
 
 
 def document(source: Path, crates: list[str], build: Path, into: Path) -> None:
@@ -117,9 +129,8 @@ def breaks(baseline: Path, current: Path) -> list[str]:
     return [f"{lint}: {text}" for lint, text in found if not is_allowed(lint, text, clap, reexported)]
 
 
-def main(folder: Path) -> int:
-    release, commit = (ROOT / "jepsen-tests/compat/releases").read_text().split()[-2:]
-    crates, build, current = released_crates(commit), folder / "build", folder / "current"
+def baseline_of(commit: str, crates: list[str], folder: Path) -> Path:
+    """The folder with the rustdoc output of these crates at `commit`."""
     # Both sides must have the same version of rustdoc's format.
     baseline = folder / f"{commit}-rust-{output('rustc', '--version').split()[1]}"
     if not baseline.exists():
@@ -127,14 +138,25 @@ def main(folder: Path) -> int:
         source.mkdir(parents=True, exist_ok=True)
         archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
         subprocess.run(["tar", "-xf", "-", "-C", source], input=archive, check=True)
-        document(source, crates, build, baseline)
+        document(source, crates, folder / "build", baseline)
         shutil.rmtree(source)
-    document(ROOT, crates, build, current)
+    return baseline
+
+
+def main(folder: Path) -> int:
+    released = (ROOT / "jepsen-tests/compat/releases").read_text().split()[-1]
+    commits = dict.fromkeys(released_crates(released), released) | extracted_crates(released)
+    baselines = {
+        commit: baseline_of(commit, [crate for crate in commits if commits[crate] == commit], folder)
+        for commit in dict.fromkeys(commits.values())
+    }
+    current = folder / "current"
+    document(ROOT, list(commits), folder / "build", current)
     failed = False
-    for crate in crates:
+    for crate, commit in commits.items():
         name = f"{crate.replace('-', '_')}.json"
-        found = breaks(baseline / name, current / name)
-        print(f"{crate} against {release}: {'FAILED' if found else 'ok'}", *found, sep="\n  ", flush=True)
+        found = breaks(baselines[commit] / name, current / name)
+        print(f"{crate} against {commit}: {'FAILED' if found else 'ok'}", *found, sep="\n  ", flush=True)
         failed |= bool(found)
     if failed:
         print(f"If a missing item is now re-exported from another crate, add `use PATH as _;` to {REEXPORTS}.")

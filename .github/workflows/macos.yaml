@@ -22,7 +22,7 @@ jobs:
       # The cluster tests and the simulation need Linux.
       - run: >
           cargo test --locked --lib --no-fail-fast
-          -p borough -p borough-proto -p borough-node -p borough-state -p borough-storage -p borough-router -p borough-client -p borough-backup -p borough-sink -p borough-transfer
+          -p borough -p borough-proto -p borough-node -p borough-placement -p borough-state -p borough-storage -p borough-router -p borough-client -p borough-backup -p borough-sink -p borough-transfer
       - name: Write and read a document
         run: |
           target/debug/borough dev --data-dir "$RUNNER_TEMP/data" --port 8080 &

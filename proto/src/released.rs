@@ -1,8 +1,8 @@
 //! The modules' paths. They have been released without the names of the layers' folders, and all code uses them so.
 
-#[doc(hidden)]
-pub use crate::contract::cluster::shard_count;
 pub use crate::contract::cluster::{cluster_map, format, id, key, replicas, standby};
+#[doc(hidden)]
+pub use crate::contract::cluster::{membership, shard_count};
 pub(crate) use crate::contract::data::field_path;
 #[doc(hidden)]
 pub use crate::contract::data::work;

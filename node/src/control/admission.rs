@@ -9,10 +9,10 @@ use borough_proto::exchange::fence::{Lineage, Run};
 use borough_proto::{NodeId, wire};
 
 use crate::fencing::{self, Refusal, probe};
-use crate::identity::invitation_of;
 use crate::node::Node;
 use crate::placement::catalog::unconfirmed::too_early;
 use crate::raft::{Group, Reply, proposal};
+use borough_proto::membership::invitation_of;
 
 /// Every live node has reported to a new meta leader after this long.
 pub const REPORTS_DUE: Duration = Duration::from_secs(1);

@@ -17,13 +17,13 @@ use super::admission::REPORTS_DUE;
 use super::meta_leader::{self, propose_local};
 use crate::clock::now_ms;
 use crate::fault::crash;
-use crate::identity::invitation_of;
 use crate::node::Node;
 use crate::placement::catalog;
 use crate::placement::catalog::operations::{absence, holds_replicas};
 use crate::placement::observe::Observed;
 use crate::placement::progress::{rebalance_plan, status};
 use crate::placement::{conversion, plan, time_repair};
+use borough_proto::membership::invitation_of;
 
 /// Between two looks at who has reported.
 const HEAR_EVERY: Duration = Duration::from_millis(20);

@@ -30,8 +30,7 @@ mod reads;
 mod seed;
 mod shortcuts;
 
-pub(crate) use members::Wait;
-pub use members::{CATCHING_UP, CAUGHT_UP_LAG_MAX};
+pub use members::CATCHING_UP;
 #[cfg(test)]
 pub(super) use reads::holds;
 pub(crate) use shortcuts::Shortcuts;

@@ -54,10 +54,12 @@ pub mod timeline;
 pub mod types;
 mod validate;
 
+pub use borough_proto::membership::CAUGHT_UP_LAG_MAX;
+pub(crate) use borough_proto::membership::Wait;
 pub use content_hash::ContentHashError;
 pub(crate) use content_hash::{Hashing, Scrub};
-pub use group::{CATCHING_UP, CAUGHT_UP_LAG_MAX, Group, GroupView, ProposeError, ReadError};
-pub(crate) use group::{Shortcuts, Wait};
+pub(crate) use group::Shortcuts;
+pub use group::{CATCHING_UP, Group, GroupView, ProposeError, ReadError};
 pub use groups::{Groups, OpenError};
 pub use peers::{AddressBook, Peers};
 pub use reserve::has_reserve;

@@ -114,7 +114,7 @@ impl Driver<'_> {
         if let Some(term) = self.node.meta().map(|meta| meta.view().term) {
             hear_all(self.node, term, REPORTS_DUE).await;
         }
-        let journal = Journal::new(map, &self.node.observed.lock(), sources, &self.node.config.limits);
+        let journal = journal_of(self.node, map, sources);
         let begun = self.propose_to(sources, Task::Begin(journal.bytes_max)).await?;
         let is_sealed = begun.iter().any(|reply| reply.sealed.is_some());
         Ok(Begun { journal, is_sealed })
@@ -415,6 +415,17 @@ impl Driver<'_> {
     }
 }
 
+fn journal_of<'a>(node: &Node, map: &wire::ClusterMap, sources: &'a [wire::ShardInfo]) -> Journal<'a> {
+    let limits = &node.config.limits;
+    Journal::new(
+        map,
+        &node.observed.lock(),
+        sources,
+        limits.disk_free_bytes_min,
+        limits.changes_held_bytes_max,
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -426,7 +437,7 @@ mod tests {
         let (node, map, step) = (&alone.node, wire::ClusterMap::default(), Duration::from_millis(100));
         let reshard = wire::Reshard { sources: vec![wire::ShardInfo::default()], ..Default::default() };
         let driver = Driver { node, reshard: &reshard };
-        let journal = Journal::new(&map, &node.observed.lock(), &reshard.sources, &node.config.limits);
+        let journal = journal_of(node, &map, &reshard.sources);
         // An older source tells no share.
         let cases = [(1000, 100, false), (1000, 50, true), (1000, 0, true), (1_000_000, 50, false)];
         for (applied_index, share_percent, idles) in cases {

@@ -17,26 +17,12 @@
 use std::sync::Arc;
 
 use borough_proto::limits::LIMIT_FACTOR_MAX;
+use borough_proto::shard_count::limit_factor_min;
 use borough_proto::{ClusterMap, wire};
 
 use super::Shard;
 use crate::config::LimitsConfig;
 use crate::state::subscriptions::Queues;
-
-/// The number of hashes in a standard shard.
-const STANDARD_SHARD_HASHES: u64 = u64::MAX / LIMIT_FACTOR_MAX as u64 + 1;
-
-/// The lowest limit factor that `shard` may have: the number of standard shards that its range covers, rounded up. It
-/// is 1 unless the cluster started small.
-pub(crate) fn limit_factor_min(map: &wire::ClusterMap, shard: &wire::ShardInfo) -> u32 {
-    if !map.started_small() {
-        return 1;
-    }
-    // The range has `last - first + 1` hashes, which would overflow for the only shard. Adding the 1 after the division
-    // avoids that, and rounds up.
-    let standard_shards = shard.last.saturating_sub(shard.first) / STANDARD_SHARD_HASHES + 1;
-    u32::try_from(standard_shards).unwrap_or(LIMIT_FACTOR_MAX)
-}
 
 /// The configured limits on change records, multiplied by `limit_factor`.
 fn scaled_change_limits(limits: &LimitsConfig, limit_factor: u32) -> wire::ChangeLimits {

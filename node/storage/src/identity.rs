@@ -74,12 +74,6 @@ pub fn exists(path: &Path) -> bool {
     path.join(IDENTITY).exists()
 }
 
-/// The invitation that an incarnation was made for: see [`DataDir::use_invitation`].
-#[doc(hidden)]
-pub fn invitation_of(incarnation: &str) -> Option<&str> {
-    incarnation.split_once('/').map(|(invitation, _)| invitation)
-}
-
 /// Whether it is certain that no process has locked the directory at `path`.
 pub fn is_unused(path: &Path) -> bool {
     File::open(path.join(LOCK)).is_ok_and(|lock| lock.try_lock_shared().is_ok())
@@ -151,7 +145,9 @@ impl DataDir {
     /// [`DataDirError`] when it cannot be written.
     #[doc(hidden)]
     pub fn use_invitation(&mut self, invitation: &str) -> Result<(), DataDirError> {
-        if self.identity()?.is_none() && invitation_of(&self.incarnation) != Some(invitation) {
+        if self.identity()?.is_none()
+            && borough_proto::membership::invitation_of(&self.incarnation) != Some(invitation)
+        {
             let made = format!("{invitation}/{}", uuid::Uuid::new_v4());
             self.write(INCARNATION, made.as_bytes())?;
             self.incarnation = made;

@@ -36,7 +36,8 @@ fn every_metric_in_the_sources_is_in_the_table() -> Result<()> {
     let root = root()?;
     let mut actual = BTreeSet::new();
     let mut paths = Vec::from(
-        ["node", "node/state", "node/storage", "router", "proto"].map(|dir| root.join(dir).join("src")),
+        ["node", "node/placement", "node/state", "node/storage", "router", "proto"]
+            .map(|dir| root.join(dir).join("src")),
     );
     while let Some(path) = paths.pop() {
         if path.file_stem().is_some_and(|stem| stem == "tests") {

@@ -13,33 +13,12 @@ use super::Group;
 use super::messages::TAKE_OVER_MAX;
 use crate::fault::crash;
 use crate::raft::types::{Member, TypeConfig, Vote, log_id};
+use borough_proto::membership::{CAUGHT_UP_LAG_MAX, Wait};
 
-/// How many entries a learner may lag behind and still become a voter.
-pub const CAUGHT_UP_LAG_MAX: u64 = 256;
-/// The same limit in bytes. Writes have to wait for a lagging voter if the quorum needs it.
+/// How many bytes a learner may lag behind and still become a voter. Writes have to wait for a lagging voter if the quorum needs it.
 const CAUGHT_UP_BYTES_MAX: u64 = 4 << 20;
 /// The prefix of messages which say that a new replica is still catching up. Meta leaders before release 0.4 look for it.
 pub const CATCHING_UP: &str = "catching up: ";
-
-/// What a change of members or of the leader is still waiting for.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Wait {
-    pub reason: String,
-    /// A new replica is catching up. That is progress, not a failure.
-    pub catching_up: bool,
-}
-
-impl From<String> for Wait {
-    fn from(reason: String) -> Self {
-        Self { reason, catching_up: false }
-    }
-}
-
-impl From<&str> for Wait {
-    fn from(reason: &str) -> Self {
-        reason.to_owned().into()
-    }
-}
 
 /// A transfer of leadership. For the rest of its term, Raft refuses writes and sends no heartbeats.
 #[derive(Debug, Clone, Copy)]

@@ -4,6 +4,8 @@ pub mod cluster_map;
 pub mod format;
 pub mod id;
 pub mod key;
+#[doc(hidden)]
+pub mod membership;
 pub mod replicas;
 #[doc(hidden)]
 pub mod shard_count;

@@ -4,6 +4,8 @@
 
 use crate::conditions::text;
 use crate::http_api::ShardStatus;
+use crate::limits::LIMIT_FACTOR_MAX;
+use crate::wire;
 
 /// With one shard per node, a node that leads two would have twice the load of the others.
 const SHARDS_PER_NODE_MIN: usize = 2;
@@ -202,6 +204,21 @@ pub fn copy_bytes(document_bytes: u64, documents: u64, on_fjall: bool) -> u64 {
 /// The free disk space below which a large shard splits early. The rest is for what is written until the split ends.
 pub fn room_to_grow(copy_bytes: u64) -> u64 {
     copy_bytes.saturating_add(copy_bytes / 2)
+}
+
+/// The number of hashes in a standard shard, which is one eighth of them.
+const STANDARD_SHARD_HASHES: u64 = u64::MAX / LIMIT_FACTOR_MAX as u64 + 1;
+
+/// The lowest number by which the limits of `shard` may be multiplied: the number of standard shards that its range covers, rounded up. It
+/// is 1 unless the cluster started small.
+pub fn limit_factor_min(map: &wire::ClusterMap, shard: &wire::ShardInfo) -> u32 {
+    if !map.started_small() {
+        return 1;
+    }
+    // The range has `last - first + 1` hashes, which would overflow for the only shard. Adding the 1 after the division
+    // avoids that, and rounds up.
+    let standard_shards = shard.last.saturating_sub(shard.first) / STANDARD_SHARD_HASHES + 1;
+    u32::try_from(standard_shards).unwrap_or(LIMIT_FACTOR_MAX)
 }
 
 #[cfg(test)]

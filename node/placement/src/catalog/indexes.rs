@@ -1,0 +1,128 @@
+//! Indexes and references in the catalog, kept in step with the operations that build them.
+
+use borough_proto::format::Feature;
+use borough_proto::http_api::REFERENCE_INFIX;
+use borough_proto::query::{definition, rules};
+use borough_proto::wire::{self, IndexState, OperationKind, OperationState};
+
+use super::{changed, operations, references, refuse};
+
+pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> wire::CatalogReply {
+    let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
+    let wanted = change.index.unwrap_or_default();
+    let is_named = |index: &wire::IndexInfo| index.is_named_like(&wanted);
+    let existing = map.indexes.iter().find(|index| is_named(index));
+    match existing {
+        Some(_) if change.delete => {
+            map.indexes.retain(|index| !is_named(index));
+            map.epoch += 1;
+            changed()
+        }
+        None if change.delete => wire::CatalogReply::default(),
+        Some(index)
+            if (&index.fields, index.unique, index.partition_scope, index.global)
+                == (&wanted.fields, wanted.unique, wanted.partition_scope, wanted.global)
+                && index.reference == wanted.reference
+                && rules::is_same(&index.condition, &wanted.condition) =>
+        {
+            wire::CatalogReply { operation: index.operation, ..Default::default() }
+        }
+        Some(index) => refuse(format!(
+            "{} {} exists with another definition; create the new one under another name, then delete this one",
+            index.noun(),
+            index.name
+        )),
+        None => {
+            let has_room = rules::check_room(map, wanted.condition.len(), "where");
+            let is_known = rules::check_format(&wanted.condition, map.format, "where");
+            if let Err(invalid) = definition::validate(&wanted, map).and(has_room).and(is_known) {
+                return refuse(invalid.to_string());
+            }
+            add(catalog, wanted, change.stamp_ms)
+        }
+    }
+}
+
+/// Adds a valid definition under a new id, and starts its build if it needs one.
+pub(super) fn add(catalog: &mut wire::Catalog, wanted: wire::IndexInfo, stamp_ms: u64) -> wire::CatalogReply {
+    let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
+    let (id, operation) = (map.next_collection, catalog.next_operation.max(1));
+    map.next_collection += 1;
+    map.epoch += 1;
+    if !wanted.is_in_shards() {
+        map.indexes.push(wire::IndexInfo { id, operation: 0, state: IndexState::Ready.into(), ..wanted });
+        return changed();
+    }
+    let (state, round) = (IndexState::Building.into(), u32::from(map.has(Feature::BuildRounds)));
+    let index_name = name(map, &wanted).filter(|_| map.has(Feature::NamedBuilds)).unwrap_or_default();
+    let keeps_nulls = wanted.partition_scope && wanted.reference.is_none() && map.has(Feature::NullRows);
+    let orders_ids = wanted.may_order_ids(map);
+    // Its targets are still being installed. The end of their restore starts another check.
+    let is_held = map.restores.iter().any(|restore| references::awaits(&wanted, restore));
+    map.indexes.push(wire::IndexInfo { id, operation, state, round, keeps_nulls, orders_ids, ..wanted });
+    let kind = OperationKind::Index.into();
+    let build = wire::Operation { kind, index: id, index_name, started_ms: stamp_ms, ..Default::default() };
+    let reply = operations::add(catalog, build);
+    if let Some(build) = catalog.operations.last_mut().filter(|_| is_held) {
+        build.set_state(OperationState::Paused);
+    }
+    reply
+}
+
+/// `COLLECTION/INDEX`, or `COLLECTION/references/REFERENCE`.
+#[doc(hidden)]
+pub fn name(map: &wire::ClusterMap, index: &wire::IndexInfo) -> Option<String> {
+    let collection = map.collections.iter().find(|info| info.id == index.collection)?;
+    let infix = if index.reference.is_some() { REFERENCE_INFIX } else { "/" };
+    Some(format!("{}{infix}{}", collection.name, index.name))
+}
+
+/// A change that is late or repeated does nothing.
+pub(super) fn next_round(catalog: &mut wire::Catalog, next: &wire::IndexRound) -> wire::CatalogReply {
+    let is_due = |index: &&mut wire::IndexInfo| {
+        index.id == next.index
+            && index.state() != IndexState::Ready
+            && next.round.checked_sub(1) == Some(index.round)
+    };
+    let Some(map) = catalog.map.as_mut().filter(|map| map.has(Feature::BuildRounds)) else {
+        return wire::CatalogReply::default();
+    };
+    let Some(index) = map.indexes.iter_mut().find(is_due) else { return wire::CatalogReply::default() };
+    index.round = next.round;
+    map.epoch += 1;
+    changed()
+}
+
+/// Whether `end` rests on reports from a round that its build has left, so that shards may have accepted misfits since.
+pub(super) fn is_outdated(map: &wire::ClusterMap, end: &wire::EndOperation) -> bool {
+    map.indexes.iter().any(|index| index.operation == end.operation && index.round != end.round)
+}
+
+/// Runs after every command. An index follows its collection and its operation; a build ends with its index.
+pub(super) fn reconcile(catalog: &mut wire::Catalog) {
+    let wire::Catalog { map: Some(map), operations, .. } = catalog else { return };
+    let mut touched = false;
+    map.indexes.retain_mut(|index| {
+        let build = operations.iter().find(|operation| operation.id == index.operation);
+        let state = match build.map(wire::Operation::state) {
+            _ if !map.collections.iter().any(|info| info.id == index.collection) => None,
+            Some(OperationState::Running) => Some(IndexState::Building),
+            Some(OperationState::Paused) => Some(IndexState::Paused),
+            Some(OperationState::Done) | None => Some(IndexState::Ready),
+            Some(_) => None,
+        };
+        touched |= state != Some(index.state());
+        state.inspect(|&state| index.set_state(state)).is_some()
+    });
+    map.epoch += u64::from(touched);
+    for build in operations.iter_mut().filter(|operation| is_open_build(operation)) {
+        if !map.indexes.iter().any(|index| index.id == build.index) {
+            build.set_state(OperationState::Cancelling);
+        }
+    }
+}
+
+/// Whether the operation builds an index and has not ended.
+pub fn is_open_build(operation: &wire::Operation) -> bool {
+    operation.kind() == OperationKind::Index && operations::is_open(operation)
+}
