@@ -13,8 +13,8 @@ use crate::listing::{Listing, Page};
 use crate::request::{call_options, read_options};
 use crate::transport::{Call, ListQuery};
 
-/// Documents that meet all conditions. One index must serve the query: equality on its first fields, then at most one
-/// range. Otherwise the call fails with [`Error::Invalid`](crate::Error::Invalid), which names the index to create.
+/// Documents that meet all conditions. A condition must test the first field of an index.
+/// Otherwise the call fails with [`Error::Invalid`](crate::Error::Invalid), which names the index to create.
 ///
 /// ```no_run
 /// # async fn run(products: borough_client::Collection<serde_json::Value>) -> borough_client::Result<()> {

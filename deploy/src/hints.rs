@@ -37,7 +37,7 @@ fn hint(error: &Error) -> Option<&'static str> {
              to read the whole collection, add --scan"
         }
         Error::Invalid(refusal) if refusal.needs_query || advises_query(&refusal.problem.detail) => {
-            "`borough query COLLECTION --filter ...` takes any filter, and counts with --total-size"
+            "`borough query COLLECTION --filter ... --scan` needs no index, and counts with --total-size"
         }
         Error::Invalid(refusal) if refusal.problem.kind == ProblemKind::NO_INDEX.urn() => {
             "to create an index, run `borough index create COLLECTION NAME --field PATH:TYPE ... --wait`"

@@ -268,8 +268,7 @@ export class Collection<T, R = AnyReferences> {
   }
 
   /**
-   * Counts documents. One index must serve the whole filter, or narrow one that only `query` takes, as with `ne`, `or` or `matches`.
-   * A `partition` needs no index.
+   * Counts documents. A filter needs an index, as in `query`, unless you name a `partition`.
    */
   async count(where?: Filter<T>, options?: CountOptions): Promise<number> {
     const filter = filterText(where);

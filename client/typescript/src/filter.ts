@@ -139,7 +139,7 @@ function terms(filter: unknown): string[] {
   });
 }
 
-/** Whether a filter's text has an operator that only `:query` takes. */
+/** Whether a filter's text has an operator that `:count` refuses in release 0.6 and earlier. */
 export function needsQuery(text: string): boolean {
   return /\b(NOT|OR|I?LIKE|IS|TIMESTAMP|MATCH)\b|!=/.test(text.replace(/"(?:[^"\\]+|\\.)*"/g, ""));
 }

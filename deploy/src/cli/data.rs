@@ -289,10 +289,10 @@ pub struct ListArgs {
     /// List in descending order
     #[arg(long, requires = "partition")]
     pub reverse: bool,
-    /// Comparisons, IN and :, joined by AND, such as 'tenant="acme" AND price<20'. One index must serve it; see also `query`
+    /// A condition as in `query`, such as 'tenant="acme" AND price<20'. Needs an index
     #[arg(long, conflicts_with_all = ["start", "end", "reverse"])]
     pub filter: Option<String>,
-    /// Sort by indexed fields, such as 'price desc'
+    /// Sort by fields, such as 'price desc'
     #[arg(long, value_name = "FIELDS", conflicts_with_all = ["start", "end", "reverse"])]
     pub order_by: Option<String>,
     /// Maximum number of documents (default: all)

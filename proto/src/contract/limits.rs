@@ -112,7 +112,7 @@ pub const UPDATE_VALUES_MAX: usize = 1000;
 pub const RETURNED_BYTES_MAX: usize = 8 << 20;
 /// Longest `filter` or `orderBy`, in bytes.
 pub const FILTER_BYTES_MAX: usize = 4096;
-/// Most comparisons in a query.
+/// Most `FIELD=VALUE` parameters in a URL, and most comparisons that are planned as a single range.
 pub const FILTER_COMPARISONS_MAX: usize = 16;
 /// Longest `filter` of `:query` or `if` of a write, in bytes.
 pub const EXPRESSION_BYTES_MAX: usize = 64 << 10;

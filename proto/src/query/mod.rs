@@ -30,24 +30,11 @@ pub struct Invalid {
     pub detail: String,
     /// The limit that was exceeded, if any.
     pub limit: Option<usize>,
-    pub(crate) beyond_range: Option<BeyondRange>,
-}
-
-/// What a query has that no single range of an index can serve, but a [`search::Search`] may.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BeyondRange {
-    /// Such as `IN`.
-    Operator,
-    MixedDirections,
 }
 
 impl Invalid {
     pub fn new(field: impl Into<String>, detail: impl Into<String>) -> Self {
-        Self { field: field.into(), detail: detail.into(), limit: None, beyond_range: None }
-    }
-
-    fn because(self, reason: BeyondRange) -> Self {
-        Self { beyond_range: Some(reason), ..self }
+        Self { field: field.into(), detail: detail.into(), limit: None }
     }
 
     #[must_use]

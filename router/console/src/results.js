@@ -44,7 +44,7 @@ async function countMatches(collection, search) {
   const path = `${target(collection)}:count?${query({ filter: search.filter })}`;
   const total = async () => JSON.parse(await runQuery(ask, search, { pageSize: 1, fields: [], totalSize: true })).totalSize;
   const count = async () => JSON.parse(await get(path)).count;
-  // A total is bounded, and a count needs an index for the whole filter.
+  // A total is bounded, and a count cannot scan.
   return search.filter || search.orderBy ? total().catch(count) : count();
 }
 

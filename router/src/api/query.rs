@@ -1,4 +1,4 @@
-//! Queries and counts, served by indexes, and sizes.
+//! Queries in a URL, counts and sizes, and the planning and reading that they share with `:query`.
 
 pub mod list;
 pub mod page_token;
@@ -6,7 +6,7 @@ pub mod search;
 
 use axum::response::Response;
 use borough_proto::error::ProblemType;
-use borough_proto::exchange::reader::{ReadContext, Reader};
+use borough_proto::exchange::reader::{ReadContext, Reader, Selected};
 use borough_proto::exchange::{Answer, ForwardError, Why};
 use borough_proto::problem::{FullProblem, ProblemKind};
 use borough_proto::query::search::UrlPlan;
@@ -25,9 +25,9 @@ use crate::http::refusal::Refusal;
 pub struct Reading<'a> {
     call: &'a Call<'a>,
     pub trace: Trace,
-    /// Rows that the nodes have read for it.
+    /// The rows that the nodes have read for the request.
     pub rows_read: u64,
-    /// What a retry of a refused `expand` needs of the rate limit.
+    /// The batches that the rate limit must admit for a retry of a refused `expand`.
     pub batches_needed: usize,
 }
 
@@ -83,8 +83,8 @@ pub fn reader<'a>(call: &'a Call<'a>, map: &'a ClusterMap) -> Reader<'a, Reading
     Reader { forwarder: &call.app.forwarder, map, deadline: call.deadline, context }
 }
 
-/// Compares a definition with the stored documents, if the caller may read them. A shard that does not answer soon
-/// holds nothing up.
+/// A reader for comparing a definition with the stored documents, if the caller may read them. Its deadline is short,
+/// so that a slow shard does not delay the change.
 pub fn advising_reader<'a>(
     call: &'a Call<'a>,
     map: &'a ClusterMap,
@@ -97,7 +97,7 @@ pub fn advising_reader<'a>(
 /// A page of the documents that match, in the whole collection or in one partition.
 ///
 /// # Errors
-/// 400 if no index serves the query, 503 while it is being built.
+/// 400 if no index serves the query or it needs too much work, 503 while its index is being built.
 pub async fn page(
     call: &Call<'_>,
     info: &CollectionInfo,
@@ -105,8 +105,15 @@ pub async fn page(
     query: &Query,
 ) -> Result<Response, Refusal> {
     call.hold_filter(&query.filter).await?;
-    let planner = Planner { call, info, plan: || url_plan(call, info, partition, query) };
-    let mut plan = planner.plan().await?;
+    let (parameters, token) =
+        ((&*query.filter, &*query.order_by, &*query.equal), query.page_token.as_deref());
+    let plan = || {
+        let planned =
+            UrlPlan::for_page(&call.app.forwarder.watch().map(), info, partition, parameters, token);
+        planned.map_err(|problem| with_supported(problem, query))
+    };
+    let planner = Planner { call, info, plan };
+    let plan = planner.plan().await?;
     let of_sort_keys =
         [("start", query.start.is_some()), ("end", query.end.is_some()), ("reverse", query.reverse)];
     if let Some((name, _)) = of_sort_keys.into_iter().find(|&(_, given)| given) {
@@ -115,15 +122,10 @@ pub async fn page(
         );
         return Err(Refusal::new(ProblemType::BadParameter, detail).field(name));
     }
-    if let Some(token) = &query.page_token {
-        plan.resume(token)?;
-    }
     let map = call.map().await?;
     let mut reader = reader(call, &map);
-    let found = reader.page_of(&mut plan, query.page_size).await.map_err(|error| planner.explain(error))?;
-    let has_matches = !found.documents.is_empty();
-    let warnings =
-        if query.page_token.is_none() { reader.page_warnings(&plan, has_matches).await } else { Vec::new() };
+    let listed = reader.list(plan, query.page_size, token.is_none()).await;
+    let Selected { found, warnings, .. } = listed.map_err(|error| planner.explain(error))??;
     let mut page = Page::new(reader.context.trace, query);
     page.warnings = warnings;
     for document in found.documents {
@@ -139,11 +141,11 @@ pub async fn page(
 pub async fn count(call: &Call<'_>, info: &CollectionInfo) -> Result<Response, Refusal> {
     let query = Query::parse(call.head.uri.query(), &[Param::Filter])?;
     call.hold_filter(&query.filter).await?;
-    let by_key = || {
-        let plan = UrlPlan::counting_by_key(&call.app.forwarder.watch().map(), info, &query.filter);
-        plan.filter(|_| query.equal.is_empty() && query.order_by.is_empty())
+    let plan = || {
+        let planned =
+            UrlPlan::for_count(&call.app.forwarder.watch().map(), info, &query.filter, &query.equal);
+        planned.map_err(|problem| with_supported(problem, &query))
     };
-    let plan = || url_plan(call, info, None, &query).or_else(|refusal| by_key().ok_or(refusal));
     let planner = Planner { call, info, plan };
     let plan = if query.needs_index() { Some(planner.plan().await?) } else { None };
     let map = call.map().await?;
@@ -168,24 +170,12 @@ pub async fn size(call: &Call<'_>, info: &CollectionInfo, id: Option<&str>) -> R
     Ok(response)
 }
 
-fn url_plan(
-    call: &Call<'_>,
-    info: &CollectionInfo,
-    partition: Option<&str>,
-    query: &Query,
-) -> Result<UrlPlan, FullProblem> {
-    let map = call.app.forwarder.watch().map();
-    UrlPlan::new(&map, info, partition, (&query.filter, &query.order_by, &query.equal)).map_err(
-        |mut problem| {
-            if ProblemKind::of(&problem) == Some(ProblemType::BadParameter.into())
-                && !query.supported.is_empty()
-            {
-                problem.detail +=
-                    &format!(" (supported here besides indexed fields: {})", query.supported.join(", "));
-            }
-            problem
-        },
-    )
+/// Adds the route's own parameters to a refusal, in case a `FIELD=VALUE` is a misspelling of one.
+fn with_supported(mut problem: FullProblem, query: &Query) -> FullProblem {
+    if ProblemKind::of(&problem) == Some(ProblemType::BadParameter.into()) && !query.supported.is_empty() {
+        problem.detail += &format!(" (supported here besides fields: {})", query.supported.join(", "));
+    }
+    problem
 }
 
 /// Plans a query with the router's latest map.
@@ -196,7 +186,7 @@ pub struct Planner<'a, F> {
 }
 
 impl<P, F: Fn() -> Result<P, FullProblem>> Planner<'_, F> {
-    /// Refreshes the map before it refuses: the index may have become ready just now.
+    /// Plans the query, and refreshes the map before a refusal, because the index may have become ready just now.
     pub async fn plan(&self) -> Result<P, Refusal> {
         if let Ok(plan) = (self.plan)() {
             return Ok(plan);
@@ -206,7 +196,7 @@ impl<P, F: Fn() -> Result<P, FullProblem>> Planner<'_, F> {
         Ok((self.plan)()?)
     }
 
-    /// Nodes report an index that was deleted during the query as an unknown collection.
+    /// Finds the real cause of `error`: nodes report an index that was deleted during the query as an unknown collection.
     pub fn explain(&self, error: ForwardError) -> Refusal {
         let exists = self.call.app.forwarder.watch().map().collection(&self.info.name).is_some();
         match (self.plan)() {

@@ -193,8 +193,8 @@ pub struct OfReference {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct Filter {
-    /// Comparisons (`=`, `<`, `<=`, `>`, `>=`, `IN`, `:`) with JSON literals, joined by `AND`: `tenant="acme" AND price<20`.
-    /// Needs an index. Any other parameter `FIELD=VALUE` is short for an equality.
+    /// A condition as in `:query`: `tenant="acme" AND price<20`. It must test the first field of an index.
+    /// Any other parameter `FIELD=VALUE` is short for an equality.
     #[param(max_length = 4096, required = false)]
     filter: String,
 }
@@ -202,7 +202,7 @@ pub struct Filter {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query, rename_all = "camelCase")]
 pub struct OrderBy {
-    /// Indexed fields separated by commas, each optionally with `desc`: `price desc`.
+    /// Fields separated by commas, each optionally with `desc`: `price desc`.
     #[param(max_length = 4096, required = false)]
     order_by: String,
 }

@@ -29,16 +29,13 @@ impl Direct {
             [&query.filter, &query.order_by].map(|text| text.as_deref().unwrap_or_default());
         let mut way = self.way(call).await?;
         let info = way.any_collection(&query.collection).await?;
-        let mut plan = way
-            .plan(|map| UrlPlan::new(map, &info, query.partition.as_deref(), (filter, order_by, &[])))
-            .await?;
-        if let Some(token) = &query.page_token {
-            plan.resume(token).map_err(|problem| call.refused(problem))?;
-        }
-        let found = way.reader().page_of(&mut plan, page_size).await.map_err(|error| way.failed(error))?;
-        if query.page_token.is_none() {
-            crate::search::log(&way.reader().page_warnings(&plan, !found.documents.is_empty()).await);
-        }
+        let (partition, token) = (query.partition.as_deref(), query.page_token.as_deref());
+        let plan =
+            way.plan(|map| UrlPlan::for_page(map, &info, partition, (filter, order_by, &[]), token)).await?;
+        let listed = way.reader().list(plan, page_size, token.is_none()).await;
+        let listed = listed.map_err(|error| way.failed(error))?.map_err(|problem| call.refused(problem))?;
+        crate::search::log(&listed.warnings);
+        let found = listed.found;
         let items =
             found.documents.into_iter().map(|document| way.item(document, query)).collect::<Result<_>>()?;
         Ok(Page { items, next_page_token: found.next_page_token })
@@ -99,10 +96,7 @@ impl Direct {
     pub async fn count(&self, call: &Call, collection: &str, filter: &str) -> Result<u64> {
         let mut way = self.way(call).await?;
         let info = way.any_collection(collection).await?;
-        let plan = |map: &ClusterMap| {
-            UrlPlan::new(map, &info, None, (filter, "", &[]))
-                .or_else(|refusal| UrlPlan::counting_by_key(map, &info, filter).ok_or(refusal))
-        };
+        let plan = |map: &ClusterMap| UrlPlan::for_count(map, &info, filter, &[]);
         let plan = if filter.trim().is_empty() { None } else { Some(way.plan(plan).await?) };
         let reply = way.reader().count_with_warnings(info.id, plan.as_ref()).await;
         let reply = reply.map_err(|error| way.failed(error))?;

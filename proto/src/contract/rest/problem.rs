@@ -103,7 +103,7 @@ pub struct FullProblem {
     /// Beside `can_scan`: the index that would serve the request, if one would.
     #[serde(rename = "suggestedIndex", default, skip_serializing_if = "Option::is_none")]
     pub suggested_index: Option<Box<IndexDefinition>>,
-    /// The filter does not fit a URL, but `:query` takes it.
+    /// No index can serve the filter of a URL, but `:query` can scan for it.
     #[doc(hidden)]
     #[serde(rename = "needsQuery", default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_query: bool,

@@ -1,4 +1,4 @@
-//! The query language: comparisons joined by `AND` (a subset of AIP-160), and `orderBy` (AIP-132).
+//! Parses `orderBy` (AIP-132), and the filters that a single range can serve: comparisons joined by `AND`.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 
 use crate::limits::{FILTER_BYTES_MAX, FILTER_COMPARISONS_MAX, INDEX_FIELDS_MAX, NUMBER_DIGITS_MAX};
 use crate::query::value::Value;
-use crate::query::{BeyondRange, Invalid, arrays, path, spelling};
+use crate::query::{Invalid, arrays, path, spelling};
 use crate::wire::FieldKind;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -170,14 +170,12 @@ impl<'a> Parser<'a> {
 
     fn comparison(&mut self) -> Result<Comparison<'a>, Invalid> {
         let field = canonical(self.field()?);
-        let operator = self
-            .operator()
-            .ok_or_else(|| self.expected("one of =, <, <=, > and >=").because(BeyondRange::Operator))?;
+        let operator = self.operator().ok_or_else(|| self.expected("one of =, <, <=, > and >="))?;
         if path::has_each(&field) && self.token() != "null" {
             return Err(Invalid::new(self.parameter, arrays::explain(&field)));
         }
         if self.token().eq_ignore_ascii_case("TIMESTAMP") {
-            return Err(self.expected("a JSON literal").because(BeyondRange::Operator));
+            return Err(self.expected("a JSON literal"));
         }
         Ok(Comparison { field, operator, operand: Operand::Literal(self.value(operator)?) })
     }

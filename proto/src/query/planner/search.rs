@@ -74,8 +74,10 @@ pub struct Search {
     request: QueryRequest,
     filter: Option<Expression>,
     order: Vec<Key>,
-    /// The index must serve the whole filter.
+    /// One index must serve the whole filter. `url.rs` asks for that to keep the plans of earlier releases.
     exact: bool,
+    /// The query came in a URL, which cannot ask for a scan, so an index or a list of ids must find the matches.
+    is_in_url: bool,
     /// The filter is a rule or the `where` of an index, whose meaning no index changes.
     is_definition: bool,
     /// The `FIELD=VALUE` of a URL, which `filter` has and its text lacks.
@@ -100,13 +102,13 @@ pub struct Selection {
     pub page_size: u32,
     pub skip: u32,
     pub total_size: bool,
-    /// If it scans or sorts: the index that would avoid that, as in "needs an index on ...". It has none of the values.
+    /// The index that would avoid a scan or a sort, as in "needs an index on ...". The text has no value of the filter.
     pub advice: Option<String>,
     /// Only these documents are read, by key.
     pub(crate) ids: Option<BTreeSet<String>>,
-    /// Those of an `OR`, which are read in its place. No two have the same match.
+    /// The branches of an `OR`, which are read instead of this selection. No two have the same match.
     branches: Vec<Selection>,
-    /// Set if it is one of those, and they are read one after another.
+    /// Set if this selection is a branch, and the branches are read one after another.
     turn: Option<Turn>,
     /// See [`QueryPlan::stricter_than_if`].
     is_stricter_than_if: bool,
@@ -121,9 +123,7 @@ pub struct Selection {
     pub(crate) guard: Option<Guard>,
     /// The filter has named the partition, and the request has not. Only on the first page.
     pub(crate) is_partition_inferred: bool,
-    /// For such a query in a URL, the reader keeps this between the page and its warnings.
-    pub(crate) own_ids_warning: Option<String>,
-    /// Only on the first page.
+    /// The documents that the index may leave out. Set only on the first page.
     pub(crate) omission: Option<Omission>,
     /// The first page as it would be ordered otherwise, in case this one leaves out documents or costs too much.
     pub(crate) sorted_instead: Option<Box<Selection>>,
@@ -185,13 +185,14 @@ impl Search {
             filter,
             order,
             exact: false,
+            is_in_url: false,
             is_definition: false,
             parameters: Vec::new(),
             checks,
         })
     }
 
-    /// Takes its filter as a rule or an index would.
+    /// Makes the search read its filter as a rule or an index would.
     pub(crate) fn into_definition(self) -> Self {
         Self { is_definition: true, ..self }
     }
@@ -275,7 +276,7 @@ impl Search {
         })
     }
 
-    /// How its matches are ordered by the field at `path`, with the case and type that indexes and the filter give that.
+    /// How the search's matches are ordered by the field at `path`, with the case and type that indexes and the filter give that.
     pub(crate) fn sort_key(
         &self,
         map: &ClusterMap,
@@ -314,7 +315,6 @@ impl Selection {
             is_write: false,
             guard: None,
             is_partition_inferred: false,
-            own_ids_warning: None,
             omission: None,
             sorted_instead: None,
             sort: None,
@@ -323,9 +323,18 @@ impl Selection {
         }
     }
 
-    /// Whether it reads the whole collection.
+    /// Whether the selection reads the whole collection.
     pub fn scans(&self) -> bool {
-        self.index.is_none() && self.partition.is_none() && self.ids.is_none() && self.branches.is_empty()
+        self.partition.is_none() && !self.is_narrowed()
+    }
+
+    /// Whether an index or a list of ids finds the matches.
+    fn is_narrowed(&self) -> bool {
+        self.index.is_some() || self.ids.is_some() || self.has_branches()
+    }
+
+    pub(crate) fn has_branches(&self) -> bool {
+        !self.branches.is_empty()
     }
 
     /// Whether the nodes sort for an `orderBy`.
@@ -333,12 +342,12 @@ impl Selection {
         self.sort.as_ref().is_some_and(|sort| !sort.keys.is_empty())
     }
 
-    /// What is read: its branches, or else itself.
+    /// The selections that are read: the branches, or else this one.
     pub(crate) fn sources(&self) -> &[Self] {
         if self.branches.is_empty() { std::slice::from_ref(self) } else { &self.branches }
     }
 
-    /// Its plan, before any work.
+    /// The selection's plan, without the counts of its work.
     pub(crate) fn explain(&self) -> QueryPlan {
         let name = |selection: &Self| selection.index.as_ref().map(|index| index.name.clone());
         let indexes: BTreeSet<_> = self.branches.iter().filter_map(name).collect();
@@ -350,10 +359,6 @@ impl Selection {
             stricter_than_if: self.is_stricter_than_if,
             ..QueryPlan::default()
         }
-    }
-
-    pub(crate) fn has_word_index(&self) -> bool {
-        self.index.as_ref().is_some_and(wire::IndexInfo::has_words)
     }
 
     /// The ranges of the index in ascending order, if there are any and they hold exactly one row for each match.
@@ -490,7 +495,7 @@ impl Refinement {
         self.filter.as_ref().map_or(0, |filter| filter.fields.len())
     }
 
-    /// About how often it may read a document.
+    /// About how often the refinement may read one document.
     #[doc(hidden)]
     pub fn passes(&self) -> usize {
         self.filter.iter().chain(&self.scored).map(Expression::passes).sum::<usize>()

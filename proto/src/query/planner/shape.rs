@@ -9,7 +9,7 @@ use crate::limits::{INDEX_FIELDS_MAX, INDEX_NAME_BYTES_MAX};
 use crate::problem::{FullProblem, ProblemKind};
 use crate::query::filter::{Criteria, Operand, Operator, within};
 use crate::query::value::Value;
-use crate::query::{BeyondRange, Invalid};
+use crate::query::{Invalid, path};
 use crate::wire;
 
 pub(crate) const GUESSED_TYPES: &str =
@@ -19,7 +19,7 @@ pub(crate) struct Shape<'a> {
     criteria: &'a Criteria<'a>,
     /// The index's first fields, in any order.
     pub equal: Vec<&'a str>,
-    /// Its next fields, in this order.
+    /// The index's next fields, in this order.
     ordered: Vec<&'a str>,
     pub reverse: bool,
 }
@@ -42,8 +42,7 @@ impl<'a> Shape<'a> {
         let sorting: Vec<_> = order.iter().filter(|key| !equal.contains(&&*key.field)).collect();
         let reverse = sorting.first().copied().or(order.first()).is_some_and(|key| key.descending);
         if sorting.iter().any(|key| key.descending != reverse) {
-            return Err(Invalid::new("orderBy", "all fields must have the same direction")
-                .because(BeyondRange::MixedDirections));
+            return Err(Invalid::new("orderBy", "all fields must have the same direction"));
         }
         if let [first, second, ..] = ranges.as_slice() {
             return Err(Invalid::new(
@@ -121,7 +120,7 @@ impl<'a> Shape<'a> {
         let parameter = if self.criteria.comparisons.is_empty() { "orderBy" } else { "filter" };
         let detail = format!("needs an index on ({}); {caution}create it with {advice}", paths.join(", "));
         let problem = FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, detail));
-        let guess = paths.iter().find_map(|path| crate::query::path::guess(path));
+        let guess = paths.iter().find_map(|path| path::guess(path));
         guess.iter().fold(problem, |problem, guess| problem.and(guess))
     }
 
@@ -135,13 +134,18 @@ impl<'a> Shape<'a> {
     }
 }
 
-/// Advice for a parameter that other APIs have.
-fn meant_by(parameter: &str, collection: &str) -> Option<String> {
+/// Advice for a parameter that is probably not meant as a field, because other APIs or other routes have it.
+pub(super) fn meant_by(parameter: &str, collection: &str) -> Option<String> {
     let in_query = |member| format!("set {member:?} in the body of POST /v1/{collection}:query");
+    let of_listings =
+        ["pageSize", "pageToken", "filter", "orderBy", "view", "keys", "full", "start", "end", "reverse"];
     match parameter {
         "limit" => Some("use pageSize to limit the number of items".to_owned()),
         "offset" | "skip" => Some(format!("use pageToken for the next page, or {}", in_query("skip"))),
         "fields" | "expand" | "totalSize" | "explain" | "scan" => Some(in_query(parameter)),
+        _ if of_listings.iter().any(|own| path::mistakes::is_alike(own, parameter)) => {
+            Some("to compare a field of this name, use filter".to_owned())
+        }
         _ => None,
     }
 }

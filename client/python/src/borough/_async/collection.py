@@ -398,7 +398,7 @@ class AsyncCollection(Generic[T]):
         max_stale: Duration | None = None,
         timeout: Duration | None = None,
     ) -> int:
-        """Counts exactly. Without a `partition`, one index must serve all of `where`; else use a query's `count`."""
+        """Counts exactly. Without a `partition`, `where` needs an index, as in `query`."""
         if (partition := self._scope("count", partition)) is not None:
             select: dict[str, Aggregation] = {"n": {"count": True}}
             [group] = await self.aggregate(

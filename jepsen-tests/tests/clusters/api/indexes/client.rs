@@ -45,6 +45,8 @@ async fn queries(client: &Client, name: &str) -> Result<()> {
     check_eq!(json!(numbers), json!([[9, 8, 7], [6, 5]]));
     check_eq!((items.query().count().await?, group().range("n", 20..).count().await?), (30, 10));
     check_eq!(group().equals("n", 4).first().await?.context("not found")?["id"], "4");
+    let rest = || group().filter("n != 4 AND n < 7");
+    check_eq!((rest().count().await?, rest().page().await?.items.len()), (6, 6));
     let error = items.query().equals("n", 4).page().await.err().context("served without an index")?;
     check_eq!(error.problem().and_then(ProblemKind::of), Some(ProblemKind::NO_INDEX));
     Ok(())

@@ -13,6 +13,7 @@ use super::{indexed, load, members, read, walk};
 pub async fn run(http: &Http) -> Result<()> {
     let mut cases = Cases::new();
     cases.run("ranges and orders page through every match once", ranges(http)).await;
+    cases.run("GET and :count serve what :query serves from an index", partly_indexed(http)).await;
     cases.run("partition scope", partitions(http)).await;
     cases.finish()
 }
@@ -49,6 +50,41 @@ async fn ranges(http: &Http) -> Result<()> {
     http.get(&format!("/v1/goods?tenant=ab&pageToken={}", token.as_str().context("no token")?))
         .refused(ProblemType::BadPageToken)
         .await?;
+    Ok(())
+}
+
+async fn partly_indexed(http: &Http) -> Result<()> {
+    indexed(http, "wares", &json!({"fields": [{"field": "tenant"}, {"field": "n", "type": "number"}]}))
+        .await?;
+    let ware = |n: u64| {
+        let (tenant, color) =
+            (if n < 30 { "acme" } else { "other" }, if n % 10 == 1 { "red" } else { "blue" });
+        json!({"tenant": tenant, "color": color, "n": n, "rank": 100 - n})
+    };
+    load(http, "wares", (0..40).map(ware)).await?;
+    // The two branches overlap, and their common matches must count once.
+    let either = r#"filter=(tenant="acme" AND n>27) OR (tenant>="acme" AND rank<72 AND rank>68)"#;
+    for (query, ascending) in [
+        (r#"filter=tenant="acme" AND color="red""#, &[1_u64, 11, 21][..]),
+        ("tenant=acme&color=red", &[1, 11, 21]),
+        ("tenant=other&rank=69", &[31]),
+        (r#"filter=id IN ("1", "2", "31") AND color!="blue""#, &[1, 31]),
+        (either, &[28, 29, 30, 31]),
+    ] {
+        check_eq!(
+            read(http, &format!("/v1/wares:count?{query}"), "count").await?,
+            ascending.len(),
+            "{query}"
+        );
+        let mut found = walk(http, &format!("/v1/wares?{query}&pageSize=1"), "n").await?;
+        found.sort_by_key(serde_json::Value::as_u64);
+        check_eq!(found, ascending, "{query}");
+        let sorted = walk(http, &format!("/v1/wares?{query}&pageSize=2&orderBy=rank desc"), "n").await?;
+        check_eq!(sorted, ascending, "{query}");
+    }
+    for path in ["/v1/wares", "/v1/wares:count"] {
+        http.get(&format!(r#"{path}?filter=color="red""#)).refused(ProblemKind::NO_INDEX).await?;
+    }
     Ok(())
 }
 

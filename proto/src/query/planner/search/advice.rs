@@ -18,7 +18,7 @@ fn indexed<'a>(scope: &Scope<'a>, path: &str) -> Option<&'a IndexField> {
     scope.usable.iter().copied().flat_map(|index| &index.fields).find(|field| field.path == path)
 }
 
-/// Fields with listed values come first, then those of the order, or else one with a range.
+/// The best index for `terms`. Fields with listed values come first, then those of the order, or else one with a range.
 pub(super) fn ideal(scope: &Scope<'_>, terms: &Terms<'_>) -> wire::IndexInfo {
     let field = |path: &str| {
         let (known, compared) = (indexed(scope, path), terms.on(path).flat_map(|term| term.kinds()).next());
@@ -70,32 +70,27 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
     if let Some(fit) = scope.word_fits(terms).iter().find(|fit| fit.index.state() != IndexState::Ready) {
         return plan::building(fit.index);
     }
-    let exact = scope.search.exact;
+    let (is_in_url, missing) = (scope.search.is_in_url, missing(scope, terms));
     let advice = || {
-        let missing = if exact { creation(scope, terms) } else { missing(scope, terms) };
-        let partial = partial(scope, terms)
-            .map(|partial| format!("{partial}; as it is, the query "))
-            .unwrap_or_default();
-        match (missing, exact) {
-            (Some(missing), true) => format!("{partial}{missing}"),
-            (Some(missing), false) => format!("{partial}{missing}, or set \"scan\": true"),
-            (None, true) => {
-                format!(
-                    "{partial}cannot be served by a single index; use POST /v1/{}:query",
-                    scope.collection.name
-                )
-            }
-            (None, false) => {
-                "no index can narrow it; add a condition that one serves (=, IN, :, a range or a prefix), \
-                 or set \"scan\": true to read the whole collection"
-                    .to_owned()
-            }
+        let (name, partial) = (&scope.collection.name, partial(scope, terms));
+        let partial = partial.map(|partial| format!("{partial}; as it is, the query ")).unwrap_or_default();
+        let otherwise = match (is_in_url, scope.partition) {
+            (false, _) => r#"set "scan": true to read the whole collection"#.to_owned(),
+            (true, None) => format!(r#"use POST /v1/{name}:query with "scan": true"#),
+            (true, Some(_)) => format!("use POST /v1/{name}/{{id}}:query, which needs no index"),
+        };
+        match &missing {
+            Some(missing) if is_in_url => format!("{partial}{missing}"),
+            Some(missing) => format!("{partial}{missing}, or set \"scan\": true"),
+            None => format!(
+                "no index can narrow it; add a condition that one serves (=, IN, :, a range or a prefix), or {otherwise}"
+            ),
         }
     };
     let parameter = if terms.list.is_empty() && !terms.has_others { "orderBy" } else { "filter" };
     let hint = hint(scope, terms);
-    let can_scan = hint.is_none() && !exact;
-    let needs_query = hint.is_none() && exact && creation(scope, terms).is_none();
+    let can_scan = hint.is_none() && !is_in_url;
+    let needs_query = hint.is_none() && is_in_url && missing.is_none();
     let problem =
         FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, hint.unwrap_or_else(advice)));
     let suggested_index =
@@ -155,7 +150,7 @@ fn missing(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
 }
 
 /// Names a partial index that would narrow the query, but may lack some of its matches.
-pub(super) fn partial(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+fn partial(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     let index = scope.map.indexes_of(scope.collection.id).find(|index| {
         index.partition_scope == scope.partition.is_some()
             && scope.usable.iter().chain(&scope.word_indexes).all(|usable| usable.id != index.id)
@@ -169,8 +164,8 @@ pub(super) fn partial(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     })
 }
 
-/// For a query that probably means something else, so that an index for it would find nothing.
-pub(super) fn hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+/// A hint for a query that probably means something else, so that an index for it would find nothing.
+fn hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     let of_term = |term: &Term<'_>| {
         let (path, field) = (term.path, indexed(scope, term.path)?);
         let has_text = term.kinds().contains(&FieldKind::String);
@@ -194,7 +189,7 @@ pub(super) fn hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     })
 }
 
-/// Likewise for an order, which would leave the documents unsorted.
+/// A hint for a misspelled order, which would leave the documents unsorted.
 pub(super) fn order_hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     let paths = terms.order.iter().map(|key| key.path.as_str());
     paths.filter(|path| indexed(scope, path).is_none()).find_map(|path| {
@@ -223,7 +218,7 @@ fn order_meant_by(path: &str) -> Option<String> {
 }
 
 /// The request that creates the ideal index, if that would serve the query.
-pub(super) fn creation(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+fn creation(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     needed(scope, terms).map(|index| definition(scope, &index))
 }
 
@@ -233,7 +228,7 @@ fn needed(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<wire::IndexInfo> {
     }
     let ideal = ideal(scope, terms);
     let has_all = |fit: &Fit<'_>| fit.narrows || ideal.keeps_nulls || terms.allows_order_alone();
-    Fit::new(&ideal, terms).filter(|fit| (fit.is_whole || !scope.search.exact) && has_all(fit))?;
+    Fit::new(&ideal, terms).filter(has_all)?;
     Some(ideal)
 }
 

@@ -32,11 +32,11 @@ pub(super) struct KeyOrder {
 
 /// What the steps of planning one page share.
 struct Planner<'a> {
-    /// As it was written. That in `scope` may compare some strings as times.
+    /// The search as it was written. The one in `scope` may compare some strings as times.
     search: &'a Search,
     scope: Scope<'a>,
     terms: Terms<'a>,
-    /// `None` on the first page.
+    /// The page token, which the first page lacks.
     token: Option<&'a str>,
     /// What the token continues: the id of an index, [`BY_KEY`] or [`SORTED`].
     continued: Option<u32>,
@@ -84,10 +84,14 @@ impl<'a> Planner<'a> {
             self.resume(&mut selection)?;
             return Ok(selection);
         }
-        let mut selection = match (best, by_key) {
-            (Some(fit), _) if is_ready(&fit) => self.read_index(fit)?,
-            (_, Some(order)) => self.read_by_key(order),
-            (building, None) => self.read_and_sort().ok_or_else(|| self.refusal(building))?,
+        let mut selection = match best {
+            Some(fit) if is_ready(&fit) => self.read_index(fit)?,
+            building => {
+                let found = by_key.map(|order| self.read_by_key(order)).or_else(|| self.read_and_sort());
+                // A later page may continue the fallback of the first, which can read a whole partition.
+                let may_scan = !self.search.is_in_url || self.token.is_some();
+                found.filter(|found| may_scan || found.is_narrowed()).ok_or_else(|| self.refusal(building))?
+            }
         };
         debug_assert!(
             !self.search.exact || selection.index.is_some(),
@@ -116,7 +120,7 @@ impl<'a> Planner<'a> {
         Ok(selection)
     }
 
-    /// The best index that has the order. It may not be ready.
+    /// The best index that has the order, even if that index is not ready.
     fn best_index(&self) -> Option<Fit<'a>> {
         if self.search.reads_by_key() || self.continues_without_index() {
             return None;

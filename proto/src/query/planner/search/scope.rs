@@ -311,7 +311,6 @@ impl<'a> Scope<'a> {
             is_write: false,
             guard: None,
             is_partition_inferred: false,
-            own_ids_warning: None,
             omission: None,
             sorted_instead: None,
             sort: None,

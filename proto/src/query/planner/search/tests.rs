@@ -79,18 +79,6 @@ fn a_query_that_only_lacks_an_index_says_so_in_members() {
     }
 }
 
-#[test]
-fn a_url_gets_the_error_of_the_planner_that_understood_more() {
-    for (filter, order_by, cause) in [
-        ("board IN (1 2)", "", "a comma or )"),
-        ("board = 1 XOR", "", "OR and NOT are not supported"),
-        ("", "a, b desc", "same direction; mixing them needs an index on (a, b)"),
-    ] {
-        let problem = in_url(filter, order_by).unwrap_err();
-        assert!(problem.detail.contains(cause), "{}", problem.detail);
-    }
-}
-
 /// The indexes have the names `i1`, `i2` and so on.
 fn map_of(definitions: &[(IndexField, &str)]) -> ClusterMap {
     let indexes = (1..).zip(definitions).map(|(id, (field, condition))| wire::IndexInfo {

@@ -1,21 +1,30 @@
-//! Plans the queries of `GET` and `:count`, which one index must serve whole, unless they name a partition.
+//! Plans the queries of `GET` and `:count`. The planner of `:query` serves them, but must not scan.
 //!
-//! Whatever a single range serves is planned as one. Nodes of every release can read that, and its tokens stay valid.
+//! Earlier releases served only some queries in a URL. Those keep their plans, because a plan decides the order of the
+//! results and their page tokens, which must work on the routers of every release. In order of preference:
+//!
+//! 1. A single range of an index, which nodes of every release can read.
+//! 2. An index that serves the whole filter.
+//! 3. The partition that the filter names with `id = "..."`.
+
+#[cfg(test)]
+mod tests;
 
 use serde_json::json;
 
-use super::scope::Scope;
 use super::terms::Terms;
-use super::{Omission, Search, Selection, advice, bad, text_times};
+use super::{Omission, Search, Selection, bad, text_times};
+use crate::error::ProblemType;
 use crate::http_api::QueryRequest;
 use crate::limits::FILTER_BYTES_MAX;
 use crate::problem::{FullProblem, ProblemKind};
-use crate::query::expression::{Node, Test};
+use crate::query::expression::Test;
 use crate::query::filter::{Comparison, Criteria, Operand, Operator};
 use crate::query::plan::{Plan, is_for_ranges};
-use crate::query::shape::Shape;
+use crate::query::shape::meant_by;
 use crate::query::value::Value;
-use crate::query::{BeyondRange, Expression, Invalid};
+use crate::query::{Expression, Invalid};
+use crate::wire::FieldKind;
 use crate::{ClusterMap, wire};
 
 /// How to run a query that is given as URL parameters.
@@ -24,97 +33,72 @@ use crate::{ClusterMap, wire};
 pub enum UrlPlan {
     Range(Box<Plan>),
     Selection(Box<Selection>),
+    /// Runs like a `:query`, so the nodes may test documents, sort them, or read the branches of an `OR`.
+    Query(Box<Selection>),
+}
+
+/// A query in a URL, and where it runs.
+struct Url<'a> {
+    map: &'a ClusterMap,
+    collection: &'a wire::CollectionInfo,
+    partition: Option<&'a str>,
+    filter: &'a str,
+    order_by: &'a str,
+    /// The `FIELD=VALUE` parameters.
+    equal: &'a [(String, String)],
 }
 
 impl UrlPlan {
-    /// `equal` has the `FIELD=VALUE` parameters. Where no index serves a filter on one id, it reads that partition.
+    /// Plans the first page of `parameters`, which are the filter, the order and the `FIELD=VALUE` pairs.
     ///
     /// # Errors
-    /// Those of [`Plan::new`].
+    /// Those of [`Search::plan`].
     pub fn new(
         map: &ClusterMap,
         collection: &wire::CollectionInfo,
         partition: Option<&str>,
-        (filter, order_by, equal): (&str, &str, &[(String, String)]),
+        parameters: (&str, &str, &[(String, String)]),
     ) -> Result<Self, FullProblem> {
-        let planned = Self::by_index(map, collection, partition, (filter, order_by, equal));
-        if planned.is_err()
-            && partition.is_none()
-            && let Some(selection) = in_named_partition(map, collection, filter, order_by, equal)
-        {
-            return Ok(Self::Selection(Box::new(selection)));
-        }
-        if planned.is_err()
-            && let Some(searched) = by_words(map, collection, partition, (filter, order_by, equal))
-        {
-            return searched.map(|selection| Self::Selection(Box::new(selection)));
-        }
-        planned
+        Self::for_page(map, collection, partition, parameters, None)
     }
 
-    fn by_index(
+    /// Plans the page that `token` names.
+    ///
+    /// # Errors
+    /// Those of [`Search::plan`].
+    #[doc(hidden)]
+    pub fn for_page(
         map: &ClusterMap,
         collection: &wire::CollectionInfo,
         partition: Option<&str>,
         (filter, order_by, equal): (&str, &str, &[(String, String)]),
+        token: Option<&str>,
     ) -> Result<Self, FullProblem> {
-        let criteria = Criteria::parse(filter, order_by, equal);
-        let is_plain = criteria.is_ok();
-        let (reason, refusal) = match criteria {
-            Ok(criteria) => match Plan::new(map, collection, partition, &criteria) {
-                Ok(mut plan) => {
-                    plan.text_times = text_times::of_range(&criteria, &plan.index);
-                    if criteria.comparisons.is_empty() {
-                        plan.omission = Omission::of(collection, &plan.index);
-                    }
-                    return Ok(Self::Range(Box::new(plan)));
-                }
-                Err(refusal) => {
-                    (Shape::of(&criteria).err().and_then(|invalid| invalid.beyond_range), refusal)
-                }
-            },
-            Err(invalid) => (invalid.beyond_range, bad(invalid)),
-        };
-        let elsewhere = format!("POST /v1/{}:query takes any filter", collection.name);
-        if filter.len() > FILTER_BYTES_MAX {
-            return Err(refusal);
-        }
-        let search = match search(map, collection, filter, order_by, equal) {
-            Ok(search) => search,
-            // A mistake after an IN is the one to report.
-            Err(mistake) if reason == Some(BeyondRange::Operator) || is_no_index(&refusal) => {
-                return Err(mistake);
-            }
-            Err(_) => return Err(refusal),
-        };
-        let terms = Terms::new(search.filter.as_ref(), &search.order);
-        if terms.has_others || terms.has_or || refusal.limit.is_some() {
-            return Err(FullProblem { needs_query: true, ..refusal.and(&elsewhere) });
-        }
-        let scope = Scope::new(&search, map, collection, partition);
-        match search.plan(map, collection, partition) {
-            Ok(selection) if is_plain && selection.index.as_ref().is_some_and(is_for_ranges) => Err(refusal),
-            Ok(selection) => Ok(Self::Selection(Box::new(selection))),
-            Err(problem) if !is_plain || ProblemKind::of(&problem) == Some(ProblemKind::INDEX_BUILDING) => {
-                Err(problem)
-            }
-            Err(problem) if is_no_index(&refusal) && !is_no_index(&problem) => Err(problem),
-            // The first refusal would advise an index that does not help.
-            Err(problem)
-                if advice::hint(&scope, &terms).is_some() || advice::partial(&scope, &terms).is_some() =>
-            {
-                Err(problem)
-            }
-            Err(_) if reason == Some(BeyondRange::MixedDirections) => {
-                let advice = advice::creation(&scope, &terms);
-                let advice = advice.as_deref().unwrap_or("needs an index with a descending field");
-                Err(refusal.and(&format!("mixing them {advice}")))
-            }
-            Err(_) => Err(refusal),
-        }
+        let url = Url { map, collection, partition, filter, order_by, equal };
+        let resume = |mut plan: Self| token.map_or(Ok(()), |token| plan.resume(token)).map(|()| plan);
+        // A token may be older than the index that now serves the whole filter. The planner of `:query` continues it.
+        url.released_plan().and_then(resume).or_else(|refusal| url.query_plan(token, refusal))
     }
 
-    /// For a count that no index serves: reads by key, if `filter` lists the ids that can match or names a partition.
+    /// Plans a count, which prefers keys to an index that serves only a part of the filter.
+    ///
+    /// # Errors
+    /// Those of [`Search::plan`].
+    #[doc(hidden)]
+    pub fn for_count(
+        map: &ClusterMap,
+        collection: &wire::CollectionInfo,
+        filter: &str,
+        equal: &[(String, String)],
+    ) -> Result<Self, FullProblem> {
+        let url = Url { map, collection, partition: None, filter, order_by: "", equal };
+        url.released_plan().or_else(|refusal| {
+            let by_key = Self::counting_by_key(map, collection, filter).filter(|_| equal.is_empty());
+            by_key.map_or_else(|| url.query_plan(None, refusal), Ok)
+        })
+    }
+
+    /// Plans a count that reads by key, if `filter` lists the ids that can match or names a partition.
     pub fn counting_by_key(
         map: &ClusterMap,
         collection: &wire::CollectionInfo,
@@ -133,107 +117,155 @@ impl UrlPlan {
     /// Continues from a page token.
     ///
     /// # Errors
-    /// `bad-page-token` if it belongs to another query.
+    /// `bad-page-token` if the token belongs to another query.
     pub fn resume(&mut self, token: &str) -> Result<(), FullProblem> {
         match self {
             Self::Range(plan) => plan.resume(token),
             Self::Selection(selection) => selection.resume(token),
+            Self::Query(selection) => {
+                // Only a first page may change to another plan.
+                (selection.omission, selection.sorted_instead) = (None, None);
+                selection.resume(token)
+            }
         }
     }
 }
 
-/// `None` if the query names no partition, or if the nodes would have to sort.
-fn in_named_partition(
-    map: &ClusterMap,
-    collection: &wire::CollectionInfo,
-    filter: &str,
-    order_by: &str,
-    equal: &[(String, String)],
-) -> Option<Selection> {
-    // The nodes test a filter's text, so the parameters become part of that.
-    let mut terms = Vec::new();
-    if !filter.trim().is_empty() {
-        if filter.len() > FILTER_BYTES_MAX || Expression::parse(filter).is_err() {
+impl Url<'_> {
+    fn criteria(&self) -> Result<Criteria<'_>, FullProblem> {
+        Criteria::parse(self.filter, self.order_by, self.equal).map_err(bad)
+    }
+
+    fn search(&self, filter: String, token: Option<&str>) -> Result<Search, FullProblem> {
+        let (filter, order_by) = (Some(filter), Some(self.order_by.to_owned()));
+        let page_token = token.map(str::to_owned);
+        Search::new(QueryRequest { filter, order_by, page_token, ..Default::default() })
+    }
+
+    /// The plan that earlier releases choose, or else the reason why no single range serves the query.
+    fn released_plan(&self) -> Result<UrlPlan, FullProblem> {
+        self.single_range().or_else(|refusal| {
+            if self.filter.len() > FILTER_BYTES_MAX {
+                return Err(refusal);
+            }
+            let whole = if refusal.limit.is_none() { self.whole_index() } else { None };
+            let selection = whole.or_else(|| self.named_partition()).ok_or(refusal)?;
+            Ok(UrlPlan::Selection(Box::new(selection)))
+        })
+    }
+
+    fn single_range(&self) -> Result<UrlPlan, FullProblem> {
+        let criteria = self.criteria()?;
+        let mut plan = Plan::new(self.map, self.collection, self.partition, &criteria)?;
+        plan.text_times = text_times::of_range(&criteria, &plan.index);
+        if criteria.comparisons.is_empty() {
+            plan.omission = Omission::of(self.collection, &plan.index);
+        }
+        Ok(UrlPlan::Range(Box::new(plan)))
+    }
+
+    fn whole_index(&self) -> Option<Selection> {
+        let mut search = Search { exact: true, ..self.search(self.filter.to_owned(), None).ok()? };
+        for Comparison { field, operand, .. } in Criteria::parse("", "", self.equal).ok()?.comparisons {
+            let kind = self.indexed(&field).next().map(wire::IndexField::kind).unwrap_or_default();
+            let test = Test::Compare(Operator::Equal, operand.as_kind(kind)?.into_owned());
+            let test = if kind == FieldKind::Timestamp { Test::Time(Box::new(test)) } else { test };
+            search.filter = Some(Expression::and(search.filter.take(), &field, test.clone()));
+            search.parameters.push((field.into_owned(), test));
+        }
+        if !has_only_terms(&search) {
             return None;
         }
-        terms.push(format!("({filter})"));
+        let selection = search.plan(self.map, self.collection, self.partition).ok()?;
+        let was_refused_as_range =
+            selection.index.as_ref().is_some_and(is_for_ranges) && self.criteria().is_ok();
+        (!was_refused_as_range).then_some(selection)
     }
-    for Comparison { field, operand, .. } in Criteria::parse("", "", equal).ok()?.comparisons {
-        let Operand::Parameter(text) = operand else { return None };
-        // Only an index tells a field from an unknown parameter, and gives it a type.
-        let indexed = map.indexes_of(collection.id).flat_map(|index| &index.fields);
-        let mut kinds = indexed.filter(|own| own.path == field && !own.array).map(wire::IndexField::kind);
-        let kind = kinds.find(|&kind| operand.as_kind(kind).is_some());
-        let value = match kind.or((field == "id").then_some(wire::FieldKind::String))? {
-            wire::FieldKind::String => json!(text).to_string(),
-            wire::FieldKind::Timestamp => format!("TIMESTAMP {}", json!(text)),
-            wire::FieldKind::Number | wire::FieldKind::Boolean => text.to_owned(),
-            wire::FieldKind::Words => return None,
-        };
-        terms.push(format!("{} = {value}", json!(field)));
-    }
-    let (filter, order_by) = (Some(terms.join(" AND ")), Some(order_by.to_owned()));
-    let search = Search::new(QueryRequest { filter, order_by, ..Default::default() }).ok()?;
-    search.plan_in_named_partition(map, collection)?.ok().filter(|selection| selection.sort.is_none())
-}
 
-/// `None` unless the filter has a word search. Like any other index, a word index must serve the whole query.
-fn by_words(
-    map: &ClusterMap,
-    collection: &wire::CollectionInfo,
-    partition: Option<&str>,
-    (filter, order_by, equal): (&str, &str, &[(String, String)]),
-) -> Option<Result<Selection, FullProblem>> {
-    if filter.len() > FILTER_BYTES_MAX {
-        return None;
-    }
-    let search = Search::new(QueryRequest { filter: Some(filter.to_owned()), ..Default::default() }).ok()?;
-    let expression = search.filter.as_ref().filter(|expression| expression.has_search())?;
-    if matches!(expression.root.terms().as_slice(), [Node::Words(_)])
-        && order_by.trim().is_empty()
-        && equal.is_empty()
-    {
-        match search.plan(map, collection, partition) {
-            Ok(selection) if selection.has_word_index() => return Some(Ok(selection)),
-            Err(problem) if ProblemKind::of(&problem) == Some(ProblemKind::INDEX_BUILDING) => {
-                return Some(Err(problem));
-            }
-            Ok(_) | Err(_) => {}
+    /// `None` if the filter names no partition, or if the nodes would have to sort.
+    fn named_partition(&self) -> Option<Selection> {
+        if self.partition.is_some() {
+            return None;
         }
+        let search = self.search(self.joined_filter(false).ok()?, None).ok()?;
+        let planned = search.plan_in_named_partition(self.map, self.collection)?;
+        planned.ok().filter(|selection| selection.sort.is_none())
     }
-    let detail = format!(
-        "a word search in a URL needs a word index, and no other condition or order; POST /v1/{}:query takes any filter",
-        collection.name
-    );
-    Some(Err(FullProblem { needs_query: true, ..bad(Invalid::new("filter", detail)) }))
+
+    /// Asks the planner of `:query`. `refusal` says why [`Self::released_plan`] does not serve this page.
+    fn query_plan(&self, token: Option<&str>, refusal: FullProblem) -> Result<UrlPlan, FullProblem> {
+        if self.filter.len() > FILTER_BYTES_MAX {
+            return Err(refusal);
+        }
+        let filter = if self.equal.is_empty() { self.filter.to_owned() } else { self.joined_filter(true)? };
+        let search = Search { is_in_url: true, ..self.search(filter, token)? };
+        let problem = match search.plan(self.map, self.collection, self.partition) {
+            Ok(selection) => return Ok(UrlPlan::Query(Box::new(selection))),
+            Err(problem) if ProblemKind::of(&problem) == Some(ProblemKind::NO_INDEX) => problem,
+            Err(problem) => return Err(problem),
+        };
+        // A refusal that names another parameter, such as a misspelled one, is the more precise.
+        if !matches!(refusal.field.as_deref(), None | Some("filter" | "orderBy")) {
+            return Err(refusal);
+        }
+        // Error types are a promise, and earlier releases give `no-index` only if one index could serve the whole query.
+        let is_no_index = match self.criteria() {
+            Ok(_) => ProblemKind::of(&refusal) != Some(ProblemType::BadParameter.into()),
+            Err(_) => refusal.limit.is_none() && has_only_terms(&search),
+        };
+        if is_no_index {
+            return Err(problem);
+        }
+        let mut retyped = FullProblem::new(ProblemType::BadParameter, problem.detail.clone());
+        retyped.field.clone_from(&problem.field);
+        Err(FullProblem { needs_query: problem.needs_query, ..retyped })
+    }
+
+    /// The filter with the `FIELD=VALUE` parameters as conditions, because the nodes test only a filter's text.
+    ///
+    /// An index gives a parameter its type. Without one, `size=5` matches both `5` and `"5"` if `allows_unindexed`.
+    fn joined_filter(&self, allows_unindexed: bool) -> Result<String, FullProblem> {
+        let mut terms = Vec::new();
+        if !self.filter.trim().is_empty() {
+            // A filter with unbalanced parentheses could otherwise escape the parameters.
+            Expression::parse(self.filter).map_err(bad)?;
+            terms.push(format!("({})", self.filter));
+        }
+        for Comparison { field, operand, .. } in Criteria::parse("", "", self.equal).map_err(bad)?.comparisons
+        {
+            let Operand::Parameter(text) = operand else { continue };
+            let refuse = |detail: String| Err(bad(Invalid::new(&*field, detail)));
+            let kinds = || self.indexed(&field).filter(|own| !own.array).map(wire::IndexField::kind);
+            let kind = kinds().find(|&kind| operand.as_kind(kind).is_some());
+            let test = match kind.or((field == "id").then_some(FieldKind::String)) {
+                Some(FieldKind::String) => format!("= {}", json!(text)),
+                Some(FieldKind::Timestamp) => format!("= TIMESTAMP {}", json!(text)),
+                Some(FieldKind::Number | FieldKind::Boolean | FieldKind::Words) => format!("= {text}"),
+                None if kinds().next().is_some() || !allows_unindexed => {
+                    return refuse("does not have the type of this field in its index".to_owned());
+                }
+                None => match (meant_by(&field, &self.collection.name), Value::from_json(text)) {
+                    (Some(meant), _) => return refuse(format!("unknown parameter; {meant}")),
+                    (None, Some(Value::Number(_) | Value::Boolean(_))) => {
+                        format!("IN ({text}, {})", json!(text))
+                    }
+                    (None, Some(Value::Null | Value::Text(_)) | None) => format!("= {}", json!(text)),
+                },
+            };
+            terms.push(format!("{} {test}", json!(field)));
+        }
+        Ok(terms.join(" AND "))
+    }
+
+    /// The definitions of the field at `path` in the collection's indexes. A word index gives a field no type.
+    fn indexed<'s>(&'s self, path: &'s str) -> impl Iterator<Item = &'s wire::IndexField> {
+        let fields = self.map.indexes_of(self.collection.id).flat_map(|index| &index.fields);
+        fields.filter(move |field| field.path == path && field.kind() != FieldKind::Words)
+    }
 }
 
-fn is_no_index(problem: &FullProblem) -> bool {
-    ProblemKind::of(problem) == Some(ProblemKind::NO_INDEX)
-}
-
-fn search(
-    map: &ClusterMap,
-    collection: &wire::CollectionInfo,
-    filter: &str,
-    order_by: &str,
-    equal: &[(String, String)],
-) -> Result<Search, FullProblem> {
-    let (filter, order_by) = (Some(filter.to_owned()), Some(order_by.to_owned()));
-    let mut search = Search::new(QueryRequest { filter, order_by, ..Default::default() })?;
-    for comparison in Criteria::parse("", "", equal).map_err(bad)?.comparisons {
-        let mut fields = map.indexes_of(collection.id).flat_map(|index| &index.fields);
-        let kind = fields
-            .find(|field| field.path == comparison.field && field.kind() != wire::FieldKind::Words)
-            .map(wire::IndexField::kind)
-            .unwrap_or_default();
-        let value = comparison.operand.as_kind(kind).map(Value::into_owned).ok_or_else(|| {
-            bad(Invalid::new(&*comparison.field, "does not have the type of this field in its index"))
-        })?;
-        let test = Test::Compare(Operator::Equal, value);
-        let test = if kind == wire::FieldKind::Timestamp { Test::Time(Box::new(test)) } else { test };
-        search.filter = Some(Expression::and(search.filter.take(), &comparison.field, test.clone()));
-        search.parameters.push((comparison.field.into_owned(), test));
-    }
-    Ok(Search { exact: true, ..search })
+/// Whether `AND` joins all conditions of the filter, and an index could serve each of them.
+fn has_only_terms(search: &Search) -> bool {
+    let terms = Terms::new(search.filter.as_ref(), &search.order);
+    !terms.has_others && !terms.has_or
 }

@@ -79,7 +79,7 @@ impl<'a> Scope<'a> {
 
     /// The word index that would serve the first search in `terms`.
     pub(super) fn ideal_for_words(&self, terms: &Terms<'_>) -> Option<wire::IndexInfo> {
-        let search = terms.searches().into_iter().next().filter(|_| !self.search.exact)?;
+        let search = terms.searches().into_iter().next()?;
         let field = |path: &str| wire::IndexField {
             path: path.to_owned(),
             kind: FieldKind::Words.into(),

@@ -6,14 +6,15 @@
 
 use std::collections::BTreeSet;
 
-use super::{ForwardError, ReadContext, Reader, Why, failure};
+use super::select::invalid;
+use super::{ForwardError, ReadContext, Reader};
 use crate::problem::{FullProblem, ProblemKind};
 use crate::query::path::{self, Found};
 use crate::query::row::partition_prefix;
 use crate::query::search::Selection;
 use crate::query::value::Value;
 use crate::query::{Invalid, plan};
-use crate::{ShardId, wire};
+use crate::wire;
 
 const ADVICE: &str = "tests the \"id\" that these items store, and not their key; to find it, create an index on id or \
                       set \"scan\": true, and to read a partition, use /v1/{collection}/{id}:query";
@@ -22,7 +23,7 @@ const ADVICE: &str = "tests the \"id\" that these items store, and not their key
 #[derive(Default)]
 struct Evidence {
     partitions: BTreeSet<String>,
-    /// Those in which an item stores an id of its own.
+    /// The partitions in which an item stores an id of its own.
     storing: BTreeSet<String>,
     /// An item stores the filter's id.
     has_match: bool,
@@ -67,17 +68,17 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(may_miss.then(|| format!("only the partition {id:?} was read, but elsewhere a filter {ADVICE}")))
     }
 
-    /// The same for a query that was given as URL parameters.
+    /// [`Self::review_own_ids`] for a query that was given as URL parameters.
     pub(super) async fn check_own_ids(
         &mut self,
         selection: &Selection,
         has_matches: bool,
     ) -> Result<Option<String>, ForwardError> {
         let reviewed = Box::pin(self.review_own_ids(selection, has_matches)).await;
-        reviewed.map_err(|problem| failure(ShardId(0), Why::Invalid, &problem.detail))
+        reviewed.map_err(|problem| invalid(&problem))
     }
 
-    /// Also says whether the sample has all items of the collection.
+    /// Samples the stored ids, and says whether the sample has all items of the collection.
     async fn sample_own_ids(
         &mut self,
         collection: u32,
@@ -105,7 +106,7 @@ impl<C: ReadContext> Reader<'_, C> {
     }
 }
 
-/// Another string that it stores as its `id`. A stored number does not keep a string from finding the key.
+/// A string other than its key that `document` stores as its `id`. A stored number does not keep a string from finding the key.
 fn own_id(document: &wire::Document) -> Option<String> {
     let Found::Value(json) = path::find(&document.body, "id") else { return None };
     let Value::Text(own) = Value::from_json(json)? else { return None };

@@ -16,7 +16,7 @@ use crate::{ShardId, wire};
 const ROWS: usize = 256;
 const SHARD_ROWS_MIN: usize = 16;
 const SHARD_BYTES_MAX: u32 = 256 << 10;
-/// It may take this part of the request's remaining time.
+/// A sample may take this part of the request's remaining time.
 const TIME_PART: u32 = 4;
 
 /// The matches among the first documents of some shards, cut down to the fields that were asked for.
@@ -27,16 +27,20 @@ pub(super) struct Sample {
 }
 
 impl<C: ReadContext> Reader<'_, C> {
-    /// The warnings for the first page of a query that was given as URL parameters.
-    #[doc(hidden)]
-    pub async fn page_warnings(&mut self, plan: &UrlPlan, has_matches: bool) -> Vec<String> {
+    /// The warnings for the first page of a query that was given as URL parameters. They include `doubt`.
+    pub(super) async fn page_warnings(
+        &mut self,
+        plan: &UrlPlan,
+        has_matches: bool,
+        doubt: Option<String>,
+    ) -> Vec<String> {
         let mut warnings = self.warnings(plan, has_matches).await;
-        if let UrlPlan::Selection(selection) = plan {
-            warnings.extend(selection.own_ids_warning.clone());
-        }
+        warnings.extend(doubt);
         let (collection, partition, omission) = match plan {
             UrlPlan::Range(plan) => (plan.index.collection, &plan.partition, &plan.omission),
-            UrlPlan::Selection(plan) => (plan.scan.collection, &plan.partition, &plan.omission),
+            UrlPlan::Selection(plan) | UrlPlan::Query(plan) => {
+                (plan.scan.collection, &plan.partition, &plan.omission)
+            }
         };
         if let Some(omission) = omission
             && Box::pin(self.omits(collection, partition.as_deref(), omission)).await != Some(false)

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::pace::Pace;
 use super::query::{scan_of, too_old};
 use super::{ForwardError, Found, ReadContext, Reader, Why, failure};
 use crate::format::{self, Feature};
@@ -23,7 +24,7 @@ use crate::query::plan::Plan;
 use crate::query::search::{Selection, UrlPlan};
 use crate::{NodeId, ShardId, wire};
 
-/// A round may take this part of the bound.
+/// One round may take this part of the bound on a query's work.
 const ROUNDS: u32 = 8;
 /// The most shards in one request. Their applies wait while the node merges them.
 const SHARDS_MERGED_MAX: usize = 32;
@@ -60,7 +61,7 @@ struct Run<'a> {
     range: Option<&'a Plan>,
     asked: BTreeSet<ShardId>,
     rows_read: u64,
-    /// Of the current step.
+    /// The work of the current step.
     work: Work,
     /// While global rows or ids are read: the values of the first field, each with its shard.
     homes: Vec<(ShardId, Bytes)>,
@@ -149,9 +150,9 @@ impl<'a> Run<'a> {
 /// A shard that may have more rows.
 struct Pending {
     shard: ShardId,
-    /// It has reported all of its rows through this rank.
+    /// The shard has reported all of its rows through this rank.
     through: Option<Bytes>,
-    /// The rank of its last match.
+    /// The rank of the shard's last match.
     last: Option<Bytes>,
 }
 
@@ -190,9 +191,9 @@ enum Wanted {
 struct Merged {
     count: u32,
     documents: Vec<wire::Document>,
-    /// Those of the documents, if the selection expands.
+    /// The ranks of the documents, if the selection expands.
     ranks: Vec<Bytes>,
-    /// Where the next ones start. `None` at the end.
+    /// Where the next matches start. `None` at the end.
     after: Option<Bytes>,
 }
 
@@ -201,44 +202,63 @@ impl<C: ReadContext> Reader<'_, C> {
     ///
     /// # Errors
     /// The first error of a shard.
-    pub async fn page(&mut self, mut plan: UrlPlan, page_size: u32) -> Result<Found, ForwardError> {
-        self.page_of(&mut plan, page_size).await
+    pub async fn page(&mut self, plan: UrlPlan, page_size: u32) -> Result<Found, ForwardError> {
+        Ok(self.list(plan, page_size, false).await?.map_err(|problem| invalid(&problem))?.found)
     }
 
-    /// The same, but the caller keeps the plan for [`Self::warnings`].
+    /// Like [`Self::page`], but with the warnings of a first page, or the problem if a query is past a bound.
     ///
     /// # Errors
-    /// Those of [`Self::page`].
+    /// Those of [`Self::select`].
     #[doc(hidden)]
-    pub async fn page_of(&mut self, plan: &mut UrlPlan, page_size: u32) -> Result<Found, ForwardError> {
-        match plan {
-            UrlPlan::Range(plan) if plan.is_empty() => Ok(Found::default()),
-            UrlPlan::Range(plan) => self.page_of_range(plan, page_size).await,
+    pub async fn list(
+        &mut self,
+        mut plan: UrlPlan,
+        page_size: u32,
+        is_first: bool,
+    ) -> Result<Result<Selected, FullProblem>, ForwardError> {
+        let (found, doubt) = match &mut plan {
+            UrlPlan::Range(plan) if plan.is_empty() => (Found::default(), None),
+            UrlPlan::Range(plan) => (self.page_of_range(plan, page_size).await?, None),
             UrlPlan::Selection(selection) => {
                 selection.page_size = page_size;
-                if let Some(sort) = &selection.sort {
-                    return match Box::pin(self.sorted(selection, sort)).await? {
-                        Ok(selected) => Ok(selected.found),
-                        Err(problem) => Err(failure(ShardId(0), Why::Invalid, &problem.detail)),
-                    };
-                }
-                let mut run = Run::new(selection);
-                let found = self.page_after(&mut run, selection.after.clone()).await?;
-                let checks = run.checks;
-                if selection.is_partition_inferred {
-                    selection.own_ids_warning =
-                        self.check_own_ids(selection, !found.documents.is_empty()).await?;
-                }
-                if selection.is_partition_inferred || selection.has_word_index() {
-                    // No index vouches for the fields of its filter, so the warnings need what the documents have shown.
-                    selection.select.checks = checks;
-                }
-                Ok(found)
+                self.page_of_selection(selection).await?
             }
-        }
+            UrlPlan::Query(selection) => {
+                selection.page_size = page_size;
+                if let Some(fallback) = &mut selection.sorted_instead {
+                    fallback.page_size = page_size;
+                }
+                return Box::pin(self.select(selection)).await;
+            }
+        };
+        let has_matches = !found.documents.is_empty();
+        let warnings =
+            if is_first { self.page_warnings(&plan, has_matches, doubt).await } else { Vec::new() };
+        Ok(Ok(Selected { found, warnings, ..Selected::default() }))
     }
 
-    /// Counts the matches of such a query. Only the deadline bounds it.
+    /// A page of a [`UrlPlan::Selection`], and the warning if its filter may also match outside its partition.
+    async fn page_of_selection(
+        &mut self,
+        selection: &mut Selection,
+    ) -> Result<(Found, Option<String>), ForwardError> {
+        if let Some(sort) = &selection.sort {
+            let sorted = Box::pin(self.sorted(selection, sort)).await?;
+            return Ok((sorted.map_err(|problem| invalid(&problem))?.found, None));
+        }
+        let mut run = Run::new(selection);
+        let found = self.page_after(&mut run, selection.after.clone()).await?;
+        let checks = run.checks;
+        if selection.is_partition_inferred {
+            // No index vouches for the filter's fields, so the warnings need what the documents have shown.
+            selection.select.checks = checks;
+        }
+        let doubt = self.check_own_ids(selection, !found.documents.is_empty()).await?;
+        Ok((found, doubt))
+    }
+
+    /// Counts the matches of a query that was given as URL parameters. Only the deadline bounds the count.
     ///
     /// # Errors
     /// Those of [`Self::count`].
@@ -250,7 +270,7 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(self.count_with_warnings(collection, plan).await?.count)
     }
 
-    /// The same, with the likely mistakes in the query.
+    /// Like [`Self::count_matches`], with the likely mistakes in the query.
     ///
     /// # Errors
     /// Those of [`Self::count`].
@@ -264,18 +284,14 @@ impl<C: ReadContext> Reader<'_, C> {
         let count = match plan {
             None => self.count(collection, None).await,
             Some(UrlPlan::Range(plan)) => self.count(collection, Some(&**plan)).await,
-            Some(UrlPlan::Selection(selection)) => {
+            Some(UrlPlan::Selection(selection) | UrlPlan::Query(selection)) => {
                 let Some(ranges) = selection.ranges() else {
-                    let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
-                    let total = self.total(&mut run, false).await?.unwrap_or_default();
-                    let doubt = self.check_own_ids(selection, total > 0).await?;
-                    return match self.review(selection, &run.checks, total > 0).await? {
-                        Ok(warnings) => Ok(CountReply {
-                            count: total,
-                            warnings: warnings.into_iter().chain(doubt).collect(),
-                        }),
-                        Err(problem) => Err(failure(ShardId(0), Why::Invalid, &problem.detail)),
-                    };
+                    let (count, checks) = Box::pin(self.count_documents(selection)).await?;
+                    let doubt = self.check_own_ids(selection, count > 0).await?;
+                    let reviewed = self.review(selection, &checks, count > 0).await?;
+                    let mut warnings = reviewed.map_err(|problem| invalid(&problem))?;
+                    warnings.extend(doubt);
+                    return Ok(CountReply { count, warnings });
                 };
                 self.check_nodes(Feature::Queries.format())?;
                 let scan =
@@ -290,6 +306,31 @@ impl<C: ReadContext> Reader<'_, C> {
             if let Some(plan) = plan { self.warnings(plan, count > 0).await } else { Vec::new() };
         warnings.extend(doubt);
         Ok(CountReply { count, warnings })
+    }
+
+    /// Counts matches that the nodes must test one by one. Also returns what those documents show about the paths.
+    async fn count_documents(
+        &mut self,
+        selection: &Selection,
+    ) -> Result<(u64, Vec<wire::PathCheck>), ForwardError> {
+        if !selection.has_branches() {
+            let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
+            return Ok((self.total(&mut run, false).await?.unwrap_or_default(), run.checks));
+        }
+        // An aggregate without fields is a count, and reads all branches of an `OR` at once.
+        let (mut walk, mut pace) = (self.walk(selection)?, Pace::new(Instant::now(), self.deadline));
+        let ask = |select: &mut wire::Select| select.aggregate = Some(wire::Aggregate::default());
+        let mut count = 0;
+        while let Some(replies) = self.step(&mut walk, &mut pace, ask).await? {
+            for reply in replies {
+                let part = reply.groups.ok_or_else(|| too_old(ShardId(0)))?;
+                if let Some(detail) = &part.refusal {
+                    return Err(failure(ShardId(0), Why::Invalid, detail));
+                }
+                count += part.groups.iter().map(|group| group.count).sum::<u64>();
+            }
+        }
+        Ok((count, walk.checks))
     }
 
     /// A page of a `:query`, or the problem if its sort, `skip` or `totalSize` is past the bound.
@@ -468,7 +509,7 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(merged)
     }
 
-    /// The number of all matches. `None` if it is `bounded` and past the bound.
+    /// The number of all matches. `None` if the count is `bounded` and passes the bound.
     async fn total(&mut self, run: &mut Run<'_>, bounded: bool) -> Result<Option<u64>, ForwardError> {
         let selection = run.selection;
         if selection.claim.is_some() {
@@ -589,6 +630,11 @@ impl<C: ReadContext> Reader<'_, C> {
         });
         pending.collect()
     }
+}
+
+/// Reports `problem` from a read that can fail only with a [`ForwardError`].
+pub(super) fn invalid(problem: &FullProblem) -> ForwardError {
+    failure(ShardId(0), Why::Invalid, &problem.detail)
 }
 
 /// The part of `total` that falls to `some` of `all` shards, rounded up.

@@ -81,25 +81,21 @@ fn a_search_without_its_index_names_it() {
 }
 
 #[test]
-fn a_url_takes_a_search_that_its_index_serves_whole() {
+fn a_url_takes_a_search_that_an_index_serves() {
     let url = |map: &ClusterMap, filter: &str, order_by: &str| {
         UrlPlan::new(map, &wire::CollectionInfo::default(), None, (filter, order_by, &[]))
     };
     let (ready, none) = (map(vec![text()], IndexState::Ready), map(Vec::new(), IndexState::Ready));
-    let UrlPlan::Selection(selection) = url(&ready, SEARCH, "").unwrap() else { panic!("a range") };
+    let UrlPlan::Query(selection) = url(&ready, SEARCH, "").unwrap() else { panic!("a range") };
     // Counting the rows of its ranges would count words.
-    assert!(selection.has_word_index() && selection.ranges().is_none());
+    assert!(selection.index.as_ref().unwrap().has_words() && selection.ranges().is_none());
     let building = url(&map(vec![text()], IndexState::Building), SEARCH, "").unwrap_err();
     assert_eq!(ProblemKind::of(&building), Some(ProblemKind::INDEX_BUILDING));
-    for refused in [
-        url(&none, SEARCH, ""),
-        url(&ready, SEARCH, "MATCH desc"),
-        url(&ready, &format!("n = 1 AND {SEARCH}"), ""),
-        url(&ready, &format!("NOT {SEARCH}"), ""),
-    ] {
-        let detail = refused.unwrap_err().detail.clone();
-        assert!(detail.contains("word index") && detail.contains(":query"), "{detail}");
-    }
+    assert!(
+        url(&ready, SEARCH, "MATCH desc").is_ok() && url(&ready, &format!("n = 1 AND {SEARCH}"), "").is_ok()
+    );
+    assert!(url(&none, SEARCH, "").unwrap_err().detail.contains(r#""type":"words""#));
+    assert!(url(&ready, &format!("NOT {SEARCH}"), "").unwrap_err().needs_query);
 }
 
 #[test]

@@ -140,12 +140,12 @@ impl<C: ReadContext> Reader<'_, C> {
                     paths.filter_map(|path| PathCheck::of(path, "filter", PathUse::OneValue)).collect();
                 Box::pin(self.review(&selection, &checks, has_matches)).await
             }
-            UrlPlan::Selection(selection) => {
+            UrlPlan::Selection(selection) | UrlPlan::Query(selection) => {
                 Box::pin(self.review(selection, &selection.select.checks, has_matches)).await
             }
         };
         let mut warnings = reviewed.ok().and_then(Result::ok).unwrap_or_default();
-        if let UrlPlan::Selection(selection) = plan {
+        if let UrlPlan::Selection(selection) | UrlPlan::Query(selection) = plan {
             warnings.extend(Box::pin(self.doubt_order(selection, &[])).await);
         }
         warnings

@@ -1,0 +1,114 @@
+//! Which plan a query in a URL gets, and how the others are refused.
+
+use super::*;
+use crate::http_api::{IndexDefinition, IndexField};
+use crate::wire::IndexState;
+
+/// Has indexes on `tenant, price` and on `sku`, and then `more`.
+fn map(more: Option<IndexDefinition>) -> ClusterMap {
+    let by_price = IndexDefinition::new([IndexField::string("tenant"), IndexField::number("price")]);
+    let all = [by_price, IndexDefinition::new([IndexField::string("sku")])].into_iter().chain(more);
+    let ready = |(id, index): (u32, IndexDefinition)| wire::IndexInfo {
+        id,
+        state: IndexState::Ready.into(),
+        ..index.into()
+    };
+    let indexes = (1..).zip(all).map(ready).collect();
+    ClusterMap::try_from(wire::ClusterMap { indexes, ..Default::default() }).unwrap()
+}
+
+/// Plans a query string without escapes. The collection is sorted if the query mentions an id.
+fn plan(map: &ClusterMap, partition: Option<&str>, query: &str) -> Result<UrlPlan, FullProblem> {
+    let (mut filter, mut order_by, mut token, mut equal) = ("", "", None, Vec::new());
+    for (name, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
+        match name {
+            "filter" => filter = value,
+            "orderBy" => order_by = value,
+            "pageToken" => token = Some(value),
+            _ => equal.push((name.to_owned(), value.to_owned())),
+        }
+    }
+    let sort_key = partition.is_some() || query.contains("id=");
+    let collection = wire::CollectionInfo { sort_key, ..Default::default() };
+    UrlPlan::for_page(map, &collection, partition, (filter, order_by, &equal), token)
+}
+
+fn as_query(map: &ClusterMap, query: &str) -> Box<Selection> {
+    match plan(map, None, query) {
+        Ok(UrlPlan::Query(selection)) => selection,
+        other => panic!("{query}: {other:?}"),
+    }
+}
+
+#[test]
+fn a_url_gets_the_plan_of_the_same_posted_query() {
+    let (map, collection) = (map(None), wire::CollectionInfo::default());
+    for (filter, order_by) in [
+        (r#"tenant="acme" AND color="red""#, ""),
+        (r#"tenant="acme" AND price!=3"#, "price desc"),
+        (r#"tenant="acme""#, "color"),
+        (r#"tenant="acme" OR sku LIKE "a%""#, ""),
+        (r#"tenant>"a" AND price>1"#, ""),
+        (r#"id IN ("a", "b")"#, ""),
+    ] {
+        let request = serde_json::from_value(json!({"filter": filter, "orderBy": order_by})).unwrap();
+        let posted = Search::new(request).unwrap().plan(&map, &collection, None).unwrap();
+        let listed = as_query(&map, &format!("filter={filter}&orderBy={order_by}"));
+        assert_eq!((listed.explain(), listed.token(b"rank")), (posted.explain(), posted.token(b"rank")));
+        assert!(UrlPlan::for_count(&map, &collection, filter, &[]).is_ok(), "{filter}");
+    }
+}
+
+#[test]
+fn the_nodes_test_the_parameters_that_no_index_serves() {
+    let selection = as_query(&map(None), r#"filter=a=1 OR b=2&tenant=7&size=5&color=" OR "#);
+    let expected = r#"(a=1 OR b=2) AND "tenant" = "7" AND "size" IN (5, "5") AND "color" = "\" OR ""#;
+    assert_eq!(selection.select.filter, expected);
+}
+
+#[test]
+fn what_earlier_releases_serve_keeps_its_plan() {
+    let map = map(None);
+    assert!(matches!(plan(&map, None, "tenant=a&orderBy=price desc"), Ok(UrlPlan::Range(_))));
+    assert!(matches!(plan(&map, None, r#"filter=tenant IN ("a", "b")"#), Ok(UrlPlan::Selection(_))));
+    // `:query` would read the index on `sku`, which has another order.
+    let Ok(UrlPlan::Selection(named)) = plan(&map, None, "id=acme&sku=a") else { panic!("another plan") };
+    assert_eq!(named.partition.as_deref(), Some("acme"));
+    assert_eq!(named.select.filter, r#""id" = "acme" AND "sku" = "a""#);
+}
+
+#[test]
+fn a_new_index_does_not_disturb_paging() {
+    let query = r#"filter=tenant="acme" AND color="red""#;
+    let token = as_query(&map(None), query).token(b"rank");
+    let later = map(Some(IndexDefinition::new([IndexField::string("tenant"), IndexField::string("color")])));
+    assert!(matches!(plan(&later, None, query), Ok(UrlPlan::Range(_))));
+    let continued = as_query(&later, &format!("{query}&pageToken={token}"));
+    assert_eq!((continued.scan.index, continued.after.as_deref()), (1, Some(&b"rank"[..])));
+    let foreign = plan(&later, None, &format!("tenant=acme&pageToken={token}")).unwrap_err();
+    assert_eq!(ProblemKind::of(&foreign), Some(ProblemType::BadPageToken.into()));
+}
+
+#[test]
+fn a_url_never_scans_and_its_refusals_keep_their_types() {
+    let (no_index, bad) = (ProblemKind::NO_INDEX, ProblemType::BadParameter.into());
+    for (partition, query, kind, advice) in [
+        (None, "filter=price>1", no_index, "needs an index on (price)"),
+        (None, "filter=a IN (1, 2)", no_index, "needs an index on (a)"),
+        (None, r#"filter=sku="a" OR b=1"#, bad, "branch of OR that needs an index on (b)"),
+        (None, "filter=a!=1", bad, r#":query with "scan": true"#),
+        (None, "orderBy=a, b desc", bad, "needs an index on (a, b)"),
+        (None, "filter=sku IN (1 2)", bad, "a comma or )"),
+        (None, "filter=a=1) OR (b=2&tenant=a", bad, "at character 4"),
+        (None, "tenat=a", bad, "unknown parameter"),
+        (None, "tenant=a&limit=3", bad, "use pageSize"),
+        (None, "tenant=a&page_size=3", bad, "unknown parameter"),
+        (None, "tenant=a&price=x", bad, "type"),
+        (Some("acme"), "filter=a=1", no_index, r#""scope":"partition""#),
+        (Some("acme"), "filter=a!=1", bad, "{id}:query"),
+    ] {
+        let problem = plan(&map(None), partition, query).unwrap_err();
+        assert_eq!((ProblemKind::of(&problem), problem.can_scan), (Some(kind), false), "{query}");
+        assert!(problem.detail.contains(advice), "{query}: {}", problem.detail);
+    }
+}
