@@ -292,12 +292,18 @@ impl Search {
 impl Selection {
     /// The single range of `plan`, in which a row's rank is its position. Its tokens are those of the plan.
     pub(crate) fn of_range(plan: &plan::Plan, scan: wire::IndexScan) -> Self {
+        let (index, partition) = (Some(plan.index.clone()), plan.partition.clone());
+        Self { index, partition, claim: plan.claim.clone(), ..Self::of_scan(scan) }
+    }
+
+    /// Reads `scan`, with the defaults for everything else.
+    fn of_scan(scan: wire::IndexScan) -> Self {
         Self {
-            index: Some(plan.index.clone()),
-            partition: plan.partition.clone(),
+            index: None,
+            partition: None,
             scan,
             select: wire::Select::default(),
-            claim: plan.claim.clone(),
+            claim: None,
             after: None,
             page_size: PAGE_SIZE_DEFAULT,
             skip: 0,

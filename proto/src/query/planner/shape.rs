@@ -102,16 +102,9 @@ impl<'a> Shape<'a> {
             suggested_name(map, collection.id, &paths)
         );
         let caution = if paths.iter().all(|path| indexed(path).is_some()) { "" } else { GUESSED_TYPES };
-        let parameters =
+        let mut parameters =
             self.criteria.comparisons.iter().filter(|term| matches!(term.operand, Operand::Parameter(_)));
-        let mut unknown = parameters.filter(|term| indexed(&term.field).is_none());
-        let mistaken =
-            unknown.clone().find_map(|term| Some((term, meant_by(&term.field, &collection.name)?)));
-        if let Some((term, meant)) = mistaken {
-            let detail = format!("unknown parameter; {meant}");
-            return FullProblem::invalid(ProblemType::BadParameter, Invalid::new(&*term.field, detail));
-        }
-        if let Some(unknown) = unknown.next() {
+        if let Some(unknown) = parameters.find(|term| indexed(&term.field).is_none()) {
             let detail = format!(
                 "unknown parameter, and no index has this field; to query by it, {caution}create one with {advice}"
             );
@@ -131,22 +124,6 @@ impl<'a> Shape<'a> {
                 Operand::Parameter(text) => Value::from_json(text)?.kind(),
             }
         })
-    }
-}
-
-/// Advice for a parameter that is probably not meant as a field, because other APIs or other routes have it.
-pub(super) fn meant_by(parameter: &str, collection: &str) -> Option<String> {
-    let in_query = |member| format!("set {member:?} in the body of POST /v1/{collection}:query");
-    let of_listings =
-        ["pageSize", "pageToken", "filter", "orderBy", "view", "keys", "full", "start", "end", "reverse"];
-    match parameter {
-        "limit" => Some("use pageSize to limit the number of items".to_owned()),
-        "offset" | "skip" => Some(format!("use pageToken for the next page, or {}", in_query("skip"))),
-        "fields" | "expand" | "totalSize" | "explain" | "scan" => Some(in_query(parameter)),
-        _ if of_listings.iter().any(|own| path::mistakes::is_alike(own, parameter)) => {
-            Some("to compare a field of this name, use filter".to_owned())
-        }
-        _ => None,
     }
 }
 

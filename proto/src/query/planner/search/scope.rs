@@ -23,7 +23,7 @@ use crate::query::{Expression, path, row};
 use crate::wire::{self, IndexInfo, IndexState};
 
 impl IndexInfo {
-    /// Whether `filter` repeats its condition, so that the documents which that leaves out cannot match.
+    /// Whether `filter` repeats the index's condition, so that the documents without a row cannot match.
     pub(crate) fn is_complete_for(&self, filter: Option<&Expression>) -> bool {
         self.condition.is_empty()
             || filter.is_some_and(|filter| {
@@ -41,7 +41,7 @@ pub(super) struct Scope<'a> {
     /// The indexes that have all matches of the filter, or of a branch that they serve. Others have no effect on the
     /// search. The oldest come first, but those whose condition is only inferred come last.
     pub usable: Vec<&'a IndexInfo>,
-    /// Likewise the word indexes, which say nothing about the case or type of their fields.
+    /// The usable word indexes, which say nothing about the case or type of their fields.
     pub word_indexes: Vec<&'a IndexInfo>,
     /// If there is a partial index: the fields in which the filter may ignore case.
     folded: Vec<String>,
@@ -206,7 +206,7 @@ impl<'a> Scope<'a> {
         self.narrowed().or_else(|| self.partition.map(|_| self.selection(whole, &[])))
     }
 
-    /// The same, if that need not read all documents of the collection or the partition.
+    /// Like [`Self::unordered`], if that need not read all documents of the collection or the partition.
     pub fn narrowed(&self) -> Option<Selection> {
         let terms = Terms::new(self.search.filter.as_ref(), &[]);
         let narrowed = self.narrowest(&terms).map(|access| self.selection(access, &[]));
@@ -235,7 +235,7 @@ impl<'a> Scope<'a> {
         Some(union)
     }
 
-    /// `used` has further indexes that decide on case.
+    /// The selection that reads by `access`. `used` has further indexes that decide on case.
     pub fn selection(&self, access: Access<'a>, used: &[&'a IndexInfo]) -> Selection {
         let Search { request, filter, .. } = self.search;
         let index = access.index();
@@ -291,35 +291,20 @@ impl<'a> Scope<'a> {
         Selection {
             index: index.cloned(),
             partition: self.partition.map(str::to_owned),
-            scan,
             select,
             claim,
-            after: None,
             page_size: request.page_size.unwrap_or(PAGE_SIZE_DEFAULT),
             skip: request.skip.unwrap_or(0),
             total_size: request.total_size == Some(true),
             expands: request.expand.is_some(),
-            advice: None,
             ids,
-            branches: Vec::new(),
-            turn: None,
-            is_stricter_than_if: false,
-            doubts: Vec::new(),
-            text_times: Vec::new(),
-            key_doubt: None,
-            is_strict: false,
-            is_write: false,
-            guard: None,
-            is_partition_inferred: false,
-            omission: None,
-            sorted_instead: None,
-            sort: None,
             format: least.format().max(filter.as_ref().map_or(0, Expression::format)),
             fingerprint,
+            ..Selection::of_scan(scan)
         }
     }
 
-    /// Has the nodes sort. Its tokens do not depend on how the matches are found, which a new index may change.
+    /// Has the nodes sort `selection`. Its tokens do not depend on how the matches are found, which a new index may change.
     pub fn sorted(&self, selection: Selection) -> Selection {
         let keys = self.search.order.iter().map(|key| {
             let ascending = if key.path == BY_MATCH {

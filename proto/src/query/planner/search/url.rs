@@ -21,9 +21,8 @@ use crate::problem::{FullProblem, ProblemKind};
 use crate::query::expression::Test;
 use crate::query::filter::{Comparison, Criteria, Operand, Operator};
 use crate::query::plan::{Plan, is_for_ranges};
-use crate::query::shape::meant_by;
 use crate::query::value::Value;
-use crate::query::{Expression, Invalid};
+use crate::query::{Expression, Invalid, path};
 use crate::wire::FieldKind;
 use crate::{ClusterMap, wire};
 
@@ -261,6 +260,22 @@ impl Url<'_> {
     fn indexed<'s>(&'s self, path: &'s str) -> impl Iterator<Item = &'s wire::IndexField> {
         let fields = self.map.indexes_of(self.collection.id).flat_map(|index| &index.fields);
         fields.filter(move |field| field.path == path && field.kind() != FieldKind::Words)
+    }
+}
+
+/// Advice for a parameter that is probably not meant as a field, because other APIs or other routes have it.
+fn meant_by(parameter: &str, collection: &str) -> Option<String> {
+    let in_query = |member| format!("set {member:?} in the body of POST /v1/{collection}:query");
+    let of_listings =
+        ["pageSize", "pageToken", "filter", "orderBy", "view", "keys", "full", "start", "end", "reverse"];
+    match parameter {
+        "limit" => Some("use pageSize to limit the number of items".to_owned()),
+        "offset" | "skip" => Some(format!("use pageToken for the next page, or {}", in_query("skip"))),
+        "fields" | "expand" | "totalSize" | "explain" | "scan" => Some(in_query(parameter)),
+        _ if of_listings.iter().any(|own| path::mistakes::is_alike(own, parameter)) => {
+            Some("to compare a field of this name, use filter".to_owned())
+        }
+        _ => None,
     }
 }
 
