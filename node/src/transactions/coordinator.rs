@@ -200,7 +200,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
         let units =
             self.transactions.into_iter().map(|one| one.outcome.unwrap_or_else(|| txn::blocked(&one.unit)));
         Ok((
-            wire::CommandReply { units: units.collect(), stale_duplicate: self.stale, sealed: false },
+            wire::CommandReply { units: units.collect(), stale_duplicate: self.stale, ..Default::default() },
             self.index,
         ))
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use borough_proto::exchange::{ForwardError, Why, caller};
 use borough_proto::format::Feature;
-use borough_proto::wire::{self, Fault, FaultCode, Outcome, step::Kind};
+use borough_proto::wire::{self, Fault, FaultCode, Outcome, command_reply::Ignored, step::Kind};
 use borough_proto::{ClusterMap, CollectionId, ShardId};
 use tokio::time::{Instant, timeout_at};
 
@@ -95,21 +95,17 @@ impl Leader {
         Fault { leader_node: self.node.node_id().get(), ..fault }.with_outcome(Outcome::NotApplied)
     }
 
-    /// Why the shard has ignored `command`.
-    fn ignored(&self, command: &wire::Command) -> Fault {
-        let indexes = self.shard.machine.indexes.load();
-        match indexes.closed().used_by(command) {
-            Some(id) if self.map().is_deleted(id) => {
+    /// The fault for an entry that the shard has ignored.
+    fn ignored(&self, why: Ignored) -> Fault {
+        let not_fresh = |detail: &str| Fault::new(FaultCode::NotFresh, detail);
+        match why {
+            Ignored::Reshard(_) => sealed(),
+            Ignored::Repair(_) => not_fresh("the shard's time was repaired meanwhile"),
+            Ignored::ClosedCollection(id) if self.map().is_deleted(id) => {
                 Fault::new(FaultCode::UnknownCollection, "there is no such collection")
             }
-            Some(_) => Fault::new(FaultCode::NotFresh, CLOSED),
-            None if indexes.may_lack_rules(command) => {
-                Fault::new(FaultCode::NotFresh, "this node has not received the latest rules yet")
-            }
-            None if self.shard.machine.header().outdates(command) => {
-                Fault::new(FaultCode::NotFresh, "the shard's time was repaired meanwhile")
-            }
-            None => sealed(),
+            Ignored::ClosedCollection(_) => not_fresh(CLOSED),
+            Ignored::RulesEpoch(_) => not_fresh("this node has not received the latest rules yet"),
         }
     }
 
@@ -303,8 +299,9 @@ impl Host for Leader {
                 // Its outcome is unknown (I9).
                 Err(late())
             }
-            Ok(Ok((_, Reply::Shard(reply)))) if reply.sealed => Err(self.ignored(command)),
-            Ok(Ok((index, Reply::Shard(reply)))) => Ok((reply, index)),
+            Ok(Ok((index, Reply::Shard(reply)))) => {
+                reply.ignored.map_or(Ok((reply, index)), |why| Err(self.ignored(why)))
+            }
             Ok(Ok((_, Reply::None | Reply::Catalog(_) | Reply::Undecodable))) => {
                 Err(Fault::new(FaultCode::Internal, "failed to decode the log entry"))
             }

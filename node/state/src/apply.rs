@@ -8,84 +8,54 @@ pub(crate) mod effort;
 mod invariants;
 pub(crate) mod outcome;
 pub(crate) mod overlay;
+pub(crate) mod parts;
+mod plan;
+pub(crate) mod refusal;
 pub(crate) mod validate;
 pub(crate) mod visit;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::mem::{replace, take};
 use std::sync::Arc;
 
 use borough_proto::format::Feature;
-use borough_proto::wire;
+use borough_proto::wire::{self, command_reply::Ignored};
 use bytes::Bytes;
 use prost::Message;
 
-use self::budget::Budget;
 use self::overlay::Overlay;
+use self::parts::{BatchState, EntryState, ShardState, UnitState};
+use self::plan::{Plan, Step};
+use self::refusal::Stop;
 use crate::changes::Rules;
 use crate::dedup::retention::TrimmedKeys;
-use crate::dedup::sessions::{Lookup, Sessions};
-use crate::documents::quota::Quotas;
-use crate::documents::size::Sizes;
+use crate::dedup::sessions::Lookup;
 use crate::fault::defect::{self, Defect};
-use crate::index::{Indexes, Referring};
-use crate::maintenance::expire::Swept;
-use crate::planted;
+use crate::index::Indexes;
 use crate::reshard::Phase;
 use crate::store::{Batch, StoreError};
 use crate::subscriptions::{Queues, Windows};
-use crate::txn::{self, Event, Table};
-use crate::{Header, View, keys};
+use crate::txn::{self, Event};
+use crate::{Header, Swept, View, keys, planted};
 
 /// Builds one batch from any number of log entries, in log order.
 #[derive(Debug)]
 pub struct Apply<'v, V: View + ?Sized> {
+    /// The shard's records and its header, with the changes of this batch so far.
     pub(super) overlay: Overlay<'v, V>,
     pub(super) header: Header,
-    pub(super) sessions: Sessions,
-    pub(super) swept: Swept,
-    pub(super) expired: u64,
-    pub(super) trimmed_keys: TrimmedKeys,
-    pub(super) recorded: BTreeSet<u32>,
-    pub(super) sizes: Sizes,
-    pub(super) quotas: Quotas,
-    pub(super) budget: Budget,
-    /// What the documents that the current entry's units store must meet, by collection.
-    pub(super) document_rules: BTreeMap<u32, wire::Rules>,
-    /// Whether `indexes`, `transactions`, `queues` and `rules` were read from the view.
-    pub(super) loaded: bool,
-    pub(super) indexes: Arc<Indexes>,
-    /// What a rollback restores, if the current unit has changed `indexes`.
-    pub(super) indexes_before: Option<Arc<Indexes>>,
-    pub(super) transactions: Table,
-    pub(super) events: Vec<Event>,
-    pub(super) rules: Arc<Rules>,
-    pub(super) queues: Arc<Queues>,
-    pub(super) windows: Windows,
-    /// The cross-shard transaction that the current unit commits, for its change records.
-    pub(super) transaction: Option<u64>,
-    /// The log index of the current entry, and the position of the current unit's first operation in it.
-    pub(super) entry: u64,
-    pub(super) position: usize,
-    /// Documents of the current entry's blocked units. Later units must not overtake those.
-    pub(super) deferred: BTreeSet<Bytes>,
-    /// What the current unit does to unique values.
-    pub(super) changes: Vec<wire::ValueChange>,
-    pub(super) referring: Referring,
-    /// See [`begin_trial`].
-    is_trial: bool,
+    pub(super) shard: ShardState,
+    pub(super) batch: BatchState,
+    pub(super) entry: EntryState,
+    pub(super) unit: UnitState,
 }
 
 /// Records that stay decoded between batches. The default is valid for any view.
 #[derive(Debug, Default)]
 pub struct Memory {
-    sessions: Sessions,
-    sizes: Sizes,
-    /// `None` until the first entry is applied.
-    tables: Option<Tables>,
-    pub(super) windows: Windows,
-    /// The log index of the last entry applied.
-    entry: u64,
-    /// By the last batch.
+    /// `None` in the default, which the node makes for each batch and which must therefore not allocate.
+    shard: Option<ShardState>,
+    /// What the last batch did to idempotency records to make room.
     #[doc(hidden)]
     pub trimmed_keys: TrimmedKeys,
     /// How many expired documents the last batch has removed.
@@ -96,44 +66,51 @@ pub struct Memory {
     pub recorded: BTreeSet<u32>,
 }
 
-type Tables = (Arc<Indexes>, Table, Arc<Queues>, Arc<Rules>);
-
 impl Memory {
-    /// One that keeps so many full windows of queues besides the one in use.
+    /// An empty memory that keeps up to `others_max` full windows of queues besides the one in use.
     #[doc(hidden)]
     pub fn with_other_windows(others_max: usize) -> Self {
-        Self { windows: Windows::new(others_max), ..Self::default() }
+        let shard = ShardState { windows: Windows::new(others_max), ..ShardState::default() };
+        Self { shard: Some(shard), ..Self::default() }
+    }
+
+    fn loaded(&self) -> Option<&ShardState> {
+        self.shard.as_ref().filter(|shard| shard.applied.is_some())
+    }
+
+    pub(super) fn windows(&mut self) -> &mut Windows {
+        &mut self.shard.get_or_insert_default().windows
     }
 
     /// The collections that the last batch has changed, with their sizes.
     #[doc(hidden)]
     pub fn resized(&self) -> impl Iterator<Item = (u32, u64)> {
-        self.sizes.changed()
+        self.shard.iter().flat_map(|shard| shard.sizes.changed())
     }
 
     pub fn indexes(&self) -> Option<&Arc<Indexes>> {
-        self.tables.as_ref().map(|(indexes, ..)| indexes)
+        self.loaded().map(|shard| &shard.indexes)
     }
 
     pub fn queues(&self) -> Option<&Arc<Queues>> {
-        self.tables.as_ref().map(|(_, _, queues, _)| queues)
+        self.loaded().map(|shard| &shard.queues)
     }
 
     /// Whether a peek found all of the subscription's oldest events leased or waiting, and none of them has left since.
     #[doc(hidden)]
     pub fn is_stalled(&self, subscription: u64) -> bool {
-        self.windows.is_stalled(subscription)
+        self.shard.as_ref().is_some_and(|shard| shard.windows.is_stalled(subscription))
     }
 
     pub fn rules(&self) -> Option<&Arc<Rules>> {
-        self.tables.as_ref().map(|(.., rules)| rules)
+        self.loaded().map(|shard| &shard.rules)
     }
 }
 
 /// The effects of several log entries, as one atomic batch (I4).
 #[derive(Debug)]
 pub struct Applied {
-    /// Sorted by key; each key once.
+    /// The changed records, sorted by key, with each key once.
     pub batch: Batch,
     /// The shard's header after the batch (which contains it).
     pub header: Header,
@@ -143,7 +120,7 @@ pub struct Applied {
     pub swept: Swept,
     /// Changes of locks and commit records, in order.
     pub events: Vec<Event>,
-    /// For [`resume`], once the batch is in the view.
+    /// The memory to pass to [`resume`], once the batch is in the view.
     pub memory: Memory,
 }
 
@@ -154,41 +131,15 @@ pub fn begin<V: View + ?Sized>(view: &V, header: Header) -> Apply<'_, V> {
 
 /// Starts a batch that is never written. Entries are applied meanwhile, so `view` may be newer than `header`.
 pub(super) fn begin_trial<V: View + ?Sized>(view: &V, header: Header) -> Apply<'_, V> {
-    Apply { is_trial: true, ..begin(view, header) }
+    Apply { batch: BatchState { is_trial: true, ..BatchState::default() }, ..begin(view, header) }
 }
 
 /// Like [`begin`], with the memory of the previous batch, which must have been written to `view`.
 pub fn resume<V: View + ?Sized>(view: &V, header: Header, memory: Memory) -> Apply<'_, V> {
-    let (sessions, loaded) = (memory.sessions, memory.tables.is_some());
-    let (indexes, transactions, queues, rules) = memory.tables.unwrap_or_default();
-    Apply {
-        overlay: Overlay::new(view),
-        header,
-        sessions,
-        swept: Swept::default(),
-        expired: 0,
-        trimmed_keys: TrimmedKeys::default(),
-        recorded: BTreeSet::new(),
-        sizes: memory.sizes.for_next_batch(),
-        quotas: Quotas::default(),
-        budget: Budget::default(),
-        document_rules: BTreeMap::new(),
-        loaded,
-        indexes,
-        indexes_before: None,
-        transactions,
-        events: Vec::new(),
-        queues,
-        windows: memory.windows,
-        rules,
-        transaction: None,
-        entry: memory.entry,
-        position: 0,
-        deferred: BTreeSet::new(),
-        changes: Vec::new(),
-        referring: Referring::default(),
-        is_trial: false,
-    }
+    let mut shard = memory.shard.unwrap_or_default();
+    shard.sizes.begin_batch();
+    let (batch, entry, unit) = Default::default();
+    Apply { overlay: Overlay::new(view), header, shard, batch, entry, unit }
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
@@ -200,7 +151,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// # Panics
     /// If `index` is not above the previous one, or a bug breaks an invariant.
     pub fn apply(&mut self, index: u64, command: &wire::Command) -> Result<wire::CommandReply, StoreError> {
-        assert!(!self.loaded || index > self.entry, "entry {index} is applied after entry {}", self.entry);
+        if let Some(last) = self.shard.applied {
+            assert!(index > last, "entry {index} is applied after entry {last}");
+        }
         #[cfg(any(test, feature = "testing"))]
         crate::tests::recording::note_shard_entry(self.overlay.view, index, command);
         let before = self.header;
@@ -214,141 +167,141 @@ impl<V: View + ?Sized> Apply<'_, V> {
         index: u64,
         command: &wire::Command,
     ) -> Result<wire::CommandReply, StoreError> {
-        if !self.loaded {
-            self.rules = Rules::load(self.overlay.view, &self.header)?;
-            self.sizes = Sizes::load(self.overlay.view, &self.header)?;
+        if self.shard.applied.replace(index).is_none() {
+            self.shard.load(self.overlay.view, &self.header)?;
         }
-        if !std::mem::replace(&mut self.loaded, true) && self.header.has_tables {
-            self.indexes = Arc::new(Indexes::load(self.overlay.view)?);
-            self.transactions = Table::load(self.overlay.view)?;
-            self.queues = Arc::new(Queues::load(self.overlay.view)?);
-        }
-        self.entry = index;
-        self.referring = Referring::default();
-        if !self.header.has(Feature::Erasure) && Feature::Erasure.is_in(command.format) {
+        let plan = Plan::of(command);
+        (self.entry, self.unit) = (take(&mut self.entry).next(index, &plan), UnitState::default());
+        if !self.header.has(Feature::Erasure) && Feature::Erasure.is_in(plan.format) {
             // Nothing is known about the responses that were stored so far.
             self.header.keys_mixed_ms = self.header.time_ms;
             self.header.keys_unlisted_ms = self.header.time_ms;
         }
-        self.header.format = self.header.format.max(command.format);
+        self.header.format = self.header.format.max(plan.format);
         self.skip_measuring_if_empty();
-        if let Some(task) = &command.reshard_task {
+        if let Some(task) = plan.reshard {
             return self.reshard_task(task).map(|()| wire::CommandReply::default());
         }
-        match self.header.phase() {
-            Phase::Sealed | Phase::Filling => Ok(wire::CommandReply { sealed: true, ..Default::default() }),
-            Phase::Journaling => {
-                self.overlay.changed = Some(Vec::new());
-                let reply = self.apply_command(command);
-                let changed = self.overlay.changed.take();
-                self.journal(changed.unwrap_or_default());
-                reply
+        self.overlay.changed = (self.header.phase() == Phase::Journaling).then(Vec::new);
+        let result = self.apply_command(command, &plan);
+        if let Some(changed) = self.overlay.changed.take() {
+            self.journal(changed);
+        }
+        match result {
+            Ok(reply) => Ok(reply),
+            Err(Stop::Refused(why)) => {
+                Ok(wire::CommandReply { sealed: true, ignored: Some(why), ..Default::default() })
             }
-            Phase::Idle | Phase::Overflowed | Phase::Rewound => self.apply_command(command),
+            Err(Stop::Store(error)) => Err(error),
         }
     }
 
-    fn apply_command(&mut self, command: &wire::Command) -> Result<wire::CommandReply, StoreError> {
+    /// Advances the shard's time and forgets decisions, unless the entry is ignored. A closed collection or newer rules
+    /// stop the entry only after that, as they did in earlier releases (I5).
+    fn admit(&mut self, command: &wire::Command, plan: &Plan<'_>) -> Result<(), Ignored> {
+        if self.header.is_closed() {
+            return Err(Ignored::Reshard(self.header.reshard));
+        }
         if self.header.outdates(command) {
-            return Ok(wire::CommandReply { sealed: true, ..Default::default() });
+            return Err(Ignored::Repair(self.header.repair));
         }
-        self.header.time_ms = self.header.time_ms.max(command.stamp_ms);
-        command.forget.iter().for_each(|&txn| self.forget_decision(txn));
-        if self.indexes.closed().used_by(command).is_some() || self.indexes.may_lack_rules(command) {
-            return Ok(wire::CommandReply { sealed: true, ..Default::default() });
+        self.header.time_ms = self.header.time_ms.max(plan.stamp_ms);
+        plan.forget.iter().for_each(|&txn| self.forget_decision(txn));
+        let closed = self.shard.indexes.closed();
+        if let Some(collection) = closed.used_by(command) {
+            return Err(Ignored::ClosedCollection(collection));
         }
-        let mut earlier = Vec::new();
-        if let Some(session) = &command.session {
-            match self.sessions.look_up(&mut self.overlay, &mut self.header, session)? {
+        if self.shard.indexes.may_lack_rules(command) {
+            return Err(Ignored::RulesEpoch(closed.rules_epoch));
+        }
+        Ok(())
+    }
+
+    fn apply_command(
+        &mut self,
+        command: &wire::Command,
+        plan: &Plan<'_>,
+    ) -> Result<wire::CommandReply, Stop<Ignored>> {
+        self.admit(command, plan).map_err(Stop::Refused)?;
+        let mut reply = wire::CommandReply::default();
+        if let Some(session) = plan.session {
+            match self.shard.sessions.look_up(&mut self.overlay, &mut self.header, session)? {
                 Lookup::New => {}
-                Lookup::Duplicate(mut reply) => {
-                    reply.units.iter_mut().for_each(|unit| unit.replayed = true);
-                    if !reply.units.iter().any(wire::UnitReply::is_blocked) {
-                        return Ok(reply);
+                Lookup::Duplicate(mut first) => {
+                    first.units.iter_mut().for_each(|unit| unit.replayed = true);
+                    if !first.units.iter().any(wire::UnitReply::is_blocked) {
+                        return Ok(first);
                     }
-                    earlier = reply.units;
+                    reply.units = first.units;
                 }
-                Lookup::Stale => {
-                    return Ok(wire::CommandReply { stale_duplicate: true, ..Default::default() });
-                }
+                Lookup::Stale => return Ok(wire::CommandReply { stale_duplicate: true, ..reply }),
             }
         }
         let changes_bytes = self.header.changes_bytes;
-        self.quotas.begin_entry(&command.quotas);
-        self.budget = Budget(command.work_max);
-        if self.document_rules != command.rules {
-            self.document_rules.clone_from(&command.rules);
-        }
-        let mut reply =
-            wire::CommandReply { units: self.apply_units(&command.units, earlier)?, ..Default::default() };
-        if let Some(install) = &command.install {
-            self.install(install)?;
-        }
-        if let Some(raise) = &command.raise {
-            self.raise(raise)?;
-        }
-        if let Some(sweep) = &command.sweep {
-            self.sweep(sweep)?;
-        }
-        if command.measure || self.was_emptied_while_measuring() {
-            self.measure_collections()?;
-        }
-        if let Some(task) = command.index_task.as_ref().and_then(|task| task.task.as_ref()) {
-            self.index_task(task)?;
-        }
-        if let Some(task) = &command.subscription_task {
-            reply.units.push(self.subscription_task(task)?);
-        }
-        self.enqueue_changes()?;
-        if let Some(task) = &command.change_task {
-            self.change_task(task)?;
+        for &step in plan.steps.iter().flatten() {
+            self.apply_step(step, &mut reply.units)?;
         }
         self.trim_as_written(changes_bytes)?;
-        if let Some(session) = &command.session {
+        if let Some(session) = plan.session {
             self.record_outcome(session, command, &reply)?;
         }
         Ok(reply)
     }
 
+    /// At first, `replies` holds the units' replies to an earlier attempt of the same command, if there was one.
+    fn apply_step(&mut self, step: Step<'_>, replies: &mut Vec<wire::UnitReply>) -> Result<(), StoreError> {
+        match step {
+            Step::Units(units) => *replies = self.apply_units(units, take(replies))?,
+            Step::Install(install) => self.install(install)?,
+            Step::Raise(raise) => self.raise(raise)?,
+            Step::Sweep(sweep) => self.sweep(sweep)?,
+            Step::Measure { is_requested } => self.measure_collections(is_requested)?,
+            Step::Index(task) => self.index_task(task)?,
+            Step::Subscription(task) => replies.push(self.subscription_task(task)?),
+            Step::Enqueue => self.enqueue_changes()?,
+            Step::Changes(task) => self.change_task(task)?,
+        }
+        Ok(())
+    }
+
     /// The batch of everything applied since [`begin`].
-    pub fn finish(mut self) -> Applied {
-        self.sessions.write_back(&mut self.overlay);
-        self.sizes.write_back(&mut self.overlay);
-        // Always written: whether it changed depends on how entries were grouped, and the bytes must not (I5).
-        self.overlay.put(Bytes::from_static(&keys::HEADER), self.header.encode_to_vec().into());
-        let Self {
-            overlay,
-            header,
-            sessions,
-            swept,
-            sizes,
-            loaded,
-            indexes,
-            transactions,
-            queues,
-            windows,
-            rules,
-            events,
-            entry,
-            trimmed_keys,
-            expired,
-            recorded,
-            ..
-        } = self;
+    pub fn finish(self) -> Applied {
+        let Self { mut overlay, header, mut shard, batch, .. } = self;
+        shard.sessions.write_back(&mut overlay);
+        shard.sizes.write_back(&mut overlay);
+        shard.sessions = shard.sessions.into_cache();
+        // The header is always written: whether it changed depends on how entries were grouped, and the bytes must not (I5).
+        overlay.put(Bytes::from_static(&keys::HEADER), header.encode_to_vec().into());
         let changes = overlay.into_changes();
         let touched =
             changes.iter().filter(|(key, _)| key.first() == Some(&keys::DOCUMENT)).cloned().collect();
-        let memory = Memory {
-            sessions: sessions.into_cache(),
-            sizes,
-            tables: loaded.then_some((indexes, transactions, queues, rules)),
-            windows,
-            entry,
-            trimmed_keys,
-            expired,
-            recorded,
-        };
+        let BatchState { swept, expired, trimmed_keys, recorded, events, .. } = batch;
+        let memory = Memory { shard: Some(shard), trimmed_keys, expired, recorded };
         Applied { batch: Batch { changes }, header, touched, swept, events, memory }
+    }
+
+    /// Runs `work` with a [`UnitState`] of its own, and then moves past the slots of its `ops` and their cascades.
+    pub(super) fn as_unit<T>(
+        &mut self,
+        ops: usize,
+        work: impl FnOnce(&mut Self) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let outer = take(&mut self.unit);
+        self.unit.changes = take(&mut self.batch.spare_changes);
+        let result = work(self)?;
+        self.check_unit_ended();
+        let UnitState { cascaded, cascaded_bytes, mut changes, .. } = replace(&mut self.unit, outer);
+        self.entry.slot += ops + cascaded.len();
+        self.entry.cascaded_documents += cascaded.len();
+        self.entry.cascaded_bytes += cascaded_bytes;
+        changes.clear();
+        self.batch.spare_changes = changes;
+        Ok(result)
+    }
+
+    /// The position of the entry's current slot.
+    pub(super) fn position(&self) -> u64 {
+        self.header.position(self.entry.index, self.entry.slot)
     }
 
     /// Applies the units that have no outcome among the `earlier` replies to the same command.
@@ -359,23 +312,25 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ) -> Result<Vec<wire::UnitReply>, StoreError> {
         let mut earlier = earlier.into_iter();
         let mut replies = Vec::with_capacity(units.len());
-        self.position = 0;
-        self.deferred.clear();
         for (number, unit) in units.iter().enumerate() {
             if defect::has(Defect::ApplyTwice) {
-                self.apply_unit(number, unit)?;
+                self.as_unit(0, |apply| apply.apply_unit(number, unit))?;
             }
-            let reply = match earlier.next().filter(|reply| !reply.is_blocked()) {
-                Some(reply) => reply,
-                None => self.apply_unit(number, unit)?,
-            };
+            let kept = earlier.next().filter(|reply| !reply.is_blocked());
+            let reply = self
+                .as_unit(unit.ops.len(), |apply| kept.map_or_else(|| apply.apply_unit(number, unit), Ok))?;
             if reply.is_blocked() {
-                self.deferred.extend(txn::locks_of(unit).into_keys());
+                self.entry.deferred.extend(txn::locks_of(unit).into_keys());
             }
             replies.push(reply);
-            self.pass_unit(unit.ops.len());
         }
         Ok(replies)
+    }
+
+    /// Applies an operation of a task as a unit of its own, and returns whether it succeeded.
+    pub(super) fn apply_op(&mut self, op: wire::Op) -> Result<bool, StoreError> {
+        let unit = wire::Unit { ops: vec![op], ..Default::default() };
+        Ok(self.as_unit(1, |apply| apply.attempt(&unit))?.ops.iter().all(wire::OpReply::succeeded))
     }
 
     fn apply_unit(&mut self, number: usize, unit: &wire::Unit) -> Result<wire::UnitReply, StoreError> {
@@ -395,14 +350,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(reply)
     }
 
-    pub(super) fn attempt(&mut self, unit: &wire::Unit) -> Result<wire::UnitReply, StoreError> {
+    fn attempt(&mut self, unit: &wire::Unit) -> Result<wire::UnitReply, StoreError> {
         if !self.prepare_quotas(&unit.ops)? {
             return Ok(txn::blocked(unit));
         }
         if let Some(step) = &unit.step {
-            let reply = self.step(unit, step);
-            self.transaction = None;
-            return reply;
+            return self.step(unit, step);
         }
         if self.is_locked(unit)? {
             return Ok(txn::blocked(unit));
@@ -410,23 +363,22 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let before = self.begin_unit();
         let ops = self.run(&unit.ops)?;
         let succeeded = ops.iter().all(wire::OpReply::succeeded);
-        let needs_claims = succeeded && !txn::covers(&[], &self.changes);
+        let needs_claims = succeeded && !txn::covers(&[], &self.unit.changes);
         self.end_unit(before, succeeded && !needs_claims);
         Ok(if needs_claims { txn::blocked(unit) } else { wire::UnitReply { ops, ..Default::default() } })
     }
 
-    /// Starts a unit that can be rolled back. Returns the header to pass to [`Self::end_unit`].
+    /// Starts the changes of a unit that can be rolled back. Returns the header to pass to [`Self::end_unit`].
     pub(super) fn begin_unit(&mut self) -> Header {
-        self.changes.clear();
         self.overlay.begin_unit();
-        self.sizes.begin_unit();
+        self.shard.sizes.begin_unit();
         self.header
     }
 
     pub(super) fn end_unit(&mut self, before: Header, keep: bool) {
-        self.sizes.end_unit(keep);
-        if let Some(indexes) = self.indexes_before.take().filter(|_| !keep) {
-            self.indexes = indexes;
+        self.shard.sizes.end_unit(keep);
+        if let Some(indexes) = self.unit.indexes_before.take().filter(|_| !keep) {
+            self.shard.indexes = indexes;
         }
         if keep {
             return self.overlay.end_unit(true);
@@ -455,17 +407,17 @@ impl<V: View + ?Sized> Apply<'_, V> {
         {
             stored.to_mut().omit_merged_documents();
         }
-        self.sessions.record(&mut self.overlay, &mut self.header, session, &stored)
+        self.shard.sessions.record(&mut self.overlay, &mut self.header, session, &stored)
     }
 
     /// [`subtract`] for a counter of the header, which in a trial may not have counted what the view holds.
     #[track_caller]
     pub(super) fn reduced(&self, counter: u64, amount: u64) -> u64 {
-        if self.is_trial { counter.saturating_sub(amount) } else { subtract(counter, amount) }
+        if self.batch.is_trial { counter.saturating_sub(amount) } else { subtract(counter, amount) }
     }
 }
 
-/// Only the response to a single operation does. Operations in other shards count too.
+/// Whether the caller gets the merged document. Only a request of one operation does, counting those in other shards.
 fn shows_merged_document(command: &wire::Command) -> bool {
     let [unit] = command.units.as_slice() else { return false };
     txn::operation_count(unit) <= 1 && unit.idempotency.as_ref().is_none_or(|key| !key.omit_documents)
@@ -479,7 +431,7 @@ pub(super) fn subtract(counter: u64, amount: u64) -> u64 {
     counter.saturating_sub(amount)
 }
 
-/// Lengths in memory always fit.
+/// Converts a length in memory, which always fits.
 pub(super) fn bytes_u64(bytes: usize) -> u64 {
     u64::try_from(bytes).unwrap_or(u64::MAX)
 }

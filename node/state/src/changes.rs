@@ -51,7 +51,7 @@ pub(super) fn kind_of(status: OpStatus) -> Option<ChangeKind> {
     }
 }
 
-/// Follows the position in a key if the hash of an id comes next.
+/// The byte that follows the position in a key if the hash of an id comes next.
 const HAS_HASH: u8 = 1;
 
 /// The key of a document's change. After a merge, ids from different shards can have the same position.
@@ -90,20 +90,20 @@ pub(super) fn decode<M: Message + Default>(value: Bytes) -> Result<M, StoreError
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Records a change at `slot` of this entry, if a rule asks for it. Its unit begins at `self.position`.
+    /// Records a change at `slot` of this entry, if a rule asks for it. The change's unit begins at the entry's current slot.
     pub(super) fn record_change(&mut self, slot: usize, change: &Change<'_>) {
-        if self.rules.is_empty() {
+        if self.shard.rules.is_empty() {
             return;
         }
         let &Change { kind, key, old, new } = change;
         let is_document = new.or(old).is_some_and(|record| record.flags & CLAIM == 0);
-        let images = keys::parse_collection(key).and_then(|collection| self.rules.images(collection));
+        let images = keys::parse_collection(key).and_then(|collection| self.shard.rules.images(collection));
         let Some(images) = images.filter(|_| is_document) else { return };
         let Some(wire::DocumentKey { collection, id, sort }) = keys::parse_key(key) else { return };
-        if defect::has(Defect::SkipChange) && self.entry.is_multiple_of(16) {
+        if defect::has(Defect::SkipChange) && self.entry.index.is_multiple_of(16) {
             return;
         }
-        let position = self.header.position(self.entry, slot);
+        let position = self.header.position(self.entry.index, slot);
         let version = new.map_or(position, |new| new.version);
         let mut record = ChangeRecord {
             position: if defect::has(Defect::FinishAtVersion) { version } else { position },
@@ -119,32 +119,32 @@ impl<V: View + ?Sized> Apply<'_, V> {
             before_version: old.map_or(0, |old| old.version),
             before_flags: old.map_or(0, |old| old.flags),
             before: old.map(|old| old.body.clone()).filter(|body| !body.is_empty()),
-            unit: self.header.position(self.entry, self.position),
-            transaction: self.transaction,
+            unit: self.position(),
+            transaction: self.unit.transaction,
             ..Default::default()
         };
         record.limit_images(images);
         // An erasure leaves the documents of a deleted collection to the sweep, and one may expire first.
-        record.before.take_if(|_| self.indexes.closed().contains(collection));
+        record.before.take_if(|_| self.shard.indexes.closed().contains(collection));
         if self.header.has(Feature::RecordedImages) {
-            record.images = self.rules.collections.get(&collection).map(|rule| rule.images);
+            record.images = self.shard.rules.collections.get(&collection).map(|rule| rule.images);
         }
         if self.records_backlogs() {
-            record.queued = self.queues.events_of(&record);
+            record.queued = self.shard.queues.events_of(&record);
         }
         self.store_change(&record);
     }
 
     fn records_backlogs(&self) -> bool {
-        self.rules.all.is_some() && self.header.has(Feature::BacklogBackups)
+        self.shard.rules.all.is_some() && self.header.has(Feature::BacklogBackups)
     }
 
     /// Records that the backlog entry under `key` was added for `event` or, without one, removed, if a hold asks for it.
     pub(super) fn record_backlog(&mut self, key: Bytes, hash: u64, event: Option<&ChangeRecord>) {
-        let position = self.header.position(self.entry, self.position);
+        let position = self.position();
         // Trimming may have reached this entry, and then the hold is lost.
         if self.records_backlogs() && position > self.header.changes_trimmed {
-            self.position += 1;
+            self.entry.slot += 1;
             self.store_change(&ChangeRecord {
                 position,
                 stamp_ms: self.header.time_ms,
@@ -160,9 +160,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Records the idempotency record that `unit` has just stored, if a hold asks for it.
     pub(super) fn record_idempotency(&mut self, unit: &wire::Unit) -> Result<(), StoreError> {
-        let (Some(_), Some(idempotency)) = (self.rules.all, &unit.idempotency) else { return Ok(()) };
+        let (Some(_), Some(idempotency)) = (self.shard.rules.all, &unit.idempotency) else { return Ok(()) };
         let key = keys::idempotency(&idempotency.key, idempotency.position);
-        let position = self.header.position(self.entry, self.position);
+        let position = self.position();
         let record = ChangeRecord {
             position,
             stamp_ms: self.header.time_ms,
@@ -188,7 +188,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.header.changes_bytes =
             self.header.changes_bytes.saturating_add(bytes_u64(key.len() + value.len()));
         self.header.changes_last = self.header.changes_last.max(record.position);
-        self.recorded.insert(record.collection);
+        self.batch.recorded.insert(record.collection);
         if record.images.is_some() {
             self.count_change(record.collection, bytes_u64(key.len() + value.len()).cast_signed());
         }

@@ -39,7 +39,7 @@ struct KeyRecord {
     /// The first reply, including its note.
     #[prost(message, optional, tag = "5")]
     reply: Option<wire::UnitReply>,
-    /// Set in every record of format 3, and in no older one.
+    /// The caller that is charged for the record. Every record of format 3 has one, and no older one does.
     #[prost(fixed64, optional, tag = "6")]
     caller: Option<u64>,
     /// The hash of the id that a repeat is routed by. Only the shard of that hash needs the record. Format 3.
@@ -50,7 +50,7 @@ struct KeyRecord {
     /// collections of a transaction may still hold its effects.
     #[prost(fixed64, tag = "8")]
     incarnations: u64,
-    /// How many times erasures have changed it. Of two copies, the one with more is newer. Format 4.
+    /// How many times erasures have changed the record. Of two copies, the one with more is newer. Format 4.
     #[prost(uint32, tag = "810")]
     erasures: u32,
 }
@@ -123,7 +123,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ) -> Result<(), StoreError> {
         let mut record = KeyRecord {
             stamp_ms: self.header.time_ms,
-            index: self.entry,
+            index: self.entry.index,
             // A command is too small to hold more units than this.
             unit: u32::try_from(number).unwrap_or(u32::MAX),
             fingerprint: idempotency.fingerprint,
@@ -166,7 +166,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         value: Bytes,
         same_cluster: bool,
     ) -> Result<(), StoreError> {
-        let mut record = KeyRecord { index: self.entry, unit: number, ..KeyRecord::read(value)? };
+        let mut record = KeyRecord { index: self.entry.index, unit: number, ..KeyRecord::read(value)? };
         if !same_cluster {
             // Participants name entries in another cluster's logs, which a session would wait for.
             record.reply.iter_mut().for_each(|reply| reply.participants.clear());

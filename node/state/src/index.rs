@@ -20,7 +20,7 @@ use prost::Message;
 pub use query::Cursor;
 #[doc(hidden)]
 pub use query::Watch;
-pub(crate) use references::{Cascaded, Referring};
+pub(crate) use references::{Cascaded, Notes};
 pub(crate) use rows::owner_of_row;
 #[doc(hidden)]
 pub use select::{Merge, Selector};
@@ -37,7 +37,7 @@ use crate::{View, damaged, keys, load_all};
 pub struct Index {
     #[prost(message, required, tag = "1")]
     pub info: wire::IndexInfo,
-    /// The log index from which writes maintain it, or from which they had to fit in the latest even round.
+    /// The log index from which writes maintain the index, or from which they had to fit in the latest even round.
     #[prost(uint64, tag = "2")]
     pub defined_at: u64,
     /// The storage key that the backfill has reached.
@@ -48,10 +48,10 @@ pub struct Index {
     /// Bytes of documents that the backfill has read.
     #[prost(uint64, tag = "5")]
     pub bytes: u64,
-    /// Documents that wait for repair.
+    /// How many documents wait for repair.
     #[prost(uint64, tag = "6")]
     pub violations: u64,
-    /// Its rows are being removed.
+    /// The index's rows are being removed.
     #[prost(bool, tag = "7")]
     pub dropped: bool,
 }
@@ -66,7 +66,7 @@ impl Index {
         self.info.fields.is_empty()
     }
 
-    /// Whether its rows cover all documents.
+    /// Whether the index's rows cover all documents.
     pub(crate) fn is_complete(&self) -> bool {
         self.built && !self.dropped && !self.may_lack_documents()
     }
@@ -96,7 +96,7 @@ impl Indexes {
         self.by_collection.is_empty()
     }
 
-    /// Includes dropped ones.
+    /// All indexes, including dropped ones.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Index>> {
         self.by_collection.values()
     }
@@ -109,7 +109,7 @@ impl Indexes {
             .filter(|index| !index.dropped)
     }
 
-    /// One of [`Self::of`].
+    /// The index with this id, if writes to `collection` maintain it.
     pub fn get(&self, collection: u32, id: u32) -> Option<&Arc<Index>> {
         self.by_collection.get(&(collection, id)).filter(|index| !index.dropped)
     }

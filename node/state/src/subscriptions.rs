@@ -75,7 +75,7 @@ pub struct Queue {
     /// The time of the last lease or acknowledgement.
     #[prost(uint64, tag = "6")]
     pub used_ms: u64,
-    /// Entries that have been leased.
+    /// How many entries have been leased.
     #[prost(uint64, tag = "7")]
     pub delivered: u64,
     /// No entry is below this event number. Scans start here, past the engine's tombstones.
@@ -87,7 +87,7 @@ pub struct Queue {
     /// During a seek: the position up to which records have been queued again.
     #[prost(uint64, optional, tag = "10")]
     replayed: Option<u64>,
-    /// It was deleted, and its entries are being removed.
+    /// The subscription was deleted, and its entries are being removed.
     #[prost(bool, tag = "11")]
     pub removed: bool,
     /// Extra room for the backlog that came with a merge or a restore. It shrinks to the lowest `bytes` since then.
@@ -113,10 +113,10 @@ pub struct Queue {
     /// Jobs that are not due yet. They count in `bytes`, but not in `events`.
     #[prost(uint64, tag = "360")]
     pub waiting: u64,
-    /// A lower bound on their times.
+    /// A lower bound on the times of the waiting jobs.
     #[prost(uint64, tag = "361")]
     due_from_ms: u64,
-    /// Entries that are the job of a document.
+    /// How many entries are the job of a document.
     #[prost(uint64, tag = "362")]
     queued_jobs: u64,
     /// Jobs that were due at once because their field held no time, and when the last one was written. Format 4.
@@ -134,12 +134,12 @@ impl Queue {
         self.replayed.is_some()
     }
 
-    /// Whether it refuses writes when full, instead of dropping events. Jobs can outlast the option that delayed them.
+    /// Whether the queue refuses writes when full, instead of dropping events. Jobs can outlast the option that delayed them.
     pub fn refuses(&self) -> bool {
         self.info.refuse_when_full || self.waiting > 0
     }
 
-    /// How many of its oldest entries can be leased.
+    /// How many of the queue's oldest entries can be leased.
     fn window(&self) -> usize {
         WINDOW.saturating_mul((self.extra_windows as usize).saturating_add(1))
     }
@@ -164,7 +164,7 @@ impl Queue {
         )
     }
 
-    /// The numbers of the events that `record` adds to it, other than jobs.
+    /// The numbers of the events that `record` adds to the queue, other than jobs.
     fn events_of(&self, record: &wire::ChangeRecord) -> impl Iterator<Item = u64> {
         let wanted = record.collection == self.info.collection && !self.removed && !self.info.delays_jobs();
         let kinds = record.events().map(|event| event.kind);
@@ -196,7 +196,7 @@ impl Queue {
         self.extra_bytes = self.extra_bytes.min(self.bytes);
     }
 
-    /// Whether its counters agree with each other.
+    /// Whether the queue's counters agree with each other.
     fn is_consistent(&self) -> bool {
         self.delivered.max(self.listed).max(self.queued_jobs) <= self.events
             && self.extra_bytes <= self.bytes
@@ -234,13 +234,13 @@ pub struct Entry {
     attempts: u32,
     #[prost(bool, tag = "8")]
     copied: bool,
-    /// It is also listed by time, because an entry before it may be newer. Format 3.
+    /// The entry is also listed by time, because an entry before it may be newer. Format 3.
     #[prost(bool, tag = "9")]
     listed: bool,
     /// The digest of the document whose job it is. Format 3, like the fields below.
     #[prost(fixed64, optional, tag = "360")]
     job: Option<u64>,
-    /// It was replaced or cancelled while leased, so it gets no further attempt.
+    /// The job was replaced or cancelled while leased, so it gets no further attempt.
     #[prost(bool, tag = "361")]
     cancelled: bool,
     /// The time of the next attempt, if the worker chose one.
@@ -260,7 +260,7 @@ impl Entry {
         Self { lease: 0, until_ms: 0, attempts: 0, retry_ms: None, ..self }
     }
 
-    /// As if its last delivery had not happened.
+    /// The entry as if its last delivery had not happened.
     fn without_attempt(self) -> Self {
         Self { attempts: self.attempts.saturating_sub(1), ..self }
     }
@@ -402,7 +402,7 @@ fn record_of<V: View + ?Sized>(
     hash: u64,
 ) -> Result<Option<wire::ChangeRecord>, StoreError> {
     let read = |key: Bytes| view.get(&key)?.map(changes::decode::<wire::ChangeRecord>).transpose();
-    // In this order, because retention may move the record at any moment.
+    // Read the log before the copy, because retention may move the record at any moment.
     match read(changes::record_key(position_of(event), hash))? {
         Some(record) if record.kind() == wire::ChangeKind::Erased && !has_event(&record, event) => {
             read(key(COPY, queue.info.id, event, hash))
@@ -448,7 +448,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         task: &wire::SubscriptionTask,
     ) -> Result<wire::UnitReply, StoreError> {
         let mut outcome = wire::LeaseOutcome::default();
-        let queue = self.queues.get(task.subscription).map(|queue| Queue::clone(queue));
+        let queue = self.shard.queues.get(task.subscription).map(|queue| Queue::clone(queue));
         match (&task.task, queue) {
             (Some(Task::Define(info)), _) => self.define_queue(info),
             (Some(Task::Remove(_)), Some(queue)) => self.remove_queue(queue)?,
@@ -466,14 +466,14 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     fn store_queue(&mut self, mut queue: Queue) {
-        debug_assert!(queue.is_consistent(), "entry {} left wrong counters: {queue:?}", self.entry);
-        queue.version = self.entry;
+        debug_assert!(queue.is_consistent(), "entry {} left wrong counters: {queue:?}", self.entry.index);
+        queue.version = self.entry.index;
         // A lease outside the window would not hold back the other events of its id.
         let kept = if queue.delivered > 0 { queue.extra_windows } else { 0 };
-        queue.extra_windows = kept.max(self.rules.limit_factor() - 1);
+        queue.extra_windows = kept.max(self.shard.rules.limit_factor() - 1);
         self.header.has_tables = true;
         self.overlay.put(key(QUEUE, queue.info.id, 0, 0), queue.encode_to_vec().into());
-        Arc::make_mut(&mut self.queues).0.insert(queue.info.id, Arc::new(queue));
+        Arc::make_mut(&mut self.shard.queues).0.insert(queue.info.id, Arc::new(queue));
     }
 
     fn find_entry(&self, queue: &Queue, event: u64, hash: u64) -> Result<Option<Entry>, StoreError> {
@@ -485,8 +485,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Only this and [`Self::take_entry`] may change an entry, because they keep the windows in step.
     fn store_entry(&mut self, queue: &Queue, entry: &Entry) {
-        debug_assert!(!self.overlay.in_unit, "entry {} changes a window inside a unit", self.entry);
-        self.windows.after_store(queue, entry);
+        debug_assert!(!self.overlay.in_unit, "entry {} changes a window inside a unit", self.entry.index);
+        self.shard.windows.after_store(queue, entry);
         self.overlay.put(key(ENTRY, queue.info.id, entry.event, entry.hash), entry.encode_to_vec().into());
     }
 
@@ -502,7 +502,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Undoes [`Self::add_entry`].
     fn take_entry(&mut self, queue: &mut Queue, entry: &Entry) -> Result<(), StoreError> {
         queue.uncount(entry);
-        self.windows.after_removal(queue, entry);
+        self.shard.windows.after_removal(queue, entry);
         self.overlay.remove(key(ENTRY, queue.info.id, entry.event, entry.hash));
         if entry.listed {
             self.overlay.remove(entry.time_key(queue.info.id));

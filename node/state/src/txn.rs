@@ -120,7 +120,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             }
             Some(Kind::Erase(erase)) => self.erase(erase).map(in_state),
             Some(Kind::RepairTime(repair)) => self.repair_time(repair).map(in_state),
-            // A placeholder for a unit that this entry does not attempt.
+            // A step without a kind stands for a unit that this entry does not attempt.
             None => Ok(blocked(unit)),
         }
     }
@@ -130,15 +130,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if self.waits_for_erasure(unit)? {
             return Ok(true);
         }
-        if self.transactions.lock_count() == 0 && self.deferred.is_empty() {
+        if self.shard.transactions.lock_count() == 0 && self.entry.deferred.is_empty() {
             return Ok(false);
         }
         for (key, writes) in locks_of(unit) {
-            if self.deferred.contains(&key) || self.transactions.conflicts(&key, writes) {
+            if self.entry.deferred.contains(&key) || self.shard.transactions.conflicts(&key, writes) {
                 return Ok(true);
             }
             // A transaction that saw the document may still commit, so nobody may see it expire yet.
-            if self.transactions.conflicts(&key, true)
+            if self.shard.transactions.conflicts(&key, true)
                 && !defect::has(Defect::TrustClocks)
                 && self.stored(&key)?.is_some_and(|record| !record.is_visible(self.header.time_ms))
             {
@@ -150,7 +150,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     fn publish(&mut self, event: Event) {
         self.header.has_tables = true;
-        self.transactions.update(&event);
-        self.events.push(event);
+        self.shard.transactions.update(&event);
+        self.batch.events.push(event);
     }
 }

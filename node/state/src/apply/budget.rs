@@ -11,19 +11,20 @@ mod tests;
 use borough_proto::wire::{self, OpStatus};
 use borough_proto::work::Work;
 
+use super::refusal::Refusal;
 use crate::status;
 
-/// What an operation's condition and update may do without counting. So ordinary ones succeed even after a costly item
+/// The work that a condition and an update may do without counting. So ordinary ones succeed even after a costly item
 /// of their batch.
 pub(crate) const FREE_PER_OPERATION: u64 = 16 << 10;
-/// The same for its rules, and again for its indexes, which belong to writing the document.
+/// The work that a write's rules may do without counting. Its indexes get as much again.
 const FREE_PER_WRITE: u64 = 512 << 10;
-/// Little more than reading the densest JSON, because each item of a batch gets it, even once the budget is spent.
+/// The free work for each written byte. It barely covers the densest JSON, because every item of a batch gets it.
 const FREE_PER_WRITTEN_BYTE: u64 = 8;
 
-/// What the current entry has left. `None` is unlimited.
+/// The work that the current entry may still do. `None` is unlimited.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Budget(pub Option<u64>);
+pub(crate) struct WorkBudget(pub Option<u64>);
 
 /// One part of an operation's work.
 pub(crate) struct Share {
@@ -32,40 +33,40 @@ pub(crate) struct Share {
     left_before: Option<u64>,
 }
 
-impl Budget {
+impl WorkBudget {
     fn share(self, free: u64, is_capped: bool) -> Share {
         let up_to = |left: u64| Work::up_to(if is_capped { left.saturating_add(free) } else { u64::MAX });
         Share { work: self.0.map_or_else(Work::unlimited, up_to), free, left_before: self.0 }
     }
 
-    /// For a condition and an update.
+    /// The share of an operation's condition and update.
     pub fn for_operation(self) -> Share {
         self.share(FREE_PER_OPERATION, true)
     }
 
-    /// For the rules or the indexes of documents with this many bytes. A delete may overdraw what is left, so that a
+    /// The share of the rules or indexes of documents with this many bytes. A delete may overdraw the budget, so that a
     /// document can always be deleted on its own.
     pub fn for_write(self, bytes: usize, deletes: bool) -> Share {
         self.share(FREE_PER_WRITE + FREE_PER_WRITTEN_BYTE * bytes as u64, !deletes || self.0 == Some(0))
     }
 
-    /// Deducts what `share` has spent so far. Returns the refusal if that was too much, and its results mean nothing.
-    pub fn settle(&mut self, share: &Share) -> Option<wire::OpReply> {
+    /// Deducts what `share` has spent so far. Refuses if that was too much, because the work's results then mean nothing.
+    pub fn settle(&mut self, share: &Share) -> Result<(), Refusal> {
         let counted = share.work.spent().saturating_sub(share.free);
         self.0 = share.left_before.map(|left| left.saturating_sub(counted));
-        share.work.is_exhausted().then(over_budget)
+        if share.work.is_exhausted() { Err(over_budget()) } else { Ok(()) }
     }
 
-    /// Deducts `amount`, first from `free`. Returns the refusal if that was too much. Format 6.
-    pub fn pay(&mut self, free: &mut u64, amount: u64) -> Option<wire::OpReply> {
+    /// Deducts `amount`, first from `free`. Refuses if that was too much. Format 6.
+    pub fn pay(&mut self, free: &mut u64, amount: u64) -> Result<(), Refusal> {
         let counted = amount.saturating_sub(*free);
         *free = free.saturating_sub(amount);
         let is_over = self.0.is_some_and(|left| counted > left);
         self.0 = self.0.map(|left| left.saturating_sub(counted));
-        is_over.then(over_budget)
+        if is_over { Err(over_budget()) } else { Ok(()) }
     }
 }
 
-pub(crate) fn over_budget() -> wire::OpReply {
-    wire::OpReply { over_budget: true, ..status(OpStatus::TooMuchWork) }
+pub(crate) fn over_budget() -> Refusal {
+    wire::OpReply { over_budget: true, ..status(OpStatus::TooMuchWork) }.into()
 }

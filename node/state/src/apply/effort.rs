@@ -14,9 +14,9 @@ use crate::{Apply, View, keys};
 const HIGH: usize = INLINE_EFFORT_MAX + 1;
 /// Decoding every element of an array costs as much as reading it this often.
 const ARRAY_PASSES: usize = 8;
-/// Likewise, splitting a text into words and writing their rows.
+/// Splitting a text into words and writing their rows costs as much as reading it this often.
 const WORD_INDEX_PASSES: usize = 32;
-/// Looking for one target of a reference.
+/// The effort of looking for one target of a reference.
 const TARGET_LOOKUP: usize = 512;
 
 impl<V: View + ?Sized> Apply<'_, V> {
@@ -24,7 +24,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     #[doc(hidden)]
     pub fn effort(&mut self, command: &wire::Command) -> usize {
         let has_task = command.sweep.is_some() || command.index_task.is_some() || command.install.is_some();
-        if has_task || !self.loaded {
+        if has_task || self.shard.applied.is_none() {
             return HIGH;
         }
         self.effort_of_units(&command.units, &command.rules)
@@ -42,13 +42,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
         rules: &BTreeMap<u32, wire::Rules>,
     ) -> usize {
         self.overlay.forget_read_ahead();
-        if !self.indexes.cascades(units.iter().flat_map(|unit| &unit.ops)).is_empty() {
+        if !self.shard.indexes.cascades(units.iter().flat_map(|unit| &unit.ops)).is_empty() {
             return HIGH;
         }
         let mut effort = 0;
         for unit in units {
             match unit.step.as_deref().and_then(|step| step.txn.zip(step.kind.as_ref())) {
-                Some((txn, Kind::Resolve(_))) if !self.indexes.is_empty() => {
+                Some((txn, Kind::Resolve(_))) if !self.shard.indexes.is_empty() => {
                     effort +=
                         self.overlay.read_ahead(keys::transaction(keys::PREPARED, txn)) * limits::INDEXES_MAX;
                 }
@@ -66,7 +66,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     fn effort_of_op(&mut self, op: &wire::Op, rules: Option<&wire::Rules>) -> usize {
-        let OpEffort { fixed, stored_passes, .. } = OpEffort::of(op, &self.indexes, rules);
+        let OpEffort { fixed, stored_passes, .. } = OpEffort::of(op, &self.shard.indexes, rules);
         if stored_passes == 0 || !crate::documents::operation::is_well_formed(&op.id, op.sort.as_deref()) {
             return fixed;
         }
@@ -79,11 +79,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct OpEffort {
-    /// The bytes of JSON that it brings.
+    /// The bytes of JSON that the operation brings.
     pub sent: usize,
     /// The effort if there is no document.
     pub fixed: usize,
-    /// How often it may read the stored document.
+    /// How often the operation may read the stored document.
     pub stored_passes: usize,
 }
 

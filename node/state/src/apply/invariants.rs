@@ -26,7 +26,7 @@ impl Header {
 impl<V: View + ?Sized> Apply<'_, V> {
     /// Checks the entry that was just applied to a shard whose header was `before`.
     pub(crate) fn check_invariants(&self, before: &Header, command: &wire::Command) {
-        let index = self.entry;
+        let index = self.entry.index;
         let repairs = before.repairing || before.repair != self.header.repair;
         let may_fall = |name: &str| repairs && matches!(name, "time_ms" | "keys_evicted_ms");
         for ((name, before), (_, after)) in before.monotonic().into_iter().zip(self.header.monotonic()) {
@@ -35,16 +35,28 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 "entry {index} lowered {name} from {before} to {after}"
             );
         }
-        assert!(!self.overlay.in_unit, "entry {index} left a unit open");
+        self.check_unit_ended();
+        assert!(
+            self.unit.cascaded.is_empty(),
+            "entry {index} cascaded outside a unit: {:?}",
+            self.unit.cascaded
+        );
+        assert!(self.unit.transaction.is_none(), "entry {index} committed a transaction outside a unit");
         if defect::planted().is_none() {
             self.check_position(before, command);
             self.check_seal(before, command);
         }
     }
 
+    /// A unit is kept or rolled back before its state is dropped, because a rollback needs that state.
+    pub(super) fn check_unit_ended(&self) {
+        let open = (self.overlay.in_unit, self.shard.sizes.in_unit, self.unit.indexes_before.is_some());
+        assert_eq!(open, (false, false, false), "entry {} left a unit open", self.entry.index);
+    }
+
     /// A cut takes the changes up to the end of an entry, so each entry's must be at its own positions (I15).
     fn check_position(&self, before: &Header, command: &wire::Command) {
-        let (index, last) = (self.entry, self.header.changes_last);
+        let (index, last) = (self.entry.index, self.header.changes_last);
         // A target copies its sources' records before it lifts its positions above them.
         if last != before.changes_last && command.reshard_task.is_none() {
             // A restore lifts the positions in the middle of an entry.
@@ -59,10 +71,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// A source is sealed outside any transaction, and no write reaches it or an unfinished target (I16).
     fn check_seal(&self, before: &Header, command: &wire::Command) {
-        let (index, from, to) = (self.entry, before.phase(), self.header.phase());
+        let (index, from, to) = (self.entry.index, before.phase(), self.header.phase());
         if to == Phase::Sealed && from != Phase::Sealed {
             assert!(from == Phase::Journaling, "entry {index} sealed a shard in phase {from:?}");
-            let table = &self.transactions;
+            let table = &self.shard.transactions;
             assert!(
                 table.is_settled(),
                 "entry {index} sealed a shard in a transaction, with {} locks",

@@ -38,7 +38,7 @@ pub fn outcome_fits<V: View + ?Sized>(view: &V, command: &wire::Command) -> Resu
     if let Some(session) = &command.session
         && view.get(&keys::session_reply(session.id, session.sequence))?.is_some()
     {
-        // A duplicate, which only gets its stored outcome.
+        // The command is a duplicate, which only gets its stored outcome.
         return Ok(true);
     }
     let mut documents = HashMap::new();
@@ -71,12 +71,16 @@ fn returns_documents(unit: &wire::Unit) -> bool {
 
 /// The refusal of a unit whose operations have `return`, if their documents pass the limit.
 pub fn excess_returns(replies: &[wire::OpReply]) -> Option<Vec<wire::OpReply>> {
+    Some(refused_at(replies.len(), first_excess_return(replies)?, status(OpStatus::ReturnsTooMuch)))
+}
+
+/// The number of the operation with which the returned documents pass the limit.
+pub(crate) fn first_excess_return(replies: &[wire::OpReply]) -> Option<usize> {
     let mut bytes = 0;
-    let position = replies.iter().position(|reply| {
+    replies.iter().position(|reply| {
         bytes += if reply.returned { reply.document.len() } else { 0 };
         bytes > limits::RETURNED_BYTES_MAX
-    })?;
-    Some(refused_at(replies.len(), position, status(OpStatus::ReturnsTooMuch)))
+    })
 }
 
 /// The bytes that `op` adds to the outcome. `documents` holds the sizes after the earlier operations.

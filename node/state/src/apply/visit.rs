@@ -8,7 +8,7 @@ use crate::documents::read;
 use crate::store::{KeyRange, StoreError};
 use crate::{Apply, View};
 
-// All replicas must agree on these.
+// All replicas must agree on these limits.
 /// A step reads this much, and each stored value counts as at least `VALUE_BYTES_MIN`.
 pub(crate) const STEP_BYTES: usize = 2 << 20;
 const VALUE_BYTES_MIN: usize = 512;
@@ -43,7 +43,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             found.push((key, value));
         }
         for (key, value) in found {
-            if *budget == 0 || self.position >= STEP_RECORDS {
+            if *budget == 0 || self.entry.slot >= STEP_RECORDS {
                 return Ok(false);
             }
             *cursor = Bytes::copy_from_slice(&key);

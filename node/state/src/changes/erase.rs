@@ -97,7 +97,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let record: ChangeRecord = decode(value)?;
         let Some(redacted) = target.redact_record(&record)? else { return Ok(()) };
         // A backup with an earlier cut cannot be exact any more. `erased_at` tells it to move on to a later cut.
-        let stored = ChangeRecord { erased_at: self.header.position(self.entry, 0), ..redacted.clone() };
+        let stored =
+            ChangeRecord { erased_at: self.header.position(self.entry.index, 0), ..redacted.clone() };
         self.install_change(key, Some(&Bytes::from(stored.encode_to_vec())))?;
         self.erase_events(&record, &redacted)
     }
@@ -121,7 +122,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Adds a record for each covered collection that has a change feed. Routers buffer recent changes, and would go on
     /// serving the erased documents unless such a record told them to drop those changes.
     pub(crate) fn announce_erasure(&mut self, target: &ErasureTarget) {
-        let recorded = self.rules.collections.keys().copied();
+        let recorded = self.shard.rules.collections.keys().copied();
         let covered: Vec<u32> = recorded.filter(|&collection| target.covers(collection)).collect();
         for collection in covered {
             self.record_in_next_slot(ChangeRecord {
@@ -135,9 +136,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Stores `record` as a unit of its own.
     pub(crate) fn record_in_next_slot(&mut self, record: ChangeRecord) {
-        let position = self.header.position(self.entry, self.position);
+        let position = self.position();
         let stamp_ms = self.header.time_ms;
-        self.position += 1;
+        self.entry.slot += 1;
         self.store_change(&ChangeRecord { position, stamp_ms, unit: position, ..record });
     }
 }

@@ -34,10 +34,10 @@ pub struct History {
     pub position: u64,
     #[prost(uint64, tag = "2")]
     pub time_ms: u64,
-    /// The size of the records at that time. They do not count towards the size limit.
+    /// The size of the records at the merge. They do not count towards the size limit.
     #[prost(uint64, tag = "3")]
     pub bytes: u64,
-    /// In the order of their hashes.
+    /// The sources' hash ranges, in order.
     #[prost(message, repeated, tag = "4")]
     parts: Vec<Part>,
 }
@@ -65,7 +65,7 @@ impl History {
         self.parts.iter_mut().find(|part| part.hashes.contains(hash))?.lost.as_mut()
     }
 
-    /// Whether it is of use once the log is gone up to the position `trimmed`.
+    /// Whether the history is of use once the log is gone up to the position `trimmed`.
     pub(super) fn is_needed(&self, trimmed: u64) -> bool {
         self.position > trimmed || self.parts.iter().any(|part| part.lost.is_some())
     }

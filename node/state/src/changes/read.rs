@@ -24,7 +24,7 @@ pub struct Query {
     pub limit_bytes: usize,
 }
 
-/// Why there is no page.
+/// Why a read of changes gets no page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unreadable {
     Expired { oldest_ms: u64 },
@@ -129,7 +129,7 @@ pub fn read_page<V: View + ?Sized>(
     page_of(rules, query, end, |after, end| scan(view, after, end))
 }
 
-/// The same for the records that `scan` finds between two positions.
+/// Like [`read_page`], for the records that `scan` finds between two positions.
 pub(super) fn page_of<R: Iterator<Item = Result<ChangeRecord, StoreError>>>(
     rules: &Rules,
     query: &Query,

@@ -36,7 +36,7 @@ pub(super) struct Mark {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Reserves {
-    /// Up to here, the log was trimmed without regard to shares.
+    /// Up to this mark, the log was trimmed without regard to shares.
     #[prost(message, required, tag = "1")]
     pub floor: Mark,
     #[prost(btree_map = "uint32, message", tag = "2")]
@@ -48,7 +48,7 @@ pub(super) struct Reserves {
 
 #[derive(Clone, Copy, PartialEq, Message)]
 struct Reserve {
-    /// Of its records, counted as in the log.
+    /// The size of the reserve's records, counted as in the log.
     #[prost(uint64, tag = "1")]
     bytes: u64,
     /// The newest record of the collection that is lost.
@@ -57,13 +57,13 @@ struct Reserve {
     /// No record is left up to this position. Scans start there, past the engine's tombstones.
     #[prost(uint64, tag = "3")]
     cleared: u64,
-    /// The newest record that it has taken. Format 6.
+    /// The newest record that the reserve has taken. Format 6.
     #[prost(message, optional, tag = "1711")]
     newest: Option<Mark>,
 }
 
 impl Reserves {
-    /// Without their records, which all lie at or before `trimmed` and now count as lost.
+    /// These reserves without their records, which all lie at or before `trimmed` and now count as lost.
     pub(super) fn emptied(&self, trimmed: Mark) -> Self {
         let emptied = |own: &Reserve| Reserve {
             dropped: if own.bytes > 0 { own.dropped.max(own.newest.unwrap_or(trimmed)) } else { own.dropped },
@@ -175,17 +175,17 @@ pub fn read_reserve<V: View + ?Sized>(
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Called for each record of format 3 that enters or leaves the log.
+    /// Adds a record of format 3 that enters or leaves the log to its collection's size.
     pub(super) fn count_change(&mut self, collection: u32, bytes: i64) {
         if self.header.has(Feature::ChangeShares) {
-            let usage = self.sizes.edit(collection);
+            let usage = self.shard.sizes.edit(collection);
             usage.changes_bytes = usage.changes_bytes.saturating_add_signed(bytes);
         }
     }
 
     /// The reserved records of the `wanted` collections, up to the position `through`.
     pub(crate) fn reserved_ranges(&self, wanted: impl Fn(u32) -> bool, through: u64) -> Vec<KeyRange> {
-        let all = self.rules.reserves.iter().flat_map(|reserves| &reserves.collections);
+        let all = self.shard.rules.reserves.iter().flat_map(|reserves| &reserves.collections);
         all.filter(|&(&id, own)| own.bytes > 0 && wanted(id))
             .map(|(&id, own)| reserved_range(id, own.cleared, through))
             .collect()
@@ -207,8 +207,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Whether records that the size limit removes go to reserves. Those from before a merge are in no common order.
     pub(super) fn shares_limit(&self) -> bool {
         self.header.has(Feature::ChangeShares)
-            && self.rules.collections.len() > 1
-            && self.rules.history.as_ref().is_none_or(|merge| merge.position <= self.header.changes_trimmed)
+            && self.shard.rules.collections.len() > 1
+            && self
+                .shard
+                .rules
+                .history
+                .as_ref()
+                .is_none_or(|merge| merge.position <= self.header.changes_trimmed)
     }
 
     /// Takes the oldest record of the log as it is trimmed. Returns whether it is kept.
@@ -220,12 +225,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ) -> bool {
         let floor = self.trimmed();
         let reserves = reserves.get_or_insert_with(|| Reserves { floor, ..Reserves::default() });
-        if !self.rules.collections.contains_key(&record.collection) {
+        if !self.shard.rules.collections.contains_key(&record.collection) {
             return false;
         }
         let (own, bytes) =
             (reserves.collections.entry(record.collection).or_default(), bytes_u64(key.len() + value.len()));
-        let fits = self.sizes.of(record.collection).changes_bytes + bytes <= self.rules.share();
+        let fits = self.shard.sizes.of(record.collection).changes_bytes + bytes <= self.shard.rules.share();
         if fits {
             own.bytes += bytes;
             own.newest = self.header.has(Feature::SeparateExpiry).then_some(record.mark());
@@ -240,6 +245,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn note_lost(&self, reserves: &mut Option<Reserves>, record: &Outline) {
         // Positions from before a merge are in no common order, so only the parts of its history can note them.
         let merged = self
+            .shard
             .rules
             .history
             .as_ref()
@@ -256,7 +262,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     pub(super) fn note_collection(&self, reserves: &mut Reserves, record: &Outline) {
-        if self.rules.collections.contains_key(&record.collection) {
+        if self.shard.rules.collections.contains_key(&record.collection) {
             reserves.note(record.collection, record.mark());
         }
     }
@@ -266,12 +272,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if !self.header.has(Feature::SeparateExpiry) {
             return;
         }
-        let merge = self.rules.history.as_ref().map_or(0, |merge| merge.position);
+        let merge = self.shard.rules.history.as_ref().map_or(0, |merge| merge.position);
         let ids = reserves
             .ids
             .get_or_insert_with(|| LostIds::unknown_through(self.header.changes_trimmed.max(merge)));
         // No watcher misses what was recorded only for a backup.
-        let is_watched = record.images.is_some() || self.rules.collections.contains_key(&record.collection);
+        let is_watched =
+            record.images.is_some() || self.shard.rules.collections.contains_key(&record.collection);
         if let Some(hash) = hash_of(key).filter(|_| is_watched) {
             ids.note(hash, record.mark().position);
         }
@@ -291,16 +298,19 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ) -> Result<(), StoreError> {
         let mut removed = Vec::new();
         for (&id, own) in reserves.collections.iter_mut().filter(|(_, own)| own.bytes > 0) {
-            let share = if self.rules.collections.contains_key(&id) { self.rules.share() } else { 0 };
-            let room = share.saturating_sub(self.sizes.of(id).changes_bytes);
+            let share =
+                if self.shard.rules.collections.contains_key(&id) { self.shard.rules.share() } else { 0 };
+            let room = share.saturating_sub(self.shard.sizes.of(id).changes_bytes);
             for entry in self.overlay.scan(reserved_range(id, own.cleared, u64::MAX)) {
                 let (key, value) = entry?;
                 let (bytes, mark) =
                     (bytes_u64(keys::unscoped(&key).len() + value.len()), decode::<Outline>(value)?.mark());
                 let counter = match mark {
                     _ if budget == 0 => break,
-                    _ if mark.time_ms < before_ms || mark <= reserves.floor => &mut self.swept.changes_aged,
-                    _ if own.bytes > room || mark <= own.dropped => &mut self.swept.changes_evicted,
+                    _ if mark.time_ms < before_ms || mark <= reserves.floor => {
+                        &mut self.batch.swept.changes_aged
+                    }
+                    _ if own.bytes > room || mark <= own.dropped => &mut self.batch.swept.changes_evicted,
                     _ => break,
                 };
                 *counter += 1;
@@ -316,7 +326,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         removed.into_iter().for_each(|key| self.overlay.remove(key));
         // Recording that starts again has a later start of its own.
-        reserves.collections.retain(|id, own| own.bytes > 0 || self.rules.collections.contains_key(id));
+        reserves.collections.retain(|id, own| own.bytes > 0 || self.shard.rules.collections.contains_key(id));
         Ok(())
     }
 }

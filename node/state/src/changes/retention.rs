@@ -16,7 +16,7 @@ use crate::apply::{Apply, begin_trial, bytes_u64};
 use crate::store::StoreError;
 use crate::{Header, View, keys};
 
-// All replicas must agree on these two: they are part of the log's meaning.
+// All replicas must agree on these two limits: they are part of the log's meaning.
 /// Writes trim whenever they have added this much, or a sixteenth of the limit if that is less.
 const STEP_BYTES_MAX: u64 = 64 << 10;
 /// The most bytes that one trim entry removes.
@@ -54,7 +54,7 @@ struct Due {
 
 #[derive(Clone, Copy, PartialEq)]
 enum Why {
-    /// It is too old, or has no reader.
+    /// The record is too old, or has no reader.
     Age,
     Size,
     /// The log exceeds even the limit for held records.
@@ -87,11 +87,11 @@ pub fn holds<V: View + ?Sized>(view: &V) -> Result<Vec<(String, Hold)>, StoreErr
 /// [`StoreError`] of the engine, or `Damaged`.
 pub fn is_trim_due<V: View + ?Sized>(view: &V, header: Header, before_ms: u64) -> Result<bool, StoreError> {
     let mut trial = begin_trial(view, header);
-    trial.rules = Rules::load(view, &header)?;
-    let reserved = trial.rules.reserved_bytes();
+    trial.shard.rules = Rules::load(view, &header)?;
+    let reserved = trial.shard.rules.reserved_bytes();
     trial.trim(before_ms, 1, IDS_MAX)?;
     Ok(trial.header != header
-        || trial.rules.reserved_bytes() != reserved
+        || trial.shard.rules.reserved_bytes() != reserved
         || holds(view)?.iter().any(|(_, hold)| hold.until_ms <= header.time_ms))
 }
 
@@ -107,7 +107,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     pub(crate) fn drop_hold(&mut self, name: &str) -> Result<(), StoreError> {
         self.overlay.remove(hold_key(name));
-        if self.rules.all.is_some() {
+        if self.shard.rules.all.is_some() {
             let wanted = holds_in(&self.overlay)?.iter().any(|(_, hold)| hold.record_all);
             self.set_record_all(wanted);
         }
@@ -115,7 +115,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     pub(super) fn change_hold(&mut self, change: &wire::HoldChange) -> Result<(), StoreError> {
-        let now = self.header.end_of(self.entry);
+        let now = self.header.end_of(self.entry.index);
         let old = self.overlay.get(&hold_key(&change.name))?.map(decode::<Hold>).transpose()?;
         let moved = old.map(|hold| Hold { position: hold.position.max(change.position.min(now)), ..hold });
         let intact = moved.filter(|hold| hold.position >= self.header.changes_trimmed);
@@ -143,13 +143,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.trim(before_ms, TRIM_BYTES_MAX, IDS_MAX)
     }
 
-    /// Called after every entry, with the size of the records before it.
+    /// Trims the log in step with writes. `bytes_before` is the size of the records before the current entry.
     pub(crate) fn trim_as_written(&mut self, bytes_before: u64) -> Result<(), StoreError> {
         let bytes = self.header.changes_bytes;
         let exceeded = |limits: &wire::ChangeLimits| {
-            bytes > bytes_before && bytes + self.rules.reserved_bytes() > limits.bytes_max
+            bytes > bytes_before && bytes + self.shard.rules.reserved_bytes() > limits.bytes_max
         };
-        let Some(limits) = self.rules.limits.filter(exceeded) else {
+        let Some(limits) = self.shard.rules.limits.filter(exceeded) else {
             return Ok(());
         };
         let step = (limits.bytes_max / 16).clamp(1, STEP_BYTES_MAX);
@@ -162,16 +162,17 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Removes the oldest records that are due, until `budget` bytes are gone. Keeps notes of `ids_max` ids.
     fn trim(&mut self, before_ms: u64, budget: u64, ids_max: usize) -> Result<(), StoreError> {
-        if let Some(mut reserves) = self.rules.reserves.clone() {
+        if let Some(mut reserves) = self.shard.rules.reserves.clone() {
             self.trim_reserves(&mut reserves, before_ms, budget)?;
             self.store_reserves(Some(reserves));
         }
         let header = self.header;
-        let Some(limits) = self.rules.limits.filter(|_| header.changes_last > header.changes_trimmed) else {
+        let Some(limits) = self.shard.rules.limits.filter(|_| header.changes_last > header.changes_trimmed)
+        else {
             return Ok(());
         };
-        let (mut reserves, shares_limit) = (self.rules.reserves.clone(), self.shares_limit());
-        let mut history = self.rules.history.clone();
+        let (mut reserves, shares_limit) = (self.shard.rules.reserves.clone(), self.shares_limit());
+        let mut history = self.shard.rules.history.clone();
         let due = self.due_records(limits, before_ms, budget)?;
         for Due { key, value, record, why } in &due {
             let bytes = bytes_u64(key.len() + value.len());
@@ -194,9 +195,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 self.note_id(notes, key, record);
             }
             match why {
-                Why::Age => self.swept.changes_aged += 1,
-                Why::Size => self.swept.changes_evicted += u64::from(!kept),
-                Why::Held => self.swept.changes_held += 1,
+                Why::Age => self.batch.swept.changes_aged += 1,
+                Why::Size => self.batch.swept.changes_evicted += u64::from(!kept),
+                Why::Held => self.batch.swept.changes_held += 1,
             }
             self.header.changes_bytes = self.reduced(self.header.changes_bytes, bytes);
             (self.header.changes_trimmed, self.header.changes_trimmed_ms) =
@@ -213,7 +214,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         self.store_reserves(reserves);
         let history = history.filter(|history| history.is_needed(self.header.changes_trimmed));
-        if history != self.rules.history {
+        if history != self.shard.rules.history {
             self.edit_rules(|rules| rules.history = history);
         }
         for Due { key, value, .. } in due {
@@ -224,7 +225,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     fn store_reserves(&mut self, reserves: Option<Reserves>) {
-        if reserves != self.rules.reserves {
+        if reserves != self.shard.rules.reserves {
             self.edit_rules(|rules| rules.reserves = reserves);
         }
     }
@@ -238,14 +239,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let held_after =
             holds_in(&self.overlay)?.iter().map(|(_, hold)| hold.position).min().unwrap_or(u64::MAX);
         // Without a recorded collection, only holders can read.
-        let bytes_max = if self.rules.collections.is_empty() { 0 } else { limits.bytes_max };
-        let (reserved, shares_limit) = (self.rules.reserved_bytes(), self.shares_limit());
+        let bytes_max = if self.shard.rules.collections.is_empty() { 0 } else { limits.bytes_max };
+        let (reserved, shares_limit) = (self.shard.rules.reserved_bytes(), self.shares_limit());
         let (mut due, mut left) = (Vec::<Due>::new(), self.header.changes_bytes);
         for entry in self.overlay.scan(record_range(self.header.changes_trimmed, u64::MAX)) {
             let (key, value) = entry?;
             let record: Outline = decode(value.clone())?;
             // Positions from before a merge are not comparable, so none is removed until all are due.
-            let history = self.rules.history.as_ref().filter(|history| record.position <= history.position);
+            let history =
+                self.shard.rules.history.as_ref().filter(|history| record.position <= history.position);
             let too_old = history.map_or(record.stamp_ms, |history| history.time_ms) < before_ms;
             let inherited_bytes = history.map_or(0, |history| history.bytes);
             let (is_due, why) = if record.position > held_after {

@@ -73,11 +73,11 @@ impl Rules {
 
 impl<V: View + ?Sized> Apply<'_, V> {
     pub(crate) fn change_task(&mut self, task: &wire::ChangeTask) -> Result<(), StoreError> {
-        if task.limits.is_some() && task.limits != self.rules.limits {
+        if task.limits.is_some() && task.limits != self.shard.rules.limits {
             self.edit_rules(|rules| rules.limits = task.limits);
         }
         if let Some(settings) =
-            task.settings.as_ref().filter(|settings| settings.version > self.rules.version)
+            task.settings.as_ref().filter(|settings| settings.version > self.shard.rules.version)
         {
             let new = self.rule_from_now();
             self.edit_rules(|rules| {
@@ -95,7 +95,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     pub(super) fn set_record_all(&mut self, on: bool) {
-        if on != self.rules.all.is_some() {
+        if on != self.shard.rules.all.is_some() {
             let rule = on.then(|| self.rule_from_now());
             self.edit_rules(|rules| rules.all = rule);
         }
@@ -104,14 +104,14 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn rule_from_now(&self) -> Rule {
         Rule {
             images: Images::After.into(),
-            since: self.header.end_of(self.entry),
+            since: self.header.end_of(self.entry.index),
             since_ms: self.header.time_ms,
         }
     }
 
     pub(super) fn edit_rules(&mut self, edit: impl FnOnce(&mut Rules)) {
-        edit(Arc::make_mut(&mut self.rules));
+        edit(Arc::make_mut(&mut self.shard.rules));
         self.header.has_changes = true;
-        self.overlay.put(Bytes::from_static(&keys::RULES), self.rules.encode_to_vec().into());
+        self.overlay.put(Bytes::from_static(&keys::RULES), self.shard.rules.encode_to_vec().into());
     }
 }

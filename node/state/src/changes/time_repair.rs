@@ -39,7 +39,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// The records from before a merge are trimmed by the time of the merge.
     pub(crate) fn repair_history(&mut self, repair: &Repair) {
-        if let Some(mut history) = self.rules.history.clone() {
+        if let Some(mut history) = self.shard.rules.history.clone() {
             history.time_ms = repair.past(history.time_ms, self.header.time_ms);
             self.edit_rules(|rules| rules.history = Some(history));
         }

@@ -81,7 +81,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Adds a redacted record to the change log if a backup's hold asks for it, so that a standby replaces its own.
     fn record_redacted_key(&mut self, key: Bytes, mut record: KeyRecord) {
-        if self.rules.all.is_none() {
+        if self.shard.rules.all.is_none() {
             return;
         }
         // The documents of other ids are left out too. An erasure of such an id may already have scanned the change log,

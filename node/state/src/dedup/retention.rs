@@ -20,7 +20,7 @@ use crate::{Apply, Header, View, damaged, keys};
 
 /// The most records, and the most documents, that one sweep drops. All replicas must agree on it (I5).
 const KEYS_MAX: usize = 10_000;
-/// Records read at a time.
+/// How many records a sweep reads at a time.
 const KEYS_READ: usize = 100;
 /// The newest documents keep this fraction of the limit while there are old records to evict, because most retries
 /// come within seconds.
@@ -139,7 +139,7 @@ fn stamp_of(age: &[u8]) -> Result<u64, StoreError> {
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Each step runs only if the one before it has done all that it could.
+    /// Drops old records and documents. Each step runs only if the one before it has done all that it could.
     pub(crate) fn sweep_keys(&mut self, sweep: &wire::Sweep) -> Result<(), StoreError> {
         let (before_ms, bytes_max) = (sweep.keys_before_ms, sweep.keys_bytes_max);
         let Some(keep_from_ms) = sweep.keys_keep_from_ms else {
@@ -161,7 +161,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         bytes_max: u64,
         evict_before_ms: u64,
     ) -> Result<bool, StoreError> {
-        // A few at a time, since most sweeps drop few; each time behind the last, not over what was dropped.
+        // Most sweeps drop few records, so read a few at a time. Each read starts after the records already dropped.
         let (mut from, to) = keys::prefixed(&[keys::IDEMPOTENCY_AGE]);
         for _ in 0..KEYS_MAX / KEYS_READ {
             let oldest = self.overlay.first((from, to.clone()), KEYS_READ, |age, key| Ok((age, key)))?;
@@ -170,10 +170,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
             for (age, key) in oldest {
                 let stamp_ms = stamp_of(&age)?;
                 if stamp_ms < before_ms {
-                    self.swept.keys_aged += 1;
+                    self.batch.swept.keys_aged += 1;
                 } else if self.header.idempotency_bytes > bytes_max && stamp_ms < evict_before_ms {
-                    self.swept.keys_evicted += 1;
-                    self.trimmed_keys.evicted_ms = stamp_ms;
+                    self.batch.swept.keys_evicted += 1;
+                    self.batch.trimmed_keys.evicted_ms = stamp_ms;
                     if self.header.has(Feature::ProtectedKeys) {
                         self.header.keys_evicted_ms = self.header.keys_evicted_ms.max(stamp_ms);
                     }
@@ -212,7 +212,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 let mut record = self.remove_key(age, key.clone())?;
                 record.drop_body();
                 self.store_key(key, &record)?;
-                self.trimmed_keys.bodies_dropped += 1;
+                self.batch.trimmed_keys.bodies_dropped += 1;
             }
         }
         Ok(done(&self.header))

@@ -9,6 +9,7 @@ use borough_proto::wire::{self, ChangeKind, OpStatus, op::Action};
 use bytes::Bytes;
 
 use super::record::Record;
+use crate::apply::refusal::Stop;
 use crate::changes::Change;
 use crate::store::{KeyRange, StoreError};
 use crate::txn::Table;
@@ -31,34 +32,27 @@ pub fn locked_for(table: &Table, op: &wire::Op) -> Vec<Bytes> {
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    pub(crate) fn delete_all(
-        &mut self,
-        op: &wire::Op,
-        all: &wire::DeleteAll,
-    ) -> Result<wire::OpReply, StoreError> {
-        if !locked_for(&self.transactions, op).is_empty() {
-            return Ok(status(OpStatus::Blocked));
+    pub(crate) fn delete_all(&mut self, op: &wire::Op, all: &wire::DeleteAll) -> Result<wire::OpReply, Stop> {
+        if !locked_for(&self.shard.transactions, op).is_empty() {
+            return Err(status(OpStatus::Blocked).into());
         }
         let now_ms = self.header.time_ms;
         for &collection in &all.protected {
             let (found, more) = self.first_documents(&[collection], &op.id)?;
             if more || found.iter().any(|(_, record)| record.is_visible(now_ms)) {
-                return Ok(wire::OpReply { index: collection, ..status(OpStatus::Protected) });
+                return Err(wire::OpReply { index: collection, ..status(OpStatus::Protected) }.into());
             }
         }
         // Protected collections have only expired documents left, which an erasure cannot leave to the sweep.
         let collections: Vec<_> =
             if all.erase { op.collections().collect() } else { all.collections.clone() };
         let (found, more) = self.first_documents(&collections, &op.id)?;
-        let mut reply = if collections.iter().any(|&collection| self.indexes.is_guarded(collection)) {
+        let mut reply = if collections.iter().any(|&collection| self.shard.indexes.is_guarded(collection)) {
             let first = found.into_iter().map(|(key, _)| key).collect();
             self.delete_referrers_first(&op.id, first, &collections, all.erase)?
         } else {
             self.delete_in_order(found, all.erase)?
         };
-        if !reply.succeeded() {
-            return Ok(reply);
-        }
         reply.more |= more;
         if all.erase {
             let began = self.begin_erasure(op, collections)?;
@@ -73,7 +67,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         found: Vec<(Bytes, Record)>,
         erases: bool,
     ) -> Result<wire::OpReply, StoreError> {
-        let (mut slot, mut deleted) = (self.position, 0);
+        let (mut slot, mut deleted) = (self.entry.slot, 0);
         for (key, old) in found {
             let visible = old.is_visible(self.header.time_ms);
             let kind = if visible { ChangeKind::Deleted } else { ChangeKind::Expired };
@@ -83,7 +77,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             slot += 1;
             deleted += u32::from(visible);
         }
-        self.position = slot;
+        self.entry.slot = slot;
         Ok(wire::OpReply { deleted, ..status(OpStatus::Deleted) })
     }
 

@@ -12,7 +12,7 @@ use crate::fault::defect::{self, Defect};
 use crate::store::StoreError;
 use crate::{Apply, View, damaged, dedup, keys, subscriptions};
 
-/// Leaves the upper half of all positions to later writes (I10).
+/// The highest version that a restore may bring. It leaves the upper half of all positions to later writes (I10).
 pub const FLOOR_MAX: u64 = u64::MAX / 2;
 
 /// Whether a write could have produced the record.
@@ -35,7 +35,7 @@ pub fn is_installable(record: &wire::CopyRecord) -> bool {
         && record.version <= FLOOR_MAX
 }
 
-/// For the proposer. An idempotency record or an event from the future would neither age nor make room for others.
+/// The proposer calls this, because a record or an event from the future would neither age nor make room for others.
 #[doc(hidden)]
 pub fn replace_future_stamps(record: &mut wire::CopyRecord, now_ms: u64) {
     if let Some(copy) = &mut record.idempotency {
@@ -50,7 +50,7 @@ pub fn replace_future_stamps(record: &mut wire::CopyRecord, now_ms: u64) {
     }
 }
 
-/// Without a slice: the record of a fill that has ended, and the prefix of its slices.
+/// The key of a slice's progress. Without a slice, it marks a fill that has ended, and is the prefix of its slices.
 fn progress_key(fill: u64, slice: Option<u64>) -> Bytes {
     let numbers = [fill].into_iter().chain(slice).flat_map(u64::to_be_bytes);
     [keys::FILL].into_iter().chain(numbers).collect()
@@ -107,18 +107,18 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
-    /// The new version stops a cleanup that has seen the value released.
+    /// Installs a claim. Its new version stops a cleanup that has seen the value released.
     fn install_claim(&mut self, copy: &wire::CopyRecord) -> Result<(), StoreError> {
         let key = keys::document_key(copy.collection, &copy.id, copy.sort.as_deref());
-        let (old, version) = (self.stored(&key)?, self.header.position(self.entry, 0));
+        let (old, version) = (self.stored(&key)?, self.header.position(self.entry.index, 0));
         let new = Record { flags: CLAIM, version, expires_ms: None, body: copy.body.clone() };
-        self.replace(key, old.as_ref(), Some(&new)).map(drop)
+        self.replace(key, old.as_ref(), Some(&new))
     }
 
     /// From this entry on, positions are above `floor`.
     pub(crate) fn lift_above(&mut self, floor: u64) {
         let first_free = (floor >> crate::SLOT_MAX.count_ones()) + 1;
-        self.header.lift = self.header.lift.max(first_free.saturating_sub(self.entry));
+        self.header.lift = self.header.lift.max(first_free.saturating_sub(self.entry.index));
     }
 
     pub(crate) fn raise(&mut self, raise: &wire::Raise) -> Result<(), StoreError> {

@@ -11,89 +11,98 @@ use bytes::Bytes;
 use super::record::{CLAIM, Record};
 use super::size::{document_bytes, size_of_record};
 use super::{add, merge, update};
-use crate::apply::Apply;
+use crate::apply::budget::FREE_PER_OPERATION;
+use crate::apply::outcome::first_excess_return;
+use crate::apply::refusal::{Refusal, Stop};
+use crate::apply::{Apply, bytes_u64};
 use crate::changes::{Change, kind_of};
 use crate::store::StoreError;
-use crate::{SLOT_MAX, View, excess_returns, keys};
+use crate::{SLOT_MAX, View, keys};
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Runs `ops` until one fails. The caller then rolls the unit back.
+    /// Runs `ops` until one fails, and returns a reply for each. Unless all have succeeded, the caller rolls the unit back.
     pub(crate) fn run(&mut self, ops: &[wire::Op]) -> Result<Vec<wire::OpReply>, StoreError> {
-        self.referring.begin_unit(ops.len());
-        let (mut replies, mut touched_bytes) = (Vec::with_capacity(ops.len()), 0);
-        for (op, slot) in ops.iter().zip(self.position..) {
+        assert!(
+            self.overlay.in_unit || self.batch.is_trial,
+            "entry {} runs operations outside a unit",
+            self.entry.index
+        );
+        self.unit.free_work = FREE_PER_OPERATION * bytes_u64(ops.len());
+        let mut replies = Vec::with_capacity(ops.len());
+        let (others, cause) = match self.run_all(ops, &mut replies) {
+            Ok(()) => return Ok(replies),
+            Err(Stop::Refused(Refusal::Operation(cause))) => (OpStatus::Aborted, *cause),
+            Err(Stop::Refused(Refusal::Blocked)) => (OpStatus::Blocked, status(OpStatus::Blocked)),
+            Err(Stop::Store(error)) => return Err(error),
+        };
+        replies.clear();
+        replies.resize(ops.len(), status(others));
+        if let Some(reply) = replies.get_mut(self.unit.op) {
+            *reply = cause;
+        }
+        Ok(replies)
+    }
+
+    fn run_all(&mut self, ops: &[wire::Op], replies: &mut Vec<wire::OpReply>) -> Result<(), Stop> {
+        let mut touched_bytes = 0;
+        for (op, slot) in ops.iter().zip(self.entry.slot..) {
+            self.unit.op = replies.len();
             // Slots are in the order of the changes, so a cascade moves those of the later operations.
-            let slot = slot + self.referring.cascaded.len();
-            self.referring.op = replies.len();
-            let mut reply = if slot <= SLOT_MAX {
-                self.run_one(slot, op, &mut touched_bytes)?
-            } else {
-                status(OpStatus::Unspecified)
-            };
-            if reply.status() == OpStatus::Deleted
-                && !op.deletes_all()
-                && let Some(refusal) = self.cascade(op)?
-            {
-                reply = refusal;
-            }
-            // An index holds the write back, so the whole unit is tried again.
-            if reply.status() == OpStatus::Blocked && reply.index != 0 {
-                return Ok(vec![status(OpStatus::Blocked); ops.len()]);
-            }
+            let mut reply = self.run_one(slot + self.unit.cascaded.len(), op, &mut touched_bytes)?;
             if !reply.succeeded() {
-                return Ok(refused_at(ops.len(), replies.len(), reply));
+                return Err(reply.into());
+            }
+            if reply.status() == OpStatus::Deleted && !op.deletes_all() {
+                self.cascade(op)?;
             }
             // Up to this many operations, the limits of one document bound the bytes. Larger units need format 4.
             if ops.len() > limits::BATCH_ITEMS_MAX
                 && (touched_bytes > limits::TRANSACTION_STORED_BYTES_MAX
-                    || self.changes.len() > limits::TRANSACTION_CLAIMS_MAX)
+                    || self.unit.changes.len() > limits::TRANSACTION_CLAIMS_MAX)
             {
-                return Ok(refused_at(ops.len(), replies.len(), status(OpStatus::TooMuchWork)));
+                return Err(status(OpStatus::TooMuchWork).into());
             }
             if !reply.document.is_empty() && self.header.has(Feature::Erasure) {
                 (reply.owner_hash, reply.owner_collection) = (hash_id(&op.id), op.collection);
             }
             replies.push(reply);
         }
-        if let Some(refusal) = excess_returns(&replies) {
-            return Ok(refusal);
+        if let Some(op) = first_excess_return(replies) {
+            self.unit.op = op;
+            return Err(status(OpStatus::ReturnsTooMuch).into());
         }
-        if let Some(refusal) = self.check_references(ops.len())? {
-            return Ok(refusal);
+        self.check_references()?;
+        self.check_quotas()?;
+        if ops.len() + self.unit.cascaded.len() > 1 {
+            crate::txn::drop_superseded(&mut self.unit.changes);
         }
-        if let Some(refusal) = self.check_quotas(ops.len())? {
-            return Ok(refusal);
-        }
-        if ops.len() + self.referring.cascaded.len() > 1 {
-            crate::txn::drop_superseded(&mut self.changes);
-        }
-        Ok(replies)
+        Ok(())
     }
 
-    /// Adds the bytes of the old and the new document, and of changed index rows, to `touched_bytes`.
+    /// Runs one operation. Adds the bytes of the old and the new document, and of changed index rows, to `touched_bytes`.
     fn run_one(
         &mut self,
         slot: usize,
         op: &wire::Op,
         touched_bytes: &mut usize,
-    ) -> Result<wire::OpReply, StoreError> {
-        let version = self.header.position(self.entry, slot);
-        let Some(action) = op.action.as_ref().filter(|_| is_well_formed(&op.id, op.sort.as_deref())) else {
-            return Ok(status(OpStatus::Unspecified));
-        };
+    ) -> Result<wire::OpReply, Stop> {
+        let version = self.header.position(self.entry.index, slot);
+        let is_valid = slot <= SLOT_MAX && is_well_formed(&op.id, op.sort.as_deref());
+        let action = op.action.as_ref().filter(|_| is_valid).ok_or_else(|| status(OpStatus::Unspecified))?;
         let key = keys::document_key(op.collection, &op.id, op.sort.as_deref());
         let old = self.stored(&key)?;
         *touched_bytes += old.as_ref().map_or(0, |record| record.body.len());
         let live = old.as_ref().filter(|record| record.is_visible(self.header.time_ms));
         let format = self.header.format;
-        let (share, body) = (self.budget.for_operation(), live.map_or(&[][..], |live| &live.body[..]));
+        let (share, body) = (self.entry.budget.for_operation(), live.map_or(&[][..], |live| &live.body[..]));
         let rewrites = matches!(action, Action::Merge(_) | Action::Add(_) | Action::Update(_));
         let lookup = if rewrites { Lookup::paid(body, &share.work) } else { Lookup::new(body, &share.work) };
         let names_state = |wanted: &wire::Precondition| wanted.if_absent || !wanted.if_match.is_empty();
         let was_read = op.precondition.as_ref().is_some_and(names_state);
-        let read = if was_read { self.referring.before_cascades(&key) } else { None };
+        let read = if was_read { self.unit.before_cascades(&key) } else { None };
         let stopped = unmet(op, action, live, read, &lookup, format);
-        if let Some(reply) = self.budget.settle(&share).or(stopped) {
+        self.entry.budget.settle(&share)?;
+        if let Some(reply) = stopped {
             return Ok(reply);
         }
         let deadline = op.ttl_ms.map(|ttl_ms| self.header.time_ms.saturating_add(ttl_ms));
@@ -151,41 +160,27 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 return Ok(with_document(success(OpStatus::Checked, live), op, live));
             }
         };
-        match self.budget.settle(&share).map_or(result, Err) {
-            Ok((done, record)) => {
-                if record.as_ref().is_some_and(|record| record.expires_ms.is_some())
-                    && (op.ttl_ms.is_some() || live.is_none())
-                    && let Some(refusal) = self.indexes.refuse_ttl(op.collection)
-                {
-                    return Ok(refusal);
-                }
-                if let Some(refusal) = record.as_ref().and_then(|record| self.check_rules(op, record)) {
-                    return Ok(refusal);
-                }
-                debug_assert!(
-                    !self.transactions.conflicts(&key, true),
-                    "entry {} writes {key:?}, which is locked by {:?}",
-                    self.entry,
-                    self.transactions.holders(&key)
-                );
-                if let Some(kind) = kind_of(done) {
-                    self.record_change(
-                        slot,
-                        &Change { kind, key: &key, old: old.as_ref(), new: record.as_ref() },
-                    );
-                }
-                self.note_growth(self.referring.op, &key, old.as_ref(), record.as_ref());
-                let changed_before = self.overlay.changed_bytes;
-                let bytes = old.iter().chain(&record).map(|record| record.body.len()).sum();
-                let share = self.budget.for_write(bytes, record.is_none());
-                let violation = self.replace_within(key, old.as_ref(), record.as_ref(), &share.work)?;
-                let violation = self.budget.settle(&share).or(violation);
-                *touched_bytes += self.overlay.changed_bytes - changed_before;
-                let shown = record.as_ref().or(live);
-                Ok(violation.unwrap_or_else(|| with_document(success(done, record.as_ref()), op, shown)))
+        self.entry.budget.settle(&share)?;
+        let (done, record) = result?;
+        if let Some(record) = &record {
+            if record.expires_ms.is_some() && (op.ttl_ms.is_some() || live.is_none()) {
+                self.shard.indexes.check_ttl(op.collection)?;
             }
-            Err(refusal) => Ok(refusal),
+            self.check_rules(op, record)?;
         }
+        debug_assert!(
+            !self.shard.transactions.conflicts(&key, true),
+            "entry {} writes {key:?}, which is locked by {:?}",
+            self.entry.index,
+            self.shard.transactions.holders(&key)
+        );
+        if let Some(kind) = kind_of(done) {
+            self.record_change(slot, &Change { kind, key: &key, old: old.as_ref(), new: record.as_ref() });
+        }
+        let changed_before = self.overlay.changed_bytes;
+        self.replace_checked(key, old.as_ref(), record.as_ref())?;
+        *touched_bytes += self.overlay.changed_bytes - changed_before;
+        Ok(with_document(success(done, record.as_ref()), op, record.as_ref().or(live)))
     }
 
     /// The record under `key`, even if it has expired.
@@ -193,33 +188,46 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.overlay.get(key)?.as_ref().map(Record::decode).transpose()
     }
 
-    /// Changes a document together with its index rows (I13). Returns a refusal if a new value does not fit an index;
-    /// the change is made regardless.
+    /// Changes a document together with its index rows (I13), even if a new value does not fit an index.
     pub(crate) fn replace(
         &mut self,
         key: Bytes,
         old: Option<&Record>,
         new: Option<&Record>,
-    ) -> Result<Option<wire::OpReply>, StoreError> {
-        self.replace_within(key, old, new, &Work::unlimited())
+    ) -> Result<(), StoreError> {
+        self.replace_within(key, old, new, &Work::unlimited()).map(drop)
     }
 
-    /// If that exhausts `work`, rows are missing and the unit must be rolled back.
-    pub(crate) fn replace_within(
+    /// [`Self::replace`] for a change that can be refused. It counts against the entry's quotas and budget. After a
+    /// refusal, the document has changed and rows may be missing, so the unit must be rolled back.
+    pub(crate) fn replace_checked(
+        &mut self,
+        key: Bytes,
+        old: Option<&Record>,
+        new: Option<&Record>,
+    ) -> Result<(), Stop> {
+        self.note_growth(&key, old, new);
+        let bytes = old.into_iter().chain(new).map(|record| record.body.len()).sum();
+        let share = self.entry.budget.for_write(bytes, new.is_none());
+        let fits = self.replace_within(key, old, new, &share.work)?;
+        Ok(self.entry.budget.settle(&share).and(fits)?)
+    }
+
+    fn replace_within(
         &mut self,
         key: Bytes,
         old: Option<&Record>,
         new: Option<&Record>,
         work: &Work,
-    ) -> Result<Option<wire::OpReply>, StoreError> {
-        let violation =
-            if self.indexes.is_empty() { None } else { self.update_indexes(&key, old, new, work)? };
+    ) -> Result<Result<(), Refusal>, StoreError> {
+        let fits =
+            if self.shard.indexes.is_empty() { Ok(()) } else { self.update_indexes(&key, old, new, work)? };
         match (old, new) {
             (_, Some(new)) => self.write(key, old, new)?,
             (Some(old), None) => self.remove(key, old, old.body.len())?,
             (None, None) => {}
         }
-        Ok(violation)
+        Ok(fits)
     }
 
     fn write(&mut self, key: Bytes, old: Option<&Record>, record: &Record) -> Result<(), StoreError> {
@@ -262,7 +270,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 }
 
-/// No node proposes other keys (see `validate`), but log entries are not trusted either (I10).
+/// Whether a key can be stored. No node proposes other keys (see `validate`), but log entries are not trusted either (I10).
 pub(crate) fn is_well_formed(id: &str, sort: Option<&str>) -> bool {
     u16::try_from(id.len()).is_ok() && sort != Some("")
 }
@@ -291,7 +299,7 @@ fn unmet<'a>(
             return Some(status(OpStatus::PreconditionFailed));
         }
         None if op.if_exists() => return Some(status(OpStatus::Skipped)),
-        // A cascade has done its work.
+        // A cascade has already deleted the document.
         None if read.is_some() && condition.is_none() && matches!(action, Action::Delete(_)) => {
             return Some(with_document(status(OpStatus::Deleted), op, read));
         }

@@ -16,20 +16,18 @@ use borough_proto::wire::{self, OpStatus, op::Action};
 use bytes::Bytes;
 
 use super::record::Record;
-use super::size::{PARTITIONS_STEP_BYTES, size_of_record};
+use super::size::size_of_record;
+use crate::apply::refusal::{Refusal, Stop};
 use crate::store::StoreError;
-use crate::{Apply, View, keys, refused_at, status};
+use crate::{Apply, View, keys, status};
 
-/// Expired documents that are looked through before a refusal. All replicas must agree on it.
+/// How many expired documents are looked through before a refusal. All replicas must agree on this number.
 const UNSWEPT_MAX: usize = 1000;
 
-/// The quotas of the current entry, and what its current unit does to them.
+/// What a unit adds to the partitions and collections that have quotas.
 #[derive(Debug, Default)]
-pub(crate) struct Quotas {
-    limits: Vec<wire::Quota>,
-    /// What the entry may still read to measure partitions.
-    budget: u64,
-    /// Stored bytes before the unit, of the partitions that it may grow.
+pub(crate) struct UnitGrowth {
+    /// The sizes, before the unit, of the partitions that it may grow.
     sizes: BTreeMap<Bytes, u64>,
     partitions: BTreeMap<Bytes, Growth>,
     collections: BTreeMap<u32, Growth>,
@@ -38,62 +36,45 @@ pub(crate) struct Quotas {
 #[derive(Debug, Default, Clone, Copy)]
 struct Growth {
     stored: i64,
-    /// The same without expired documents.
+    /// The growth without expired documents.
     visible: i64,
     /// The last operation that added bytes.
     op: usize,
 }
 
-impl Quotas {
-    pub fn begin_entry(&mut self, limits: &[wire::Quota]) {
-        self.limits.clear();
-        self.limits.extend_from_slice(limits);
-        self.budget = PARTITIONS_STEP_BYTES;
-    }
-
-    fn of(&self, collection: u32) -> Option<wire::Quota> {
-        self.limits.iter().find(|quota| quota.collection == collection).copied()
-    }
-}
-
 impl<V: View + ?Sized> Apply<'_, V> {
+    fn quota_of(&self, collection: u32) -> Option<wire::Quota> {
+        self.entry.quotas.iter().find(|quota| quota.collection == collection).copied()
+    }
+
     /// Measures the partitions that `ops` may grow, and says whether that is complete. It runs before the unit, so that
     /// its progress is kept if the unit has to wait.
     pub(crate) fn prepare_quotas(&mut self, ops: &[wire::Op]) -> Result<bool, StoreError> {
-        if self.quotas.limits.is_empty() {
-            return Ok(true);
-        }
-        self.quotas.sizes.clear();
-        self.quotas.partitions.clear();
-        self.quotas.collections.clear();
         for op in ops {
             let may_grow = matches!(
                 op.action,
                 Some(Action::Put(_) | Action::Merge(_) | Action::Add(_) | Action::Update(_))
             );
             if !may_grow
-                || self.quotas.of(op.collection).is_none_or(|quota| quota.max_partition_bytes.is_none())
+                || self.quota_of(op.collection).is_none_or(|quota| quota.max_partition_bytes.is_none())
             {
                 continue;
             }
             let partition = keys::partition(op.collection, &op.id, 0).freeze();
             let size = if op.sort.is_some() {
-                let mut budget = self.quotas.budget;
-                let size = self.measure_partition(op.collection, &partition, &mut budget)?;
-                self.quotas.budget = budget;
-                size
+                self.measure_partition(op.collection, &partition)?
             } else {
                 Some(size_of_record(&partition, self.stored(&partition)?.as_ref()).unsigned_abs())
             };
             let Some(size) = size else { return Ok(false) };
-            self.quotas.sizes.insert(partition, size);
+            self.unit.growth.sizes.insert(partition, size);
         }
         Ok(true)
     }
 
-    /// Called for each change that the `op`th operation of a unit makes.
-    pub(crate) fn note_growth(&mut self, op: usize, key: &Bytes, old: Option<&Record>, new: Option<&Record>) {
-        if self.quotas.limits.is_empty() {
+    /// Adds a change that the current operation makes to the growth of its unit.
+    pub(crate) fn note_growth(&mut self, key: &Bytes, old: Option<&Record>, new: Option<&Record>) {
+        if self.entry.quotas.is_empty() {
             return;
         }
         let Some(collection) = keys::parse_collection(key) else { return };
@@ -104,26 +85,22 @@ impl<V: View + ?Sized> Apply<'_, V> {
             (size_of_record(key, new) - size_of_record(key, old), visible(new) - visible(old));
         let partition = key.slice_ref(keys::partition_of(key));
         for growth in [
-            self.quotas.partitions.entry(partition).or_default(),
-            self.quotas.collections.entry(collection).or_default(),
+            self.unit.growth.partitions.entry(partition).or_default(),
+            self.unit.growth.collections.entry(collection).or_default(),
         ] {
-            let op = if visible > 0 { op } else { growth.op };
+            let op = if visible > 0 { self.unit.op } else { growth.op };
             *growth = Growth { stored: growth.stored + stored, visible: growth.visible + visible, op };
         }
     }
 
-    /// The replies to the unit's `count` operations, if it must be refused or has to wait.
-    pub(crate) fn check_quotas(&self, count: usize) -> Result<Option<Vec<wire::OpReply>>, StoreError> {
-        if self.quotas.limits.is_empty() {
-            return Ok(None);
-        }
-        let refuse = |growth: &Growth, why, limit| {
-            Ok(Some(refused_at(count, growth.op, wire::OpReply { limit, ..status(why) })))
-        };
-        for (partition, growth) in self.quotas.partitions.iter().filter(|(_, growth)| growth.visible > 0) {
-            let quota = keys::parse_collection(partition).and_then(|collection| self.quotas.of(collection));
+    /// Refuses or blocks the unit if its growth passes a quota.
+    pub(crate) fn check_quotas(&mut self) -> Result<(), Stop> {
+        let refusal = |why, limit| Err(wire::OpReply { limit, ..status(why) }.into());
+        for (partition, growth) in self.unit.growth.partitions.iter().filter(|(_, growth)| growth.visible > 0)
+        {
+            let quota = keys::parse_collection(partition).and_then(|collection| self.quota_of(collection));
             let limit = quota.and_then(|quota| quota.max_partition_bytes);
-            let Some((limit, before)) = limit.zip(self.quotas.sizes.get(partition)) else { continue };
+            let Some((limit, before)) = limit.zip(self.unit.growth.sizes.get(partition)) else { continue };
             let (mut least, mut most) =
                 self.outcomes(partition, before.saturating_add_signed(growth.stored))?;
             if most > limit {
@@ -131,25 +108,27 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 (least, most) = (least.saturating_sub(expired), most.saturating_sub(expired));
             }
             if least > limit {
-                return refuse(growth, OpStatus::PartitionFull, limit);
+                self.unit.op = growth.op;
+                return refusal(OpStatus::PartitionFull, limit);
             }
             if most > limit {
-                return Ok(Some(vec![status(OpStatus::Blocked); count]));
+                return Err(Refusal::Blocked.into());
             }
         }
-        for (&id, growth) in self.quotas.collections.iter().filter(|(_, growth)| growth.visible > 0) {
-            if let Some(wire::Quota { max_bytes: Some(limit), other_bytes, .. }) = self.quotas.of(id)
-                && self.sizes.of(id).bytes.saturating_add(other_bytes) > limit
+        for (&id, growth) in self.unit.growth.collections.iter().filter(|(_, growth)| growth.visible > 0) {
+            if let Some(wire::Quota { max_bytes: Some(limit), other_bytes, .. }) = self.quota_of(id)
+                && self.shard.sizes.of(id).bytes.saturating_add(other_bytes) > limit
             {
-                return refuse(growth, OpStatus::CollectionFull, limit);
+                self.unit.op = growth.op;
+                return refusal(OpStatus::CollectionFull, limit);
             }
         }
-        Ok(None)
+        Ok(())
     }
 
     /// The least and the most that a partition of `bytes` can have once its prepared transactions are resolved.
     fn outcomes(&self, partition: &[u8], bytes: u64) -> Result<(u64, u64), StoreError> {
-        let holders = self.transactions.holders_in(keys::prefixed(partition));
+        let holders = self.shard.transactions.holders_in(keys::prefixed(partition));
         let writers: BTreeSet<_> =
             holders.into_iter().filter_map(|(txn, writes)| writes.then_some(txn)).collect();
         let (mut least, mut most) = (bytes, bytes);
@@ -161,7 +140,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok((least, most))
     }
 
-    /// Locked documents are left out: a prepared transaction may keep them alive.
+    /// The bytes of a partition's expired documents. Locked ones are left out: a prepared transaction may keep them alive.
     fn expired_bytes(&self, partition: &[u8]) -> Result<u64, StoreError> {
         let mut bytes = 0;
         for entry in
@@ -169,7 +148,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         {
             if let Some((_, key)) = keys::parse_expiry(&entry?.0)
                 && key.starts_with(partition)
-                && !self.transactions.conflicts(&key, true)
+                && !self.shard.transactions.conflicts(&key, true)
             {
                 let expired = self.stored(&key)?.filter(|record| !record.is_visible(self.header.time_ms));
                 bytes += size_of_record(&key, expired.as_ref()).unsigned_abs();

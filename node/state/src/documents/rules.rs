@@ -7,21 +7,21 @@ use borough_proto::query::row::Source;
 use borough_proto::wire::{self, OpStatus};
 
 use super::record::Record;
+use crate::apply::refusal::Refusal;
 use crate::{Apply, View, status};
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// The refusal if `op` must not store `record`.
-    pub(crate) fn check_rules(&mut self, op: &wire::Op, record: &Record) -> Option<wire::OpReply> {
-        let rules = self.document_rules.get(&op.collection)?;
+    /// Refuses `op` if `record` fails a rule of its collection.
+    pub(crate) fn check_rules(&mut self, op: &wire::Op, record: &Record) -> Result<(), Refusal> {
+        let Some(rules) = self.entry.rules.get(&op.collection) else { return Ok(()) };
         let document =
             Source { id: &op.id, sort: op.sort.as_deref(), flags: record.flags, body: &record.body };
-        let share = self.budget.for_write(record.body.len(), false);
+        let share = self.entry.budget.for_write(record.body.len(), false);
         let failed = rules.failed_within(document, &share.work);
-        let refusal = failed.map(|(rule, misread)| {
-            wire::OpReply { rule: rule.to_owned(), ..status(OpStatus::BadValue) }
-                .with_misread(misread, self.header.format)
-        });
-        self.budget.settle(&share).or(refusal)
+        self.entry.budget.settle(&share)?;
+        let Some((rule, misread)) = failed else { return Ok(()) };
+        let reply = wire::OpReply { rule: rule.to_owned(), ..status(OpStatus::BadValue) };
+        Err(reply.with_misread(misread, self.header.format).into())
     }
 }
 
@@ -94,7 +94,12 @@ mod tests {
             shard.apply(command(0, vec![step_unit(wire::Txn::default(), confirm)]));
         }
         let mut is_ignored = |map_epoch, op| {
-            shard.apply(wire::Command { map_epoch, ..command(0, vec![unit(vec![op])]) }).sealed
+            let reply = shard.apply(wire::Command { map_epoch, ..command(0, vec![unit(vec![op])]) });
+            assert_eq!(
+                reply.sealed,
+                matches!(reply.ignored, Some(wire::command_reply::Ignored::RulesEpoch(_)))
+            );
+            reply.sealed
         };
         assert!(is_ignored(6, put("a", "{}")));
         assert!(!is_ignored(7, put("a", "{}")));

@@ -20,7 +20,7 @@ use crate::apply::{Apply, bytes_u64};
 use crate::store::StoreError;
 use crate::{Header, View, damaged, keys};
 
-// All replicas must agree on these: they are part of the log's meaning.
+// All replicas must agree on these limits: they are part of the log's meaning.
 /// What one entry reads to measure collections, and to measure partitions.
 const COLLECTIONS_STEP_BYTES: u64 = 512 << 10;
 pub(crate) const PARTITIONS_STEP_BYTES: u64 = 8 << 20;
@@ -44,7 +44,7 @@ const UNCOUNTED_STEP_BYTES: u64 = 256 << 10;
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Uncounted {
-    /// Of the keys and values so far.
+    /// The size of the keys and values read so far.
     pub bytes: u64,
     after: Bytes,
 }
@@ -77,13 +77,13 @@ impl Uncounted {
 /// What a collection has in a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Usage {
-    /// Includes expired documents that no sweep has removed yet.
+    /// The size of its documents, including expired ones that no sweep has removed yet.
     #[prost(uint64, tag = "1")]
     pub bytes: u64,
-    /// Its partitions that have a record. Without any, writes do not look for one.
+    /// How many of the collection's partitions have a record. Without any, writes do not look for one.
     #[prost(uint64, tag = "2")]
     partitions: u64,
-    /// Its change records of format 3 that are not trimmed yet.
+    /// The size of the collection's change records of format 3 that are not trimmed yet.
     #[prost(uint64, tag = "3")]
     pub changes_bytes: u64,
 }
@@ -93,7 +93,7 @@ pub(crate) struct Usage {
 struct PartitionSize {
     #[prost(uint64, tag = "1")]
     bytes: u64,
-    /// While it is being measured: the last document key that `bytes` includes.
+    /// While the partition is being measured: the last document key that `bytes` includes.
     #[prost(bytes = "bytes", optional, tag = "2")]
     through: Option<Bytes>,
 }
@@ -102,13 +102,13 @@ struct PartitionSize {
 #[derive(Debug, Default)]
 pub struct Sizes {
     collections: BTreeMap<u32, Usage>,
-    /// Until [`Header::measured`]: the last document key that they include.
+    /// Until [`Header::measured`]: the last document key that the sizes include.
     through: Bytes,
     /// The collections that this batch has changed.
     changed: Vec<u32>,
     /// What the current unit has replaced, oldest first.
     undo_log: Vec<(u32, Usage)>,
-    in_unit: bool,
+    pub(crate) in_unit: bool,
 }
 
 impl Sizes {
@@ -174,9 +174,8 @@ impl Sizes {
         }
     }
 
-    pub(crate) fn for_next_batch(mut self) -> Self {
+    pub(crate) fn begin_batch(&mut self) {
         self.changed.clear();
-        self
     }
 }
 
@@ -220,14 +219,14 @@ pub(crate) fn recorded<V: View + ?Sized>(
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Called for each change of the document under `key`.
+    /// Adds a change of the document under `key` to the sizes of its collection and partition.
     pub(crate) fn resize(&mut self, key: &[u8], growth: i64) -> Result<(), StoreError> {
         if growth == 0 || !self.header.has(Feature::Sizes) {
             return Ok(());
         }
         let Some(collection) = keys::parse_collection(key) else { return Ok(()) };
-        let is_counted = self.header.measured || *key <= *self.sizes.through;
-        let usage = self.sizes.edit(collection);
+        let is_counted = self.header.measured || *key <= *self.shard.sizes.through;
+        let usage = self.shard.sizes.edit(collection);
         if is_counted {
             usage.bytes = usage.bytes.saturating_add_signed(growth);
         }
@@ -238,7 +237,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if let Some(mut size) = self.partition_size(partition)?
             && size.through.as_ref().is_none_or(|through| *key <= **through)
         {
-            // Only writes continue this, so it starts over rather than keep a deleted document's key.
+            // Only writes continue a measurement, so it starts over rather than keep a deleted document's key.
             let starts_over =
                 growth < 0 && size.through.as_deref() == Some(key) && self.header.has(Feature::Erasure);
             size.bytes = if starts_over { 0 } else { size.bytes.saturating_add_signed(growth) };
@@ -266,27 +265,28 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.overlay.remove(partition_key(partition));
         }
         if exists != existed {
-            let usage = self.sizes.edit(collection);
+            let usage = self.shard.sizes.edit(collection);
             usage.partitions = usage.partitions.saturating_add_signed(if exists { 1 } else { -1 });
         }
     }
 
-    /// The size of a partition. `None` if `budget` ends before it is known; the next call continues there.
+    /// The size of a partition. `None` if the entry may read no more before it is known; the next call continues there.
     pub(crate) fn measure_partition(
         &mut self,
         collection: u32,
         partition: &[u8],
-        budget: &mut u64,
     ) -> Result<Option<u64>, StoreError> {
+        let mut budget = self.entry.measurable_bytes;
         let stored = self.partition_size(partition)?;
         let existed = stored.is_some();
         let (mut bytes, after) = match stored {
             Some(PartitionSize { bytes, through: None }) => return Ok(Some(bytes)),
-            _ if *budget == 0 => return Ok(None),
+            _ if budget == 0 => return Ok(None),
             Some(PartitionSize { bytes, through }) => (bytes, through),
             None => (0, None),
         };
-        let through = self.read_sizes(partition, after, budget, |_, size| bytes += size)?;
+        let through = self.read_sizes(partition, after, &mut budget, |_, size| bytes += size)?;
+        self.entry.measurable_bytes = budget;
         let size = PartitionSize { bytes, through };
         self.store_partition_size(collection, partition, existed, &size);
         Ok(size.through.is_none().then_some(bytes))
@@ -295,26 +295,25 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(crate) fn skip_measuring_if_empty(&mut self) {
         self.header.measured |= self.header.has(Feature::Sizes)
             && self.header.document_bytes == 0
-            && self.sizes.through.is_empty();
+            && self.shard.sizes.through.is_empty();
     }
 
-    /// Leaders measure no empty shard, which would therefore keep the key of a deleted document.
-    pub(crate) fn was_emptied_while_measuring(&self) -> bool {
-        self.header.document_bytes == 0 && !self.sizes.through.is_empty() && self.header.has(Feature::Erasure)
-    }
-
-    /// Adds the next documents to the sizes of their collections.
-    pub(crate) fn measure_collections(&mut self) -> Result<(), StoreError> {
-        if self.header.measured || !self.header.has(Feature::Sizes) {
+    /// Adds the next documents to the sizes of their collections. Leaders request that for no empty shard, which would
+    /// keep the key of a deleted document unless it finished by itself.
+    pub(crate) fn measure_collections(&mut self, is_requested: bool) -> Result<(), StoreError> {
+        let was_emptied = self.header.document_bytes == 0
+            && !self.shard.sizes.through.is_empty()
+            && self.header.has(Feature::Erasure);
+        if !(is_requested || was_emptied) || self.header.measured || !self.header.has(Feature::Sizes) {
             return Ok(());
         }
-        let after = Some(self.sizes.through.clone()).filter(|through| !through.is_empty());
+        let after = Some(self.shard.sizes.through.clone()).filter(|through| !through.is_empty());
         let (mut found, mut budget) = (BTreeMap::<u32, u64>::new(), COLLECTIONS_STEP_BYTES);
         let through = self.read_sizes(&[keys::DOCUMENT], after, &mut budget, |key, size| {
             *found.entry(keys::parse_collection(key).unwrap_or_default()).or_default() += size;
         })?;
         for (collection, bytes) in found {
-            self.sizes.edit(collection).bytes += bytes;
+            self.shard.sizes.edit(collection).bytes += bytes;
         }
         let key = Bytes::from_static(&keys::MEASURED_THROUGH);
         match &through {
@@ -322,7 +321,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             None => self.overlay.remove(key),
         }
         self.header.measured = through.is_none();
-        self.sizes.through = through.unwrap_or_default();
+        self.shard.sizes.through = through.unwrap_or_default();
         Ok(())
     }
 

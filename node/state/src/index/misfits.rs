@@ -37,7 +37,7 @@ impl Index {
         }
     }
 
-    /// A replica that lags can still be in such a state when the map says that the index is ready.
+    /// Whether documents may be missing from the index. On a replica that lags, that can be so after it is ready in the map.
     pub(super) fn may_lack_documents(&self) -> bool {
         match self.rule() {
             Rule::Accept => true,
@@ -59,10 +59,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         let holds = index.rule() == Rule::Hold;
         if holds && is_new {
-            index.defined_at = self.entry;
+            index.defined_at = self.entry.index;
         }
-        index.info.awaits_prepares =
-            holds && self.transactions.prepared.values().any(|prepared| prepared.entry < index.defined_at);
+        index.info.awaits_prepares = holds
+            && self.shard.transactions.prepared.values().any(|prepared| prepared.entry < index.defined_at);
         self.store_index(index);
     }
 
@@ -79,7 +79,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.set_listed(index, document, is_misfit)
     }
 
-    /// Without `is_misfit`, it also takes a duplicate off the list.
+    /// Puts a document on the list of violations, or takes it off, even if it was listed as a duplicate.
     pub(super) fn set_listed(
         &mut self,
         index: &Index,
@@ -103,7 +103,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Stores `index` so that a rollback of the current unit, if there is one, undoes that.
     pub(super) fn change_index(&mut self, index: Index) {
         if self.overlay.in_unit {
-            self.indexes_before.get_or_insert_with(|| Arc::clone(&self.indexes));
+            self.unit.indexes_before.get_or_insert_with(|| Arc::clone(&self.shard.indexes));
         }
         self.store_index(index);
     }
@@ -114,7 +114,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             return Ok(false);
         }
         // A prepared transaction can keep a document that has expired meanwhile.
-        let is_locked = self.transactions.conflicts(document, false);
+        let is_locked = self.shard.transactions.conflicts(document, false);
         match self.stored(document)?.filter(|record| is_locked || record.is_visible(self.header.time_ms)) {
             Some(record) if index.info.reference.is_some() => {
                 self.is_orphan(&index.info, document, &record, &mut Finder::up_to(u64::MAX))

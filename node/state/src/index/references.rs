@@ -19,7 +19,7 @@ mod partition;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use borough_proto::query::path::Lookup;
@@ -34,41 +34,20 @@ pub(super) use lookup::{Finder, is_lasting, stored_targets};
 use self::lookup::{LOOKUP_PRICE, ROW_PRICE, collection_of, referrers, targets_in};
 use super::Index;
 use super::misfits::Rule;
-use crate::apply::budget::{FREE_PER_OPERATION, over_budget};
-use crate::apply::bytes_u64;
+use crate::apply::budget::over_budget;
+use crate::apply::parts::UnitState;
+use crate::apply::refusal::{Refusal, Stop, blocked_if};
 use crate::documents::record::Record;
-use crate::store::StoreError;
 use crate::txn::LockSet;
-use crate::{Apply, View, refused_at, status};
+use crate::{Apply, View, status};
 
 /// The distinct targets that one unit may name. A prepare stores a lock for each.
 const UNIT_TARGETS_MAX: usize = 10_000;
 
-/// What the current entry, and its current unit, have done to references.
-#[derive(Debug, Default)]
-pub(crate) struct Referring {
-    /// The number of the unit's operation that is running, or whose notes are being checked.
-    pub op: usize,
-    /// The unit's cascades, in order. Each change takes a slot.
-    pub cascaded: Vec<Cascaded>,
-    cascaded_bytes: usize,
-    /// The cascades of the entry's earlier units, even if those were rolled back.
-    earlier_documents: usize,
-    earlier_bytes: usize,
-    /// The work that the unit may still do without counting.
-    free: u64,
-    notes: Notes,
-    /// The targets that the unit relies on.
-    checked: BTreeSet<Bytes>,
-    /// What the entry has spent on listing orphans.
-    listing_work: u64,
-    listing_rows: usize,
-}
-
 /// The writes that may have made orphans.
 #[derive(Debug, Default)]
-struct Notes {
-    /// By document and reference.
+pub(crate) struct Notes {
+    /// The targets that written documents name, by document and reference.
     named: BTreeMap<(Bytes, u32), Named>,
     /// The targets that were deleted or given a TTL, each with the number of that operation.
     lost: BTreeMap<Bytes, usize>,
@@ -81,18 +60,7 @@ struct Named {
     targets: Result<Vec<Bytes>, Unfit>,
 }
 
-impl Referring {
-    pub fn begin_unit(&mut self, ops: usize) {
-        *self = Self {
-            earlier_documents: self.earlier_documents + self.cascaded.len(),
-            earlier_bytes: self.earlier_bytes + self.cascaded_bytes,
-            free: FREE_PER_OPERATION * bytes_u64(ops),
-            listing_work: self.listing_work,
-            listing_rows: self.listing_rows,
-            ..Self::default()
-        };
-    }
-
+impl UnitState {
     /// The document under `key` before the unit's cascades, if they have changed it.
     pub fn before_cascades(&self, key: &[u8]) -> Option<&Record> {
         self.cascaded.iter().find(|change| change.key == key).map(|change| &change.old)
@@ -108,73 +76,34 @@ impl Referring {
     }
 }
 
-/// Why a unit does not go on.
-enum Stop {
-    Refused(Box<wire::OpReply>),
-    Store(StoreError),
-}
-
-impl From<StoreError> for Stop {
-    fn from(error: StoreError) -> Self {
-        Self::Store(error)
-    }
-}
-
-impl From<wire::OpReply> for Stop {
-    fn from(refusal: wire::OpReply) -> Self {
-        Self::Refused(Box::new(refusal))
-    }
-}
-
-fn stop_if(refusal: Option<wire::OpReply>) -> Result<(), Stop> {
-    refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
-}
-
-fn refusal_of(result: Result<(), Stop>) -> Result<Option<wire::OpReply>, StoreError> {
-    match result {
-        Ok(()) => Ok(None),
-        Err(Stop::Refused(refusal)) => Ok(Some(*refusal)),
-        Err(Stop::Store(error)) => Err(error),
-    }
-}
-
 fn refusal(reference: u32, why: ReferenceRefusal) -> wire::OpReply {
     wire::OpReply { index: reference, reference_refusal: why.into(), ..status(OpStatus::BadValue) }
 }
 
 impl Index {
-    /// Makes the unit wait.
-    fn blocked(&self) -> wire::OpReply {
-        wire::OpReply { index: self.info.id, ..status(OpStatus::Blocked) }
+    /// The refusal of a write that breaks this reference. In an even round the unit waits instead, because the
+    /// reference may or may not be ready.
+    fn refuse(&self, why: ReferenceRefusal) -> Refusal {
+        if self.rule() == Rule::Hold { Refusal::Blocked } else { refusal(self.info.id, why).into() }
     }
 
-    /// In an even round the unit waits instead, because the reference may or may not be ready.
-    fn refuse(&self, why: ReferenceRefusal) -> wire::OpReply {
-        if self.rule() == Rule::Hold { self.blocked() } else { refusal(self.info.id, why) }
-    }
-
-    /// Whether it is enforced, although its rows may lack referrers. No target can be deleted meanwhile.
+    /// Whether the reference is enforced, although its rows may lack referrers. No target can be deleted meanwhile.
     fn awaits_rows(&self) -> bool {
         !self.built && self.rule() == Rule::Refuse
     }
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Moves past the slots of a unit's `ops` and cascades. The notes of a refused unit must not reach the next.
-    pub(crate) fn pass_unit(&mut self, ops: usize) {
-        self.position += ops + self.referring.cascaded.len();
-        self.referring.begin_unit(0);
-    }
-
-    /// Called for every change of a document.
+    /// Notes a change of a document that takes a target away.
     pub(super) fn note_target(&mut self, key: &Bytes, old: Option<&Record>, new: Option<&Record>) {
         let lasts = |record: Option<&Record>| record.is_some_and(|record| record.expires_ms.is_none());
-        if lasts(old) && !lasts(new) && self.indexes.references_to(collection_of(key)).next().is_some() {
-            self.referring.notes.lost.insert(key.clone(), self.referring.op);
+        if lasts(old) && !lasts(new) && self.shard.indexes.references_to(collection_of(key)).next().is_some()
+        {
+            self.unit.notes.lost.insert(key.clone(), self.unit.op);
         }
     }
 
-    /// Called for every change of a document in the reference's collection. `gains` says that it may have a new target.
+    /// Notes a change of a document in the reference's collection. `gains` says that it may have a new target.
     pub(super) fn note_referrer<'a>(
         &mut self,
         reference: &Index,
@@ -183,36 +112,28 @@ impl<V: View + ?Sized> Apply<'_, V> {
         gains: bool,
     ) {
         let place = (Bytes::copy_from_slice(key), reference.info.id);
-        let earlier = self.referring.notes.named.remove(&place).map(|named| named.op);
+        let earlier = self.unit.notes.named.remove(&place).map(|named| named.op);
         let may_repair = reference.violations > 0 && reference.rule() == Rule::Accept;
-        let op = if gains || may_repair { Some(self.referring.op) } else { earlier };
+        let op = if gains || may_repair { Some(self.unit.op) } else { earlier };
         if let (Some(op), Some((document, lookup))) = (op, new) {
             let targets = targets_in(&reference.info, document, lookup);
-            self.referring.notes.named.insert(place, Named { op, targets });
+            self.unit.notes.named.insert(place, Named { op, targets });
         }
     }
 
-    /// The replies to the unit's `count` operations, if it must be refused or has to wait.
-    pub(crate) fn check_references(
-        &mut self,
-        count: usize,
-    ) -> Result<Option<Vec<wire::OpReply>>, StoreError> {
-        if self.referring.notes.named.is_empty() && self.referring.notes.lost.is_empty() {
-            return Ok(None);
+    /// Refuses or blocks the unit if it leaves an orphan.
+    pub(crate) fn check_references(&mut self) -> Result<(), Stop> {
+        if self.unit.notes.named.is_empty() && self.unit.notes.lost.is_empty() {
+            return Ok(());
         }
-        let notes = std::mem::take(&mut self.referring.notes);
-        let checked = self.check_named(&notes).and_then(|()| self.check_lost(&notes));
-        match refusal_of(checked)? {
-            None => self.list(&notes, &[Rule::Accept]).map(|()| None),
-            Some(reply) if reply.status() == OpStatus::Blocked => {
-                Ok(Some(vec![status(OpStatus::Blocked); count]))
-            }
-            Some(reply) => Ok(Some(refused_at(count, self.referring.op, reply))),
-        }
+        let notes = std::mem::take(&mut self.unit.notes);
+        self.check_named(&notes)?;
+        self.check_lost(&notes)?;
+        Ok(self.list(&notes, &[Rule::Accept])?)
     }
 
     fn check_named(&mut self, notes: &Notes) -> Result<(), Stop> {
-        let (indexes, mut finder) = (Arc::clone(&self.indexes), self.finder());
+        let (indexes, mut finder) = (Arc::clone(&self.shard.indexes), self.finder());
         let mut all = Vec::from_iter(&notes.named);
         all.sort_by_key(|(_, named)| named.op);
         for ((document, id), named) in all {
@@ -220,39 +141,34 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let Some(reference) = reference.filter(|reference| reference.rule() != Rule::Accept) else {
                 continue;
             };
-            self.referring.op = named.op;
-            let targets = match &named.targets {
-                Ok(targets) => targets,
-                Err(Unfit::Impossible) => {
-                    return Err(reference.refuse(ReferenceRefusal::MissingTarget).into());
-                }
-                Err(Unfit::TooManyKeys) => {
-                    return Err(reference.refuse(ReferenceRefusal::TooManyKeys).into());
-                }
-            };
-            if targets.iter().any(|target| self.is_held(target, false)) {
-                return Err(reference.blocked().into());
-            }
+            self.unit.op = named.op;
+            let targets = named.targets.as_ref().map_err(|unfit| match unfit {
+                Unfit::Impossible => reference.refuse(ReferenceRefusal::MissingTarget),
+                Unfit::TooManyKeys => reference.refuse(ReferenceRefusal::TooManyKeys),
+            })?;
+            blocked_if(targets.iter().any(|target| self.is_held(target, false)))?;
             let spent = finder.spent;
             let is_complete = self.has_targets(targets, &mut finder)?;
             self.pay(finder.spent - spent)?;
             if !is_complete {
                 return Err(reference.refuse(ReferenceRefusal::MissingTarget).into());
             }
-            stop_if((finder.found.len() > UNIT_TARGETS_MAX).then(over_budget))?;
+            if finder.found.len() > UNIT_TARGETS_MAX {
+                return Err(over_budget().into());
+            }
         }
-        self.referring.checked = finder.found;
+        self.unit.checked = finder.found;
         Ok(())
     }
 
     fn check_lost(&mut self, notes: &Notes) -> Result<(), Stop> {
-        let (indexes, mut all) = (Arc::clone(&self.indexes), Vec::from_iter(&notes.lost));
+        let (indexes, mut all) = (Arc::clone(&self.shard.indexes), Vec::from_iter(&notes.lost));
         all.sort_by_key(|&(_, &op)| op);
         for (target, &op) in all {
             if is_lasting(self.overlay.get(target)?.as_ref())? {
                 continue;
             }
-            self.referring.op = op;
+            self.unit.op = op;
             for reference in indexes.guarding(collection_of(target)) {
                 if !self.live_referrers(reference, target, 1)?.is_empty() {
                     return Err(reference.refuse(ReferenceRefusal::StillReferenced).into());
@@ -265,15 +181,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// The first `limit` referrers of `target` that have not expired. The unit waits if one before them is locked: a
     /// transaction may delete it, or keep it from expiring.
     fn live_referrers(&mut self, reference: &Index, target: &[u8], limit: usize) -> Result<Vec<Bytes>, Stop> {
-        stop_if(reference.awaits_rows().then(|| reference.blocked()))?;
+        blocked_if(reference.awaits_rows())?;
         self.pay(LOOKUP_PRICE)?;
         let mut found = Vec::new();
         for referrer in referrers(&self.overlay, &reference.info, target, None) {
             let referrer = referrer?;
-            stop_if(self.budget.pay(&mut self.referring.free, ROW_PRICE))?;
-            if self.is_held(&referrer.key, true) {
-                return Err(reference.blocked().into());
-            }
+            self.entry.budget.pay(&mut self.unit.free_work, ROW_PRICE)?;
+            blocked_if(self.is_held(&referrer.key, true))?;
             if referrer.is_visible(self.header.time_ms) {
                 found.push(referrer.key);
             }
@@ -286,15 +200,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Whether reading a document, or with `writes` writing it, has to wait for a transaction or an earlier unit.
     fn is_held(&self, key: &[u8], writes: bool) -> bool {
-        self.deferred.contains(key) || self.transactions.conflicts(key, writes)
+        self.entry.deferred.contains(key) || self.shard.transactions.conflicts(key, writes)
     }
 
-    fn pay(&mut self, amount: u64) -> Result<(), Stop> {
-        stop_if(self.budget.pay(&mut self.referring.free, amount))
+    fn pay(&mut self, amount: u64) -> Result<(), Refusal> {
+        self.entry.budget.pay(&mut self.unit.free_work, amount)
     }
 
-    /// One that stops once the unit cannot pay for it.
+    /// A finder that stops once the unit cannot pay for its lookups.
     fn finder(&self) -> Finder {
-        Finder::up_to(self.budget.0.map_or(u64::MAX, |left| left.saturating_add(self.referring.free)))
+        Finder::up_to(self.entry.budget.0.map_or(u64::MAX, |left| left.saturating_add(self.unit.free_work)))
     }
 }

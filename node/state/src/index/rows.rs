@@ -12,6 +12,7 @@ use prost::Message;
 
 use super::misfits::Rule;
 use super::{Index, number};
+use crate::apply::refusal::{Refusal, Stop};
 use crate::documents::record::Record;
 use crate::fault::defect::{self, Defect};
 use crate::store::StoreError;
@@ -26,7 +27,7 @@ pub(super) struct RowRecord {
     /// The document's deadline, so that counts need not read it.
     #[prost(uint64, optional, tag = "2")]
     pub expires_ms: Option<u64>,
-    /// In a word index, it tells the first of a document's rows under a prefix without reading the document.
+    /// In a word index, this length tells the first of a document's rows under a prefix without reading the document.
     #[prost(uint32, tag = "3")]
     pub shared_bytes: u32,
 }
@@ -105,34 +106,37 @@ fn has_row(rows: &[Placed], wanted: &Placed) -> bool {
     find_row(rows, wanted).is_some()
 }
 
-fn bad_value(index: &IndexInfo, BadValue(field): BadValue) -> wire::OpReply {
-    wire::OpReply { index: index.id, field, ..status(OpStatus::BadValue) }
+fn bad_value(index: &IndexInfo, BadValue(field): BadValue) -> Refusal {
+    wire::OpReply { index: index.id, field, ..status(OpStatus::BadValue) }.into()
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Returns a refusal if a value that changes does not fit an index, unless that accepts misfits.
+    /// Updates all rows and counts of a document. The inner result refuses a changed value that does not fit an index,
+    /// unless the index accepts misfits.
     pub(crate) fn update_indexes(
         &mut self,
         key: &Bytes,
         old: Option<&Record>,
         new: Option<&Record>,
         work: &Work,
-    ) -> Result<Option<wire::OpReply>, StoreError> {
-        let (subject, indexes) = (ParsedKey::parse(key)?, Arc::clone(&self.indexes));
+    ) -> Result<Result<(), Refusal>, StoreError> {
+        let (subject, indexes) = (ParsedKey::parse(key)?, Arc::clone(&self.shard.indexes));
         self.note_target(key, old, new);
         let [old, new] = [old, new]
             .map(|record| record.map(|record| Version { record, lookup: Lookup::new(&record.body, work) }));
-        let mut refusal = None;
+        let mut fits = Ok(());
         for index in indexes.of(subject.collection) {
             if !index.is_counter() {
-                let violation = self.update_row(index, &subject, old.as_ref(), new.as_ref())?;
+                let row_fits = self.update_row(index, &subject, old.as_ref(), new.as_ref())?;
                 // A deleted index refuses nothing, although it is maintained until every shard has closed it.
-                refusal = refusal.or(violation.filter(|_| !indexes.closed().contains(index.info.id)));
+                if !indexes.closed().contains(index.info.id) {
+                    fits = fits.and(row_fits);
+                }
             } else if old.is_some() != new.is_some() && (index.built || *key <= index.cursor) {
                 self.add_to_count(index.info.id, if new.is_some() { 1 } else { -1 })?;
             }
         }
-        Ok(refusal)
+        Ok(fits)
     }
 
     fn update_row<'a>(
@@ -141,7 +145,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         subject: &ParsedKey<'a>,
         old: Option<&Version<'a, '_>>,
         new: Option<&Version<'a, '_>>,
-    ) -> Result<Option<wire::OpReply>, StoreError> {
+    ) -> Result<Result<(), Refusal>, StoreError> {
         let index = &state.info;
         // An expired document has released its values, although its row stays until it is swept.
         let live = old.filter(|old| {
@@ -152,7 +156,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         };
         let (before, computed) = (rows_of(old), rows_of(new));
         if new.is_none() && state.violations > 0 && self.header.has(Feature::Erasure) {
-            // The list has its key, which a paused build would keep.
+            // The list of violations has the deleted document's key, which a paused build would keep.
             self.set_listed(state, subject.key, false)?;
         } else if index.reference.is_none() && (before.is_err() || computed.is_err()) {
             self.list_misfit(state, subject.key, computed.is_err())?;
@@ -168,7 +172,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let pay = || work.is_none_or(Work::change_word);
         for row in before.iter().filter(|row| !has_row(after, row)) {
             if !pay() {
-                return Ok(None);
+                return Ok(Ok(()));
             }
             self.remove_row(index, subject, row);
         }
@@ -177,20 +181,20 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let document = new.map(|new| (subject.source(new.record), &new.lookup));
             self.note_referrer(state, subject.key, document, gains);
         }
-        let Some(new) = new else { return Ok(None) };
+        let Some(new) = new else { return Ok(Ok(())) };
         for row in after {
             let kept = find_row(&before, row);
             if kept.is_none_or(|kept| kept.shared_bytes != row.shared_bytes)
                 || old.is_some_and(|old| old.record.expires_ms != new.record.expires_ms)
             {
                 if !pay() {
-                    return Ok(None);
+                    return Ok(Ok(()));
                 }
                 let (key, value) = subject.entry(index, row, new.record.expires_ms);
                 self.overlay.put(key, value);
             }
             let kind = if kept.is_some() && live.is_some() { Kind::Kept } else { Kind::Gained };
-            self.changes.extend(subject.changes(index, row, kind));
+            self.unit.changes.extend(subject.changes(index, row, kind));
         }
         // A document that is older than the index stays writable until it is repaired.
         let untouched = |old: &Version<'a, '_>| {
@@ -198,11 +202,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
             old.lookup.find_all(&paths) == new.lookup.find_all(&paths)
         };
         // A reference is checked at the end of the unit.
-        Ok(computed.err().filter(|_| index.reference.is_none()).and_then(|bad| match state.rule() {
-            Rule::Accept => None,
-            Rule::Hold | Rule::Refuse if may_be_old && live.is_some_and(untouched) => None,
-            Rule::Hold => Some(wire::OpReply { index: index.id, ..status(OpStatus::Blocked) }),
-            Rule::Refuse => Some(bad_value(index, bad)),
+        Ok(computed.err().filter(|_| index.reference.is_none()).map_or(Ok(()), |bad| match state.rule() {
+            Rule::Accept => Ok(()),
+            Rule::Hold | Rule::Refuse if may_be_old && live.is_some_and(untouched) => Ok(()),
+            Rule::Hold => Err(Refusal::Blocked),
+            Rule::Refuse => Err(bad_value(index, bad)),
         }))
     }
 
@@ -215,7 +219,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let mut gained = after.iter().filter(|row| !has_row(&before, row));
             gained.any(|row| !subject.changes(info, row, Kind::Gained).is_empty())
         };
-        Ok(self.indexes.of(subject.collection).any(|index| !index.is_counter() && objects(&index.info)))
+        Ok(self.shard.indexes.of(subject.collection).any(|index| !index.is_counter() && objects(&index.info)))
     }
 
     fn remove_row(&mut self, index: &IndexInfo, subject: &ParsedKey<'_>, row: &Placed) {
@@ -224,9 +228,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         let changes = subject.changes(index, row, Kind::Released);
         for claim in changes.iter().flat_map(|change| &change.claim) {
-            self.overlay.put(keys::released(&keys::stored_key(claim)), self.entry.encode_to_vec().into());
+            self.overlay
+                .put(keys::released(&keys::stored_key(claim)), self.entry.index.encode_to_vec().into());
         }
-        self.changes.extend(changes);
+        self.unit.changes.extend(changes);
     }
 
     pub(super) fn add_to_count(&mut self, counter: u32, documents: i64) -> Result<(), StoreError> {
@@ -237,24 +242,16 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// Treats the document's current value as new, so that it is validated and claimed.
-    pub(crate) fn reindex(
-        &mut self,
-        id: u32,
-        key: &[u8],
-        record: &Record,
-    ) -> Result<wire::OpReply, StoreError> {
+    pub(crate) fn reindex(&mut self, id: u32, key: &[u8], record: &Record) -> Result<wire::OpReply, Stop> {
         let subject = ParsedKey::parse(key)?;
-        if let Some(index) = self.indexes.reference(subject.collection, id).cloned() {
+        if let Some(index) = self.shard.indexes.reference(subject.collection, id).cloned() {
             return self.recheck_referrer(&index, key, record);
         }
-        if let Some(index) = self.indexes.get(subject.collection, id) {
-            match subject.rows(&index.info, record) {
-                Ok(rows) => {
-                    self.changes
-                        .extend(rows.iter().flat_map(|row| subject.changes(&index.info, row, Kind::Gained)));
-                }
-                Err(bad) => return Ok(bad_value(&index.info, bad)),
-            }
+        if let Some(index) = self.shard.indexes.get(subject.collection, id) {
+            let rows = subject.rows(&index.info, record).map_err(|bad| bad_value(&index.info, bad))?;
+            self.unit
+                .changes
+                .extend(rows.iter().flat_map(|row| subject.changes(&index.info, row, Kind::Gained)));
         }
         Ok(status(OpStatus::Checked))
     }

@@ -19,11 +19,11 @@ use crate::documents::record::Record;
 use crate::store::{KeyRange, StoreError};
 use crate::{Apply, View, keys};
 
-/// Records that one entry removes of a dropped index. All replicas must agree on it.
+/// How many records of a dropped index one entry removes. All replicas must agree on this number.
 const DROP_KEYS_MAX: usize = 1000;
 /// Bytes of documents after which the leader ends a backfill step.
 const STEP_BYTES_MAX: usize = 2 << 20;
-/// Violations that a shard reports by name.
+/// How many violations a shard reports by name.
 const EXAMPLES_MAX: usize = 100;
 /// Values of `w` records.
 const DUPLICATE: Bytes = Bytes::from_static(b"d");
@@ -50,7 +50,7 @@ pub fn next_backfill<V: View + ?Sized>(
     let (mut documents, mut bytes) = (Vec::new(), 0);
     // Each document has many rows.
     let limit = if index.info.has_many_rows() { limit.div_ceil(5) } else { limit };
-    // Every few bytes of text may give one.
+    // Every few bytes of text may give a row.
     let bytes_max = if index.info.has_words() { STEP_BYTES_MAX / 16 } else { STEP_BYTES_MAX };
     for entry in view.scan(index.remaining(), false) {
         if documents.len() >= limit || bytes >= bytes_max {
@@ -124,13 +124,14 @@ pub fn progress<V: View + ?Sized>(
 
 impl<V: View + ?Sized> Apply<'_, V> {
     pub(crate) fn index_task(&mut self, task: &Task) -> Result<(), StoreError> {
-        let find = |id| self.indexes.all().find(|index| index.info.id == id).map(|index| Index::clone(index));
+        let find =
+            |id| self.shard.indexes.all().find(|index| index.info.id == id).map(|index| Index::clone(index));
         match task {
             Task::Define(info) => {
                 if find(info.id).is_none() {
                     self.store_index(Index {
                         info: info.clone(),
-                        defined_at: self.entry,
+                        defined_at: self.entry.index,
                         ..Index::default()
                     });
                 }
@@ -160,12 +161,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(crate) fn store_index(&mut self, index: Index) {
         self.header.has_tables = true;
         self.overlay.put(keys::scoped(keys::INDEX, index.info.id, &[]), index.encode_to_vec().into());
-        Arc::make_mut(&mut self.indexes).insert(index);
+        Arc::make_mut(&mut self.shard.indexes).insert(index);
     }
 
     /// Stops serving the global rows of a deleted index.
     pub(crate) fn close_index(&mut self, id: u32) {
-        if let Some(mut index) = self.indexes.serving_global_rows(id).cloned() {
+        if let Some(mut index) = self.shard.indexes.serving_global_rows(id).cloned() {
             index.info.closed = true;
             self.store_index(index);
         }
@@ -231,7 +232,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
-    /// Claims are left to the sweep of deleted collections.
+    /// One step of removing an index. Its claims are left to the sweep of deleted collections.
     fn drop_index(&mut self, index: Index) -> Result<(), StoreError> {
         let id = index.info.id;
         if index.info.reference.is_some() {
@@ -239,7 +240,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.close_deleted(&[wire::IdRange { start: id, end: id.saturating_add(1) }], 0);
         }
         let scoped = |prefix| keys::scoped(prefix, id, &[]);
-        // In key order. The cursor lets each step skip the tombstones of the earlier ones.
+        // The prefixes are in key order. The cursor lets each step skip the tombstones of the earlier ones.
         let prefixes = [
             keys::released(&keys::collection(id)),
             scoped(keys::ROW),
@@ -259,7 +260,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.store_index(Index { dropped: true, cursor: last.clone(), ..index });
         } else {
             self.overlay.remove(scoped(keys::INDEX));
-            Arc::make_mut(&mut self.indexes).remove(&index.info);
+            Arc::make_mut(&mut self.shard.indexes).remove(&index.info);
         }
         to_remove.into_iter().for_each(|key| self.overlay.remove(key));
         Ok(())

@@ -14,7 +14,7 @@ use crate::{Apply, View, damaged, keys};
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Closed {
-    /// In order, and with gaps between them.
+    /// The closed ids, as ranges in order and with gaps between them.
     #[prost(message, repeated, tag = "1")]
     pub ranges: Vec<IdRange>,
     /// The epoch of the latest rules that the shard has confirmed. A split or merge need not pass it on: its targets
@@ -68,12 +68,12 @@ impl Closed {
 
 impl<V: View + ?Sized> Apply<'_, V> {
     pub(crate) fn close_deleted(&mut self, ids: &[IdRange], rules_epoch: u64) {
-        let mut closed = self.indexes.closed().with(ids);
+        let mut closed = self.shard.indexes.closed().with(ids);
         closed.rules_epoch = closed.rules_epoch.max(rules_epoch);
-        if closed != *self.indexes.closed() {
+        if closed != *self.shard.indexes.closed() {
             self.header.has_tables = true;
             self.overlay.put(Bytes::from_static(&keys::CLOSED), closed.encode_to_vec().into());
-            Arc::make_mut(&mut self.indexes).set_closed(closed);
+            Arc::make_mut(&mut self.shard.indexes).set_closed(closed);
         }
     }
 }
@@ -122,7 +122,12 @@ pub(crate) mod tests {
             step(Kind::Prepare(1), vec![put("a", "{}")]),
             step(Kind::Commit(wire::Commit::default()), vec![put("a", "{}")]),
         ] {
-            assert!(shard.apply(refused).sealed);
+            let reply = shard.apply(refused);
+            assert!(
+                reply.sealed
+                    && matches!(reply.ignored, Some(wire::command_reply::Ignored::ClosedCollection(_))),
+                "{reply:?}"
+            );
         }
         assert_eq!(dump(&shard.view), before);
         assert!(shard.op(0, other).succeeded());

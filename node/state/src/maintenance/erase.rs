@@ -30,7 +30,7 @@ use crate::index::Indexes;
 use crate::store::{KeyRange, StoreError};
 use crate::{Apply, View, changes, damaged, keys};
 
-// All replicas must agree on these.
+// All replicas must agree on these limits.
 /// An erasure times out this long after its last step.
 const IDLE_TIMEOUT_MS: u64 = 30_000;
 /// A new erasure checks this many stored ones, and removes those that have timed out.
@@ -143,9 +143,9 @@ pub(crate) struct ErasureTarget {
     /// The hash of `id`.
     pub hash: u64,
     role: ShardRole,
-    /// In ascending order.
+    /// The collections to erase the id from, in ascending order.
     collections: Vec<u32>,
-    /// Says which collections are deleted.
+    /// The shard's indexes, which know the deleted collections.
     indexes: Arc<Indexes>,
 }
 
@@ -182,7 +182,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Begins the erasure that `op` asks for, or restarts its timeout if it is running. Returns [`wire::Erase::began`].
     pub(crate) fn begin_erasure(&mut self, op: &wire::Op, collections: Vec<u32>) -> Result<u64, StoreError> {
         let key = progress_key(&op.id, op.collection);
-        let new = Progress::new(self.header.position(self.entry, 0), collections);
+        let new = Progress::new(self.header.position(self.entry.index, 0), collections);
         let progress = match self.running_erasure(&key)? {
             Some(running) if running.collections == new.collections => running,
             // A scan for other collections has passed over the copies in these, so the erasure starts over.
@@ -256,7 +256,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             hash: hash_id(id),
             role,
             collections: progress.collections.clone(),
-            indexes: Arc::clone(&self.indexes),
+            indexes: Arc::clone(&self.shard.indexes),
         }
     }
 
@@ -269,8 +269,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Whether a prepared transaction may still write to `id` in a deleted collection, which would make a new copy. The
     /// deletion of the id's documents has waited only for transactions in the collections that the request lists.
     fn is_locked_in_deleted_collection(&self, id: &str) -> bool {
-        let is_deleted = |collection| self.indexes.closed().contains(collection);
-        self.transactions.locked_in((Bound::Unbounded, Bound::Unbounded)).any(|key| {
+        let is_deleted = |collection| self.shard.indexes.closed().contains(collection);
+        self.shard.transactions.locked_in((Bound::Unbounded, Bound::Unbounded)).any(|key| {
             keys::parse_collection(key).is_some_and(is_deleted)
                 && keys::parse_key(key).is_some_and(|key| key.id == id)
         })
@@ -284,14 +284,14 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ) -> Result<State, StoreError> {
         let mut budget_bytes = STEP_BYTES;
         loop {
-            progress.begin_stage(self.header.end_of(self.entry), self.header.time_ms);
+            progress.begin_stage(self.header.end_of(self.entry.index), self.header.time_ms);
             let stage = progress.stage();
             if stage == Stage::Done {
                 return Ok(State::Committed);
             }
             if stage == Stage::Sessions {
                 // Cached session pages are written at the end of the batch, where they would overwrite the redacted ones.
-                let mut cached = std::mem::take(&mut self.sessions);
+                let mut cached = std::mem::take(&mut self.shard.sessions);
                 cached.write_back(&mut self.overlay);
             }
             for range in self.ranges_to_erase(target, progress) {

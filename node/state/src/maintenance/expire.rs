@@ -21,7 +21,7 @@ use crate::{Header, SLOT_MAX, View, damaged, keys};
 
 /// The most sessions that one sweep drops. All replicas must agree on it (I5).
 const SESSIONS_MAX: usize = 256;
-/// Likewise, the most documents that a step of a time repair removes.
+/// The most documents that a step of a time repair removes. All replicas must agree on it too.
 const REPAIR_DOCUMENTS_MAX: u32 = 1000;
 /// The leader limits a sweep to about this many bytes of documents, because writes wait while each replica reads them.
 pub(crate) const SWEPT_BYTES_MAX: usize = 8 << 20;
@@ -212,7 +212,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.sweep_documents(sweep.expire_max)?;
         }
         for &collection in &sweep.collections {
-            // A later leader may not know yet that it was deleted.
+            // A later leader may not know yet that the collection was deleted.
             self.close_index(collection);
             if self.header.has(Feature::ConfirmedChanges) {
                 self.close_deleted(
@@ -244,7 +244,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         for entry in self.overlay.first(range, limit, |entry, _| Ok(entry))? {
             let (expires_ms, key) = keys::parse_expiry(&entry)
                 .ok_or_else(|| damaged("expiry index", &"an entry has no deadline"))?;
-            if self.transactions.conflicts(&key, true) || self.defer_expiry(expires_ms, &key) {
+            if self.shard.transactions.conflicts(&key, true) || self.defer_expiry(expires_ms, &key) {
                 continue;
             }
             let old = self.stored(&key)?;
@@ -252,11 +252,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
             if let Some(old) = old.filter(|old| old.expires_ms == Some(expires_ms)) {
                 let change =
                     Change { kind: wire::ChangeKind::Expired, key: &key, old: Some(&old), new: None };
-                self.record_change(self.position, &change);
-                self.position += 1;
+                self.record_change(self.entry.slot, &change);
+                self.entry.slot += 1;
                 self.replace(key, Some(&old), None)?;
-                self.swept.documents += 1;
-                self.expired += 1;
+                self.batch.swept.documents += 1;
+                self.batch.expired += 1;
             } else {
                 self.overlay.remove(entry);
             }
@@ -275,13 +275,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let range = keys::prefixed(&keys::collection(collection));
         for (key, body_bytes, old) in self.overlay.first(range, limit, without_body)? {
             self.remove(key, &old, body_bytes)?;
-            self.swept.documents += 1;
+            self.batch.swept.documents += 1;
         }
         Ok(())
     }
 
     fn sweep_sessions(&mut self, before_ms: u64) -> Result<(), StoreError> {
-        self.sessions.write_back(&mut self.overlay);
+        self.shard.sessions.write_back(&mut self.overlay);
         let mut dropped = 0;
         let decoded = |key, value| Ok((key, decode_session(value)?));
         for (key, record) in self.overlay.first(keys::prefixed(&[keys::SESSION]), usize::MAX, decoded)? {
@@ -290,14 +290,14 @@ impl<V: View + ?Sized> Apply<'_, V> {
             }
             let id =
                 keys::parse_session(&key).ok_or_else(|| damaged("session key", &"missing session id"))?;
-            self.sessions.drop_session(&mut self.overlay, id, record)?;
+            self.shard.sessions.drop_session(&mut self.overlay, id, record)?;
             dropped += 1;
             if dropped == SESSIONS_MAX {
                 break;
             }
         }
         self.header.sessions = subtract(self.header.sessions, bytes_u64(dropped));
-        self.swept.sessions += bytes_u64(dropped);
+        self.batch.swept.sessions += bytes_u64(dropped);
         Ok(())
     }
 }

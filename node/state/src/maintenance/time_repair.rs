@@ -84,7 +84,7 @@ impl Repair {
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// One step. `Pending` while there is more to do.
+    /// Applies one step of a repair. Returns `Pending` while there is more to do.
     pub(crate) fn repair_time(&mut self, step: &wire::RepairTime) -> Result<State, StoreError> {
         if let Some(progress) = self.repair_progress()? {
             self.continue_repair(progress)?;
@@ -127,18 +127,18 @@ impl<V: View + ?Sized> Apply<'_, V> {
         // A longer TTL ends at most twice as late as it should. And a deadline that has moved cannot move again.
         let ttl_max_ms = if step.keep_expired { 0 } else { step.ttl_max_ms.min(from_ms - to_ms) };
         let repair = Repair {
-            entry: self.entry,
-            position: self.header.end_of(self.entry),
+            entry: self.entry.index,
+            position: self.header.end_of(self.entry.index),
             from_ms,
             to_ms,
             deadline_max_ms: from_ms.saturating_add(ttl_max_ms),
         };
         (self.header.time_ms, self.header.repair, self.header.repairing) = (to_ms, step.operation, true);
         self.store_repair_progress(&Progress { repair, ..Progress::default() });
-        // Their transactions were planned before this entry, so their commits are ignored.
+        // The aborted transactions were planned before this entry, so their commits are ignored.
         self.forget_aborts();
         self.repair_holds(&repair)?;
-        // They look for idempotency records by time, so they start over.
+        // Erasures look for idempotency records by time, so they start over.
         self.end_erasures()
     }
 
@@ -147,7 +147,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         while progress.stage() != Stage::Done {
             if progress.stage() == Stage::Sessions {
                 // The cached records would bring their times back.
-                std::mem::take(&mut self.sessions).write_back(&mut self.overlay);
+                std::mem::take(&mut self.shard.sessions).write_back(&mut self.overlay);
             }
             for range in self.ranges_to_repair(progress.stage(), &repair) {
                 let visit = |apply: &mut Self, key, value| apply.repair_value(&repair, key, value);
@@ -158,8 +158,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             }
             (progress.stage, progress.cursor) = (progress.stage + 1, Bytes::new());
         }
-        // Their deadlines are corrected when they are resolved.
-        if self.transactions.prepared.values().any(|prepared| prepared.entry < repair.entry) {
+        // The deadlines of earlier prepares are corrected when those are resolved.
+        if self.shard.transactions.prepared.values().any(|prepared| prepared.entry < repair.entry) {
             self.store_repair_progress(&progress);
         } else {
             self.finish_repair(&repair);
@@ -185,7 +185,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
     }
 
-    /// Returns the bytes that it has read besides `value`.
+    /// Corrects the times in one stored value. Returns the bytes that it has read besides `value`.
     fn repair_value(&mut self, repair: &Repair, key: Bytes, value: Bytes) -> Result<usize, StoreError> {
         match key.first().copied() {
             Some(keys::EXPIRY) => self.repair_deadline(repair, &key),
@@ -209,12 +209,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let expires_ms = old.expires_ms.map(|expires_ms| repair.deadline(expires_ms));
         if old.version <= repair.position {
             self.replace(key, Some(&old), Some(&Record { expires_ms, ..old.clone() }))?;
-            self.changes.clear();
+            // No claim changes, and a step's list of kept values could take much memory.
+            self.unit.changes.clear();
         }
         Ok(old.body.len())
     }
 
-    /// These come last, because trimming and sweeps have copied them from records that were not corrected yet.
+    /// Corrects the summaries' times last, because trimming and sweeps copy them from records that may be uncorrected.
     fn finish_repair(&mut self, repair: &Repair) {
         let (now_ms, header) = (self.header.time_ms, &mut self.header);
         for time_ms in [&mut header.changes_trimmed_ms, &mut header.keys_evicted_ms] {

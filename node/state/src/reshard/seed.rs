@@ -29,7 +29,7 @@ use crate::{Applied, Header, begin, changes, damaged, dedup, keys};
 
 /// The size of a page. It decides the log indexes in a seed's records, so all replicas must agree on it.
 const PAGE_BYTES: usize = 256 << 10;
-/// The most that waits for the tables of all seeds together (I8).
+/// The most bytes that wait for the tables of all seeds together (I8).
 const TABLES_BYTES_MAX: usize = 32 << 20;
 
 /// The log entry at which every replica of a source starts to write the seeds.
@@ -74,9 +74,9 @@ pub struct Seeder {
     origin: Origin,
     /// The indexes whose rows are copied.
     indexes: BTreeSet<u32>,
-    /// The source's. Their keys precede those of their entries.
+    /// The source's queues. Their keys precede those of their entries.
     queues: Queues,
-    /// In the order of their hashes.
+    /// The seeds, in the order of their hashes.
     seeds: Vec<Seed>,
     table_bytes: usize,
     other_bytes: u64,
@@ -90,12 +90,12 @@ struct Origin {
 struct Seed {
     target: Target,
     header: Header,
-    /// Each page takes the place of one log entry.
+    /// The log index of the last page. Each page takes the place of one log entry.
     index: u64,
     table: Sorted,
     page: Vec<wire::StoredRecord>,
     page_bytes: usize,
-    /// Of the records in tables, by collection.
+    /// The sizes of the records in tables, by collection.
     usage: BTreeMap<u32, Usage>,
     hasher: Xxh3,
 }
@@ -123,7 +123,7 @@ impl Seeder {
         for &id in &indexes {
             let stored = get(&keys::scoped(keys::INDEX, id, &[]))?.map(Index::decode).transpose();
             let index = stored.map_err(|error| damaged("index definition", &error))?;
-            // It may have been deleted just before the checkpoint. The next one does not list it.
+            // The index may have been deleted just before the checkpoint. The next checkpoint does not list it.
             if !index.is_some_and(|index| index.is_complete()) {
                 return Err(refused(format!("index {id} is incomplete")));
             }
@@ -262,7 +262,7 @@ impl Seed {
     }
 
     fn hash(&mut self, key: &[u8], value: Option<&[u8]>) {
-        // With the lengths, so that moving a byte between key and value changes the hash.
+        // The lengths are hashed too, so that moving a byte between key and value changes the hash.
         let lengths = [bytes_u64(key.len()), value.map_or(u64::MAX, |value| bytes_u64(value.len()))];
         self.hasher.update(lengths.map(u64::to_le_bytes).as_flattened());
         self.hasher.update(key);
@@ -319,7 +319,7 @@ impl Seed {
         if is_last {
             apply.create_target(checkpoint.reshard, &checkpoint.create);
             for (&collection, &usage) in &self.usage {
-                *apply.sizes.edit(collection) = usage;
+                *apply.shard.sizes.edit(collection) = usage;
             }
         }
         let Applied { batch, header, .. } = apply.finish();

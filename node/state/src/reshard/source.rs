@@ -30,12 +30,12 @@ const PAGE_BYTES: usize = 64 << 10;
 /// fsync, so with small pages the copy of 16 GiB would take over an hour at any transfer rate.
 const LARGE_SHARD_BYTES: u64 = 5 << 30;
 const LARGE_SHARD_PAGE_BYTES: usize = 512 << 10;
-/// Larger than usual, because the copy of the journal has to outrun the writes.
+/// A page of the journal is larger than usual, because the copy of the journal has to outrun the writes.
 const JOURNAL_PAGE_BYTES: usize = 256 << 10;
 const SKIPPED_PER_PAGE_BYTE: usize = 8;
-/// Journal entries that one abort removes. All replicas must agree on it.
+/// How many journal entries one abort removes. All replicas must agree on this number.
 const CLEARED_MAX: usize = 2000;
-/// The search for a large id reads at most this much of each.
+/// The search for a large id reads at most this much of each id.
 const LARGE_BYTES_MAX: u64 = 32 << 20;
 /// The kinds of records that [`owner_of`] knows, in key order.
 const COPIED: [u8; 5] = [keys::CHANGE, keys::DOCUMENT, keys::RELEASED, keys::IDEMPOTENCY, keys::SUBSCRIPTION];
@@ -45,9 +45,9 @@ pub(super) fn journal_key(entry: u64, number: u32) -> Bytes {
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// An earlier split or merge of this shard was abandoned, or this one could not have started.
+    /// Starts the journal. Any earlier split or merge of this shard was abandoned, or this one could not have started.
     pub(super) fn begin_journal(&mut self, id: u64, bytes_max: u64) {
-        (self.header.reshard, self.header.journal_from) = (id, self.entry);
+        (self.header.reshard, self.header.journal_from) = (id, self.entry.index);
         self.header.journal_bytes_max = self.header.journal_bytes.saturating_add(bytes_max);
         self.header.set_phase(Phase::Journaling);
     }
@@ -58,7 +58,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         changed.sort_unstable();
         changed.dedup();
         for (number, key) in (0..).zip(changed) {
-            let entry = journal_key(self.entry, number);
+            let entry = journal_key(self.entry.index, number);
             self.header.journal_bytes += bytes_u64(entry.len() + key.len());
             self.overlay.put(entry, key);
         }
@@ -67,11 +67,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
     }
 
-    /// Transactions name shards, so none may outlive its shard.
+    /// Seals the shard, unless it is in a seek or a transaction. Transactions name shards, so none may outlive its shard.
     pub(super) fn seal(&mut self) {
-        let in_transaction = !self.transactions.is_settled() && !defect::has(Defect::ReleaseReserved);
-        if !in_transaction && !self.queues.all().any(|queue| queue.is_seeking()) {
-            self.header.sealed_at = self.entry;
+        let in_transaction = !self.shard.transactions.is_settled() && !defect::has(Defect::ReleaseReserved);
+        if !in_transaction && !self.shard.queues.all().any(|queue| queue.is_seeking()) {
+            self.header.sealed_at = self.entry.index;
             self.header.set_phase(Phase::Sealed);
         }
     }
@@ -140,7 +140,7 @@ impl Reader {
         Ok((page.copy, caught_up))
     }
 
-    /// Small pages hold up the writes behind them less.
+    /// The size of a page. Small pages hold up the writes behind them less.
     fn page_bytes(&self) -> usize {
         if self.header.document_bytes > LARGE_SHARD_BYTES { LARGE_SHARD_PAGE_BYTES } else { PAGE_BYTES }
     }
@@ -170,7 +170,7 @@ struct Page<'a> {
     queues: Queues,
     copy: wire::CopyPage,
     bytes: usize,
-    /// Of stored records.
+    /// The most bytes of stored records in the page.
     bytes_max: usize,
 }
 

@@ -31,25 +31,24 @@ impl<V: View + ?Sized> Apply<'_, V> {
         for info in &create.indexes {
             self.store_index(Index {
                 info: info.clone(),
-                defined_at: self.entry,
+                defined_at: self.entry.index,
                 built: true,
                 ..Index::default()
             });
         }
     }
 
-    /// A page that was read for an earlier cursor may hold older values than the target has.
+    /// Installs the next page. One that was read for an earlier cursor is skipped, because it may hold older values.
     pub(super) fn install_page(&mut self, page: &wire::CopyPage) -> Result<(), StoreError> {
         let key = cursor_key(page.source);
         if self.overlay.get(&key)?.unwrap_or_default() != page.after && !defect::has(Defect::InstallOldPage) {
             return Ok(());
         }
-        // Copies, so that the engine's buffer does not keep the whole entry in memory.
+        // The bytes are copied, so that the engine's buffer does not keep the whole entry in memory.
         self.overlay.put(key, Bytes::copy_from_slice(&page.next));
         for (number, record) in (0..).zip(&page.records) {
             self.install_record(number, Bytes::copy_from_slice(&record.key), record.value.as_ref())?;
         }
-        self.changes.clear();
         Ok(())
     }
 
@@ -65,7 +64,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             (Some(keys::SUBSCRIPTION), _) => self.install_event(key, value)?,
             // The target removes these two kinds by itself.
             (Some(keys::IDEMPOTENCY), Some(value)) => self.install_key(number, key, value.clone(), true)?,
-            (Some(keys::RELEASED), Some(_)) => self.overlay.put(key, self.entry.encode_to_vec().into()),
+            (Some(keys::RELEASED), Some(_)) => self.overlay.put(key, self.entry.index.encode_to_vec().into()),
             _ => {}
         }
         Ok(())
@@ -95,8 +94,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Readers of changes and holders of versions continue from the source's (I16).
     fn assert_starts_above(&self, source: &wire::SealedSource) {
-        // Log indexes, because the positions of a malformed source could overflow.
-        let own = (self.entry.saturating_add(self.header.lift), self.header.time_ms);
+        // Compare log indexes, because the positions of a malformed source could overflow.
+        let own = (self.entry.index.saturating_add(self.header.lift), self.header.time_ms);
         let theirs = (source.position >> SLOT_MAX.count_ones(), source.time_ms);
         assert!(
             (own.0 > theirs.0 && own.1 >= theirs.1) || defect::planted().is_some(),

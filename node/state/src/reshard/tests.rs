@@ -318,7 +318,8 @@ fn a_sealed_shard_changes_only_after_an_abort_and_ignores_late_tasks() {
     write_one(&mut shard, "a", "{}");
     shard.apply(task(RESHARD, Task::Seal(true)));
     let before = dump(&shard.view);
-    assert!(shard.apply(command(9999, vec![unit(vec![put("b", "{}")])])).sealed);
+    let reply = shard.apply(command(9999, vec![unit(vec![put("b", "{}")])]));
+    assert_eq!((reply.sealed, reply.ignored), (true, Some(wire::command_reply::Ignored::Reshard(RESHARD))));
     shard.apply(task(RESHARD - 1, Task::Abort(true)));
     assert_eq!(dump(&shard.view), before);
 

@@ -20,7 +20,7 @@ const ENTRY_BYTES: u64 = 112;
 
 /// An upper estimate of what an event of `record` adds to a backlog, if it is queued at a later position.
 pub fn queued_bytes(record: &ChangeRecord) -> u64 {
-    /// The fields of the later position.
+    /// The size of the fields that a later position adds.
     const LATER_BYTES: u64 = 32;
     bytes_u64(record.encoded_len()) + ENTRY_BYTES + LATER_BYTES
 }
@@ -47,8 +47,8 @@ fn is_skipped(queue: &Queue, entry: &Entry) -> bool {
 impl<V: View + ?Sized> Apply<'_, V> {
     /// Queues the changes that this log entry has made and not rolled back.
     pub(crate) fn enqueue_changes(&mut self) -> Result<(), StoreError> {
-        if !self.queues.is_empty() {
-            let before = self.header.position(self.entry, 0).saturating_sub(1);
+        if !self.shard.queues.is_empty() {
+            let before = self.header.position(self.entry.index, 0).saturating_sub(1);
             for stored in self.overlay.written(changes::record_range(before, u64::MAX)) {
                 self.enqueue(&changes::decode(stored)?)?;
             }
@@ -71,9 +71,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
-    /// Called for each record that retention removes.
+    /// Copies a record that retention removes into the backlogs that still need it.
     pub(crate) fn keep_unacknowledged(&mut self, stored: &Bytes) -> Result<(), StoreError> {
-        if self.queues.is_empty() {
+        if self.shard.queues.is_empty() {
             return Ok(());
         }
         let record = &changes::decode::<ChangeRecord>(stored.clone())?;
@@ -101,11 +101,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     fn queues_of(&self, record: &ChangeRecord) -> Vec<Arc<Queue>> {
-        self.queues.all().filter(|queue| queue.info.collection == record.collection).cloned().collect()
+        self.shard.queues.all().filter(|queue| queue.info.collection == record.collection).cloned().collect()
     }
 
     pub(super) fn define_queue(&mut self, info: &wire::SubscriptionInfo) {
-        let mut queue = self.queues.get(info.id).map(|queue| Queue::clone(queue)).unwrap_or_default();
+        let mut queue = self.shard.queues.get(info.id).map(|queue| Queue::clone(queue)).unwrap_or_default();
         if info.revision <= queue.info.revision {
             return;
         }
@@ -119,9 +119,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
             if self.header.phase() == Phase::Journaling {
                 self.header.set_phase(Phase::Rewound);
             }
-            (queue.seek_position, queue.delivered) = (self.header.end_of(self.entry), 0);
+            (queue.seek_position, queue.delivered) = (self.header.end_of(self.entry.index), 0);
             (queue.checked_event, queue.checked_hash) = (0, 0);
-            let since = self.rules.collections.get(&info.collection).map(|rule| rule.since);
+            let since = self.shard.rules.collections.get(&info.collection).map(|rule| rule.since);
             queue.replayed =
                 Some(since.filter(|_| info.seek_ms <= self.header.time_ms).unwrap_or(queue.seek_position));
         }
@@ -205,8 +205,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.store_queue(queue);
         } else {
             self.overlay.remove(key(QUEUE, queue.info.id, 0, 0));
-            Arc::make_mut(&mut self.queues).0.remove(&queue.info.id);
-            self.windows.forget(queue.info.id);
+            Arc::make_mut(&mut self.shard.queues).0.remove(&queue.info.id);
+            self.shard.windows.forget(queue.info.id);
         }
         Ok(())
     }

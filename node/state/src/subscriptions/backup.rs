@@ -146,10 +146,11 @@ impl Queues {
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Skips the subscriptions that were deleted during the restore.
+    /// Installs a change of backlogs, except for the subscriptions that were deleted during the restore.
     pub(crate) fn install_backlog(&mut self, change: &BacklogChange) -> Result<(), StoreError> {
         for &QueuedEvent { subscription, event } in &change.events {
-            let queue = self.queues.get(subscription).filter(|queue| queue.info.restoring && !queue.removed);
+            let queue =
+                self.shard.queues.get(subscription).filter(|queue| queue.info.restoring && !queue.removed);
             let Some(mut queue) = queue.map(|queue| Queue::clone(queue)) else { continue };
             let collection = queue.info.collection;
             let record = change.record.clone().map(|record| {

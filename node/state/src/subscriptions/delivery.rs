@@ -45,9 +45,9 @@ impl LockedJobs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Deliver,
-    /// Its document has expired.
+    /// The job's document has expired.
     Cancel,
-    /// It was queued at format 3, which could not read its time, or by a time that has been repaired since.
+    /// The job was queued at format 3, which could not read its time, or by a time that has been repaired since.
     WaitUntil(u64),
 }
 
@@ -56,7 +56,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if !self.header.has(Feature::JobChecks) {
             return LockedJobs::default();
         }
-        LockedJobs::new(&self.transactions, queue)
+        LockedJobs::new(&self.shard.transactions, queue)
     }
 
     /// Judges an entry that is not locked, and adds the size of its document to `read_bytes`.

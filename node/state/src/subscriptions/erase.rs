@@ -20,7 +20,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(crate) fn backlog_copy_ranges(&self, target: &ErasureTarget, through: u64) -> Vec<KeyRange> {
         // Each position has two event numbers: see `event_number`.
         let last_event = through.saturating_mul(2).saturating_add(1);
-        let queues = self.queues.all().filter(|queue| target.covers(queue.info.collection));
+        let queues = self.shard.queues.all().filter(|queue| target.covers(queue.info.collection));
         let ranges = queues.map(|queue| {
             let first = key(COPY, queue.info.id, queue.first, 0);
             let last = key(COPY, queue.info.id, last_event, u64::MAX);
@@ -53,7 +53,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         record: &ChangeRecord,
         redacted: &ChangeRecord,
     ) -> Result<(), StoreError> {
-        let queues = self.queues.all().filter(|queue| queue.info.collection == record.collection);
+        let queues = self.shard.queues.all().filter(|queue| queue.info.collection == record.collection);
         let subscriptions: Vec<u64> = queues.map(|queue| queue.info.id).collect();
         for subscription in subscriptions {
             for event in record.events() {
@@ -70,7 +70,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         event: u64,
         redacted: &ChangeRecord,
     ) -> Result<(), StoreError> {
-        let Some(mut queue) = self.queues.get(subscription).map(|queue| Queue::clone(queue)) else {
+        let Some(mut queue) = self.shard.queues.get(subscription).map(|queue| Queue::clone(queue)) else {
             return Ok(());
         };
         let hash = redacted.id_hash();

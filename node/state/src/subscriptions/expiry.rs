@@ -19,14 +19,15 @@ impl Queue {
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Called for each document that is due. Returns whether it has to wait.
+    /// Defers the expiry of a document that is due, if a restore needs that. Returns whether it did.
     pub(crate) fn defer_expiry(&mut self, expires_ms: u64, document: &[u8]) -> bool {
         let filling = |queue: &Queue| {
             queue.info.restoring
                 && !queue.installed
                 && keys::parse_collection(document) == Some(queue.info.collection)
         };
-        let Some(mut queue) = self.queues.all().find(|queue| filling(queue)).map(|queue| Queue::clone(queue))
+        let Some(mut queue) =
+            self.shard.queues.all().find(|queue| filling(queue)).map(|queue| Queue::clone(queue))
         else {
             return false;
         };
@@ -39,7 +40,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         true
     }
 
-    /// The sweep drops the entries of documents that have changed meanwhile.
+    /// Puts deferred deadlines back into the expiry index. The sweep drops those of documents that have changed since.
     pub(super) fn resume_expiry(&mut self, mut queue: Queue) -> Result<(), StoreError> {
         if let Some(from_ms) = queue.deferred_from_ms {
             let at = |time_ms| key(DEFERRED_EXPIRY, queue.info.id, time_ms, 0);

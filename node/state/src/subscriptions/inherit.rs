@@ -38,7 +38,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// and counters.
     pub(crate) fn install_event(&mut self, key: Bytes, value: Option<&Bytes>) -> Result<(), StoreError> {
         if let Some((ENTRY, id, ..)) = parse_key(&key) {
-            let mut queue = self.queues.get(id).map(|queue| Queue::clone(queue)).unwrap_or_default();
+            let mut queue = self.shard.queues.get(id).map(|queue| Queue::clone(queue)).unwrap_or_default();
             queue.info.id = id;
             if let Some(old) = self.overlay.get(&key)? {
                 let old = queue.decode_entry(old)?;
@@ -53,7 +53,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             return Ok(());
         }
         if let Some((WAITING, id, ..)) = parse_key(&key) {
-            let mut queue = self.queues.get(id).map(|queue| Queue::clone(queue)).unwrap_or_default();
+            let mut queue = self.shard.queues.get(id).map(|queue| Queue::clone(queue)).unwrap_or_default();
             queue.info.id = id;
             self.install_waiting(&mut queue, key, value.cloned().map(changes::decode).transpose()?)?;
             self.store_queue(queue);
@@ -75,8 +75,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             for stored in &source.queues {
                 let from = Queue::decode(stored.clone()).map_err(|error| damaged("subscription", &error))?;
                 let mut queue =
-                    self.queues.get(from.info.id).map(|queue| Queue::clone(queue)).unwrap_or_default();
-                // The older definition, so that the leader applies the newer one to all hashes.
+                    self.shard.queues.get(from.info.id).map(|queue| Queue::clone(queue)).unwrap_or_default();
+                // Keep the older definition, so that the leader applies the newer one to all hashes.
                 if queue.info.revision == 0 || from.info.revision < queue.info.revision {
                     queue.info = from.info;
                 }

@@ -170,7 +170,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
-    /// Rounds up, so that no job is early. A missing time is meant as "now", but any other value is counted as a mistake.
+    /// A job's time, rounded up so that no job is early. A missing time means "now"; any other value counts as a mistake.
     fn read_time(&self, queue: &mut Queue, document: Source<'_>) -> Option<u64> {
         let (path, now_ms) = (queue.info.not_before.as_deref()?, self.header.time_ms);
         if !self.header.has(Feature::JobTimes) {
@@ -185,7 +185,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     pub(super) fn wait_until(&mut self, queue: &mut Queue, record: ChangeRecord, due_ms: u64) {
         let scheduled_ms = self.header.has(Feature::JobTimes).then_some(due_ms);
-        // Never in the past, where a release would have to read the tombstones of earlier jobs.
+        // A job never waits in the past, where a release would have to read the tombstones of earlier jobs.
         let record = ChangeRecord { due_ms: due_ms.max(self.header.time_ms).max(1), scheduled_ms, ..record };
         let (hash, event) = (record.id_hash(), event_number(&record, record.kind()));
         let key = waiting_key(queue.info.id, record.due_ms, hash, event);
@@ -262,7 +262,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     fn has_expired(&self, record: &ChangeRecord) -> Result<bool, StoreError> {
         let (key, now_ms) = (document_key(record), self.header.time_ms);
         Ok(record.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms)
-            && !self.transactions.conflicts(&key, true)
+            && !self.shard.transactions.conflicts(&key, true)
             && self.stored(&key)?.is_none_or(|stored| !stored.is_visible(now_ms)))
     }
 
@@ -270,15 +270,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn append(&mut self, queue: &mut Queue, record: ChangeRecord, kind: ChangeKind) {
         let attempts = record.attempts;
         let record = ChangeRecord {
-            position: self.header.position(self.entry, self.position),
+            position: self.position(),
             written_position: record.change_position(),
             queued_ms: self.header.time_ms,
             attempts: 0,
             ..record
         };
-        self.position += 1;
+        self.entry.slot += 1;
         // Attempts count only together with a lease.
-        let lease = if attempts > 0 { self.header.end_of(self.entry) } else { 0 };
+        let lease = if attempts > 0 { self.header.end_of(self.entry.index) } else { 0 };
         let entry =
             Entry { copied: true, lease, attempts, ..Entry::new(&record, event_number(&record, kind)) };
         // The worker's delay has taken the place of the subscription's.
@@ -392,7 +392,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
-    /// Does nothing unless `entry` is a job.
+    /// Links `entry` to its document, if it is a job.
     pub(super) fn link_entry(&mut self, queue: &Queue, entry: &Entry) {
         if let Some(digest) = entry.job {
             let id = queue.info.id;
@@ -405,7 +405,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.unlink(key(JOB, id, digest, entry.hash), &key(ENTRY, id, entry.event, entry.hash))
     }
 
-    /// A split or a restore may have installed the document's next job already.
+    /// Removes the link to `job`, unless a split or a restore has already installed the document's next job.
     fn unlink(&mut self, link: Bytes, job: &Bytes) -> Result<(), StoreError> {
         if self.overlay.get(&link)?.as_ref() == Some(job) {
             self.overlay.remove(link);

@@ -24,7 +24,7 @@ const CHECKED_BYTES_MAX: u64 = PAGE_BYTES_MAX as u64;
 impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn pull(&mut self, mut queue: Queue, pull: &wire::Pull) -> Result<LeaseOutcome, StoreError> {
         let (now_ms, locked) = (self.header.time_ms, self.locked_jobs(&queue));
-        let (window, overlay) = (self.windows.of(&queue), &self.overlay);
+        let (window, overlay) = (self.shard.windows.of(&queue), &self.overlay);
         let selection = select(window, &queue, pull, now_ms, &locked, |range, limit| {
             overlay.first(range, limit, |_, stored| queue.decode_entry(stored))
         })?;
@@ -40,7 +40,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 Verdict::WaitUntil(due_ms) => self.postpone(&mut queue, &entry.without_attempt(), due_ms)?,
                 Verdict::Deliver => {
                     queue.delivered += u64::from(entry.lease == 0);
-                    let (lease, repair) = (self.header.end_of(self.entry), self.header.repair);
+                    let (lease, repair) = (self.header.end_of(self.entry.index), self.header.repair);
                     let entry = Entry { lease, until_ms: outcome.until_ms, retry_ms: None, repair, ..entry };
                     self.store_entry(&queue, &entry);
                     outcome.leases.push(entry.last_lease());
@@ -99,7 +99,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if failed.is_empty() {
             return Ok(());
         }
-        let (window, overlay) = (self.windows.of(queue), &self.overlay);
+        let (window, overlay) = (self.shard.windows.of(queue), &self.overlay);
         window.load(queue, 0, |range, limit| {
             overlay.first(range, limit, |_, stored| queue.decode_entry(stored))
         })?;
@@ -148,7 +148,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 moved.insert(entry.hash);
             } else {
                 let until_ms = self.header.time_ms.saturating_add(DEAD_LETTER_RETRY_MS);
-                self.store_entry(&queue, &Entry { lease: self.header.end_of(self.entry), until_ms, ..entry });
+                self.store_entry(
+                    &queue,
+                    &Entry { lease: self.header.end_of(self.entry.index), until_ms, ..entry },
+                );
             }
             outcome.accepted.push(stored);
         }
@@ -172,8 +175,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
             action: Some(wire::op::Action::Put(put)),
             ..Default::default()
         };
-        let reply = self.attempt(&wire::Unit { ops: vec![op], ..Default::default() })?;
-        self.position += 1;
-        Ok(reply.ops.iter().all(wire::OpReply::succeeded))
+        self.apply_op(op)
     }
 }

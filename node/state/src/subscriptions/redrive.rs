@@ -29,9 +29,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 precondition: Some(wire::Precondition { if_match: vec![item.version], ..Default::default() }),
                 ..Default::default()
             };
-            let reply = self.attempt(&wire::Unit { ops: vec![op], ..Default::default() })?;
-            self.pass_unit(1);
-            let deleted = reply.ops.iter().all(wire::OpReply::succeeded);
+            let deleted = self.apply_op(op)?;
             if deleted {
                 self.append(&mut queue, record, item.kind());
             }

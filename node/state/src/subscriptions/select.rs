@@ -11,7 +11,7 @@ use crate::fault::defect::{self, Defect};
 use crate::store::{KeyRange, StoreError};
 use crate::{Memory, View};
 
-/// Dead letters in one log entry.
+/// The most dead letters in one log entry.
 const DEAD_LETTERS_MAX: usize = 100;
 /// When to look at a locked job again. An abort does not change the queue, so it wakes no waiting pull.
 const LOCKED_RETRY_MS: u64 = 50;
@@ -19,7 +19,7 @@ const LOCKED_RETRY_MS: u64 = 50;
 /// What a pull finds.
 #[derive(Debug, Default)]
 pub struct Selection {
-    /// In order, each with the number of its next attempt.
+    /// The events to deliver, in order, each with the number of its next attempt.
     pub ready: Vec<Entry>,
     pub ready_bytes: u64,
     /// Events that have failed their last attempt.
@@ -46,7 +46,7 @@ pub fn peek<V: View + ?Sized>(
     peek_unlocked(&mut Memory::default(), view, queue, pull, now_ms, &LockedJobs::default())
 }
 
-/// The same without the `locked` jobs. Only the pull itself reads documents, so it may find that some have expired.
+/// [`peek`] without the `locked` jobs. Only the pull itself reads documents, so it may find that some have expired.
 ///
 /// Apply will rely on what this adds to `memory`, so `memory`, `view` and `queue` must all be as one batch has left them.
 pub fn peek_unlocked<V: View + ?Sized>(
@@ -57,7 +57,7 @@ pub fn peek_unlocked<V: View + ?Sized>(
     now_ms: u64,
     locked: &LockedJobs,
 ) -> Result<Selection, StoreError> {
-    let window = memory.windows.of(queue);
+    let window = memory.windows().of(queue);
     let found = select(window, queue, pull, now_ms, locked, |range, limit| {
         view.scan(range, false).take(limit).map(|stored| queue.decode_entry(stored?.1)).collect()
     })?;
@@ -159,7 +159,7 @@ pub(super) fn select_among(
             selection.ready.push(Entry { attempts, ..*entry });
         }
     }
-    // Every peek must find these until they are removed.
+    // Every peek must find the cancelled jobs until they are removed.
     for lease in &selection.cancelled {
         sleeps.remove(&lease.hash);
     }

@@ -34,7 +34,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         value: Bytes,
     ) -> Result<usize, StoreError> {
         let Some((kind, id, ..)) = parse_key(&key) else { return Ok(0) };
-        let Some(queue) = self.queues.get(id).map(|queue| Queue::clone(queue)) else { return Ok(0) };
+        let Some(queue) = self.shard.queues.get(id).map(|queue| Queue::clone(queue)) else { return Ok(0) };
         match kind {
             ENTRY => self.repair_entry(repair, queue, value)?,
             // A restore or a standby finds a waiting job by the time that it has in the backup.
@@ -52,7 +52,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     pub(crate) fn repair_queues(&mut self, repair: &Repair) {
-        let (queues, now_ms) = (Arc::clone(&self.queues), self.header.time_ms);
+        let (queues, now_ms) = (Arc::clone(&self.shard.queues), self.header.time_ms);
         for queue in queues.all() {
             let [used_ms, unreadable_at_ms] =
                 [queue.used_ms, queue.unreadable_at_ms].map(|time_ms| repair.past(time_ms, now_ms));
@@ -82,7 +82,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
-    /// Returns the size of the job's document.
+    /// Corrects the time of a waiting job. Returns the size of the job's document.
     fn repair_waiting(
         &mut self,
         repair: &Repair,
@@ -100,7 +100,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let asked_ms = text.and_then(|text| Time::parse_or_unix(&text)).map_or(0, Time::unix_ms_ceil);
         let due_ms = match old.due_ms {
             due_ms if due_ms <= now_ms => due_ms,
-            // It was queued before, so it waits for a retry.
+            // The job was queued before, so it waits for a retry.
             due_ms if old.queued_ms != 0 => repair.shift(due_ms).max(asked_ms),
             due_ms if due_ms > repair.from_ms => due_ms,
             _ => asked_ms,

@@ -47,7 +47,7 @@ impl Model {
                 return reply;
             }
             if session.sequence <= known.watermark {
-                return wire::CommandReply { units: vec![], stale_duplicate: true, sealed: false };
+                return wire::CommandReply { stale_duplicate: true, ..Default::default() };
             }
         }
         let mut first = 0;

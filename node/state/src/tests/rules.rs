@@ -290,7 +290,7 @@ fn a_session_replays_the_outcomes_of_duplicates() {
     // Acknowledged: forgotten, and still not applied.
     shard.apply(in_session(3, 2, vec![put("b", "{}")]));
     let stale = shard.apply(in_session(2, 0, vec![put("a", "{}")]));
-    assert_eq!(stale, wire::CommandReply { units: vec![], stale_duplicate: true, sealed: false });
+    assert_eq!(stale, wire::CommandReply { stale_duplicate: true, ..Default::default() });
     assert_eq!(shard.read("a", 1), None);
 }
 

@@ -123,7 +123,8 @@ fn keys_and_sessions_are_kept_and_then_age_again() {
     shard.repair();
     let stale =
         wire::Command { sweep: Some(stale_sweep), known_repair: Some(0), ..command(WRONG, Vec::new()) };
-    assert!(shard.apply(stale).sealed && shard.header().time_ms == NOW);
+    assert!(matches!(shard.apply(stale).ignored, Some(wire::command_reply::Ignored::Repair(_))));
+    assert_eq!(shard.header().time_ms, NOW);
     shard.sweep_at(NOW + 23 * HOUR);
     assert!(shard.apply(keyed(NOW)).units[0].replayed);
     shard.sweep_at(NOW + 25 * HOUR);

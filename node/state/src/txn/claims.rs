@@ -25,7 +25,7 @@ fn identity(change: &ValueChange) -> (&Option<wire::DocumentKey>, &Option<wire::
     (&change.claim, &change.owner, change.kind() == Kind::Released)
 }
 
-/// A value that a document releases later in the same transaction needs no claim.
+/// Drops the changes of a value that its document releases later in the same transaction, and that needs no claim.
 pub fn drop_superseded(changes: &mut Vec<ValueChange>) {
     let mut released = BTreeSet::new();
     changes.reverse();
@@ -46,7 +46,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         for claim in claims {
             let key = claim.key.as_ref().filter(|key| is_well_formed(&key.id, key.sort.as_deref()));
             let (Some(key), Some(owner)) = (key, &claim.owner) else { continue };
-            let is_open = !self.indexes.closed().contains(key.collection);
+            let is_open = !self.shard.indexes.closed().contains(key.collection);
             let (key, body) = (keys::stored_key(key), Bytes::from(owner.encode_to_vec()));
             match self.stored(&key)? {
                 Some(old) if is_open && old.body != body && old.version != claim.replaces => {
@@ -56,11 +56,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
                         replaces: old.version,
                     })
                 }
-                // Also for the same owner: the new version stops takeovers and cleanups that saw the value released.
+                // Even the same owner's claim is rewritten: its new version stops takeovers and cleanups that saw a release.
                 old => {
                     let record = Record {
                         flags: CLAIM,
-                        version: self.header.position(self.entry, 0),
+                        version: self.header.position(self.entry.index, 0),
                         expires_ms: None,
                         body,
                     };

@@ -27,7 +27,7 @@ pub fn rehearse<V: View + ?Sized>(
     Rehearsal::new(view, header, indexes, unit).run(&mut None)
 }
 
-/// The same in two steps, so that the caller can choose a thread for the second.
+/// [`rehearse`] in two steps, so that the caller can choose a thread for the second.
 #[doc(hidden)]
 pub struct Rehearsal<'a, V: View + ?Sized> {
     apply: Apply<'a, V>,
@@ -39,7 +39,7 @@ pub struct Rehearsal<'a, V: View + ?Sized> {
 impl<'a, V: View + ?Sized> Rehearsal<'a, V> {
     pub fn new(view: &'a V, header: Header, indexes: Arc<Indexes>, unit: &'a wire::Unit) -> Self {
         let mut apply = begin_trial(view, header);
-        apply.indexes = indexes;
+        apply.shard.indexes = indexes;
         let effort = apply.effort_of_units(std::slice::from_ref(unit), &BTreeMap::new());
         Self { apply, unit, effort }
     }
@@ -55,10 +55,10 @@ impl<'a, V: View + ?Sized> Rehearsal<'a, V> {
         {
             return Ok(None);
         }
-        apply.budget.0 = *budget;
+        apply.entry.budget.0 = *budget;
         let succeeds = apply.run(&unit.ops)?.iter().all(wire::OpReply::succeeded);
-        *budget = apply.budget.0;
-        Ok(succeeds.then_some(apply.changes))
+        *budget = apply.entry.budget.0;
+        Ok(succeeds.then_some(apply.unit.changes))
     }
 }
 
@@ -84,7 +84,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         unit: &wire::Unit,
         claims: &[wire::Claim],
     ) -> Result<wire::UnitReply, StoreError> {
-        let aborted = self.header.time_ms > txn.expires_ms || self.transactions.decisions.contains_key(&txn);
+        let aborted =
+            self.header.time_ms > txn.expires_ms || self.shard.transactions.decisions.contains_key(&txn);
         if aborted || self.is_locked(unit)? {
             return Ok(blocked(unit));
         }
@@ -95,7 +96,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             .map(|(position, _)| position)
             .collect();
         let before = self.begin_unit();
-        self.transaction = (!commit.participants.is_empty()).then_some(txn.nonce);
+        self.unit.transaction = (!commit.participants.is_empty()).then_some(txn.nonce);
         let own = self.run(&unit.ops)?;
         let refusal = find_refusal(commit.replies.len(), &positions, &own);
         let mut ops = commit.replies.clone();
@@ -104,7 +105,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.end_unit(before, false);
             return Ok(wire::UnitReply { ops, ..Default::default() });
         }
-        let (changes, conflicts) = (std::mem::take(&mut self.changes), self.claim(claims)?);
+        let (changes, conflicts) = (std::mem::take(&mut self.unit.changes), self.claim(claims)?);
         let claimed = conflicts.is_empty() && covers(&commit.expected, &changes);
         self.end_unit(before, claimed);
         if !claimed {
@@ -133,7 +134,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     pub(super) fn inquire(&mut self, txn: Txn, participant: &wire::Participant) -> State {
-        if let Some(decision) = self.transactions.decisions.get(&txn) {
+        if let Some(decision) = self.shard.transactions.decisions.get(&txn) {
             return decision.outcome_for(participant);
         }
         if !defect::has(Defect::NoFence) {
@@ -147,9 +148,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.publish(Event::Decided(Arc::new(decision)));
     }
 
-    /// An abort record stays for as long as the commit could still be accepted.
+    /// Removes a commit or abort record. An abort record stays for as long as the commit could still be accepted.
     pub(crate) fn forget_decision(&mut self, txn: Txn) {
-        let Some(decision) = self.transactions.decisions.get(&txn) else { return };
+        let Some(decision) = self.shard.transactions.decisions.get(&txn) else { return };
         if !decision.participants.is_empty() || self.header.time_ms > txn.expires_ms {
             self.remove_decision(txn);
         }
@@ -157,7 +158,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Drops all abort records.
     pub(crate) fn forget_aborts(&mut self) {
-        let aborts = self.transactions.decisions.values().filter(|decision| decision.participants.is_empty());
+        let aborts =
+            self.shard.transactions.decisions.values().filter(|decision| decision.participants.is_empty());
         for txn in Vec::from_iter(aborts.map(|decision| decision.txn)) {
             self.remove_decision(txn);
         }

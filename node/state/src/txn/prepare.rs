@@ -40,7 +40,7 @@ struct Intent {
     key: Vec<u8>,
     #[prost(bool, tag = "2")]
     writes: bool,
-    /// Its record after the commit; unset when it is deleted or only checked.
+    /// The document's record after the commit; unset when it is deleted or only checked.
     #[prost(bytes = "bytes", optional, tag = "3")]
     record: Option<Bytes>,
     /// See [`net_kinds`].
@@ -91,7 +91,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.resolve(txn, wire::Resolve::default())?;
         }
         // A duplicate leaves the first prepare alone: the commit record may name it.
-        if self.transactions.prepared.contains_key(&txn) || self.is_locked(unit)? {
+        if self.shard.transactions.prepared.contains_key(&txn) || self.is_locked(unit)? {
             return Ok(blocked(unit));
         }
         let before = self.begin_unit();
@@ -101,11 +101,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
             return Ok(blocked(unit));
         }
         let mut step = wire::StepReply {
-            changes: std::mem::take(&mut self.changes),
+            changes: std::mem::take(&mut self.unit.changes),
             conflicts: self.claim(claims)?,
             ..Default::default()
         };
-        let kinds = net_kinds(&unit.ops, &ops, &self.referring.cascaded);
+        let kinds = net_kinds(&unit.ops, &ops, &self.unit.cascaded);
         let skipped =
             unit.ops.iter().zip(&ops).filter(|(_, reply)| reply.status() == wire::OpStatus::Skipped);
         let skipped: Vec<_> =
@@ -118,11 +118,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
             Ok(Intent { key: key.into(), writes, record, kind })
         };
         let succeeded = step.conflicts.is_empty() && ops.iter().all(wire::OpReply::succeeded);
-        let locks = self.referring.add_locks(locks_of(unit));
+        let locks = self.unit.add_locks(locks_of(unit));
         let intents = succeeded.then(|| locks.into_iter().map(intent).collect::<Result<_, StoreError>>());
         self.end_unit(before, false);
         if let Some(intents) = intents {
-            let record = PrepareRecord { txn, coordinator, entry: self.entry, intents: intents? };
+            let record = PrepareRecord { txn, coordinator, entry: self.entry.index, intents: intents? };
             self.overlay.put(keys::transaction(keys::PREPARED, txn), record.encode_to_vec().into());
             self.publish(Event::Prepared(record.into_prepared()));
             step.set_state(State::Prepared);
@@ -148,20 +148,24 @@ impl<V: View + ?Sized> Apply<'_, V> {
             .map_err(|error| damaged("prepare record", &error))
     }
 
-    /// Answers `Pending` if the prepare was resolved before.
+    /// Applies or discards a prepare. Answers `Pending` if it was resolved before.
     pub(super) fn resolve(
         &mut self,
         txn: Txn,
         resolve: wire::Resolve,
     ) -> Result<wire::UnitReply, StoreError> {
         let any = (resolve.entry == 0 && !resolve.commit) || defect::has(Defect::FinishAnyVersion);
-        let prepared =
-            self.transactions.prepared.get(&txn).filter(|prepared| any || prepared.entry == resolve.entry);
+        let prepared = self
+            .shard
+            .transactions
+            .prepared
+            .get(&txn)
+            .filter(|prepared| any || prepared.entry == resolve.entry);
         let Some(prepared) = prepared.cloned() else { return Ok(in_state(State::Pending)) };
         let key = keys::transaction(keys::PREPARED, txn);
         if resolve.commit {
             let record = self.prepare_record(txn)?;
-            self.transaction = Some(txn.nonce);
+            self.unit.transaction = Some(txn.nonce);
             let repair = self.repair_since(record.entry)?;
             self.apply_intents(record.intents, repair)?;
         }
@@ -170,10 +174,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(in_state(if resolve.commit { State::Committed } else { State::Aborted }))
     }
 
-    /// The changes keep the versions of the prepare, but get positions in this entry: consumers have passed the others.
+    /// Writes a prepare's records. They keep their versions, but get positions in this entry: feeds have passed the old ones.
     fn apply_intents(&mut self, mut intents: Vec<Intent>, repair: Option<Repair>) -> Result<(), StoreError> {
         intents.retain(|intent| intent.writes);
-        let slots = self.position..self.position + intents.len();
+        let slots = self.entry.slot..self.entry.slot + intents.len();
         for (intent, slot) in intents.into_iter().zip(slots.clone()) {
             let (old, mut new) =
                 (self.stored(&intent.key)?, intent.record.as_ref().map(Record::decode).transpose()?);
@@ -192,7 +196,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             // Only an index that is not ready can object, and its build waits for this prepare.
             self.replace(intent.key.into(), old.as_ref(), new.as_ref())?;
         }
-        self.position = slots.end;
+        self.entry.slot = slots.end;
         self.list_orphans()
     }
 }

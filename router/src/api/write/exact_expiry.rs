@@ -87,7 +87,7 @@ mod tests {
             let (status, version, expires_ms) = (status.into(), seen.len() as u64, Some(time));
             let ops = vec![wire::OpReply { status, version, expires_ms, ..Default::default() }];
             let units = vec![wire::UnitReply { ops, ..Default::default() }];
-            let body = wire::CommandReply { units, stale_duplicate: false, sealed: false };
+            let body = wire::CommandReply { units, ..Default::default() };
             std::future::ready(Ok(Answer {
                 body,
                 shard: ShardId(0),

@@ -21,7 +21,7 @@ fn counted(shard: &Shard, rules: &[String], op: wire::Op) -> u64 {
     let mut apply = crate::begin(&shard.view, shard.header());
     let reply = apply.apply(shard.index + 1, &budgeted(Some(u64::MAX), rules, vec![unit(vec![op])])).unwrap();
     assert!(reply.units[0].ops[0].succeeded(), "{reply:?}");
-    u64::MAX - apply.budget.0.unwrap()
+    u64::MAX - apply.entry.budget.0.unwrap()
 }
 
 fn costly_check() -> wire::Op {

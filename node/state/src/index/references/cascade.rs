@@ -13,13 +13,13 @@ use borough_proto::work::Work;
 use bytes::Bytes;
 
 use super::lookup::collection_of;
-use super::{Stop, refusal, refusal_of, stop_if};
+use super::refusal;
 use crate::apply::bytes_u64;
+use crate::apply::refusal::{Refusal, Stop, blocked_if};
 use crate::changes::Change;
 use crate::documents::merge::{self, Edits, Merged};
 use crate::documents::record::Record;
 use crate::index::Index;
-use crate::store::StoreError;
 use crate::{Apply, SLOT_MAX, View, keys, status};
 
 /// The work of one change, besides its bytes.
@@ -46,7 +46,7 @@ pub(super) enum OldBody {
 #[derive(Clone, Copy)]
 pub(super) enum OnConflict {
     Refuse,
-    /// It empties a document that would grow, or whose indexes could object. Only for one that is about to be deleted.
+    /// Empty a document that would grow, or whose indexes could object. The document must be about to be deleted.
     Empty,
 }
 
@@ -78,34 +78,32 @@ fn largest(parts: &BTreeMap<u32, usize>) -> u32 {
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Call it once `op` has deleted its document. Returns the refusal if the unit must be rolled back.
-    pub(crate) fn cascade(&mut self, op: &wire::Op) -> Result<Option<wire::OpReply>, StoreError> {
-        let Some(blocked) = self.indexes.guarding(op.collection).next().map(|one| one.blocked()) else {
-            return Ok(None);
-        };
-        // A later entry has room again. And an earlier unit that waits may be about to refer to the document.
-        if self.referring.earlier_documents >= CASCADE_DOCUMENTS_MAX
-            || self.referring.earlier_bytes >= CASCADE_BYTES_MAX
-            || self
-                .deferred
-                .iter()
-                .any(|key| keys::parse_document_key(key).is_some_and(|(id, _)| id == op.id))
-        {
-            return Ok(Some(blocked));
+    /// Follows the references to the document that `op` has just deleted.
+    pub(crate) fn cascade(&mut self, op: &wire::Op) -> Result<(), Stop> {
+        if !self.shard.indexes.is_guarded(op.collection) {
+            return Ok(());
         }
+        // A later entry has room for cascades again.
+        blocked_if(self.entry.cascaded_documents >= CASCADE_DOCUMENTS_MAX)?;
+        blocked_if(self.entry.cascaded_bytes >= CASCADE_BYTES_MAX)?;
+        // An earlier unit that waits may be about to refer to the document.
+        let has_same_id = |key: &Bytes| keys::parse_document_key(key).is_some_and(|(id, _)| id == op.id);
+        blocked_if(self.entry.deferred.iter().any(has_same_id))?;
         let target = keys::document_key(op.collection, &op.id, op.sort.as_deref());
         let mut parts = BTreeMap::new();
-        let mut refused = refusal_of(self.cascade_from(target, &mut parts))?;
-        // It keeps its status, because it may succeed without the rest of its request.
-        if let Some(reply) = refused.as_mut().filter(|reply| reply.over_budget) {
+        let mut result = self.cascade_from(target, &mut parts);
+        // The refusal keeps its status, because the deletion may succeed without the rest of its request.
+        if let Err(Stop::Refused(Refusal::Operation(reply))) = &mut result
+            && reply.over_budget
+        {
             reply.index = largest(&parts);
         }
-        Ok(refused)
+        result
     }
 
-    /// `parts` gets each reference's part of the limits.
+    /// Deletes or unsets the referrers of `target`, and theirs. `parts` gets each reference's part of the limits.
     fn cascade_from(&mut self, target: Bytes, parts: &mut BTreeMap<u32, usize>) -> Result<(), Stop> {
-        let (indexes, mut deleted) = (Arc::clone(&self.indexes), vec![target]);
+        let (indexes, mut deleted) = (Arc::clone(&self.shard.indexes), vec![target]);
         // Unsets come last, so that no rule refuses a document that is deleted anyway.
         for action in [OnDelete::Cascade, OnDelete::Unset] {
             let mut next = 0;
@@ -114,9 +112,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 for reference in
                     indexes.guarding(collection_of(&target)).filter(|one| one.on_delete() == action)
                 {
-                    let room = CASCADE_DOCUMENTS_MAX.saturating_sub(self.referring.cascaded.len());
+                    let room = CASCADE_DOCUMENTS_MAX.saturating_sub(self.unit.cascaded.len());
                     for key in self.live_referrers(reference, &target, room + 1)? {
-                        let before = self.referring.cascaded_bytes;
+                        let before = self.unit.cascaded_bytes;
                         let part = parts.entry(reference.info.id).or_default();
                         if action == OnDelete::Cascade {
                             self.delete_cascaded(key.clone(), OldBody::Recorded)?;
@@ -124,7 +122,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                         } else {
                             self.unset(reference, key, &target, OnConflict::Refuse)?;
                         }
-                        let bytes = self.referring.cascaded_bytes - before;
+                        let bytes = self.unit.cascaded_bytes - before;
                         *part += bytes.max(CASCADE_BYTES_MAX / CASCADE_DOCUMENTS_MAX);
                         self.refuse_if_too_large(parts)?;
                         self.pay(CHANGE_PRICE + bytes_u64(bytes))?;
@@ -136,9 +134,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     fn refuse_if_too_large(&self, parts: &BTreeMap<u32, usize>) -> Result<(), Stop> {
-        if self.referring.cascaded.len() <= CASCADE_DOCUMENTS_MAX
-            && self.referring.cascaded_bytes <= CASCADE_BYTES_MAX
-            && self.changes.len() <= TRANSACTION_CLAIMS_MAX
+        if self.unit.cascaded.len() <= CASCADE_DOCUMENTS_MAX
+            && self.unit.cascaded_bytes <= CASCADE_BYTES_MAX
+            && self.unit.changes.len() <= TRANSACTION_CLAIMS_MAX
             && self.next_slot() <= SLOT_MAX
         {
             return Ok(());
@@ -174,13 +172,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let op = wire::Op { collection, id, sort, ..Default::default() };
         let slot = self.next_slot();
         let expires_ms = self.repaired_deadline(&old)?;
-        let version = self.header.position(self.entry, slot);
+        let version = self.header.position(self.entry.index, slot);
         let edited = without_target(&reference.info, &op, &old.body, target)
             .map(|Merged { body, flags }| Record { flags, version, expires_ms, body });
         let may_refuse = matches!(on_conflict, OnConflict::Refuse);
         let (kind, new) = match edited {
             Ok(new) if may_refuse => {
-                stop_if(self.check_rules(&op, &new))?;
+                self.check_rules(&op, &new)?;
                 (ChangeKind::Merged, new)
             }
             Err(why) if may_refuse => return Err(Stop::from(status(why))),
@@ -198,10 +196,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     fn next_slot(&self) -> usize {
-        self.position + self.referring.op + 1 + self.referring.cascaded.len()
+        self.entry.slot + self.unit.op + 1 + self.unit.cascaded.len()
     }
 
-    /// Takes the next slot.
+    /// Writes one change of a cascade, which takes the next slot.
     fn write_cascaded(
         &mut self,
         kind: ChangeKind,
@@ -210,18 +208,16 @@ impl<V: View + ?Sized> Apply<'_, V> {
         new: Option<&Record>,
     ) -> Result<(), Stop> {
         debug_assert!(
-            !self.transactions.conflicts(&key, true),
+            !self.shard.transactions.conflicts(&key, true),
             "entry {} cascades to {key:?}, which is locked by {:?}",
-            self.entry,
-            self.transactions.holders(&key)
+            self.entry.index,
+            self.shard.transactions.holders(&key)
         );
-        let (op, changed_before) = (self.referring.op, self.overlay.changed_bytes);
-        self.note_growth(op, &key, Some(old), new);
-        let share =
-            self.budget.for_write(old.body.len() + new.map_or(0, |new| new.body.len()), new.is_none());
-        let violation = self.replace_within(key.clone(), Some(old), new, &share.work)?;
-        self.referring.cascaded_bytes += old.body.len() + self.overlay.changed_bytes - changed_before;
-        self.referring.cascaded.push(Cascaded { op, key, kind, old: old.clone() });
-        stop_if(self.budget.settle(&share).or(violation))
+        let changed_before = self.overlay.changed_bytes;
+        // A refused change counts too, because it uses up the entry's slots and its room for cascades.
+        let result = self.replace_checked(key.clone(), Some(old), new);
+        self.unit.cascaded_bytes += old.body.len() + self.overlay.changed_bytes - changed_before;
+        self.unit.cascaded.push(Cascaded { op: self.unit.op, key, kind, old: old.clone() });
+        result
     }
 }

@@ -15,6 +15,7 @@ use prost::Message as _;
 
 use crate::apply::bytes_u64;
 use crate::apply::overlay::Overlay;
+use crate::apply::refusal::Refusal;
 use crate::documents::record::{Borrowed, Record};
 use crate::index::misfits::Rule;
 use crate::index::rows::RowRecord;
@@ -23,9 +24,9 @@ use crate::store::{KeyRange, StoreError};
 use crate::{Apply, View, Visibility, damaged, keys, visibility};
 
 // The prices of work, as in `borough_proto::work`.
-/// For looking up a target, or the start of its referrers.
+/// The price of looking up a target, or the start of its referrers.
 pub(super) const LOOKUP_PRICE: u64 = 2048;
-/// For each row of a referrer.
+/// The price of each row of a referrer.
 pub(super) const ROW_PRICE: u64 = 1024;
 /// A target is read but not parsed, so this many of its bytes cost one unit.
 const TARGET_BYTES_PER_UNIT: u64 = 4;
@@ -67,9 +68,9 @@ impl Indexes {
         self.guarding(collection).next().is_some()
     }
 
-    /// The refusal of a write that gives a document in `collection` a TTL.
-    pub(crate) fn refuse_ttl(&self, collection: u32) -> Option<wire::OpReply> {
-        self.guarding(collection).next().map(|reference| reference.refuse(ReferenceRefusal::TargetTtl))
+    /// Refuses a TTL for a document in `collection`, if references rely on its documents.
+    pub(crate) fn check_ttl(&self, collection: u32) -> Result<(), Refusal> {
+        self.guarding(collection).next().map_or(Ok(()), |one| Err(one.refuse(ReferenceRefusal::TargetTtl)))
     }
 
     /// What the deletions among `ops` may do to other documents: deletes and patches that have only their collection.
@@ -88,7 +89,7 @@ impl Indexes {
             if !seen.insert(target) {
                 continue;
             }
-            // In any round, because the reference may be ready by the time the entry is applied.
+            // A reference counts in any round, because it may be ready by the time the entry is applied.
             for info in self.references_to(target).map(|reference| &reference.info) {
                 let action = match info.enforced().map(|reference| reference.on_delete()) {
                     _ if emptied.contains(&info.collection) => continue,
@@ -153,7 +154,7 @@ impl Indexes {
     }
 }
 
-/// 0, which no collection has, for a key that is not a document's.
+/// The collection of a document's key. Any other key gives 0, which no collection has.
 pub(super) fn collection_of(key: &[u8]) -> u32 {
     keys::parse_collection(key).unwrap_or(0)
 }
@@ -169,7 +170,7 @@ pub(super) fn targets_in<'a>(
     Ok(named.iter().map(|key| keys::stored_key(&reference.key_of(document.id, key))).collect())
 }
 
-/// The same for the `record` under `key`.
+/// Like [`targets_in`], for the `record` under `key`.
 pub(in crate::index) fn stored_targets(
     info: &IndexInfo,
     key: &[u8],
@@ -249,7 +250,7 @@ pub(in crate::index) struct Finder {
 }
 
 impl Finder {
-    /// Once it has passed `max`, it takes further targets for missing.
+    /// A finder that treats further targets as missing once its work has passed `max`.
     pub fn up_to(max: u64) -> Self {
         Self { found: BTreeSet::new(), spent: 0, max }
     }

@@ -9,6 +9,7 @@ use borough_proto::wire::{self, OpStatus, op_reply::ReferenceRefusal};
 
 use super::lookup::{Finder, Referrer, collection_of, is_lasting, referrers};
 use super::{Notes, refusal};
+use crate::apply::refusal::Stop;
 use crate::documents::record::Record;
 use crate::index::Index;
 use crate::index::misfits::Rule;
@@ -19,18 +20,18 @@ use crate::{Apply, View, status};
 const LISTED_ROWS_MAX: usize = 1000;
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Call it after changes that cannot be refused or held back.
+    /// Lists the orphans made by changes that cannot be refused or held back.
     pub(crate) fn list_orphans(&mut self) -> Result<(), StoreError> {
-        let notes = std::mem::take(&mut self.referring.notes);
+        let notes = std::mem::take(&mut self.unit.notes);
         self.list(&notes, &[Rule::Accept, Rule::Hold])
     }
 
     /// Updates the lists of the references that have one of these `rules`.
     pub(super) fn list(&mut self, notes: &Notes, rules: &[Rule]) -> Result<(), StoreError> {
         let mut finder = Finder::for_listing();
-        finder.spent = self.referring.listing_work;
+        finder.spent = self.entry.listing_work;
         for ((document, id), named) in &notes.named {
-            let reference = self.indexes.reference(collection_of(document), *id);
+            let reference = self.shard.indexes.reference(collection_of(document), *id);
             let Some(reference) = reference.filter(|one| rules.contains(&one.rule())).cloned() else {
                 continue;
             };
@@ -40,8 +41,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             };
             self.set_listed(&reference, document, is_orphan)?;
         }
-        self.referring.listing_work = finder.spent;
-        let indexes = Arc::clone(&self.indexes);
+        self.entry.listing_work = finder.spent;
+        let indexes = Arc::clone(&self.shard.indexes);
         for target in notes.lost.keys() {
             for reference in indexes.references_to(collection_of(target)) {
                 if rules.contains(&reference.rule()) && !is_lasting(self.overlay.get(target)?.as_ref())? {
@@ -53,23 +54,23 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     fn list_referrers(&mut self, info: &wire::IndexInfo, target: &[u8]) -> Result<(), StoreError> {
-        let limit = LISTED_ROWS_MAX.saturating_sub(self.referring.listing_rows).max(1);
+        let limit = LISTED_ROWS_MAX.saturating_sub(self.entry.listing_rows).max(1);
         let mut found: Vec<Referrer> =
             referrers(&self.overlay, info, target, None).take(limit + 1).collect::<Result<_, _>>()?;
         let has_more = found.len() > limit;
         found.truncate(limit);
-        self.referring.listing_rows += found.len();
+        self.entry.listing_rows += found.len();
         for referrer in &found {
             // A prepared transaction can keep a document that has expired meanwhile.
-            let counts =
-                referrer.is_visible(self.header.time_ms) || self.transactions.conflicts(&referrer.key, false);
-            if counts && let Some(reference) = self.indexes.get(info.collection, info.id).cloned() {
+            let counts = referrer.is_visible(self.header.time_ms)
+                || self.shard.transactions.conflicts(&referrer.key, false);
+            if counts && let Some(reference) = self.shard.indexes.get(info.collection, info.id).cloned() {
                 self.set_listed(&reference, &referrer.key, true)?;
             }
         }
         if has_more
             && let Some(last) = found.pop()
-            && let Some(reference) = self.indexes.get(info.collection, info.id).cloned()
+            && let Some(reference) = self.shard.indexes.get(info.collection, info.id).cloned()
             && (reference.built || last.key < reference.cursor)
         {
             self.change_index(Index { cursor: last.key, built: false, ..Index::clone(&reference) });
@@ -83,13 +84,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
         reference: &Index,
         key: &[u8],
         record: &Record,
-    ) -> Result<wire::OpReply, StoreError> {
+    ) -> Result<wire::OpReply, Stop> {
         let mut finder = self.finder();
-        let reply = if self.is_orphan(&reference.info, key, record, &mut finder)? {
-            refusal(reference.info.id, ReferenceRefusal::MissingTarget)
-        } else {
-            status(OpStatus::Checked)
-        };
-        Ok(self.budget.pay(&mut self.referring.free, finder.spent).unwrap_or(reply))
+        let is_orphan = self.is_orphan(&reference.info, key, record, &mut finder)?;
+        self.pay(finder.spent)?;
+        if is_orphan {
+            return Err(refusal(reference.info.id, ReferenceRefusal::MissingTarget).into());
+        }
+        Ok(status(OpStatus::Checked))
     }
 }

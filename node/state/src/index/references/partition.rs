@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::cascade::{OldBody, OnConflict};
 use super::lookup::{Referrer, collection_of, first_referrer, referrers, stored_targets};
-use super::{Stop, refusal_of, stop_if};
+use crate::apply::refusal::{Stop, blocked_if};
 use crate::documents::delete_all::{STEP_BYTES_MAX, STEP_DOCUMENTS_MAX};
 use crate::index::Index;
 use crate::index::misfits::Rule;
@@ -36,14 +36,14 @@ struct Walk {
     erases: bool,
     /// The documents that wait for their referrers, in the order in which they were reached.
     open: Vec<Open>,
-    /// The place of each in `open`.
+    /// The place of each document in `open`.
     places: BTreeMap<Bytes, usize>,
     /// The places at which groups begin, ascending.
     groups: Vec<usize>,
-    /// Each document on it refers to the one before it.
+    /// Each document on the path refers to the one before it.
     path: Vec<Visit>,
     cyclic_links: usize,
-    /// Visible documents in `scope`.
+    /// How many visible documents in `scope` were deleted.
     deleted: u32,
     /// The step has ended before the walk.
     is_unfinished: bool,
@@ -51,7 +51,7 @@ struct Walk {
 
 struct Open {
     key: Bytes,
-    /// Of this document and those before it.
+    /// The size of this document and those before it.
     total_bytes: usize,
 }
 
@@ -83,23 +83,21 @@ impl<V: View + ?Sized> Apply<'_, V> {
         first: Vec<Bytes>,
         scope: &[u32],
         erases: bool,
-    ) -> Result<wire::OpReply, StoreError> {
+    ) -> Result<wire::OpReply, Stop> {
         let mut walk = Walk { scope: scope.iter().copied().collect(), erases, ..Walk::default() };
         // The size of a step bounds the work.
-        let budget = std::mem::take(&mut self.budget);
+        let budget = std::mem::take(&mut self.entry.budget);
         let result = self.refuse_early(&walk.scope, id).and_then(|()| self.walk(&mut walk, first));
-        self.budget = budget;
-        if let Some(refusal) = refusal_of(result)? {
-            return Ok(refusal);
-        }
-        let notes = std::mem::take(&mut self.referring.notes);
+        self.entry.budget = budget;
+        result?;
+        let notes = std::mem::take(&mut self.unit.notes);
         self.list(&notes, &[Rule::Accept])?;
         Ok(wire::OpReply { deleted: walk.deleted, more: walk.is_unfinished, ..status(OpStatus::Deleted) })
     }
 
     /// Looks at one referrer for each `restrict`, so that its refusal usually comes before any step has deleted anything.
     fn refuse_early(&mut self, scope: &BTreeSet<u32>, id: &str) -> Result<(), Stop> {
-        let indexes = Arc::clone(&self.indexes);
+        let indexes = Arc::clone(&self.shard.indexes);
         for reference in scope.iter().flat_map(|&collection| indexes.guarding(collection)) {
             if reference.on_delete() != OnDelete::Restrict || scope.contains(&reference.info.collection) {
                 continue;
@@ -108,20 +106,20 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let stays = referrer.is_visible(self.header.time_ms)
                 && !self.is_held(&referrer.key, true)
                 && !self.is_doomed(scope, &referrer.key)?;
-            stop_if(stays.then(|| reference.refuse(ReferenceRefusal::StillReferenced)))?;
+            if stays {
+                return Err(reference.refuse(ReferenceRefusal::StillReferenced).into());
+            }
         }
         // Every step repeats these reads, so they must not shorten it.
-        self.referring.cascaded_bytes = 0;
+        self.unit.cascaded_bytes = 0;
         Ok(())
     }
 
     fn walk(&mut self, walk: &mut Walk, first: Vec<Bytes>) -> Result<(), Stop> {
-        let (indexes, mut first) = (Arc::clone(&self.indexes), first.into_iter());
+        let (indexes, mut first) = (Arc::clone(&self.shard.indexes), first.into_iter());
         while !(walk.path.is_empty() && first.as_slice().is_empty()) {
-            let changes = self.referring.cascaded.len();
-            if changes >= STEP_DOCUMENTS_MAX
-                || (changes > 0 && self.referring.cascaded_bytes >= STEP_BYTES_MAX)
-            {
+            let changes = self.unit.cascaded.len();
+            if changes >= STEP_DOCUMENTS_MAX || (changes > 0 && self.unit.cascaded_bytes >= STEP_BYTES_MAX) {
                 walk.is_unfinished = true;
                 break;
             }
@@ -134,7 +132,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 self.leave(walk)?;
                 continue;
             };
-            stop_if(reference.awaits_rows().then(|| reference.blocked()))?;
+            blocked_if(reference.awaits_rows())?;
             let after = visit.after.take();
             let next =
                 referrers(&self.overlay, &reference.info, &target, after.as_deref()).next().transpose()?;
@@ -188,8 +186,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         target: &Bytes,
         referrer: Referrer,
     ) -> Result<(), Stop> {
-        stop_if(self.is_held(&referrer.key, true).then(|| reference.blocked()))?;
-        // Skipping these would make a step unbounded. They have a TTL, and so no referrers.
+        blocked_if(self.is_held(&referrer.key, true))?;
+        // Skipping expired referrers would make a step unbounded. They have a TTL, and so no referrers.
         if !referrer.is_visible(self.header.time_ms) {
             return self.delete_walked(walk, referrer.key);
         }
@@ -222,7 +220,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Whether a cascade from `scope` reaches the document under `key`, as far as its nearest targets show.
     fn is_doomed(&mut self, scope: &BTreeSet<u32>, key: &Bytes) -> Result<bool, StoreError> {
-        let indexes = Arc::clone(&self.indexes);
+        let indexes = Arc::clone(&self.shard.indexes);
         let mut found = vec![key.clone()];
         let mut next: usize = 0;
         while let Some(key) = found.get(next).cloned() {
@@ -232,7 +230,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 indexes.of(collection).filter_map(|index| indexes.reference(collection, index.info.id));
             for reference in references.filter(|reference| reference.on_delete() == OnDelete::Cascade) {
                 let Some(record) = self.stored(&key)? else { continue };
-                self.referring.cascaded_bytes += record.body.len();
+                self.unit.cascaded_bytes += record.body.len();
                 for target in stored_targets(&reference.info, &key, &record).unwrap_or_default() {
                     if scope.contains(&collection_of(&target)) {
                         return Ok(true);

@@ -93,7 +93,7 @@ fn a_pull_reads_no_job_that_is_leased_or_waits_for_a_retry() {
         let (attempt, scanned) = world.counted_pull();
         assert!(attempt == 1 && scanned < 10, "attempt {attempt} after {scanned} records");
         let queue = world.queue();
-        assert_eq!(world.shard.memory.windows.of(&queue).awake().len(), 1);
+        assert_eq!(world.shard.memory.windows().of(&queue).awake().len(), 1);
     }
     let found = world.peek_at(1, world.now_ms);
     assert_eq!((found.leased, found.retry_at_ms), (503, Some(world.now_ms + RETRY_DELAY_MS)));

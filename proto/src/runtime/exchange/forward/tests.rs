@@ -19,11 +19,7 @@ const READS: usize = 300;
 
 fn written() -> Act {
     let units = vec![wire::UnitReply::default()];
-    Act::Answer(data_reply::Result::Write(wire::CommandReply {
-        units,
-        stale_duplicate: false,
-        sealed: false,
-    }))
+    Act::Answer(data_reply::Result::Write(wire::CommandReply { units, ..Default::default() }))
 }
 
 fn read_reply() -> Act {
@@ -242,7 +238,7 @@ async fn an_unknown_outcome_is_resolved_by_resending() {
 
 #[tokio::test]
 async fn a_forgotten_sequence_is_unknown() {
-    let stale = || wire::CommandReply { units: Vec::new(), stale_duplicate: true, sealed: false };
+    let stale = || wire::CommandReply { stale_duplicate: true, ..Default::default() };
     let cluster = Cluster::start(1, move |_, _| Act::Answer(data_reply::Result::Write(stale()))).await;
     let error = cluster.forwarder.write(SHARD, units(), within(5000)).await.unwrap_err();
     assert_eq!((error.outcome, error.why), (Outcome::Unknown, Why::Forgotten));
