@@ -25,16 +25,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use quick_cache::sync::{Cache as Inner, GuardResult, Iter, PlaceholderGuard};
 use quick_cache::{DefaultHashBuilder, Equivalent, Lifecycle, Weighter};
-use tokio::sync::Semaphore;
 
 pub(crate) use self::warm::Room;
 use self::warm::Warm;
-use crate::blocking::{Adaptive, Scans};
+use crate::blocking::Adaptive;
 use crate::store::snapshot::Instance;
 
 /// Bookkeeping of one entry besides its key and value, in bytes: map slot, list links, two `Bytes` headers.
 const ENTRY_OVERHEAD_BYTES: u64 = 160;
-/// For sizing the map at the start; it grows when documents are smaller.
+/// The document size by which the map is sized at the start. The map grows when documents are smaller.
 const DOCUMENT_BYTES_ESTIMATE: u64 = 512;
 /// Loads that take longer on average are worth a hand-off: a few times its cost, and less than a read from an SSD.
 const SLOW_LOAD: Duration = Duration::from_micros(75);
@@ -100,21 +99,16 @@ fn allocated_bytes(bytes: usize) -> usize {
 }
 
 type Record = Option<Bytes>;
-/// The right to fill a place.
+/// The right to fill a placeholder.
 type Guard<'a> = PlaceholderGuard<'a, Key, Record, Weigh, DefaultHashBuilder, Release>;
 
-/// Shared by all replicas of a node.
+/// The document cache, which all replicas of a node share.
 pub struct Cache {
-    /// What has been read. Each entry reserves its room in `warm` first.
+    /// The records that have been read. Each entry reserves its room in `warm` first.
     inner: Inner<Key, Record, Weigh, DefaultHashBuilder, Release>,
     warm: Arc<Warm>,
-    /// Where misses read the engine.
+    /// The threads on which misses read the engine.
     pub loads: Arc<Adaptive>,
-    /// Where queries that scan read it.
-    pub(crate) scans: Arc<Scans>,
-    /// Turns for the pages of listings, and for the first chunks of counts and sizes. Each is read to its end even if its
-    /// caller has gone, and taken its memory along.
-    pub(crate) pages: Arc<Semaphore>,
     hits: AtomicU64,
     misses: AtomicU64,
 }
@@ -135,8 +129,6 @@ impl Cache {
             ),
             warm,
             loads: Adaptive::new(SLOW_LOAD, LOAD_THREADS),
-            scans: Scans::new(),
-            pages: Arc::new(Semaphore::new(2 * std::thread::available_parallelism().map_or(1, usize::from))),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
         }

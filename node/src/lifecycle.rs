@@ -156,7 +156,7 @@ async fn run_node(
     let _announcing = announce::start(&config, &dir, &checked, progress.clone(), incoming.is_none());
     let node = open::recover(config, dir, environment, checked, progress).await?;
     if let Some(budget) = local.and_then(|local| local.router_memory.get()) {
-        node.traffic.router_memory.get_or_init(|| Arc::clone(budget));
+        node.router_memory().get_or_init(|| Arc::clone(budget));
     }
     let result = match open_replicas(&node, incoming, admin, progress).await {
         Ok(server) => {

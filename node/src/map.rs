@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use borough_proto::{ClusterMap, NodeId, wire};
 use prost::Message;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 use crate::fault::defect::{self, Defect};
 use crate::identity::{DataDir, DataDirError};
@@ -16,37 +16,11 @@ const FILE: &str = "map.bin";
 #[derive(Clone)]
 pub struct MapCell {
     sender: Arc<watch::Sender<Arc<ClusterMap>>>,
-    pub(crate) reports: Arc<Reports>,
-}
-
-/// The state of the reports to the meta leader. It is not in `Node`, because that public type cannot gain fields.
-#[derive(Default)]
-pub(crate) struct Reports {
-    /// The sizes of collections in the shards that have no replica here, once the meta leader has told them.
-    pub remote_sizes: arc_swap::ArcSwapOption<wire::RemoteSizes>,
-    /// By address, why a seed did not admit this node at the last attempt.
-    pub not_admitted: parking_lot::Mutex<std::collections::BTreeMap<String, String>>,
-    /// Sends the next report now.
-    pub send_now: Notify,
-    /// Tells the meta leader's loop that a report has a built index.
-    pub index_built: Notify,
-    /// The progress of this node's turn in a change of the engine.
-    pub conversion: parking_lot::Mutex<Option<wire::ConversionReport>>,
-    /// The progress of this node's part in a purge.
-    pub purge: parking_lot::Mutex<Option<wire::PurgeReport>>,
-    /// Set while they are near their limit.
-    pub open_files: parking_lot::Mutex<Option<borough_proto::diagnostics::OpenFiles>>,
-    /// The scrub's age, while it is overdue.
-    pub scrub_overdue_seconds: parking_lot::Mutex<Option<u64>>,
-    pub certificates: parking_lot::Mutex<crate::certificates::Register>,
-    /// The router in this process, and whether it has begun to drain.
-    pub router: std::sync::OnceLock<borough_proto::http_api::EmbeddedRouter>,
-    pub router_drains: std::sync::atomic::AtomicBool,
 }
 
 impl Default for MapCell {
     fn default() -> Self {
-        Self { sender: Arc::new(watch::Sender::new(Arc::default())), reports: Arc::default() }
+        Self { sender: Arc::new(watch::Sender::new(Arc::default())) }
     }
 }
 
@@ -59,7 +33,7 @@ impl MapCell {
         self.sender.subscribe()
     }
 
-    /// Takes `map` when it is newer than what is held.
+    /// Replaces the held map with `map` if that is newer, and returns whether it did.
     pub fn offer(&self, map: Arc<ClusterMap>) -> bool {
         self.sender.send_if_modified(|held| {
             let other = defect::has(Defect::OlderMaps) && map.epoch() != held.epoch();

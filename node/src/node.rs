@@ -21,23 +21,28 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::blocking::Scans;
 use crate::cache::Cache;
+use crate::certificates::Register;
+use crate::clock;
 use crate::config::Config;
 use crate::disk_trend::DiskTrend;
 use crate::fault::crash;
 use crate::fencing::addresses::Addresses;
 use crate::fencing::{self, probe, runs};
 use crate::identity::{DataDir, Identity};
+use crate::internals::{Internals, Reports};
 use crate::map::MapCell;
+use crate::pace::Pacer;
 use crate::placement::catalog_machine::CatalogMachine;
 use crate::placement::observe::Observed;
-use crate::raft::{Group, Groups, OpenError, Peers};
+use crate::raft::{Group, Groups, OpenError, Peers, Reserve};
 use crate::registry::{Registry, Standing};
 use crate::shard::{Shard, ShardMachine};
 use crate::store::{BufferedEngine, Engine as _};
 use crate::traffic::{Traffic, warm};
 
-/// Shared by everything that runs in the node.
+/// The state that all tasks of the node share. New state goes into `internals.rs`, because a new field is a break.
 pub struct Node {
     pub config: Config,
     /// `None` while TLS is off.
@@ -53,12 +58,12 @@ pub struct Node {
     pub addresses: Arc<Addresses>,
     /// Peers that do not answer probes, with the address that was tried.
     pub unreachable: Mutex<BTreeMap<NodeId, String>>,
-    /// The address that others are told, once bound.
+    /// The addresses that peers are told, once the ports are bound.
     pub advertised: OnceLock<Advertised>,
     pub map: MapCell,
     pub groups: Arc<Groups>,
     pub peers: Arc<Peers>,
-    /// Started by the first call of [`Self::forwarder`].
+    /// The route to other shards, which is started by the first call of [`Self::forwarder`].
     pub forwarder: OnceLock<Arc<Forwarder>>,
     pub cache: Arc<Cache>,
     pub engine: Arc<BufferedEngine>,
@@ -66,17 +71,17 @@ pub struct Node {
     pub wal: crate::wal::Wal,
     pub catalog: Arc<CatalogMachine>,
     pub shards: ArcSwap<HashMap<ShardId, Shard>>,
-    /// What this node hears as meta leader.
+    /// The reports that this node receives as meta leader.
     pub observed: Mutex<Observed>,
     pub tasks: TaskTracker,
     pub stop: CancellationToken,
-    /// Told to go: leaderships are handed over, new ones not taken.
+    /// Whether the node is stopping. It then hands its leaderships over, and takes no new ones.
     pub leaving: AtomicBool,
-    /// The replicas that the map gives this node run.
+    /// Whether all replicas that the map gives this node are running.
     pub ready: AtomicBool,
-    /// Replicas that the directory held at the start and that are still waited for: without them the node is not ready either.
+    /// The replicas that were stored at the start and have not caught up yet. The node is not ready while there are any.
     pub behind: Mutex<BTreeSet<ReplicaId>>,
-    /// Free space is below the limit: writes are refused, reads go on.
+    /// Whether free space is below the limit. Writes are then refused, and reads continue.
     pub disk_full: AtomicBool,
     pub disk_free_bytes: AtomicU64,
     pub disk_trend: Mutex<DiskTrend>,
@@ -86,7 +91,7 @@ pub struct Node {
     pub meta_term: AtomicU64,
     /// A node that has a newer map than this one, which did not come by itself.
     pub newer_map: watch::Sender<Option<NodeId>>,
-    /// `cluster init` is under way here.
+    /// Whether this node is running `cluster init`.
     pub creating: AtomicBool,
     /// Held while the cluster is created.
     pub initialising: tokio::sync::Mutex<()>,
@@ -107,21 +112,53 @@ pub struct Advertised {
 }
 
 impl Node {
-    /// Records a caller's read or write of documents, to which background work and scans give way.
-    pub(crate) fn answered(&self, write: bool, took: std::time::Duration) {
-        self.groups.answered(write, took);
-        self.cache.scans.note_other_request();
+    /// Created on demand, so that a `Node` can still be built from its public fields.
+    fn internals(&self) -> &Internals {
+        self.traffic.internals.get_or_init(|| Internals::new(&self.groups))
     }
 
-    /// What the router in this process leaves of the memory budget.
+    pub(crate) fn pacer(&self) -> &Pacer {
+        &self.internals().pacer
+    }
+
+    pub(crate) fn reserve(&self) -> &Reserve {
+        &self.internals().reserve
+    }
+
+    pub(crate) fn clock(&self) -> &clock::Standing {
+        &self.internals().clock
+    }
+
+    pub(crate) fn scans(&self) -> &Arc<Scans> {
+        &self.internals().scans
+    }
+
+    pub(crate) fn reports(&self) -> &Arc<Reports> {
+        &self.internals().reports
+    }
+
+    pub(crate) fn certificates(&self) -> &Arc<Mutex<Register>> {
+        &self.internals().certificates
+    }
+
+    /// The memory budget of the router in this process. It must be set before the first call of [`Self::memory`].
+    pub(crate) fn router_memory(&self) -> &OnceLock<Arc<Budget>> {
+        &self.internals().router_memory
+    }
+
+    /// The part of the memory budget that the router in this process leaves to the node.
     pub(crate) fn memory(&self) -> &Arc<Budget> {
-        self.traffic.memory.get_or_init(|| {
-            let router = self.traffic.router_memory.get().map_or(0, |budget| budget.max().memory);
-            Budget::new(Amount {
-                memory: self.config.effective_memory_budget_bytes() - router,
-                ..Amount::UNLIMITED
-            })
+        self.internals().memory.get_or_init(|| {
+            let router = self.router_memory().get().map_or(0, |budget| budget.max().memory);
+            let memory = self.config.effective_memory_budget_bytes() - router;
+            Budget::new(Amount { memory, ..Amount::UNLIMITED })
         })
+    }
+
+    /// Records a caller's read or write of documents, to which background work and scans give way.
+    pub(crate) fn answered(&self, write: bool, took: std::time::Duration) {
+        self.pacer().answered(write, took);
+        self.scans().note_other_request();
     }
 
     pub fn node_id(&self) -> NodeId {
@@ -133,17 +170,17 @@ impl Node {
         if !self.disk_full.load(Ordering::Relaxed) {
             return wire::DiskLevel::Free;
         }
-        self.groups.reserve.level(self.disk_free_bytes.load(Ordering::Relaxed)).max(wire::DiskLevel::Full)
+        self.reserve().level(self.disk_free_bytes.load(Ordering::Relaxed)).max(wire::DiskLevel::Full)
     }
 
     /// How full the disks are that an entry needs if this node proposes it to `group`.
     pub(crate) fn disk_level_of(&self, group: GroupId) -> wire::DiskLevel {
-        self.disk_level().max(self.groups.reserve.of_quorum(group))
+        self.disk_level().max(self.reserve().of_quorum(group))
     }
 
     /// Why the catalog cannot change, if that is for lack of disk space.
     pub(crate) fn catalog_lacks_space(&self) -> Option<&'static str> {
-        (self.groups.reserve.of_quorum(GroupId::META) == wire::DiskLevel::Exhausted).then_some(
+        (self.reserve().of_quorum(GroupId::META) == wire::DiskLevel::Exhausted).then_some(
             "the disks that hold the catalog are full, and their reserve is used up; grow the volumes",
         )
     }
@@ -203,7 +240,7 @@ impl Node {
         }
     }
 
-    /// What this node says of itself when it joins.
+    /// The request with which this node joins the cluster.
     pub fn join_request(&self, advertised: &Advertised) -> wire::JoinRequest {
         let identity = self.identity.get();
         wire::JoinRequest {
@@ -222,7 +259,7 @@ impl Node {
         self.shards.load().get(&shard).cloned()
     }
 
-    /// Reaches other shards the way a router does.
+    /// The forwarder, through which the node reaches other shards the way a router does.
     pub fn forwarder(&self) -> &Forwarder {
         self.forwarder.get_or_init(|| {
             let own = self.advertised.get().map(|own| own.addr.clone());
@@ -257,7 +294,7 @@ impl Node {
     /// Opens replicas that the map gives this node and removes those it no longer gives.
     ///
     /// # Errors
-    /// A text when a replica cannot be opened; the others are still tried.
+    /// A message if a replica cannot be opened. The other replicas are still tried.
     pub async fn reconcile(&self, map: &ClusterMap) -> Result<(), String> {
         if map.epoch() == 0 {
             return Ok(());
@@ -280,7 +317,7 @@ impl Node {
         }
         let mut failures = Vec::new();
         for running in self.groups.all() {
-            // A map that is older than the one which gave us the replica says nothing about it.
+            // A map that is older than the one which assigned the replica says nothing about it.
             let newer = match self.registry.standing(running.replica) {
                 Standing::Held { epoch } => map.epoch() > epoch,
                 Standing::New | Standing::Removed => true,
@@ -318,7 +355,7 @@ impl Node {
         {
             failures.push(error.to_string());
         }
-        // Only now: after a rollback, an older version would forget a promise.
+        // Leases wait for the data format, because after a rollback an older version would forget a promise.
         if self.config.raft.lease_reads && Feature::LeaseReads.is_in(self.registry.format()) {
             match self.registry.record_leases(&self.dir) {
                 Ok(()) => self.groups.allow_leases(),
@@ -350,7 +387,7 @@ impl Node {
         }
     }
 
-    /// Gives a replica up for good: first kept as removed, then stopped and its data removed.
+    /// Removes a replica for good. The registry records that first, so that a restart finishes the removal.
     async fn remove(&self, replica: ReplicaId) -> Result<(), String> {
         self.registry.removed(&self.dir, replica).map_err(|error| error.to_string())?;
         crash::reached("replica-given-up");
@@ -378,8 +415,8 @@ impl Node {
                 self.groups.open(group, replica, machine).await
             }
             Some(shard) => {
-                let machine =
-                    ShardMachine::with_buffers(replica, Arc::clone(&self.cache), self.config.buffers());
+                let (cache, scans) = (Arc::clone(&self.cache), Arc::clone(self.scans()));
+                let machine = ShardMachine::on_node(replica, cache, scans, self.config.buffers());
                 let opened = self.groups.open(group, replica, Arc::clone(&machine) as _).await;
                 if let Ok(group) = &opened {
                     warm::send_before_transfers(group, shard, &self.traffic, &self.peers);

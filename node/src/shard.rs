@@ -297,7 +297,7 @@ impl Shard {
     async fn page(&self, scan: &Arc<wire::Scan>, now_ms: u64) -> Result<(state::Page, u64), ShardReadError> {
         let (space, scan) = (self.group.state.space(), Arc::clone(scan));
         // A page is up to a thousand documents: not on a thread that serves others.
-        let turn = Arc::clone(&self.machine.cache.pages).acquire_owned().await;
+        let turn = Arc::clone(&self.machine.scans.pages).acquire_owned().await;
         let scanning = crate::blocking::run(move || {
             let _turn = turn;
             state::page(&space.space, &scan, now_ms)

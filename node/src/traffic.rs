@@ -1,17 +1,17 @@
 //! What a node remembers about recent requests, in memory only: load, hot keys and refresh claims.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use borough_proto::exchange::admission::{Admission, Delayed};
-use borough_proto::exchange::memory::Budget;
 use borough_proto::exchange::trace::OPERATIONS;
 use metrics::{Counter, Histogram, counter, histogram};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::config::LimitsConfig;
+use crate::internals::Internals;
 
 mod hot_keys;
 pub mod warm;
@@ -53,9 +53,8 @@ pub struct Traffic {
     pub requested: AtomicBool,
     idle_from: Mutex<Instant>,
     pub hot_keys: HotKeys,
-    /// The node's part of the memory budget, and that of the router in its process.
-    pub(crate) memory: OnceLock<Arc<Budget>>,
-    pub(crate) router_memory: OnceLock<Arc<Budget>>,
+    /// Stored here only for `Node`, which fills it at the first use.
+    pub(crate) internals: OnceLock<Internals>,
     refresh_claims: Mutex<quick_cache::unsync::Cache<u64, ()>>,
     /// Latency, and counts by [`Ending`], for each of [`OPERATIONS`].
     metrics: [(Histogram, [Counter; 5]); OPERATIONS.len()],
@@ -71,8 +70,7 @@ impl Traffic {
             requested: false.into(),
             idle_from: Mutex::new(Instant::now()),
             hot_keys: HotKeys::default(),
-            memory: OnceLock::new(),
-            router_memory: OnceLock::new(),
+            internals: OnceLock::new(),
             refresh_claims: Mutex::new(quick_cache::unsync::Cache::new(REFRESH_CLAIMS_MAX)),
             metrics: OPERATIONS.map(|kind| {
                 let count = |result| counter!("borough_requests_total", "kind" => kind, "result" => result);

@@ -36,7 +36,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         update(&node);
         Box::pin(exchange(&node, turn)).await;
         turn = turn.wrapping_add(1);
-        let bytes = node.map.reports.certificates.lock().encode();
+        let bytes = node.certificates().lock().encode();
         if bytes == stored {
             continue;
         }
@@ -58,22 +58,22 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 /// The cluster's time, if this node also knows of the latest removals, revocations and changes of keys.
 pub(crate) fn agreed_ms(node: &Node) -> Option<u64> {
-    let heard_at = node.map.reports.certificates.lock().heard_at;
+    let heard_at = node.certificates().lock().heard_at;
     let is_in_touch = heard_at.is_some_and(|at| at.elapsed() < UNHEARD_MAX)
         && node.is_admitted()
         && !health::is_cut_off(node);
-    node.peers.clock.confirmed_ms().filter(|_| is_in_touch)
+    node.clock().confirmed_ms().filter(|_| is_in_touch)
 }
 
 pub(crate) fn merge(node: &Node, known: wire::KnownCertificates) {
     let (map, agreed_ms) = (node.map.get(), agreed_ms(node));
-    node.map.reports.certificates.lock().merge(known, &map, agreed_ms);
+    node.certificates().lock().merge(known, &map, agreed_ms);
 }
 
 /// Takes `renewal` if a CA of this node has signed it for a known certificate.
 pub(crate) fn offer(node: &Node, renewal: &Certificate) {
     if let Some(tls) = &node.tls {
-        node.map.reports.certificates.lock().offer(renewal, tls.current().cas());
+        node.certificates().lock().offer(renewal, tls.current().cas());
     }
 }
 
@@ -84,7 +84,7 @@ fn update(node: &Node) {
     // Until it is admitted, this process may be a copy (I11).
     let loaded = node.tls.as_ref().filter(|_| node.is_admitted()).map(|tls| tls.current());
     let takes_renewals = recorder::exposure().takes_renewals;
-    let mut register = node.map.reports.certificates.lock();
+    let mut register = node.certificates().lock();
     if let Some(own) = loaded.as_ref().and_then(|loaded| loaded.certificate()) {
         register.note_own(node.node_id(), own, takes_renewals);
     }
@@ -102,7 +102,7 @@ fn update(node: &Node) {
 async fn exchange(node: &Node, turn: usize) {
     if let Some(peer) = peer(node, turn) {
         let Ok(mut client) = node.peers.certificates_client(peer) else { return };
-        let own = node.map.reports.certificates.lock().to_wire();
+        let own = node.certificates().lock().to_wire();
         match timeout(EXCHANGE_MAX, client.exchange(own)).await {
             Ok(Ok(theirs)) => merge(node, theirs.into_inner()),
             // A node before release 0.6 has nothing to tell.
@@ -110,7 +110,7 @@ async fn exchange(node: &Node, turn: usize) {
             Ok(Err(_)) | Err(_) => return,
         }
     }
-    node.map.reports.certificates.lock().heard_at = Some(Instant::now());
+    node.certificates().lock().heard_at = Some(Instant::now());
 }
 
 /// Each node starts with the member after itself, so that they do not all call the same one.

@@ -66,7 +66,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     while node.stop.run_until_cancelled(ticks.tick()).await.is_some() {
         let Some(assignment) = current_assignment(&node) else {
             pause = None;
-            *node.map.reports.conversion.lock() = None;
+            *node.reports().conversion.lock() = None;
             continue;
         };
         pause.take_if(|pause| pause.assignment != assignment || pause.until <= Instant::now());
@@ -81,7 +81,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             }
             Ok(NodeConversion::Finished) => {
                 report(&node, assignment, wire::ConversionReport { done: true, ..Default::default() });
-                node.map.reports.send_now.notify_one();
+                node.reports().send_now.notify_one();
             }
             Err(reason) => {
                 let length = (started.elapsed() * PAUSE_TIMES).clamp(PAUSE_MIN, PAUSE_MAX);
@@ -94,13 +94,13 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 /// Sets what the node's next reports to the meta leader say about the conversion.
 fn report(node: &Node, assignment: Assignment, progress: wire::ConversionReport) {
-    *node.map.reports.conversion.lock() =
+    *node.reports().conversion.lock() =
         Some(wire::ConversionReport { operation: assignment.operation, ..progress });
 }
 
 /// Reports why the conversion waits, and logs the reason unless the last report had the same.
 fn report_waiting(node: &Node, assignment: Assignment, reason: String) {
-    let is_new = node.map.reports.conversion.lock().as_ref().is_none_or(|last| last.waits != reason);
+    let is_new = node.reports().conversion.lock().as_ref().is_none_or(|last| last.waits != reason);
     if is_new {
         tracing::warn!(%reason, "the conversion to another engine waits");
     }
@@ -191,7 +191,7 @@ async fn convert_replica(
             // The sizes were estimates and other files grow too, so the copy could still fill the disk.
             Ok(()) => check_disk_space(node, assignment.target, std::iter::empty()),
         };
-        node.groups.pacer().idle_after_chore(started).await;
+        node.pacer().idle_after_chore(started).await;
     }
     if conversion.is_committed() {
         let engine = assignment.target.name();

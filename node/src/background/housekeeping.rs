@@ -42,7 +42,7 @@ pub async fn run(node: Arc<Node>) -> Result<(), String> {
         let (led, budget) = (to_sweep(&node).await, Budget::of(&node));
         let limits = SweepLimits::new(u64::MAX);
         sweep_each(led, &node.map.get(), limits, |it| budget.limits(&it.header(), it.limit_factor())).await;
-        node.groups.learn_latency();
+        node.pacer().learn();
         node.disk_trend
             .lock()
             .note(tokio::time::Instant::now(), node.disk_free_bytes.load(Ordering::Relaxed));
@@ -51,7 +51,7 @@ pub async fn run(node: Arc<Node>) -> Result<(), String> {
 
 /// The shards that this node leads and that have the disk space for a sweep.
 async fn to_sweep(node: &Node) -> Vec<Shard> {
-    let reserve = &node.groups.reserve;
+    let reserve = node.reserve();
     let level = |shard: &Shard| node.disk_level_of(shard.group.group);
     let full: Vec<_> =
         node.shards.load().values().filter(|it| level(it) != DiskLevel::Free).cloned().collect();
@@ -104,7 +104,7 @@ pub async fn reclaim(node: Arc<Node>) {
                 continue;
             }
             let (groups, engine) = (Arc::clone(&node.groups), Arc::clone(&node.engine));
-            let (full, keep_free) = (node.disk_full.load(Ordering::Relaxed), groups.reserve.bytes());
+            let (full, keep_free) = (node.disk_full.load(Ordering::Relaxed), node.reserve().bytes());
             let upkeep = move || {
                 if let Err(error) = groups.reclaim() {
                     tracing::warn!(%error, "failed to reclaim the disk space of removed replicas");
@@ -161,7 +161,7 @@ pub(super) fn stored_bytes(shard: &Shard) -> u64 {
 /// The disk's reserve while the node uses sled, as it does throughout a conversion in either direction.
 pub(super) fn reserve_on_sled(node: &Node) -> u64 {
     let largest = node.shards.load().values().map(stored_bytes).max().unwrap_or(0);
-    node.groups.reserve.with_room_for(largest, crate::disk::volume_bytes(node.dir.path()).unwrap_or(0))
+    node.reserve().with_room_for(largest, crate::disk::volume_bytes(node.dir.path()).unwrap_or(0))
 }
 
 pub(crate) fn check_disk(node: &Node) {
@@ -172,7 +172,7 @@ pub(crate) fn check_disk(node: &Node) {
     }
     let Ok(free) = crate::disk::free_bytes(node.dir.path()) else { return };
     node.disk_free_bytes.store(free, Ordering::Relaxed);
-    let reserve = &node.groups.reserve;
+    let reserve = node.reserve();
     // Once writes have resumed, the copy that the room was kept for must not stop them again.
     let in_use = reserve.shrinking.load(Ordering::Relaxed) && !node.disk_full.load(Ordering::Relaxed);
     reserve.keep(if node.engine_kind() == EngineKind::Sled && !in_use { reserve_on_sled(node) } else { 0 });
@@ -240,7 +240,7 @@ mod tests {
         for id in 0..150 {
             alone.write(1, vec![put(&id.to_string(), &body)]).await;
         }
-        let reserve = &alone.node.groups.reserve;
+        let reserve = alone.node.reserve();
         let mib = [false, true].map(|shrinking| {
             reserve.shrinking.store(shrinking, Ordering::Relaxed);
             check_disk(&alone.node);

@@ -65,7 +65,7 @@ async fn define(node: &Arc<Node>) {
         let built = join_all(builds).await;
         let rounds: Vec<_> = leaders.iter().map(backfill::sync_rounds).collect();
         if join_all(rounds).await.into_iter().chain(built).any(logged) {
-            node.map.reports.send_now.notify_one();
+            node.reports().send_now.notify_one();
         }
         // A new leadership or a first count does not change the map.
         let _ = tokio::time::timeout(POLL, maps.changed()).await;
@@ -122,7 +122,7 @@ fn step_size(info: &wire::IndexInfo) -> StepSize {
 
 /// Returns whether there was a step to take.
 async fn take_turn(node: &Node, leader: &Leader, index: &Arc<Index>, size: &mut StepSize) -> bool {
-    let (pacer, started) = (node.groups.pacer(), Instant::now());
+    let (pacer, started) = (node.pacer(), Instant::now());
     let allowance = pacer.allowance();
     let (mut documents, mut count) = (size.within(allowance.step()), 1);
     if !(allowance.has_requests || index.info.has_claims()) {
@@ -149,7 +149,7 @@ async fn measure(node: &Arc<Node>) -> bool {
     {
         let (started, mut step) = (Instant::now(), wire::Command { measure: true, ..Default::default() });
         worked |= logged(leader.propose(&mut step, background_deadline()).await.map(|_| true));
-        node.groups.pacer().idle_after(started).await;
+        node.pacer().idle_after(started).await;
     }
     worked
 }
@@ -211,7 +211,7 @@ mod tests {
         let define = proposal(&wire::Command { index_task, ..Default::default() });
         let (defined_at, _) = alone.shard.group.propose(define).await.unwrap();
         if suffering {
-            make_writes_suffer(alone.node.groups.pacer()).await;
+            make_writes_suffer(alone.node.pacer()).await;
         }
         let (started, mut applied) = (Instant::now(), alone.shard.group.state.applied_index());
         let built_at = tokio::select! {

@@ -137,11 +137,11 @@ async fn ask_seeds(node: &Node, advertised: &Advertised) -> Result<Option<wire::
             }
             Ok(Err(status)) => {
                 tracing::debug!(%seed, reason = status.message(), "cannot join through this seed yet");
-                node.map.reports.not_admitted.lock().insert(seed.clone(), status.message().to_owned());
+                node.reports().not_admitted.lock().insert(seed.clone(), status.message().to_owned());
             }
             Err(_) => {
                 tracing::debug!(%seed, "the seed timed out");
-                node.map.reports.not_admitted.lock().remove(seed.as_str());
+                node.reports().not_admitted.lock().remove(seed.as_str());
             }
         }
     }

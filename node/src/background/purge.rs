@@ -91,7 +91,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         loop {
             let map = Arc::clone(&maps.borrow_and_update());
             let Some(purging) = &map.wire().purging else {
-                *node.map.reports.purge.lock() = None;
+                *node.reports().purge.lock() = None;
                 let _ = maps.changed().await;
                 continue;
             };
@@ -148,9 +148,9 @@ impl StageWork {
     }
 
     fn send_report_if_changed(&self, node: &Node) {
-        let previous = node.map.reports.purge.lock().replace(self.report.clone());
+        let previous = node.reports().purge.lock().replace(self.report.clone());
         if previous.as_ref() != Some(&self.report) {
-            node.map.reports.send_now.notify_one();
+            node.reports().send_now.notify_one();
         }
     }
 

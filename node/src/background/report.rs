@@ -42,7 +42,7 @@ pub async fn run(node: Arc<Node>) {
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
-            () = node.map.reports.send_now.notified() => {}
+            () = node.reports().send_now.notified() => {}
             () = node.stop.cancelled() => return,
         }
         if !node.ready.load(Ordering::Relaxed) {
@@ -88,12 +88,12 @@ async fn send_report(node: &Arc<Node>, report: wire::NodeReport, heard: &mut Hea
     let full = reply.full_groups.iter().filter_map(|(&group, &level)| {
         Some((borough_proto::GroupId(group), wire::DiskLevel::try_from(level).ok()?))
     });
-    node.groups.reserve.hear(full.collect());
+    node.reserve().hear(full.collect());
     if leader != node.node_id() {
         node.observed.lock().hear_of(reply.term, leader, &reply.silences);
     }
     if reply.remote_sizes.is_some() || quotas::limited(&node.map.get()).is_empty() {
-        node.map.reports.remote_sizes.store(reply.remote_sizes.map(Arc::new));
+        node.reports().remote_sizes.store(reply.remote_sizes.map(Arc::new));
     }
     // The map that the leader had at the last report should have arrived by now.
     if node.map.get().epoch() < heard.map_epoch {
@@ -225,8 +225,8 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         disk_free_bytes: node.disk_free_bytes.load(Ordering::Relaxed),
         disk_full: node.disk_full.load(Ordering::Relaxed),
         disk_reserve_bytes: super::housekeeping::reserve_on_sled(node),
-        conversion: node.map.reports.conversion.lock().clone(),
-        purge: node.map.reports.purge.lock().clone(),
+        conversion: node.reports().conversion.lock().clone(),
+        purge: node.reports().purge.lock().clone(),
         disk_level: node.disk_level().into(),
         disk_used_bytes: node.wal.disk_bytes(),
         cache_bytes: node.cache.bytes(),
@@ -255,13 +255,13 @@ pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
     report.engine = node.engine_kind().name().to_owned();
     report.engine_cache_bytes = node.config.effective_engine_cache_bytes();
     report.disk_full = node.disk_full.load(Ordering::Relaxed);
-    report.disk_full_in_seconds = node.disk_trend.lock().seconds_until(node.groups.reserve.bytes());
+    report.disk_full_in_seconds = node.disk_trend.lock().seconds_until(node.reserve().bytes());
     report.reclaim_blocked =
-        report.disk_full && node.groups.reserve.is_stuck(node.disk_free_bytes.load(Ordering::Relaxed));
+        report.disk_full && node.reserve().is_stuck(node.disk_free_bytes.load(Ordering::Relaxed));
     report.idempotency = Some(crate::idempotency::report(node));
     report.lost_files = node.dir.keeper().report();
-    report.open_files.clone_from(&node.map.reports.open_files.lock());
-    report.scrub_overdue_seconds = *node.map.reports.scrub_overdue_seconds.lock();
+    report.open_files.clone_from(&node.reports().open_files.lock());
+    report.scrub_overdue_seconds = *node.reports().scrub_overdue_seconds.lock();
     let offset = clock::offset_seconds().round() as i64;
     report.ignored_clock_offset_seconds = (offset.abs() > CLOCK_OFFSET_SECONDS_MAX).then_some(offset);
     report.round_trips = slowest_links(node);
@@ -273,7 +273,7 @@ pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
     let behind = node.groups.all().into_iter().filter(|group| group.is_far_behind());
     report.shards_behind = behind.filter_map(|group| Some(group.group.shard()?.get())).collect();
     report.shards_behind.truncate(SHARDS_BEHIND_REPORTED_MAX);
-    report.router = node.map.reports.router.get().cloned();
+    report.router = node.reports().router.get().cloned();
     if let Some(router) = &mut report.router {
         router.node = report.id;
     }

@@ -98,8 +98,8 @@ async fn paced<T: Send + 'static, E: Send + 'static>(
         let Ok(Some(bytes)) = stepped else { return Some((work, stepped.map(drop))) };
         metrics::counter!(BYTES).increment(bytes as u64);
         if !is_awaited() {
-            node.groups.pacer().idle_after_chore(started).await;
-            node.groups.pacer().wait(bytes).await;
+            node.pacer().idle_after_chore(started).await;
+            node.pacer().wait(bytes).await;
         }
     }
 }

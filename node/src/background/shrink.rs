@@ -74,7 +74,7 @@ impl Shrinker {
         if full {
             self.full_at = Some(Instant::now());
         } else {
-            node.groups.reserve.lacks_room.store(false, Ordering::Relaxed);
+            node.reserve().lacks_room.store(false, Ordering::Relaxed);
         }
         let urgent = self.full_at.is_some_and(|at| at.elapsed() < URGENT_FOR);
         let mut due: Vec<Shard> = node.shards.load().values().cloned().collect();
@@ -86,7 +86,7 @@ impl Shrinker {
             seen.is_due(counted_bytes(shard), shard.group.state.applied(), full, urgent)
         });
         self.save_peaks(node).await;
-        let (reserve, free) = (&node.groups.reserve, node.disk_free_bytes.load(Ordering::Relaxed));
+        let (reserve, free) = (node.reserve(), node.disk_free_bytes.load(Ordering::Relaxed));
         // Wait for the removal of a collection to end, unless it waits for space itself.
         if reserve.removes_collections(free) {
             let unswept = unswept(due.clone(), node.map.get()).await;

@@ -78,7 +78,7 @@ async fn step(node: &Node, passes: &mut Passes) -> bool {
     let stepped = stepped.inspect_err(|error| tracing::debug!(shard = id.get(), %error, "stopped warming"));
     let rest = stepped.ok().flatten();
     if rest.is_some() {
-        node.groups.pacer().idle_after_chore(started).await;
+        node.pacer().idle_after_chore(started).await;
     }
     passes.insert(space, rest);
     true
@@ -92,6 +92,6 @@ async fn sweep(node: &Node) {
         if !sweep.keep_only(&spaces) {
             return;
         }
-        node.groups.pacer().idle_after_chore(started).await;
+        node.pacer().idle_after_chore(started).await;
     }
 }

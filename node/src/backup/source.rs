@@ -61,7 +61,7 @@ pub async fn page(
     page: wire::ReadPage,
 ) -> Result<wire::BackupReply, Fault> {
     let (mut selection, now_ms) = (selection(leader, hashes), leader.now_ms());
-    if leader.node().groups.pacer().share() < 1.0 {
+    if leader.node().pacer().share() < 1.0 {
         selection.bytes_max = SHORT_PAGE_BYTES;
     }
     let map = leader.map();

@@ -19,9 +19,12 @@ const EXPECTED_FOR: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct Scans {
     threads: Arc<Semaphore>,
-    /// Counts and sizes have their own. A query's turn is far longer than theirs, so behind a few queries a large count
+    /// Counts and sizes have their own threads. A query's turn is far longer than theirs, so behind a few queries a large count
     /// would miss its deadline.
     counting_threads: Arc<Semaphore>,
+    /// Turns for the pages of listings, and for the first chunks of counts and sizes. They are limited because each is
+    /// read to its end, even if its caller has gone and has released its memory.
+    pub pages: Arc<Semaphore>,
     /// Whether another request was answered since a scan last looked.
     answered: AtomicBool,
     expected_until: Mutex<Option<Instant>>,
@@ -36,6 +39,7 @@ impl Scans {
         Arc::new(Self {
             threads: Arc::new(Semaphore::new(threads)),
             counting_threads: Arc::new(Semaphore::new(threads)),
+            pages: Arc::new(Semaphore::new(2 * cpus)),
             answered: AtomicBool::new(false),
             expected_until: Mutex::new(None),
         })

@@ -75,7 +75,7 @@ pub async fn run(node: Arc<Node>) {
     loop {
         let only_builds = tokio::select! {
             _ = ticks.tick() => false,
-            () = node.map.reports.index_built.notified() => true,
+            () = node.reports().index_built.notified() => true,
             () = node.stop.cancelled() => return,
         };
         let view = node.meta().map(|meta| meta.view()).filter(|view| view.is_leader);

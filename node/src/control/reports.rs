@@ -21,13 +21,13 @@ pub fn take_report(node: &Node, report: wire::NodeReport) -> wire::ReportReply {
         let has_built = report.replicas.iter().flat_map(|replica| &replica.indexes).any(|index| index.built);
         observed.report(report);
         if has_built {
-            node.map.reports.index_built.notify_one();
+            node.reports().index_built.notify_one();
         }
         let silences = observed.silences().to_vec();
         let leader_node = node.node_id().get();
         // Without a node's first report, one full disk would look like the lack of a quorum with room.
         let full = if observed.awaits_report(map.wire()) {
-            node.groups.reserve.heard()
+            node.reserve().heard()
         } else {
             crate::placement::disks::full_groups(map.wire(), &observed)
         };
@@ -111,7 +111,7 @@ mod tests {
 
         report(1, Full);
         assert_eq!(report(2, Free), None, "node 3 may have room");
-        node.groups.reserve.hear([(GroupId(1), Low)].into());
+        node.reserve().hear([(GroupId(1), Low)].into());
         for expected in [Low, Full] {
             sleep(node.config.raft.suspect_after * 2 / 3).await;
             report(1, Full);

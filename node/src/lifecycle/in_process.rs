@@ -89,7 +89,7 @@ impl InProcess {
     /// The router has begun to drain, so other routers stop sending clients to it.
     pub fn withdraw(&self) {
         if let Some(open) = self.open.get() {
-            open.node.map.reports.router_drains.store(true, Ordering::Relaxed);
+            open.node.reports().router_drains.store(true, Ordering::Relaxed);
         }
     }
 
@@ -106,7 +106,7 @@ impl InProcess {
 
     /// The reason that `seed` gave for not admitting the node at the last attempt.
     pub fn not_admitted_by(&self, seed: &str) -> Option<String> {
-        self.open.get()?.node.map.reports.not_admitted.lock().get(seed).cloned()
+        self.open.get()?.node.reports().not_admitted.lock().get(seed).cloned()
     }
 
     /// `Cluster.Init`, for the process that runs the node. A socket could lead to another node.
@@ -130,7 +130,7 @@ impl InProcess {
     /// Tells the cluster of a certificate of an admin, a backup job or a CA that this machine has in its files.
     pub fn keep_certificate(&self, certificate: Certificate) {
         if let Some(Open { node, .. }) = self.running() {
-            node.map.reports.certificates.lock().note_kept(certificate, crate::clock::now_ms());
+            node.certificates().lock().note_kept(certificate, crate::clock::now_ms());
         }
     }
 
@@ -138,7 +138,7 @@ impl InProcess {
     pub fn renewable_certificates(&self) -> Option<Renewable> {
         let node = &self.running()?.node;
         let (map, agreed_ms) = (node.map.get(), certificates::agreed_ms(node));
-        let mut register = node.map.reports.certificates.lock();
+        let mut register = node.certificates().lock();
         match agreed_ms {
             Some(agreed_ms) => Some(register.renewable(&map, agreed_ms)),
             None => register.renewable_after_expiry(&map, token::now_ms()),
@@ -154,13 +154,13 @@ impl InProcess {
 
     /// The newest certificate for `key` that the cluster knows.
     pub fn newest_certificate(&self, key: &Digest) -> Option<Certificate> {
-        self.running()?.node.map.reports.certificates.lock().newest(key).cloned()
+        self.running()?.node.certificates().lock().newest(key).cloned()
     }
 
     /// Starts to serve. Called within the node's runtime, once its replicas are open.
     pub(super) fn open(&self, node: &Arc<Node>) {
         if let Some(router) = self.router.get() {
-            node.map.reports.router.get_or_init(|| router.clone());
+            node.reports().router.get_or_init(|| router.clone());
         }
         let trust = Trust::Certified { subject: "embedded router".to_owned(), roles: vec![Role::Router] };
         let peer = Arc::new(Peer { addr: SocketAddr::from(([127, 0, 0, 1], 0)), trust });

@@ -19,8 +19,8 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
 use super::RunError;
+use crate::certificates::Register;
 use crate::config::Config;
-use crate::map::MapCell;
 use crate::node::Node;
 use crate::rpc::authorize::{Peer, REVOKED_ENDING, Trust};
 
@@ -87,10 +87,10 @@ pub(super) async fn accept(
     mut listener: Listener,
     credentials: Arc<Credentials>,
     required: bool,
-    map: MapCell,
+    register: Arc<Mutex<Register>>,
     servers: Servers,
 ) {
-    let acceptor = Arc::new(Acceptor { credentials, required, map, servers, log: Mutex::default() });
+    let acceptor = Arc::new(Acceptor { credentials, required, register, servers, log: Mutex::default() });
     let (lobby, mut handshakes) = (Lobby::new("gRPC", Bound::SMALL), JoinSet::new());
     loop {
         let (tcp, addr) = listener.accept().await;
@@ -103,7 +103,7 @@ pub(super) async fn accept(
 struct Acceptor {
     credentials: Arc<Credentials>,
     required: bool,
-    map: MapCell,
+    register: Arc<Mutex<Register>>,
     servers: Servers,
     log: Mutex<LogThrottle>,
 }
@@ -159,7 +159,7 @@ impl Acceptor {
         }
         seat.admit();
         let now_ms = crate::clock::now_ms();
-        let in_use = self.map.reports.certificates.lock().note_caller(&certificate, addr.ip(), now_ms);
+        let in_use = self.register.lock().note_caller(&certificate, addr.ip(), now_ms);
         let distrusted = self.credentials.distrusts(&loaded, key);
         let trust = Trust::Certified { roles: certificate.roles(), subject: certificate.subject };
         Some(Stream::new(tls, Arc::new(Peer { addr, trust }), async move {

@@ -142,7 +142,8 @@ fn grpc_with_tls(node: &Arc<Node>, listener: Listener, tls: Arc<Credentials>) ->
     };
     let ((trusted, serving), (refused, refusing)) = (start(for_trusted(node)), start(for_refused()));
     let servers = Servers { trusted, refused };
-    let accepting = security::accept(listener, tls, node.config.requires_tls(), node.map.clone(), servers);
+    let accepting =
+        security::accept(listener, tls, node.config.requires_tls(), Arc::clone(node.certificates()), servers);
     // A stop does not wait for refused connections.
     let others = node.stop.clone().run_until_cancelled_owned(futures::future::join(accepting, refusing));
     Box::pin(async { tokio::join!(serving, others).0 })

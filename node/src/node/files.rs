@@ -46,7 +46,7 @@ impl Node {
         }));
         let working = crate::blocking::run(move || work(&pace));
         while let Some(Some((worked, go_on))) = self.stop.run_until_cancelled(rests.recv()).await {
-            let next_burst = self.groups.pacer().rest_after(worked, self.traffic.is_serving()).await;
+            let next_burst = self.pacer().rest_after(worked, self.traffic.is_serving()).await;
             let _ = go_on.send(next_burst);
         }
         drop(rests);
@@ -61,7 +61,7 @@ impl Node {
         let generation = group.state.space();
         let engine = Arc::clone(&self.engine);
         let id = SpaceId { replica: group.replica, generation: generation.number };
-        let keep_free = self.groups.reserve.bytes();
+        let keep_free = self.reserve().bytes();
         let purging = self.paced(move |pace| {
             generation.space.flush().inspect_err(|error| {
                 // A later fsync could succeed although this one has lost data.

@@ -52,6 +52,7 @@ pub struct Group {
     raft: GroupRaft,
     peers: Arc<Peers>,
     confirmer: Arc<Confirmer>,
+    pub(super) clock: Arc<crate::clock::Standing>,
     /// The latest round of leadership confirmation. Reads join it until it is sent.
     round: Mutex<Option<Arc<Round>>>,
     /// The latest freshness bound: a time at which this replica was current, and the index that proves it.
@@ -121,6 +122,7 @@ impl Group {
             raft,
             peers,
             confirmer,
+            clock: Arc::default(),
             round: Mutex::new(None),
             proven: Mutex::new(None),
             contact: Contact::new(Instant::now()),
@@ -232,7 +234,7 @@ impl Group {
     /// Whether the node has yet to compare its clock with its peers'. Until then this replica does not act as a leader,
     /// unless it is the only voter. That costs little, because a quorum needs one of those peers too.
     fn awaits_clocks(&self) -> bool {
-        self.peers.clock.unchecked.load(Ordering::Acquire) && self.view().voters.len() > 1
+        self.clock.unchecked.load(Ordering::Acquire) && self.view().voters.len() > 1
     }
 
     pub fn is_leader(&self) -> bool {

@@ -23,6 +23,7 @@ use super::peers::Peers;
 use super::reserve::Reserve;
 use super::snapshot::{SnapshotReceiver, SnapshotSender};
 use super::state_machine::{Machine, ReplicaState, StateMachine};
+use crate::clock::Standing;
 use crate::config::Config;
 use crate::identity::DataDirError;
 use crate::pace::Pacer;
@@ -31,7 +32,7 @@ use crate::wal::{GroupLog, Wal, WalError};
 
 /// Compaction keeps `log.purge-after-bytes` divided by this, so that a briefly absent follower needs no snapshot.
 const KEEP_DIVISOR: u64 = 4;
-/// The same for an idle log, which is compacted even below the limit to free what a burst of writes left.
+/// The divisor for an idle log, which is compacted even below the limit to free what a burst of writes left.
 const KEEP_DIVISOR_IDLE: u64 = 32;
 /// A log is idle after this long without an append.
 pub(super) const IDLE_AFTER: Duration = Duration::from_secs(10);
@@ -71,9 +72,9 @@ impl OpenError {
 /// Readings of the total bytes appended to a replica's log.
 #[derive(Debug)]
 struct Growth {
-    /// At the last compaction.
+    /// The total at the last compaction.
     compacted: u64,
-    /// At the last check.
+    /// The total at the last check.
     seen: u64,
     /// When a check last found an increase.
     grew: Instant,
@@ -88,7 +89,8 @@ pub struct Groups {
     /// Whether a replica that opens may have promised a lease before it stopped.
     may_have_promised: AtomicBool,
     pub receiver: SnapshotReceiver,
-    pub(crate) reserve: Reserve,
+    reserve: Arc<Reserve>,
+    clock: Arc<Standing>,
     sender: Arc<SnapshotSender>,
     settings: Arc<RaftSettings>,
     purge_after_bytes: u64,
@@ -160,7 +162,8 @@ impl Groups {
             may_have_promised: AtomicBool::new(config.raft.lease_reads),
             peers,
             receiver: SnapshotReceiver::new(config.buffers()),
-            reserve: Reserve::new(config.limits.disk_free_bytes_min),
+            reserve: Arc::new(Reserve::new(config.limits.disk_free_bytes_min)),
+            clock: Arc::default(),
             sender: SnapshotSender::new(
                 config.limits.snapshot_bytes_per_second,
                 config.limits.snapshots_give_way,
@@ -301,7 +304,9 @@ impl Groups {
         let raft = Raft::new(replica.get(), Arc::clone(&self.settings), network, storage, machine)
             .await
             .map_err(|error| failed(&error))?;
-        Ok(Arc::new(Group::new(raft, state, Arc::clone(&self.peers), Arc::clone(&self.confirmer))))
+        let mut group = Group::new(raft, state, Arc::clone(&self.peers), Arc::clone(&self.confirmer));
+        group.clock = Arc::clone(&self.clock);
+        Ok(Arc::new(group))
     }
 
     /// For each claim, whether the named voter runs here and its current vote is for that leader, and whether it
@@ -322,7 +327,7 @@ impl Groups {
         self.may_have_promised.store(true, Ordering::Relaxed);
     }
 
-    /// From now on the replicas ask for leases as leaders, and promise them as voters.
+    /// From now on, the replicas ask for leases as leaders, and promise them as voters.
     pub(crate) fn allow_leases(&self) {
         self.confirmer.allow_leases();
     }
@@ -437,9 +442,9 @@ impl Groups {
         Some(keep_divisor)
     }
 
-    /// The pacer of all background work on this node.
-    pub(crate) fn pacer(&self) -> &Pacer {
-        &self.sender.pacer
+    /// The parts of the node's state that Raft uses too.
+    pub(crate) fn shared(&self) -> (Arc<Pacer>, Arc<Reserve>, Arc<Standing>) {
+        (Arc::clone(&self.sender.pacer), Arc::clone(&self.reserve), Arc::clone(&self.clock))
     }
 
     /// From now on, only the snapshots of `groups` are sent at the full rate while requests suffer.
@@ -449,12 +454,12 @@ impl Groups {
 
     /// Records the latency of a caller's request, for the pacer.
     pub fn answered(&self, write: bool, took: Duration) {
-        self.pacer().answered(write, took);
+        self.sender.pacer.answered(write, took);
     }
 
     /// Learns the usual latency of requests while no background work runs. Call it about once a second.
     pub fn learn_latency(&self) {
-        self.pacer().learn();
+        self.sender.pacer.learn();
     }
 
     /// The fraction of its full speed at which background work may run now.
@@ -485,7 +490,7 @@ impl Groups {
             if let Err(error @ WalError::Damaged(_)) = self.wal.group(group.replica) {
                 group.state.damage.set(&error);
             }
-            // One that damage has stopped is set aside instead.
+            // A replica that damage has stopped is set aside instead.
             group.state.damage.get().is_none().then_some((group.group, failure))
         };
         self.all().into_iter().find_map(failed)
@@ -520,7 +525,7 @@ impl Groups {
 
     /// Deletes the log and the spaces of a replica that does not run.
     pub(crate) async fn delete(self: &Arc<Self>, replica: ReplicaId) -> Result<(), OpenError> {
-        // It would go on voting without the log that remembers its votes (I17).
+        // A running replica would go on voting without the log that remembers its votes (I17).
         assert!(self.voter(replica).is_none(), "{replica} is deleted while it runs");
         self.forget_log(replica).await?;
         self.set_aside.lock().remove(&replica);

@@ -62,6 +62,7 @@ pub(crate) use group::Shortcuts;
 pub use group::{CATCHING_UP, Group, GroupView, ProposeError, ReadError};
 pub use groups::{Groups, OpenError};
 pub use peers::{AddressBook, Peers};
+pub(crate) use reserve::Reserve;
 pub use reserve::has_reserve;
 pub use state_machine::{Generation, Machine, ReplicaState};
 pub use types::{Reply, proposal};

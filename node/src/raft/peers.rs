@@ -85,8 +85,6 @@ pub struct Peers {
     book: Arc<dyn AddressBook>,
     pub settings: ChannelSettings,
     pub(crate) round_trips: RoundTrips,
-    /// How this node's time compares with their clocks.
-    pub(crate) clock: crate::clock::Standing,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
     /// Connections for cluster calls, one per address.
     channels: Mutex<HashMap<String, Channel>>,
@@ -127,8 +125,8 @@ impl Peers {
         tasks: TaskTracker,
         stop: CancellationToken,
     ) -> Arc<Self> {
-        let (round_trips, clock, peers, channels) = Default::default();
-        Arc::new(Self { book, settings, round_trips, clock, peers, channels, tasks, stop })
+        let (round_trips, peers, channels) = Default::default();
+        Arc::new(Self { book, settings, round_trips, peers, channels, tasks, stop })
     }
 
     /// The tracker that owns the connection tasks.

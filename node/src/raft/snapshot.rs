@@ -104,7 +104,7 @@ impl SendError {
 /// Sends snapshots, a few at a time, within the node's rate.
 pub struct SnapshotSender {
     permits: Semaphore,
-    pub(super) pacer: Pacer,
+    pub(super) pacer: Arc<Pacer>,
     /// The groups whose snapshots do not give way to requests.
     pub(super) urgent: Mutex<Vec<GroupId>>,
 }
@@ -145,7 +145,7 @@ fn charged_bytes(bytes: usize, share: f64, filled: f64) -> usize {
 impl SnapshotSender {
     /// Limits transfers to `bytes_per_second`. With `gives_way`, they slow down while requests are slow.
     pub fn new(bytes_per_second: u64, gives_way: bool) -> Arc<Self> {
-        let pacer = Pacer::new(bytes_per_second, gives_way);
+        let pacer = Arc::new(Pacer::new(bytes_per_second, gives_way));
         Arc::new(Self { permits: Semaphore::new(SENDS_MAX), pacer, urgent: Mutex::default() })
     }
 

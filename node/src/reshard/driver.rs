@@ -189,7 +189,7 @@ impl Driver<'_> {
                 sleep(PAUSED_POLL).await;
             }
             let started = Instant::now();
-            let wanted = size.within(step).min(self.node.groups.pacer().piece());
+            let wanted = size.within(step).min(self.node.pacer().piece());
             let mut read = match ahead.take() {
                 Some(read) => read,
                 None => self.read_page(stream, stream.cursor.clone(), wanted).await?,
@@ -223,7 +223,7 @@ impl Driver<'_> {
         read: &wire::ReshardReply,
         journal: &Journal<'_>,
     ) -> Allowance {
-        let pacer = self.node.groups.pacer();
+        let pacer = self.node.pacer();
         let allowance = pacer.note_work_with(read.share_percent, read.has_requests);
         let is_filling = journal.is_filling(&self.node.observed.lock());
         if is_filling {

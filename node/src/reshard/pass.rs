@@ -191,7 +191,7 @@ impl<'a> Pass<'a> {
                 self.source.machine.checkpoints.give_up_if(|_, seeds| seeds.checkpoint == self.index);
             }
         }
-        self.node.map.reports.send_now.notify_one();
+        self.node.reports().send_now.notify_one();
     }
 
     /// Returns once the catalog has chosen the seeds that it has written to `staged`.
@@ -213,7 +213,7 @@ impl<'a> Pass<'a> {
         let hashes: Vec<Bytes> = seeded.iter().map(|seeded| seeded.hash.clone()).collect();
         let own = wire::Seeds { checkpoint: self.index, hashes: hashes.clone() };
         self.source.machine.checkpoints.note(self.index, other_bytes, hashes);
-        self.node.map.reports.send_now.notify_one();
+        self.node.reports().send_now.notify_one();
         while !self.running_is(|running| running.seeds.as_deref() == Some(&own)) {
             self.check()?;
             sleep(POLL).await;
@@ -258,7 +258,7 @@ impl<'a> Pass<'a> {
                 sleep(CLEAN_EVERY).await;
                 continue;
             }
-            let (started, wanted) = (Instant::now(), self.node.groups.pacer().piece().min(STEP_BYTES_MAX));
+            let (started, wanted) = (Instant::now(), self.node.pacer().piece().min(STEP_BYTES_MAX));
             let (stepped, read) = blocking(move || work.step(wanted).map(|read| (work, read))).await?;
             work = stepped;
             let Some(read) = read else { return Ok(work) };
@@ -277,7 +277,7 @@ impl<'a> Pass<'a> {
 
     /// Waits after a step. The pass gives way to requests until their writes have filled a quarter of the journal.
     async fn pace(&self, started: Instant, bytes: usize) {
-        let pacer = self.node.groups.pacer();
+        let pacer = self.node.pacer();
         if is_journal_filling(&self.source) {
             return pacer.wait_at_full_rate(bytes).await;
         }

@@ -154,7 +154,7 @@ async fn read_page(leader: &Leader, wanted: wire::ReadSource) -> Result<wire::Re
     let (reply, _) = reading.await?;
     check(&leader.machine().header(), wanted.id)?;
     // The source's requests arrive here, and the meta leader may see none of them.
-    let allowance = leader.node().groups.pacer().note_work();
+    let allowance = leader.node().pacer().note_work();
     Ok(wire::ReshardReply {
         share_percent: allowance.percent(),
         has_requests: allowance.has_requests,

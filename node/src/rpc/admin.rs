@@ -69,7 +69,7 @@ pub(crate) fn start_obstacle(progress: &Progress) -> String {
 pub(crate) fn obstacle(node: &Node, started: Instant) -> Option<String> {
     let behind = node.behind.lock().len();
     let obstacle =
-        if node.leaving.load(Ordering::Relaxed) || node.map.reports.router_drains.load(Ordering::Relaxed) {
+        if node.leaving.load(Ordering::Relaxed) || node.reports().router_drains.load(Ordering::Relaxed) {
             "the node is leaving"
         } else if node.identity.get().is_none() {
             "the node has not joined a cluster: run `borough cluster init`, or start it with --join"

@@ -86,7 +86,7 @@ impl BackupService {
         match call {
             None => Ok(done(())),
             Some(Call::Time(_)) => {
-                let number = self.node.peers.clock.confirmed_ms().unwrap_or(0);
+                let number = self.node.clock().confirmed_ms().unwrap_or(0);
                 Ok(wire::BackupReply { number, ..Default::default() })
             }
             Some(Call::Catalog(change)) => {
@@ -148,7 +148,7 @@ impl BackupService {
     async fn paced<T>(&self, step: impl Future<Output = T>) -> T {
         let started = Instant::now();
         let result = step.await;
-        self.node.groups.pacer().idle_after(started).await;
+        self.node.pacer().idle_after(started).await;
         result
     }
 

@@ -286,7 +286,7 @@ impl Watching {
             .collect();
         // One node's clock is no better than the watcher's own.
         let members = now.nodes().iter().filter(|info| info.state() != wire::NodeState::Removed).count();
-        update.time_ms = self.node.peers.clock.confirmed_ms().filter(|_| members > 1);
+        update.time_ms = self.node.clock().confirmed_ms().filter(|_| members > 1);
         self.sent = now;
         Some(update)
     }

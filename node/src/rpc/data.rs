@@ -86,7 +86,7 @@ impl DataService {
         let (sender, outbox) = Outbox::new();
         node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(Arc::clone(&outbox).watch()));
         node.tasks.spawn(receive(Arc::clone(node), Arc::clone(&self.relay), requests, sender, origin));
-        let (traffic, reports) = (Arc::clone(&node.traffic), Arc::clone(&node.map.reports));
+        let (traffic, reports) = (Arc::clone(&node.traffic), Arc::clone(node.reports()));
         let router = reports.router.get().filter(|_| !reports.router_drains.load(Ordering::Relaxed));
         let router_url = router.and_then(|router| router.url.clone());
         let mut announced = router_url.is_some();
@@ -464,9 +464,7 @@ async fn serve_here(
                 // An index build must not give way to its own steps.
                 Answer::Write(_) if caller == borough_proto::exchange::caller::NODE => {}
                 Answer::Write(_) => node.answered(true, arrived.elapsed()),
-                Answer::Scan(_) | Answer::IndexScan(_) => {
-                    node.groups.pacer().answered_query(arrived.elapsed())
-                }
+                Answer::Scan(_) | Answer::IndexScan(_) => node.pacer().answered_query(arrived.elapsed()),
                 Answer::Subscription(_) | Answer::Fault(_) => {}
             }
             Served::new(answer, epoch, index)

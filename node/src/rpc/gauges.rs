@@ -115,7 +115,7 @@ fn replicas(node: &Node) {
     gauge!("borough_replicas_damaged").set(node.registry.damaged().len() as f64);
     let behind = node.behind.lock().len();
     gauge!("borough_replicas_behind").set((behind + health::rebuilding(node)) as f64);
-    gauge!("borough_snapshot_rate_share").set(node.groups.snapshot_share());
+    gauge!("borough_snapshot_rate_share").set(node.pacer().share());
     let shards = node.shards.load();
     let led = node.led_shards().into_iter().map(|shard| shard.machine.header());
     let (documents, bytes) =
@@ -163,7 +163,7 @@ fn storage(node: &Node) {
 fn limits(node: &Node) {
     let (limits, proposed) = (&node.config.limits, node.proposed_bytes.load(Relaxed));
     gauge!("borough_proposed_bytes").set(proposed as f64);
-    let budgets = || std::iter::once(node.memory()).chain(node.traffic.router_memory.get());
+    let budgets = || std::iter::once(node.memory()).chain(node.router_memory().get());
     let reserved: usize = budgets().map(|budget| budget.reserved().memory).sum();
     let budget: usize = budgets().map(|budget| budget.max().memory).sum();
     gauge!("borough_memory_reserved_bytes").set(reserved as f64);

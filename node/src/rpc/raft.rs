@@ -61,7 +61,7 @@ impl wire::raft_server::Raft for RaftService {
         tasks.spawn(async move {
             let refused = match node.groups.voter(ReplicaId(header.to)) {
                 Some(group) if group.group.get() == header.group => {
-                    let reserve = &node.groups.reserve;
+                    let reserve = node.reserve();
                     let full =
                         if reserve.takes_snapshot(group.group) { &reserve.low } else { &node.disk_full };
                     let receiving =
@@ -161,7 +161,7 @@ async fn answer(node: &Node, frame: wire::RaftFrame) -> wire::RaftFrame {
         Some(replica) if replica.group.get() == group => {
             // Entries can use up the reserve between two periodic checks.
             let free = || crate::disk::free_bytes(node.dir.path()).unwrap_or(0);
-            if node.disk_full.load(Ordering::Relaxed) && !node.groups.reserve.follows(replica.group, free) {
+            if node.disk_full.load(Ordering::Relaxed) && !node.reserve().follows(replica.group, free) {
                 let limit = node.config.limits.disk_free_bytes_min;
                 replica.handle_on_full_disk(frame, || crate::raft::has_reserve(node.dir.path(), limit)).await
             } else {

@@ -44,7 +44,7 @@ impl wire::traffic_server::Traffic for TrafficService {
         Ok(Response::new(wire::DiagnoseReply {
             json: serde_json::to_string(&report).map_err(internal)?,
             clock_ms,
-            confirmed_time_ms: self.node.peers.clock.confirmed_ms(),
+            confirmed_time_ms: self.node.clock().confirmed_ms(),
         }))
     }
 

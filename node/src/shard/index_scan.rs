@@ -172,8 +172,8 @@ impl Shard {
         }
         // Hundreds of counts on a thread each would starve Raft's threads, so they take turns. Most need only their first
         // chunk, which therefore waits among the pages of listings, and not behind long counts.
-        let (cache, caller) = (&self.machine.cache, Arc::new(()));
-        let mut turn = Arc::clone(&cache.pages).acquire_owned().await.ok();
+        let (scans, caller) = (&self.machine.scans, Arc::new(()));
+        let mut turn = Arc::clone(&scans.pages).acquire_owned().await.ok();
         let mut chunks = 1;
         let mut rows = if scan.index == 0 { FIRST_DOCUMENT_ROWS } else { CHUNK_ROWS };
         loop {
@@ -193,7 +193,7 @@ impl Shard {
                 ControlFlow::Continue(begun) => (cursor, watch) = begun,
             }
             (chunks, rows) = (TURN_CHUNKS, CHUNK_ROWS);
-            turn = cache.scans.counting_turn().await;
+            turn = scans.counting_turn().await;
         }
     }
 
@@ -241,7 +241,7 @@ async fn complete(
     mut first_steps: Option<u64>,
     mut on_miss: OnMiss,
 ) -> Result<Merge, ShardReadError> {
-    let Some(scans) = members.first().map(|first| Arc::clone(&first.shard.machine.cache.scans)) else {
+    let Some(scans) = members.first().map(|first| Arc::clone(&first.shard.machine.scans)) else {
         return Ok(merge);
     };
     let caller = Arc::new(());

@@ -22,6 +22,7 @@ use super::row_cache::RowCache;
 use super::throttle::Throttle;
 use super::unapplied::Unapplied;
 use super::waiters::{Concerns, Waiters};
+use crate::blocking::Scans;
 use crate::cache::Cache;
 use crate::clock::thread_cpu_time;
 use crate::config::buffers::Buffers;
@@ -43,11 +44,12 @@ use crate::store::{Space, StoreError};
 pub struct ShardMachine {
     replica: ReplicaId,
     pub(super) cache: Arc<Cache>,
+    pub(super) scans: Arc<Scans>,
     buffers: Buffers,
     header: Mutex<Header>,
     /// The shard's time after the last batch. Unlike the header, it is set before that batch's effects are visible.
     next_time_ms: AtomicU64,
-    /// As the last batch has left it. Whoever holds it finds `loaded_space`, its contents and `queues` in the same state.
+    /// Apply's memory after the last batch. Whoever holds it finds `loaded_space`, its contents and `queues` in the same state.
     pub(super) memory: Mutex<Memory>,
     pub(super) loaded_space: Mutex<Option<Instance>>,
     /// Since when each subscription has been [stalled](Memory::is_stalled). Reports must not wait for `memory`.
@@ -79,9 +81,9 @@ pub struct ShardMachine {
     /// Which changes are recorded.
     pub rules: ArcSwap<Rules>,
     pub(super) waiters: Waiters,
-    /// Published after the batch that changed them.
+    /// The subscriptions' queues, published after the batch that changed them.
     pub queues: watch::Sender<Arc<Queues>>,
-    /// Until then its leader refuses prepares and commit records, so that the shard can be sealed.
+    /// The time until which the leader refuses prepares and commit records, so that the shard can be sealed.
     pub quiet_until: Mutex<Option<tokio::time::Instant>>,
     pub(crate) checkpoints: Checkpoints,
     /// While its idempotency records cannot be made to fit, the most bytes of them that a caller may hold.
@@ -98,13 +100,19 @@ pub struct ShardMachine {
 
 impl ShardMachine {
     pub fn new(replica: ReplicaId, cache: Arc<Cache>) -> Arc<Self> {
-        Self::with_buffers(replica, cache, Buffers::STANDARD)
+        Self::on_node(replica, cache, Scans::new(), Buffers::STANDARD)
     }
 
-    pub(crate) fn with_buffers(replica: ReplicaId, cache: Arc<Cache>, buffers: Buffers) -> Arc<Self> {
+    pub(crate) fn on_node(
+        replica: ReplicaId,
+        cache: Arc<Cache>,
+        scans: Arc<Scans>,
+        buffers: Buffers,
+    ) -> Arc<Self> {
         Arc::new(Self {
             replica,
             cache,
+            scans,
             buffers,
             header: Mutex::default(),
             next_time_ms: AtomicU64::new(u64::MAX),

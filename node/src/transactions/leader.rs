@@ -141,7 +141,7 @@ impl Leader {
             return Err(participant::quiescing());
         }
         // A node time that is in doubt may step far forward, which would expire the new document at once.
-        if self.node.peers.clock.in_doubt.load(Ordering::Acquire) && sets_ttl(command) {
+        if self.node.clock().in_doubt.load(Ordering::Acquire) && sets_ttl(command) {
             let why = "a TTL needs the time, and no majority of the nodes' clocks confirms it; start the other nodes, or correct the clocks";
             return Err(Fault { retry_after_ms: 1000, ..Fault::new(FaultCode::Busy, why) });
         }

@@ -41,7 +41,7 @@ impl StageWork {
             }
             // A rewrite takes long. Meanwhile the report must not show what an earlier pass waited for.
             self.report.waits = first_wait.clone().unwrap_or_default();
-            *node.map.reports.purge.lock() = Some(self.report.clone());
+            *node.reports().purge.lock() = Some(self.report.clone());
             match node.purge_replica_files(group).await {
                 Ok(was_rewritten) => {
                     self.record_files_purged(node, group, was_rewritten);

@@ -96,7 +96,7 @@ impl Schedule {
             if period.is_zero() || !node.ready.load(Ordering::Relaxed) {
                 continue;
             }
-            *node.map.reports.scrub_overdue_seconds.lock() =
+            *node.reports().scrub_overdue_seconds.lock() =
                 (oldest > overdue_after).then_some(oldest.as_secs());
             let is_news = |(id, &ms): (&u64, &u64)| {
                 recorded.get(id).map_or_else(|| age(ms) >= period.min(RECORD_NEW_AFTER), |&old| old != ms)

@@ -1,0 +1,64 @@
+//! The node's state that has no field in `Node`. That struct is released with only public fields, so it cannot gain one.
+//!
+//! Add new state here, with an accessor on `Node`. Nothing else may reach it.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwapOption;
+use borough_proto::diagnostics::OpenFiles;
+use borough_proto::exchange::memory::Budget;
+use borough_proto::http_api::EmbeddedRouter;
+use borough_proto::wire;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::blocking::Scans;
+use crate::certificates::Register;
+use crate::clock::Standing;
+use crate::pace::Pacer;
+use crate::raft::{Groups, Reserve};
+
+pub(crate) struct Internals {
+    pub pacer: Arc<Pacer>,
+    pub reserve: Arc<Reserve>,
+    pub clock: Arc<Standing>,
+    pub scans: Arc<Scans>,
+    pub reports: Arc<Reports>,
+    pub certificates: Arc<Mutex<Register>>,
+    pub memory: OnceLock<Arc<Budget>>,
+    pub router_memory: OnceLock<Arc<Budget>>,
+}
+
+impl Internals {
+    pub fn new(groups: &Groups) -> Self {
+        let (pacer, reserve, clock) = groups.shared();
+        let (reports, certificates, memory, router_memory) = Default::default();
+        Self { pacer, reserve, clock, scans: Scans::new(), reports, certificates, memory, router_memory }
+    }
+}
+
+/// What the node's tasks tell the meta leader, and what they have heard back.
+#[derive(Default)]
+pub(crate) struct Reports {
+    /// The sizes of collections in the shards that have no replica here, once the meta leader has told them.
+    pub remote_sizes: ArcSwapOption<wire::RemoteSizes>,
+    /// By address, why a seed did not admit this node at the last attempt.
+    pub not_admitted: Mutex<BTreeMap<String, String>>,
+    /// Sends the next report now.
+    pub send_now: Notify,
+    /// Tells the meta leader's loop that a report has a built index.
+    pub index_built: Notify,
+    /// The progress of this node's turn in a change of the engine.
+    pub conversion: Mutex<Option<wire::ConversionReport>>,
+    /// The progress of this node's part in a purge.
+    pub purge: Mutex<Option<wire::PurgeReport>>,
+    /// The number of open files, while it is near its limit.
+    pub open_files: Mutex<Option<OpenFiles>>,
+    /// The scrub's age, while it is overdue.
+    pub scrub_overdue_seconds: Mutex<Option<u64>>,
+    /// The router in this process, and whether it has begun to drain.
+    pub router: OnceLock<EmbeddedRouter>,
+    pub router_drains: AtomicBool,
+}
