@@ -40,7 +40,7 @@ mod subscriptions;
 pub mod traffic;
 pub mod transactions;
 
-use borough_storage::keeper;
+use borough_storage::{keeper, pause};
 
 pub use borough_state as state;
 pub use borough_storage::{disk, identity, store, wal};

@@ -20,6 +20,7 @@ use super::ticker;
 use crate::config::EngineKind;
 use crate::fault::crash;
 use crate::node::Node;
+use crate::pause::Pause;
 use crate::placement::conversion::shortage;
 use crate::raft::Group;
 use crate::store::{ConvertibleEngine, SpaceConversion, SpaceId, StoreError};
@@ -27,10 +28,8 @@ use crate::store::{ConvertibleEngine, SpaceConversion, SpaceId, StoreError};
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// How long the task copies before it idles, to leave the disk and the CPUs to requests.
 const BURST: Duration = Duration::from_millis(20);
-/// A failed copy may have taken long, so the next attempt waits this many times as long, within these limits.
-const PAUSE_TIMES: u32 = 4;
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// A failed copy may have taken long, so the next attempt waits longer still.
+const PAUSE: Pause = Pause { times: 4, min: Duration::from_secs(1), max: Duration::from_secs(600) };
 
 /// The cluster map's request that this node convert its replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,8 +83,8 @@ pub(crate) async fn run(node: Arc<Node>) {
                 node.reports().send_now.notify_one();
             }
             Err(reason) => {
-                let length = (started.elapsed() * PAUSE_TIMES).clamp(PAUSE_MIN, PAUSE_MAX);
-                pause = Some(RetryPause { assignment, until: Instant::now() + length });
+                pause =
+                    Some(RetryPause { assignment, until: Instant::now() + PAUSE.after(started.elapsed()) });
                 report_waiting(&node, assignment, reason);
             }
         }

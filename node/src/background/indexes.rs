@@ -13,11 +13,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::node::Node;
 use crate::pace::StepSize;
+use crate::pause::Pause;
 use crate::state::index::Index;
 use crate::transactions::{Host, Leader, backfill, background_deadline, claims};
 
 const POLL: Duration = Duration::from_millis(200);
 const MAINTAIN_EVERY: Duration = Duration::from_secs(1);
+/// The repair of violations may take days, so waiting for it must cost little.
+const RECHECK_PAUSE: Pause = Pause { times: 10, min: MAINTAIN_EVERY, max: Duration::from_secs(5) };
 /// The shortest step, so that a request behind it waits for less than a write takes.
 const SHORT_STEP_DOCUMENTS: usize = 64;
 const LONG_STEP_DOCUMENTS: usize = 4000;
@@ -166,8 +169,7 @@ async fn recheck(node: &Arc<Node>) {
             repaired |= any;
         }
         if !repaired {
-            // Repair may take days, so waiting for it must cost little.
-            sleep((started.elapsed() * 10).clamp(MAINTAIN_EVERY, MAINTAIN_EVERY * 5)).await;
+            sleep(RECHECK_PAUSE.after(started.elapsed())).await;
         }
     }
 }

@@ -5,18 +5,19 @@ use std::time::Duration;
 
 use super::ticker;
 use crate::node::Node;
+use crate::pause::Pause;
 use crate::store::Engine as _;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// An attempt that failed may have read all the data, so the next one waits this many times as long as it took.
-const PAUSE_TIMES: u32 = 4;
+/// An attempt that failed may have read all the data, so the next one waits longer than usual.
+const PAUSE: Pause = Pause { times: 4, min: Duration::ZERO, max: Duration::MAX };
 
 pub(crate) async fn run(node: Arc<Node>) {
-    // Apart, because copying a database can take minutes.
+    // The engine has its own loop, because copying a database can take minutes.
     futures::future::join(repeat(&node, restore_log_and_small_files), repeat(&node, restore_engine)).await;
 }
 
-/// The last chance, when the node stops. Blocks. Closing the log then waits for its files.
+/// Restores lost files for the last time, when the node stops. Blocks. Closing the log then waits for its files.
 pub(crate) fn restore_all(node: &Node) {
     restore_log_and_small_files(node);
     restore_engine(node);
@@ -27,7 +28,7 @@ async fn repeat(node: &Arc<Node>, restore: fn(&Node) -> bool) {
     while node.stop.run_until_cancelled(ticks.tick()).await.is_some() {
         let (node, started) = (Arc::clone(node), tokio::time::Instant::now());
         if let Ok(false) = crate::blocking::run(move || restore(&node)).await {
-            ticks.reset_after(CHECK_EVERY + started.elapsed() * PAUSE_TIMES);
+            ticks.reset_after(CHECK_EVERY + PAUSE.after(started.elapsed()));
         }
     }
 }

@@ -25,16 +25,15 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use self::progress::ReplicaProgress;
 use crate::node::Node;
+use crate::pause::Pause;
 use crate::raft::Group;
 use crate::shard::Shard;
 use crate::state::leftovers;
 use crate::store::StoreError;
 
 const POLL: Duration = Duration::from_millis(200);
-/// After a pass that has to wait, the node pauses this many times as long as the pass took. Otherwise a rewrite that
-/// keeps failing near its end would occupy the disk all the time.
-const PAUSE_TIMES: u32 = 4;
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The pause after a pass that has to wait, so that a rewrite that keeps failing near its end does not occupy the disk.
+const PAUSE: Pause = Pause { times: 4, min: POLL, max: Duration::from_secs(60) };
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 const REWRITES: &str = "borough_purge_rewrites_total";
 
@@ -132,7 +131,7 @@ impl StageWork {
         match result {
             Ok(NextPass::AtOnce) => {}
             Ok(NextPass::AfterPoll) => sleep(POLL).await,
-            Err(_) => sleep((started.elapsed() * PAUSE_TIMES).clamp(POLL, PAUSE_MAX)).await,
+            Err(_) => sleep(PAUSE.after(started.elapsed())).await,
         }
     }
 

@@ -15,28 +15,28 @@ use borough_proto::{ReplicaId, shard_count};
 use tokio::time::Instant;
 
 use crate::node::Node;
+use crate::pause::Pause;
 use crate::registry::Standing;
 use crate::shard::Shard;
 use crate::shard::sweep::unswept;
 use crate::store::{Engine as _, Space as _, SpaceId};
 
-/// In the data directory. It is only a hint, so it is not synced, and ignored if it is unreadable.
+/// The file with the replicas' peak sizes. It is only a hint, so it is not synced, and ignored if it is unreadable.
 const PEAKS: &str = "peak-sizes.json";
 /// The smallest loss of bytes that is worth a rewrite while the disk has space.
 const DELETED_BYTES_MIN: u64 = 4 << 20;
 /// How long shrinking stays urgent after the disk was full. The first shard may free just enough to end that.
 const URGENT_FOR: Duration = Duration::from_secs(600);
-/// After an attempt, a shard waits this many times as long as it took, and at least [`PAUSE_MIN`].
-const PAUSE_TIMES: u32 = 10;
-const PAUSE_MIN: Duration = Duration::from_secs(3);
+/// How long a shard waits after an attempt.
+const PAUSE: Pause = Pause { times: 10, min: Duration::from_secs(3), max: Duration::MAX };
 
-/// What was seen of one replica.
+/// One replica's sizes and attempts so far.
 #[derive(Default)]
 struct Seen {
     /// Stored bytes at the last look, and the most since it was last shrunk.
     bytes: u64,
     peak_bytes: u64,
-    /// The applied index at which it was last shrunk urgently.
+    /// The applied index at which the replica was last shrunk urgently.
     shrunk_at: u64,
     paused_until: Option<Instant>,
     /// Stored bytes at the last attempt.
@@ -46,7 +46,7 @@ struct Seen {
 impl Seen {
     /// Takes note of the replica's size and position, and returns whether to shrink it.
     fn is_due(&mut self, bytes: u64, applied: u64, full: bool, was_full: bool) -> bool {
-        // Steady expiry must not put it off forever.
+        // Steady expiry must not put shrinking off forever.
         let deleting = bytes + bytes / 64 < std::mem::replace(&mut self.bytes, bytes);
         self.peak_bytes = self.peak_bytes.max(bytes);
         let deleted = self.peak_bytes - bytes;
@@ -63,12 +63,12 @@ impl Seen {
 pub(super) struct Shrinker {
     seen: HashMap<ReplicaId, Seen>,
     full_at: Option<Instant>,
-    /// What the file has, by replica. `None` until it is read.
+    /// The peak sizes in [`PEAKS`], by replica. `None` until the file is read.
     saved: Option<HashMap<u64, u64>>,
 }
 
 impl Shrinker {
-    /// Call it about once a second.
+    /// Shrinks the replicas that are due. Call it about once a second.
     pub(super) async fn run_if_due(&mut self, node: &Arc<Node>) {
         let full = node.disk_full.load(Ordering::Relaxed);
         if full {
@@ -107,7 +107,7 @@ impl Shrinker {
         let (engine, ids, started) = (Arc::clone(&node.engine), spaces.clone(), Instant::now());
         reserve.shrinking.store(true, Ordering::Relaxed);
         let shrink = move || {
-            // Flushed through its replica, damage that a space meets sets that replica aside.
+            // Each space is flushed through its replica, so that damage sets that replica aside.
             for generation in generations {
                 generation.space.flush().inspect_err(|error| {
                     // A later fsync could succeed although this one has lost data.
@@ -124,7 +124,7 @@ impl Shrinker {
         {
             tracing::warn!(%error, "failed to free the disk space of deleted data");
         }
-        let paused_until = Some(Instant::now() + (started.elapsed() * PAUSE_TIMES).max(PAUSE_MIN));
+        let paused_until = Some(Instant::now() + PAUSE.after(started.elapsed()));
         for (id, applied) in spaces.into_iter().zip(applied) {
             let seen = self.seen.entry(id.replica).or_default();
             (seen.paused_until, seen.tried_bytes) = (paused_until, seen.bytes);

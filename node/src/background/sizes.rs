@@ -12,13 +12,12 @@ use borough_proto::{ReplicaId, ShardId};
 use tokio::time::{Instant, sleep};
 
 use crate::node::Node;
+use crate::pause::Pause;
 use crate::shard::Shard;
 use crate::state::size::Uncounted;
 
-/// The pause after a round is this many times as long as the round, within the bounds below.
-const PAUSE_TIMES: u32 = 50;
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// The pause after a round of measurements.
+const PAUSE: Pause = Pause { times: 50, min: Duration::from_secs(1), max: Duration::from_secs(3600) };
 
 pub(crate) async fn run(node: Arc<Node>) {
     let rounds = async {
@@ -28,7 +27,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             if node.ready.load(Ordering::Relaxed) {
                 measure_changed(&node, &mut measured_at).await;
             }
-            sleep((started.elapsed() * PAUSE_TIMES).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            sleep(PAUSE.after(started.elapsed())).await;
         }
     };
     node.stop.run_until_cancelled(Box::pin(rounds)).await;
@@ -50,19 +49,19 @@ async fn measure_changed(node: &Node, measured_at: &mut HashMap<ReplicaId, u64>)
     }
 }
 
-/// `None` after an error. The space itself reports damage, and other errors are normal while a replica is removed.
+/// The uncounted bytes, or `None` after an error. The space itself reports damage, and other errors are normal while a replica is removed.
 async fn measure(shard: &Shard) -> Option<u64> {
     let mut sum = Uncounted::default();
     loop {
         let (started, storage) = (Instant::now(), shard.group.state.space());
-        // Past the wrapper, whose memory of tombstones is for the scans of apply.
+        // The scan bypasses the space's wrapper, whose memory of tombstones is for the scans of apply.
         let step = move || sum.step(&**storage.space.space()).map(|is_whole| (sum, is_whole));
         let (next, is_whole) = crate::blocking::run(step).await.ok()?.ok()?;
         if is_whole {
             return Some(next.bytes);
         }
         sum = next;
-        // Not through the pacer, which would then never be at rest to learn the usual latency.
+        // This pause bypasses the pacer, which would then never be at rest to learn the usual latency.
         sleep(started.elapsed()).await;
     }
 }

@@ -9,12 +9,11 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::blocking;
+use crate::pause::Pause;
 use crate::store::StoreError;
 
-/// The pause after a drain, as a multiple of its duration.
-const PAUSE_FACTOR: u32 = 3;
-/// Caps the pause on a slow disk, because buffers keep filling.
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The pause after a drain. It is capped for slow disks, because buffers keep filling.
+const PAUSE: Pause = Pause { times: 3, min: Duration::ZERO, max: Duration::from_millis(200) };
 
 /// Limits the node's concurrent drains.
 pub(super) struct Drains {
@@ -47,7 +46,7 @@ impl Drains {
 /// The pause after a drain that wrote `layers` in `took`.
 fn pause(took: Duration, layers: u64) -> Duration {
     // Several layers mean that drains are falling behind, and applies would soon have to wait (I8).
-    if layers > 1 { Duration::ZERO } else { (took * PAUSE_FACTOR).min(PAUSE_MAX) }
+    if layers > 1 { Duration::ZERO } else { PAUSE.after(took) }
 }
 
 #[cfg(test)]
@@ -85,15 +84,15 @@ mod tests {
     fn drains_are_limited_and_pause() {
         let (took, at_once) = run_six(1);
         assert_eq!(at_once, 1);
-        assert!(took >= 6 * WORK * (1 + PAUSE_FACTOR), "only {took:?}");
+        assert!(took >= 6 * WORK * (1 + PAUSE.times), "only {took:?}");
         let (_, at_once) = run_six(4);
         assert!(at_once <= 2, "{at_once} at once");
     }
 
     #[test]
     fn the_pause_is_capped_and_skipped_when_behind() {
-        assert_eq!(pause(WORK, 1), WORK * PAUSE_FACTOR);
+        assert_eq!(pause(WORK, 1), WORK * PAUSE.times);
         assert_eq!(pause(WORK, 2), Duration::ZERO);
-        assert_eq!(pause(Duration::from_secs(9), 1), PAUSE_MAX);
+        assert_eq!(pause(Duration::from_secs(9), 1), PAUSE.max);
     }
 }

@@ -14,5 +14,7 @@ pub mod fault;
 pub mod identity;
 #[doc(hidden)]
 pub mod keeper;
+#[doc(hidden)]
+pub mod pause;
 pub mod store;
 pub mod wal;

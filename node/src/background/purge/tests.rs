@@ -39,7 +39,7 @@ async fn a_shard_settles_only_after_the_running_step_of_an_index_build() {
     let (map, mut work) = (map(true), StageWork::default());
     let step = alone.shard.machine.index_steps.read().await;
     assert!(
-        timeout_at(Instant::now() + PAUSE_MAX, work.settle_led_shards(&alone.node, &map, 0)).await.is_err()
+        timeout_at(Instant::now() + PAUSE.max, work.settle_led_shards(&alone.node, &map, 0)).await.is_err()
     );
     drop(step);
     assert_eq!(work.settle_led_shards(&alone.node, &map, 0).await, Ok(()));

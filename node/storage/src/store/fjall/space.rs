@@ -19,11 +19,11 @@ use parking_lot::Mutex;
 use super::FjallEngine;
 use super::pool::Workers;
 use super::tree::{Tree, page};
+use crate::pause::Pause;
 use crate::store::{Batch, KeyRange, Scan, Sorted, Space, SpaceId, StoreError};
 
-/// A failed move is tried again after [`PAUSE_TIMES`] as long as it took, but no sooner than this.
-const PAUSE_MIN: Duration = Duration::from_secs(60);
-const PAUSE_TIMES: u32 = 10;
+/// The pause before a failed move is tried again.
+const PAUSE: Pause = Pause { times: 10, min: Duration::from_secs(60), max: Duration::MAX };
 
 pub(super) struct FjallSpace {
     id: SpaceId,
@@ -217,8 +217,7 @@ impl FjallEngine {
             let detail = format!("the copy needs {} MiB of free disk space", bytes.div_ceil(1 << 20));
             Err(space.not_moved(&detail))
         };
-        let pause = (started.elapsed() * PAUSE_TIMES).max(PAUSE_MIN);
-        *space.paused_until.lock() = Some(Instant::now() + pause);
+        *space.paused_until.lock() = Some(Instant::now() + PAUSE.after(started.elapsed()));
         moved
     }
 
