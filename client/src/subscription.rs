@@ -51,12 +51,12 @@ pub struct Job {
     /// The CloudEvent.
     pub event: Box<RawValue>,
     /// Shared with the worker loop.
-    retry: Arc<OnceLock<Retry>>,
+    retry: Arc<OnceLock<Redelivery>>,
 }
 
 /// How a failed handler wants its job given back.
 #[derive(Debug, Clone, Copy)]
-enum Retry {
+enum Redelivery {
     After(Duration),
     /// Without counting an attempt, after this delay.
     Unstarted(Duration),
@@ -77,7 +77,7 @@ impl Job {
     /// In a handler of [`Subscription::run`] that then fails: makes the next attempt wait for `delay`, at most 12 hours,
     /// in place of the worker's backoff and the subscription's `retryDelay`. The first call counts.
     pub fn retry_after(&self, delay: Duration) {
-        self.retry.get_or_init(|| Retry::After(delay.min(LEASE_MAX)));
+        self.retry.get_or_init(|| Redelivery::After(delay.min(LEASE_MAX)));
     }
 
     /// For the sinks, in a handler that then fails: the job keeps its attempt, if the cluster's data format allows it.
@@ -89,7 +89,7 @@ impl Job {
     /// Like [`Self::mark_unstarted`], and the next delivery waits for `delay`.
     #[doc(hidden)]
     pub fn mark_unstarted_for(&self, delay: Duration) {
-        self.retry.get_or_init(|| Retry::Unstarted(delay));
+        self.retry.get_or_init(|| Redelivery::Unstarted(delay));
     }
 
     /// The document after the change. `None` after a delete or an expiry, or if the collection records no images.

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use quick_cache::sync::{Cache as Inner, GuardResult, Iter, PlaceholderGuard};
 use quick_cache::{DefaultHashBuilder, Equivalent, Lifecycle, Weighter};
 
-pub(crate) use self::warm::Room;
+pub(crate) use self::warm::CacheRoom;
 use self::warm::Warm;
 use crate::blocking::Adaptive;
 use crate::store::snapshot::Instance;
@@ -303,7 +303,7 @@ impl Cache {
         self.remove(space, &key.document);
     }
 
-    pub(crate) fn room(&self) -> Room {
+    pub(crate) fn room(&self) -> CacheRoom {
         self.warm.room()
     }
 
@@ -482,15 +482,15 @@ mod tests {
         let (cache, other) = (Cache::new(1 << 20), Instance::next());
         get(&cache, "read", Some("once")).await;
         cache.insert_between_batches(other, b"read", None);
-        assert_eq!(cache.room(), Room::Left);
+        assert_eq!(cache.room(), CacheRoom::Left);
         for index in 0..5000_u32 {
             cache.update(other, index.to_be_bytes().to_vec().into(), Some(vec![0; 300].into()));
         }
         assert!(cache.bytes() <= 1 << 20, "{} bytes", cache.bytes());
-        assert_eq!(cache.room(), Room::Full);
+        assert_eq!(cache.room(), CacheRoom::Full);
         let mut sweep = cache.sweep();
         while sweep.keep_only(&[space()]) {}
-        assert_eq!((cache.entries(), cache.room(), cache.room()), (1, Room::Regained, Room::Left));
+        assert_eq!((cache.entries(), cache.room(), cache.room()), (1, CacheRoom::Regained, CacheRoom::Left));
         assert!(get(&cache, "read", None).await.1);
     }
 

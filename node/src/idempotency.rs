@@ -22,10 +22,10 @@ const SHARD_BYTES_MIN: u64 = 16 << 20;
 /// Room comes back only as keys reach their minimum age, so a quick retry would be refused again.
 const RETRY_AFTER_MS: u32 = 5000;
 
-/// The room for the idempotency records of all replicas on a node.
+/// The disk space for the idempotency records of all replicas on a node.
 #[derive(Debug, Clone, Copy)]
-pub struct Budget {
-    /// `limits.idempotency-bytes-max`.
+pub struct KeyBytesBudget {
+    /// The setting `limits.idempotency-bytes-max`, if it is given.
     explicit: Option<u64>,
     bytes_max: u64,
     used: u64,
@@ -33,7 +33,7 @@ pub struct Budget {
     shares: u64,
 }
 
-impl Budget {
+impl KeyBytesBudget {
     pub fn of(node: &Node) -> Self {
         let (map, shards, limits) = (node.map.get(), node.shards.load(), &node.config.limits);
         // The copies that a split or merge makes must not push out their originals.
@@ -108,7 +108,7 @@ fn incarnations(map: &ClusterMap, ops: &[wire::Op]) -> u64 {
 
 /// The state of the keys in the shards that the node leads.
 pub fn report(node: &Node) -> IdempotencyKeys {
-    let (budget, led) = (Budget::of(node), node.led_shards());
+    let (budget, led) = (KeyBytesBudget::of(node), node.led_shards());
     let evicted_ms = |shard: &Shard| {
         shard.machine.keys_evicted_ms.load(Relaxed).max(shard.machine.header().keys_evicted_ms)
     };
@@ -150,7 +150,7 @@ mod tests {
         const GIB: u64 = 1 << 30;
         let limits = |explicit, bytes_max, used, own, format| {
             let header = Header { idempotency_bytes: own, format, ..Header::default() };
-            Budget { explicit, bytes_max, used, shares: 8 }.limits(&header, 1)
+            KeyBytesBudget { explicit, bytes_max, used, shares: 8 }.limits(&header, 1)
         };
         assert_eq!(limits(None, 8 * GIB, 5 * GIB, 3 * GIB, 3), KeyLimits::protecting(6 * GIB));
         assert_eq!(limits(None, 8 * GIB, 9 * GIB, 0, 3), KeyLimits::protecting(GIB));
@@ -160,7 +160,7 @@ mod tests {
 
         let of_half = |explicit| {
             let header = Header { format: 4, ..Header::default() };
-            Budget { explicit, bytes_max: 8 * GIB, used: 9 * GIB, shares: 8 }.limits(&header, 4)
+            KeyBytesBudget { explicit, bytes_max: 8 * GIB, used: 9 * GIB, shares: 8 }.limits(&header, 4)
         };
         assert_eq!(of_half(None), KeyLimits::protecting(4 * GIB));
         assert_eq!(of_half(Some(1 << 16)), KeyLimits::evicting(4 << 16));

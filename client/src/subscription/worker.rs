@@ -14,7 +14,7 @@ use futures::{StreamExt, stream};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::{Instant, sleep};
 
-use super::{Job, Retry, Subscription};
+use super::{Job, Redelivery, Subscription};
 use crate::admin::Admin;
 use crate::error::Result;
 
@@ -215,13 +215,13 @@ impl<'a> Batch<'a> {
         }
     }
 
-    async fn give_back(&self, ack_ids: &[String], attempt: u32, retry: Option<Retry>) {
+    async fn give_back(&self, ack_ids: &[String], attempt: u32, retry: Option<Redelivery>) {
         let (first, max) = self.subscription.backoff;
         let backoff = first.saturating_mul(2_u32.saturating_pow(attempt.saturating_sub(1))).min(max);
         let _slots: Vec<_> = ack_ids.iter().map(|ack_id| self.leases().remove(ack_id)).collect();
         let result = match retry {
-            Some(Retry::After(delay)) => self.subscription.retry_after(ack_ids, delay).await,
-            Some(Retry::Unstarted(delay)) => Box::pin(self.subscription.spare(ack_ids, delay)).await,
+            Some(Redelivery::After(delay)) => self.subscription.retry_after(ack_ids, delay).await,
+            Some(Redelivery::Unstarted(delay)) => Box::pin(self.subscription.spare(ack_ids, delay)).await,
             None => self.subscription.extend_lease(ack_ids, backoff).await,
         };
         if let Err(error) = result {

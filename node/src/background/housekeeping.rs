@@ -10,7 +10,7 @@ use borough_proto::wire::DiskLevel;
 use super::shrink::Shrinker;
 use super::ticker;
 use crate::config::EngineKind;
-use crate::idempotency::Budget;
+use crate::idempotency::KeyBytesBudget;
 use crate::node::Node;
 use crate::shard::Shard;
 use crate::shard::sweep::{sweep_each, unswept};
@@ -39,7 +39,7 @@ pub async fn run(node: Arc<Node>) -> Result<(), String> {
             }
             return Err(format!("{group} stopped: {failure}"));
         }
-        let (led, budget) = (to_sweep(&node).await, Budget::of(&node));
+        let (led, budget) = (to_sweep(&node).await, KeyBytesBudget::of(&node));
         let limits = SweepLimits::new(u64::MAX);
         sweep_each(led, &node.map.get(), limits, |it| budget.limits(&it.header(), it.limit_factor())).await;
         node.pacer().learn();

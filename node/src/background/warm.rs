@@ -11,7 +11,7 @@ use borough_proto::ShardId;
 use tokio::time::Instant;
 
 use super::ticker;
-use crate::cache::Room;
+use crate::cache::CacheRoom;
 use crate::node::Node;
 use crate::shard::{Pass, Shard};
 use crate::store::snapshot::Instance;
@@ -61,9 +61,9 @@ async fn step(node: &Node, passes: &mut Passes) -> bool {
         return true;
     }
     match node.cache.room() {
-        Room::Full => return false,
-        Room::Regained => passes.values_mut().for_each(|pass| *pass = Some(Pass::default())),
-        Room::Left => {}
+        CacheRoom::Full => return false,
+        CacheRoom::Regained => passes.values_mut().for_each(|pass| *pass = Some(Pass::default())),
+        CacheRoom::Left => {}
     }
     let due = spaces.into_iter().filter_map(|(space, id)| {
         let pass = passes.get(&space)?.clone()?;

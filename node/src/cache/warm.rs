@@ -36,7 +36,7 @@ const REGAINED_DIVISOR: u64 = 8;
 
 /// Whether more documents can be warmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Room {
+pub(crate) enum CacheRoom {
     /// No document has been left out or evicted for lack of room.
     Left,
     /// Documents were left out or evicted, and there is still no room for them.
@@ -94,7 +94,7 @@ pub(super) struct Warm {
     used_bytes: AtomicU64,
     /// Selects the stripe for the next eviction, round robin.
     eviction_cursor: AtomicU64,
-    /// A document has been left out or evicted since [`Room::Regained`] was last reported.
+    /// A document has been left out or evicted since [`CacheRoom::Regained`] was last reported.
     has_overflowed: AtomicBool,
 }
 
@@ -204,15 +204,15 @@ impl Warm {
         subtract(&self.used_bytes, bytes);
     }
 
-    pub(super) fn room(&self) -> Room {
+    pub(super) fn room(&self) -> CacheRoom {
         if !self.has_overflowed.load(Relaxed) {
-            return Room::Left;
+            return CacheRoom::Left;
         }
         if self.used_bytes.load(Relaxed) > self.bytes_max - self.bytes_max / REGAINED_DIVISOR {
-            return Room::Full;
+            return CacheRoom::Full;
         }
         self.has_overflowed.store(false, Relaxed);
-        Room::Regained
+        CacheRoom::Regained
     }
 
     /// One step of a sweep that keeps only the entries of `spaces`. It visits whole stripes from `first_stripe` on, until

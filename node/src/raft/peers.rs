@@ -96,11 +96,11 @@ pub struct Peers {
 pub struct Peer {
     node: NodeId,
     mux: ArcSwapOption<Mux<RaftProtocol>>,
-    retry: Mutex<Retry>,
+    retry: Mutex<ConnectAttempts>,
 }
 
-struct Retry {
-    /// The attempts to connect since a stream last stayed up.
+struct ConnectAttempts {
+    /// The attempts since a stream last stayed up.
     attempts: u32,
     not_before: Instant,
 }
@@ -140,7 +140,7 @@ impl Peers {
             Arc::new(Peer {
                 node,
                 mux: ArcSwapOption::empty(),
-                retry: Mutex::new(Retry { attempts: 0, not_before: Instant::now() }),
+                retry: Mutex::new(ConnectAttempts { attempts: 0, not_before: Instant::now() }),
             })
         }))
     }
@@ -305,7 +305,7 @@ impl Peers {
             }
             if started.elapsed() > Duration::from_secs(1) {
                 let mut retry = peer.retry.lock();
-                *retry = Retry { attempts: 0, not_before: Instant::now() };
+                *retry = ConnectAttempts { attempts: 0, not_before: Instant::now() };
             }
         });
         Ok(mux)

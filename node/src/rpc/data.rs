@@ -50,7 +50,7 @@ use read::Reading;
 use read_batch::{Detached, ReadBatch};
 use relay::Relay;
 pub(crate) use room::Origin;
-use room::{Outgoing, Room};
+use room::{Outgoing, RequestMemory};
 use track::Tracked;
 pub(super) use write::raise_format;
 use write::{serve_steps, serve_subscription, serve_write};
@@ -247,7 +247,7 @@ async fn serve_unbatched<'a>(
     reordering: &reorder::Stream,
 ) -> Completed<'a> {
     let (mut room, request) = match work {
-        Work::New(request, origin) => (Room::new(node, &request, origin), request),
+        Work::New(request, origin) => (RequestMemory::new(node, &request, origin), request),
         Work::Detached(detached) => return Box::pin(detached.answer(node)).await,
     };
     reordering.delay_request().await;
@@ -397,7 +397,7 @@ fn knows_all(map: &ClusterMap, op: &wire::Op) -> bool {
     knows(map, op.collection) || (op.deletes_all() && op.collection == 0)
 }
 
-async fn serve(node: &Arc<Node>, request: wire::DataRequest, room: &mut Room<'_>) -> Served {
+async fn serve(node: &Arc<Node>, request: wire::DataRequest, room: &mut RequestMemory<'_>) -> Served {
     let arrived = Instant::now();
     let deadline = deadline(&request, arrived);
     let map = node.map.get();
@@ -411,7 +411,7 @@ async fn serve_here(
     node: &Arc<Node>,
     map: &ClusterMap,
     request: wire::DataRequest,
-    room: &mut Room<'_>,
+    room: &mut RequestMemory<'_>,
     arrived: Instant,
     deadline: Instant,
 ) -> Served {

@@ -38,11 +38,11 @@ pub struct Order {
     /// Values that rows of this window hold. No key repeats in a window, so later rows fail on them in any order.
     won: HashSet<u64>,
     /// `None` while the waves are enough.
-    retry: Option<Retry>,
+    retry: Option<RetryRounds>,
 }
 
 #[derive(Default)]
-struct Retry {
+struct RetryRounds {
     refused: Vec<Document>,
     one_by_one: VecDeque<Document>,
     rounds: u32,
@@ -55,7 +55,7 @@ struct Retry {
 impl Order {
     /// `indexes` is `None` if they are unknown.
     pub fn new(indexes: Option<Vec<Index>>) -> Self {
-        let retry = indexes.is_none().then(Retry::default);
+        let retry = indexes.is_none().then(RetryRounds::default);
         let unique = indexes.into_iter().flatten().filter(|index| index.unique);
         Self { unique: unique.map(|index| index.definition().into()).collect(), retry, ..Self::default() }
     }
@@ -82,7 +82,7 @@ impl Order {
         if self.retry.is_none() && !sender.if_absent {
             match self.add_stored_values(sender, &documents, &mut values).await {
                 Err(error) if matches!(error.downcast_ref(), Some(Error::Forbidden(_))) => {
-                    self.retry = Some(Retry::default());
+                    self.retry = Some(RetryRounds::default());
                 }
                 result => result?,
             }
@@ -122,7 +122,7 @@ impl Order {
 
     /// The rows to send now that none is in flight.
     pub fn next_wave(&mut self) -> Option<Vec<Document>> {
-        if let Some(wave) = self.retry.as_mut().and_then(Retry::next_wave) {
+        if let Some(wave) = self.retry.as_mut().and_then(RetryRounds::next_wave) {
             return Some(wave);
         }
         let (mut wave, mut waiting, mut used) = (Vec::new(), Vec::new(), HashSet::new());
@@ -143,7 +143,8 @@ impl Order {
 
     /// Takes the result of a row. Returns both, unless the row will be sent again.
     pub fn settle(&mut self, document: Document, status: Status) -> Option<(Document, Status)> {
-        if let (Status::Taken(_), Some(retry @ Retry { last: false, .. })) = (&status, &mut self.retry) {
+        if let (Status::Taken(_), Some(retry @ RetryRounds { last: false, .. })) = (&status, &mut self.retry)
+        {
             retry.refused.push(document);
             return None;
         }
@@ -155,7 +156,7 @@ impl Order {
     }
 }
 
-impl Retry {
+impl RetryRounds {
     fn next_wave(&mut self) -> Option<Vec<Document>> {
         if !self.refused.is_empty() {
             let mut rows = std::mem::take(&mut self.refused);

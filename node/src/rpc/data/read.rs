@@ -1,7 +1,7 @@
 //! Serves reads, listings and queries within the memory of their replies.
 //!
 //! The size of a reply is not known before it is read. So each read here takes a limit in bytes, and says whether that
-//! limit has cut it short. [`Room::fill`] then repeats it with more memory. A page that ends at the limit which the caller
+//! limit has cut it short. [`RequestMemory::fill`] then repeats it with more memory. A page that ends at the limit which the caller
 //! has asked for is complete, and is not repeated.
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use borough_proto::wire::{self, Fault, FaultCode, data_reply::Result as Answer};
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::room::{Attempt, Cut, Room};
+use super::room::{Attempt, Cut, RequestMemory};
 use super::{barrier, merge, read_failed, read_time, with_deadline};
 use crate::node::Node;
 use crate::raft::Shortcuts;
@@ -42,7 +42,7 @@ pub(super) async fn documents(
     shard: &Shard,
     keys: &[wire::DocumentKey],
     wait: Wait,
-    room: &mut Room<'_>,
+    room: &mut RequestMemory<'_>,
     deadline: Instant,
 ) -> Result<(Vec<wire::ReadItem>, LogIndex), Fault> {
     let read = |limit| async move {
@@ -68,13 +68,21 @@ impl Reading<'_> {
         barrier(self.map, self.shard, freshness, self.shortcuts, self.deadline).await
     }
 
-    pub async fn read(&self, read: wire::Read, room: &mut Room<'_>) -> Result<(Answer, LogIndex), Fault> {
+    pub async fn read(
+        &self,
+        read: wire::Read,
+        room: &mut RequestMemory<'_>,
+    ) -> Result<(Answer, LogIndex), Fault> {
         let wait = self.barrier(read.freshness).await?;
         let (items, log_index) = documents(self.shard, &read.keys, wait, room, self.deadline).await?;
         Ok((Answer::Read(wire::ReadReply { items }), log_index))
     }
 
-    pub async fn scan(&self, scan: wire::Scan, room: &mut Room<'_>) -> Result<(Answer, LogIndex), Fault> {
+    pub async fn scan(
+        &self,
+        scan: wire::Scan,
+        room: &mut RequestMemory<'_>,
+    ) -> Result<(Answer, LogIndex), Fault> {
         let &Self { shard, deadline, .. } = self;
         let scan = &scan;
         let wait = self.barrier(scan.freshness).await?;
@@ -96,7 +104,7 @@ impl Reading<'_> {
         &self,
         node: &Node,
         mut scan: wire::IndexScan,
-        room: &mut Room<'_>,
+        room: &mut RequestMemory<'_>,
     ) -> Result<(Answer, LogIndex), Fault> {
         let &Self { map, shard, deadline, .. } = self;
         // Such a caller takes a word index for one of strings.

@@ -18,8 +18,8 @@ use wire::data_request::Op;
 
 use super::read::{bytes_of, documents};
 use super::{
-    Completed, Origin, READY_MAX, Room, Served, admit, allows_lease, deadline, is_linearizable, knows,
-    read_failed, read_fault, read_time, read_timed_out, with_deadline,
+    Completed, Origin, READY_MAX, RequestMemory, Served, admit, allows_lease, deadline, is_linearizable,
+    knows, read_failed, read_fault, read_time, read_timed_out, with_deadline,
 };
 use crate::fault::defect::{self, Defect};
 use crate::node::Node;
@@ -57,7 +57,7 @@ struct PendingRead<'a> {
     deadline: Instant,
     /// Counts it among the requests in flight (I8).
     permit: SemaphorePermit<'a>,
-    room: Room<'a>,
+    room: RequestMemory<'a>,
 }
 
 impl<'a> PendingRead<'a> {
@@ -129,7 +129,7 @@ impl<'a> ReadBatch<'a> {
         };
         let Some(pending) = pending else { return Some(request) };
         let (deadline, room) =
-            (deadline(&request, self.arrived), Room::new(self.node, &request, self.origin));
+            (deadline(&request, self.arrived), RequestMemory::new(self.node, &request, self.origin));
         let wire::DataRequest { call, op: Some(Op::Read(read)), .. } = request else { return None };
         pending.reads.push(PendingRead { call, read, deadline, permit, room });
         None

@@ -7,7 +7,7 @@ use borough_proto::wire::{self, FaultCode};
 use borough_proto::{ClusterMap, ShardId};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Answer, Room, Served, serve_here};
+use super::{Answer, RequestMemory, Served, serve_here};
 use crate::node::Node;
 use crate::reshard::forward::Forward;
 
@@ -21,7 +21,7 @@ pub(super) fn involves(map: &ClusterMap, shard: u32) -> bool {
 pub(super) async fn serve(
     node: &Arc<Node>,
     request: wire::DataRequest,
-    room: &mut Room<'_>,
+    room: &mut RequestMemory<'_>,
     arrived: Instant,
     deadline: Instant,
 ) -> Served {

@@ -19,13 +19,13 @@ pub(crate) enum Origin {
     Network,
 }
 
-/// What one request may use.
-pub(super) struct Room<'a> {
+/// The memory that one request and its reply may use.
+pub(super) struct RequestMemory<'a> {
     node: &'a Node,
     pub caller: u64,
     /// The largest reply that the caller takes.
     credit: usize,
-    /// The router in this process has reserved the request and its credit for both.
+    /// Whether the router in this process has reserved the request and its credit for the node too.
     is_covered: bool,
     request_bytes: usize,
     reservation: Option<Reservation>,
@@ -42,13 +42,13 @@ pub(super) struct Outgoing {
 pub(super) struct Attempt<T> {
     pub result: T,
     pub bytes: usize,
-    /// Set if the limit has ended it early.
+    /// Set if the limit has ended the read early.
     pub cut: Option<Cut>,
 }
 
 /// How far a read came before it reached its limit.
 pub(super) struct Cut {
-    /// The items that it has.
+    /// The items that were read.
     pub items: usize,
     /// The items that were asked for.
     pub wanted: usize,
@@ -66,7 +66,7 @@ fn refused(limit: Limit) -> Fault {
     Fault::new(FaultCode::Busy, limit.to_string())
 }
 
-impl<'a> Room<'a> {
+impl<'a> RequestMemory<'a> {
     pub fn new(node: &'a Node, request: &wire::DataRequest, origin: Origin) -> Self {
         let credit = request.reply_bytes_max.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         Self {
@@ -79,7 +79,7 @@ impl<'a> Room<'a> {
         }
     }
 
-    /// For a request that has neither a caller nor a credit.
+    /// The memory of a request that has neither a caller nor a credit.
     #[cfg(test)]
     pub fn unlimited(node: &'a Node) -> Self {
         Self::new(node, &wire::DataRequest::default(), Origin::Network)

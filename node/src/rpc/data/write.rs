@@ -12,7 +12,7 @@ use borough_proto::{ClusterMap, CollectionId, format};
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::Room;
+use super::RequestMemory;
 use crate::control::meta_leader;
 use crate::node::Node;
 use crate::raft::Shortcuts;
@@ -25,7 +25,7 @@ pub(super) async fn serve_write(
     node: &Arc<Node>,
     map: &ClusterMap,
     shard: Shard,
-    room: &mut Room<'_>,
+    room: &mut RequestMemory<'_>,
     mut command: wire::Command,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
@@ -123,7 +123,7 @@ fn choose_collections(map: &ClusterMap, all: &mut wire::DeleteAll) -> Result<(),
 pub(super) async fn serve_subscription(
     node: &Arc<Node>,
     shard: Shard,
-    room: &mut Room<'_>,
+    room: &mut RequestMemory<'_>,
     call: wire::SubscriptionCall,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
@@ -287,7 +287,7 @@ mod tests {
                 &alone.node,
                 &map,
                 shard,
-                &mut Room::unlimited(&alone.node),
+                &mut RequestMemory::unlimited(&alone.node),
                 sent.clone(),
                 deadline,
             ))
@@ -328,7 +328,7 @@ mod tests {
         Box::pin(serve_subscription(
             &alone.node,
             alone.shard.clone(),
-            &mut Room::unlimited(&alone.node),
+            &mut RequestMemory::unlimited(&alone.node),
             ask,
             background_deadline(),
         ))

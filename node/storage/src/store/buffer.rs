@@ -29,7 +29,7 @@ use borough_proto::ReplicaId;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
-use self::layers::{Budget, Layers, weight};
+use self::layers::{BufferBudget, Layers, weight};
 use self::merged::Merged;
 use super::slots::Slots;
 use super::{Batch, Engine, KeyRange, Pace, Scan, Sorted, Space, SpaceId, StoreError, is_empty_range};
@@ -39,14 +39,14 @@ use crate::keeper::Keeper;
 #[derive(Debug)]
 pub struct BufferedEngine {
     inner: Arc<dyn Engine>,
-    budget: Arc<Budget>,
+    budget: Arc<BufferBudget>,
     slots: Slots<BufferedSpace>,
 }
 
 impl BufferedEngine {
     /// Wraps `inner` with buffers that hold about `bytes_max` of keys and values across all spaces.
     pub fn new(inner: Arc<dyn Engine>, bytes_max: u64) -> Self {
-        Self { inner, budget: Arc::new(Budget::new(bytes_max)), slots: Slots::default() }
+        Self { inner, budget: Arc::new(BufferBudget::new(bytes_max)), slots: Slots::default() }
     }
 
     /// What all buffers hold, in bytes.
@@ -168,7 +168,7 @@ struct BufferedSpace {
     id: SpaceId,
     inner: Arc<dyn Space>,
     engine: Weak<dyn Engine>,
-    budget: Arc<Budget>,
+    budget: Arc<BufferBudget>,
     layers: RwLock<Layers>,
     /// Held while a layer is written, so that layers reach the engine in order. Lock it before `layers`.
     writing: Mutex<()>,

@@ -252,14 +252,14 @@ impl Layers {
 
 /// Divides the node's buffer limit among its spaces.
 #[derive(Debug)]
-pub(super) struct Budget {
+pub(super) struct BufferBudget {
     bytes_max: u64,
     /// The bytes held by all spaces.
     held: AtomicU64,
     spaces: AtomicU64,
 }
 
-impl Budget {
+impl BufferBudget {
     pub(super) fn new(bytes_max: u64) -> Self {
         Self { bytes_max, held: AtomicU64::new(0), spaces: AtomicU64::new(0) }
     }
