@@ -263,7 +263,7 @@ impl ClientBuilder {
             http_client::no_tls()
         };
         let http = Pool::new(tls);
-        let retries = borough_proto::budget::Budget::for_retries(std::time::Instant::now());
+        let retries = borough_proto::budget::AttemptBudget::for_retries(std::time::Instant::now());
         Ok(Rest { http, retries, endpoints: Endpoints::new(endpoints, self.follow_leader), authorization })
     }
 }

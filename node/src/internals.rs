@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
 use borough_proto::diagnostics::OpenFiles;
-use borough_proto::exchange::memory::Budget;
+use borough_proto::exchange::memory::MemoryBudget;
 use borough_proto::http_api::EmbeddedRouter;
 use borough_proto::wire;
 use parking_lot::Mutex;
@@ -27,8 +27,8 @@ pub(crate) struct Internals {
     pub scans: Arc<Scans>,
     pub reports: Arc<Reports>,
     pub certificates: Arc<Mutex<Register>>,
-    pub memory: OnceLock<Arc<Budget>>,
-    pub router_memory: OnceLock<Arc<Budget>>,
+    pub memory: OnceLock<Arc<MemoryBudget>>,
+    pub router_memory: OnceLock<Arc<MemoryBudget>>,
 }
 
 impl Internals {

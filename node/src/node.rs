@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use borough_proto::exchange::fence::{Lineage, Run};
-use borough_proto::exchange::memory::{Amount, Budget};
+use borough_proto::exchange::memory::{Amount, MemoryBudget};
 use borough_proto::exchange::pool::PoolSettings;
 use borough_proto::exchange::{ForwardSettings, Forwarder};
 use borough_proto::format::Feature;
@@ -142,16 +142,16 @@ impl Node {
     }
 
     /// The memory budget of the router in this process. It must be set before the first call of [`Self::memory`].
-    pub(crate) fn router_memory(&self) -> &OnceLock<Arc<Budget>> {
+    pub(crate) fn router_memory(&self) -> &OnceLock<Arc<MemoryBudget>> {
         &self.internals().router_memory
     }
 
     /// The part of the memory budget that the router in this process leaves to the node.
-    pub(crate) fn memory(&self) -> &Arc<Budget> {
+    pub(crate) fn memory(&self) -> &Arc<MemoryBudget> {
         self.internals().memory.get_or_init(|| {
             let router = self.router_memory().get().map_or(0, |budget| budget.max().memory);
             let memory = self.config.effective_memory_budget_bytes() - router;
-            Budget::new(Amount { memory, ..Amount::UNLIMITED })
+            MemoryBudget::new(Amount { memory, ..Amount::UNLIMITED })
         })
     }
 

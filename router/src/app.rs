@@ -9,7 +9,7 @@ use borough_proto::ShardId;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::admission::{Admission, Delayed};
 use borough_proto::exchange::local::LocalNode;
-use borough_proto::exchange::memory::{self, Amount, Budget, Limit};
+use borough_proto::exchange::memory::{self, Amount, Limit, MemoryBudget};
 use borough_proto::exchange::{Answer, Forwarder};
 use borough_proto::metrics::{Process, recorder};
 use borough_proto::wire::ReadReply;
@@ -62,7 +62,7 @@ pub struct App {
     pub watches: Watches,
     pub security: Security,
     pub limit: ArcSwapOption<ClientLimit>,
-    pub memory: Arc<Budget>,
+    pub memory: Arc<MemoryBudget>,
     /// The requests that each client has in flight.
     pub requests: Holdings,
     pub admission: Admission,
@@ -97,7 +97,7 @@ impl App {
             events: config.limits.answer_bytes_max,
             ..Amount::UNLIMITED
         };
-        let memory = local.map_or_else(|| Budget::new(limits), |node| node.router_budget(limits));
+        let memory = local.map_or_else(|| MemoryBudget::new(limits), |node| node.router_budget(limits));
         let capacity = Capacity::of_process(config.limits.connections_max, local.is_some());
         // Each parked request holds a connection, and light clients must still find one.
         let parked_max = config.limits.requests_max.min(capacity.connections) / 2;

@@ -15,7 +15,7 @@ use borough_proto::exchange::DataProtocol;
 use borough_proto::exchange::channel::ByteStream;
 use borough_proto::exchange::fence::Run;
 use borough_proto::exchange::local::{LocalNode, OWN_ADDRESS, Replies, only_reads};
-use borough_proto::exchange::memory::{Amount, Budget};
+use borough_proto::exchange::memory::{Amount, MemoryBudget};
 use borough_proto::exchange::mux::{CallError, Requests};
 use borough_proto::http_api::EmbeddedRouter;
 use borough_proto::tls::{Certificate, Role, Stream};
@@ -52,7 +52,7 @@ pub struct InProcess {
     router: OnceLock<EmbeddedRouter>,
     /// The memory budget of the whole process, and the router's part of it.
     memory_bytes: OnceLock<usize>,
-    pub(super) router_memory: OnceLock<Arc<Budget>>,
+    pub(super) router_memory: OnceLock<Arc<MemoryBudget>>,
     open: OnceLock<Open>,
 }
 
@@ -251,9 +251,11 @@ impl LocalNode for InProcess {
     }
 
     /// Two thirds, because it covers the node's work on the router's requests, and holds responses for slow clients.
-    fn router_budget(&self, limits: Amount) -> Arc<Budget> {
-        let Some(bytes) = self.memory_bytes.get() else { return Budget::new(limits) };
-        Arc::clone(self.router_memory.get_or_init(|| Budget::new(Amount { memory: bytes / 3 * 2, ..limits })))
+    fn router_budget(&self, limits: Amount) -> Arc<MemoryBudget> {
+        let Some(bytes) = self.memory_bytes.get() else { return MemoryBudget::new(limits) };
+        Arc::clone(
+            self.router_memory.get_or_init(|| MemoryBudget::new(Amount { memory: bytes / 3 * 2, ..limits })),
+        )
     }
 }
 

@@ -10,14 +10,16 @@ const BALANCE_MAX: u64 = 100 * ATTEMPT;
 
 /// Allows extra attempts for a percentage of requests, plus ten per second.
 #[derive(Debug)]
-pub struct Budget {
+pub struct AttemptBudget {
     percent: u64,
     balance: AtomicU64,
     created: Instant,
     refilled_ms: AtomicU64,
 }
 
-impl Budget {
+pub use AttemptBudget as Budget; // Released name
+
+impl AttemptBudget {
     /// The budget for retries of requests that were refused for load: a tenth of the requests.
     pub fn for_retries(now: Instant) -> Self {
         Self::new(10, now)
@@ -59,7 +61,7 @@ mod tests {
     #[test]
     fn attempts_come_from_the_reserve_from_requests_and_from_time() {
         let now = Instant::now();
-        let budget = Budget::for_retries(now);
+        let budget = AttemptBudget::for_retries(now);
         let drain = |at| (0..1000).filter(|_| budget.withdraw(at)).count();
         assert_eq!(drain(now), 100);
         (0..500).for_each(|_| budget.deposit());

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use borough_proto::exchange::memory::{Amount, Budget, Limit, Rule};
+use borough_proto::exchange::memory::{Amount, Limit, MemoryBudget, Rule};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::HeaderMap;
 use http::header::ACCEPT;
@@ -73,12 +73,12 @@ pub struct Batch {
     out: BytesMut,
     events: u32,
     events_max: u32,
-    memory: Arc<Budget>,
+    memory: Arc<MemoryBudget>,
     client: Client,
 }
 
 impl Batch {
-    pub fn new(format: Format, events_max: u32, memory: &Arc<Budget>, client: Client) -> Self {
+    pub fn new(format: Format, events_max: u32, memory: &Arc<MemoryBudget>, client: Client) -> Self {
         let out = BytesMut::from(if format == Format::Page { r#"{"items":["# } else { "" });
         Self { format, out, events: 0, events_max, memory: Arc::clone(memory), client }
     }
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn unsent_batches_are_bounded_and_never_block_small_events() {
-        let room = Budget::new(Amount { events: 4 << 20, ..Amount::UNLIMITED });
+        let room = MemoryBudget::new(Amount { events: 4 << 20, ..Amount::UNLIMITED });
         let fill = |event_bytes| {
             let mut batch = Batch::new(Format::Ndjson, 1000, &room, Client(1));
             while !batch.is_full() {

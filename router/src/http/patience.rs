@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use borough_proto::exchange::memory::Budget;
+use borough_proto::exchange::memory::MemoryBudget;
 use borough_proto::listen::lobby;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
@@ -26,12 +26,12 @@ const STALL_MIN: Duration = Duration::from_secs(3);
 /// In the extensions of a response that holds memory.
 #[derive(Clone)]
 pub struct Holder {
-    budget: Arc<Budget>,
+    budget: Arc<MemoryBudget>,
     caller: u64,
 }
 
 impl Holder {
-    pub fn new(budget: &Arc<Budget>, caller: u64) -> Self {
+    pub fn new(budget: &Arc<MemoryBudget>, caller: u64) -> Self {
         Self { budget: Arc::clone(budget), caller }
     }
 }
@@ -212,7 +212,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _peer = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let mut stream = PatientStream::new(listener.accept().await.unwrap().0, Duration::from_secs(60));
-        let budget = Budget::new(Amount { memory: 1 << 20, ..Amount::UNLIMITED });
+        let budget = MemoryBudget::new(Amount { memory: 1 << 20, ..Amount::UNLIMITED });
         let reserve =
             |caller, bytes| budget.reserve(caller, Amount::memory(bytes), Instant::now() + STALL_MIN);
         let _held = reserve(1, 1 << 20).await.unwrap();

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
-use borough_proto::budget::Budget;
+use borough_proto::budget::AttemptBudget;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::headers;
 use borough_proto::limits;
@@ -39,7 +39,7 @@ pub(crate) struct Rest {
     pub http: Pool,
     pub endpoints: Endpoints,
     /// Limits retries after a refusal for load. Other retries are free, so failover is unaffected.
-    pub retries: Budget,
+    pub retries: AttemptBudget,
     /// `Authorization`, marked sensitive.
     pub authorization: Option<HeaderValue>,
 }

@@ -14,7 +14,7 @@ const WARNING_COPIES: u64 = 2;
 
 /// A node's free disk space, and what a copy needs there.
 #[derive(Debug, Clone, Copy)]
-pub struct Room {
+pub struct DiskRoom {
     pub node: u64,
     pub free_bytes: u64,
     pub copy_bytes: u64,
@@ -22,7 +22,7 @@ pub struct Room {
     pub reserve_bytes: u64,
 }
 
-impl Room {
+impl DiskRoom {
     /// Whether a shard of this many times the size would not split early.
     pub(super) fn allows(self, times: u64) -> bool {
         self.spare_bytes() >= room_to_grow(self.copy_bytes.saturating_mul(times))
@@ -38,7 +38,7 @@ pub(super) fn least(
     map: &wire::ClusterMap,
     observed: &Observed,
     shards: &[&wire::ShardInfo],
-) -> Option<Room> {
+) -> Option<DiskRoom> {
     let mut nodes: Vec<_> =
         shards.iter().flat_map(|info| &info.replicas).map(|replica| replica.node).collect();
     nodes.sort_unstable();
@@ -51,7 +51,7 @@ pub(super) fn least(
             if is_on_fjall(map, report) { copy_bytes / disk_per_byte(map, report) } else { copy_bytes };
         let borrowed_bytes = if is_rewriting(map, report) { rewrite_bytes } else { 0 };
         let free_bytes = report.disk_free_bytes.saturating_add(borrowed_bytes);
-        Some(Room { node, free_bytes, copy_bytes, reserve_bytes: observed.reserve_bytes(report) })
+        Some(DiskRoom { node, free_bytes, copy_bytes, reserve_bytes: observed.reserve_bytes(report) })
     });
     rooms.min_by_key(|room| i128::from(room.spare_bytes()) - i128::from(room.copy_bytes))
 }
@@ -110,7 +110,7 @@ pub struct Shortage {
     pub bytes: u64,
     pub other_bytes: u64,
     pub bytes_max: u64,
-    pub room: Room,
+    pub room: DiskRoom,
     /// The free space with which it could grow to its limit, and then split.
     pub wanted_bytes: u64,
 }

@@ -132,14 +132,14 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::exchange::memory::{Amount, Budget};
+    use borough_proto::exchange::memory::{Amount, MemoryBudget};
     use futures::StreamExt as _;
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn a_caller_that_does_not_read_loses_its_stream_and_its_memory() {
-        let (budget, (sender, outbox)) = (Budget::new(Amount::UNLIMITED), Outbox::new());
+        let (budget, (sender, outbox)) = (MemoryBudget::new(Amount::UNLIMITED), Outbox::new());
         let mut messages = Box::pin(Arc::clone(&outbox).messages());
         for _ in 0..3 {
             let mut memory = budget.reservation(1);

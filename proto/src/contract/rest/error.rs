@@ -34,7 +34,7 @@ impl From<wire::Outcome> for Outcome {
 
 /// What a router or direct client does about a [`wire::Fault`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Retry {
+pub enum RetryAdvice {
     /// Send the same request, under the same session and sequence, to this node.
     At(NodeId),
     /// Send it again to whichever replica comes next, after the pause.
@@ -44,6 +44,8 @@ pub enum Retry {
     /// The same request gets the same answer: tell the caller.
     Never,
 }
+
+pub use RetryAdvice as Retry; // Released name
 
 /// Pause between attempts while a shard elects a leader.
 const ELECTION_PAUSE: Duration = Duration::from_millis(25);
@@ -95,16 +97,16 @@ impl wire::Fault {
     }
 
     /// What to do next. Resending under the same session is always safe; `Never` is for what cannot change.
-    pub fn retry(&self) -> Retry {
+    pub fn retry(&self) -> RetryAdvice {
         use wire::FaultCode as Code;
         let pause = Duration::from_millis(u64::from(self.retry_after_ms));
         match self.code() {
-            Code::NotLeader if self.leader_node != 0 => Retry::At(NodeId(self.leader_node)),
+            Code::NotLeader if self.leader_node != 0 => RetryAdvice::At(NodeId(self.leader_node)),
             Code::NotLeader | Code::NotFresh | Code::ShuttingDown | Code::OutcomeUnknown => {
-                Retry::After(pause.max(ELECTION_PAUSE))
+                RetryAdvice::After(pause.max(ELECTION_PAUSE))
             }
-            Code::WrongEpoch | Code::UnknownCollection | Code::Sealed => Retry::RefreshMap,
-            Code::Busy => Retry::After(pause.max(Duration::from_millis(10))),
+            Code::WrongEpoch | Code::UnknownCollection | Code::Sealed => RetryAdvice::RefreshMap,
+            Code::Busy => RetryAdvice::After(pause.max(Duration::from_millis(10))),
             Code::DeadlineExceeded
             | Code::DiskFull
             | Code::Restoring
@@ -113,7 +115,7 @@ impl wire::Fault {
             | Code::OutdatedNode
             | Code::Contended
             | Code::Internal
-            | Code::Unspecified => Retry::Never,
+            | Code::Unspecified => RetryAdvice::Never,
         }
     }
 }
@@ -320,12 +322,12 @@ mod tests {
     fn an_outcome_of_a_newer_build_is_unknown_not_failed() {
         assert_eq!(Outcome::from(wire::Outcome::Unspecified), Outcome::Unknown);
         let fault = wire::Fault { code: 999, ..Default::default() };
-        assert_eq!(fault.retry(), Retry::Never);
+        assert_eq!(fault.retry(), RetryAdvice::Never);
     }
 
     #[test]
     fn a_hint_is_followed() {
-        assert_eq!(wire::Fault::not_leader(Some(NodeId(3))).retry(), Retry::At(NodeId(3)));
-        assert!(matches!(wire::Fault::not_leader(None).retry(), Retry::After(_)));
+        assert_eq!(wire::Fault::not_leader(Some(NodeId(3))).retry(), RetryAdvice::At(NodeId(3)));
+        assert!(matches!(wire::Fault::not_leader(None).retry(), RetryAdvice::After(_)));
     }
 }

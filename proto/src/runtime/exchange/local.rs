@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::DataProtocol;
 use super::channel::{ByteStream, ChannelSettings, Connect};
-use super::memory::{Amount, Budget};
+use super::memory::{Amount, MemoryBudget};
 use super::mux::{CallError, Requests};
 use crate::cluster_map::ClusterMap;
 use crate::id::NodeId;
@@ -58,8 +58,8 @@ pub trait LocalNode: Send + Sync + 'static {
     fn shed_percent(&self) -> u32;
 
     /// The router's part of the process's memory budget, with the router's other `limits`.
-    fn router_budget(&self, limits: Amount) -> Arc<Budget> {
-        Budget::new(limits)
+    fn router_budget(&self, limits: Amount) -> Arc<MemoryBudget> {
+        MemoryBudget::new(limits)
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::tries::Tries;
 use super::{ForwardError, Forwarder};
-use crate::budget::Budget;
+use crate::budget::AttemptBudget;
 use crate::exchange::pool::{Caller, Health, fault_of};
 use crate::id::{NodeId, ShardId};
 use crate::wire::{self, data_request::Op};
@@ -25,7 +25,7 @@ const LOCAL_HEDGE_DELAY_MIN: Duration = Duration::from_millis(50);
 
 /// The budget and counters of one kind of extra attempt.
 pub(crate) struct Extra {
-    pub(crate) budget: Budget,
+    pub(crate) budget: AttemptBudget,
     limited: bool,
     pub(crate) sent: Counter,
     pub(crate) won: Counter,
@@ -34,18 +34,22 @@ pub(crate) struct Extra {
 
 impl Extra {
     pub(super) fn retries(caller: Caller) -> Self {
-        Self::new("borough_router_retries_total", Budget::for_retries(Instant::now().into_std()), caller)
+        Self::new(
+            "borough_router_retries_total",
+            AttemptBudget::for_retries(Instant::now().into_std()),
+            caller,
+        )
     }
 
     pub(super) fn hedges(caller: Caller) -> Self {
         Self::new(
             "borough_router_hedges_total",
-            Budget::new(HEDGED_PERCENT, Instant::now().into_std()),
+            AttemptBudget::new(HEDGED_PERCENT, Instant::now().into_std()),
             caller,
         )
     }
 
-    fn new(name: &'static str, budget: Budget, caller: Caller) -> Self {
+    fn new(name: &'static str, budget: AttemptBudget, caller: Caller) -> Self {
         let [sent, won, no_budget] = ["sent", "won", "no_budget"].map(|result| match caller {
             Caller::Router => counter!(name, "result" => result),
             Caller::Client | Caller::Node => Counter::noop(),

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::route::Route;
 use super::{Answer, ForwardError, Forwarder, Why};
-use crate::error::{Outcome, Retry};
+use crate::error::{Outcome, RetryAdvice};
 use crate::exchange::backoff::Backoff;
 use crate::exchange::memory::{self, Credit, Limit, Rule};
 use crate::exchange::mux::CallError;
@@ -281,7 +281,7 @@ impl<'a> Tries<'a> {
         self.tainted |= self.writes && unknown;
         let code = fault.code();
         match fault.retry() {
-            Retry::At(leader) => {
+            RetryAdvice::At(leader) => {
                 self.led_by(leader);
                 if let Some(full) = self.full.iter().find(|(node, _)| *node == leader).cloned() {
                     return Err(self.disk_full(full));
@@ -292,7 +292,7 @@ impl<'a> Tries<'a> {
                     self.pause().await?;
                 }
             }
-            Retry::After(pause) if code == FaultCode::Busy => {
+            RetryAdvice::After(pause) if code == FaultCode::Busy => {
                 self.refusals += 1;
                 // Only these retries need budget. Those of a failover add no load to a working node.
                 // A long pause is the caller's to wait out.
@@ -309,7 +309,7 @@ impl<'a> Tries<'a> {
                 self.pause_min = pause;
                 self.pause().await?;
             }
-            Retry::After(pause) => {
+            RetryAdvice::After(pause) => {
                 if code == FaultCode::NotFresh {
                     self.route.leader_only();
                 } else {
@@ -317,18 +317,18 @@ impl<'a> Tries<'a> {
                 }
                 self.leave(node, fault.detail);
             }
-            Retry::RefreshMap => self.refresh(node, fault).await?,
+            RetryAdvice::RefreshMap => self.refresh(node, fault).await?,
             // A node that does not name itself as the leader is of an earlier build, and may not lead: the others are asked, too.
-            Retry::Never if code == FaultCode::DiskFull && fault.leader_node != node.get() => {
+            RetryAdvice::Never if code == FaultCode::DiskFull && fault.leader_node != node.get() => {
                 self.leave(node, fault.detail.clone());
                 self.full.push((node, fault));
             }
             // Its deadline was that of the attempt; the caller's is not over.
-            Retry::Never if code == FaultCode::DeadlineExceeded && !self.writes => {
+            RetryAdvice::Never if code == FaultCode::DeadlineExceeded && !self.writes => {
                 self.leave(node, fault.detail)
             }
             // The leader waits for locks in short spells, so that the outcome stays known.
-            Retry::Never
+            RetryAdvice::Never
                 if code == FaultCode::Contended
                     && self.writes
                     && fault.retry_after_ms == 0
@@ -338,7 +338,7 @@ impl<'a> Tries<'a> {
                 self.last = fault.detail;
                 self.pause().await?;
             }
-            Retry::Never => return Err(self.refused(&fault)),
+            RetryAdvice::Never => return Err(self.refused(&fault)),
         }
         Ok(())
     }

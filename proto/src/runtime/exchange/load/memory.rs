@@ -25,7 +25,7 @@ pub use allowance::{Allowance, scope};
 pub(crate) use allowance::{Credit, keep_at_most};
 pub use amount::{Amount, Limit, SMALL_BYTES_MAX};
 pub use available::available;
-pub use budget::{Budget, Reservation, Rule, wait_until};
+pub use budget::{MemoryBudget, Reservation, Rule, wait_until};
 
 /// A document of the largest size, with its key.
 pub const DOCUMENT_REPLY_BYTES: usize = DOCUMENT_BYTES_MAX + (2 << 10);

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 
-use super::{Amount, Budget, Limit, Reservation, Rule, SMALL_BYTES_MAX, wait_until};
+use super::{Amount, Limit, MemoryBudget, Reservation, Rule, SMALL_BYTES_MAX, wait_until};
 
 tokio::task_local! {
     static CURRENT: Arc<Allowance>;
@@ -65,7 +65,7 @@ impl Uses {
 }
 
 impl Allowance {
-    pub fn new(budget: &Arc<Budget>, caller: u64) -> Arc<Self> {
+    pub fn new(budget: &Arc<MemoryBudget>, caller: u64) -> Arc<Self> {
         let reservation = budget.reservation(caller);
         let state = State { reservation, uses: Uses::default(), waited: Duration::ZERO, shortage: None };
         Arc::new(Self { state: Mutex::new(state), turn: tokio::sync::Mutex::default() })
@@ -194,7 +194,7 @@ impl Allowance {
         is_changed
     }
 
-    fn owner(&self) -> (Arc<Budget>, u64) {
+    fn owner(&self) -> (Arc<MemoryBudget>, u64) {
         let reservation = &self.state.lock().reservation;
         (Arc::clone(reservation.budget()), reservation.caller())
     }

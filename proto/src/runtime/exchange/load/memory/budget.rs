@@ -80,7 +80,7 @@ struct Obstacle {
 }
 
 /// The memory of a router or a node.
-pub struct Budget {
+pub struct MemoryBudget {
     max: Amount,
     /// The most that one reservation counts.
     largest: Amount,
@@ -164,7 +164,7 @@ impl State {
     }
 }
 
-impl Budget {
+impl MemoryBudget {
     pub fn new(max: Amount) -> Arc<Self> {
         let max = Amount { early: (max.memory / 8).min(max.bodies / 2), ..max };
         let largest = Amount { memory: max.memory / 8 * 5, ..max.zip(max, |max, _| max - max / 4) };
@@ -454,7 +454,7 @@ impl Drop for Queued {
 
 /// Memory that is reserved until this is dropped.
 pub struct Reservation {
-    budget: Arc<Budget>,
+    budget: Arc<MemoryBudget>,
     caller: u64,
     counted: Amount,
 }
@@ -468,7 +468,7 @@ impl Reservation {
         self.counted
     }
 
-    pub fn budget(&self) -> &Arc<Budget> {
+    pub fn budget(&self) -> &Arc<MemoryBudget> {
         &self.budget
     }
 

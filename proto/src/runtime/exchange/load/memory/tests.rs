@@ -11,15 +11,15 @@ const MIB: usize = 1 << 20;
 const HEAVY: u64 = 1;
 const OTHER: u64 = 2;
 
-fn budget() -> Arc<Budget> {
-    Budget::new(Amount { memory: 128 * MIB, ..Amount::UNLIMITED })
+fn budget() -> Arc<MemoryBudget> {
+    MemoryBudget::new(Amount { memory: 128 * MIB, ..Amount::UNLIMITED })
 }
 
-async fn reserve(budget: &Arc<Budget>, caller: u64, mib: usize) -> Result<Reservation, Limit> {
+async fn reserve(budget: &Arc<MemoryBudget>, caller: u64, mib: usize) -> Result<Reservation, Limit> {
     budget.reserve(caller, Amount::memory(mib * MIB), Instant::now() + Duration::from_secs(1)).await
 }
 
-fn at_once(budget: &Arc<Budget>, caller: u64, mib: usize) -> Option<Reservation> {
+fn at_once(budget: &Arc<MemoryBudget>, caller: u64, mib: usize) -> Option<Reservation> {
     reserve(budget, caller, mib).now_or_never()?.ok()
 }
 
@@ -189,7 +189,7 @@ async fn all_end_users_together_leave_room_and_turns_to_an_application() {
 
 #[test]
 fn end_users_leave_a_part_of_every_limit() {
-    let budget = Budget::new(Amount { replies: 64 * MIB, ..Amount::UNLIMITED });
+    let budget = MemoryBudget::new(Amount { replies: 64 * MIB, ..Amount::UNLIMITED });
     let respond = |caller, mib| Allowance::new(&budget, caller).respond(mib * MIB, Rule::Growth).ok();
     let held: Vec<_> = (0..200).map_while(|user| respond(end_user(user), 1)).collect();
     assert_eq!(held.len(), 56);
