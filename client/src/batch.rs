@@ -457,7 +457,7 @@ pub(crate) fn raw<B: Serialize + ?Sized>(call: &Call, value: &B) -> Result<Json>
 }
 
 pub(crate) fn ttl_text(ttl: Duration) -> String {
-    format_ttl(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
+    format_ttl(borough_proto::units::millis(ttl))
 }
 
 pub(crate) fn no_ttl_text() -> String {

@@ -43,8 +43,7 @@ static CLOCK: LazyLock<Mutex<Clock>> = LazyLock::new(|| Mutex::new(Clock::new(Re
 
 /// The best estimate of the true time, in milliseconds since the Unix epoch. It decreases when a wrong clock is corrected.
 pub fn now_ms() -> u64 {
-    let time = CLOCK.lock().advance(Reading::now());
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+    borough_proto::units::millis(CLOCK.lock().advance(Reading::now()))
 }
 
 /// The CPU time that this process has used.

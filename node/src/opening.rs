@@ -78,7 +78,7 @@ impl Progress {
         progress.phase = state.phase?.to_owned();
         (progress.done, progress.total) = (state.done, state.total);
         progress.bytes_read = state.io.map_or(0, |(first, last)| last.read.saturating_sub(first.read));
-        progress.stalled_ms = u64::try_from(state.advanced.elapsed().as_millis()).unwrap_or(u64::MAX);
+        progress.stalled_ms = borough_proto::units::millis(state.advanced.elapsed());
         Some(progress)
     }
 }

@@ -53,7 +53,7 @@ const IDLE_MAX: Duration = Duration::from_millis(200);
 const IDLE_SUM_MAX: Duration = Duration::from_secs(2);
 /// How long a purge works between two rests.
 const BURST: Duration = Duration::from_millis(10);
-/// The same on a node with requests. It then rests at least this many times as long as it has worked.
+/// A purge's burst on a node with requests. It then rests at least this many times as long as it has worked.
 const SHORT_BURST: Duration = Duration::from_micros(400);
 const REST_TIMES: u32 = 7;
 
@@ -83,7 +83,7 @@ struct State {
 /// How much room requests leave for background work.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Allowance {
-    /// From a sixteenth to 1.
+    /// The share of the full speed, from a sixteenth to 1.
     pub share: f64,
     pub has_requests: bool,
 }
@@ -101,7 +101,7 @@ impl Allowance {
 }
 
 impl Pacer {
-    /// Unless it `gives_way`, the share stays at 1.
+    /// Unless the pacer `gives_way`, its share stays at 1.
     pub(crate) fn new(bytes_per_second: u64, gives_way: bool) -> Self {
         let now = Instant::now();
         let state = State {
@@ -277,16 +277,10 @@ impl Pacer {
 
     /// The bytes to send at once: few enough that nothing waits long behind them.
     pub(crate) fn piece(&self) -> usize {
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "a byte rate is non-negative and fits"
-        )]
-        let piece = (self.bytes_per_second * self.share() * PIECE.as_secs_f64()) as usize;
-        piece.max(PIECE_BYTES_MIN)
+        ((self.bytes_per_second * self.share() * PIECE.as_secs_f64()) as usize).max(PIECE_BYTES_MIN)
     }
 
-    /// From a sixteenth to 1.
+    /// The share of the full speed, from a sixteenth to 1.
     pub(crate) fn share(&self) -> f64 {
         self.state.lock().share
     }

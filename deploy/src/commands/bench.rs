@@ -123,7 +123,7 @@ async fn watched(load: &Load, args: &BenchArgs) -> Result<Report> {
     let (start, before) = (Instant::now(), load.progress().answered());
     let draw = || {
         let (elapsed, progress) = (start.elapsed(), load.progress());
-        bar.set_position(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX));
+        bar.set_position(borough_proto::units::millis(elapsed));
         bar.set_message(line(progress.answered() - before, progress.failed(), elapsed));
     };
     let report = watch(load.measure(), draw).await;

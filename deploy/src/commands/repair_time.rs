@@ -29,7 +29,7 @@ pub(crate) async fn run(args: RepairTimeArgs) -> Result<()> {
         None if plan.ahead_ms == 0 => return print("no stored time lies in the future; nothing to repair\n"),
         None => {
             let mut repair = RepairTime::default();
-            repair.ttl_max_ms = u64::try_from(args.ttl_max.as_millis()).unwrap_or(u64::MAX);
+            repair.ttl_max_ms = borough_proto::units::millis(args.ttl_max);
             print(&effects(&plan, repair.ttl_max_ms))?;
             if !args.yes && !agreed()? {
                 bail!("cancelled; nothing was changed");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::wire;
+use borough_proto::{units, wire};
 use futures::StreamExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -85,7 +85,7 @@ async fn trim(node: &Arc<Node>) {
 async fn trim_once(shard: Shard, retention: Duration) -> bool {
     let Header { time_ms, repair, .. } = shard.machine.header();
     let now_ms = clock::now_ms().max(time_ms);
-    let retention_ms = u64::try_from(clock::extend_retention(retention).as_millis()).unwrap_or(u64::MAX);
+    let retention_ms = units::millis(clock::extend_retention(retention));
     let before_ms = now_ms.saturating_sub(retention_ms);
     let task = wire::ChangeTask { trim_before_ms: Some(before_ms), ..Default::default() };
     is_due(&shard, now_ms, before_ms).await

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use borough_proto::diagnostics::{NodeDiagnostics, RoundTrip};
 use borough_proto::exchange::leader::{Failure, call_leader, candidates};
+use borough_proto::units::millis;
 use borough_proto::{NodeId, ReplicaId, wire};
 use tokio::time::Instant;
 
@@ -282,7 +283,6 @@ pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
 
 /// The slowest link to each zone.
 fn slowest_links(node: &Node) -> Vec<RoundTrip> {
-    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let (map, mut zones, mut links) = (node.map.get(), BTreeSet::new(), node.peers.round_trips.measured());
     links.sort_by_key(|&(_, trip)| Reverse(trip));
     links.retain(|&(peer, _)| map.node(peer).is_some_and(|info| zones.insert(info.zone.as_str())));

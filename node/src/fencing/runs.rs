@@ -28,7 +28,7 @@ pub fn next(dir: &DataDir, admitted: Option<Run>, take_identity: bool) -> Result
     if take_identity {
         // Run numbers grow by one per start, so the time in milliseconds is above all of them.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        return Ok(Lineage::starting_at(u64::try_from(now.as_millis()).unwrap_or(u64::MAX)));
+        return Ok(Lineage::starting_at(borough_proto::units::millis(now)));
     }
     let Some(bytes) = dir.read(FILE)? else { return Ok(Lineage::starting_at(1)) };
     let damaged = |cause: String| {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use borough_proto::{GroupId, NodeId, ReplicaId};
+use borough_proto::{GroupId, NodeId, ReplicaId, units};
 use openraft::alias::InstantOf;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
@@ -202,7 +202,7 @@ impl Group {
     /// A concurrent sample may be lost, which an average can afford.
     fn note_commit(&self, took: Duration) {
         let mean = self.commit_micros.load(Ordering::Relaxed);
-        let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let took = units::micros(took);
         self.commit_micros.store(mean - mean / COMMIT_SAMPLES + took / COMMIT_SAMPLES, Ordering::Relaxed);
     }
 

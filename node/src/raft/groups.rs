@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use borough_proto::units::millis;
 use borough_proto::{GroupId, ReplicaId, wire};
 use openraft::{Config as RaftSettings, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
@@ -119,7 +120,6 @@ impl Groups {
         engine: Arc<dyn Engine>,
         peers: Arc<Peers>,
     ) -> Result<Arc<Self>, String> {
-        let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let settings = RaftSettings {
             cluster_name: "borough".to_owned(),
             // Without ticks this is only how long Raft waits for a heartbeat's reply, which on a slow link takes longer

@@ -186,7 +186,7 @@ impl Network {
 
     /// Accounts for entries that reached a new replica, whether or not it accepted them.
     fn charge(&self, bytes: usize, paced: Paced) {
-        metrics::counter!(MOVED_BYTES, "way" => "log").increment(u64::try_from(bytes).unwrap_or(u64::MAX));
+        metrics::counter!(MOVED_BYTES, "way" => "log").increment(bytes as u64);
         if paced != Paced::Exempt {
             self.snapshots.pacer.spend(bytes);
         }

@@ -133,13 +133,7 @@ enum Sent {
 /// The bytes to charge for a chunk while the pacer runs at `share` of its rate. The discount grows as writes
 /// fill the scan's overlay (`filled`, from 0 to 1), because a slow transfer would let it spill to disk.
 fn charged_bytes(bytes: usize, share: f64, filled: f64) -> usize {
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "a fraction of `bytes` is non-negative and fits"
-    )]
-    let charged = (bytes as f64 * share / share.max(filled)) as usize;
-    charged
+    (bytes as f64 * share / share.max(filled)) as usize
 }
 
 impl SnapshotSender {
@@ -246,7 +240,7 @@ impl SnapshotSender {
                 let data = data.unwrap_or_default();
                 let filled = transfer.scan.lock().filled();
                 self.pace(group, data.len(), filled).await;
-                let sent = u64::try_from(data.len()).unwrap_or(u64::MAX);
+                let sent = data.len() as u64;
                 bytes += sent;
                 metrics::counter!(MOVED_BYTES, "way" => "snapshot").increment(sent);
                 let Payload { data, plain_bytes } = if first.takes_lz4 {

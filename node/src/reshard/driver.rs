@@ -9,11 +9,11 @@ mod local;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::ShardId;
 use borough_proto::wire::reshard_change::Action;
 use borough_proto::wire::reshard_request::Call;
 use borough_proto::wire::reshard_task::Task;
 use borough_proto::wire::{self, FaultCode, HashRange, IndexState, OperationKind, OperationState};
+use borough_proto::{ShardId, units};
 use bytes::Bytes;
 use futures::future::{try_join, try_join_all};
 use prost::Message;
@@ -247,7 +247,7 @@ impl Driver<'_> {
             self.catch_up(streams, journal).await?;
             // Transactions run for at least as long as they were held up.
             let next_attempt = Instant::now() + wait * 2 + QUIESCE_PAUSE;
-            let quiesce_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
+            let quiesce_ms = units::millis_u32(wait);
             let calls = self.reshard.sources.iter().map(|source| {
                 call(
                     self.node,

@@ -8,11 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use borough_proto::ShardId;
 use borough_proto::exchange::costly::in_place;
 use borough_proto::limits::{BATCH_ITEMS_MAX, TRANSACTION_CLAIMS_MAX};
 use borough_proto::wire::{self, Fault, FaultCode, Outcome, Txn};
 use borough_proto::work::effort::REQUEST_PASSES;
+use borough_proto::{ShardId, units};
 use bytes::Bytes;
 use futures::future::join_all;
 use prost::Message as _;
@@ -341,7 +341,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
 
     /// Sends the prepares for `shards` in parallel.
     async fn prepare(&mut self, shards: &[ShardId], wait: bool) -> Result<(), Fault> {
-        let age_ms = u32::try_from(self.wait.began.elapsed().as_millis()).unwrap_or(u32::MAX);
+        let age_ms = units::millis_u32(self.wait.began.elapsed());
         let mut calls = Vec::with_capacity(shards.len());
         for &shard in shards {
             let attempts =

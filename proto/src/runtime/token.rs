@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 use crate::http_api::{TOKEN_PREFIX, TokenRequest, check_token_name, valid_collection_name};
 use crate::limits::{ID_BYTES_MAX, TOKEN_COLLECTIONS_MAX};
 use crate::secret::Secret;
-use crate::wire;
+use crate::{units, wire};
 
 /// The rights that together allow everything.
 pub const RIGHTS: [&str; 3] = ["read", "write", "admin"];
@@ -41,7 +41,7 @@ pub fn digest(token: &str) -> Digest {
 
 /// The system clock, in milliseconds since the Unix epoch.
 pub fn now_ms() -> u64 {
-    u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+    units::millis(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
 }
 
 /// The catalog record of `secret`, created now.

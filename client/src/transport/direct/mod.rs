@@ -24,7 +24,7 @@ use borough_proto::problem::FullProblem;
 use borough_proto::tls::{ClusterTls, ClusterTlsConfig, Credentials, Role};
 use borough_proto::write::create::{self, Create};
 use borough_proto::write::{self, status::Named};
-use borough_proto::{ClusterMap, ShardId, add, update, wire};
+use borough_proto::{ClusterMap, ShardId, add, units, update, wire};
 use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -246,7 +246,7 @@ impl Way<'_> {
                 Some(seen) => Some(seen.min_index_in(&self.map, shard)?).filter(|&index| index > 0),
                 None => None,
             };
-        let max_stale_ms = self.call.max_stale.map(|age| u32::try_from(age.as_millis()).unwrap_or(u32::MAX));
+        let max_stale_ms = self.call.max_stale.map(units::millis_u32);
         // A session that never saw the shard says nothing about it: without leave to be stale the read is linearizable.
         (max_stale_ms.is_some() || min_index.is_some()).then_some(wire::Freshness { max_stale_ms, min_index })
     }

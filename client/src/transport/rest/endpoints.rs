@@ -103,7 +103,7 @@ impl Endpoints {
 
     /// It did not answer.
     pub fn shun(&self, endpoint: &Endpoint) {
-        let until = self.now_ms().saturating_add(u64::try_from(SHUNNED.as_millis()).unwrap_or(u64::MAX));
+        let until = self.now_ms().saturating_add(borough_proto::units::millis(SHUNNED));
         endpoint.shunned_until_ms.store(until, Ordering::Relaxed);
     }
 
@@ -147,7 +147,7 @@ impl Endpoints {
     }
 
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+        borough_proto::units::millis(self.started.elapsed())
     }
 }
 

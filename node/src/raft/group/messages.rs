@@ -105,9 +105,7 @@ impl Group {
             Body::ReadIndex(request) if request.standing => {
                 let proof = self.standing_proof();
                 // Round up, so that the age is never understated.
-                let age_ms = proof.map_or(0, |(_, age)| {
-                    u64::try_from(age.as_millis()).unwrap_or(u64::MAX).saturating_add(1)
-                });
+                let age_ms = proof.map_or(0, |(_, age)| borough_proto::units::millis(age).saturating_add(1));
                 Body::ReadIndexReply(wire::ReadIndexReply { index: proof.map(|(index, _)| index), age_ms })
             }
             Body::ReadIndex(_) => {

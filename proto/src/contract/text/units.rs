@@ -1,4 +1,4 @@
-//! Durations and sizes as people write them in flags, files and environment variables.
+//! Durations and sizes as people write them in flags, files and environment variables, and durations as numbers.
 
 use std::time::Duration;
 
@@ -43,4 +43,20 @@ pub fn size(text: &str) -> Result<u64, &'static str> {
     let bytes =
         number.parse::<u64>().ok().zip(factor).and_then(|(number, (_, factor))| number.checked_mul(factor));
     bytes.ok_or("expected a whole size, such as 5000, 10MB or 1GiB")
+}
+
+/// Converts to whole milliseconds. This and the next two functions saturate.
+#[doc(hidden)]
+pub fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[doc(hidden)]
+pub fn millis_u32(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
+
+#[doc(hidden)]
+pub fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }

@@ -14,6 +14,7 @@ use crate::format::Feature;
 use crate::key::hash_id;
 use crate::limits::MESSAGE_BYTES_MAX;
 use crate::secret::Secret;
+use crate::units::millis;
 use crate::wire::{self, FaultCode, backup_change::Action, backup_request::Call};
 use crate::{ClusterMap, NodeId, ShardId};
 
@@ -224,8 +225,4 @@ impl BackupClient {
         let reply = tokio::time::timeout(CALL_MAX + DELIVERY_MAX, client.call(request)).await;
         Ok(reply.map_err(|_| Status::deadline_exceeded("timed out"))??.into_inner())
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -16,7 +16,7 @@ use crate::wire::changes_reply::Result as Reply;
 use crate::wire::changes_request::Call;
 use crate::wire::hold_change::Action;
 use crate::wire::{self, ChangeFilter, Fault, FaultCode};
-use crate::{NodeId, ShardId, limits};
+use crate::{NodeId, ShardId, limits, units};
 
 /// The longest single poll. A replica that is cut off from its peers is noticed after this long.
 const POLL_MAX: Duration = Duration::from_secs(2);
@@ -296,7 +296,7 @@ impl Forwarder {
 }
 
 fn hold(name: &str, action: Action, ttl: Duration) -> wire::HoldChange {
-    let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+    let ttl_ms = units::millis(ttl);
     wire::HoldChange { name: name.to_owned(), action: action.into(), ttl_ms, ..Default::default() }
 }
 

@@ -18,7 +18,7 @@ pub fn now_ms() -> u64 {
     let own_ms = crate::token::now_ms();
     let heard = HEARD.load();
     let Some(&(time_ms, arrived)) = heard.as_deref() else { return own_ms };
-    let nodes_ms = time_ms.saturating_add(u64::try_from(arrived.elapsed().as_millis()).unwrap_or(u64::MAX));
+    let nodes_ms = time_ms.saturating_add(crate::units::millis(arrived.elapsed()));
     if own_ms.abs_diff(nodes_ms) <= TOLERANCE_MS { own_ms } else { nodes_ms }
 }
 

@@ -20,7 +20,7 @@ use crate::error::{Outcome, ProblemType};
 use crate::id::{NodeId, ShardId};
 use crate::problem::ProblemKind;
 use crate::wire::{self, data_reply, data_request};
-use crate::{format, idempotency};
+use crate::{format, idempotency, units};
 
 mod kept;
 mod many;
@@ -293,7 +293,7 @@ impl Forwarder {
         let first_sent = OnceLock::new();
         let age_ms = || {
             let now = Instant::now();
-            u32::try_from((now - *first_sent.get_or_init(|| now)).as_millis()).unwrap_or(u32::MAX)
+            units::millis_u32(now - *first_sent.get_or_init(|| now))
         };
         let command = || {
             let (session, units) = (Some(ticket.session()), kept.units());

@@ -155,7 +155,7 @@ impl<'a> Tries<'a> {
         let patience = left.min(patience.saturating_mul(self.patience_factor));
         // A write that is at work may go on when its attempt is over; a read is of no use then.
         let timeout = if self.writes { left } else { patience };
-        let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1);
+        let timeout_ms = crate::units::millis_u32(timeout).max(1);
         // A read that any replica may answer needs no relay.
         let unreachable = if self.route.anyone() { Vec::new() } else { self.unreachable.clone() };
         let op = op();

@@ -17,6 +17,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::units::micros;
+
 #[cfg(test)]
 mod tests;
 
@@ -210,8 +212,4 @@ impl Admission {
 /// Decides at random whether one request is among the `percent` to refuse.
 pub fn sheds(percent: u32) -> bool {
     percent > 0 && rand::random_range(0..100) < percent
-}
-
-fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
