@@ -12,17 +12,22 @@ use borough_proto::shard_count::SplitRules;
 use futures::FutureExt as _;
 use tempfile::TempDir;
 
-use crate::callers::Callers;
+use self::process::run;
+use crate::fault::callers::Callers;
+use crate::fault::preload::Shim;
 use crate::http::Http;
-use crate::preload::Shim;
-use crate::process::run;
 use crate::proxy::{End, Links};
 use crate::wait::until;
 
+pub mod binary;
+pub mod indexes;
 mod member;
 mod meta_group;
 mod node;
 mod options;
+pub mod process;
+pub mod replicas;
+pub mod reshard;
 mod router;
 mod timing;
 

@@ -14,8 +14,8 @@ use anyhow::{Context as _, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use crate::cluster::replicas;
 use crate::cluster::{Cluster, HEAL_LIMIT, Options};
-use crate::replicas;
 use crate::runner::Engine;
 use crate::stall::Stalls;
 use crate::wait::until;

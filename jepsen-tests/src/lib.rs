@@ -35,30 +35,17 @@ macro_rules! deref {
 
 pub use borough_launch::proxy;
 
-pub mod binary;
-pub mod breakpoint;
-pub mod callers;
 pub mod cases;
 pub mod checker;
 pub mod cluster;
 pub mod failover;
-pub mod history;
+pub mod fault;
 pub mod http;
-pub mod indexes;
-pub mod lister;
 pub mod load;
-pub mod looker;
 pub mod nemesis;
-pub mod preload;
-pub mod prober;
-pub mod process;
 pub mod record;
-pub mod register;
-pub mod replicas;
-pub mod reshard;
 pub mod runner;
 pub mod stall;
-pub mod timeline;
 pub mod wait;
 pub mod workload;
 

@@ -1,5 +1,9 @@
 //! Constant load through a router: writers of values never written before, and readers, on every shard.
 
+pub mod history;
+pub mod lister;
+pub mod looker;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +15,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::history::{Counts, End, History, Operation};
+use self::history::{Counts, End, History, Operation};
 use crate::http::{Answer, Http, is_connect};
 use crate::wait::until;
 

@@ -5,9 +5,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use jepsen_tests::cluster::process::start_in_own_groups;
 use jepsen_tests::failover::{self, Failover};
 use jepsen_tests::nemesis::{EMBEDDED, Nemesis};
-use jepsen_tests::process::start_in_own_groups;
 use jepsen_tests::runner::{
     Engine, Piece, Plan, Report, Verdict, check_file, list, matrix, rotation, run, run_all, select, table,
     unmatched,

@@ -397,5 +397,4 @@ impl Lines {
 }
 
 #[cfg(test)]
-#[path = "record_tests.rs"]
 mod tests;

@@ -12,15 +12,15 @@ use rand::RngExt as _;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::prober::Prober;
 use crate::checker::{self, epoch};
 use crate::cluster::{Cluster, LEASE_READS, Options, Preload};
+use crate::cluster::{indexes, replicas};
 use crate::nemesis::{Director, Nemesis, zones};
-use crate::prober::Prober;
 use crate::record::{
     Found, Record, Recorder, add_found, calls, found_in, strayed_in, tools, workload_of, write_edn,
 };
 use crate::workload::{CHANGES_BYTES_MAX, Site, Workload, combined};
-use crate::{indexes, replicas};
 
 mod backups;
 mod cache;
@@ -28,9 +28,11 @@ mod clock;
 mod judge;
 mod matrix;
 mod plan;
+pub mod prober;
 mod quota;
 mod report;
 mod rotation;
+pub mod timeline;
 
 use backups::Backups;
 use clock::Clocks;

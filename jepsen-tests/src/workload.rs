@@ -198,7 +198,8 @@ impl Site {
             }
             Workload::Mixed => anyhow::bail!("each part of a mixed workload is prepared separately"),
         };
-        let updates = !cluster.options().binary.as_deref().is_some_and(crate::binary::lacks_format_3);
+        let updates =
+            !cluster.options().binary.as_deref().is_some_and(crate::cluster::binary::lacks_format_3);
         let has_timers = updates;
         let mut watchers = Vec::new();
         let mut breaches = Vec::new();

@@ -10,8 +10,9 @@ use borough_node::state::{load_header, reshard::Phase};
 use borough_node::store::{Engine, Space};
 use borough_proto::{ClusterMap, wire};
 use bytes::Bytes;
-use jepsen_tests::checker::linearizable::{self, Bounds};
-use jepsen_tests::checker::{Report, Verdict, idempotent, transfer};
+use jepsen_tests::checker::keys::linearizable::{self, Bounds};
+use jepsen_tests::checker::transactions::transfer;
+use jepsen_tests::checker::{Report, Verdict, idempotent};
 use jepsen_tests::record::{Call, Kind};
 
 use crate::caller::{LISTS, PROCESS_STEP, transactions::LEDGER};

@@ -153,5 +153,4 @@ fn backwards(
 }
 
 #[cfg(test)]
-#[path = "counter_tests.rs"]
 mod tests;

@@ -182,5 +182,4 @@ fn enough(calls: &[Call], members: &Members, changed: bool, findings: &mut Findi
 }
 
 #[cfg(test)]
-#[path = "epoch_tests.rs"]
 mod tests;

@@ -130,5 +130,4 @@ fn order(key: &str, calls: &[&Call], findings: &mut Findings) {
 }
 
 #[cfg(test)]
-#[path = "idempotent_tests.rs"]
 mod tests;

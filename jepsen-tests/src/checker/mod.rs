@@ -9,9 +9,7 @@
 //! The checkers of `counter`, `transfer`, `set`, `scan` and `indexed` check bounds and membership, not a total
 //! order. Those of `session`, `stale`, `ttl` and `append` need each write to a key to have a unique value.
 
-pub mod append;
 pub mod backup;
-pub mod claims;
 pub mod combined;
 pub mod counter;
 mod elements;
@@ -19,18 +17,10 @@ pub mod epoch;
 pub mod equality;
 pub mod feed;
 pub mod idempotent;
-pub mod indexed;
-pub mod linearizable;
+pub mod keys;
+pub mod listings;
 pub mod queue;
-pub mod rules;
-pub mod scan;
-pub mod session;
-pub mod set;
-pub mod stale;
-pub mod transfer;
-pub mod ttl;
-mod versions;
-mod zones;
+pub mod transactions;
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -5,7 +5,9 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use super::fixture::call;
-use super::{Report, Verdict, counter, idempotent, linearizable, scan, session, set, stale, ttl};
+use super::keys::{linearizable, session, stale, ttl};
+use super::listings::{scan, set};
+use super::{Report, Verdict, counter, idempotent};
 use crate::record::{Call, Kind};
 
 /// A call to come and the moment at which it takes effect.

@@ -3,6 +3,9 @@
 use serde_json::{Value, json};
 
 use super::fixture::{assert_unknown, call, read, wrote};
+use super::keys::{linearizable, session, stale, ttl};
+use super::listings::{scan, set};
+use super::transactions::append;
 use super::*;
 
 type Checker = fn(&[Call]) -> Report;

@@ -10,8 +10,8 @@ use borough_launch::local_cluster::Server;
 use nix::sys::signal::Signal;
 
 use super::STOP_LIMIT;
-use crate::binary;
-use crate::preload::Shim;
+use crate::cluster::binary;
+use crate::fault::preload::Shim;
 use crate::proxy::End;
 
 /// Why a node may end by itself.

@@ -6,9 +6,9 @@ use borough_launch::local_cluster::{Port, Role, Server};
 
 use super::HEAL_LIMIT;
 use super::member::Member;
+use crate::cluster::process::launch;
+use crate::fault::preload::Shim;
 use crate::http::Http;
-use crate::preload::Shim;
-use crate::process::launch;
 use crate::proxy::{End, Links};
 use crate::wait::until;
 

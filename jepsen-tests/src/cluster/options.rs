@@ -32,9 +32,9 @@ pub struct Options {
     pub embedded_routers: usize,
     /// Whether everything sent to a node passes a proxy that can hold, delay and break it ([`Links`](crate::proxy::Links)).
     pub links: bool,
-    /// Whether nodes and routers run with a library that makes faults of disk and clocks ([`Shim`](crate::preload::Shim)).
+    /// Whether nodes and routers run with a library that makes faults of disk and clocks ([`Shim`](crate::fault::preload::Shim)).
     pub preload: Option<Preload>,
-    /// Whether callers of routers pass proxies that can break their calls ([`Callers`](crate::callers::Callers)), and the seed
+    /// Whether callers of routers pass proxies that can break their calls ([`Callers`](crate::fault::callers::Callers)), and the seed
     /// of these.
     pub callers: Option<u64>,
     /// Where directories and logs are kept; else they go when the cluster is dropped.

@@ -6,9 +6,9 @@ use borough_launch::local_cluster::{Port, Role, Server};
 
 use super::member::Member;
 use super::{Options, Timing, strings};
+use crate::cluster::process::launch;
+use crate::fault::preload::Shim;
 use crate::http::Http;
-use crate::preload::Shim;
-use crate::process::launch;
 use crate::proxy::End;
 
 /// A router, running or not.

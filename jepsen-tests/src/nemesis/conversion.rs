@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::field::Field;
 use super::resharding::router;
 use crate::cluster::HEAL_LIMIT;
-use crate::reshard;
+use crate::cluster::reshard;
 use crate::wait::until;
 
 /// Longer than other faults keep a node down, and than a damaged replica waits for its repair.

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::field::Field;
 use super::processes::{self, choose};
+use crate::cluster::replicas::{held, lists};
 use crate::cluster::{Cluster, Excuse, whole};
-use crate::replicas::{held, lists};
 use crate::wait::until;
 
 /// How long earlier damage may take to be repaired. Each fault starts from a whole cluster.

@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 
 use super::ProductFailure;
 use super::field::Field;
+use crate::cluster::indexes;
 use crate::cluster::{Cluster, HEAL_LIMIT};
 use crate::http::{Answer, Call, Http};
-use crate::indexes;
 use crate::proxy::{End, Links, Rule};
 use crate::wait::until;
 

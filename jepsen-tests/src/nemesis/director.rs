@@ -23,8 +23,8 @@ use super::{
     Event, Nemesis, Phase, ProductFailure, addresses, conversion, copies, damage, membership, partitions,
     purge, reorder, reshape, resharding, router_links, wrong_clock, zones,
 };
-use crate::breakpoint::Breakpoint;
 use crate::cluster::{Cluster, HEAL_LIMIT};
+use crate::fault::breakpoint::Breakpoint;
 use crate::record::{Kind, NEMESIS, Recorder};
 use crate::wait::until;
 
@@ -259,7 +259,9 @@ impl Director {
             Undo::Callers(before) => {
                 let cuts = field.with(|cluster| {
                     let callers = cluster.callers.as_ref();
-                    callers.inspect(|callers| callers.clear(fault)).map_or(0, crate::callers::Callers::cuts)
+                    callers
+                        .inspect(|callers| callers.clear(fault))
+                        .map_or(0, crate::fault::callers::Callers::cuts)
                 });
                 self.took_effect(nemesis, cuts - before);
                 ended = met(json!({"callsCut": cuts - before}));
@@ -312,7 +314,7 @@ impl Director {
         }
         field.with(|cluster| {
             cluster.links.iter().for_each(crate::proxy::Links::heal);
-            cluster.callers.iter().for_each(crate::callers::Callers::heal);
+            cluster.callers.iter().for_each(crate::fault::callers::Callers::heal);
         });
         self.record("heal", json!({"phase": "start"}), None);
         for node in 0..field.with(|cluster| cluster.nodes.len()) {

@@ -12,8 +12,8 @@ use super::field::Field;
 use super::processes::{choose, launch};
 use super::{Nemesis, damage};
 use crate::cluster::{Cluster, Excuse, LEASE_READS};
-use crate::preload::Shim;
-use crate::preload::layout::Word;
+use crate::fault::preload::Shim;
+use crate::fault::preload::layout::Word;
 
 /// An fsync that takes this long is slow, and far from the node's limit (`log.flush-deadline`, 20 s).
 const SYNC_DELAY_MS: std::ops::Range<u64> = 20..1500;

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::field::Field;
 use super::resharding::router;
 use crate::cluster::HEAL_LIMIT;
-use crate::reshard;
+use crate::cluster::reshard;
 use crate::wait::until;
 
 /// A pause or a cancel comes this long after the start, so that it often meets a rewrite.

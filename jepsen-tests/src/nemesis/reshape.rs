@@ -10,8 +10,8 @@ use super::field::Field;
 use super::membership;
 use crate::checker::combined::RESHAPES;
 use crate::cluster::HEAL_LIMIT;
+use crate::cluster::reshard;
 use crate::record::{Kind, Recorder};
-use crate::reshard;
 use crate::wait::until;
 
 /// On a busy machine, a switch can take too long and be given up.

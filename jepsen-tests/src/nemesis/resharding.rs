@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 
 use super::field::Field;
 use crate::cluster::HEAL_LIMIT;
+use crate::cluster::reshard;
 use crate::http::Http;
-use crate::reshard;
 use crate::wait::until;
 
 /// A series goes on for this long, so that other faults are likely to meet one of its operations.

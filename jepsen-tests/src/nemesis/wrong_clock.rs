@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::field::Field;
 use super::processes::{choose, kill, launch, restart};
-use crate::preload::layout::Word;
+use crate::fault::preload::layout::Word;
 use crate::wait::until;
 
 /// Below a week, so that a node on its own would adopt the step within [`STEP_LASTS`].

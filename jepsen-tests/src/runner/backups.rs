@@ -14,11 +14,11 @@ use tokio_util::sync::CancellationToken;
 use super::Plan;
 use crate::checker::backup::{Contents, Document};
 use crate::cluster::{Cluster, Options};
+use crate::cluster::{indexes, replicas};
 use crate::http::Http;
 use crate::record::{Kind, Recorder};
 use crate::workload::backup::{COLLECTION, Write, version};
 use crate::workload::{Site, Workload, combined};
-use crate::{indexes, replicas};
 
 /// Leaves time for debug builds on a busy machine.
 pub(super) const CUT_HOLD_MAX: &str = "1s";

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::checker::linearizable::Bounds;
-use crate::checker::stale::Tolerance;
-use crate::checker::{
-    Findings, Report, Verdict, append, backup, claims, combined, counter, feed, idempotent, indexed,
-    linearizable, queue, rules, scan, session, set, stale, transfer, ttl,
-};
+use crate::checker::keys::linearizable::Bounds;
+use crate::checker::keys::stale::Tolerance;
+use crate::checker::keys::{claims, linearizable, session, stale, ttl};
+use crate::checker::listings::{indexed, scan, set};
+use crate::checker::transactions::{append, rules, transfer};
+use crate::checker::{Findings, Report, Verdict, backup, combined, counter, feed, idempotent, queue};
 use crate::nemesis::Nemesis;
 use crate::record::{Call, NEMESIS, Record};
 use crate::workload::Workload;

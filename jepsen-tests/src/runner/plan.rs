@@ -8,9 +8,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use super::default_artefacts;
-use crate::binary;
+use crate::cluster::binary;
+use crate::fault::preload;
 use crate::nemesis::{EMBEDDED, Means, Nemesis, PAST_ROUTERS, left_out, schedule, zones};
-use crate::preload;
 use crate::proxy::End;
 use crate::workload::{Through, Workload};
 

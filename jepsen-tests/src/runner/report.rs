@@ -10,7 +10,7 @@ use super::Plan;
 use crate::checker::epoch::{self, Probed};
 use crate::checker::{self, Counts};
 use crate::record::{Record, calls};
-use crate::timeline::write_html;
+use crate::runner::timeline::write_html;
 use crate::workload::Through;
 
 /// How a run ended.

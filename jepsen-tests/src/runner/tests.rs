@@ -71,7 +71,7 @@ async fn a_build_that_is_not_there_is_a_wrong_name_and_no_machine_that_lacks_som
 #[tokio::test]
 async fn an_upgrade_to_the_build_under_test_is_refused() {
     let upgrade = Plan::new(Workload::Set, vec![Nemesis::Upgrade], Duration::from_secs(5), 9);
-    let same = crate::binary::path().unwrap().to_owned();
+    let same = crate::cluster::binary::path().unwrap().to_owned();
     let report = Box::pin(run(&Plan { other_binary: Some(same), ..upgrade })).await;
     assert!(matches!(&report.verdict, Verdict::Broken(why) if why.contains("under test")), "{report}");
 }
@@ -82,7 +82,7 @@ fn an_upgrade_runs_transactions_only_from_a_build_that_has_them() {
         let plan = Plan::new(workload, vec![Nemesis::Upgrade], Duration::from_secs(5), 9);
         Plan { other_binary: Some(other.to_owned()), ..plan }.skipped()
     };
-    assert_eq!(skipped(Workload::Transfer, crate::binary::path().unwrap()), None);
+    assert_eq!(skipped(Workload::Transfer, crate::cluster::binary::path().unwrap()), None);
     // Like release 0.1, `expr` exits with 2 when it gets `index --help`.
     let old = std::path::Path::new("expr");
     assert!(skipped(Workload::Transfer, old).unwrap().contains("lacks"));
@@ -99,7 +99,7 @@ fn an_upgrade_uses_the_features_of_0_4_only_from_a_build_that_has_them() {
         (Plan { lease_reads: true, ..plain() }, "leases"),
     ] {
         let skipped = |other: &Path| Plan { other_binary: Some(other.to_owned()), ..plan.clone() }.skipped();
-        assert_eq!(skipped(crate::binary::path().unwrap()), None);
+        assert_eq!(skipped(crate::cluster::binary::path().unwrap()), None);
         assert_eq!(skipped(Path::new("false")), Some(format!("the other build lacks {feature}")));
     }
 }

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::rest::{TRANSACT, items};
 use super::{Caller, End};
 use crate::checker::backup::{Changes, Document};
+use crate::cluster::indexes;
 use crate::http::{Answer, Call, Http};
-use crate::indexes;
 
 pub const COLLECTION: &str = "backup";
 /// Documents of each writer.

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use super::owned::{key_of, write};
 use super::rest::items;
 use super::{Caller, End, number};
+use crate::cluster::indexes;
 use crate::http::Http;
-use crate::indexes;
 
 const COLLECTION: &str = "claims";
 

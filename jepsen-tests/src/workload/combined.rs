@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 use super::backup::WRITE_LIMIT;
 use super::{Caller, Site};
 use crate::checker::combined::{BUSY, IDLE, SOURCE, Write};
+use crate::cluster::indexes;
 use crate::http::Http;
-use crate::indexes;
 use crate::wait::until;
 pub use audit::{audit_restored, audit_source};
 

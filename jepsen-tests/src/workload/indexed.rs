@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use super::owned::write;
 use super::rest::{body, items};
 use super::{Caller, End, number};
-use crate::checker::indexed::COLLECTION;
+use crate::checker::listings::indexed::COLLECTION;
+use crate::cluster::indexes;
 use crate::http::{Answer, Http, segment};
-use crate::indexes;
 
 const DOCUMENTS_PER_CALLER: usize = 30;
 /// The field whose index always exists. Each index is named after its first field.

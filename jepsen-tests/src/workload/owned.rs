@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::rest::{TRANSACT, rejected};
 use super::{Caller, End, Workload};
-use crate::checker::indexed::{Change, Entry, Update};
+use crate::checker::listings::indexed::{Change, Entry, Update};
 use crate::http::{Answer, Method};
 
 /// A document that only its caller writes.

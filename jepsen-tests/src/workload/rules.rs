@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 use super::document::Place;
 use super::rest::{TRANSACT, body, items};
 use super::{Caller, End, number};
-use crate::checker::rules::{RULE_VIOLATION, UNIQUE_VIOLATION};
+use crate::checker::transactions::rules::{RULE_VIOLATION, UNIQUE_VIOLATION};
+use crate::cluster::indexes;
 use crate::http::{Answer, Http};
-use crate::indexes;
 
 /// Also the key of all calls in the history.
 const COLLECTION: &str = "rules";

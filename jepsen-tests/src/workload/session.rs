@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::document::{Place, Read, Write};
 use super::register::value_of;
 use super::{Caller, End};
-use crate::checker::session::LINEARIZABLE;
+use crate::checker::keys::session::LINEARIZABLE;
 
 /// Older than any replica is while it runs: what the session has seen is all that a read waits for.
 const MAX_STALE: Duration = Duration::from_secs(3600);

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use super::document::{Place, Read};
 use super::rest::{TRANSACT, items, rejected};
 use super::{Caller, End, Sent, number};
-use crate::checker::transfer::{Account, OPENING_BALANCE, Transfer};
+use crate::checker::transactions::transfer::{Account, OPENING_BALANCE, Transfer};
 use crate::http::Answer;
 
 /// The key of all calls in the history.

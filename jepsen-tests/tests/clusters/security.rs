@@ -49,7 +49,7 @@ impl Shell {
     }
 
     async fn run(&self, line: &str) -> Result<Output> {
-        jepsen_tests::process::run(&words(line), &self.0, b"", LIMIT).await
+        jepsen_tests::cluster::process::run(&words(line), &self.0, b"", LIMIT).await
     }
 
     /// The standard output of a command that must succeed.

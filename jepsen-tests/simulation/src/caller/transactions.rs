@@ -4,7 +4,7 @@
 
 use borough_client::{Client, Error};
 use futures::TryStreamExt as _;
-use jepsen_tests::checker::transfer::{Account, OPENING_BALANCE, Transfer};
+use jepsen_tests::checker::transactions::transfer::{Account, OPENING_BALANCE, Transfer};
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use serde_json::{Value, json};

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use super::{BLOCKED_INDEX, COLLECTION, TWINS, path, readers, writer};
 use crate::checker::backup::Contents;
 use crate::checker::combined::{BUSY, IDLE, RESTORED, SOURCE, Write, is_brief, writes_in};
+use crate::cluster::indexes;
 use crate::http::{Http, segment};
-use crate::indexes;
 use crate::workload::{Caller, End, LAST_READ_LIMIT, Site};
 
 /// Of each writer, this many of its first and of its last writes are repeated.

@@ -7,10 +7,11 @@ use borough_client::{Client, Error, Outcome};
 use borough_proto::error::ProblemType;
 use borough_proto::limits::DEADLINE_MAX;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::run_plain;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
+use jepsen_tests::fault::preload::layout::Word;
+use jepsen_tests::fault::preload::{self};
 use jepsen_tests::http::Http;
-use jepsen_tests::preload::{self, layout::Word};
-use jepsen_tests::process::run_plain;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::run;
 use jepsen_tests::cluster::{Cluster, Options};
-use jepsen_tests::process::run;
 
 mod addresses;
 mod long;

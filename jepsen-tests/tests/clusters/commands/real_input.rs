@@ -12,9 +12,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::{Process, run};
 use jepsen_tests::cluster::{Cluster, Options};
 use jepsen_tests::http::{Http, segment};
-use jepsen_tests::process::{Process, run};
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 

@@ -6,9 +6,9 @@ use anyhow::{Result, ensure};
 use borough_client::http_api::{IndexDefinition, IndexField};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::run;
 use jepsen_tests::cluster::{Cluster, Options};
 use jepsen_tests::http::Http;
-use jepsen_tests::process::run;
 use serde_json::json;
 
 mod indexes;

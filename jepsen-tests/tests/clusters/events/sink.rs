@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::Process;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, STOP_LIMIT};
-use jepsen_tests::process::Process;
 use jepsen_tests::wait::until;
 use serde_json::json;
 use tokio::net::TcpSocket;

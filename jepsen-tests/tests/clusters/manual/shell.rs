@@ -90,7 +90,7 @@ fn new_home() -> Result<TempDir> {
     let dir = tempfile::tempdir()?;
     let home = dir.path();
     fs::create_dir(home.join("bin"))?;
-    symlink(jepsen_tests::binary::path()?.canonicalize()?, home.join("bin/borough"))?;
+    symlink(jepsen_tests::cluster::binary::path()?.canonicalize()?, home.join("bin/borough"))?;
     let path = std::env::var_os("PATH").unwrap_or_default();
     for tool in TOOLS.split(' ') {
         let found = std::env::split_paths(&path).map(|dir| dir.join(tool)).find(|file| file.is_file());

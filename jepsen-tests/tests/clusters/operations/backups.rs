@@ -17,10 +17,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use borough::local_cluster::{self, LocalCluster};
 use jepsen_tests::cases::Cases;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::binary;
+use jepsen_tests::cluster::process::{Process, run};
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
-use jepsen_tests::process::{Process, run};
 use jepsen_tests::wait::until;
-use jepsen_tests::{binary, check_eq};
 use serde_json::Value;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,8 +7,8 @@ use anyhow::{Context as _, Result, ensure};
 use borough_proto::metrics::{ALL, Process};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::run_plain;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
-use jepsen_tests::process::run_plain;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use borough_launch::plain_http::Http;
 use borough_proto::doctor::Report;
 use borough_proto::http_api::ClusterStatus;
-use jepsen_tests::process::{Process, run};
+use jepsen_tests::cluster::process::{Process, run};
 use jepsen_tests::wait::until;
 use serde_json::Value;
 

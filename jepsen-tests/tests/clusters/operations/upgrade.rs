@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::problem::ProblemKind;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::run_plain;
 use jepsen_tests::cluster::{Cluster, Member, Options, REFUSED, Router};
+use jepsen_tests::cluster::{binary, indexes, reshard};
 use jepsen_tests::http::{Call, Http};
 use jepsen_tests::load::{Load, Shape};
-use jepsen_tests::process::run_plain;
 use jepsen_tests::wait::until;
-use jepsen_tests::{binary, check_eq, indexes, reshard};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(90);

@@ -7,9 +7,9 @@ use borough_client::{Error, Outcome};
 use borough_proto::error::{Problem, ProblemType as P};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::run;
 use jepsen_tests::cluster::{Cluster, Options};
 use jepsen_tests::http::{Call, Http, Method};
-use jepsen_tests::process::run;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use borough::local_cluster::{Port, read_runtime};
+use jepsen_tests::cluster::process::Process;
 use jepsen_tests::http::Http;
-use jepsen_tests::process::Process;
 use jepsen_tests::wait::until;
 
 use super::{LIMIT, Shell, cluster_tls, logged, metric, rest_tls, words};
@@ -146,7 +146,7 @@ async fn a_secure_dev_cluster_prints_working_variables_and_stays_secure() -> Res
         let script = format!("{}\n\"$0\" {command} && ! BOROUGH_TOKEN= \"$0\" {command}", exports.join("\n"));
         let output = tokio::process::Command::new("bash")
             .args(["-c", &script])
-            .arg(jepsen_tests::binary::path()?)
+            .arg(jepsen_tests::cluster::binary::path()?)
             .output()
             .await?;
         assert!(output.status.success(), "{output:?}");

@@ -11,7 +11,7 @@ use super::{LIMIT, Shell, becomes, logged, process};
 #[tokio::test]
 #[ignore = "needs release 0.1 in JEPSEN_BIN_0_1"]
 async fn tokens_wait_for_old_nodes_and_lock_old_routers_out() -> Result<()> {
-    let released = jepsen_tests::binary::release("0.1")?;
+    let released = jepsen_tests::cluster::binary::release("0.1")?;
     let dir = tempfile::tempdir()?;
     let dir = dir.path();
     let mut first = Node::prepare(dir, "node-1", &[], &[], None, None)?;

@@ -11,7 +11,8 @@ use borough_proto::conditions::{self, Kind};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
-use jepsen_tests::preload::{self, layout::Word};
+use jepsen_tests::fault::preload::layout::Word;
+use jepsen_tests::fault::preload::{self};
 use jepsen_tests::wait::until;
 use serde_json::json;
 
@@ -36,7 +37,7 @@ impl Operator {
     /// The exit code, stdout and stderr of `borough LINE`.
     pub async fn run(&self, line: &str) -> Result<(Option<i32>, String, String)> {
         let args: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-        let output = jepsen_tests::process::run(&args, &self.env, b"", HEAL_LIMIT).await?;
+        let output = jepsen_tests::cluster::process::run(&args, &self.env, b"", HEAL_LIMIT).await?;
         Ok((output.status.code(), String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?))
     }
 

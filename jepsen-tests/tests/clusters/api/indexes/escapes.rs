@@ -1,10 +1,11 @@
 //! A key with control characters reaches messages as text, and data unchanged.
 
 use anyhow::{Result, ensure};
+use jepsen_tests::check_eq;
 use jepsen_tests::cluster::HEAL_LIMIT;
+use jepsen_tests::cluster::indexes;
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, indexes};
 use serde_json::json;
 
 use crate::commands::transfer::{Printed, borough};

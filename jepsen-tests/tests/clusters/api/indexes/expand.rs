@@ -5,9 +5,10 @@ use borough_client::Expand;
 use borough_proto::http_api::{Aggregation, ReadKey};
 use borough_proto::limits::{EXPAND_TARGETS_MAX, PAGE_BYTES_MAX};
 use borough_proto::problem::ProblemKind;
+use jepsen_tests::check_eq;
 use jepsen_tests::cluster::Cluster;
+use jepsen_tests::cluster::indexes;
 use jepsen_tests::http::Http;
-use jepsen_tests::{check_eq, indexes};
 use serde_json::{Value, json};
 
 use super::search::{pages, query};

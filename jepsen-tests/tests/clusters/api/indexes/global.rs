@@ -6,10 +6,11 @@ use anyhow::{Context as _, Result, ensure};
 use borough_proto::limits::{GLOBAL_INDEXES_MAX, SORT_BYTES_MAX, UNIQUE_ARRAY_ELEMENTS_MAX};
 use borough_proto::problem::ProblemKind;
 use jepsen_tests::cases::Cases;
+use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
+use jepsen_tests::cluster::{indexes, reshard};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, indexes, reshard};
 use serde_json::{Value, json};
 
 use super::{index_path, indexed, load, members, read, walk};

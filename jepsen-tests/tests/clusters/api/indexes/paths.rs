@@ -252,7 +252,7 @@ async fn doubted_definitions(http: &Http) -> Result<()> {
         ensure!(index["warnings"].to_string().contains(advice.unwrap_or("null")), "{index}");
     }
     let by_time = json!({"fields": [{"field": "at", "type": "timestamp"}]});
-    jepsen_tests::indexes::create(http, "logins", "byTime", &by_time).await?;
+    jepsen_tests::cluster::indexes::create(http, "logins", "byTime", &by_time).await?;
     let late = json!({"rules": {"late": r#"at > "2030-01-05 12:00" OR deleted = 0"#}});
     let changed = http.patch(PATH, &late).expect(200).await?.json()?;
     check_eq!(changed["warnings"].as_array().map(Vec::len), Some(2), "{changed}");

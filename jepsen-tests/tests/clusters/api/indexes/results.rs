@@ -3,8 +3,9 @@
 use anyhow::{Result, ensure};
 use borough_proto::error::ProblemType;
 use borough_proto::problem::ProblemKind;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::indexes;
 use jepsen_tests::http::Http;
-use jepsen_tests::{check_eq, indexes};
 use serde_json::{Value, json};
 
 use super::search::{pages, query};

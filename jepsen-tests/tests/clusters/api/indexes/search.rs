@@ -7,10 +7,11 @@ use borough_proto::problem::ProblemKind;
 use borough_proto::query::Expression;
 use futures::TryStreamExt as _;
 use jepsen_tests::cases::Cases;
+use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
+use jepsen_tests::cluster::{indexes, reshard};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, indexes, reshard};
 use serde_json::{Value, json};
 
 use super::{index_path, indexed, load, members, wait_for, walk};

@@ -2,8 +2,9 @@
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::problem::ProblemKind;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::indexes;
 use jepsen_tests::http::Http;
-use jepsen_tests::{check_eq, indexes};
 use serde_json::json;
 
 use super::paths::warns;

@@ -5,10 +5,11 @@ use std::cell::Cell;
 use anyhow::{Result, ensure};
 use borough_proto::problem::ProblemKind;
 use futures::future::try_join_all;
+use jepsen_tests::check_eq;
 use jepsen_tests::cluster::HEAL_LIMIT;
+use jepsen_tests::cluster::{indexes, reshard};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, indexes, reshard};
 use serde_json::{Value, json};
 
 use super::printed;

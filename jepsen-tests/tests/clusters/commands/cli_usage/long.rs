@@ -3,7 +3,8 @@
 use std::process::Stdio;
 
 use anyhow::{Context, Result};
-use jepsen_tests::{binary, check_eq};
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::binary;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::net::TcpListener;

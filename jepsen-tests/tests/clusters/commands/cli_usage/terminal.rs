@@ -5,7 +5,8 @@ use std::io::{Read, Write};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use jepsen_tests::{binary, check_eq};
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::binary;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::pty::{Winsize, openpty};
 use tokio::process::Command;

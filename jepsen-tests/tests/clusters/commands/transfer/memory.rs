@@ -37,7 +37,7 @@ fn import(
     kib: usize,
     flags: &[&str],
 ) -> Result<(u64, u64)> {
-    let mut command = Command::new(jepsen_tests::binary::path()?);
+    let mut command = Command::new(jepsen_tests::cluster::binary::path()?);
     command
         .args(["import", "c", "-"])
         .args(flags)

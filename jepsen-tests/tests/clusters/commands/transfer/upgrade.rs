@@ -9,7 +9,7 @@ use super::{LIMIT, borough, expires};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.1 in JEPSEN_BIN_0_1"]
 async fn old_routers_and_nodes_lose_nothing_silently() -> Result<()> {
-    let released = jepsen_tests::binary::release("0.1")?;
+    let released = jepsen_tests::cluster::binary::release("0.1")?;
     // The release cannot open a cluster that a newer build has created.
     let binary = Some(released.clone());
     let mut cluster =

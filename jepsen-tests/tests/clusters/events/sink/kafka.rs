@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::Cluster;
-use jepsen_tests::process::Process;
+use jepsen_tests::cluster::process::Process;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 

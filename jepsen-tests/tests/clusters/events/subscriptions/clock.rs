@@ -5,7 +5,8 @@
 use anyhow::Result;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
-use jepsen_tests::preload::{self, layout::Word};
+use jepsen_tests::fault::preload::layout::Word;
+use jepsen_tests::fault::preload::{self};
 use serde_json::json;
 
 use super::Queue;

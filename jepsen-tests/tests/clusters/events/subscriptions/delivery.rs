@@ -4,10 +4,11 @@ use anyhow::{Context as _, Result, ensure};
 use borough_proto::http_api::parse_time;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use futures::future::try_join_all;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::replicas;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, replicas};
 use serde_json::{Value, json};
 
 use super::{Queue, each, numbers};

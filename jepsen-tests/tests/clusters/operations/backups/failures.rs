@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::{BackupOptions, Event, Phase, RestoreOptions, Storage, Worker, connect, restore};
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::Process;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
 use jepsen_tests::http::Http;
-use jepsen_tests::process::Process;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 

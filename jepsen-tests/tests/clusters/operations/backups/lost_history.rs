@@ -7,8 +7,8 @@ use anyhow::{Context as _, Result, ensure};
 use borough_client::Client;
 use borough_proto::session::Session;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::Process;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
-use jepsen_tests::process::Process;
 use serde_json::{Value, json};
 
 use super::{Shell, one_node, printed};

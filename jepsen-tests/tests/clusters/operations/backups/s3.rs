@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Result, ensure};
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::HEAL_LIMIT;
-use jepsen_tests::process::Process;
+use jepsen_tests::cluster::process::Process;
 use jepsen_tests::wait::until;
 
 use super::round_trip::{change, populate, state};

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::format::CURRENT;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::binary;
+use jepsen_tests::cluster::process::run_plain;
 use jepsen_tests::cluster::{Cluster, Options, Router};
 use jepsen_tests::http::Http;
 use jepsen_tests::load::{Load, Shape};
-use jepsen_tests::process::run_plain;
 use jepsen_tests::wait::until;
-use jepsen_tests::{binary, check_eq};
 use serde_json::{Value, json};
 
 use super::{LIMIT, data_format, rollback_is_refused, switch};

@@ -4,12 +4,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::indexes;
+use jepsen_tests::cluster::process::run_plain;
 use jepsen_tests::cluster::{Cluster, Options, Router};
 use jepsen_tests::http::Http;
 use jepsen_tests::load::{Load, Shape};
-use jepsen_tests::process::run_plain;
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, indexes};
 use serde_json::{Value, json};
 
 use super::{LIMIT, data_format, switch};

@@ -7,11 +7,12 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use borough_proto::problem::ProblemKind;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::Process;
 use jepsen_tests::cluster::{Cluster, Options, Router};
+use jepsen_tests::cluster::{binary, indexes};
 use jepsen_tests::http::Http;
-use jepsen_tests::process::Process;
 use jepsen_tests::wait::until;
-use jepsen_tests::{binary, check_eq, indexes};
 use serde_json::json;
 
 use super::{LIMIT, restart};

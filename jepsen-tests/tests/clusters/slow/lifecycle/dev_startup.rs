@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use borough::local_cluster::{node_dir, read_runtime};
-use jepsen_tests::binary;
+use jepsen_tests::cluster::binary;
+use jepsen_tests::cluster::process::Process;
 use jepsen_tests::http::Http;
-use jepsen_tests::process::Process;
 use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};

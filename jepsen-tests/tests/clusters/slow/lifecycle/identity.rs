@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
+use jepsen_tests::cluster::process::Process;
+use jepsen_tests::cluster::replicas::compare;
 use jepsen_tests::cluster::{self, Cluster, HEAL_LIMIT, Node, Options};
-use jepsen_tests::process::Process;
-use jepsen_tests::replicas::compare;
 use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;
 use serde_json::json;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
 use jepsen_tests::cases::Cases;
+use jepsen_tests::cluster::replicas::lists;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Node, Options};
-use jepsen_tests::replicas::lists;
 use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};

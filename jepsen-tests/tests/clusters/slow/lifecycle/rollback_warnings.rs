@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use borough::local_cluster::{node_dir, read_runtime};
 use jepsen_tests::check_eq;
-use jepsen_tests::process::{Process, run_plain};
+use jepsen_tests::cluster::process::{Process, run_plain};
 use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;
 

@@ -12,8 +12,9 @@ use borough_launch::init::channel;
 use borough_launch::plain_http::Http;
 use borough_proto::exchange::channel::cluster_client;
 use borough_proto::wire;
-use jepsen_tests::preload::{self, Shim, layout::Word};
-use jepsen_tests::process::{Process, run};
+use jepsen_tests::cluster::process::{Process, run};
+use jepsen_tests::fault::preload::layout::Word;
+use jepsen_tests::fault::preload::{self, Shim};
 use jepsen_tests::wait::until;
 
 use crate::operations::serve::{LIMIT, PORT, Site};

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use borough::local_cluster::Port;
 use borough_proto::http_api::ClusterDetails;
-use jepsen_tests::breakpoint::HeldStart;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::run_plain;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Node, Options};
-use jepsen_tests::process::run_plain;
+use jepsen_tests::fault::breakpoint::HeldStart;
 use jepsen_tests::wait::until;
 use serde_json::json;
 

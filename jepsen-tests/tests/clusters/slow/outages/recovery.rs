@@ -7,10 +7,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::problem::ProblemKind;
 use futures::future::try_join_all;
-use jepsen_tests::breakpoint::Breakpoint;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::indexes;
+use jepsen_tests::fault::breakpoint::Breakpoint;
 use jepsen_tests::http::{Call, Http};
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, indexes};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 

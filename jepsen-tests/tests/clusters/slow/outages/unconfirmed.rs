@@ -3,10 +3,11 @@
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::error::{Outcome, ProblemType};
 use futures::future::try_join_all;
+use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Router};
+use jepsen_tests::cluster::{binary, indexes, reshard};
 use jepsen_tests::http::{Call, Http};
 use jepsen_tests::wait::until;
-use jepsen_tests::{binary, check_eq, indexes, reshard};
 use serde_json::json;
 
 const CARTS: &str = "/admin/v1/collections/carts";

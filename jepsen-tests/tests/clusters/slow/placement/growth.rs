@@ -8,12 +8,12 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::{Process, run};
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Node, Options, init, init_args};
-use jepsen_tests::history::Rest;
 use jepsen_tests::http::Http;
-use jepsen_tests::lister::{self, Lister};
+use jepsen_tests::load::history::Rest;
+use jepsen_tests::load::lister::{self, Lister};
 use jepsen_tests::load::{Load, Shape};
-use jepsen_tests::process::{Process, run};
 use jepsen_tests::stall::Stalls;
 use serde_json::{Value, json};
 

@@ -14,9 +14,9 @@ use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, Node, Options};
 use jepsen_tests::http::Http;
-use jepsen_tests::lister::{Lister, fill, verify};
+use jepsen_tests::load::lister::{Lister, fill, verify};
+use jepsen_tests::load::looker::{Looker, Truth};
 use jepsen_tests::load::{Load, Shape};
-use jepsen_tests::looker::{Looker, Truth};
 use jepsen_tests::wait::until;
 use serde_json::json;
 

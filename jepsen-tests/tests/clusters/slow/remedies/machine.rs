@@ -4,10 +4,12 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Level, Report};
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::binary;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
-use jepsen_tests::preload::{self, Shim, layout::Word};
+use jepsen_tests::fault::preload::layout::Word;
+use jepsen_tests::fault::preload::{self, Shim};
 use jepsen_tests::wait::until;
-use jepsen_tests::{binary, check_eq};
 
 /// The check, a part of its remedy, a shell command that causes the problem, and one that follows the remedy.
 /// The doctor is run by `$RUN`, for the directory `$DIR` and the file `node.toml`.

@@ -6,9 +6,9 @@ use std::time::UNIX_EPOCH;
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::conditions::Kind;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::replicas::lists;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
-use jepsen_tests::preload::layout::Word;
-use jepsen_tests::replicas::lists;
+use jepsen_tests::fault::preload::layout::Word;
 use jepsen_tests::wait::until;
 
 use super::{Operator, shown_everywhere};

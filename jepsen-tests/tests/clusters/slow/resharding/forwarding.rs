@@ -7,9 +7,10 @@ use borough_proto::exchange::Forwarder;
 use borough_proto::wire::data_reply::Result as Reply;
 use borough_proto::wire::data_request::Op;
 use borough_proto::wire::{self, OpStatus};
+use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
+use jepsen_tests::cluster::{indexes, reshard};
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, indexes, reshard};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

@@ -1,8 +1,9 @@
 //! A split of a shard that gains replicas meanwhile.
 
 use anyhow::{Result, ensure};
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::reshard;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
-use jepsen_tests::{check_eq, reshard};
 use serde_json::json;
 
 use super::{COPY_RATE, env};

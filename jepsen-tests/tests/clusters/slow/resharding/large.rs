@@ -3,9 +3,10 @@
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::conditions::Kind;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::replicas::lists;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
-use jepsen_tests::preload::{self, layout::Word};
-use jepsen_tests::replicas::lists;
+use jepsen_tests::fault::preload::layout::Word;
+use jepsen_tests::fault::preload::{self};
 use jepsen_tests::wait::until;
 use serde_json::json;
 

@@ -1,10 +1,11 @@
 //! Local splits, which need fjall. `.ci/full long` also runs the other tests of resharding on that engine.
 
 use anyhow::{Context as _, Result, ensure};
+use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
+use jepsen_tests::cluster::{indexes, replicas};
 use jepsen_tests::load::{Load, Shape};
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, indexes, replicas};
 use serde_json::json;
 
 use super::{FJALL, count, env, shards};

@@ -2,9 +2,9 @@
 
 use anyhow::{Context as _, Result, ensure};
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::Process;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
 use jepsen_tests::load::{Load, Shape};
-use jepsen_tests::process::Process;
 use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;
 use serde_json::json;

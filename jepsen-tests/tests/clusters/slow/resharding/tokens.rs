@@ -11,10 +11,11 @@ use borough_proto::document::parse_etag;
 use borough_proto::http_api::headers;
 use borough_proto::problem::ProblemKind;
 use futures::future::{LocalBoxFuture, try_join_all};
+use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
+use jepsen_tests::cluster::{indexes, replicas, reshard};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, indexes, replicas, reshard};
 use serde_json::{Value, json};
 use tokio::sync::Barrier;
 

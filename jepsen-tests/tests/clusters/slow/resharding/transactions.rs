@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use futures::future::try_join_all;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::reshard;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
 use jepsen_tests::http::{Call, Http};
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, reshard};
 use serde_json::json;
 
 use super::shards;

@@ -1,10 +1,12 @@
 //! Stale reads from a replica that has seen a split commit, but has not received the new shard's documents.
 
 use anyhow::{Result, ensure};
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::reshard;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
-use jepsen_tests::preload::{self, layout::Word};
+use jepsen_tests::fault::preload::layout::Word;
+use jepsen_tests::fault::preload::{self};
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, reshard};
 use serde_json::json;
 
 use super::{COPY_RATE, env};

@@ -7,12 +7,13 @@ use borough_client::http_api::{OperationStatus, StorageEngine};
 use borough_client::{Admin, Client};
 use borough_proto::diagnostics::Diagnostics;
 use borough_proto::error::ProblemType;
-use jepsen_tests::breakpoint::Breakpoint;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::replicas::compare;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Node, Options, Preload};
+use jepsen_tests::fault::breakpoint::Breakpoint;
+use jepsen_tests::fault::preload::layout::Word;
+use jepsen_tests::fault::preload::{self};
 use jepsen_tests::load::{Load, Shape};
-use jepsen_tests::preload::{self, layout::Word};
-use jepsen_tests::replicas::compare;
 use jepsen_tests::wait::until;
 use serde_json::json;
 

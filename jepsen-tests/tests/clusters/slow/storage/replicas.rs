@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use borough_proto::replicas::Role;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::run_plain;
+use jepsen_tests::cluster::replicas::{compare, held, lists};
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
-use jepsen_tests::process::run_plain;
-use jepsen_tests::replicas::{compare, held, lists};
 use jepsen_tests::wait::until;
 use serde_json::json;
 

@@ -12,9 +12,10 @@ use borough_backup::format::{decode_json, encode_json};
 use borough_proto::http_api::{format_time, parse_time};
 use borough_proto::token::now_ms;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::Process;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
-use jepsen_tests::preload::{self, Shim, layout::Word};
-use jepsen_tests::process::Process;
+use jepsen_tests::fault::preload::layout::Word;
+use jepsen_tests::fault::preload::{self, Shim};
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 

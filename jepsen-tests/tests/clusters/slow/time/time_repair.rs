@@ -5,10 +5,11 @@ use borough_proto::conditions::Kind;
 use borough_proto::http_api::{format_time, parse_time};
 use borough_proto::token::now_ms;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::Process;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
+use jepsen_tests::fault::preload::layout::Word;
+use jepsen_tests::fault::preload::{self};
 use jepsen_tests::http::Http;
-use jepsen_tests::preload::{self, layout::Word};
-use jepsen_tests::process::Process;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 

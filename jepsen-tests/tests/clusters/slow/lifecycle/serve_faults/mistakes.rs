@@ -3,8 +3,9 @@
 use std::process::Output;
 
 use anyhow::{Context as _, Result, ensure};
-use jepsen_tests::preload::{self, Shim, layout::Word};
-use jepsen_tests::process::{Process, run};
+use jepsen_tests::cluster::process::{Process, run};
+use jepsen_tests::fault::preload::layout::Word;
+use jepsen_tests::fault::preload::{self, Shim};
 use jepsen_tests::wait::until;
 
 use crate::operations::serve::{LIMIT, PORT, Site};

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use jepsen_tests::process::{Process, run};
+use jepsen_tests::cluster::process::{Process, run};
 use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;
 

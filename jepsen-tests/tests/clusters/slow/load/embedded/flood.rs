@@ -9,9 +9,10 @@ use borough::local_cluster::{LocalCluster, Options};
 use borough_launch::plain_http::Http;
 use bytes::Bytes;
 use futures::future::{join_all, join5};
+use jepsen_tests::check_eq;
 use jepsen_tests::cluster::HEAL_LIMIT;
+use jepsen_tests::cluster::binary;
 use jepsen_tests::wait::until;
-use jepsen_tests::{binary, check_eq};
 use tokio::net::TcpStream;
 
 use crate::size;

@@ -5,10 +5,11 @@ use borough_client::{Client, Error, ProblemKind};
 use borough_proto::conditions::Kind;
 use borough_proto::limits::DEADLINE_MAX;
 use futures::future::try_join_all;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::reshard;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, reshard};
 use serde_json::{Value, json};
 
 use super::{configure, document, size};

@@ -2,10 +2,11 @@
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::problem::ProblemKind;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::indexes;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
 use jepsen_tests::http::{Call, Http};
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, indexes};
 use serde_json::{Value, json};
 
 use super::{configure, size};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::key::{hash_id, ranges};
-use jepsen_tests::breakpoint::Breakpoint;
 use jepsen_tests::cluster::{Cluster, Node, Options};
+use jepsen_tests::fault::breakpoint::Breakpoint;
 use jepsen_tests::http::Call;
 use jepsen_tests::wait::until;
 

@@ -11,11 +11,12 @@ use borough_backup::{Point, Storage, read_documents};
 use borough_proto::http_api::headers;
 use borough_proto::problem::ProblemKind;
 use futures::future::try_join_all;
+use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, Options};
+use jepsen_tests::cluster::{indexes, replicas, reshard};
 use jepsen_tests::http::Http;
-use jepsen_tests::lister::{fill, verify};
+use jepsen_tests::load::lister::{fill, verify};
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, indexes, replicas, reshard};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 

@@ -10,7 +10,7 @@ use borough_client::Client;
 use futures::TryStreamExt as _;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Router};
 use jepsen_tests::http::Http;
-use jepsen_tests::lister::verify;
+use jepsen_tests::load::lister::verify;
 use jepsen_tests::wait::until;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;

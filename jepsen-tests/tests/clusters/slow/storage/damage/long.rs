@@ -2,10 +2,10 @@
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Admin, Client};
-use jepsen_tests::breakpoint::Breakpoint;
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::replicas::{held, lists};
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
-use jepsen_tests::replicas::{held, lists};
+use jepsen_tests::fault::breakpoint::Breakpoint;
 use jepsen_tests::wait::until;
 use serde_json::json;
 

@@ -6,10 +6,12 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 
 use anyhow::{Context as _, Result, ensure};
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::replicas;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
-use jepsen_tests::preload::{self, layout::Word};
+use jepsen_tests::fault::preload::layout::Word;
+use jepsen_tests::fault::preload::{self};
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, replicas};
 use serde_json::json;
 
 use super::person::{KEPT, erase};

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::indexes;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, indexes};
 use serde_json::{Value, json};
 
 use super::search::{marker, markers_in};

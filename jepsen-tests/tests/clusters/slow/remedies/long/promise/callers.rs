@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use borough_proto::conditions::Kind;
-use jepsen_tests::preload::layout::Word;
+use jepsen_tests::fault::preload::layout::Word;
 use serde_json::json;
 
 use super::Trial;

@@ -5,9 +5,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
 use borough_proto::conditions::Kind;
+use jepsen_tests::cluster::replicas::lists;
 use jepsen_tests::cluster::{HEAL_LIMIT, Node};
-use jepsen_tests::preload::layout::Word;
-use jepsen_tests::replicas::lists;
+use jepsen_tests::fault::preload::layout::Word;
 use jepsen_tests::wait::until;
 use serde_json::json;
 

@@ -3,9 +3,9 @@
 use anyhow::{Context as _, Result, ensure};
 use borough_client::http_api::StorageEngine;
 use borough_proto::conditions::Kind;
-use jepsen_tests::breakpoint::Breakpoint;
 use jepsen_tests::cluster::{HEAL_LIMIT, Options};
-use jepsen_tests::preload::layout::Word;
+use jepsen_tests::fault::breakpoint::Breakpoint;
+use jepsen_tests::fault::preload::layout::Word;
 use jepsen_tests::wait::until;
 use serde_json::json;
 

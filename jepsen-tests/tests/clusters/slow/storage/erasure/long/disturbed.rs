@@ -5,12 +5,13 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use borough::local_cluster::{node_dir, read_runtime};
 use borough_proto::http_api::headers;
-use jepsen_tests::breakpoint::Breakpoint;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::{Process, run_plain};
+use jepsen_tests::cluster::reshard;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, STOP_LIMIT};
+use jepsen_tests::fault::breakpoint::Breakpoint;
 use jepsen_tests::http::Http;
-use jepsen_tests::process::{Process, run_plain};
 use jepsen_tests::wait::until;
-use jepsen_tests::{check_eq, reshard};
 use memchr::memmem;
 use serde_json::json;
 

@@ -1,0 +1,5 @@
+//! Checkers of writes that span several documents.
+
+pub mod append;
+pub mod rules;
+pub mod transfer;
