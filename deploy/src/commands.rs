@@ -10,36 +10,22 @@ use borough_launch::git;
 use crate::cli::Target;
 use crate::service::serve::owner;
 
-pub mod aggregate;
-pub mod apply;
 pub mod backup;
 pub mod bench;
 pub mod cert;
-pub mod check;
 pub mod cluster;
-pub mod collections;
+pub mod data;
 pub mod dev;
 pub mod doctor;
-pub mod documents;
-pub mod events;
 pub mod generate;
-pub mod hot_keys;
-pub mod import;
-pub mod indexes;
 pub mod invite;
 #[cfg(feature = "postgres")]
 pub mod migrate;
-pub mod operations;
 pub mod pid1;
-pub mod query;
-pub mod references;
-pub(crate) mod repair_time;
 pub mod rollback;
+pub mod schema;
 pub mod sink;
-pub mod status;
-pub mod subscriptions;
 pub mod tokens;
-pub mod watch;
 
 /// Of one call, its retries included: longer than an election, short for a person.
 const DEADLINE: Duration = Duration::from_secs(5);

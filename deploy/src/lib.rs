@@ -29,11 +29,10 @@ mod text;
 use borough_launch::plain_http;
 pub use borough_launch::{local_cluster, process};
 use cli::{Cli, ClusterCommand, Command};
-use commands::{
-    aggregate, apply, backup, bench, cert, check, cluster, collections, dev, doctor, documents, events,
-    generate, hot_keys, import, indexes, operations, pid1, query, references, rollback, sink, status,
-    subscriptions, tokens, watch,
-};
+use commands::cluster::{check, events, hot_keys, operations, repair_time, status};
+use commands::data::{aggregate, documents, import, query, watch};
+use commands::schema::{apply, collections, indexes, references, subscriptions};
+use commands::{backup, bench, cert, cluster, dev, doctor, generate, pid1, rollback, sink, tokens};
 use exit::Failure;
 use service::{open_files, reload, serve, telemetry};
 
@@ -183,7 +182,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Cluster(ClusterCommand::SetReplicas(args)) => failing(operations::set_replicas(args)),
         Command::Cluster(ClusterCommand::SetEngine(args)) => failing(operations::set_engine(args)),
         Command::Cluster(ClusterCommand::Purge(args)) => failing(operations::purge(args)),
-        Command::Cluster(ClusterCommand::RepairTime(args)) => failing(commands::repair_time::run(args)),
+        Command::Cluster(ClusterCommand::RepairTime(args)) => failing(repair_time::run(args)),
         Command::Cluster(ClusterCommand::Undrain(args)) => failing(operations::undrain(args)),
         Command::Cluster(ClusterCommand::Remove(args)) => failing(operations::remove(args)),
         Command::Cluster(ClusterCommand::Split(args)) => failing(operations::split(args)),

@@ -1,4 +1,11 @@
-//! `borough cluster init` and `borough cluster upgrade`.
+//! `borough cluster init` and `borough cluster upgrade`. The submodules have the other `borough cluster` commands.
+
+pub mod check;
+pub mod events;
+pub mod hot_keys;
+pub mod operations;
+pub(crate) mod repair_time;
+pub mod status;
 
 use std::error::Error as _;
 use std::time::Duration;
@@ -17,8 +24,8 @@ use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::Channel;
 
+use self::operations::{admin, of_newer_route};
 use crate::cli::{InitArgs, Target};
-use crate::commands::operations::{admin, of_newer_route};
 use crate::exit::{print, say, warn};
 use crate::local_cluster::SHARDS;
 

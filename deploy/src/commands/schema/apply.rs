@@ -17,8 +17,8 @@ use self::plan::{Action, Plan};
 use self::usage::Usage;
 use crate::cli::ApplyArgs;
 use crate::commands::client;
-use crate::commands::operations::{admin, follow};
-use crate::commands::references::follow_check;
+use crate::commands::cluster::operations::{admin, follow};
+use crate::commands::schema::references::follow_check;
 use crate::exit::{print, print_data, say, warn};
 use crate::text;
 

@@ -17,7 +17,8 @@ use futures::TryStreamExt;
 use crate::cli::{
     CountArgs, DeleteAllArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, UpdateArgs,
 };
-use crate::commands::{client, query};
+use crate::commands::client;
+use crate::commands::data::query;
 use crate::exit::print_data;
 use crate::{terminal, text};
 

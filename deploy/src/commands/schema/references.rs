@@ -6,8 +6,8 @@ use borough_proto::http_api::{Reference, ReferenceDefinition};
 
 use crate::cli::{CreateReferenceArgs, ReferenceCommand};
 use crate::commands::client;
-use crate::commands::collections::line;
-use crate::commands::operations::{admin, follow};
+use crate::commands::cluster::operations::{admin, follow};
+use crate::commands::schema::collections::line;
 use crate::exit::warn;
 
 /// Runs the command. References are printed as JSON, one per line.

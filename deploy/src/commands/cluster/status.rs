@@ -9,7 +9,8 @@ use borough_proto::escape;
 use borough_proto::http_api::{ClusterDetails, ClusterStatus};
 
 use crate::cli::StatusArgs;
-use crate::commands::{client, operations};
+use crate::commands::client;
+use crate::commands::cluster::operations;
 use crate::exit::{print, print_data, print_raw, say};
 use crate::hints::explain;
 use crate::terminal::{self, CLEAR, Size};
@@ -154,7 +155,7 @@ fn routers(status: &ClusterDetails, columns: u16) -> String {
     }
 }
 
-pub(super) fn erased_through(status: &ClusterDetails) -> String {
+pub(in crate::commands) fn erased_through(status: &ClusterDetails) -> String {
     status.erased_through.as_ref().map(|time| format!("erased through {time}\n")).unwrap_or_default()
 }
 

@@ -5,8 +5,8 @@ use borough_proto::http_api::{FieldType, IndexDefinition};
 
 use crate::cli::{CreateIndexArgs, IndexCommand};
 use crate::commands::client;
-use crate::commands::collections::line;
-use crate::commands::operations::{admin, follow};
+use crate::commands::cluster::operations::{admin, follow};
+use crate::commands::schema::collections::line;
 use crate::exit::warn;
 
 /// Runs the command. Indexes are printed as JSON, one per line.

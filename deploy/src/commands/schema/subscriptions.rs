@@ -4,10 +4,10 @@ use anyhow::{Result, ensure};
 use borough_proto::http_api::{Backlog, SubscriptionOptions, WhenFull, WhenIdle};
 
 use crate::cli::SubscriptionCommand;
-use crate::commands::apply::definitions::{lost_guarantees, options_of};
 use crate::commands::client;
-use crate::commands::collections::line;
-use crate::commands::operations::admin;
+use crate::commands::cluster::operations::admin;
+use crate::commands::schema::apply::definitions::{lost_guarantees, options_of};
+use crate::commands::schema::collections::line;
 use crate::exit::{say, warn};
 
 /// Runs the command. Subscriptions are printed as JSON, one per line.

@@ -80,7 +80,7 @@ fn operation(operation: &OperationStatus, index_builds: &BTreeMap<String, String
     let OperationStatus { id, state, moves_done, moves_total, .. } = operation;
     let title = operation.title(index_builds);
     let (done, total) = (HumanBytes(operation.bytes_done), HumanBytes(operation.bytes_total));
-    let unit = crate::commands::operations::unit(operation);
+    let unit = crate::commands::cluster::operations::unit(operation);
     let waiting = operation
         .waits
         .as_deref()

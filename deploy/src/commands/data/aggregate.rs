@@ -7,7 +7,7 @@ use borough_transfer::export::one_line;
 
 use crate::cli::AggregateArgs;
 use crate::commands::client;
-use crate::commands::documents::{COUNT_DEADLINE, sort_keys};
+use crate::commands::data::documents::{COUNT_DEADLINE, sort_keys};
 use crate::exit::{print_data, say};
 
 /// # Errors

@@ -21,7 +21,7 @@ use crate::commands::client;
 use crate::exit::{print, say, warn};
 use crate::terminal::{self, confirm, new_table};
 
-pub(super) mod growth;
+pub(in crate::commands) mod growth;
 mod merge_down;
 mod nodes;
 
@@ -114,7 +114,7 @@ pub(crate) async fn purge(args: PurgeArgs) -> Result<()> {
 }
 
 /// Explains the 404 of a route that older routers lack.
-pub(super) fn of_newer_route<T>(result: Result<T, Error>) -> Result<T> {
+pub(in crate::commands) fn of_newer_route<T>(result: Result<T, Error>) -> Result<T> {
     match result {
         Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {
             bail!("the router is too old for this command, or --router has a wrong path: {error}")
@@ -287,7 +287,7 @@ pub fn unit(operation: &OperationStatus) -> &'static str {
 }
 
 /// One line about an operation.
-pub(super) fn told(operation: &OperationStatus) -> Result<()> {
+pub(in crate::commands) fn told(operation: &OperationStatus) -> Result<()> {
     print(&summary(&operation.kind, operation))
 }
 
@@ -383,7 +383,7 @@ pub async fn follow(admin: &Admin, mut operation: OperationStatus) -> Result<Ope
 }
 
 /// Follows an operation and prints how it ended.
-pub(super) async fn watch(admin: &Admin, started: OperationStatus) -> Result<()> {
+pub(in crate::commands) async fn watch(admin: &Admin, started: OperationStatus) -> Result<()> {
     let operation = follow(admin, started).await?;
     let id = &operation.id;
     told(&operation)?;

@@ -100,7 +100,7 @@ mod tests {
     use tokio_util::task::TaskTracker;
 
     use super::*;
-    use crate::commands::check::tests::serve;
+    use crate::commands::cluster::check::tests::serve;
 
     #[tokio::test]
     async fn a_node_gets_time_for_each_of_its_replicas() {

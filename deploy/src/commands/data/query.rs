@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::cli::QueryArgs;
 use crate::commands::client;
-use crate::commands::documents::{COUNT_DEADLINE, sort_keys};
+use crate::commands::data::documents::{COUNT_DEADLINE, sort_keys};
 use crate::exit::{print_data, say};
 
 /// The warnings, the total and the plan of each page go to standard error.
