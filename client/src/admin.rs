@@ -20,6 +20,8 @@ use crate::transport::rest::Outgoing;
 
 mod changes;
 mod health;
+mod indexes;
+mod references;
 mod subscriptions;
 mod tokens;
 

@@ -22,13 +22,13 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::client::Core;
-use crate::counter::{Counters, counter_options};
 use crate::document::{Doc, Etag, Json, RawDoc, Written};
 use crate::error::{Error, Refusal, Result};
 use crate::request::{call_options, read_options, write_options};
 use crate::transport::rest::Rest;
 use crate::transport::{BatchItem, BatchOp, Call};
-use crate::update::Edit;
+use crate::writes::counter::{Counters, counter_options};
+use crate::writes::update::Edit;
 
 /// Reads up to 100 documents; answers a result for each, in the order asked.
 #[derive(Debug, Clone)]

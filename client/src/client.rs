@@ -11,14 +11,14 @@ use crate::builder::ClientBuilder;
 use crate::collection::{Collection, Sorted};
 use crate::document::Json;
 use crate::error::Error;
-use crate::optimistic::{self, Transaction};
+use crate::events::subscription::Subscription;
 use crate::partition::Partition;
 use crate::session::SessionState;
-use crate::subscription::Subscription;
-use crate::transaction::{DocumentKey, Snapshot, Transact};
 use crate::transport::cache::Cache;
 use crate::transport::rest::Rest;
 use crate::transport::{Call, Transport};
+use crate::writes::optimistic::{self, Transaction};
+use crate::writes::transaction::{DocumentKey, Snapshot, Transact};
 
 #[derive(Debug)]
 pub(crate) struct Inner {

@@ -8,16 +8,16 @@ use serde::Serialize;
 
 use crate::batch::{BatchGet, BatchWrite};
 use crate::client::Core;
-use crate::counter::{Add, Counters};
-use crate::delete_all::DeleteAll;
 use crate::error::Result;
-use crate::listing::Listing;
-use crate::query::Query;
+use crate::events::watch::{Subject, Watch};
+use crate::queries::listing::Listing;
+use crate::queries::query::Query;
+use crate::queries::search::Search;
 use crate::request::{Create, Delete, Get, Patch, Put};
-use crate::search::Search;
 use crate::transport::{Key, ListQuery};
-use crate::update::{Edit, Update};
-use crate::watch::{Subject, Watch};
+use crate::writes::counter::{Add, Counters};
+use crate::writes::delete_all::DeleteAll;
+use crate::writes::update::{Edit, Update};
 
 /// A collection of `T`, keyed by id; made by [`Client::collection`](crate::Client::collection).
 ///

@@ -1,10 +1,10 @@
 //! The documents of one id in all collections: their transactions and their changes.
 
 use crate::client::Core;
-use crate::delete_all::DeleteAll;
 use crate::document::Json;
-use crate::transaction::{Transact, operation_on};
-use crate::watch::{Subject, Watch};
+use crate::events::watch::{Subject, Watch};
+use crate::writes::delete_all::DeleteAll;
+use crate::writes::transaction::{Transact, operation_on};
 
 /// The documents that share an id; created by [`Client::partition`](crate::Client::partition).
 #[derive(Debug, Clone)]

@@ -138,7 +138,7 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for Get<T> {
     fn into_future(self) -> Self::IntoFuture {
         let Self { core, call, key, expand, .. } = self;
         if !expand.is_empty() {
-            return Box::pin(crate::expand::get::<T>(core, call, key, expand));
+            return Box::pin(crate::queries::expand::get::<T>(core, call, key, expand));
         }
         Box::pin(async move {
             let Some(raw) = core.data().get(&call, &key).await? else { return Ok(None) };

@@ -294,7 +294,7 @@ impl Transport {
             request.filter.clone_from(&query.filter);
             request.select.insert("count".to_owned(), http_api::Aggregation::count());
             let reply = Box::pin(self.aggregate(call, &query.collection, Some(id), request)).await?;
-            crate::search::log(&reply.warnings);
+            crate::queries::search::log(&reply.warnings);
             let count = reply.items.first().and_then(|item| item.values.get("count"));
             return serde_json::from_str(count.map_or("null", |count| count.get()))
                 .map_err(|source| Error::decode::<u64>(&call.operation, Outcome::NotApplied, source));

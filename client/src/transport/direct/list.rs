@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use super::{Direct, Way, ops};
 use crate::document::Json;
 use crate::error::{Error, Result};
-use crate::listing::Keyed;
+use crate::queries::listing::Keyed;
 use crate::transport::{Call, ListQuery};
 
 /// Where a listing goes on.

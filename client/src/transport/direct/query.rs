@@ -34,7 +34,7 @@ impl Direct {
             way.plan(|map| UrlPlan::for_page(map, &info, partition, (filter, order_by, &[]), token)).await?;
         let listed = way.reader().list(plan, page_size, token.is_none()).await;
         let listed = listed.map_err(|error| way.failed(error))?.map_err(|problem| call.refused(problem))?;
-        crate::search::log(&listed.warnings);
+        crate::queries::search::log(&listed.warnings);
         let found = listed.found;
         let items =
             found.documents.into_iter().map(|document| way.item(document, query)).collect::<Result<_>>()?;
@@ -100,7 +100,7 @@ impl Direct {
         let plan = if filter.trim().is_empty() { None } else { Some(way.plan(plan).await?) };
         let reply = way.reader().count_with_warnings(info.id, plan.as_ref()).await;
         let reply = reply.map_err(|error| way.failed(error))?;
-        crate::search::log(&reply.warnings);
+        crate::queries::search::log(&reply.warnings);
         Ok(reply.count)
     }
 

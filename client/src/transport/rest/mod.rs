@@ -190,7 +190,7 @@ impl Rest {
         }
         let answer = self.exchange(call, &read(call, Method::GET, target)).await?;
         let Listing { items, next_page_token, warnings } = decoded(call, &answer, Outcome::NotApplied)?;
-        crate::search::log(&warnings);
+        crate::queries::search::log(&warnings);
         Ok(Page { items, next_page_token })
     }
 
@@ -295,7 +295,7 @@ impl Rest {
     pub async fn count(&self, call: &Call, collection: &str, filter: &str) -> Result<u64> {
         let out = read(call, Method::GET, format!("/v1/{collection}:count?filter={}", encoded(filter)));
         let reply: CountReply = decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)?;
-        crate::search::log(&reply.warnings);
+        crate::queries::search::log(&reply.warnings);
         Ok(reply.count)
     }
 

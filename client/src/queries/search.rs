@@ -17,13 +17,13 @@ use serde_json::Value;
 use crate::client::Core;
 use crate::document::{Doc, RawDoc};
 use crate::error::{Error, Result};
-use crate::listing::start_and_end;
-use crate::many::WriteMany;
-use crate::query::{comparison, list, range, range_of};
+use crate::queries::listing::start_and_end;
+use crate::queries::query::{comparison, list, range, range_of};
+use crate::queries::syntax::{Case, ValueType, escaped, timestamp};
 use crate::request::{call_options, read_options};
-use crate::syntax::{Case, ValueType, escaped, timestamp};
 use crate::transport::Call;
-use crate::update::Edit;
+use crate::writes::many::WriteMany;
+use crate::writes::update::Edit;
 
 /// Documents that meet all conditions. Unlike in a [`Query`](crate::Query), an index need only narrow them, and nodes
 /// test the rest. If none does, the call fails with [`Error::Invalid`], which names the index to create.

@@ -11,7 +11,7 @@ use crate::batch::read_item;
 use crate::client::Core;
 use crate::document::{Doc, Json};
 use crate::error::{Error, Result};
-use crate::search::Search;
+use crate::queries::search::Search;
 use crate::transport::{Call, Key};
 
 impl<T> Search<T> {

@@ -4,9 +4,9 @@ use borough_proto::error::Outcome;
 use borough_proto::http_api::{Reference, ReferenceDefinition, ReferenceList};
 use http::Method;
 
+use crate::admin::indexes::POLL_EVERY;
 use crate::admin::{Admin, collection_target};
 use crate::error::{Error, Result};
-use crate::indexes::POLL_EVERY;
 use crate::request::encode;
 use crate::transport::rest::{Outgoing, segment};
 

@@ -12,13 +12,13 @@ use serde::de::DeserializeOwned;
 
 use crate::batch::{no_ttl_text, raw, read_item, ttl_text, written};
 use crate::client::Core;
-use crate::counter::{Counters, counter_options};
 use crate::document::{Doc, Etag, Json, Written};
 use crate::error::{Error, Result};
 use crate::partition::Target;
 use crate::request::{call_options, write_options};
 use crate::transport::{Call, Key, check_collection};
-use crate::update::Edit;
+use crate::writes::counter::{Counters, counter_options};
+use crate::writes::update::Edit;
 
 /// Names any document: `(collection, id)` or `(collection, id, sort)`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

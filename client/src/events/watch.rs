@@ -16,10 +16,10 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::admin::Admin;
-use crate::change::Change;
 use crate::client::Core;
 use crate::document::Json;
 use crate::error::{Error, Result};
+use crate::events::change::Change;
 use crate::transport::check_collection;
 use crate::transport::rest::{Outgoing, encoded};
 

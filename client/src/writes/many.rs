@@ -16,10 +16,10 @@ use tokio::time::Instant;
 use crate::batch::{BatchWrite, ItemKey, no_ttl_text, ttl_text};
 use crate::document::Doc;
 use crate::error::{Error, Result};
-use crate::search::{Search, SearchPage};
-use crate::transaction::operation_on;
+use crate::queries::search::{Search, SearchPage};
 use crate::transport::Call;
-use crate::update::Edit;
+use crate::writes::transaction::operation_on;
+use crate::writes::update::Edit;
 
 /// A request may update 60 MiB in one shard, and a document may have 1 MiB.
 const PAGE_SIZE: u32 = 50;
@@ -148,7 +148,7 @@ impl Progress {
     ) -> Result<Option<String>> {
         let mut page = Box::pin(search.clone().page()).await?;
         page.warnings.retain(|warning| self.warned.insert(warning.clone()));
-        crate::search::log(&page.warnings);
+        crate::queries::search::log(&page.warnings);
         let (next, until) = (page.next.take(), Instant::now() + search.call.deadline);
         while let Some((key, conflict)) = self.write(page, only_outdated).await? {
             if Instant::now() >= until {

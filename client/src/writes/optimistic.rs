@@ -16,9 +16,9 @@ use crate::client::Core;
 use crate::document::{Doc, Etag, RawDoc};
 use crate::error::{Error, Result};
 use crate::request::named;
-use crate::transaction::{DocumentKey, operation_on};
 use crate::transport::{Call, Key};
-use crate::update::Edit;
+use crate::writes::transaction::{DocumentKey, operation_on};
+use crate::writes::update::Edit;
 
 const PAUSES: Backoff = Backoff { first: Duration::from_millis(5), max: Duration::from_millis(200) };
 /// An attempt with less time would only turn a known outcome into an unknown one.

@@ -12,11 +12,11 @@ use serde::de::DeserializeOwned;
 
 use crate::batch::ttl_text;
 use crate::client::Core;
-use crate::counter::{Counters, counter_options};
 use crate::document::{Doc, Etag, Json};
 use crate::error::{Error, Result};
 use crate::request::{call_options, conditions, named, ttl, update, write_options};
 use crate::transport::{Action, Call, Condition, Key, WriteRule};
+use crate::writes::counter::{Counters, counter_options};
 
 /// Changes to one document, which apply together or not at all. Fields are named by paths such as `stats.views`;
 /// [`path`](crate::path()) makes one of any names.

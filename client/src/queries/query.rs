@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::client::Core;
 use crate::error::Result;
-use crate::listing::{Listing, Page};
+use crate::queries::listing::{Listing, Page};
 use crate::request::{call_options, read_options};
 use crate::transport::{Call, ListQuery};
 
