@@ -10,7 +10,6 @@ mod connection;
 mod event;
 pub mod format;
 mod hinted;
-mod install;
 mod keys;
 mod plan;
 mod restore;
@@ -20,7 +19,6 @@ mod storage;
 #[cfg(test)]
 mod tests;
 mod verify;
-mod versions;
 mod worker;
 mod writer;
 

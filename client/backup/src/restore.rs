@@ -2,9 +2,11 @@
 //! indexes, checks the references, and opens the collections and their subscriptions. Every step can be repeated, and
 //! the cluster keeps the progress.
 
+pub(crate) mod install;
 mod references;
 mod shards;
 mod subscriptions;
+pub(crate) mod versions;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,12 +19,12 @@ use borough_proto::{ClusterMap, wire};
 use serde::Serialize;
 use tokio::time::sleep;
 
+use self::install::{Claims, Installer};
 use crate::format::{Collection, Cut, Subscription, sha256};
-use crate::install::{self, Claims, Installer};
 use crate::plan::{Plan, refuse_damage};
 use crate::retention::MARK_LIFETIME;
 use crate::verify::visit_files;
-use crate::{Event, Observer, Phase, Point, Storage, cluster_time_ms, versions};
+use crate::{Event, Observer, Phase, Point, Storage, cluster_time_ms};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// The documents that are named for one index.

@@ -23,8 +23,8 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::format::{Cut, Damage};
-use crate::install::{Claims, Installer};
 use crate::plan::Plan;
+use crate::restore::install::{Claims, Installer};
 use crate::restore::wait_for_index;
 use crate::verify::check_files;
 use crate::{Chain, Event, Observer, Phase, Storage, cluster_time_ms};

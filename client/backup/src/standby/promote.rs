@@ -12,8 +12,9 @@ use tokio::time::{Instant, sleep};
 
 use super::{NO_STANDBY, Standby, View, mark, rounds};
 use crate::format::Subscription;
+use crate::restore::versions;
 use crate::restore::{violations, wait_for_index, wait_unless_blocked};
-use crate::{Event, Restored, Storage, age, cluster_time_ms, versions};
+use crate::{Event, Restored, Storage, age, cluster_time_ms};
 
 /// How long a running worker gets to finish its round.
 const ROUND_WAIT_MAX: Duration = Duration::from_secs(3);

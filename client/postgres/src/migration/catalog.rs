@@ -66,7 +66,7 @@ pub struct Part {
 
 pub async fn shapes(client: &Session, names: impl IntoIterator<Item = &TableName>) -> Result<Vec<Shape>> {
     let names: Vec<_> = names.into_iter().map(TableName::quoted).collect();
-    let rows = client.query(include_str!("catalog.sql"), &[&names]).await?;
+    let rows = client.query(include_str!("sql/catalog.sql"), &[&names]).await?;
     let shapes = rows.iter().zip(&names).map(|(row, name)| {
         let json = row.get::<_, Option<&str>>(0).with_context(|| {
             format!("the table {name} does not exist. If it was dropped or renamed, correct the plan")

@@ -10,7 +10,7 @@ use super::table::Table;
 /// A sentence for each one on these tables, or on others that refer to them, that is violated or cannot be checked.
 pub async fn violations(source: &Source, tables: &[Table]) -> Result<Vec<String>> {
     let oids: Vec<_> = tables.iter().map(|table| table.shape.oid).collect();
-    let rows = source.client.query(include_str!("constraints.sql"), &[&oids]).await?;
+    let rows = source.client.query(include_str!("sql/constraints.sql"), &[&oids]).await?;
     let found =
         try_join_all(rows.iter().map(|row| check(source, row.get(0), row.get(1), row.get(2)))).await?;
     Ok(found.into_iter().flatten().collect())

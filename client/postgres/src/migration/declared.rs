@@ -49,7 +49,7 @@ impl Declared {
     /// One for each of the tables.
     pub async fn read(source: &Source, tables: &[&Table]) -> Result<Vec<Self>> {
         let oids: Vec<_> = tables.iter().map(|table| table.shape.oid).collect();
-        let rows = source.client.query(include_str!("declared.sql"), &[&oids]).await?;
+        let rows = source.client.query(include_str!("sql/declared.sql"), &[&oids]).await?;
         rows.iter().map(|row| Ok(serde_json::from_str(row.try_get(0)?)?)).collect()
     }
 

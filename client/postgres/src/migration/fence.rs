@@ -39,7 +39,7 @@ pub async fn is_raised(source: &Source) -> Result<bool> {
 pub async fn gaps(source: &Source, plan: &Plan) -> Result<Vec<TableName>> {
     let tables = plan.collections.values().map(|mapping| &mapping.table);
     let (schemas, names): (Vec<_>, Vec<_>) = tables.map(|table| (&table.schema, &table.name)).unzip();
-    let query = include_str!("gaps.sql").replace("{raised}", RAISED).replace("{object}", &source.object);
+    let query = include_str!("sql/gaps.sql").replace("{raised}", RAISED).replace("{object}", &source.object);
     let rows = source.client.query(&query, &[&schemas, &names]).await?;
     Ok(rows.iter().map(|row| TableName::new(row.get::<_, &str>(0), row.get::<_, &str>(1))).collect())
 }
@@ -54,7 +54,7 @@ pub async fn try_raise(source: &Source, tables: &mut [TableName]) -> Result<Opti
         CREATE SCHEMA IF NOT EXISTS {object}; {} {}",
         list(tables.iter().map(|table| quote_literal(&table.quoted()))),
         function(source, REFUSE),
-        include_str!("fence.sql").replace("{budget_ms}", BUDGET_MS).replace("{object}", object)
+        include_str!("sql/fence.sql").replace("{budget_ms}", BUDGET_MS).replace("{object}", object)
     );
     let Err(error) = client.batch_execute(&statements).await else { return Ok(None) };
     let cause = error.as_db_error().filter(|cause| *cause.code() == SqlState::LOCK_NOT_AVAILABLE);

@@ -28,7 +28,7 @@ pub async fn create(source: &Source) -> Result<()> {
     if exists(source).await? {
         return Ok(());
     }
-    let statements = include_str!("guard.sql").replace("{keyless}", KEYLESS).replace("{raised}", RAISED);
+    let statements = include_str!("sql/guard.sql").replace("{keyless}", KEYLESS).replace("{raised}", RAISED);
     match client.batch_execute(&statements.replace("{object}", object)).await {
         Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
             bail!(

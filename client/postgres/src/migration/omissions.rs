@@ -42,7 +42,7 @@ pub struct Omissions {
 impl Omissions {
     pub async fn read(source: &Source, oids: &[u32]) -> Result<Self> {
         let (client, mut omissions) = (&source.client, Self::default());
-        for row in client.query(include_str!("omissions.sql"), &[&oids]).await? {
+        for row in client.query(include_str!("sql/omissions.sql"), &[&oids]).await? {
             let remark = Remark { is_warning: row.get(1), text: row.get(2), foreign_key: row.get(3) };
             omissions.remarks.entry(row.get(0)).or_default().push(remark);
         }

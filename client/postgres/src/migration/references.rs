@@ -78,7 +78,7 @@ impl ForeignKeys {
     pub async fn read(source: &Source, tables: &[&Table]) -> Result<Self> {
         let oids: Vec<_> = tables.iter().map(|table| table.shape.oid).collect();
         let mut all = Vec::new();
-        for row in source.client.query(include_str!("references.sql"), &[&oids]).await? {
+        for row in source.client.query(include_str!("sql/references.sql"), &[&oids]).await? {
             let key: ForeignKey = serde_json::from_str(row.try_get(0)?)?;
             let counterpart = key.translate(tables);
             all.push(Translation { key, counterpart });

@@ -11,7 +11,7 @@ use super::source::Source;
 use super::table::Table;
 use crate::sql::{TableName, quote_identifier};
 
-const USES: &str = include_str!("uses.sql");
+const USES: &str = include_str!("sql/uses.sql");
 const SEQUENCES: &str =
     "pg_sequence JOIN pg_class c ON c.oid = seqrelid JOIN pg_namespace s ON s.oid = relnamespace";
 /// Leaves out partitions, because a sequence that only one of them uses belongs to no collection.

@@ -17,7 +17,7 @@ use super::table::{Table, list};
 use crate::key::Key;
 use crate::sql::{TableName, quote_literal};
 
-pub(super) const KEYLESS: &str = include_str!("keyless.sql");
+pub(super) const KEYLESS: &str = include_str!("sql/keyless.sql");
 /// PostgreSQL applies this limit only between transactions.
 const PEEK_MESSAGES: i32 = 100_000;
 const BATCH_MESSAGES: usize = 20_000;

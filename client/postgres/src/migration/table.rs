@@ -69,7 +69,7 @@ impl Table {
 
     /// Changes with the definition of any table or type, and costs far less than [`Self::load`].
     pub async fn schema_version(source: &Source) -> Result<i64> {
-        Ok(source.client.query_one(include_str!("version.sql"), &[]).await?.get(0))
+        Ok(source.client.query_one(include_str!("sql/version.sql"), &[]).await?.get(0))
     }
 
     pub(super) fn new(collection: &str, mapping: &Mapping, shape: Shape) -> Result<Self> {

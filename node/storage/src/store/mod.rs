@@ -7,12 +7,10 @@
 //! This module knows nothing of Raft, documents or the async runtime. Callers run it on blocking threads.
 
 mod buffer;
-mod checkpoint;
 mod convert;
 mod damage;
 mod files;
 mod fjall;
-mod gaps;
 mod memory;
 mod open;
 mod pace;

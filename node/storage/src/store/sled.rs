@@ -24,6 +24,7 @@
 //!   the replica and empty its cache, and writing the file from outside would race with the reuse of
 //!   segments.
 
+mod checkpoint;
 mod eviction;
 #[cfg(target_os = "linux")]
 mod fsync;
@@ -49,9 +50,9 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use sled::{Db, IVec, Mode, Tree};
 
+use self::checkpoint::Checkpoint;
 use self::eviction::Eviction;
 use self::parts::{BATCH_WEIGHT_MAX, Op, Throttle};
-use super::checkpoint::Checkpoint;
 use super::damage::{catch_panic, is_damage};
 use super::files::{
     allocated_bytes, create_dir, empty_trash, failed, list_spaces, remove_dir, sync_dir, sync_file_if_any,

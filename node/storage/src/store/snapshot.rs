@@ -11,6 +11,8 @@
 //! A reader that does not need key order can take values out of the memory early, leaving only their keys until the
 //! scan passes them. A reader that can correct its result for changes takes the keys out too.
 
+mod gaps;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::ops::Bound;
@@ -20,7 +22,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::gaps::Gaps;
+use self::gaps::Gaps;
 use super::{Batch, KeyRange, Scan, Space, StoreError};
 
 /// Keys with their values, in key order.

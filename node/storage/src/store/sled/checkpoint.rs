@@ -11,9 +11,9 @@ use std::io::{ErrorKind, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use super::files::{failed, sync_dir, sync_file_if_any};
-use super::{SpaceId, StoreError};
 use crate::keeper::is_gone;
+use crate::store::files::{failed, sync_dir, sync_file_if_any};
+use crate::store::{SpaceId, StoreError};
 
 #[derive(Debug)]
 pub(super) struct Checkpoint {

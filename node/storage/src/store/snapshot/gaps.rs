@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Batch, KeyRange, Scan, Space, StoreError};
+use crate::store::{Batch, KeyRange, Scan, Space, StoreError};
 
 /// A range that is passed faster is not worth the extra seek. This is the time of a few hundred cached tombstones.
 const SLOW: Duration = Duration::from_micros(100);
