@@ -166,7 +166,9 @@ impl<T> Watch<T> {
             loop {
                 let request = Outgoing::read(Method::GET, target.clone());
                 match routers.typed(operation.clone(), request, Outcome::NotApplied).await {
-                    Err(error) if started && error.is_retryable() => tracing::warn!("{error}; retrying"),
+                    Err(error) if started && error.is_retryable() => {
+                        tracing::warn!(target: "borough_client::watch", "{error}; retrying")
+                    }
                     result => return result,
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;

@@ -65,7 +65,7 @@ pub struct SearchPage<T> {
 
 pub(crate) fn log(warnings: &[String]) {
     for warning in warnings {
-        tracing::warn!("{warning}");
+        tracing::warn!(target: "borough_client::search", "{warning}");
     }
 }
 

@@ -42,7 +42,7 @@ impl Listener {
         let tcp = socket.listen(BACKLOG)?;
         let addr = tcp.local_addr()?;
         if let Some(somaxconn) = somaxconn().filter(|&limit| limit < BACKLOG_MIN) {
-            warn!(%addr, somaxconn, "small listen backlog may delay new connections; raise net.core.somaxconn");
+            warn!(target: "borough_proto::listen", %addr, somaxconn, "small listen backlog may delay new connections; raise net.core.somaxconn");
         }
         Ok(Self { tcp, addr, failures: LogThrottle::default() })
     }
@@ -66,7 +66,7 @@ impl Listener {
                     if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) => {}
                 Err(error) => {
                     if let Some(failures) = self.failures.record() {
-                        warn!(addr = %self.addr, %error, failures, "failed to accept a connection; retrying");
+                        warn!(target: "borough_proto::listen", addr = %self.addr, %error, failures, "failed to accept a connection; retrying");
                     }
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
