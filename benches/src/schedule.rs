@@ -21,7 +21,6 @@ pub struct Schedule {
 impl Schedule {
     /// `rate` requests a second from now on, for `warm_up` and then for `measured`.
     pub fn new(rate: f64, warm_up: Duration, measured: Duration) -> Self {
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "bounded by the options")]
         let due = |length: Duration| (rate * length.as_secs_f64()) as u64;
         let (before, count) = (due(warm_up), due(warm_up + measured));
         let (taken, due) = (AtomicU64::new(0), Semaphore::new(0));

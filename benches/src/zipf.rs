@@ -39,7 +39,6 @@ impl Zipf {
             let rank = inverse(area, self.theta).round().clamp(1.0, self.count);
             // Of the area over rank ± ½, the upper part as large as the rank's weight is taken.
             if area >= integral(rank + 0.5, self.theta) - rank.powf(-self.theta) {
-                #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "1 ..= count")]
                 return rank as u64 - 1;
             }
         }

@@ -221,7 +221,6 @@ impl App {
             tokio::task::yield_now().await;
             turn
         };
-        #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
         {
             self.metrics.in_flight.set(self.in_flight() as f64);
             metrics::gauge!("borough_router_requests_parked").set(self.window.parked() as f64);

@@ -118,7 +118,6 @@ async fn watched(load: &Load, args: &BenchArgs) -> Result<Report> {
         written?;
     }
     let millis = (args.load.warm_up + args.load.seconds) * 1000.0;
-    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a day at most, from 0")]
     let bar = bar("{bar:20} {eta} left, {wide_msg}", millis as u64);
     let (start, before) = (Instant::now(), load.progress().answered());
     let draw = || {

@@ -341,7 +341,6 @@ pub async fn follow(admin: &Admin, mut operation: OperationStatus) -> Result<Ope
     let mut line = String::new();
     while matches!(operation.state.as_str(), "running" | "paused") {
         let seconds = began.elapsed().as_secs_f64().max(0.001);
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate to look at")]
         let rate = (operation.bytes_done as f64 / seconds) as u64;
         let waits = operation
             .waits

@@ -19,81 +19,50 @@ use crate::placement::observe::Observed;
 use crate::placement::{builds, conversion, purge, reshard, status};
 
 mod backups;
-
 mod certificates;
-
 mod copies;
-
 mod damage;
-
 mod disks;
-
 mod erasure;
-
 mod indexes;
-
 mod jobs;
-
 mod nodes;
-
 mod quotas;
-
 mod shards;
-
 mod standby;
-
 mod survival;
-
 mod time;
-
 pub(super) mod tokens;
-
 mod zones;
 
 /// More would not be read, and the event log must have room for all of them (I8).
 const CONDITIONS_MAX: usize = 200;
 
-#[rustfmt::skip]
 const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     |facts| {
         let names = builds::names(facts.catalog);
         conditions::of_status_with_builds(facts.status, &names, facts.map.meta.as_ref(), facts.now_ms)
     },
-
     certificates::conditions,
-
     copies::conditions,
-
     damage::conditions,
-
     disks::conditions,
-
     erasure::conditions,
-
     indexes::conditions,
     indexes::suspect_paths,
-
     jobs::conditions,
     jobs::held_back,
     jobs::at_risk,
-
     nodes::conditions,
     nodes::starting,
     nodes::unreachable,
-
     quotas::conditions,
-
     shards::conditions,
     shards::lacks_room,
-
     time::conditions,
-
     tokens::conditions,
-
     zones::conditions,
-
     backups::conditions,
-
     standby::conditions,
 ];
 

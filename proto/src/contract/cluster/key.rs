@@ -18,7 +18,6 @@ pub fn ranges(count: u32) -> Vec<(u64, u64)> {
     (0..count)
         .map(|index| {
             // Both fit: bound(count) is 2^64, and 1 is taken off before the cast.
-            #[expect(clippy::cast_possible_truncation, reason = "values lie below 2^64")]
             let range = (bound(index) as u64, (bound(index + 1) - 1) as u64);
             range
         })

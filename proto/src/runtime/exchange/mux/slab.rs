@@ -31,7 +31,6 @@ impl<R> Default for Slab<R> {
 }
 
 fn split(call: u64) -> (usize, u32) {
-    #[expect(clippy::cast_possible_truncation, reason = "the two halves of the number")]
     let halves = ((call & u64::from(u32::MAX)) as usize, (call >> 32) as u32);
     halves
 }
@@ -72,7 +71,6 @@ impl<R> Slab<R> {
         let entry = self.entries.get_mut(index).filter(|entry| entry.generation == generation)?;
         let slot = entry.slot.take()?;
         entry.generation = entry.generation.wrapping_add(1);
-        #[expect(clippy::cast_possible_truncation, reason = "an index is below u32::MAX, see insert")]
         self.free.push(index as u32);
         Some(slot)
     }
