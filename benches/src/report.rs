@@ -71,7 +71,7 @@ fn new_histogram() -> Option<Histogram<u64>> {
 }
 
 fn micros(latency: Duration) -> u64 {
-    borough_proto::units::micros(latency).max(1)
+    u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1)
 }
 
 /// Quantiles of latency, in microseconds.
