@@ -221,13 +221,11 @@ impl App {
             tokio::task::yield_now().await;
             turn
         };
-        {
-            self.metrics.in_flight.set(self.in_flight() as f64);
-            metrics::gauge!("borough_router_requests_parked").set(self.window.parked() as f64);
-            metrics::gauge!("borough_router_window_size").set(self.window.size().unwrap_or(0) as f64);
-            self.metrics.map_epoch.set(self.forwarder.watch().map().epoch() as f64);
-            self.metrics.nodes_connected.set(self.forwarder.pool().connected() as f64);
-        }
+        self.metrics.in_flight.set(self.in_flight() as f64);
+        metrics::gauge!("borough_router_requests_parked").set(self.window.parked() as f64);
+        metrics::gauge!("borough_router_window_size").set(self.window.size().unwrap_or(0) as f64);
+        self.metrics.map_epoch.set(self.forwarder.watch().map().epoch() as f64);
+        self.metrics.nodes_connected.set(self.forwarder.pool().connected() as f64);
         let free =
             self.free_connections.get().map_or(self.capacity.connections, |free| free.available_permits());
         for (limit, ratio) in [

@@ -18,8 +18,7 @@ pub fn ranges(count: u32) -> Vec<(u64, u64)> {
     (0..count)
         .map(|index| {
             // Both fit: bound(count) is 2^64, and 1 is taken off before the cast.
-            let range = (bound(index) as u64, (bound(index + 1) - 1) as u64);
-            range
+            (bound(index) as u64, (bound(index + 1) - 1) as u64)
         })
         .collect()
 }

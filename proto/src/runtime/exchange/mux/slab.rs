@@ -31,8 +31,7 @@ impl<R> Default for Slab<R> {
 }
 
 fn split(call: u64) -> (usize, u32) {
-    let halves = ((call & u64::from(u32::MAX)) as usize, (call >> 32) as u32);
-    halves
+    ((call & u64::from(u32::MAX)) as usize, (call >> 32) as u32)
 }
 
 fn join(index: u32, generation: u32) -> u64 {
