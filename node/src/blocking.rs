@@ -7,6 +7,7 @@ mod scans;
 
 use std::any::Any;
 use std::cell::Cell;
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::Map;
@@ -14,6 +15,10 @@ use tokio::task::{JoinError, JoinHandle};
 
 pub use self::adaptive::Adaptive;
 pub(crate) use self::scans::Scans;
+
+/// Loads that take longer on average are worth a hand-off: a few times its cost, and less than a read from an SSD.
+pub(crate) const SLOW_LOAD: Duration = Duration::from_micros(75);
+pub(crate) const LOAD_THREADS: usize = 32;
 
 thread_local! {
     static INLINE: Cell<bool> = const { Cell::new(false) };

@@ -28,16 +28,13 @@ use quick_cache::{DefaultHashBuilder, Equivalent, Lifecycle, Weighter};
 
 pub(crate) use self::warm::CacheRoom;
 use self::warm::Warm;
-use crate::blocking::Adaptive;
+use crate::blocking::{Adaptive, LOAD_THREADS, SLOW_LOAD};
 use crate::store::snapshot::Instance;
 
 /// Bookkeeping of one entry besides its key and value, in bytes: map slot, list links, two `Bytes` headers.
 const ENTRY_OVERHEAD_BYTES: u64 = 160;
 /// The document size by which the map is sized at the start. The map grows when documents are smaller.
 const DOCUMENT_BYTES_ESTIMATE: u64 = 512;
-/// Loads that take longer on average are worth a hand-off: a few times its cost, and less than a read from an SSD.
-const SLOW_LOAD: Duration = Duration::from_micros(75);
-const LOAD_THREADS: usize = 32;
 const SWEEP_STEP_ENTRIES: usize = 1024;
 
 #[derive(Clone, PartialEq, Eq, Hash)]

@@ -56,6 +56,14 @@ impl Adaptive {
         if !self.is_slow() {
             return Ok(self.inline(call));
         }
+        self.run_on_thread(call).await
+    }
+
+    /// [`Self::run`] on a blocking thread, however quick the recent calls were.
+    pub(crate) async fn run_on_thread<T: Send + 'static>(
+        self: &Arc<Self>,
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, JoinError> {
         let (this, permit) = (Arc::clone(self), Box::pin(Arc::clone(&self.threads).acquire_owned()).await);
         super::run(move || {
             let _permit = permit;

@@ -286,6 +286,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             }),
         );
         self.state.appended.notify_waiters();
+        self.state.read_ahead();
         Ok(())
     }
 
@@ -293,6 +294,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         self.state.invariants.check(|at| at.truncate_after(last));
         let (done, outcome) = durable();
         self.log.truncate_after(last.map(|last| last.index), done);
+        self.state.rewind_read_ahead(last.map_or(0, |last| last.index));
         outcome.await
     }
 

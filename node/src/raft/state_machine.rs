@@ -5,6 +5,7 @@
 //! peer receives a point-in-time scan taken at the time of sending.
 
 mod holds;
+mod read_ahead;
 mod spill;
 mod witness;
 
@@ -27,6 +28,7 @@ use tokio::task::JoinHandle;
 
 use self::holds::Hold;
 pub(super) use self::holds::Progress;
+use self::read_ahead::ReadAhead;
 use self::spill::SpillSpace;
 use self::witness::Witness;
 use super::content_hash::Scrub;
@@ -99,6 +101,18 @@ pub trait Machine: Send + Sync + 'static {
     #[doc(hidden)]
     fn after_batch(&self, _begin_scan: &dyn Fn() -> PointInTime) {}
 
+    /// Where keys are loaded ahead of apply. `None` if the machine's state is in memory.
+    #[doc(hidden)]
+    fn load_threads(&self) -> Option<&Arc<Adaptive>> {
+        None
+    }
+
+    /// The keys that applying `command` will read, as far as they are known before.
+    #[doc(hidden)]
+    fn keys_read_by(&self, _command: Bytes) -> Vec<Bytes> {
+        Vec::new()
+    }
+
     /// What the limits on the group's log are multiplied by.
     fn limit_factor(&self) -> u64 {
         1
@@ -153,6 +167,7 @@ pub struct ReplicaState {
     /// The last index of the batch being applied. Never below the applied index.
     applying: AtomicU64,
     applies: Arc<Adaptive>,
+    read_ahead: ReadAhead,
     /// Set by [`Self::stop_applying`].
     stopped: AtomicBool,
     /// Held while a batch is applied, so that a scan starts at an exact position.
@@ -251,6 +266,7 @@ impl ReplicaState {
             overlay_bytes_max,
             applying: AtomicU64::new(applied),
             applies: Adaptive::new(SLOW_BATCH, 1),
+            read_ahead: ReadAhead::default(),
             stopped: AtomicBool::new(false),
             voters: ArcSwap::from_pointee(position.voters()),
             position: Mutex::new(position),
@@ -427,6 +443,7 @@ impl ReplicaState {
 
     async fn apply(self: &Arc<Self>, mut items: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         while !items.is_empty() {
+            self.read_ahead();
             let state = Arc::clone(self);
             items = self.applies.run(move || state.apply_batch(items)).await??;
             if !items.is_empty() {

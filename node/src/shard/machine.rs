@@ -22,7 +22,7 @@ use super::row_cache::RowCache;
 use super::throttle::Throttle;
 use super::unapplied::Unapplied;
 use super::waiters::{Concerns, Waiters};
-use crate::blocking::Scans;
+use crate::blocking::{Adaptive, Scans};
 use crate::cache::Cache;
 use crate::clock::thread_cpu_time;
 use crate::config::buffers::Buffers;
@@ -289,6 +289,15 @@ impl Machine for ShardMachine {
         position: &mut dyn FnMut(usize) -> (Bytes, Bytes),
     ) -> Result<Vec<Reply>, StoreError> {
         self.apply_until(space, commands, INLINE_EFFORT_MAX, position)
+    }
+
+    fn load_threads(&self) -> Option<&Arc<Adaptive>> {
+        Some(&self.cache.loads)
+    }
+
+    fn keys_read_by(&self, command: Bytes) -> Vec<Bytes> {
+        let keys = |command| state::keys_read_by(&command, &self.indexes.load());
+        wire::Command::decode(command).map(keys).unwrap_or_default()
     }
 
     fn after_batch(&self, begin_scan: &dyn Fn() -> PointInTime) {

@@ -10,6 +10,7 @@ pub(crate) mod outcome;
 pub(crate) mod overlay;
 pub(crate) mod parts;
 mod plan;
+pub(crate) mod reads;
 pub(crate) mod refusal;
 pub(crate) mod validate;
 pub(crate) mod visit;

@@ -66,6 +66,8 @@ pub use apply::effort::OpEffort;
 #[doc(hidden)]
 pub use apply::outcome::excess_returns;
 pub use apply::outcome::{OUTCOME_BYTES_MAX, outcome_fits};
+#[doc(hidden)]
+pub use apply::reads::keys_read_by;
 pub use apply::validate::{OPS_MAX, UNITS_MAX, validate};
 pub use apply::{Applied, Apply, Memory, begin, resume};
 pub use dedup::sessions::recorded_reply;
