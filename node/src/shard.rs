@@ -16,6 +16,7 @@ use crate::state::{self, Visibility, stored_key};
 use crate::store::{Space, StoreError};
 
 mod backlog_risks;
+mod backpressure;
 mod changes;
 pub(crate) mod checkpoints;
 pub(crate) mod cost;

@@ -32,10 +32,10 @@ struct Times {
 #[derive(Debug)]
 pub struct Voting<'a>(&'a Contact);
 
-/// A voter's turn to start an election, from its position among the voters. A voter with a full disk comes
-/// after all others, because they could accept writes.
-pub fn rank(position: usize, voters: usize, disk_full: bool) -> u32 {
-    u32::try_from(if disk_full { voters + position } else { position }).unwrap_or(u32::MAX)
+/// A voter's turn to start an election, from its position among the voters. A voter that could not serve
+/// at once, as with a full disk or a long backlog, comes after all others.
+pub fn rank(position: usize, voters: usize, is_unfit: bool) -> u32 {
+    u32::try_from(if is_unfit { voters + position } else { position }).unwrap_or(u32::MAX)
 }
 
 impl Contact {

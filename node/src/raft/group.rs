@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use borough_proto::membership::LAG_TARGET;
 use borough_proto::{GroupId, NodeId, ReplicaId, units};
 use openraft::alias::InstantOf;
 use openraft::async_runtime::WatchReceiver;
@@ -280,6 +281,8 @@ impl Group {
     /// The election begins with a pre-vote, so it has no effect if the other voters still hear the leader.
     /// A leader that is transferring its leadership is silent too, so it steps down after `lease` and takes its turn.
     pub async fn elect_if_silent(&self, lease: Duration, rank_pause: Duration, disk_full: bool) {
+        // Only a silent leader makes the lag matter, and most checks end before that.
+        let lags = self.contact.last_heard().elapsed() >= lease && self.lag() > LAG_TARGET;
         let (rank, round_trip, is_alone) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -303,7 +306,7 @@ impl Group {
                 others.filter_map(|voter| Some(self.peers.round_trips.to(membership.get_node(&voter)?.node)));
             match voters().position(|voter| voter == self.replica.get()) {
                 Some(place) if self.state.may_lead() => {
-                    let rank = rank(place, voters().count(), disk_full || self.state.is_witness());
+                    let rank = rank(place, voters().count(), disk_full || lags || self.state.is_witness());
                     let is_alone =
                         voters().count() == 1 && metrics.vote.leader_id.voted_for == self.replica.get();
                     (rank, trips.max().unwrap_or_default(), is_alone)
@@ -370,6 +373,7 @@ impl Group {
             return;
         }
         self.renew_lease();
+        self.hand_over_if_lagging().await;
         if let Err(error) = self.raft.trigger().heartbeat().await {
             tracing::debug!(group = %self.group, %error, "failed to send heartbeats");
         }

@@ -6,7 +6,7 @@
 //! - `peers`, `network` and `snapshot` carry messages, and `validate` refuses malformed ones. `notices` saves some.
 //! - `round_trips` measures the links, and `pipeline` overlaps appends on slow ones.
 //! - `contact` times elections, `check_quorum` detects an isolated leader, and `confirm` proves leadership
-//!   for reads. `lease` lets one such proof last for a while.
+//!   for reads. `lease` lets one such proof last for a while. `lag` tells whether a replica could take over.
 //!
 //! # Upgrading openraft
 //! Stable 0.10.2 changes types that public items such as `encode_payload` take, and Cargo allows only one
@@ -35,6 +35,7 @@ mod drains;
 pub mod group;
 pub mod groups;
 mod invariants;
+mod lag;
 mod large;
 mod lease;
 pub mod log_storage;
@@ -61,6 +62,7 @@ pub(crate) use content_hash::{Hashing, Scrub};
 pub(crate) use group::Shortcuts;
 pub use group::{CATCHING_UP, Group, GroupView, ProposeError, ReadError};
 pub use groups::{Groups, OpenError};
+pub(crate) use lag::WINDOW as CATCH_UP_WINDOW;
 pub use peers::{AddressBook, Peers};
 pub(crate) use reserve::Reserve;
 pub use reserve::has_reserve;

@@ -303,6 +303,7 @@ impl Follower for Network {
                 use wire::append_reply::Kind;
                 validate::append_reply(&reply, rpc.prev_log_id, sent_entries)
                     .map_err(|reason| RPCError::Unreachable(unreachable(&AnyError::error(reason))))?;
+                self.state.followers.record(self.to, Duration::from_millis(reply.lag_ms.into()));
                 if reply.damaged {
                     self.state.record_damaged_peer(self.to);
                 }

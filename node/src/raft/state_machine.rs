@@ -34,6 +34,7 @@ use self::witness::Witness;
 use super::content_hash::Scrub;
 use super::drains::Drains;
 use super::invariants::Invariants;
+use super::lag::{Followers, Meter};
 use super::lease::{Lease, Promise};
 use super::notices::Notices;
 use super::timeline::{Stage, Timeline};
@@ -200,6 +201,8 @@ pub struct ReplicaState {
     /// On the leader: no quorum is replying, so it sends nothing that would keep the others from electing a
     /// leader.
     pub deaf: watch::Sender<bool>,
+    pub(super) lag: Mutex<Meter>,
+    pub(super) followers: Followers,
     pub(super) notices: Notices,
     pub(super) promise: Promise,
     pub(super) lease: Lease,
@@ -282,6 +285,8 @@ impl ReplicaState {
             staged_bytes: AtomicU64::new(0),
             copy: Mutex::new(None),
             deaf: watch::Sender::new(false),
+            lag: Mutex::default(),
+            followers: Followers::default(),
             notices: Notices::default(),
             promise,
             lease: Lease::default(),

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use super::Clock;
 use super::backlog_risks::BacklogRisks;
+use super::backpressure::Backpressure;
 use super::checkpoints::Checkpoints;
 use super::cost::Estimator;
 use super::locks::Locks;
@@ -78,6 +79,7 @@ pub struct ShardMachine {
     pub(super) estimator: Arc<Estimator>,
     pub(crate) unapplied: Arc<Unapplied>,
     pub(crate) throttle: Throttle,
+    pub(crate) backpressure: Backpressure,
     /// Which changes are recorded.
     pub rules: ArcSwap<Rules>,
     pub(super) waiters: Waiters,
@@ -135,6 +137,7 @@ impl ShardMachine {
             estimator: Arc::default(),
             unapplied: Arc::default(),
             throttle: Throttle::default(),
+            backpressure: Backpressure::default(),
             rules: ArcSwap::default(),
             waiters: Waiters::default(),
             queues: watch::Sender::default(),

@@ -170,6 +170,25 @@ impl Leader {
         if !has_passed_throttle && resends {
             return Err(Fault::new(FaultCode::Contended, "bulk writes wait for the shard's compactions"));
         }
+        let wait_until = || {
+            let now = Instant::now();
+            // A write that is logged just before its deadline would end as unknown.
+            let half = deadline.saturating_duration_since(now) / 2;
+            // A refused commit would be planned and prepared again, while a resend only waits for it.
+            now + if resends && !commits(command) { half.min(ROOM_WAIT_MAX) } else { half }
+        };
+        let refusal = |why| {
+            let has_time = Instant::now() + RESEND_TIME < deadline;
+            Fault::new(if resends && has_time { FaultCode::Contended } else { FaultCode::Busy }, why)
+        };
+        let all_lag = || self.shard.group.all_followers_lag();
+        // Other writes wait for the locks of a transaction that has been prepared.
+        if all_lag()
+            && !state::txn::releases_locks(command)
+            && !Box::pin(self.shard.machine.backpressure.admit(command, all_lag, wait_until())).await
+        {
+            return Err(refusal("writes wait for the shard's followers to catch up"));
+        }
         let map = self.map();
         let estimated =
             timeout_at(deadline, self.shard.estimate(&map, &self.node.config.limits, command)).await;
@@ -179,21 +198,14 @@ impl Leader {
         let mut charge = self.shard.machine.unapplied.charge(self.caller, estimate.cost);
         let inherits = self.shard.is_behind_inherited(estimate.cost);
         if inherits || !charge.is_admitted() {
-            let now = Instant::now();
-            // A write that is logged just before its deadline would end as unknown.
-            let half = deadline.saturating_duration_since(now) / 2;
-            // A refused commit would be planned and prepared again, while a resend only waits for it.
-            let wait = if resends && !commits(command) { half.min(ROOM_WAIT_MAX) } else { half };
             let admitted = async {
                 if inherits {
                     self.shard.inherited_applied().await;
                 }
                 charge.admitted().await;
             };
-            if timeout_at(now + wait, Box::pin(admitted)).await.is_err() {
-                let has_time = Instant::now() + RESEND_TIME < deadline;
-                let code = if resends && has_time { FaultCode::Contended } else { FaultCode::Busy };
-                return Err(Fault::new(code, "too much work waits to be applied in the shard"));
+            if timeout_at(wait_until(), Box::pin(admitted)).await.is_err() {
+                return Err(refusal("too much work waits to be applied in the shard"));
             }
         }
         Ok(Some(Admission { _estimate: estimate, _charge: charge }))

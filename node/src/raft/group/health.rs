@@ -37,6 +37,40 @@ impl ApplyDelay {
 }
 
 impl Group {
+    /// The time that this replica needs to apply all that its group has committed, as far as it has heard.
+    pub(super) fn lag(&self) -> Duration {
+        let own_commit = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            metrics.local_committed.filter(|_| metrics.state == ServerState::Leader)
+        };
+        let (mut meter, applied, now) = (self.state.lag.lock(), self.state.applied(), Instant::now());
+        match own_commit {
+            Some(committed) => meter.hear(committed.index, applied, now),
+            None => meter.lag(applied, now),
+        }
+    }
+
+    /// Whether this replica cannot take over, because it lacks its data or its lag is too long. Readiness, the status,
+    /// the metrics and the planner all rest on this.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.lag();
+        let is_copied = self.state.copy_restarts().is_some() && self.state.is_voter(self.replica);
+        is_copied || !self.state.lag.lock().has_caught_up()
+    }
+
+    /// Whether a leader is in touch with this follower. An empty replica does not even know its group's members.
+    pub(crate) fn is_led(&self) -> bool {
+        !self.is_leader() && self.state.lag.lock().is_led(Instant::now())
+    }
+
+    /// As leader: whether callers must slow down, because every live follower that could succeed it lags.
+    pub(crate) fn all_followers_lag(&self) -> bool {
+        self.state
+            .followers
+            .all_lag(|follower| self.state.is_voter(follower) && !self.state.is_damaged(follower))
+    }
+
     /// Whether committed entries wait longer than [`APPLY_DELAY_MAX`] to be applied here. It must be asked regularly.
     pub(crate) fn is_far_behind(&self) -> bool {
         let committed =

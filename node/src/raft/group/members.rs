@@ -13,7 +13,7 @@ use super::Group;
 use super::messages::TAKE_OVER_MAX;
 use crate::fault::crash;
 use crate::raft::types::{Member, TypeConfig, Vote, log_id};
-use borough_proto::membership::{CAUGHT_UP_LAG_MAX, Wait};
+use borough_proto::membership::{CAUGHT_UP_LAG_MAX, LAG_TARGET, Wait};
 
 /// How many bytes a learner may lag behind and still become a voter. Writes have to wait for a lagging voter if the quorum needs it.
 const CAUGHT_UP_BYTES_MAX: u64 = 4 << 20;
@@ -230,13 +230,31 @@ impl Group {
         if self.state.is_damaged(to) {
             return Err(format!("replica {to} is damaged"));
         }
+        if self.state.followers.keeps_up(to) == Some(false) {
+            return Err(format!("{CATCHING_UP}replica {to} has not applied the log yet"));
+        }
         match self.not_caught_up(&BTreeSet::from([to.get()]), &BTreeSet::new()) {
             Some(reason) => Err(reason),
             None => self.transfer_leader(to).await,
         }
     }
 
-    /// The other intact voter with the longest log, which is the best next leader.
+    /// Passes on a leadership that this replica has won with a long backlog, which it would have to apply before it served
+    /// anything. An election goes to the longest log, however little of it is applied.
+    pub(super) async fn hand_over_if_lagging(&self) {
+        let (view, lag) = (|| self.view(), self.lag());
+        if lag <= LAG_TARGET || self.state.log().term_of(self.state.applied() + 1) >= Some(view().term) {
+            return;
+        }
+        let successor = self.best_follower().filter(|&to| self.state.followers.keeps_up(to) == Some(true));
+        if let Some(to) = successor.filter(|_| !self.is_transferring(view().term))
+            && self.hand_over(to).await.is_ok()
+        {
+            tracing::info!(group = %self.group, %to, ?lag, "handing over to a replica that has applied more of the log");
+        }
+    }
+
+    /// The best next leader: of the other intact voters that keep up, or else of all, the one with the longest log.
     pub fn best_follower(&self) -> Option<ReplicaId> {
         self.best_follower_of(|_| true)
     }
@@ -262,8 +280,8 @@ impl Group {
         voters
             .filter(|&voter| voter != self.replica.get() && may_lead(voter))
             .filter(|&voter| !self.state.is_damaged(ReplicaId(voter)))
-            .filter_map(|voter| replication.get(&voter).and_then(Option::as_ref).map(|id| (id.index, voter)))
-            .max()
-            .map(|(_, voter)| ReplicaId(voter))
+            .filter_map(|voter| Some((replication.get(&voter)?.as_ref()?.index, ReplicaId(voter))))
+            .max_by_key(|&(index, voter)| (self.state.followers.keeps_up(voter) == Some(true), index, voter))
+            .map(|(_, voter)| voter)
     }
 }

@@ -172,7 +172,13 @@ impl Group {
             Ok(AppendEntriesResponse::HigherVote(vote)) => (Kind::HigherVote, None, Some(vote)),
             Err(error) => return refused(error),
         };
+        let committed = request.commit.map_or(0, |commit| commit.index);
+        let lag = match kind {
+            Kind::HigherVote => Duration::ZERO,
+            _ => self.state.lag.lock().hear(committed, self.state.applied(), Instant::now()),
+        };
         Body::AppendReply(wire::AppendReply {
+            lag_ms: borough_proto::units::millis_u32(lag),
             kind: kind.into(),
             matching: matching.as_ref().map(log_id_to_wire),
             vote: vote.as_ref().map(vote_to_wire),

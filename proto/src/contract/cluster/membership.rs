@@ -1,5 +1,11 @@
 //! What the nodes and the meta leader agree on while nodes join and replicas change.
 
+use std::time::Duration;
+
+/// A replica cannot take over once it needs longer than this to apply what its group has committed.
+pub const LAG_MAX: Duration = Duration::from_secs(5);
+/// Callers slow down while every follower needs longer than this, and such a follower is the last choice as leader.
+pub const LAG_TARGET: Duration = Duration::from_millis(1500);
 /// How many entries a learner may lag behind and still become a voter.
 pub const CAUGHT_UP_LAG_MAX: u64 = 256;
 

@@ -1,0 +1,78 @@
+//! Slows callers' writes while no follower could take over soon.
+//!
+//! A follower acknowledges an entry when it has stored it, so nothing else keeps its backlog from growing without limit.
+//! A new leader serves nothing until it has applied that backlog.
+
+use std::time::Duration;
+
+use borough_proto::wire;
+use parking_lot::Mutex;
+use prost::Message as _;
+use tokio::time::{Instant, sleep};
+
+/// The floor: what a shard still accepts in a second. A follower that is slower than that, or stuck, must not stop a
+/// leader that works.
+const FLOOR_OPS: u32 = 100;
+const FLOOR_BYTES: u32 = 1 << 20;
+const POLL: Duration = Duration::from_millis(10);
+
+/// When the floor admits the next write.
+#[derive(Default)]
+pub(crate) struct Backpressure(Mutex<Option<Instant>>);
+
+impl Backpressure {
+    /// Waits until a follower keeps up, or the floor admits `command`. Returns false if neither happens `until` then.
+    pub(crate) async fn admit(
+        &self,
+        command: &wire::Command,
+        all_lag: impl Fn() -> bool,
+        until: Instant,
+    ) -> bool {
+        while all_lag() && !self.take(command) {
+            if Instant::now() >= until {
+                return false;
+            }
+            sleep(POLL).await;
+        }
+        true
+    }
+
+    fn take(&self, command: &wire::Command) -> bool {
+        let (mut next, now) = (self.0.lock(), Instant::now());
+        if next.is_some_and(|next| now < next) {
+            return false;
+        }
+        let ops = command.units.iter().map(|unit| unit.ops.len()).sum::<usize>().max(1);
+        let seconds =
+            (ops as f64 / f64::from(FLOOR_OPS)).max(command.encoded_len() as f64 / f64::from(FLOOR_BYTES));
+        // The time that has passed since it was due counts, or polling would lower the floor.
+        let due = next.filter(|&next| now <= next + POLL).unwrap_or(now);
+        *next = Some(due + Duration::from_secs_f64(seconds));
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::tests::{command, put, unit};
+
+    /// The seconds in which 1,000 writes of so many documents of this size are admitted.
+    async fn seconds(documents: usize, bytes: usize, all_lag: bool) -> u64 {
+        let document = format!(r#"{{"text":"{}"}}"#, "x".repeat(bytes));
+        let command = command(0, vec![unit(vec![put("id", &document)]); documents]);
+        let (backpressure, started) = (Backpressure::default(), Instant::now());
+        for _ in 0..1000 {
+            while !backpressure.admit(&command, || all_lag, Instant::now() + 5 * POLL).await {}
+        }
+        started.elapsed().as_secs_f64().round() as u64
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lagging_followers_slow_writes_to_the_floor() {
+        assert_eq!(seconds(10, 1 << 18, false).await, 0);
+        assert_eq!(seconds(1, 0, true).await, 10);
+        assert_eq!(seconds(10, 0, true).await, 100);
+        assert_eq!(seconds(1, 1 << 18, true).await, 250);
+    }
+}
