@@ -29,13 +29,24 @@ pub(crate) struct Internals {
     pub certificates: Arc<Mutex<Register>>,
     pub memory: OnceLock<Arc<MemoryBudget>>,
     pub router_memory: OnceLock<Arc<MemoryBudget>>,
+    pub has_caught_up: AtomicBool,
 }
 
 impl Internals {
     pub fn new(groups: &Groups) -> Self {
         let (pacer, reserve, clock) = groups.shared();
-        let (reports, certificates, memory, router_memory) = Default::default();
-        Self { pacer, reserve, clock, scans: Scans::new(), reports, certificates, memory, router_memory }
+        let (reports, certificates, memory, router_memory, has_caught_up) = Default::default();
+        Self {
+            pacer,
+            reserve,
+            clock,
+            scans: Scans::new(),
+            reports,
+            certificates,
+            memory,
+            router_memory,
+            has_caught_up,
+        }
     }
 }
 

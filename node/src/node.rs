@@ -79,7 +79,7 @@ pub struct Node {
     pub leaving: AtomicBool,
     /// Whether all replicas that the map gives this node are running.
     pub ready: AtomicBool,
-    /// The replicas that were stored at the start and have not caught up yet. The node is not ready while there are any.
+    /// The voters that have not caught up since the start. The node is not ready while there are any.
     pub behind: Mutex<BTreeSet<ReplicaId>>,
     /// Whether free space is below the limit. Writes are then refused, and reads continue.
     pub disk_full: AtomicBool,
@@ -139,6 +139,11 @@ impl Node {
 
     pub(crate) fn certificates(&self) -> &Arc<Mutex<Register>> {
         &self.internals().certificates
+    }
+
+    /// Whether each of the node's voters has caught up once since the start.
+    pub(crate) fn has_caught_up(&self) -> &AtomicBool {
+        &self.internals().has_caught_up
     }
 
     /// The memory budget of the router in this process. It must be set before the first call of [`Self::memory`].

@@ -1,73 +1,119 @@
-//! When a node is ready: once the replicas that its directory held at the start have caught up.
+//! When a node is ready: once each of its voters has been able to take over since the start.
 //!
-//! Then the next node may be taken away, and each group has a quorum in step all the same. A replica is waited for once: no
-//! load, no lost leader and no replica that moves in later makes a node unready again.
+//! Then the next node may be taken away, and each group still has a quorum that serves. A node that was ready stays ready:
+//! a load balancer or an orchestrator must not react to load, a lost leader or a replica that moves in.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use borough_proto::wire::ReplicaRole;
-use borough_proto::{ClusterMap, ReplicaId};
+use borough_proto::ReplicaId;
+use borough_proto::wire::{self, ReplicaRole};
 use tokio::time::Instant;
 
 use crate::node::Node;
-use crate::raft::Group;
+use crate::raft::CATCH_UP_WINDOW;
 
-/// Between two looks at a replica.
+/// The pause between two looks at a replica.
 const RETRY: Duration = Duration::from_millis(200);
-/// A replica may be this far behind its leader: none ever has all that is being written.
-const LAG_MAX: Duration = Duration::from_secs(1);
+/// Shards can serve while the meta group is down, so readiness waits only this long for registration.
+const REGISTRATION_WAIT: Duration = Duration::from_secs(10);
+/// How the reason for a node's not being ready begins while its replicas catch up.
+#[doc(hidden)]
+pub const CATCHING_UP: &str = "the node is catching up";
 
-/// Takes replicas off `node.behind` as they catch up.
+/// Keeps the voters that have yet to catch up in `node.behind`, and returns when the node is ready.
 pub async fn catch_up(node: Arc<Node>) {
-    let held = node.behind.lock().clone();
-    let catching_up = held.into_iter().map(async |replica| {
-        wait_for(&node, replica).await;
-        node.behind.lock().remove(&replica);
-    });
-    tokio::select! {
-        _ = futures::future::join_all(catching_up) => {}
-        () = node.stop.cancelled() => {}
-    }
+    let (started, mut maps, mut awaited) = (Instant::now(), node.map.watch(), BTreeSet::new());
+    let catching_up = async {
+        loop {
+            // The stored map lacks the shards of a split that ended meanwhile. The map that admits this process has them.
+            let is_map_final = node.is_admitted()
+                || (node.identity.get().is_some() && started.elapsed() >= REGISTRATION_WAIT);
+            let new: BTreeSet<ReplicaId> =
+                voters(&node).into_iter().filter(|&id| awaited.insert(id)).collect();
+            if new.is_empty() && is_map_final {
+                return node.has_caught_up().store(true, Ordering::Relaxed);
+            }
+            if new.is_empty() {
+                let _ = tokio::time::timeout(RETRY, maps.changed()).await;
+            }
+            node.behind.lock().clone_from(&new);
+            let waits = new.into_iter().map(async |replica| {
+                wait_for(&node, replica).await;
+                node.behind.lock().remove(&replica);
+            });
+            futures::future::join_all(waits).await;
+        }
+    };
+    node.stop.run_until_cancelled(catching_up).await;
 }
 
-/// Returns when `replica` has caught up or was given up.
+/// The node's voters in the groups that serve, open or not. Lost ones are left to the repair.
+fn voters(node: &Node) -> Vec<ReplicaId> {
+    let map = node.map.get();
+    let replicas = map.shards().iter().chain(map.meta()).flat_map(|group| &group.replicas);
+    // A group promotes a learner before the map says so.
+    let votes = |info: &&wire::ReplicaInfo| {
+        let id = ReplicaId(info.id);
+        info.role() != ReplicaRole::Learner
+            || node.groups.replica(id).is_some_and(|group| group.state.is_voter(id))
+    };
+    let own = replicas.filter(|info| info.node == node.node_id().get()).filter(votes);
+    own.map(|info| ReplicaId(info.id)).filter(|&id| !node.has_lost(id)).collect()
+}
+
+/// The node's voters that cannot take over now.
+pub(crate) fn voters_behind(node: &Node) -> Vec<ReplicaId> {
+    let mut voters = voters(node);
+    voters.retain(|&id| node.groups.replica(id).is_none_or(|group| group.is_behind()));
+    voters
+}
+
+/// Why the node has not been ready yet, with figures that change while it makes progress.
+pub(crate) fn obstacle(node: &Node) -> Option<String> {
+    if node.has_caught_up().load(Ordering::Relaxed) {
+        return None;
+    }
+    let behind = node.behind.lock().clone();
+    if behind.is_empty() {
+        return Some("the node is registering with the cluster".to_owned());
+    }
+    let open: Vec<_> = behind.iter().filter_map(|&id| node.groups.replica(id)).collect();
+    let applied: u64 = open.iter().map(|group| group.state.applied()).sum();
+    let received: u64 = open.iter().map(|group| group.state.staged_bytes.load(Ordering::Relaxed)).sum();
+    let count = behind.len();
+    Some(format!(
+        "{CATCHING_UP}; replicas behind: {count} ({applied} entries applied, {received} bytes received)"
+    ))
+}
+
+/// Returns when `replica` has caught up, or is no longer the node's voter.
 ///
-/// For as long as it takes a node to be down it may hear of no leader. Then its group has no quorum, and whoever starts nodes one by
-/// one waits for this one before the next. For as long one is waited for that is only moving in: the map that was kept may not know
-/// yet that it votes.
+/// It also returns if no leader is heard for as long as it takes a node to be down. The group then has no quorum, and
+/// whoever starts nodes one by one would wait for this one for ever.
 async fn wait_for(node: &Node, replica: ReplicaId) {
-    let mut in_vain = Duration::ZERO;
-    while in_vain < node.config.raft.down_after {
-        let Some(group) = node.groups.replica(replica) else { return };
-        // It has no leader to catch up with until the other nodes have ended their passes.
-        if group.state.applied() == 0 && node.map.get().starts_from_seed(group.group) {
-            return;
-        }
-        let (asked, lag_max) = (Instant::now(), group.extend_wait(LAG_MAX, 3));
-        let in_step = group.is_in_step(lag_max).await;
-        if in_step == Some(true) {
-            return;
+    let mut leaderless = Duration::ZERO;
+    while leaderless < node.config.raft.down_after {
+        let (asked, mut look_max, mut has_leader) = (Instant::now(), RETRY, false);
+        if let Some(group) = node.groups.replica(replica) {
+            let lag_max = group.extend_wait(CATCH_UP_WINDOW, 3);
+            // This proves that the commit index which the replica has heard is a current leader's.
+            let in_step = group.is_in_step(lag_max).await;
+            if in_step == Some(true) && !group.is_behind() {
+                return;
+            }
+            (look_max, has_leader) = (lag_max + RETRY, in_step.is_some() || group.is_led());
         }
         tokio::time::sleep(RETRY).await;
-        in_vain = if in_step.is_some() && !is_learner(&node.map.get(), &group) {
-            Duration::ZERO
-        } else {
-            // Of a time in which the process was stopped itself, only as much as a look may take.
-            in_vain + asked.elapsed().min(lag_max + RETRY)
-        };
+        if !voters(node).contains(&replica) {
+            return;
+        }
+        // A time in which this process was stopped counts only as one look.
+        leaderless = if has_leader { Duration::ZERO } else { leaderless + asked.elapsed().min(look_max) };
     }
-    tracing::warn!(%replica, "replica did not catch up in time (no leader, or still a learner); the node is ready without it");
-}
-
-/// Whether the replica is still moving in, as far as the map knows.
-fn is_learner(map: &ClusterMap, group: &Group) -> bool {
-    let info = match group.group.shard() {
-        Some(shard) => map.shard(shard),
-        None => map.meta(),
-    };
-    let mut members = info.iter().flat_map(|info| &info.replicas);
-    members.any(|member| member.id == group.replica.get() && member.role() == ReplicaRole::Learner)
+    tracing::warn!(%replica, "replica has no leader to catch up with; the node is ready without it");
 }
 
 #[cfg(test)]

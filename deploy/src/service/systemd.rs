@@ -41,6 +41,10 @@ async fn report_ready(ready: impl AsyncFn() -> Result<()>) {
         let status = error.root_cause().to_string().replace('\n', " ");
         if status != reported {
             send(&format!("STATUS={status}\n"));
+            // That status changes with each progress.
+            if status.contains(borough_node::readiness::CATCHING_UP) {
+                send(&format!("EXTEND_TIMEOUT_USEC={EXTEND_USEC}\n"));
+            }
             reported = status;
         }
         tokio::time::sleep(POLL).await;

@@ -70,6 +70,8 @@ pub struct Observed {
     term: u64,
     /// For each shard, the nodes that report a replica of it, with the replica's index in their reports.
     by_shard: BTreeMap<u32, BTreeMap<NodeId, usize>>,
+    /// For each node, the indexes of its replicas in its report.
+    by_replica: BTreeMap<NodeId, BTreeMap<u64, usize>>,
     /// The node that last said it leads each shard, and when.
     led: BTreeMap<u32, (NodeId, Instant)>,
     /// For each shard and node, since when the node has reported that it is not the leader.
@@ -111,6 +113,7 @@ impl Observed {
             reports: BTreeMap::new(),
             term: 0,
             by_shard: BTreeMap::new(),
+            by_replica: BTreeMap::new(),
             led: BTreeMap::new(),
             not_leader_since: BTreeMap::new(),
             seen: BTreeMap::new(),
@@ -198,6 +201,7 @@ impl Observed {
     fn forget(&mut self) {
         self.reports.clear();
         self.by_shard.clear();
+        self.by_replica.clear();
         self.led.clear();
         self.not_leader_since.clear();
         self.waits.clear();
@@ -317,6 +321,8 @@ impl Observed {
                 nodes.remove(&node);
             }
         }
+        self.by_replica
+            .insert(node, report.replicas.iter().map(|replica| replica.replica).zip(0..).collect());
         self.reports.insert(node, (heard, report));
     }
 
@@ -459,6 +465,31 @@ impl Observed {
     pub fn is_intact(&self, replica: &wire::ReplicaInfo) -> bool {
         let node = NodeId(replica.node);
         self.is_up(node) && !self.has_lost(node, replica.id) && !self.is_damaged(node, replica.id)
+    }
+
+    /// Whether the replica could serve as its group's leader within seconds. A report that lacks it is from before the
+    /// node opened it.
+    #[doc(hidden)]
+    pub fn can_take_over(&self, replica: &wire::ReplicaInfo) -> bool {
+        self.is_intact(replica) && self.report_on(replica).is_some_and(|report| !report.behind)
+    }
+
+    /// Whether the replica is an intact copy of its group's data, although it may lag.
+    #[doc(hidden)]
+    pub fn has_data(&self, replica: &wire::ReplicaInfo) -> bool {
+        self.is_intact(replica)
+            && self.report_on(replica).is_some_and(|report| !report.behind || report.applied_index > 0)
+    }
+
+    /// Whether the replica's node knows it as a voter, and says that it cannot take over. Unlike [`Self::can_take_over`],
+    /// this raises no alarm for a replica that has just moved in.
+    pub(crate) fn is_voter_behind(&self, replica: &wire::ReplicaInfo) -> bool {
+        self.latest(NodeId(replica.node)).is_some_and(|report| report.voters_behind.contains(&replica.id))
+    }
+
+    fn report_on(&self, replica: &wire::ReplicaInfo) -> Option<&wire::ReplicaReport> {
+        let node = NodeId(replica.node);
+        self.latest(node)?.replicas.get(*self.by_replica.get(&node)?.get(&replica.id)?)
     }
 
     /// Whether the replica can count towards a quorum now. A damaged one may, as a witness.

@@ -308,7 +308,7 @@ pub fn is_superseded(map: &wire::ClusterMap, observed: &Observed, finished: &wir
         finished.sources.iter().any(|source| source.first <= info.last && info.first <= source.last)
     };
     let is_copy =
-        |replica: &wire::ReplicaInfo| replica.role() != ReplicaRole::Learner && observed.is_intact(replica);
+        |replica: &wire::ReplicaInfo| replica.role() != ReplicaRole::Learner && observed.has_data(replica);
     map.shards.iter().filter(succeeds).all(|info| info.replicas.iter().any(is_copy))
 }
 

@@ -110,8 +110,8 @@ fn shard_status(info: &wire::ShardInfo, target: usize, observed: &Observed) -> S
     });
     let (lost, intact): (Vec<_>, Vec<_>) =
         up.partition(|replica| observed.has_lost(NodeId(replica.node), replica.id));
-    let live = intact.len();
-    let voting = live + lost.into_iter().filter(|replica| observed.votes(replica)).count();
+    let live = intact.iter().filter(|replica| !observed.is_voter_behind(replica)).count();
+    let voting = intact.len() + lost.into_iter().filter(|replica| observed.votes(replica)).count();
     let state = if observed.is_leaderless(shard) || voting * 2 <= voters.len() {
         "unavailable"
     } else if !learners.is_empty() || !leaving.is_empty() {

@@ -19,7 +19,7 @@ use crate::control::reports::take_report;
 use crate::node::Node;
 use crate::raft::Group;
 use crate::shard::ShardMachine;
-use crate::{clock, quotas, state};
+use crate::{clock, quotas, readiness, state};
 
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 const ZONES_REPORTED_MAX: usize = 16;
@@ -170,6 +170,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
             scrub_hash,
             copy_filled_disk: !group.state.is_voter(group.replica)
                 && machine.is_some_and(|machine| machine.copy_filled_disk.load(Ordering::Relaxed)),
+            behind: group.is_behind(),
             copy_restarts: group.state.copy_restarts().unwrap_or(0),
             shard: group.group.shard().map_or(0, |shard| shard.get()),
             replica: group.replica.get(),
@@ -210,14 +211,12 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         voting: node.groups.voter(replica).is_some(),
     });
     let unreachable = node.unreachable.lock().keys().map(|peer| peer.get()).collect();
-    // A voter that was cut off for long needs a snapshot without having restarted, and commits nothing until it has it.
-    let is_copied_voter =
-        |group: &Group| group.state.copy_restarts().is_some() && group.state.is_voter(group.replica);
-    let gets_snapshot = node.groups.all().iter().any(|group| is_copied_voter(group));
-    let catching_up = gets_snapshot || !node.behind.lock().is_empty();
+    let voters_behind: Vec<u64> = readiness::voters_behind(node).into_iter().map(ReplicaId::get).collect();
+    let catching_up = !voters_behind.is_empty() || !node.behind.lock().is_empty();
     wire::NodeReport {
         certificate_invalid: has_invalid_certificate(node),
         catching_up,
+        voters_behind,
         unreachable,
         lost: lost.collect(),
         damaged: damaged.collect(),

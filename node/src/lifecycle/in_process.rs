@@ -9,7 +9,6 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
 
 use borough_proto::exchange::DataProtocol;
 use borough_proto::exchange::channel::ByteStream;
@@ -61,7 +60,6 @@ struct Open {
     data: DataService,
     runtime: Handle,
     connections: mpsc::Sender<DuplexStream>,
-    since: Instant,
 }
 
 impl InProcess {
@@ -178,7 +176,6 @@ impl InProcess {
             data: DataService::new(Arc::clone(node)),
             runtime: Handle::current(),
             connections,
-            since: Instant::now(),
         });
     }
 
@@ -206,7 +203,7 @@ impl LocalNode for InProcess {
         match self.open.get() {
             None => Some(admin::start_obstacle(&self.progress)),
             Some(open) if open.node.stop.is_cancelled() => Some("the node has stopped".to_owned()),
-            Some(open) => admin::obstacle(&open.node, open.since),
+            Some(open) => admin::obstacle(&open.node),
         }
     }
 

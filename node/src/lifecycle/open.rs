@@ -9,7 +9,7 @@ use borough_proto::exchange::channel::{ChannelSettings, Connect};
 use borough_proto::exchange::fence::{Lineage, Run};
 use borough_proto::tls::{ClusterTls, Credentials, Role};
 use borough_proto::{ClusterMap, ReplicaId, wire};
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -394,9 +394,7 @@ pub(crate) async fn open_stored(node: &Arc<Node>, progress: &Progress) -> Result
     let groups = Arc::clone(&node.groups);
     blocking(move || groups.sweep_spaces()).await?.map_err(|error| fail(error.to_string()))?;
     node.share_engine_cache(&node.map.get());
-    let open = |(replica, group)| {
-        node.open_or_set_aside(group, replica, None, 0).map(move |opened| opened.map(|()| replica))
-    };
+    let open = |(replica, group)| node.open_or_set_aside(group, replica, None, 0);
     let opening: Vec<_> = stored.into_iter().map(open).collect();
     // Unordered, so that a large replica does not keep the next ones from being opened.
     let (mut opening, mut results) = (stream::iter(opening).buffer_unordered(OPENED_AT_ONCE), Vec::new());
@@ -405,7 +403,7 @@ pub(crate) async fn open_stored(node: &Arc<Node>, progress: &Progress) -> Result
         progress.advance(1);
     }
     for opened in results {
-        node.behind.lock().insert(opened.map_err(|error| fail(error.to_string()))?);
+        opened.map_err(|error| fail(error.to_string()))?;
     }
     progress.finish();
     Ok(())

@@ -1,64 +1,91 @@
-//! Which replicas a node waits for, and for how long, by a clock that passes when nobody has anything else to do.
+//! Which replicas a node waits for, and for how long, on a paused clock.
 
-use borough_proto::{GroupId, wire};
+use borough_proto::{ClusterMap, GroupId, NodeId};
 
 use super::*;
+use crate::identity::Identity;
 use crate::shard::tests::Alone;
 
-/// Led by the node itself, which tells nobody so.
+/// The node leads this replica's group.
 const LED: ReplicaId = ReplicaId(1);
-/// Nobody leads its group.
-const ORPHAN: ReplicaId = ReplicaId(2);
+/// Nobody leads this replica's group, and it has no data.
+const EMPTY: ReplicaId = ReplicaId(2);
+const UNOPENED: ReplicaId = ReplicaId(3);
 
 async fn node() -> Alone {
-    let alone = Alone::start(Duration::ZERO).await;
-    alone.node.open(GroupId(2), ORPHAN, None, 1).await.unwrap();
+    let alone = Alone::on(Arc::new(crate::store::MemoryEngine::new()), Duration::ZERO, |config| {
+        config.raft.down_after = Duration::from_secs(60);
+    })
+    .await;
+    alone.node.identity.set(Identity { cluster_id: "c".to_owned(), node: NodeId(1) }).unwrap();
+    alone.node.open(GroupId(2), EMPTY, None, 1).await.unwrap();
+    // The node's timers do not run here.
+    alone.shard.group.elect_if_silent(Duration::MAX, Duration::ZERO, false).await;
     alone
 }
 
-/// A map of `epoch` that gives the node its own shard's replica in that role.
-fn map(epoch: u64, role: ReplicaRole) -> Arc<ClusterMap> {
-    let replica = wire::ReplicaInfo { id: LED.get(), node: 1, role: role.into() };
+/// Gives the node a newer map, in which it has only this replica.
+fn assign(node: &Node, replica: ReplicaId, role: ReplicaRole, is_admitted: bool) {
+    let replica = wire::ReplicaInfo { id: replica.get(), node: 1, role: role.into() };
     let shard = wire::ShardInfo { id: 0, first: 0, last: u64::MAX, epoch: 1, replicas: vec![replica] };
-    let map = wire::ClusterMap { epoch, shards: vec![shard], ..Default::default() };
-    Arc::new(ClusterMap::try_from(map).unwrap())
+    let version = if is_admitted { node.version() } else { String::new() };
+    let nodes = vec![wire::NodeInfo { id: 1, version, ..Default::default() }];
+    let map = wire::ClusterMap {
+        epoch: node.map.get().epoch() + 1,
+        shards: vec![shard],
+        nodes,
+        ..Default::default()
+    };
+    assert!(node.map.offer(Arc::new(ClusterMap::try_from(map).unwrap())));
+    assert_eq!(node.is_admitted(), is_admitted);
 }
 
-/// How long the node waits for that replica; no longer than three times what it takes a node to be down.
-async fn waits(alone: &Alone, replica: ReplicaId) -> Duration {
-    alone.node.behind.lock().insert(replica);
-    let began = Instant::now();
-    let limit = 3 * alone.node.config.raft.down_after;
-    let caught_up = tokio::time::timeout(limit, catch_up(Arc::clone(&alone.node))).await.is_ok();
-    assert_eq!(alone.node.behind.lock().is_empty(), caught_up);
-    began.elapsed()
+/// The whole minutes until the node is ready, or 5 if it is not ready by then.
+async fn minutes(node: &Arc<Node>, meanwhile: impl Future<Output = ()>) -> u64 {
+    let (began, limit) = (Instant::now(), Duration::from_secs(300));
+    node.has_caught_up().store(false, Ordering::Relaxed);
+    let both = async { tokio::join!(catch_up(Arc::clone(node)), meanwhile) };
+    let is_ready = tokio::time::timeout(limit, both).await.is_ok();
+    assert_eq!(obstacle(node).is_none(), is_ready);
+    began.elapsed().as_secs() / 60
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_that_nobody_leads_is_waited_for_until_its_nodes_count_as_down() {
+async fn a_voter_without_a_leader_is_waited_for_until_its_nodes_count_as_down() {
     let alone = node().await;
-    let down_after = alone.node.config.raft.down_after;
-    let waited = waits(&alone, ORPHAN).await;
-    assert!(waited >= down_after && waited < 2 * down_after, "{waited:?}");
-    alone.node.groups.remove(ORPHAN).await.unwrap();
-    assert_eq!(waits(&alone, ORPHAN).await, Duration::ZERO, "it was given up");
+    for (replica, role, expected) in [
+        (LED, ReplicaRole::Voter, 0),
+        (EMPTY, ReplicaRole::Learner, 0),
+        (EMPTY, ReplicaRole::Voter, 1),
+        (UNOPENED, ReplicaRole::Voter, 1),
+    ] {
+        assign(&alone.node, replica, role, true);
+        assert_eq!(minutes(&alone.node, async {}).await, expected, "{replica} as {role:?}");
+        assert_eq!(voters_behind(&alone.node).len() as u64, expected, "{replica} as {role:?}");
+    }
     alone.end().await;
 }
 
-/// It may have all that was written, and be of no use to a quorum yet.
 #[tokio::test(start_paused = true)]
-async fn a_voter_is_waited_for_until_its_leader_reaches_it() {
+async fn an_empty_voter_of_a_split_that_the_node_missed_is_waited_for_while_it_has_a_leader() {
     let alone = node().await;
-    let down_after = alone.node.config.raft.down_after;
-    assert!(alone.node.map.offer(map(1, ReplicaRole::Learner)));
-    let waited = waits(&alone, LED).await;
-    assert!(waited >= down_after && waited < 2 * down_after, "one that is moving in: {waited:?}");
-
-    assert!(alone.node.map.offer(map(2, ReplicaRole::Voter)));
-    assert!(waits(&alone, LED).await >= 3 * down_after);
-    let group = alone.node.groups.replica(LED).unwrap();
-    group.elect_if_silent(Duration::MAX, Duration::ZERO, false).await;
-    assert!(waits(&alone, LED).await < RETRY);
-    drop(group);
+    assign(&alone.node, LED, ReplicaRole::Voter, false);
+    let meanwhile = async {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assign(&alone.node, EMPTY, ReplicaRole::Voter, true);
+        let empty = alone.node.groups.replica(EMPTY).unwrap();
+        let heartbeat = wire::AppendRequest {
+            vote: Some(wire::Vote { term: 1, voted_for: 9, committed: true }),
+            commit: Some(wire::LogId { term: 1, index: 100 }),
+            ..Default::default()
+        };
+        let body = Some(wire::raft_frame::Body::Append(heartbeat));
+        loop {
+            empty.handle(wire::RaftFrame { body: body.clone(), ..Default::default() }).await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    assert_eq!(minutes(&alone.node, meanwhile).await, 5);
+    assert!(obstacle(&alone.node).unwrap().starts_with(CATCHING_UP));
     alone.end().await;
 }

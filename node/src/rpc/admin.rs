@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
@@ -11,13 +11,11 @@ use axum::routing::get;
 use tokio::sync::Mutex;
 
 use super::{gauges, replicas};
-use crate::health;
 use crate::node::Node;
 use crate::opening::Progress;
+use crate::{health, readiness};
 
 const READY: &str = "ready";
-/// Shards can serve while the meta group is down, so readiness waits only this long for registration.
-const REGISTRATION_WAIT: Duration = Duration::from_secs(10);
 /// A start is hung after this many times `raft.down-after` without progress. A restart repeats all of its work, so it
 /// is a later remedy than a repair.
 const HUNG_AFTER_FACTOR: u32 = 10;
@@ -25,7 +23,6 @@ const HUNG_AFTER_FACTOR: u32 = 10;
 #[derive(Clone)]
 struct Admin {
     node: Arc<Node>,
-    started: Instant,
     /// Requests for `/metrics` wait here, where they hold no thread and end with their connections.
     rendering: Arc<Mutex<()>>,
 }
@@ -36,7 +33,7 @@ pub fn routes(node: Arc<Node>) -> Router {
         .route("/livez", get(|| async { "live\n" }))
         .route("/readyz", get(readyz))
         .route("/metrics", get(render))
-        .with_state(Admin { node: Arc::clone(&node), started: Instant::now(), rendering: Arc::default() })
+        .with_state(Admin { node: Arc::clone(&node), rendering: Arc::default() })
         .merge(replicas::routes(node))
 }
 
@@ -65,9 +62,8 @@ pub(crate) fn start_obstacle(progress: &Progress) -> String {
     format!("the node is starting{detail}")
 }
 
-/// Why a node that has served since `started` is not ready.
-pub(crate) fn obstacle(node: &Node, started: Instant) -> Option<String> {
-    let behind = node.behind.lock().len();
+/// Why a running node is not ready.
+pub(crate) fn obstacle(node: &Node) -> Option<String> {
     let obstacle =
         if node.leaving.load(Ordering::Relaxed) || node.reports().router_drains.load(Ordering::Relaxed) {
             "the node is leaving"
@@ -77,19 +73,15 @@ pub(crate) fn obstacle(node: &Node, started: Instant) -> Option<String> {
             "the node is starting"
         } else if let Some(why) = borough_proto::metrics::recorder::expired_certificate() {
             return Some(why);
-        } else if behind > 0 {
-            return Some(format!("the node is catching up; replicas behind: {behind}"));
-        } else if !node.is_admitted() && started.elapsed() < REGISTRATION_WAIT {
-            "the node is registering with the cluster"
         } else {
-            return None;
+            return readiness::obstacle(node);
         };
     Some(obstacle.to_owned())
 }
 
 async fn readyz(State(admin): State<Admin>) -> (StatusCode, String) {
     let node = &admin.node;
-    let obstacle = obstacle(node, admin.started);
+    let obstacle = obstacle(node);
     // Warnings leave the status alone: when a quorum is lost, restarting the survivors would not help.
     let (status, reason) = obstacle
         .as_deref()

@@ -113,7 +113,7 @@ fn replicas(node: &Node) {
     let leaderless = health::leaderless(node).iter().filter_map(|group| group.shard()).count();
     gauge!("borough_replicas_leaderless").set(leaderless as f64);
     gauge!("borough_replicas_damaged").set(node.registry.damaged().len() as f64);
-    let behind = node.behind.lock().len();
+    let behind = crate::readiness::voters_behind(node).len();
     gauge!("borough_replicas_behind").set((behind + health::rebuilding(node)) as f64);
     gauge!("borough_snapshot_rate_share").set(node.pacer().share());
     let shards = node.shards.load();

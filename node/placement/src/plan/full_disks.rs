@@ -54,7 +54,10 @@ fn successor<'a>(
         reported.is_none_or(|reported| reported.applied_index + CAUGHT_UP_LAG_MAX < applied)
     };
     let voters = info.replicas.iter().filter(|replica| replica.role() != ReplicaRole::Learner);
-    let able = voters.clone().filter(takes_writes).filter(|replica| !lags(replica));
+    let able = voters
+        .clone()
+        .filter(takes_writes)
+        .filter(|replica| !lags(replica) && observed.can_take_over(replica));
     let is_quorum = able.clone().count() * 2 > voters.count();
     able.filter(|_| is_quorum).min_by_key(|replica| {
         let rank = leader_zones::rank(map, observed, NodeId(replica.node));

@@ -20,16 +20,16 @@ pub(super) fn rank(map: &wire::ClusterMap, observed: &Observed, node: NodeId) ->
     position.unwrap_or(usize::MAX)
 }
 
-/// The followers that must not be given leadership now. Empty unless a node is in a leader zone.
+/// The followers that must not be given leadership now. Leader zones are stricter, because they hand over at once.
 pub fn unfit(map: &wire::ClusterMap, observed: &Observed) -> BTreeSet<(GroupId, NodeId)> {
     let mut unfit = BTreeSet::new();
-    if !map.nodes.iter().any(|node| observed.leader_zones().contains(&node.zone)) {
-        return unfit;
-    }
+    let has_zones = map.nodes.iter().any(|node| observed.leader_zones().contains(&node.zone));
     for (info, group) in map.shards.iter().chain(&map.meta).zip(groups_of(map)) {
         let Some((leader, led)) = observed.leading(group) else { continue };
         let followers = info.replicas.iter().filter(|replica| replica.node != leader.get());
-        let followers = followers.filter(|replica| !is_fit(group, replica, led, observed));
+        let followers = followers.filter(|replica| {
+            observed.is_voter_behind(replica) || (has_zones && !is_fit(group, replica, led, observed))
+        });
         unfit.extend(followers.map(|replica| (group, NodeId(replica.node))));
     }
     unfit
@@ -55,7 +55,7 @@ fn is_fit(
     let is_current = |reported: &wire::ReplicaReport| {
         reported.term >= led.term && reported.applied_index.saturating_add(lag_max) >= led.applied_index
     };
-    observed.is_intact(replica)
+    observed.can_take_over(replica)
         && !observed.is_leaving(node)
         && !observed.is_full(node)
         && reported.is_some_and(is_current)

@@ -171,10 +171,10 @@ pub(super) fn is_premature(step: &wire::Move, map: &wire::ClusterMap, observed: 
     })
 }
 
-/// Whether a quorum of the replicas that stay is up and intact.
+/// Whether a quorum of the replicas that stay can take over.
 fn keeps_quorum(step: &wire::Move, info: &wire::ShardInfo, observed: &Observed) -> bool {
     let stay = info.replicas.iter().filter(|replica| replica.node != step.from);
-    stay.clone().filter(|replica| observed.is_intact(replica)).count() * 2 > stay.count()
+    stay.clone().filter(|replica| observed.can_take_over(replica)).count() * 2 > stay.count()
 }
 
 /// Why a move cannot begin now.

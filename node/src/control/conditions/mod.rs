@@ -24,6 +24,7 @@ mod copies;
 mod damage;
 mod disks;
 mod erasure;
+mod followers;
 mod indexes;
 mod jobs;
 mod nodes;
@@ -48,6 +49,7 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     damage::conditions,
     disks::conditions,
     erasure::conditions,
+    followers::conditions,
     indexes::conditions,
     indexes::suspect_paths,
     jobs::conditions,

@@ -98,10 +98,11 @@ pub(super) fn assess(map: &wire::ClusterMap, observed: &Observed, raised: &[Cond
     };
     let has_quorum = beyond_quorum(&|replica| observed.votes(replica)).is_some();
     let copies =
-        groups(map).map(|info| count(info, &|replica| observed.is_intact(replica))).min().unwrap_or(0);
+        groups(map).map(|info| count(info, &|replica| observed.has_data(replica))).min().unwrap_or(0);
     // A witness votes, but cannot lead, and refuses its vote to a replica that has fewer entries.
-    let spare =
-        beyond_quorum(&|replica| observed.is_intact(replica) && !doubts.nodes.contains_key(&replica.node));
+    let spare = beyond_quorum(&|replica| {
+        observed.can_take_over(replica) && !doubts.nodes.contains_key(&replica.node)
+    });
     let spare_nodes = spare.filter(|_| doubts.cluster.is_none()).unwrap_or(0);
     let verdict = match spare_nodes {
         _ if !has_quorum => {

@@ -77,7 +77,7 @@ async fn was_away(cluster: &mut Cluster) -> anyhow::Result<()> {
     others.iter().try_for_each(|node| node.signal(Signal::SIGSTOP))?;
     let told = async {
         away.launch().await?;
-        answers(away, 503, &format!("replicas behind: {}\n", SHARDS + 1)).await
+        answers(away, 503, &format!("replicas behind: {} (", SHARDS + 1)).await
     };
     let told = told.await;
     others.iter().try_for_each(|node| node.signal(Signal::SIGCONT))?;

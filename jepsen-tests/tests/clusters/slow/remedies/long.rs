@@ -89,9 +89,7 @@ async fn held_up(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
     let full = operator.finds("is full, so it rejects writes").await?;
     until(HEAL_LIMIT, "the call", || operator.ok("cluster set-replicas 4")).await?;
     let waiting = operator.finds("under-replicated").await?;
-    ensure!(
-        waiting.fix.starts_with("wait for their new replicas") && full.fix.starts_with("grow the volume")
-    );
+    ensure!(waiting.fix.starts_with("wait until their replicas") && full.fix.starts_with("grow the volume"));
     operator.follow(&waiting.fix, "cluster status", &[]).await?;
     cluster.nodes.last().context("no node")?.shim()?.set(Word::FreeBytes, 10 << 30)?;
     operator.passes("disks").await?;

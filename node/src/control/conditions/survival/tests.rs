@@ -63,6 +63,47 @@ fn the_weakest_group_decides() {
 }
 
 #[test]
+fn a_shard_whose_live_followers_are_all_slow_is_an_error() {
+    let raised = |up: u64, slow: &[u64]| {
+        let (mut observed, mut diagnostics) = (observed(1..=up), NodeDiagnostics::default());
+        diagnostics.shards_behind = vec![0];
+        for &node in slow {
+            let diagnostics = serde_json::to_string(&diagnostics).unwrap();
+            observed.report(wire::NodeReport {
+                node,
+                diagnostics,
+                voters_behind: vec![node],
+                ..Default::default()
+            });
+        }
+        let catalog = wire::Catalog { map: Some(map(3, 3, 3)), ..Default::default() };
+        let found = document(&catalog, &observed, &Config::default(), 0).conditions.into_iter().flatten();
+        found.filter(|found| found.is(Kind::SHARDS_BEHIND)).map(|found| found.subject).collect::<Vec<_>>()
+    };
+    assert_eq!(raised(3, &[3]), ["node 3"]);
+    assert_eq!(raised(3, &[2, 3]), ["shard 0", "node 2", "node 3"]);
+    assert_eq!(raised(2, &[2]), ["shard 0", "node 2"]);
+    assert!(raised(1, &[]).is_empty());
+}
+
+#[test]
+fn a_voter_counts_only_if_it_can_take_over() {
+    let status = |replicas: Vec<wire::ReplicaReport>, voters_behind: Vec<u64>| {
+        let mut observed = observed(1..=2);
+        observed.report(wire::NodeReport { node: 3, replicas, voters_behind, ..Default::default() });
+        let catalog = wire::Catalog { map: Some(map(3, 3, 3)), ..Default::default() };
+        let state = crate::placement::status::document(&catalog, &observed).shards.remove(0).state;
+        (state, document(&catalog, &observed, &Config::default(), 0).spare_nodes.unwrap())
+    };
+    let open = |behind| vec![wire::ReplicaReport { replica: 3, behind, ..Default::default() }];
+    assert_eq!(status(open(false), vec![]), ("healthy".to_owned(), 1));
+    assert_eq!(status(open(true), vec![3]), ("underReplicated".to_owned(), 0));
+    // The node's report is from before the map that made the replica a voter.
+    assert_eq!(status(open(true), vec![]), ("healthy".to_owned(), 0));
+    assert_eq!(status(vec![], vec![]), ("healthy".to_owned(), 0));
+}
+
+#[test]
 fn every_kind_of_condition_limits_the_promise_by_its_impact() {
     for kind in Kind::ALL {
         for found in [kind.warning("node 3", "", ""), kind.error("node 3", "", "")] {
@@ -99,7 +140,8 @@ fn doubts_add_up_only_within_a_group() {
 fn the_status_promises_nothing_that_rests_on_a_troubled_node() {
     let status = |report: wire::NodeReport| {
         let mut observed = observed(1..=2);
-        observed.report(wire::NodeReport { node: 3, ..report });
+        let replicas = vec![wire::ReplicaReport { replica: 3, ..Default::default() }];
+        observed.report(wire::NodeReport { node: 3, replicas, ..report });
         let catalog = wire::Catalog { map: Some(map(3, 3, 3)), ..Default::default() };
         document(&catalog, &observed, &Config::default(), 0)
     };

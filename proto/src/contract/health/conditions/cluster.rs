@@ -63,7 +63,10 @@ fn shards(
     } else if has_starting_nodes {
         (wait, wait)
     } else {
-        (LOST_QUORUM_REMEDY, "wait for their new replicas; `borough cluster status` shows the progress")
+        (
+            LOST_QUORUM_REMEDY,
+            "wait until their replicas are copied or have caught up; `borough cluster status` shows the progress",
+        )
     };
     [
         (Kind::SHARDS_UNAVAILABLE, "unavailable", "unavailable: their reads and writes fail", restore),
