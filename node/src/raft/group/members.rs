@@ -243,7 +243,8 @@ impl Group {
     /// anything. An election goes to the longest log, however little of it is applied.
     pub(super) async fn hand_over_if_lagging(&self) {
         let (view, lag) = (|| self.view(), self.lag());
-        if lag <= LAG_TARGET || self.state.log().term_of(self.state.applied() + 1) >= Some(view().term) {
+        // The margin keeps two replicas with about the same lag from handing over to each other.
+        if lag <= 2 * LAG_TARGET || self.state.log().term_of(self.state.applied() + 1) >= Some(view().term) {
             return;
         }
         let successor = self.best_follower().filter(|&to| self.state.followers.keeps_up(to) == Some(true));

@@ -239,3 +239,26 @@ fn a_witness_reports_its_damage_and_does_not_take_over_without_members() {
         five.stop().await;
     });
 }
+
+#[test]
+fn a_follower_that_lags_is_the_last_choice_as_leader() {
+    runtime().block_on(async {
+        let five = Five::start().await;
+        let group = five.group(LEADER);
+        until_voters_are(&group, &members(1..=5)).await;
+        until("all have the log", async || group.is_followed()).await;
+        let tell = |quick: Option<u64>| {
+            for voter in 2..=5 {
+                let lag = if Some(voter) == quick { Duration::ZERO } else { Duration::from_secs(60) };
+                group.state.followers.record(ReplicaId(voter), lag);
+            }
+        };
+        tell(Some(3));
+        assert_eq!((group.best_follower(), group.all_followers_lag()), (Some(ReplicaId(3)), false));
+        assert!(group.hand_over(ReplicaId(5)).await.unwrap_err().contains("has not applied"));
+        tell(None);
+        assert_eq!((group.best_follower(), group.all_followers_lag()), (Some(ReplicaId(5)), true));
+        drop(group);
+        five.stop().await;
+    });
+}

@@ -33,3 +33,23 @@ pub fn keys_read_by(command: &wire::Command, indexes: &Indexes) -> Vec<Bytes> {
     }
     found
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{command, delete, put, unit};
+
+    #[test]
+    fn an_entry_reads_its_documents_its_idempotency_records_and_its_claims() {
+        let idempotency = wire::Idempotency { key: "k".to_owned(), with_claim: true, ..Default::default() };
+        let key = Some(wire::DocumentKey { collection: 9, id: "value".to_owned(), sort: None });
+        let step =
+            wire::Step { claims: vec![wire::Claim { key, ..Default::default() }], ..Default::default() };
+        let (idempotency, step) = (Some(idempotency), Some(Box::new(step)));
+        let first = wire::Unit { idempotency, step, ..unit(vec![put("a", "{}")]) };
+        let found = keys_read_by(&command(0, vec![first, unit(vec![delete("b")])]), &Indexes::default());
+        let [a, value, b] =
+            [(1, "a"), (9, "value"), (1, "b")].map(|(of, id)| keys::document_key(of, id, None));
+        assert_eq!(found, [keys::idempotency("k", CLAIM), keys::idempotency("k", 0), a, value, b]);
+    }
+}
