@@ -14,19 +14,20 @@ use openraft::EntryPayload;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::ReplicaState;
+use super::{BATCH_BYTES, BATCH_ENTRIES_MAX, ReplicaState};
 use crate::blocking::{Adaptive, LOAD_THREADS, SLOW_LOAD};
 use crate::raft::types::{decode_payload, proposal_message};
 use crate::store::Space as _;
 
-/// No further entry is read while the unapplied ones have this many loaded keys. More would push the first out of a
-/// small cache before apply reads them.
-const KEYS_AHEAD_MAX: usize = 256;
-/// The bytes of the log that are decoded at once, unless one entry has more.
-const PAGE_BYTES_MAX: u64 = 64 << 10;
+/// So many batches are loaded, including the one that is being applied. More would push the first keys out of a small
+/// cache before apply reads them.
+const BATCHES_AHEAD: usize = 3;
 /// While loads are quick, this many are timed in each period, to notice when they become slow.
 const PROBE_KEYS: usize = 16;
 const PROBE_EVERY: Duration = Duration::from_millis(100);
+/// A smaller backlog gains nothing from parallel loads, so a shard with few writes is never probed.
+const PROBE_ENTRIES_MIN: u64 = 8;
+const PROBE_BYTES_MIN: u64 = 2048;
 
 pub(super) struct ReadAhead {
     /// Times this replica's loads. The node's mean would hide a shard on disk behind a busier one in memory.
@@ -38,7 +39,7 @@ pub(super) struct ReadAhead {
 struct Progress {
     /// The first entry whose keys are not loaded.
     next: u64,
-    /// The index and the number of keys of each entry that is loaded and was not applied at the last look.
+    /// The index and the size of each entry that is loaded and was not applied at the last look.
     loaded: VecDeque<(u64, usize)>,
     is_running: bool,
     started: Option<Instant>,
@@ -55,9 +56,10 @@ impl ReplicaState {
     pub(in crate::raft) fn read_ahead(self: &Arc<Self>) {
         let Some(threads) = self.machine.load_threads() else { return };
         let mut progress = self.read_ahead.progress.lock();
-        let is_due = self.read_ahead.speed.is_slow()
-            || progress.started.is_none_or(|started| started.elapsed() >= PROBE_EVERY);
-        if progress.is_running || !is_due || self.keys_wanted(&mut progress) == 0 {
+        if progress.is_running
+            || !(self.read_ahead.speed.is_slow() || self.is_probe_due(&progress))
+            || !self.has_entry_to_load(&mut progress)
+        {
             return;
         }
         (progress.is_running, progress.started) = (true, Some(Instant::now()));
@@ -75,17 +77,23 @@ impl ReplicaState {
         progress.loaded.retain(|&(index, _)| index <= last);
     }
 
-    /// How many more keys may be loaded now. It is 0 if the log has no further entry.
-    fn keys_wanted(&self, progress: &mut Progress) -> usize {
+    fn is_probe_due(&self, progress: &Progress) -> bool {
+        let applied = self.applied();
+        progress.started.is_none_or(|started| started.elapsed() >= PROBE_EVERY)
+            && (self.log.last().is_some_and(|(_, last)| last >= applied + PROBE_ENTRIES_MIN)
+                || self.log.bytes_behind(applied) >= PROBE_BYTES_MIN)
+    }
+
+    fn has_entry_to_load(&self, progress: &mut Progress) -> bool {
         let applied = self.applied();
         progress.next = progress.next.max(applied + 1);
         progress.loaded.retain(|&(index, _)| index > applied);
-        if self.stopped.load(Ordering::Relaxed)
-            || self.log.last().is_none_or(|(_, last)| last < progress.next)
-        {
-            return 0;
-        }
-        KEYS_AHEAD_MAX.saturating_sub(progress.loaded.iter().map(|&(_, keys)| keys).sum())
+        // A large entry is a batch of its own.
+        let bytes: usize = progress.loaded.iter().map(|&(_, bytes)| bytes.min(BATCH_BYTES)).sum();
+        bytes < BATCHES_AHEAD * BATCH_BYTES
+            && progress.loaded.len() < BATCHES_AHEAD * BATCH_ENTRIES_MAX
+            && !self.stopped.load(Ordering::Relaxed)
+            && self.log.last().is_some_and(|(_, last)| last >= progress.next)
     }
 
     async fn load_pages(self: Arc<Self>, threads: Arc<Adaptive>) {
@@ -97,50 +105,37 @@ impl ReplicaState {
                 // An error is left for apply to meet.
                 threads.run_on_thread(move || drop(speed.inline(|| generation.space.get(&key))))
             };
-            let is_readable = keys.is_some();
+            let has_keys = keys.is_some();
             let loads = futures::stream::iter(keys.unwrap_or_default()).map(load);
             loads.buffer_unordered(LOAD_THREADS).count().await;
             // Under the lock, so that an append in between is not missed.
             let mut progress = self.read_ahead.progress.lock();
-            if !is_readable || !self.read_ahead.speed.is_slow() || self.keys_wanted(&mut progress) == 0 {
+            if !has_keys || !self.read_ahead.speed.is_slow() || !self.has_entry_to_load(&mut progress) {
                 progress.is_running = false;
                 return;
             }
         }
     }
 
-    /// The keys of the next entries, which count as loaded from now on. `None` if no entry can be read. Blocks.
+    /// The keys of about one batch of entries, which count as loaded from now on. `None` if no entry can be read, or
+    /// loads are quick. Blocks.
     fn next_keys(&self) -> Option<Vec<Bytes>> {
-        let (next, wanted) = {
-            let mut progress = self.read_ahead.progress.lock();
-            let wanted = self.keys_wanted(&mut progress);
-            (progress.next, wanted)
-        };
-        let is_probe = !self.read_ahead.speed.is_slow();
-        let wanted = if is_probe { wanted.min(PROBE_KEYS) } else { wanted };
-        let records =
-            self.log.read(next..u64::MAX, PAGE_BYTES_MAX).ok().filter(|records| !records.is_empty())?;
-        let mut keys = Vec::new();
-        for record in records {
-            if keys.len() >= wanted {
-                break;
-            }
-            let own = match decode_payload(&record.payload) {
-                Ok(EntryPayload::Normal(proposal)) => self.machine.keys_read_by(proposal_message(&proposal)),
-                Ok(EntryPayload::Blank | EntryPayload::Membership(_)) | Err(_) => Vec::new(),
-            };
-            if is_probe && keys.len() + own.len() > wanted {
-                // The entry does not count as loaded, so that the rest follows if these keys turn out to be slow.
-                keys.extend(own);
-                keys.truncate(wanted);
-                break;
-            }
-            let mut progress = self.read_ahead.progress.lock();
-            progress.next = record.index + 1;
-            // An entry without keys counts too, which bounds this list.
-            progress.loaded.push_back((record.index, own.len().max(1)));
-            keys.extend(own);
+        let (speed, next) = (&self.read_ahead.speed, self.read_ahead.progress.lock().next);
+        let records = self.log.read(next..u64::MAX, BATCH_BYTES as u64).ok()?;
+        let last = records.last()?.index;
+        let mut keys = records.iter().flat_map(|record| match decode_payload(&record.payload) {
+            Ok(EntryPayload::Normal(proposal)) => self.machine.keys_read_by(proposal_message(&proposal)),
+            Ok(EntryPayload::Blank | EntryPayload::Membership(_)) | Err(_) => Vec::new(),
+        });
+        // From the end, because apply may have read the first keys already.
+        for _ in (0..PROBE_KEYS).take_while(|_| !speed.is_slow()) {
+            let key = keys.next_back()?;
+            drop(speed.inline(|| self.space().space.get(&key)));
         }
+        let keys = speed.is_slow().then(|| keys.collect())?;
+        let mut progress = self.read_ahead.progress.lock();
+        progress.next = last + 1;
+        progress.loaded.extend(records.iter().map(|record| (record.index, record.payload.len())));
         Some(keys)
     }
 }
@@ -213,11 +208,10 @@ mod tests {
         let engine = Arc::new(Slow(MemoryEngine::new(), Arc::clone(&reads)));
         let alone = Alone::on(engine, Duration::from_millis(1), |_| {}).await;
         let running_max = || reads.running_max.load(Ordering::Relaxed);
-        // A probe alone reads no more than its own keys at once, beside apply.
-        for round in (0..50).take_while(|_| running_max() <= PROBE_KEYS + 1) {
-            alone.write(1, (0..100).map(|id| put(&format!("{round}-{id}"), "{}")).collect()).await;
+        for round in (0..50).take_while(|_| running_max() < LOAD_THREADS / 2) {
+            alone.write(1, (0..200).map(|id| put(&format!("{round}-{id}"), "{}")).collect()).await;
         }
-        assert!((PROBE_KEYS + 2..=LOAD_THREADS + 1).contains(&running_max()), "{reads:?}");
+        assert!((LOAD_THREADS / 2..=LOAD_THREADS + 1).contains(&running_max()), "{reads:?}");
         alone.end().await;
     }
 }
