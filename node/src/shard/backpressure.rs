@@ -15,10 +15,15 @@ use tokio::time::{Instant, sleep};
 const FLOOR_OPS: u32 = 100;
 const FLOOR_BYTES: u32 = 1 << 20;
 const POLL: Duration = Duration::from_millis(10);
+/// A write is small if it takes at most this long at the floor.
+const SMALL_SECONDS_MAX: f64 = 0.1;
 
-/// When the floor admits the next write.
+/// When the floor admits the next write. Small writes have a floor of their own, because one large batch uses up seconds.
 #[derive(Default)]
-pub(crate) struct Backpressure(Mutex<Option<Instant>>);
+pub(crate) struct Backpressure {
+    small: Mutex<Option<Instant>>,
+    large: Mutex<Option<Instant>>,
+}
 
 impl Backpressure {
     /// Waits until a follower keeps up, or the floor admits `command`. Returns false if neither happens `until` then.
@@ -38,13 +43,14 @@ impl Backpressure {
     }
 
     fn take(&self, command: &wire::Command) -> bool {
-        let (mut next, now) = (self.0.lock(), Instant::now());
-        if next.is_some_and(|next| now < next) {
-            return false;
-        }
         let ops = command.units.iter().map(|unit| unit.ops.len()).sum::<usize>().max(1);
         let seconds =
             (ops as f64 / f64::from(FLOOR_OPS)).max(command.encoded_len() as f64 / f64::from(FLOOR_BYTES));
+        let lane = if seconds <= SMALL_SECONDS_MAX { &self.small } else { &self.large };
+        let (mut next, now) = (lane.lock(), Instant::now());
+        if next.is_some_and(|next| now < next) {
+            return false;
+        }
         // The time that has passed since it was due counts, or polling would lower the floor.
         let due = next.filter(|&next| now <= next + POLL).unwrap_or(now);
         *next = Some(due + Duration::from_secs_f64(seconds));
@@ -74,5 +80,12 @@ mod tests {
         assert_eq!(seconds(1, 0, true).await, 10);
         assert_eq!(seconds(10, 0, true).await, 100);
         assert_eq!(seconds(1, 1 << 18, true).await, 250);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_batch_holds_up_no_small_write() {
+        let backpressure = Backpressure::default();
+        let take = |documents| backpressure.take(&command(0, vec![unit(vec![put("id", "{}")]); documents]));
+        assert_eq!([1000, 1000, 1].map(take), [true, false, true]);
     }
 }

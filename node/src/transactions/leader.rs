@@ -182,9 +182,10 @@ impl Leader {
             Fault::new(if resends && has_time { FaultCode::Contended } else { FaultCode::Busy }, why)
         };
         let all_lag = || self.shard.group.all_followers_lag();
-        // Other writes wait for the locks of a transaction that has been prepared.
+        // Other shards' writes wait for the locks of a transaction that has been prepared.
         if all_lag()
             && !state::txn::releases_locks(command)
+            && !(commits(command) && state::txn::spans_shards(command))
             && !Box::pin(self.shard.machine.backpressure.admit(command, all_lag, wait_until())).await
         {
             return Err(refusal("writes wait for the shard's followers to catch up"));

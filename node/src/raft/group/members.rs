@@ -29,6 +29,10 @@ pub(super) struct Transfer {
     is_abandoned: bool,
 }
 
+fn unapplied(replica: ReplicaId) -> String {
+    format!("{CATCHING_UP}replica {replica} has not applied the log yet")
+}
+
 impl Group {
     /// Changes the membership to exactly `voters`, with no learners. It adds learners, waits for them to
     /// catch up, and swaps the voters by joint consensus. A departing leader transfers leadership first.
@@ -102,6 +106,10 @@ impl Group {
                 self.change(ChangeMembers::ReplaceAllVoters(both)).await?;
                 return Err("the new replica votes, the old one is still to go".into());
             };
+            // It would hand the leadership back.
+            if self.state.followers.keeps_up(successor) == Some(false) {
+                return Err(Wait { reason: unapplied(successor), catching_up: true });
+            }
             self.transfer_leader(successor).await?;
             crash::reached("leadership-handed-over");
             return Err(format!("the leadership moves to replica {successor} first").into());
@@ -231,7 +239,7 @@ impl Group {
             return Err(format!("replica {to} is damaged"));
         }
         if self.state.followers.keeps_up(to) == Some(false) {
-            return Err(format!("{CATCHING_UP}replica {to} has not applied the log yet"));
+            return Err(unapplied(to));
         }
         match self.not_caught_up(&BTreeSet::from([to.get()]), &BTreeSet::new()) {
             Some(reason) => Err(reason),

@@ -258,6 +258,7 @@ fn a_follower_that_lags_is_the_last_choice_as_leader() {
         assert!(group.hand_over(ReplicaId(5)).await.unwrap_err().contains("has not applied"));
         tell(None);
         assert_eq!((group.best_follower(), group.all_followers_lag()), (Some(ReplicaId(5)), true));
+        assert!(group.reconfigure(&members(2..=5)).await.unwrap_err().contains("has not applied"));
         drop(group);
         five.stop().await;
     });
