@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use borough_proto::ReplicaId;
 use borough_proto::wire::{self, ReplicaRole};
+use borough_proto::{ReplicaId, ShardId};
 use tokio::time::Instant;
 
 use crate::node::Node;
@@ -32,7 +32,7 @@ pub async fn catch_up(node: Arc<Node>) {
             let is_map_final = node.is_admitted()
                 || (node.identity.get().is_some() && started.elapsed() >= REGISTRATION_WAIT);
             let new: BTreeSet<ReplicaId> =
-                voters(&node).into_iter().filter(|&id| awaited.insert(id)).collect();
+                needed(&node).into_iter().filter(|&id| awaited.insert(id)).collect();
             if new.is_empty() && is_map_final {
                 return node.has_caught_up().store(true, Ordering::Relaxed);
             }
@@ -50,10 +50,20 @@ pub async fn catch_up(node: Arc<Node>) {
     node.stop.run_until_cancelled(catching_up).await;
 }
 
-/// The node's voters in the groups that serve, open or not. Lost ones are left to the repair.
-fn voters(node: &Node) -> Vec<ReplicaId> {
+/// The voters that readiness waits for. They include those of a running split or merge, which may commit at any time.
+fn needed(node: &Node) -> Vec<ReplicaId> {
     let map = node.map.get();
-    let replicas = map.shards().iter().chain(map.meta()).flat_map(|group| &group.replicas);
+    // A target that still waits for its seed has no leader to catch up with.
+    let has_started = |target: &&wire::ShardInfo| {
+        let group = ShardId(target.id).into();
+        !map.starts_from_seed(group) || node.groups.group(group).is_some_and(|own| own.state.applied() > 0)
+    };
+    voters(node, map.shards().iter().chain(map.meta()).chain(map.wire().targets().iter().filter(has_started)))
+}
+
+/// The node's voters in `groups`, open or not. Lost ones are left to the repair.
+fn voters<'a>(node: &Node, groups: impl Iterator<Item = &'a wire::ShardInfo>) -> Vec<ReplicaId> {
+    let replicas = groups.flat_map(|group| &group.replicas);
     // A group promotes a learner before the map says so.
     let votes = |info: &&wire::ReplicaInfo| {
         let id = ReplicaId(info.id);
@@ -66,7 +76,8 @@ fn voters(node: &Node) -> Vec<ReplicaId> {
 
 /// The node's voters that cannot take over now.
 pub(crate) fn voters_behind(node: &Node) -> Vec<ReplicaId> {
-    let mut voters = voters(node);
+    let map = node.map.get();
+    let mut voters = voters(node, map.shards().iter().chain(map.meta()));
     voters.retain(|&id| node.groups.replica(id).is_none_or(|group| group.is_behind()));
     voters
 }
@@ -94,7 +105,7 @@ pub(crate) fn obstacle(node: &Node) -> Option<String> {
 /// It also returns if no leader is heard for as long as it takes a node to be down. The group then has no quorum, and
 /// whoever starts nodes one by one would wait for this one for ever.
 async fn wait_for(node: &Node, replica: ReplicaId) {
-    let mut leaderless = Duration::ZERO;
+    let (mut leaderless, mut checked_epoch) = (Duration::ZERO, 0);
     while leaderless < node.config.raft.down_after {
         let (asked, mut look_max, mut has_leader) = (Instant::now(), RETRY, false);
         if let Some(group) = node.groups.replica(replica) {
@@ -104,10 +115,15 @@ async fn wait_for(node: &Node, replica: ReplicaId) {
             if in_step == Some(true) && !group.is_behind() {
                 return;
             }
-            (look_max, has_leader) = (lag_max + RETRY, in_step.is_some() || group.is_led());
+            has_leader = in_step.is_some();
+            // An empty replica cannot ask its leader. But a leader without a quorum is also heard now and then, so
+            // hearing one only pauses the count.
+            look_max = if group.is_led() { Duration::ZERO } else { lag_max + RETRY };
         }
         tokio::time::sleep(RETRY).await;
-        if !voters(node).contains(&replica) {
+        let epoch = node.map.get().epoch();
+        let is_new_map = std::mem::replace(&mut checked_epoch, epoch) != epoch;
+        if node.has_lost(replica) || (is_new_map && !needed(node).contains(&replica)) {
             return;
         }
         // A time in which this process was stopped counts only as one look.

@@ -68,24 +68,27 @@ async fn a_voter_without_a_leader_is_waited_for_until_its_nodes_count_as_down() 
 
 #[tokio::test(start_paused = true)]
 async fn an_empty_voter_of_a_split_that_the_node_missed_is_waited_for_while_it_has_a_leader() {
-    let alone = node().await;
-    assign(&alone.node, LED, ReplicaRole::Voter, false);
-    let meanwhile = async {
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        assign(&alone.node, EMPTY, ReplicaRole::Voter, true);
-        let empty = alone.node.groups.replica(EMPTY).unwrap();
-        let heartbeat = wire::AppendRequest {
-            vote: Some(wire::Vote { term: 1, voted_for: 9, committed: true }),
-            commit: Some(wire::LogId { term: 1, index: 100 }),
-            ..Default::default()
+    // A leader that has lost its quorum sends a heartbeat only every five seconds.
+    for (heartbeat_seconds, expected) in [(1, 5), (5, 1)] {
+        let alone = node().await;
+        assign(&alone.node, LED, ReplicaRole::Voter, false);
+        let meanwhile = async {
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            assign(&alone.node, EMPTY, ReplicaRole::Voter, true);
+            let empty = alone.node.groups.replica(EMPTY).unwrap();
+            let heartbeat = wire::AppendRequest {
+                vote: Some(wire::Vote { term: 1, voted_for: 9, committed: true }),
+                commit: Some(wire::LogId { term: 1, index: 100 }),
+                ..Default::default()
+            };
+            let body = Some(wire::raft_frame::Body::Append(heartbeat));
+            while obstacle(&alone.node).is_some() {
+                empty.handle(wire::RaftFrame { body: body.clone(), ..Default::default() }).await;
+                tokio::time::sleep(Duration::from_secs(heartbeat_seconds)).await;
+            }
         };
-        let body = Some(wire::raft_frame::Body::Append(heartbeat));
-        loop {
-            empty.handle(wire::RaftFrame { body: body.clone(), ..Default::default() }).await;
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
-    };
-    assert_eq!(minutes(&alone.node, meanwhile).await, 5);
-    assert!(obstacle(&alone.node).unwrap().starts_with(CATCHING_UP));
-    alone.end().await;
+        assert_eq!(minutes(&alone.node, meanwhile).await, expected);
+        assert!(obstacle(&alone.node).is_none_or(|why| why.starts_with(CATCHING_UP)));
+        alone.end().await;
+    }
 }
