@@ -110,7 +110,16 @@ fn leaders_in(catalog: &wire::Catalog, nodes: &[u64]) -> Vec<(u32, u64)> {
 /// Every node of `nodes` up, those of the rest down, all groups led by their first replica that is up.
 fn seen(catalog: &wire::Catalog, nodes: &[u64]) -> Observed {
     let map = catalog.map.as_ref().unwrap();
-    let mut observed = observed(nodes, &leaders_in(catalog, nodes));
+    let (mut observed, leaders) = (observed(&[], &[]), leaders_in(catalog, nodes));
+    for &node in nodes {
+        let report = |info: &wire::ShardInfo| {
+            let replica = info.replicas.iter().find(|replica| replica.node == node)?.id;
+            let leader = leaders.contains(&(info.id, node));
+            Some(wire::ReplicaReport { shard: info.id, replica, leader, term: 1, ..Default::default() })
+        };
+        let replicas = map.shards.iter().filter_map(report).collect();
+        observed.report(wire::NodeReport { node, replicas, ..Default::default() });
+    }
     for info in &map.nodes {
         if !nodes.contains(&info.id) {
             observed.lose(NodeId(info.id));

@@ -329,7 +329,16 @@ fn a_replaced_shard_is_kept_while_a_successor_has_no_intact_replica() {
     let with_damage_in = |info: &wire::ShardInfo| {
         let mut observed = Observed::new(Duration::from_secs(60), Duration::from_secs(120));
         let damaged = vec![wire::DamagedReplica { replica: info.replicas[0].id, ..Default::default() }];
-        observed.report(wire::NodeReport { node: 1, damaged, ..Default::default() });
+        let open = map
+            .shards
+            .iter()
+            .map(|info| wire::ReplicaReport { replica: info.replicas[0].id, ..Default::default() });
+        observed.report(wire::NodeReport {
+            node: 1,
+            damaged,
+            replicas: open.collect(),
+            ..Default::default()
+        });
         is_superseded(map, &observed, &map.finished_reshards()[0])
     };
     assert_eq!(map.shards.iter().map(with_damage_in).collect::<Vec<_>>(), [false, false, true]);
