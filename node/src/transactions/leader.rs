@@ -183,9 +183,10 @@ impl Leader {
         };
         let all_lag = || self.shard.group.all_followers_lag();
         // Other shards' writes wait for the locks of a transaction that has been prepared.
+        let ends_transaction =
+            || state::txn::releases_locks(command) || (commits(command) && state::txn::spans_shards(command));
         if all_lag()
-            && !state::txn::releases_locks(command)
-            && !(commits(command) && state::txn::spans_shards(command))
+            && !ends_transaction()
             && !Box::pin(self.shard.machine.backpressure.admit(command, all_lag, wait_until())).await
         {
             return Err(refusal("writes wait for the shard's followers to catch up"));
