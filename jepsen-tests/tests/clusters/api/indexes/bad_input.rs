@@ -48,11 +48,13 @@ async fn queries(http: &Http) -> Result<()> {
         ("emial=a", "emial", None),
         ("email=a&email=b", "email", None),
         ("email=a&limit=3", "limit", None),
+        ("email=a&page=2", "page", None),
+        ("filter=email=7", "filter", None),
         ("filter=email=a", "filter", None),
         ("filter=email=null", "filter", None),
         (&format!("filter=email=\"{}\"", "x".repeat(4096)), "filter", Some(4096)),
         (&format!("filter={}", ["a=1"; 65].join(" AND ")), "filter", Some(64)),
-        ("a=1&b=1&c=1&d=1&e=1", "filter", None),
+        ("a=1&b=1&c=1&d=1&e=1", "a", None),
     ] {
         for path in ["/v1/strict", "/v1/strict:count"] {
             names(http.get(&format!("{path}?{query}")), ProblemType::BadParameter, field, limit).await?;

@@ -66,8 +66,8 @@ async fn partly_indexed(http: &Http) -> Result<()> {
     let either = r#"filter=(tenant="acme" AND n>27) OR (tenant>="acme" AND rank<72 AND rank>68)"#;
     for (query, ascending) in [
         (r#"filter=tenant="acme" AND color="red""#, &[1_u64, 11, 21][..]),
-        ("tenant=acme&color=red", &[1, 11, 21]),
-        ("tenant=other&rank=69", &[31]),
+        (r#"tenant=acme&filter=color="red""#, &[1, 11, 21]),
+        ("tenant=other&filter=rank=69", &[31]),
         (r#"filter=id IN ("1", "2", "31") AND color!="blue""#, &[1, 31]),
         (either, &[28, 29, 30, 31]),
     ] {

@@ -150,7 +150,7 @@ fn missing(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
 }
 
 /// Names a partial index that would narrow the query, but may lack some of its matches.
-fn partial(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+pub(super) fn partial(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     let index = scope.map.indexes_of(scope.collection.id).find(|index| {
         index.partition_scope == scope.partition.is_some()
             && scope.usable.iter().chain(&scope.word_indexes).all(|usable| usable.id != index.id)
@@ -165,7 +165,7 @@ fn partial(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
 }
 
 /// A hint for a query that probably means something else, so that an index for it would find nothing.
-fn hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+pub(super) fn hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     let of_term = |term: &Term<'_>| {
         let (path, field) = (term.path, indexed(scope, term.path)?);
         let has_text = term.kinds().contains(&FieldKind::String);

@@ -12,8 +12,9 @@ mod tests;
 
 use serde_json::json;
 
+use super::scope::Scope;
 use super::terms::Terms;
-use super::{Omission, Search, Selection, bad, text_times};
+use super::{Omission, Search, Selection, advice, bad, text_times};
 use crate::error::ProblemType;
 use crate::http_api::QueryRequest;
 use crate::limits::FILTER_BYTES_MAX;
@@ -21,8 +22,7 @@ use crate::problem::{FullProblem, ProblemKind};
 use crate::query::expression::Test;
 use crate::query::filter::{Comparison, Criteria, Operand, Operator};
 use crate::query::plan::{Plan, is_for_ranges};
-use crate::query::value::Value;
-use crate::query::{Expression, Invalid, path};
+use crate::query::{Expression, Invalid};
 use crate::wire::FieldKind;
 use crate::{ClusterMap, wire};
 
@@ -186,7 +186,7 @@ impl Url<'_> {
         if self.partition.is_some() {
             return None;
         }
-        let search = self.search(self.joined_filter(false).ok()?, None).ok()?;
+        let search = self.search(self.joined_filter().ok()?, None).ok()?;
         let planned = search.plan_in_named_partition(self.map, self.collection)?;
         planned.ok().filter(|selection| selection.sort.is_none())
     }
@@ -196,7 +196,10 @@ impl Url<'_> {
         if self.filter.len() > FILTER_BYTES_MAX {
             return Err(refusal);
         }
-        let filter = if self.equal.is_empty() { self.filter.to_owned() } else { self.joined_filter(true)? };
+        if let Some(mistake) = self.mistake(&refusal) {
+            return Err(mistake);
+        }
+        let filter = if self.equal.is_empty() { self.filter.to_owned() } else { self.joined_filter()? };
         let search = Search { is_in_url: true, ..self.search(filter, token)? };
         let problem = match search.plan(self.map, self.collection, self.partition) {
             Ok(selection) => return Ok(UrlPlan::Query(Box::new(selection))),
@@ -209,7 +212,13 @@ impl Url<'_> {
         }
         // Error types are a promise, and earlier releases give `no-index` only if one index could serve the whole query.
         let is_no_index = match self.criteria() {
-            Ok(_) => ProblemKind::of(&refusal) != Some(ProblemType::BadParameter.into()),
+            Ok(_) => {
+                let scope = Scope::new(&search, self.map, self.collection, self.partition);
+                let terms = Terms::new(search.filter.as_ref(), &search.order);
+                let has_advice =
+                    advice::hint(&scope, &terms).or_else(|| advice::partial(&scope, &terms)).is_some();
+                !is_bad_parameter(&refusal) || (has_advice && refusal.limit.is_none())
+            }
             Err(_) => refusal.limit.is_none() && has_only_terms(&search),
         };
         if is_no_index {
@@ -220,10 +229,38 @@ impl Url<'_> {
         Err(FullProblem { needs_query: problem.needs_query, ..retyped })
     }
 
-    /// The filter with the `FIELD=VALUE` parameters as conditions, because the nodes test only a filter's text.
-    ///
-    /// An index gives a parameter its type. Without one, `size=5` matches both `5` and `"5"` if `allows_unindexed`.
-    fn joined_filter(&self, allows_unindexed: bool) -> Result<String, FullProblem> {
+    /// Refuses what would otherwise match nothing without a word: a parameter that is no indexed field, such as `page=2`,
+    /// or a value of another type than its field's indexes have.
+    fn mistake(&self, refusal: &FullProblem) -> Option<FullProblem> {
+        let is_unknown =
+            |term: &Comparison<'_>| term.field != "id" && self.indexed(&term.field).next().is_none();
+        let Some(unknown) =
+            Criteria::parse("", "", self.equal).ok()?.comparisons.into_iter().find(is_unknown)
+        else {
+            let fits = |term: &Comparison<'_>| {
+                self.indexed(&term.field).map(|own| term.operand.as_kind(own.kind()).is_some()).max()
+            };
+            let is_mistyped = self.criteria().ok()?.comparisons.iter().any(|term| fits(term) == Some(false));
+            return (is_mistyped && is_bad_parameter(refusal)).then(|| refusal.clone());
+        };
+        let advice = meant_by(&unknown.field, &self.collection.name);
+        if advice.is_none() && refusal.field.as_deref() == Some(&*unknown.field) {
+            return Some(refusal.clone().and("or compare it in filter, beside an indexed field"));
+        }
+        let advice = advice.as_deref().unwrap_or("to compare a field that has no index, use filter");
+        // Earlier releases give `no-index` beside a filter such as `IN`.
+        let is_beyond_range = self.criteria().is_err()
+            && self.search(self.filter.to_owned(), None).is_ok_and(|it| has_only_terms(&it));
+        let kind = if is_beyond_range { ProblemKind::NO_INDEX } else { ProblemType::BadParameter.into() };
+        Some(FullProblem::invalid(
+            kind,
+            Invalid::new(&*unknown.field, format!("unknown parameter; {advice}")),
+        ))
+    }
+
+    /// The filter with the `FIELD=VALUE` parameters as conditions, because the nodes test only a filter's text. An index
+    /// gives a parameter its type.
+    fn joined_filter(&self) -> Result<String, FullProblem> {
         let mut terms = Vec::new();
         if !self.filter.trim().is_empty() {
             // A filter with unbalanced parentheses could otherwise escape the parameters.
@@ -233,23 +270,18 @@ impl Url<'_> {
         for Comparison { field, operand, .. } in Criteria::parse("", "", self.equal).map_err(bad)?.comparisons
         {
             let Operand::Parameter(text) = operand else { continue };
-            let refuse = |detail: String| Err(bad(Invalid::new(&*field, detail)));
-            let kinds = || self.indexed(&field).filter(|own| !own.array).map(wire::IndexField::kind);
-            let kind = kinds().find(|&kind| operand.as_kind(kind).is_some());
+            let mut kinds = self.indexed(&field).filter(|own| !own.array).map(wire::IndexField::kind);
+            let kind = kinds.find(|&kind| operand.as_kind(kind).is_some());
             let test = match kind.or((field == "id").then_some(FieldKind::String)) {
                 Some(FieldKind::String) => format!("= {}", json!(text)),
                 Some(FieldKind::Timestamp) => format!("= TIMESTAMP {}", json!(text)),
                 Some(FieldKind::Number | FieldKind::Boolean | FieldKind::Words) => format!("= {text}"),
-                None if kinds().next().is_some() || !allows_unindexed => {
-                    return refuse("does not have the type of this field in its index".to_owned());
+                None => {
+                    return Err(bad(Invalid::new(
+                        &*field,
+                        "does not have the type of this field in its index",
+                    )));
                 }
-                None => match (meant_by(&field, &self.collection.name), Value::from_json(text)) {
-                    (Some(meant), _) => return refuse(format!("unknown parameter; {meant}")),
-                    (None, Some(Value::Number(_) | Value::Boolean(_))) => {
-                        format!("IN ({text}, {})", json!(text))
-                    }
-                    (None, Some(Value::Null | Value::Text(_)) | None) => format!("= {}", json!(text)),
-                },
             };
             terms.push(format!("{} {test}", json!(field)));
         }
@@ -266,17 +298,16 @@ impl Url<'_> {
 /// Advice for a parameter that is probably not meant as a field, because other APIs or other routes have it.
 fn meant_by(parameter: &str, collection: &str) -> Option<String> {
     let in_query = |member| format!("set {member:?} in the body of POST /v1/{collection}:query");
-    let of_listings =
-        ["pageSize", "pageToken", "filter", "orderBy", "view", "keys", "full", "start", "end", "reverse"];
     match parameter {
         "limit" => Some("use pageSize to limit the number of items".to_owned()),
         "offset" | "skip" => Some(format!("use pageToken for the next page, or {}", in_query("skip"))),
         "fields" | "expand" | "totalSize" | "explain" | "scan" => Some(in_query(parameter)),
-        _ if of_listings.iter().any(|own| path::mistakes::is_alike(own, parameter)) => {
-            Some("to compare a field of this name, use filter".to_owned())
-        }
         _ => None,
     }
+}
+
+fn is_bad_parameter(problem: &FullProblem) -> bool {
+    ProblemKind::of(problem) == Some(ProblemType::BadParameter.into())
 }
 
 /// Whether `AND` joins all conditions of the filter, and an index could serve each of them.

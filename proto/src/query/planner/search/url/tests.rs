@@ -60,9 +60,9 @@ fn a_url_gets_the_plan_of_the_same_posted_query() {
 }
 
 #[test]
-fn the_nodes_test_the_parameters_that_no_index_serves() {
-    let selection = as_query(&map(None), r#"filter=a=1 OR b=2&tenant=7&size=5&color=" OR "#);
-    let expected = r#"(a=1 OR b=2) AND "tenant" = "7" AND "size" IN (5, "5") AND "color" = "\" OR ""#;
+fn the_nodes_test_the_parameters_that_the_chosen_index_does_not_serve() {
+    let selection = as_query(&map(None), r#"filter=a=1 OR b=2&tenant=7&price=5&sku=" OR "#);
+    let expected = r#"(a=1 OR b=2) AND "tenant" = "7" AND "price" = 5 AND "sku" = "\" OR ""#;
     assert_eq!(selection.select.filter, expected);
 }
 
@@ -90,6 +90,13 @@ fn a_new_index_does_not_disturb_paging() {
 }
 
 #[test]
+fn a_refusal_that_names_an_unfit_index_stays_no_index() {
+    let tags = serde_json::from_value(json!({"fields": [{"field": "tags", "array": true}]})).unwrap();
+    let problem = plan(&map(Some(tags)), None, r#"filter=tags>"x"&orderBy=price"#).unwrap_err();
+    assert_eq!(ProblemKind::of(&problem), Some(ProblemKind::NO_INDEX), "{}", problem.detail);
+}
+
+#[test]
 fn a_url_never_scans_and_its_refusals_keep_their_types() {
     let (no_index, bad) = (ProblemKind::NO_INDEX, ProblemType::BadParameter.into());
     for (partition, query, kind, advice) in [
@@ -103,7 +110,11 @@ fn a_url_never_scans_and_its_refusals_keep_their_types() {
         (None, "tenat=a", bad, "unknown parameter"),
         (None, "tenant=a&limit=3", bad, "use pageSize"),
         (None, "tenant=a&page_size=3", bad, "unknown parameter"),
-        (None, "tenant=a&price=x", bad, "type"),
+        (None, "tenant=a&page=2", bad, "page: unknown parameter"),
+        (None, "id=a&color=red", bad, "color: unknown parameter"),
+        (None, r#"filter=sku IN ("a", "b")&color=red"#, no_index, "color: unknown parameter"),
+        (None, "tenant=a&price=x", bad, "number"),
+        (None, "filter=sku=7", bad, "string"),
         (Some("acme"), "filter=a=1", no_index, r#""scope":"partition""#),
         (Some("acme"), "filter=a!=1", bad, "{id}:query"),
     ] {
