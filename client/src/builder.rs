@@ -183,7 +183,7 @@ impl ClientBuilder {
     }
 
     /// Keeps up to this many bytes of documents in the client, for [`Get::max_stale`](crate::Get::max_stale).
-    /// It keeps none unless this is set.
+    /// The client keeps none unless this is set.
     ///
     /// A copy's age and that of the replica it came from together stay within each read's bound. No copy is used after
     /// its document has expired, or this client has written to it. Sessions do not read from the cache.

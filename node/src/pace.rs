@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use self::latency::{Latency, Verdict};
 pub(crate) use self::step::StepSize;
+use crate::pause::Pause;
 
 /// How often the share is adjusted during background work.
 const WINDOW: Duration = Duration::from_millis(100);
@@ -53,9 +54,9 @@ const IDLE_MAX: Duration = Duration::from_millis(200);
 const IDLE_SUM_MAX: Duration = Duration::from_secs(2);
 /// How long a purge works between two rests.
 const BURST: Duration = Duration::from_millis(10);
-/// A purge's burst on a node with requests. It then rests at least this many times as long as it has worked.
+/// A purge's burst on a node with requests. A rest follows each.
 const SHORT_BURST: Duration = Duration::from_micros(400);
-const REST_TIMES: u32 = 7;
+const BURST_REST: Pause = Pause { times: 7, min: Duration::ZERO, max: IDLE_MAX };
 
 pub(crate) struct Pacer {
     bytes_per_second: f64,
@@ -261,7 +262,7 @@ impl Pacer {
             return BURST;
         }
         // Other background work need not wait for this part.
-        tokio::time::sleep_until(now + (worked * REST_TIMES).min(IDLE_MAX)).await;
+        tokio::time::sleep_until(now + BURST_REST.after(worked)).await;
         SHORT_BURST
     }
 
@@ -448,7 +449,7 @@ pub(crate) mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_purge_works_less_while_there_are_requests_unless_told_not_to() {
         for (gives_way, is_serving, rests, burst) in
-            [(true, false, 1, BURST), (true, true, REST_TIMES, SHORT_BURST), (false, true, 1, BURST)]
+            [(true, false, 1, BURST), (true, true, BURST_REST.times, SHORT_BURST), (false, true, 1, BURST)]
         {
             let (pace, started) = (Pacer::new(1000, gives_way), Instant::now());
             assert_eq!(pace.rest_after(BURST, is_serving).await, burst);

@@ -72,13 +72,13 @@ pub fn sealed() -> wire::Fault {
 pub(crate) const CLOSED: &str =
     "the collection or index was deleted, and this node's cluster map is out of date";
 
-/// Whose word decides that a document has expired.
+/// Which clock decides that a document has expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Clock {
-    /// The leader's, made the shard's own by a log entry before anybody acts on it, so that what was
-    /// once seen expired stays so under every later leader.
+    /// The leader's clock. A log entry first advances the shard's time to it, so that a document that was seen as
+    /// expired stays so under every later leader.
     Leader,
-    /// This replica's, for reads that may be stale.
+    /// This replica's clock, for reads that may be stale.
     Local,
 }
 
@@ -86,7 +86,7 @@ pub enum Clock {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wait {
     ForOutcomes(Clock),
-    /// For reads of any age. Without a quorum, the outcome may never come.
+    /// A read of any age does not wait, because without a quorum the outcome may never come.
     Never,
 }
 
@@ -97,21 +97,21 @@ pub fn holders_of(table: &Table, keys: &[wire::DocumentKey]) -> Vec<(wire::Txn, 
 
 /// How far a read came without waiting.
 pub enum ReadNow {
-    /// To the end, with the log index included.
+    /// The read is complete, and includes this log index.
     Done(Vec<wire::ReadItem>, u64),
-    /// All but [`Shard::settle`]: a batch is being applied.
+    /// The read still needs [`Shard::settle`], because a batch is being applied.
     Found(Vec<wire::ReadItem>),
     /// A document is locked, has to be waited for from the engine, or has expired ahead of the shard's time: [`Shard::read`].
     Waits,
 }
 
-/// What a read has come to.
+/// What a read has found so far.
 struct Found {
     items: Vec<wire::ReadItem>,
     now_ms: u64,
-    /// Of the documents that were left out because they have expired; 0 when there is none.
+    /// The newest deadline of the expired documents that were left out, or 0.
     newest_deadline: u64,
-    /// Of the documents among the items.
+    /// The size of the items' documents.
     bytes: usize,
 }
 
@@ -120,7 +120,7 @@ impl Found {
         Self { items: Vec::with_capacity(keys), now_ms, newest_deadline: 0, bytes: 0 }
     }
 
-    /// What the cache answered under `stored`.
+    /// Adds the cache's answer for the key `stored`.
     fn add(&mut self, stored: &Bytes, (record, cache_hit): (Option<Bytes>, bool)) -> Result<(), StoreError> {
         let document = match &record {
             Some(record) => Some(state::decode_document(stored, record)?),
@@ -170,7 +170,7 @@ impl Shard {
         self.read_with(keys, now_ms, Wait::ForOutcomes(clock), usize::MAX).await
     }
 
-    /// It leaves out the keys after the document that passes `bytes_max`.
+    /// This read leaves out the keys after the document that passes `bytes_max`.
     pub(crate) async fn read_with(
         &self,
         keys: &[wire::DocumentKey],
@@ -226,7 +226,7 @@ impl Shard {
         self.read_now_within(keys, now_ms, usize::MAX)
     }
 
-    /// It leaves out the keys after the document that passes `bytes_max`.
+    /// This read leaves out the keys after the document that passes `bytes_max`.
     pub(crate) fn read_now_within(
         &self,
         keys: &[wire::DocumentKey],
@@ -335,7 +335,7 @@ impl Shard {
             if let Some(result) = self.machine.read_committed(clock, &holders, read()).await? {
                 return Ok(result);
             }
-            // It is the shard's time from before a repair, or that of a clock which has been corrected.
+            // `now_ms` is the shard's time from before a repair, or that of a clock which has been corrected.
             if now_ms > crate::clock::now_ms().saturating_add(TICK_AHEAD_MS_MAX) {
                 return Err(ShardReadError::Time("it was set back during the read".to_owned()));
             }

@@ -21,7 +21,7 @@ const EXCHANGE_MAX: Duration = Duration::from_secs(2);
 /// A register that no member has confirmed for this long may hold a key that was replaced.
 const UNHEARD_MAX: Duration = Duration::from_secs(10);
 
-/// For a node with TLS. It never ends.
+/// This task runs on a node with TLS, and never ends.
 pub(crate) async fn run(node: Arc<Node>) {
     let mut stored = node.dir.read(FILE).ok().flatten().unwrap_or_default();
     merge(&node, decode(&stored));

@@ -1,7 +1,7 @@
 //! This node's part in a purge, which removes deleted data from the files of all nodes (I20).
 //!
 //! - A purge has two **stages** ([`PurgeStage`]). The cluster map announces the stage, and each node reports its progress
-//!   to the meta leader, which decides when the stage ends (`placement/purge.rs`).
+//!   to the meta leader, which decides when the stage ends (`node/placement/src/purge.rs`).
 //! - A replica's **barrier** is a log index that covers every deletion that the stage must remove. It starts as a read
 //!   index, which the node asks for after it has seen the stage in the map, so it depends on no clock.
 //! - A **pass** does all the work that is possible at the moment. Passes repeat, and each may be dropped at any await.

@@ -18,7 +18,7 @@ use crate::store::snapshot::Instance;
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
-/// By space. `None` has ended.
+/// Each space's pass, or `None` once that has ended.
 type Passes = HashMap<Instance, Option<Pass>>;
 
 pub(crate) async fn run(node: Arc<Node>) {

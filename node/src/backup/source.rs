@@ -20,7 +20,7 @@ use crate::transactions::{Host, Leader, scan, unreadable};
 
 /// A reply ends with the record that passes this.
 const PAGE_BYTES: u32 = 1 << 20;
-/// The same for a full backup while requests suffer.
+/// The size of a reply for a full backup while requests suffer.
 const SHORT_PAGE_BYTES: usize = 256 << 10;
 
 /// Reads linearizably. Also returns the position that was applied before the read.

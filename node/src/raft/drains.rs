@@ -29,7 +29,7 @@ impl Drains {
     /// Waits for a permit, runs `drain`, and keeps the permit for a pause. `drain` returns how many layers it wrote.
     ///
     /// # Errors
-    /// Those of `drain`.
+    /// The errors of `drain`.
     pub(super) async fn run(
         &self,
         drain: impl FnOnce() -> Result<u64, StoreError> + Send + 'static,

@@ -124,7 +124,7 @@ struct Pass<'a> {
     /// The id of the source.
     shard: u32,
     source: Shard,
-    /// Of the checkpoint.
+    /// The checkpoint's log index.
     index: u64,
 }
 

@@ -118,9 +118,9 @@ async fn all_require_tls(node: &Node) -> Result<(), Status> {
 
 /// A node that prevents a change.
 struct Obstacle {
-    /// Its id and address.
+    /// The node's id and address.
     node: String,
-    /// `None` if it did not respond.
+    /// `None` if the node did not respond.
     problem: Option<&'static str>,
 }
 

@@ -30,7 +30,7 @@ const ENGINE_READ_STEPS: u64 = 8;
 const INLINE_STEPS: u64 = 640;
 /// The steps before apply gets a turn. A new chunk has to find its place in every range again.
 const CHUNK_STEPS: u64 = 4096;
-/// The same for a scan beside other requests: about a fifth of a millisecond.
+/// The steps in a chunk of a scan beside other requests: about a fifth of a millisecond.
 const SHORT_CHUNK_STEPS: u64 = 96;
 /// The steps that a query by an index takes without a turn. They suffice for a full page from the engine.
 const OWN_STEPS: u64 = 4 * CHUNK_STEPS;

@@ -198,7 +198,7 @@ impl ShardMachine {
     /// deadline among the documents that it left out as expired. `None` if the shard's time has yet to reach that.
     ///
     /// # Errors
-    /// Those of `read`.
+    /// The errors of `read`.
     pub async fn read_committed<T, E>(
         &self,
         clock: Clock,

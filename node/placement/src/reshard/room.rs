@@ -106,7 +106,7 @@ pub fn check_disks(
 /// A shard that will split before it has `bytes_max`, or cannot split at all.
 pub struct Shortage {
     pub shard: u32,
-    /// Of its documents, and of all else that it stores.
+    /// The size of the shard's documents, and of all else that it stores.
     pub bytes: u64,
     pub other_bytes: u64,
     pub bytes_max: u64,

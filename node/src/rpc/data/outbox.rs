@@ -43,9 +43,9 @@ struct Queue {
 /// Where the first reply of a message comes from.
 #[derive(PartialEq, Eq)]
 enum FirstReply {
-    /// It did not fit into the last message.
+    /// The reply did not fit into the last message.
     Leftover,
-    /// It has just arrived, and more may be about to.
+    /// The reply has just arrived, and more may be about to.
     New,
 }
 
