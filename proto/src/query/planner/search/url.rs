@@ -163,7 +163,8 @@ impl Url<'_> {
         Ok(UrlPlan::Range(Box::new(plan)))
     }
 
-    fn whole_index(&self) -> Option<Selection> {
+    /// The query as one that a single index must serve whole.
+    fn exact_search(&self) -> Option<Search> {
         let mut search = Search { exact: true, ..self.search(self.filter.to_owned(), None).ok()? };
         for Comparison { field, operand, .. } in Criteria::parse("", "", self.equal).ok()?.comparisons {
             let kind = self.indexed(&field).next().map(wire::IndexField::kind).unwrap_or_default();
@@ -172,9 +173,11 @@ impl Url<'_> {
             search.filter = Some(Expression::and(search.filter.take(), &field, test.clone()));
             search.parameters.push((field.into_owned(), test));
         }
-        if !has_only_terms(&search) {
-            return None;
-        }
+        has_only_terms(&search).then_some(search)
+    }
+
+    fn whole_index(&self) -> Option<Selection> {
+        let search = self.exact_search()?;
         let selection = search.plan(self.map, self.collection, self.partition).ok()?;
         let was_refused_as_range =
             selection.index.as_ref().is_some_and(is_for_ranges) && self.criteria().is_ok();
@@ -193,6 +196,23 @@ impl Url<'_> {
 
     /// Asks the planner of `:query`. `refusal` says why [`Self::released_plan`] does not serve this page.
     fn query_plan(&self, token: Option<&str>, refusal: FullProblem) -> Result<UrlPlan, FullProblem> {
+        let is_within_limits = refusal.limit.is_none();
+        self.plan_or_refuse(token, refusal).map_err(|problem| {
+            let advised = (is_within_limits && is_bad_parameter(&problem)).then(|| self.unfit_index());
+            advised.flatten().unwrap_or(problem)
+        })
+    }
+
+    /// The refusal that says why an index of the query's fields does not serve it. Earlier releases prefer that one.
+    fn unfit_index(&self) -> Option<FullProblem> {
+        let search = self.exact_search()?;
+        let scope = Scope::new(&search, self.map, self.collection, self.partition);
+        let terms = Terms::new(search.filter.as_ref(), &search.order);
+        advice::hint(&scope, &terms).or_else(|| advice::partial(&scope, &terms))?;
+        search.plan(self.map, self.collection, self.partition).err()
+    }
+
+    fn plan_or_refuse(&self, token: Option<&str>, refusal: FullProblem) -> Result<UrlPlan, FullProblem> {
         if self.filter.len() > FILTER_BYTES_MAX {
             return Err(refusal);
         }
@@ -212,13 +232,7 @@ impl Url<'_> {
         }
         // Error types are a promise, and earlier releases give `no-index` only if one index could serve the whole query.
         let is_no_index = match self.criteria() {
-            Ok(_) => {
-                let scope = Scope::new(&search, self.map, self.collection, self.partition);
-                let terms = Terms::new(search.filter.as_ref(), &search.order);
-                let has_advice =
-                    advice::hint(&scope, &terms).or_else(|| advice::partial(&scope, &terms)).is_some();
-                !is_bad_parameter(&refusal) || (has_advice && refusal.limit.is_none())
-            }
+            Ok(_) => !is_bad_parameter(&refusal),
             Err(_) => refusal.limit.is_none() && has_only_terms(&search),
         };
         if is_no_index {
@@ -238,7 +252,9 @@ impl Url<'_> {
             Criteria::parse("", "", self.equal).ok()?.comparisons.into_iter().find(is_unknown)
         else {
             let fits = |term: &Comparison<'_>| {
-                self.indexed(&term.field).map(|own| term.operand.as_kind(own.kind()).is_some()).max()
+                // A time may also be compared as text.
+                let kinds = self.indexed(&term.field).map(wire::IndexField::kind);
+                kinds.map(|kind| kind == FieldKind::Timestamp || term.operand.as_kind(kind).is_some()).max()
             };
             let is_mistyped = self.criteria().ok()?.comparisons.iter().any(|term| fits(term) == Some(false));
             return (is_mistyped && is_bad_parameter(refusal)).then(|| refusal.clone());

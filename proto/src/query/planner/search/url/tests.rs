@@ -90,10 +90,26 @@ fn a_new_index_does_not_disturb_paging() {
 }
 
 #[test]
+fn a_time_in_quotes_is_no_mistyped_value() {
+    let at = serde_json::from_value(json!({"fields": [{"field": "at", "type": "timestamp"}]})).unwrap();
+    assert_eq!(as_query(&map(Some(at)), r#"filter=at>"2026-01-10T00:00:00Z"&orderBy=price"#).scan.index, 3);
+}
+
+#[test]
 fn a_refusal_that_names_an_unfit_index_stays_no_index() {
-    let tags = serde_json::from_value(json!({"fields": [{"field": "tags", "array": true}]})).unwrap();
-    let problem = plan(&map(Some(tags)), None, r#"filter=tags>"x"&orderBy=price"#).unwrap_err();
-    assert_eq!(ProblemKind::of(&problem), Some(ProblemKind::NO_INDEX), "{}", problem.detail);
+    let tags = json!({"fields": [{"field": "tags", "array": true}]});
+    let open = json!({"fields": [{"field": "owner"}], "where": r#"state="open""#});
+    for (index, query) in [
+        (&tags, r#"filter=tags>"x"&orderBy=price"#),
+        (&tags, "tags=x"),
+        (&tags, "tenant=a&tags=x"),
+        (&open, r#"filter=owner>"a" AND rank>1"#),
+        (&open, "owner=b&state=closed"),
+    ] {
+        let map = map(Some(serde_json::from_value(index.clone()).unwrap()));
+        let problem = plan(&map, None, query).unwrap_err();
+        assert_eq!(ProblemKind::of(&problem), Some(ProblemKind::NO_INDEX), "{query}: {}", problem.detail);
+    }
 }
 
 #[test]
