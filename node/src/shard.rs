@@ -158,9 +158,6 @@ impl Shard {
     }
 
     /// Reads documents after the caller's barrier: each with whether the cache answered, and the log index included.
-    ///
-    /// # Errors
-    /// [`ShardReadError`].
     pub async fn read(
         &self,
         keys: &[wire::DocumentKey],
@@ -268,9 +265,6 @@ impl Shard {
     }
 
     /// Scans a page after the caller's barrier; also whether there is more, and the log index included.
-    ///
-    /// # Errors
-    /// [`ShardReadError`].
     pub async fn scan(
         &self,
         scan: wire::Scan,

@@ -46,9 +46,6 @@ pub enum MetaError {
 }
 
 /// Asks members of the meta group until the leader answers or `deadline` passes.
-///
-/// # Errors
-/// [`MetaError`].
 pub async fn ask<T, F>(
     node: &Arc<Node>,
     deadline: Instant,

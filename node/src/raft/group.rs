@@ -170,9 +170,6 @@ impl Group {
     }
 
     /// [`Self::propose`]. An `urgent` proposal passes the write barrier.
-    ///
-    /// # Errors
-    /// [`ProposeError`].
     pub async fn propose_with(&self, proposal: Proposal, urgent: bool) -> Result<(u64, Reply), ProposeError> {
         if !urgent && self.barrier.is_closed() {
             Box::pin(self.barrier.opened()).await;

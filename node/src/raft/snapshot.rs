@@ -149,9 +149,6 @@ impl SnapshotSender {
     }
 
     /// Sends a snapshot of `state`, and returns when the receiver has installed it.
-    ///
-    /// # Errors
-    /// [`SendError`].
     pub async fn send(
         &self,
         peers: &Peers,

@@ -17,9 +17,6 @@ type Outcome = Result<Result<wire::ChangesPage, Unreadable>, ShardReadError>;
 
 impl Shard {
     /// The oldest position, and a current one that is not before any acknowledged write.
-    ///
-    /// # Errors
-    /// [`ShardReadError`].
     pub async fn change_bounds(
         &self,
         range: HashRange,
@@ -54,9 +51,6 @@ impl Shard {
     ///
     /// A replica that lags or is cut off could wrongly report an empty page or an unknown position. So it gives those
     /// answers only after it has caught up with a confirmed leader.
-    ///
-    /// # Errors
-    /// [`ShardReadError`].
     pub async fn poll_changes(
         &self,
         mut query: Query,

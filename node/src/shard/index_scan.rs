@@ -55,9 +55,6 @@ impl Member {
 
 impl Shard {
     /// Reads or counts rows after the caller's barrier; also returns the log index included.
-    ///
-    /// # Errors
-    /// [`ShardReadError`].
     pub async fn index_scan(
         &self,
         scan: &wire::IndexScan,

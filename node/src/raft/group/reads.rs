@@ -26,9 +26,6 @@ const INSPECTED_BYTES_MAX: u64 = 4096;
 impl Group {
     /// Returns a locally applied index that includes every write acknowledged before the call. Concurrent
     /// reads share one quorum confirmation. Works only on the leader, and never relies on a lease.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub async fn read_index(&self) -> Result<u64, ReadError> {
         if let Some(applied) = self.confirmed_by_round().await {
             return Ok(applied);
@@ -38,9 +35,6 @@ impl Group {
 
     /// [`read_index`](Self::read_index) using Raft's own heartbeats. The fallback when a confirmation round
     /// fails.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub async fn read_index_by_heartbeat(&self) -> Result<u64, ReadError> {
         // Rare paths are boxed, because they would otherwise enlarge the future of every call.
         let index = Box::pin(self.confirmed_by_heartbeat()).await?;
