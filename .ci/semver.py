@@ -31,7 +31,10 @@ CLAP_GROWTH = GROWTH | {"constructible_struct_adds_private_field"}
 CLAP_TRAITS = {"Args", "Subcommand", "ValueEnum"}
 # Matched against `FILE TYPE`.
 PROTOBUF = r".*/borough\.v1\.rs \w+|node/state/src/lib\.rs Header"
-SETTINGS = r"(node|node/placement|node/storage|router)/src/config(/\w+)?\.rs \w+|proto/src/runtime/tls\.rs (ClusterTlsConfig|Mode)"
+SETTINGS = (
+    r"(node|node/placement|node/storage|router)/src/config(/\w+)?\.rs \w+"
+    r"|proto/src/runtime/tls\.rs (ClusterTlsConfig|Mode)"
+)
 MISSING = {
     f"{kind}_missing"
     for kind in ("module", "struct", "enum", "trait", "function", "pub_module_level_const", "pub_static")
