@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use borough_proto::exchange::turn::others_first;
+use borough_proto::exchange::turn::{Batching, others_first};
 use borough_proto::{GroupId, NodeId, ReplicaId, wire};
 use metrics::Counter;
 use parking_lot::Mutex;
@@ -156,6 +156,10 @@ impl Round {
         !state.ended
     }
 
+    fn reads(&self) -> usize {
+        self.state.lock().waiting.len()
+    }
+
     /// Picks the next voter to ask, if any is left.
     fn ask_another(&self, state: &mut State) -> Option<(NodeId, ReplicaId)> {
         let next = self.electorate.others.get(state.asked).copied()?;
@@ -235,6 +239,7 @@ struct Queue {
     waiting: Vec<(Arc<Round>, ReplicaId)>,
     /// Whether a task is sending this queue.
     busy: bool,
+    batching: Batching,
     /// Set when the node fails to reply. Other nodes are asked first until then.
     avoided_until: Option<Instant>,
 }
@@ -311,7 +316,9 @@ impl Confirmer {
     /// Sends the queued requests, until the queue is empty.
     async fn serve(self: &Arc<Self>, peer: &Arc<PeerQueue>) {
         loop {
-            others_first().await;
+            if peer.state.lock().batching.should_yield() {
+                others_first().await;
+            }
             let mut batch = {
                 let mut queue = peer.state.lock();
                 if queue.waiting.is_empty() {
@@ -324,6 +331,8 @@ impl Confirmer {
             if batch.is_empty() {
                 continue;
             }
+            let reads = batch.iter().map(|(round, _)| round.reads()).sum();
+            peer.state.lock().batching.record(reads);
             match self.peers.round_trips.spacing(peer.node) {
                 None => self.send(peer, batch).await,
                 Some(spacing) => {

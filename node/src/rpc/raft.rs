@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use borough_proto::exchange::turn::others_first;
+use borough_proto::exchange::turn::{Batching, others_first};
 use borough_proto::{ReplicaId, wire};
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
@@ -85,15 +85,18 @@ impl wire::raft_server::Raft for RaftService {
 
 /// Packs all replies that are ready into one message.
 fn packed(receiver: mpsc::Receiver<wire::RaftFrame>) -> impl Stream<Item = Result<wire::RaftFrames, Status>> {
-    futures::stream::unfold(receiver, |mut receiver| async move {
+    futures::stream::unfold((receiver, Batching::default()), |(mut receiver, mut batching)| async move {
         let mut frames = vec![receiver.recv().await?];
-        others_first().await;
+        if batching.should_yield() {
+            others_first().await;
+        }
         while frames.len() < REPLIES_PACKED_MAX
             && let Ok(next) = receiver.try_recv()
         {
             frames.push(next);
         }
-        Some((Ok(wire::RaftFrames { frames }), receiver))
+        batching.record(frames.len());
+        Some((Ok(wire::RaftFrames { frames }), (receiver, batching)))
     })
 }
 

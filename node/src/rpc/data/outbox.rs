@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use borough_proto::exchange::memory::Reservation;
-use borough_proto::exchange::turn::others_first;
+use borough_proto::exchange::turn::{Batching, others_first};
 use borough_proto::wire;
 use futures::Stream;
 use parking_lot::Mutex;
@@ -52,6 +52,7 @@ enum FirstReply {
 /// Ends the queue with the stream.
 struct Sending {
     outbox: Arc<Outbox>,
+    batching: Batching,
 }
 
 impl Drop for Sending {
@@ -69,12 +70,14 @@ impl Outbox {
 
     /// Packs the ready replies into messages of limited size. An oversized one would end the stream for all requests.
     pub fn messages(self: Arc<Self>) -> impl Stream<Item = Vec<wire::DataReply>> {
-        futures::stream::unfold(Sending { outbox: self }, |sending| async move {
+        let sending = Sending { outbox: self, batching: Batching::default() };
+        futures::stream::unfold(sending, |mut sending| async move {
             let first = std::future::poll_fn(|cx| sending.outbox.poll_first(cx)).await?;
-            if first == FirstReply::New {
+            if first == FirstReply::New && sending.batching.should_yield() {
                 others_first().await;
             }
             let replies = sending.outbox.queue.lock().as_mut()?.pack();
+            sending.batching.record(replies.len());
             Some((replies, sending))
         })
     }

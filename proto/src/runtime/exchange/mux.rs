@@ -21,6 +21,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::turn::Batching;
+
 mod many;
 mod slab;
 #[cfg(test)]
@@ -193,7 +195,8 @@ impl<P: Protocol> Mux<P> {
             phase: Phase::Open,
         };
         let shared = Arc::new(Shared { limits, state: Mutex::new(state) });
-        let opening = open(Requests { shared: Arc::clone(&shared), waited: false });
+        let opening =
+            open(Requests { shared: Arc::clone(&shared), waited: false, batching: Batching::default() });
         let driver = Driver { shared: Arc::clone(&shared) };
         let run = async move {
             let replies = match opening.await {
@@ -351,6 +354,7 @@ pub struct Requests<P: Protocol> {
     shared: Arc<Shared<P>>,
     /// Others have had their turn since the queue was found empty; see [`turn`](super::turn).
     waited: bool,
+    batching: Batching,
 }
 
 impl<P: Protocol> Drop for Requests<P> {
@@ -364,10 +368,11 @@ impl<P: Protocol> Stream for Requests<P> {
     type Item = P::Requests;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<P::Requests>> {
-        let Self { shared, waited } = self.get_mut();
+        let Self { shared, waited, batching } = self.get_mut();
         let mut guard = shared.state.lock();
         let state = &mut *guard;
-        if !state.queue.is_empty() && state.queue.len() < shared.limits.batch_frames_max && !*waited {
+        let has_room = (1..shared.limits.batch_frames_max).contains(&state.queue.len());
+        if has_room && !*waited && batching.should_yield() {
             *waited = true;
             drop(guard);
             cx.waker().wake_by_ref();
@@ -376,6 +381,7 @@ impl<P: Protocol> Stream for Requests<P> {
         *waited = false;
         let batch = state.take_batch(&shared.limits);
         if !batch.is_empty() {
+            batching.record(batch.len());
             state.silent_since.get_or_insert_with(Instant::now);
             drop(guard);
             return Poll::Ready(Some(P::pack(batch)));
