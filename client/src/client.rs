@@ -55,7 +55,10 @@ impl Core {
 
     /// A write, under a new key: one key for one logical write, whatever becomes of its attempts.
     pub fn write(&self, operation: String) -> Call {
-        let key = self.inner.keys.then(|| format!("{RANDOM_PREFIX}{}", uuid::Uuid::now_v7().simple()));
+        // The time comes first, which keeps a shard's new keys together in its engine. `Uuid::now_v7` would also count up
+        // within a millisecond, and leave only 32 bits to guess.
+        let random = || uuid::Uuid::new_v7(uuid::Timestamp::now(uuid::NoContext));
+        let key = self.inner.keys.then(|| format!("{RANDOM_PREFIX}{}", random().simple()));
         Call { idempotency_key: key, ..self.read(operation) }
     }
 

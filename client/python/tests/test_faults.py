@@ -58,6 +58,17 @@ def test_a_write_applies_once_whatever_happens_to_its_response(docs: Docs, proxy
         assert docs.get(id).data["n"] == count
 
 
+def test_keys_begin_with_the_time_and_end_at_random(docs: Docs, proxy: Proxy, id: str) -> None:
+    proxy.plan()
+    before = time.time_ns() // 1_000_000
+    docs.put(id, {})
+    docs.put(id, {})
+    first, second = (seen.headers["idempotency-key"].removeprefix("borough-random-") for seen in proxy.seen)
+    assert before <= int(first[:12], 16) <= int(second[:12], 16) <= time.time() * 1000
+    assert len(first) == 32
+    assert first[12:] != second[12:]
+
+
 def test_every_kind_of_write_survives_a_lost_response(db: borough.Client, docs: Docs, proxy: Proxy, id: str) -> None:
     for write, expected in [
         (lambda: docs.put(id, {"group": id}, if_absent=True).created, True),

@@ -14,9 +14,12 @@ function randomId(): string {
   return id;
 }
 
-/** A new idempotency key. Its prefix spares the cluster a check for reuse. */
+/**
+ * A new idempotency key. Its prefix spares the cluster a check for reuse. The time keeps a shard's new keys together
+ * in its engine, and 80 random bits follow.
+ */
 export function randomKey(): string {
-  return `borough-random-${randomId()}`;
+  return `borough-random-${Date.now().toString(16).padStart(12, "0")}${randomId().slice(12)}`;
 }
 
 const pool = new Uint32Array(256);

@@ -19,6 +19,23 @@ const through = (...faults: Fault[]) => client(...faults).collection<{ n: number
 const one = { add: { n: 1 }, orCreate: {} };
 const down = refusal("unavailable", 503, true);
 
+test("keys begin with the time and end at random", async () => {
+  const keys: string[] = [];
+  const noted: Fault = (forward, { headers }) => {
+    keys.push(headers["idempotency-key"]!.replace("borough-random-", ""));
+    return forward();
+  };
+  const before = Date.now();
+  await through(noted).put("keyed", {});
+  await through(noted).put("keyed", {});
+  for (const key of keys) {
+    assert.match(key, /^[0-9a-f]{32}$/);
+    const time = parseInt(key.slice(0, 12), 16);
+    assert.ok(before <= time && time <= Date.now(), key);
+  }
+  assert.equal(new Set(keys.map((key) => key.slice(12))).size, 2);
+});
+
 test("a write applies once, whatever happens to its responses", async () => {
   const damage = [
     lostReply,

@@ -105,7 +105,8 @@ class Settings:
     def keyed(self, text: str | None) -> Iterator[IdempotencyKey]:
         """Gives a call its key, and remembers the key if the call fails or is cancelled after a possible change."""
         if text is None:
-            key = IdempotencyKey(_RANDOM_PREFIX + os.urandom(16).hex(), False)
+            # The time comes first, which keeps a shard's new keys together in its engine.
+            key = IdempotencyKey(f"{_RANDOM_PREFIX}{time.time_ns() // 1_000_000:012x}{os.urandom(10).hex()}", False)
         else:
             key = IdempotencyKey(header_value("an idempotency key", text), text in self.keys_in_doubt)
         try:
