@@ -232,6 +232,12 @@ impl Cache {
         self.inner.get(&key).or_else(|| self.warm.get(&key).map(Some))
     }
 
+    /// Like [`Self::look_up`], but it does not count as a use, so that writes keep no entry from being evicted.
+    pub(crate) fn peek(&self, space: Instance, key: &[u8]) -> Option<Record> {
+        let key = Lookup { space, document: key };
+        self.inner.peek(&key).or_else(|| self.warm.get(&key).map(Some))
+    }
+
     /// The caller must have kept the space's apply out since it read `value` (I7).
     pub(crate) fn insert_between_batches(&self, space: Instance, key: &[u8], value: Option<Bytes>) {
         self.warm.reserve(weight(key, value.as_ref()));

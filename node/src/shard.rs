@@ -1,7 +1,4 @@
 //! A shard's documents on this node, and the reads over them. Knows no network.
-//!
-//! Apply does not read old values from the cache. That would help only while the data fits in memory, and a
-//! wrong cache entry would make replicas differ (I5).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,6 +12,7 @@ use crate::state::txn::Table;
 use crate::state::{self, Visibility, stored_key};
 use crate::store::{Space, StoreError};
 
+mod apply_view;
 mod backlog_risks;
 mod backpressure;
 mod changes;

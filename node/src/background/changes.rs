@@ -11,7 +11,7 @@ use crate::fault::crash;
 use crate::node::Node;
 use crate::raft::proposal;
 use crate::shard::{Shard, ShardMachine};
-use crate::state::{Header, changes};
+use crate::state::{Header, View, changes};
 use crate::transactions::Leader;
 use crate::{blocking, clock};
 
@@ -95,7 +95,8 @@ async fn trim_once(shard: Shard, retention: Duration) -> bool {
 
 async fn is_due(shard: &Shard, time_ms: u64, before_ms: u64) -> bool {
     let (storage, header) = (shard.group.state.space(), Header { time_ms, ..shard.machine.header() });
-    let due = blocking::run(move || changes::is_trim_due(&storage.space, header, before_ms)).await;
+    let due =
+        blocking::run(move || changes::is_trim_due::<dyn View>(&storage.space, header, before_ms)).await;
     if let Ok(Err(error)) = &due
         && !error.is_dropped()
     {

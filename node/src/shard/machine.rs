@@ -14,6 +14,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::Clock;
+use super::apply_view::{ApplyView, cached};
 use super::backlog_risks::BacklogRisks;
 use super::backpressure::Backpressure;
 use super::checkpoints::Checkpoints;
@@ -53,6 +54,8 @@ pub struct ShardMachine {
     /// Apply's memory after the last batch. Whoever holds it finds `loaded_space`, its contents and `queues` in the same state.
     pub(super) memory: Mutex<Memory>,
     pub(super) loaded_space: Mutex<Option<Instance>>,
+    /// See [`ApplyView::cached_as`]. It is `None` while a batch is written, and stays so if that fails.
+    cached_as: Mutex<Option<Instance>>,
     /// Since when each subscription has been [stalled](Memory::is_stalled). Reports must not wait for `memory`.
     pub(super) stalls: Mutex<BTreeMap<u64, tokio::time::Instant>>,
     pub(crate) backlog_risks: BacklogRisks,
@@ -120,6 +123,7 @@ impl ShardMachine {
             next_time_ms: AtomicU64::new(u64::MAX),
             memory: Mutex::default(),
             loaded_space: Mutex::default(),
+            cached_as: Mutex::default(),
             stalls: Mutex::default(),
             backlog_risks: BacklogRisks::default(),
             indexes: ArcSwap::default(),
@@ -260,6 +264,9 @@ impl Machine for ShardMachine {
         let mut memory = self.memory.lock();
         *memory = Memory::with_other_windows(self.buffers.other_windows());
         *self.loaded_space.lock() = Some(space.instance());
+        if !defect::has(Defect::CacheOutlivesSnapshot) || self.cached_as.lock().is_none() {
+            *self.cached_as.lock() = Some(space.instance());
+        }
         self.stalls.lock().clear();
         self.rules.store(Rules::load(space, &header)?);
         self.queues.send_replace(Arc::new(if header.has_tables {
@@ -300,7 +307,10 @@ impl Machine for ShardMachine {
 
     fn keys_read_by(&self, command: Bytes) -> Vec<Bytes> {
         let keys = |command| state::keys_read_by(&command, &self.indexes.load());
-        wire::Command::decode(command).map(keys).unwrap_or_default()
+        let (mut keys, cached_as) =
+            (wire::Command::decode(command).map(keys).unwrap_or_default(), *self.loaded_space.lock());
+        keys.retain(|key| cached(&self.cache, cached_as, key).is_none());
+        keys
     }
 
     fn after_batch(&self, begin_scan: &dyn Fn() -> PointInTime) {
@@ -322,7 +332,9 @@ impl ShardMachine {
         let cpu_before = (self.limit_factor() > 1).then(thread_cpu_time);
         // Whatever fails from here on, nothing of it is taken for what the space holds.
         let mut memory = self.memory.lock();
-        let mut apply = state::resume(space, before, std::mem::take(&mut *memory));
+        let view = ApplyView { space, cache: &self.cache, cached_as: *self.cached_as.lock() };
+        // Every view is passed as `dyn`, so that apply is compiled only once.
+        let mut apply = state::resume::<dyn state::View>(&view, before, std::mem::take(&mut *memory));
         let (mut replies, mut effort) = (Vec::with_capacity(commands.len()), 0);
         let mut checkpoint = None;
         for (index, bytes) in commands {
@@ -355,6 +367,7 @@ impl ShardMachine {
         self.row_cache.before_batch(&self.cache, space, &applied.batch);
         self.next_time_ms.store(applied.header.time_ms, Ordering::Release);
         self.keys_evicted_ms.fetch_min(applied.header.time_ms, Ordering::Relaxed);
+        let cached_as = self.cached_as.lock().take();
         space.apply(applied.batch)?;
         self.emptied.after_batch(&applied.touched);
         let mut concerns_all = before.is_closed() || applied.header.is_closed();
@@ -382,6 +395,7 @@ impl ShardMachine {
             }
             self.cache.update(space.instance(), key, record);
         }
+        *self.cached_as.lock() = cached_as;
         self.locks.publish(&applied.events);
         // After the locks: a backfill that finds its index must also find the prepares before it.
         if let Some(indexes) = new_indexes {

@@ -26,7 +26,7 @@ use crate::fault::crash;
 use crate::shard::locks::{Purpose, Ticket};
 use crate::shard::sealed;
 use crate::state::txn::{self, locks_of};
-use crate::state::{Header, locked_for};
+use crate::state::{Header, View, locked_for};
 
 /// How long a commit stays acceptable, in the shard's time. Well above the longest deadline.
 pub(crate) const COMMIT_WITHIN_MS: u64 = 120_000;
@@ -247,8 +247,12 @@ impl<'h, H: Host> Coordinator<'h, H> {
                 && !transaction.targets.iter().any(|key| used.contains_key(key))
             {
                 let own = transaction.unit_for(self.host.id());
-                let rehearsal =
-                    txn::Rehearsal::new(&storage.space, header, machine.indexes.load_full(), &own);
+                let rehearsal = txn::Rehearsal::new(
+                    &storage.space as &dyn View,
+                    header,
+                    machine.indexes.load_full(),
+                    &own,
+                );
                 effort += rehearsal.effort;
                 let before = budget;
                 let rehearsed = in_place(effort, || rehearsal.run(&mut budget));

@@ -122,6 +122,12 @@ pub enum Defect {
     ReuseVouch,
     /// A vouch also counts for the other reads of its message (I19).
     ShareVouch,
+    /// Apply goes on reading the documents that were cached before a snapshot (I7).
+    CacheOutlivesSnapshot,
+    /// Followers do not read ahead, and their backlog neither slows callers down nor counts against them.
+    IgnoreBacklog,
+    /// A replica that lacks its data counts as able to take over.
+    CountEmptyReplica,
 }
 
 #[cfg(feature = "defects")]
@@ -189,6 +195,9 @@ mod chosen {
         ("vouch-is-quorum", Defect::VouchIsQuorum),
         ("reuse-vouch", Defect::ReuseVouch),
         ("share-vouch", Defect::ShareVouch),
+        ("cache-outlives-snapshot", Defect::CacheOutlivesSnapshot),
+        ("ignore-backlog", Defect::IgnoreBacklog),
+        ("count-empty-replica", Defect::CountEmptyReplica),
     ];
 
     static CHOSEN: LazyLock<Option<Defect>> = LazyLock::new(|| {

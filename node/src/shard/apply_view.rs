@@ -1,0 +1,39 @@
+//! What apply reads: documents from the cache if it has them, and everything else from the engine.
+//!
+//! A wrong entry would make replicas differ (I5). There is none between two batches, because apply is the only writer of
+//! a space and updates the cache before it starts the next batch (I7). A snapshot or a restart opens a new instance of
+//! the space, which has no entries. A restore writes through apply. That leaves a batch that fails halfway, after which
+//! apply no longer uses the cache.
+
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+
+use crate::cache::Cache;
+use crate::state::View;
+use crate::state::index::collection_of;
+use crate::store::snapshot::{Instance, VersionedSpace};
+use crate::store::{KeyRange, Scan, StoreError};
+
+pub(super) struct ApplyView<'a> {
+    pub space: &'a VersionedSpace,
+    pub cache: &'a Cache,
+    /// The instance whose entries equal the space's documents, if there is one.
+    pub cached_as: Option<Instance>,
+}
+
+/// The record of `key`, if it is a document and the cache has it.
+pub(super) fn cached(cache: &Cache, cached_as: Option<Instance>, key: &[u8]) -> Option<Option<Bytes>> {
+    collection_of(key).and(cached_as).and_then(|instance| cache.peek(instance, key))
+}
+
+impl View for ApplyView<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        cached(self.cache, self.cached_as, key).map_or_else(|| self.space.get(key), Ok)
+    }
+
+    fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
+        self.space.scan(range, reverse)
+    }
+}
