@@ -22,6 +22,10 @@ pub(crate) const LOAD_THREADS: usize = 32;
 
 thread_local! {
     static INLINE: Cell<bool> = const { Cell::new(false) };
+    /// A simulated disk adds the duration of its reads here, because its clock cannot move during a call. [`spawn`] lets
+    /// that time pass before it returns a result.
+    #[doc(hidden)]
+    pub static SIMULATED_WAIT: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
 /// From now on work that is spawned on this thread runs within its runtime, as a task of its own.
@@ -36,7 +40,15 @@ pub fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Jo
             clippy::disallowed_methods,
             reason = "the caller has its handle, as it would have the blocking thread's"
         )]
-        return tokio::spawn(async move { work() });
+        return tokio::spawn(async move {
+            let before = SIMULATED_WAIT.take();
+            let result = work();
+            let waited = SIMULATED_WAIT.replace(before);
+            if !waited.is_zero() {
+                tokio::time::sleep(waited).await;
+            }
+            result
+        });
     }
     tokio::task::spawn_blocking(work)
 }

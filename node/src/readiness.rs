@@ -12,6 +12,7 @@ use borough_proto::wire::{self, ReplicaRole};
 use borough_proto::{ReplicaId, ShardId};
 use tokio::time::Instant;
 
+use crate::fault::defect::{self, Defect};
 use crate::node::Node;
 use crate::raft::CATCH_UP_WINDOW;
 
@@ -112,7 +113,7 @@ async fn wait_for(node: &Node, replica: ReplicaId) {
             let lag_max = group.extend_wait(CATCH_UP_WINDOW, 3);
             // This proves that the commit index which the replica has heard is a current leader's.
             let in_step = group.is_in_step(lag_max).await;
-            if in_step == Some(true) && !group.is_behind() {
+            if (in_step == Some(true) || defect::has(Defect::CountEmptyReplica)) && !group.is_behind() {
                 return;
             }
             has_leader = in_step.is_some();

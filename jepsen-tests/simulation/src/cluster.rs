@@ -5,12 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use borough_node::config::EngineKind;
 use borough_node::{Config, blocking};
 use borough_proto::ShardId;
+use futures::FutureExt as _;
 use jepsen_tests::record::Kind;
 use serde::{Deserialize, Serialize};
 
+use self::takeover::TakeoverOutcome;
 use crate::host::{End, Host, Process, Steps};
 use crate::load::{self, NodeOrder, Shared};
 use crate::network::{self, HostId, TICK_NS, Weather};
@@ -18,6 +21,7 @@ use crate::schedule::{Fault, Schedule, calm};
 use crate::{disk, system, trace, verdict};
 
 mod scenes;
+mod takeover;
 
 /// After the faults, everything must be whole again within this.
 const WHOLE_MAX_NS: u64 = 120_000_000_000;
@@ -47,6 +51,7 @@ pub struct Outcome {
     pub faults: usize,
     /// How long the cluster took to serve the callers with one host out.
     pub outage_ms: u64,
+    pub takeovers: Vec<TakeoverOutcome>,
     /// Takes of a scene that came to the situation which it is about.
     pub shown: usize,
     /// A key was too hard to decide.
@@ -64,7 +69,10 @@ struct Cluster {
     removing: Option<HostId>,
     violations: Vec<String>,
     faults: usize,
+    /// When a fault last began or ended, or a process ended by itself.
+    last_fault_ns: u64,
     outage_ns: u64,
+    takeovers: Vec<TakeoverOutcome>,
     shown: usize,
 }
 
@@ -79,7 +87,7 @@ pub fn run(schedule: Schedule, lies: bool) -> anyhow::Result<Outcome> {
     disk::begin(seed ^ 2, lies)?;
     let mut cluster = Cluster::new(schedule)?;
     cluster.live()?;
-    let Cluster { shared, mut violations, faults, outage_ns, shown, hosts, clients, .. } = cluster;
+    let Cluster { shared, mut violations, faults, outage_ns, takeovers, shown, hosts, clients, .. } = cluster;
     let calls = std::mem::take(&mut *shared.calls.lock());
     let (hash, events) = trace::digest();
     let counts = jepsen_tests::checker::counts(&calls);
@@ -100,6 +108,7 @@ pub fn run(schedule: Schedule, lies: bool) -> anyhow::Result<Outcome> {
         new_shards,
         faults,
         outage_ms: outage_ns / 1_000_000,
+        takeovers,
         shown,
         undecided,
         violations,
@@ -131,7 +140,9 @@ impl Cluster {
             removing: None,
             violations: Vec::new(),
             faults: 0,
+            last_fault_ns: 0,
             outage_ns: 0,
+            takeovers: Vec::new(),
             shown: 0,
         })
     }
@@ -147,10 +158,13 @@ impl Cluster {
             return self.play(scene);
         }
         let mut faults: VecDeque<_> = std::mem::take(&mut self.schedule.faults).into();
-        let (begin, end) = (system::now_ns(), self.schedule.end_ns);
+        let (mut begin, end) = (system::now_ns(), self.schedule.end_ns);
         while system::now_ns() < begin + end {
             while let Some((_, fault)) = faults.pop_front_if(|(at, _)| begin + *at <= system::now_ns()) {
+                // The schedule stands still during a takeover.
+                let before = system::now_ns();
                 self.suffer(fault)?;
+                begin += system::now_ns() - before;
             }
             self.tick()?;
         }
@@ -225,6 +239,16 @@ impl Cluster {
         Ok(false)
     }
 
+    /// Runs `work` on the clients' host, and everything else meanwhile.
+    fn wait<T: Send + 'static>(
+        &mut self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> anyhow::Result<T> {
+        let task = self.clients.spawn(work);
+        self.tick_until(WHOLE_MAX_NS, |_| task.is_finished())?;
+        Ok(task.now_or_never().context("a task of the clients did not end")??)
+    }
+
     /// Everything that happens within one tick.
     fn tick(&mut self) -> anyhow::Result<()> {
         network::deliver();
@@ -248,6 +272,7 @@ impl Cluster {
 
     fn take_end(&mut self, id: HostId, end: End) -> anyhow::Result<()> {
         trace::event(format_args!("h{id} ended: {end:?}"));
+        self.last_fault_ns = system::now_ns();
         let Some(host) = self.hosts.get_mut(&id) else { return Ok(()) };
         match end {
             End::Well => host.ended(true),
@@ -272,7 +297,12 @@ impl Cluster {
     fn suffer(&mut self, fault: Fault) -> anyhow::Result<()> {
         trace::event(format_args!("fault: {fault:?}"));
         self.faults += 1;
+        if !matches!(fault, Fault::Takeover(_) | Fault::Order(_) | Fault::Drift(..)) {
+            self.last_fault_ns = system::now_ns();
+        }
         match fault {
+            Fault::Takeover(takeover) => self.try_takeover(takeover)?,
+            Fault::SlowFollowers(slow) => self.slow_down_followers(slow)?,
             Fault::Partition { side, one_way } => self.partition(&side, one_way),
             Fault::Heal => network::heal(),
             Fault::Weather(usual_ms, late_ms) => {
@@ -292,6 +322,8 @@ impl Cluster {
             | Fault::Stop(id)
             | Fault::Start(id)
             | Fault::Disk(id, _)
+            | Fault::Reads(id, _)
+            | Fault::Copies(id, _)
             | Fault::Drift(id, _) => {
                 if let Some(host) = self.hosts.get_mut(&id) {
                     to_host(host, &fault)?;
@@ -320,6 +352,8 @@ impl Cluster {
         self.paused.clear();
         for host in self.hosts.values_mut() {
             host.disk_ms.store(1, Ordering::Relaxed);
+            host.set_reads(None);
+            host.set_copy_time(Duration::ZERO);
             disk::cut_at_next_sync(&host.root(), false);
         }
         // One that was told to stop is on its way out.
@@ -353,6 +387,8 @@ fn to_host(host: &mut Host, fault: &Fault) -> anyhow::Result<()> {
         Fault::CutPowerInSync(_) => disk::cut_at_next_sync(&host.root(), true),
         Fault::Start(_) if !host.is_running() && !host.is_removed() => host.start()?,
         Fault::Disk(_, most) => host.disk_ms.store(most, Ordering::Relaxed),
+        Fault::Reads(_, slow) => host.set_reads(slow),
+        Fault::Copies(_, time) => host.set_copy_time(time),
         Fault::Drift(_, drift) => host.drift = drift,
         Fault::Stop(_) => {
             if let Process::Running(running) = &host.process {
@@ -370,7 +406,7 @@ fn config(id: HostId, schedule: &Schedule) -> Config {
         join: (1..=schedule.load.hosts).map(network::address).collect(),
         // The small ones overflow, so that misses, evictions and warming meet.
         cache_bytes: Some(match schedule.load.seed % 3 {
-            0 => 1 << 20,
+            0 if !schedule.load.has_bulk => 1 << 20,
             1 => 32 << 10,
             _ => 10 << 10,
         }),

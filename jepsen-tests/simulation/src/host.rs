@@ -9,8 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use borough_node::blocking::SIMULATED_WAIT;
 use borough_node::environment::{Accepted, Environment};
-use borough_node::store::{Engine, MemoryEngine};
+use borough_node::store::Engine;
 use borough_node::wal::Driver;
 use borough_node::{Config, run_in_beside};
 use borough_proto::exchange::channel::ByteStream;
@@ -23,6 +24,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::engine::{Disk, DiskEngine, SlowReads};
 use crate::network::{self, Arrived, HostId, SimulatedNetwork, TICK_NS};
 use crate::{disk, system, vouchers};
 
@@ -81,6 +83,8 @@ pub struct Running {
     pub stop: CancellationToken,
     /// What its clocks have gained since it started.
     drifted_ns: i64,
+    /// Until when its only thread waits for the disk.
+    blocked_until_ns: u64,
 }
 
 /// How a process came to its end.
@@ -99,7 +103,7 @@ pub struct Host {
     pub config: Config,
     /// How often its files have been made anew.
     losses: u64,
-    engine: Arc<MemoryEngine>,
+    engine: Arc<DiskEngine>,
     /// What the node that ran last reads, its engine's buffer included.
     pub held: Arc<Mutex<Option<Arc<dyn Engine>>>>,
     pub process: Process,
@@ -120,7 +124,7 @@ impl Host {
             id,
             config,
             losses: 0,
-            engine: Arc::new(MemoryEngine::new()),
+            engine: Arc::default(),
             held: Arc::default(),
             process: Process::None,
             disk_ms: Arc::new(AtomicU64::new(1)),
@@ -169,7 +173,8 @@ impl Host {
             let running = Box::pin(run_in_beside(config, environment, local.as_deref(), shutdown));
             running.await.map_err(|error| format!("{error:#}"))
         });
-        self.process = Process::Running(Running { steps, done, fatal, stop, drifted_ns: 0 });
+        self.process =
+            Process::Running(Running { steps, done, fatal, stop, drifted_ns: 0, blocked_until_ns: 0 });
         Ok(())
     }
 
@@ -179,6 +184,14 @@ impl Host {
         Driver::Task(Arc::new(move || {
             Duration::from_millis(rng.lock().random_range(0..=most.load(Ordering::Relaxed)))
         }))
+    }
+
+    pub fn set_reads(&self, slow: Option<SlowReads>) {
+        *self.engine.disk.lock() = Disk::new(slow);
+    }
+
+    pub fn set_copy_time(&self, time: Duration) {
+        *self.engine.copy_time.lock() = time;
     }
 
     pub fn is_running(&self) -> bool {
@@ -201,8 +214,10 @@ impl Host {
         let before = running.drifted_ns / TICK;
         running.drifted_ns += TICK * self.drift / 1000;
         let skew = running.drifted_ns / TICK;
-        if skew >= before {
+        if skew >= before && until_ns > running.blocked_until_ns {
+            SIMULATED_WAIT.take();
             running.steps.step(self.id, until_ns, skew * TICK);
+            running.blocked_until_ns = until_ns + SIMULATED_WAIT.take().as_nanos() as u64;
         }
         if let Some(why) = running.fatal.lock().take() {
             return Some(End::Aborted(why));
@@ -253,7 +268,7 @@ impl Host {
         network::run_as(self.id);
         if self.is_running() {
             self.process = Process::None;
-            self.engine.crash(kept);
+            self.engine.data.crash(kept);
         }
     }
 }

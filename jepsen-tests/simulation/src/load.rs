@@ -1,15 +1,15 @@
 //! What happens on the clients' host: the cluster is made, callers write and read, orders are given, and in the end
 //! everything is read once more.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use borough_client::Client;
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
 use borough_proto::exchange::local;
-use borough_proto::http_api::ClusterStatus;
+use borough_proto::http_api::{ClusterDetails, ClusterStatus};
 use borough_proto::wire::operate_request::Call as Order;
 use borough_proto::{ClusterMap, wire};
 use jepsen_tests::record::Call;
@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
+use crate::bulk;
 use crate::caller::{Caller, transactions};
 use crate::network::{self, HostId, SimulatedNetwork};
 use crate::vouchers::AnyNode;
@@ -24,8 +25,10 @@ use crate::vouchers::AnyNode;
 pub const COLLECTION: &str = "users";
 /// Has a unique index on `email`.
 pub const MEMBERS: &str = "members";
+/// For documents that are not part of the history.
+pub const BULK: &str = "bulk";
 /// Between attempts at what must succeed in the end.
-const PAUSE: Duration = Duration::from_millis(100);
+pub const PAUSE: Duration = Duration::from_millis(100);
 /// For one call to the cluster service.
 const CALL_MAX: Duration = Duration::from_secs(3);
 /// An order that is refused for so long is given up: it may have become senseless.
@@ -40,6 +43,8 @@ const IMPATIENT: Duration = Duration::from_millis(400);
 pub struct Shared {
     /// The cluster is made; faults may begin.
     pub ready: AtomicBool,
+    /// That of the patient callers.
+    pub client: OnceLock<Client>,
     /// No new calls.
     pub stopping: AtomicBool,
     /// The latest map in which everything was whole, once everything has been read again.
@@ -74,6 +79,8 @@ pub struct Load {
     pub hosts: usize,
     /// Whether nodes vouch for the callers' reads.
     pub vouches: bool,
+    /// Whether there are also [`bulk`] edits.
+    pub has_bulk: bool,
 }
 
 /// Whether this caller gives up on its calls early.
@@ -103,8 +110,15 @@ pub async fn run(load: Load, shared: Arc<Shared>) -> anyhow::Result<()> {
     create(load).await;
     let clients = [client(load, DEADLINE)?, client(load, IMPATIENT)?];
     transactions::prepare(&clients[0]).await;
-    shared.ready.store(true, Ordering::Relaxed);
     let tasks = TaskTracker::new();
+    if load.has_bulk {
+        bulk::store(&clients[0]).await;
+        for writer in 0..bulk::WRITERS {
+            tasks.spawn(bulk::edit(clients[0].clone(), load.seed ^ writer, Arc::clone(&shared)));
+        }
+    }
+    shared.client.get_or_init(|| clients[0].clone());
+    shared.ready.store(true, Ordering::Relaxed);
     for number in 0..load.callers {
         let client = clients.get(usize::from(is_impatient(number))).or(clients.first()).cloned();
         let Some(client) = client else { continue };
@@ -138,6 +152,7 @@ async fn create(load: Load) {
         }
     }
     create_collection(COLLECTION).await;
+    create_collection(BULK).await;
     let index = wire::IndexInfo {
         collection: create_collection(MEMBERS).await,
         name: "byEmail".to_owned(),
@@ -230,7 +245,7 @@ pub async fn reconfigure(host: HostId, request: wire::ReconfigureRequest) -> boo
     asked(host, async |mut client| client.reconfigure(request).await).await.is_ok_and(|reply| reply.done)
 }
 
-async fn map_from(host: HostId) -> Result<Arc<ClusterMap>, String> {
+pub async fn map_from(host: HostId) -> Result<Arc<ClusterMap>, String> {
     let request = wire::WatchRequest::default();
     let mut updates = asked(host, async |mut client| client.watch(request).await).await?;
     let first = tokio::time::timeout(CALL_MAX, updates.message()).await.map_err(|_| "no map")?;
@@ -266,6 +281,12 @@ pub async fn whole(load: Load, shared: &Shared) -> Arc<ClusterMap> {
         }
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+/// The status from which `doctor` takes its promise.
+pub async fn details_from(host: HostId) -> Option<ClusterDetails> {
+    let reply = asked(host, async |mut client| client.status(wire::StatusRequest::default()).await).await;
+    serde_json::from_str(&reply.ok()?.json).ok()
 }
 
 /// The map, if the host says that all is whole.

@@ -8,9 +8,11 @@
 //!
 //! Each seed is a schedule in a process of its own; the same seed does the same each time, to the last event.
 
+mod bulk;
 mod caller;
 mod cluster;
 mod disk;
+mod engine;
 mod host;
 mod load;
 mod network;

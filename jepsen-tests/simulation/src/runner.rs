@@ -44,6 +44,9 @@ pub struct Options {
     /// Cuts the power of all hosts at once, several times, instead of causing random faults.
     #[arg(long, conflicts_with_all = ["lease_reads", "vouch", "scene"])]
     blackouts: bool,
+    /// Lets replicas fall behind, and kills nodes when `doctor` allows it, instead of causing random faults.
+    #[arg(long, conflicts_with_all = ["lease_reads", "vouch", "scene", "blackouts"])]
+    takeovers: bool,
     /// Tells the outcome of each seed as a line of JSON.
     #[arg(long)]
     json: bool,
@@ -57,6 +60,7 @@ impl Options {
             (self.lease_reads, "--lease-reads"),
             (self.vouch, "--vouch"),
             (self.blackouts, "--blackouts"),
+            (self.takeovers, "--takeovers"),
         ];
         let switches = switches.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned());
         let scene = self.scene.and_then(|scene| scene.to_possible_value());
@@ -67,6 +71,7 @@ impl Options {
         match self.scene {
             Some(scene) => Schedule::of_scene(seed, scene),
             None if self.blackouts => Schedule::of_blackouts(seed),
+            None if self.takeovers => Schedule::of_takeovers(seed),
             None => Schedule::of(seed).with_reads(self.lease_reads, self.vouch),
         }
     }

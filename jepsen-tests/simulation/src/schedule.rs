@@ -3,9 +3,14 @@
 //! The random faults overlap, and can begin before a new cluster has all its replicas, so they may never
 //! leave a quorum. Availability is therefore checked afterwards, while a single node is out.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
+use crate::engine::SlowReads;
 use crate::load::{Load, NodeOrder};
 use crate::network::{HostId, TICK_NS, Weather};
 
@@ -62,10 +67,52 @@ pub enum Fault {
     Heal,
     /// Each `fsync` takes up to so many milliseconds.
     Disk(HostId, u64),
+    /// Reads of the host's engine become slow, or quick again.
+    Reads(HostId, Option<SlowReads>),
+    /// Reads become slow on every host but the leader of the first shard.
+    SlowFollowers(SlowReads),
+    /// Each snapshot that the host receives takes so long.
+    Copies(HostId, Duration),
     Weather(u64, u64),
     /// The host's monotonic clocks gain so many thousandths, or lose them.
     Drift(HostId, i64),
     Order(NodeOrder),
+    Takeover(Takeover),
+}
+
+/// A host fails as soon as `doctor` promises that any may, and starts again when its shards have been taken over.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Takeover {
+    /// `None` is the leader of the first shard.
+    pub host: Option<HostId>,
+    /// It loses power, so that no connection is reset.
+    pub is_silent: bool,
+    /// Given `delay` before `doctor` is first asked, so that the host may fail in the middle of it.
+    pub order: Option<NodeOrder>,
+    pub delay: Duration,
+    /// How long `doctor` is asked.
+    pub patience: Duration,
+}
+
+impl Takeover {
+    fn random(host: HostId, patience_seconds: u64, rng: &mut StdRng) -> Self {
+        let order = NodeOrder::Reshard { position: rng.random_range(0..60), merge: rng.random_bool(0.4) };
+        Self {
+            host: Some(host),
+            is_silent: rng.random(),
+            order: rng.random_bool(0.6).then_some(order),
+            delay: Duration::from_millis(rng.random_range(50..600)),
+            patience: Duration::from_secs(patience_seconds),
+        }
+    }
+}
+
+fn slow_reads(rng: &mut StdRng) -> SlowReads {
+    SlowReads {
+        latency: Duration::from_millis(rng.random_range(2..=20)),
+        depth: 1 << rng.random_range(0..=3),
+        cached_keys: 16 << rng.random_range(0..=4),
+    }
 }
 
 /// A cluster, a load and what is done to it.
@@ -127,6 +174,7 @@ impl Schedule {
             callers: rng.random_range(4..=8),
             hosts,
             vouches: false,
+            has_bulk: false,
         };
         let end_ns = rng.random_range(12..=25) * SECOND_NS;
         let mut schedule = Self {
@@ -156,7 +204,15 @@ impl Schedule {
         let far_ms = if rng.random_bool(0.5) { 30 } else { 0 };
         schedule.distances_ms =
             std::iter::once(0).chain((0..hosts).map(|_| rng.random_range(0..=far_ms))).collect();
+        for host in 1..=hosts {
+            if rng.random_bool(0.3) {
+                schedule
+                    .faults
+                    .push((rng.random_range(0..end_ns), Fault::Reads(host, Some(slow_reads(&mut rng)))));
+            }
+        }
         schedule.faults.sort_by_key(|(at, _)| *at);
+        schedule.takeover(&mut rng);
         schedule
     }
 
@@ -179,7 +235,15 @@ impl Schedule {
     pub fn of_scene(seed: u64, scene: Scene) -> Self {
         let hosts = scene.hosts();
         Self {
-            load: Load { seed, shards: 1, replicas: hosts as u32, callers: 0, hosts, vouches: false },
+            load: Load {
+                seed,
+                shards: 1,
+                replicas: hosts as u32,
+                callers: 0,
+                hosts,
+                vouches: false,
+                has_bulk: false,
+            },
             first_hosts: hosts,
             down_after_ms: 60_000,
             distances_ms: vec![0; hosts + 1],
@@ -199,7 +263,7 @@ impl Schedule {
             faults.extend((1..=hosts).map(|host| (at + TICK_NS, Fault::Start(host))));
         }
         Self {
-            load: Load { seed, shards: 2, replicas: 3, callers: 4, hosts, vouches: false },
+            load: Load { seed, shards: 2, replicas: 3, callers: 4, hosts, vouches: false, has_bulk: false },
             first_hosts: hosts,
             // An engine that was flushed just before a blackout would be ahead of its log, and its node would not start.
             purge_after_bytes: 16 << 20,
@@ -209,6 +273,80 @@ impl Schedule {
             end_ns: blackouts * every_ns + SECOND_NS,
             outage: outage(seed, hosts),
             ..Self::of(seed)
+        }
+    }
+
+    /// Two takeovers after faults that leave replicas behind, and one while replicas move. With an even seed the replicas
+    /// read slowly under bulk edits, and with an odd one they have missed a split.
+    pub fn of_takeovers(seed: u64) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed ^ 5);
+        let (first_hosts, joining, has_bulk) = (3, 4, seed.is_multiple_of(2));
+        let (mut faults, mut at) = (Vec::new(), 2 * SECOND_NS);
+        for _ in 0..2 {
+            let host = rng.random_range(1..=first_hosts);
+            if has_bulk {
+                faults.push((at, Fault::SlowFollowers(slow_reads(&mut rng))));
+                at += rng.random_range(4..=10) * SECOND_NS;
+                faults.push((
+                    at,
+                    Fault::Takeover(Takeover { host: None, ..Takeover::random(host, 3, &mut rng) }),
+                ));
+                faults.extend((1..=first_hosts).map(|host| (at, Fault::Reads(host, None))));
+            } else {
+                let (absent, position) = (host % first_hosts + 1, rng.random_range(0..60));
+                faults.push((at, Fault::Kill(absent, 0)));
+                faults.push((at, Fault::Order(NodeOrder::Reshard { position, merge: false })));
+                at += rng.random_range(4..=8) * SECOND_NS;
+                faults.push((at, Fault::Copies(absent, Duration::from_secs(rng.random_range(2..=20)))));
+                faults.push((at, Fault::Start(absent)));
+                faults.push((at, Fault::Takeover(Takeover::random(host, 25, &mut rng))));
+                faults.push((at, Fault::Copies(absent, Duration::ZERO)));
+            }
+            at += SECOND_NS;
+        }
+        let moving = Takeover::random(rng.random_range(1..=joining), 3, &mut rng);
+        faults.push((at, Fault::Copies(joining, Duration::from_millis(rng.random_range(0..8000)))));
+        faults.push((at, Fault::Start(joining)));
+        faults.push((at, Fault::Takeover(Takeover { order: Some(NodeOrder::Rebalance), ..moving })));
+        let shards = rng.random_range(1..=3);
+        Self {
+            load: Load { seed, shards, replicas: 3, callers: 2, hosts: joining, vouches: false, has_bulk },
+            first_hosts,
+            // A follower that needs a snapshot would lose its backlog.
+            purge_after_bytes: if has_bulk { 1 << 20 } else { 32 << 10 },
+            engine_buffer_bytes: 64 << 10,
+            down_after_ms: 60_000,
+            distances_ms: vec![0; joining + 1],
+            faults,
+            end_ns: at + SECOND_NS,
+            outage: outage(seed, joining),
+            ..Self::of(seed)
+        }
+    }
+
+    /// Adds a takeover, mostly at a moment when all hosts run. At other moments `doctor` seldom promises anything.
+    fn takeover(&mut self, rng: &mut StdRng) {
+        let mut down = BTreeSet::new();
+        let mut places = Vec::new();
+        for (place, (_, fault)) in self.faults.iter().enumerate().filter(|(_, (at, _))| *at < self.end_ns) {
+            match *fault {
+                Fault::Kill(host, _)
+                | Fault::CutPower(host, _)
+                | Fault::CutPowerInSync(host)
+                | Fault::Stop(host)
+                | Fault::Pause(host) => drop(down.insert(host)),
+                Fault::Start(host) | Fault::Resume(host) => drop(down.remove(&host)),
+                _ => {}
+            }
+            if down.is_empty() || rng.random_bool(0.05) {
+                places.push(place);
+            }
+        }
+        let takeover = Fault::Takeover(Takeover::random(rng.random_range(1..=self.load.hosts), 2, rng));
+        if let Some(&place) = places.choose(rng)
+            && let Some(&(at, _)) = self.faults.get(place)
+        {
+            self.faults.insert(place + 1, (at, takeover));
         }
     }
 

@@ -42,6 +42,7 @@ fn schedules_keep_every_promise() {
     let sum = |name: &str| outcomes.values().map(|outcome| outcome[name].as_u64().unwrap()).sum::<u64>();
     assert!(sum("calls_ok") > 13_000 && sum("transfers") > 1200 && sum("faults") > 200, "{outcomes:#?}");
     assert!(sum("new_shards") > 10, "{outcomes:#?}");
+    assert!(outcomes.values().any(|outcome| outcome["takeovers"] != json!([])), "{outcomes:#?}");
 }
 
 #[test]
@@ -50,6 +51,20 @@ fn schedules_keep_every_promise_with_leases_and_vouches() {
     assert_eq!(outcomes.len(), 3);
     for outcome in outcomes.values() {
         assert_eq!(outcome["violations"], json!([]), "{outcome}");
+    }
+}
+
+#[test]
+#[ignore = "slow: eight long schedules"]
+fn shards_are_taken_over_whenever_doctor_promises_it() {
+    let outcomes = run("1..8", &["--takeovers"]);
+    assert!(outcomes.values().all(|outcome| outcome["violations"] == json!([])), "{outcomes:#?}");
+    let takeovers: Vec<_> =
+        outcomes.values().flat_map(|outcome| outcome["takeovers"].as_array().unwrap()).collect();
+    assert!(takeovers.len() >= 12, "{takeovers:?}");
+    for kind in ["split", "merge", "rebalance"] {
+        let is_during = |takeover: &&Value| takeover["during"].as_array().unwrap().contains(&json!(kind));
+        assert!(takeovers.iter().any(is_during), "none during a {kind}: {takeovers:?}");
     }
 }
 
@@ -69,6 +84,30 @@ fn a_deposed_leader_serves_no_stale_read() {
 fn seeds_that_lose_documents_are_found_out() {
     let outcomes = run_with(Some("seed-loses-documents"), "1..12", &[]);
     assert!(outcomes.values().any(|outcome| outcome["violations"] != json!([])), "{outcomes:#?}");
+}
+
+/// Whether any of `seeds` has a violation that contains `text`.
+#[cfg(feature = "defects")]
+fn is_found_out(defect: &str, mut seeds: impl Iterator<Item = u64>, more: &[&str], text: &str) -> bool {
+    seeds.any(|seed| {
+        run_with(Some(defect), &seed.to_string(), more)[&seed]["violations"].to_string().contains(text)
+    })
+}
+
+#[cfg(feature = "defects")]
+#[test]
+#[ignore = "slow: schedules until both defects have shown"]
+fn replicas_that_cannot_take_over_are_found_out() {
+    for (defect, first) in [("ignore-backlog", 2), ("count-empty-replica", 3)] {
+        assert!(is_found_out(defect, (first..30).step_by(2), &["--takeovers"], "no takeover"), "{defect}");
+    }
+}
+
+#[cfg(feature = "defects")]
+#[test]
+#[ignore = "slow: schedules until the defect has shown"]
+fn documents_that_were_cached_before_a_snapshot_are_found_out() {
+    assert!(is_found_out("cache-outlives-snapshot", 1..30, &[], "hold other bytes"));
 }
 
 /// A scene almost always catches its defect. The seed can delay a pre-vote, so up to three are tried.

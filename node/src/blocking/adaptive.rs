@@ -11,6 +11,8 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinError;
 use tokio::time::Instant;
 
+use super::SIMULATED_WAIT;
+
 /// The mean follows about this many recent calls.
 const WINDOW: u64 = 64;
 /// A call counts as at most this multiple of the threshold, so that one preemption does not decide.
@@ -38,9 +40,10 @@ impl Adaptive {
 
     /// Runs `call` on this thread, and records its duration.
     pub fn inline<T>(&self, call: impl FnOnce() -> T) -> T {
-        let start = Instant::now();
+        let now = || Instant::now() + SIMULATED_WAIT.get();
+        let start = now();
         let result = call();
-        let sample = nanos(start.elapsed()).min(self.threshold_ns * SAMPLE_FACTOR_MAX);
+        let sample = nanos(now() - start).min(self.threshold_ns * SAMPLE_FACTOR_MAX);
         self.mean_ns.store((self.mean_ns.load(Relaxed) * (WINDOW - 1) + sample) / WINDOW, Relaxed);
         result
     }

@@ -11,6 +11,8 @@ use borough_proto::membership::{LAG_MAX, LAG_TARGET};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::fault::defect::{self, Defect};
+
 /// The time over which the speed is measured. A replica has caught up once it has applied what was committed this
 /// long ago, and needs no longer for the rest.
 pub(crate) const WINDOW: Duration = Duration::from_millis(2500);
@@ -43,6 +45,7 @@ impl Meter {
     /// Records the commit index that a leader has sent, or has itself, and returns the lag.
     pub fn hear(&mut self, committed: u64, applied: u64, now: Instant) -> Duration {
         self.leader_heard = Some(now);
+        let committed = if defect::has(Defect::IgnoreBacklog) { applied } else { committed };
         self.observe(committed, applied, now)
     }
 

@@ -7,9 +7,8 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use borough_proto::{ClusterMap, GroupId, NodeId, ShardId, wire};
-use futures::FutureExt as _;
 
-use super::{Cluster, WHOLE_MAX_NS};
+use super::Cluster;
 use crate::host::FROZEN;
 use crate::load::{self, COLLECTION};
 use crate::network::{self, HostId, TICK_NS};
@@ -266,15 +265,5 @@ impl Cluster {
     ) -> anyhow::Result<[Option<u64>; N]> {
         let versions = self.wait(probe::send(host, requests.into()))?;
         versions.try_into().ok().context("a request has no result")
-    }
-
-    /// Runs `work` on the clients' host, and everything else meanwhile.
-    fn wait<T: Send + 'static>(
-        &mut self,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> anyhow::Result<T> {
-        let task = self.clients.spawn(work);
-        self.tick_until(WHOLE_MAX_NS, |_| task.is_finished())?;
-        Ok(task.now_or_never().context("a step of the scene did not end")??)
     }
 }

@@ -9,6 +9,7 @@ use openraft::{Instant as _, ServerState};
 use tokio::time::Instant;
 
 use super::Group;
+use crate::fault::defect::{self, Defect};
 
 /// Times one committed entry after another until it is applied.
 #[derive(Default)]
@@ -56,6 +57,9 @@ impl Group {
     pub(crate) fn is_behind(&self) -> bool {
         self.lag();
         let is_copied = self.state.copy_restarts().is_some() && self.state.is_voter(self.replica);
+        if defect::has(Defect::CountEmptyReplica) && (is_copied || self.state.applied() == 0) {
+            return false;
+        }
         is_copied || !self.state.lag.lock().has_caught_up()
     }
 

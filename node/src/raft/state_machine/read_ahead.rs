@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::{BATCH_BYTES, BATCH_ENTRIES_MAX, ReplicaState};
 use crate::blocking::{Adaptive, LOAD_THREADS, SLOW_LOAD};
+use crate::fault::defect::{self, Defect};
 use crate::raft::types::{decode_payload, proposal_message};
 use crate::store::Space as _;
 
@@ -57,6 +58,7 @@ impl ReplicaState {
         let Some(threads) = self.machine.load_threads() else { return };
         let mut progress = self.read_ahead.progress.lock();
         if progress.is_running
+            || defect::has(Defect::IgnoreBacklog)
             || !(self.read_ahead.speed.is_slow() || self.is_probe_due(&progress))
             || !self.has_entry_to_load(&mut progress)
         {
