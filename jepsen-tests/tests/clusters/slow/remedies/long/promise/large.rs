@@ -18,12 +18,9 @@ const DOCUMENTS: u32 = 5400;
 #[ignore = "slow: stores 5 GiB"]
 async fn a_node_that_has_outgrown_sled() -> Result<()> {
     let mut untested = KINDS.to_vec();
-    let zones = ["a", "b", "c"].map(str::to_owned).to_vec();
-    let options = Options { nodes: 1, replicas: 1, shards: 8, zones, ..preloaded()? };
-    // The node on sled is the slowest. As the leader it sets the pace, where a follower would fall ever further behind.
-    let settings = [("BOROUGH_ENGINE", "sled"), ("BOROUGH_PLACEMENT__LEADER_ZONES", "a")];
-    let mut trial = Trial::start(options, &settings, &mut untested).await?;
-    // The other two compress the documents, which saves two thirds of the disk space.
+    let options = Options { nodes: 1, replicas: 1, shards: 8, ..preloaded()? };
+    let mut trial = Trial::start(options, &[("BOROUGH_ENGINE", "sled")], &mut untested).await?;
+    // The other two compress the documents. That saves disk space, and they outrun the first node where it follows them.
     for _ in 0..2 {
         let mut node = trial.cluster.another_node()?;
         node.launch.env.extend(env(&[("BOROUGH_ENGINE", "fjall")]));
@@ -33,12 +30,6 @@ async fn a_node_that_has_outgrown_sled() -> Result<()> {
     let operator = trial.operator();
     until(HEAL_LIMIT, "the call", || operator.ok("cluster set-replicas 3")).await?;
     trial.promised(&[], 1..=1).await?;
-    let leading = until(HEAL_LIMIT, "the first node to lead", || async {
-        let shards = trial.cluster.status().await?.shards;
-        ensure!(shards.iter().all(|shard| shard.leader == Some(1)), "{shards:?}");
-        Ok(())
-    });
-    Box::pin(leading).await?;
 
     let (http, document) = (trial.cluster.http(), json!({"text": "x".repeat(1_000_000)}));
     let store = async |id: u32| {
@@ -51,7 +42,9 @@ async fn a_node_that_has_outgrown_sled() -> Result<()> {
         });
         Box::pin(writing).await
     };
-    stream::iter(0..DOCUMENTS).map(Ok).try_for_each_concurrent(2, store).await?;
+    stream::iter(0..DOCUMENTS).map(Ok).try_for_each_concurrent(4, store).await?;
     trial.survives(KINDS, 1..=1).await?;
+    // Every shard now needs the node on sled, and some may be led by it.
+    stream::iter(0..64).map(Ok).try_for_each_concurrent(4, store).await?;
     trial.finish()
 }
