@@ -3,21 +3,27 @@
 
 Each store keeps three copies on loopback, below TMPDIR, and acknowledges a write once two have synced it. The peers:
 
-  postgresql      a primary and two standbys with `ANY 1`. Each has a third of the memory, and a quarter of that as
-                  prewarmed `shared_buffers`. The output lists all settings
+  postgresql      a primary and two standbys with `ANY 1`. A quarter of each one's memory is `shared_buffers`
   postgresql-tls  the same with TLS, also to the standbys. Compare `serve` with this peer
   citus           a coordinator and two workers, each with two such standbys, and 8 shards. It takes part if the
                   PostgreSQL whose `initdb` is on the PATH has the extension, in version 11.2 or later
   defaults        `borough dev`: sled, 8 shards and a separate router
-  serve           `borough serve` on three addresses, with TLS, tokens and no other setting
+  serve           `borough serve` on three addresses, with TLS and tokens
   serve-split     the same after `borough cluster split`
   best            `borough dev --start-small --embedded-router` on fjall, with leader leases and no automatic splits
   best-8-shards   the same with 8 shards
 
-All stores run at once and take turns, once their work on the loaded data has ended. Requests choose uniformly among
-the users, wallets and authors. They all go to one router, which is the leader's if one node leads every shard. A load
-whose name starts with `lone-` uses two connections. `long-put` runs for minutes, so that checkpoints and compactions
-count.
+Every server is sized for a machine with 4 GiB, and the output lists the settings. All stores run at once and take
+turns. Before the first turn, every copy reads all its data. Before each, the store's files are read into the page
+cache, and after each write load the store may finish its background work. A round of writes lasts a minute, in which
+fjall compacts once if it takes 3,000 writes a second.
+
+Requests choose uniformly among the users, wallets and authors. They all go to one router, which is the leader's if one
+node leads every shard. Writes to Borough carry idempotency keys, as its client libraries send them. A load whose name
+starts with `lone-` uses two connections, and `long-put` runs for minutes.
+
+`disk-get` and `disk-put` follow with new stores, one at a time. A cgroup limits each server's memory, page cache
+included, and there is ten times as much data. They need root, and are for `postgresql` and `serve` with their variants.
 
 wrk corrects latencies for the requests that a waiting connection could not send, and this script corrects pgbench's
 log in the same way. The range of a ratio compares each round with the same round of the first peer.
@@ -35,6 +41,7 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 
+import memory
 import picture
 import rounds
 import table
@@ -45,11 +52,16 @@ from stores.borough import BestBorough, Borough
 from stores.citus import Citus
 from stores.postgres import Postgres
 from stores.serve import Serve
-from stores.store import DOCUMENT_BYTES, POSTS_PER_AUTHOR, Data, Load, Sample, Store
+from stores.store import DOCUMENT_BYTES, POSTS_PER_AUTHOR, Data, Load, Sample, Store, warm_files
 
 LONE_CONNECTIONS = 2
 # Larger documents load faster, but from 2 kB on PostgreSQL would move them to a second table.
 LARGE_USER_BYTES = 1000
+# With more, Borough's write buffers grow, and it compacts only every few minutes.
+SERVER_MEMORY_BYTES = 4 << 30
+DATA_PER_MEMORY = 10
+WRITES = ("put", "sign-up", "transfer")
+DISK_LOADS = {"disk-get": "Read a document from disk", "disk-put": "Overwrite a document on disk"}
 REQUESTS = {
     "get": "Read a document",
     "put": "Write a document",
@@ -62,6 +74,7 @@ LOADS = {
     **REQUESTS,
     **{f"lone-{name}": f"{title}, two connections" for name, title in REQUESTS.items()},
     "long-put": "Write a document, sustained",
+    **DISK_LOADS,
 }
 USUAL_LOADS = [*REQUESTS, "lone-get", "lone-query"]
 # Each has a title, and is made from the path of Borough's binary.
@@ -114,15 +127,19 @@ def arguments() -> argparse.Namespace:
     add("--peers", nargs="+", metavar="NAME[,BINARY][,SETTING=VALUE]", help=f"{', '.join(PEERS)}; ratios to the first")
     add("--connections", type=number(int, LONE_CONNECTIONS, 90), default=64)
     size = parser.add_mutually_exclusive_group()
-    size.add_argument("--users", type=number(int, 1, 10**8), default=500_000)
+    size.add_argument("--users", type=number(int, 1, 10**8), default=300_000)
     size.add_argument("--gigabytes", type=number(float, 0.001, 10**5), help="of users; measures one peer at a time")
     add("--wallets", type=number(int, 2, 10**7), default=10_000)
     add("--authors", type=number(int, 1, 10**5), default=500, help=f"of {POSTS_PER_AUTHOR} posts each")
+    add("--write-seconds", type=number(int, 1, 3600), default=60, help="in place of --seconds, for loads of writes")
+    add("--memory", type=number(int, 256, 10**6), default=512, help="MiB of each server, for the disk- loads")
+    add("--disk-users", type=number(int, 1, 10**9), help="for the disk- loads; default: ten times the memory")
     add("--long-seconds", type=number(int, 1, 3600), default=300, help="of long-put, all rounds together")
     add("--picture", metavar="FILE", help="draw the rates and p99 as SVG")
     options = parser.parse_args()
     usual = [name for name in USUAL_PEERS if name != "citus" or not Citus().missing()]
-    options.loads = options.loads or [*USUAL_LOADS, *(["long-put"] if options.gigabytes else [])]
+    large = ["long-put"] if options.gigabytes else DISK_LOADS if os.geteuid() == 0 else []
+    options.loads = options.loads or [*USUAL_LOADS, *large]
     try:
         peers = options.peers or (LARGE_PEERS if options.gigabytes else usual)
         options.stores = {peer: store_of(peer, options.borough) for peer in peers}
@@ -134,14 +151,46 @@ def arguments() -> argparse.Namespace:
     return options
 
 
-def entry(options: argparse.Namespace, store: Store, data: Data) -> rounds.Entry:
-    def measure(servers: Servers, name: str) -> Sample:
-        connections = LONE_CONNECTIONS if name.startswith("lone-") else options.connections
-        seconds = max(1, options.long_seconds // options.rounds) if name.startswith("long-") else options.seconds
-        request = name.removeprefix("lone-").removeprefix("long-")
-        return store.measure(servers, data, Load(request, connections, options.warm_up, seconds))
+def load_of(options: argparse.Namespace, name: str) -> Load:
+    request = re.sub("^(lone|long|disk)-", "", name)
+    if name.startswith("lone-"):
+        return Load(request, LONE_CONNECTIONS, options.warm_up, options.seconds)
+    seconds = options.write_seconds if request in WRITES else options.seconds
+    if name.startswith("long-"):
+        seconds = max(1, options.long_seconds // options.rounds)
+    return Load(request, options.connections, options.warm_up, seconds)
 
-    return rounds.Entry(store, data, list(LOADS), measure)
+
+def entry(options: argparse.Namespace, store: Store, data: Data) -> rounds.Entry:
+    takes_turns = not options.gigabytes
+
+    def measure(servers: Servers, name: str) -> Sample:
+        if takes_turns:
+            warm_files(servers.directory)
+        sample = store.measure(servers, data, load_of(options, name))
+        if takes_turns and name in WRITES:
+            servers.rest(options.rest)
+        return sample
+
+    if takes_turns:
+        store.memory_bytes = SERVER_MEMORY_BYTES
+    loads = [name for name in LOADS if name not in DISK_LOADS]
+    return rounds.Entry(store, data, loads, measure, lambda _: store.warm_caches())
+
+
+def disk_entry(options: argparse.Namespace, store: Store) -> rounds.Entry:
+    store.memory_bytes = limit = options.memory << 20
+    users = options.disk_users or DATA_PER_MEMORY * limit // LARGE_USER_BYTES
+    data = Data(users, wallets=2, authors=1, user_bytes=LARGE_USER_BYTES, user_prefix="")
+
+    def measure(servers: Servers, name: str) -> Sample:
+        return store.measure(servers, data, load_of(options, name))
+
+    def evict(servers: Servers) -> None:
+        # The pages that other processes have written do not count towards a server's limit.
+        memory.evict(Path(servers.directory), sync=True)
+
+    return rounds.Entry(store, data, list(DISK_LOADS), measure, evict, limit)
 
 
 def main() -> int:
@@ -151,10 +200,14 @@ def main() -> int:
     if options.gigabytes:
         users, user_bytes = round(options.gigabytes * 1e9 / LARGE_USER_BYTES), LARGE_USER_BYTES
     data = Data(users, options.wallets, options.authors, user_bytes=user_bytes, user_prefix="")
-    setup = {name: getattr(options, name) for name in ("connections", "wallets", "authors", "long_seconds")}
+    setup = {name: getattr(options, name) for name in ("connections", "wallets", "authors", "write_seconds", "long_seconds")}
     entries = {peer: entry(options, store, data) for peer, store in options.stores.items()}
     setup |= {"keys": users, "value_bytes": user_bytes}
-    told = rounds.collect(options, entries, setup, one_at_a_time=bool(options.gigabytes))
+    alone = [(peer, entries.pop(peer)) for peer in options.stores if options.gigabytes]
+    # The nodes of `borough dev` cannot be limited one by one.
+    limited = [peer for peer in options.stores if peer.startswith(("postgresql", "serve"))]
+    alone += [(peer, disk_entry(options, store_of(peer, options.borough))) for peer in limited]
+    told = rounds.collect(options, entries, setup, alone=alone)
     if told["rows"]:
         titles = LOADS | {name: title for name, (title, _) in PEERS.items()}
         for caption, cell in TABLES.items():

@@ -2,7 +2,7 @@
 
 from xml.sax.saxutils import escape
 
-from table import Row, Told
+from table import Row, Told, durations
 
 COLOURS = ("#2a6f97", "#61a5c2", "#e09f3e", "#9e2a2b", "#6a994e", "#5e548e", "#7f5539", "#d16ba5", "#888888")
 LEGEND_COLUMNS, LEGEND_WIDTH = 5, 170
@@ -61,7 +61,7 @@ def draw(told: Told) -> str:
         parts.append(text(left + LABEL, y + 10, peer))
     machine, options = told["machine"], told["options"]
     note = (f"{machine['cores']} cores, {options['connections']} connections, {options['value_bytes']} B, "
-            f"{options['keys']:,} keys; medians of {options['rounds']} rounds of {options['seconds']:g} s, "
+            f"{options['keys']:,} keys; medians of {durations(options)}, "
             "lines from least to most; a scale for each load")
     parts.append(text(LEFT, height + 8, note, 'fill="#555"'))
     head = (f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {x - LEFT + 40} {height + 24}" '

@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
+import memory
+
 TICK = os.sysconf("SC_CLK_TCK")
 STOP_SECONDS = 20
 POLL_SECONDS = 0.05
@@ -129,8 +131,10 @@ def terminate(process: subprocess.Popen[Any]) -> None:
 class Servers:
     """The servers of one peer. Use it as a context: whatever happens, they are ended."""
 
-    def __init__(self, directory: str) -> None:
-        self.directory = directory
+    def __init__(self, directory: str, memory_limit: int | None = None) -> None:
+        """`memory_limit` is in bytes, for each server with its children and the page cache of their files."""
+        self.directory, self.memory_limit = directory, memory_limit
+        self.limits = contextlib.ExitStack()
         # Each process with its log.
         self.started: dict[subprocess.Popen[Any], Path] = {}
         self.known: set[tuple[int, int]] = set()
@@ -145,6 +149,14 @@ class Servers:
     def spawn(self, command: Sequence[str | Path], **more: Any) -> subprocess.Popen[Any]:
         """Like `subprocess.Popen`, with a file as `stderr`. `stop` kills the process if it still runs."""
         with INTERRUPTS:
+            if self.memory_limit:
+                limiter = self.limits.enter_context(memory.limited(self.memory_limit))
+                if not limiter:
+                    raise Failed("limiting a server's memory needs root, and with cgroup v2 also systemd")
+                # Only root can enter the cgroup, so the user changes after that.
+                if user := more.pop("user", None):
+                    limiter += ["setpriv", f"--reuid={user}", f"--regid={more.pop('group')}", "--clear-groups"]
+                command = [*limiter, *command]
             process = subprocess.Popen(command, stdin=subprocess.DEVNULL, start_new_session=True, **more)
             self.started[process] = Path(more["stderr"].name)
         return process
@@ -213,3 +225,4 @@ class Servers:
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
         self.started, self.known = {}, set()
+        self.limits.close()

@@ -31,6 +31,9 @@ class Entry:
     data: Data
     loads: Sequence[str]
     measure: Callable[[Servers, str], Sample]
+    # Runs once, when the work on the loaded data has ended.
+    prepare: Callable[[Servers], None] = lambda _: None
+    memory_limit: int | None = None
 
 
 def number(kind: Callable[[str], float], low: float, high: float) -> Callable[[str], float]:
@@ -91,6 +94,12 @@ def turns(options: argparse.Namespace, entries: Mapping[str, Entry]) -> Iterator
             yield from ((load, turn + 1, name) for name in order)
 
 
+def label(name: str, entry: Entry) -> str:
+    if not entry.memory_limit:
+        return name
+    return f"{name} with {entry.data.size_bytes() / 1e6:,.0f} MB of data and {entry.memory_limit >> 20} MiB of memory"
+
+
 def run(options: argparse.Namespace, entries: Mapping[str, Entry], told: dict[str, Any]) -> None:
     with ExitStack() as stack:
         running = {}
@@ -98,14 +107,15 @@ def run(options: argparse.Namespace, entries: Mapping[str, Entry], told: dict[st
             directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="borough-peers-"))
             # PostgreSQL may run as another user.
             os.chmod(directory, 0o711)
-            running[name] = stack.enter_context(Servers(directory))
+            running[name] = stack.enter_context(Servers(directory, entry.memory_limit))
             start = time.monotonic()
             entry.peer.start(running[name], entry.data)
             loaded = f"loaded in {time.monotonic() - start:.0f} s, then {megabytes(directory):,} MB with all logs"
             if busy := running[name].rest(options.rest):
                 loaded += f", and busy for {'at least ' * (busy >= options.rest)}{busy:.0f} s more"
-            told["peers"][name] = f"{entry.peer.version()}; {loaded}"
-            print(f"{name}: {told['peers'][name]}", file=sys.stderr)
+            entry.prepare(running[name])
+            told["peers"][label(name, entry)] = described = f"{entry.peer.version()}; {loaded}"
+            print(f"{label(name, entry)}: {described}", file=sys.stderr)
         for load, turn, name in turns(options, entries):
             try:
                 found = entries[name].measure(running[name], load)
@@ -118,8 +128,8 @@ def run(options: argparse.Namespace, entries: Mapping[str, Entry], told: dict[st
             print(f"{load}, {name}: {found['perSecond']:.0f}/s, {found['cpuUs']:.0f} µs", file=sys.stderr)
         for name, entry in entries.items():
             # A cluster may have split its shards under the load.
-            if not told["peers"][name].startswith(f"{(version := entry.peer.version())};"):
-                told["peers"][name] += f"; at the end: {version}"
+            if not told["peers"][label(name, entry)].startswith(f"{(version := entry.peer.version())};"):
+                told["peers"][label(name, entry)] += f"; at the end: {version}"
 
 
 def require_disk(groups: Sequence[Mapping[str, Entry]]) -> None:
@@ -138,14 +148,18 @@ def collect(
     entries: Mapping[str, Entry],
     setup: Mapping[str, object],
     columns: Sequence[table.Column] = table.COLUMNS,
-    one_at_a_time: bool = False,
+    alone: Sequence[tuple[str, Entry]] = (),
 ) -> table.Told:
-    """Measures, and prints the table of all figures. `setup` has at least `connections` and `keys`."""
+    """Measures, and prints the table of all figures. `setup` has at least `connections` and `keys`.
+
+    `entries` take turns. Then those in `alone` follow, one at a time.
+    """
     INTERRUPTS.install()
-    entries = {name: entry for name, entry in entries.items() if set(entry.loads) & set(options.loads)}
-    skipped = {name: missing for name, entry in entries.items() if (missing := entry.peer.missing())}
-    installed = {name: entry for name, entry in entries.items() if name not in skipped}
-    groups = [{name: entry} for name, entry in installed.items()] if one_at_a_time else [installed]
+    wanted = [(name, entry) for name, entry in [*entries.items(), *alone] if set(entry.loads) & set(options.loads)]
+    skipped = {name: missing for name, entry in wanted if (missing := entry.peer.missing())}
+    installed = [(name, entry) for name, entry in wanted if name not in skipped]
+    groups = [{name: entry for name, entry in installed if (name, entry) not in alone}]
+    groups += [{name: entry} for name, entry in installed if (name, entry) in alone]
     require_disk(groups)
     told: dict[str, Any] = {
         "machine": facts.machine(),
@@ -162,7 +176,7 @@ def collect(
                 told["failures"].append(str(failure))
     except KeyboardInterrupt:
         told["failures"].append("interrupted; the table has what was measured until then")
-    told["rows"] = table.summary(told["samples"], list(installed), options.loads, columns)
+    told["rows"] = table.summary(told["samples"], list(dict(installed)), options.loads, columns)
     print(table.markdown(told, columns))
     if options.json:
         Path(options.json).write_text(json.dumps(told, indent=1), encoding="utf-8")

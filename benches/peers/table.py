@@ -92,6 +92,11 @@ def by_peer(rows: Sequence[Row], titles: Mapping[str, str], cell: Callable[[Row]
     return lines(["Request", *(titles.get(peer, peer) for peer in peers)], body, 1)
 
 
+def durations(options: Mapping[str, Any]) -> str:
+    writes = f" ({options['write_seconds']} s for writes)" if "write_seconds" in options else ""
+    return f"{options['rounds']} rounds of {options['seconds']:g} s{writes}"
+
+
 def markdown(told: Told, columns: Sequence[Column] = COLUMNS) -> str:
     """The setup, every figure, and what has failed."""
     machine, options = told["machine"], told["options"]
@@ -108,7 +113,7 @@ def markdown(told: Told, columns: Sequence[Column] = COLUMNS) -> str:
     )
     load = (
         f"{options['connections']} connections, closed loop, {options['keys']:,} keys, uniform, "
-        f"{options['value_bytes']} bytes; {options['rounds']} rounds of {options['seconds']:g} s each; "
+        f"{options['value_bytes']} bytes; {durations(options)}; "
         "median (least–most)."
     )
     parts = [

@@ -8,12 +8,14 @@ import os
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import unittest
 import xml.etree.ElementTree
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from unittest import mock
 
@@ -22,7 +24,7 @@ sys.dont_write_bytecode = True
 import picture
 import table
 from processes import Failed, Servers, stat
-from stores import generator
+from stores import generator, wrk
 from stores.borough import BestBorough
 from stores.citus import Citus
 from stores.postgres import Postgres
@@ -116,6 +118,29 @@ class Checks(unittest.TestCase):
         half = store.run(servers, replace(DATA, users=20), Load("get", 2, 0, 3))
         self.assertGreater(half.failed, 0)
         self.assertLessEqual(half.succeeded + half.failed, half.sent)
+
+    def test_writes_carry_keys_as_the_clients_make_them(self) -> None:
+        keys: list[str] = []
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_PUT(self) -> None:
+                keys.append(self.headers["Idempotency-Key"])
+                self.rfile.read(int(self.headers["Content-Length"]))
+                self.send_response_only(204)
+                self.end_headers()
+
+        with HTTPServer(("127.0.0.1", 0), Handler) as server:
+            threading.Thread(target=server.serve_forever).start()
+            try:
+                before = time.time() * 1000 - 1
+                wrk.run(self.servers(), f"http://127.0.0.1:{server.server_port}", "", DATA, Load("put", 2, 0, 1))
+            finally:
+                server.shutdown()
+        self.assertGreater(len(keys), 1)
+        self.assertEqual(len({key[-20:] for key in keys}), len(keys))
+        for key in keys:
+            self.assertRegex(key, "^borough-random-[0-9a-f]{32}$")
+            self.assertTrue(before <= int(key[-32:-20], 16) <= time.time() * 1000, key)
 
 
 def until(check: Callable[[], object]) -> None:

@@ -50,6 +50,10 @@ class Borough(Store):
         return int(COPIES * (factor * size + min(size, LOG_BYTES)))
 
     def start(self, servers: Servers, data: Data) -> None:
+        if self.memory_bytes and not servers.memory_limit:
+            # The defaults for that much memory. The buffers follow the caches.
+            size = str(max(min(self.memory_bytes // 8, 256 << 20), self.memory_bytes // 16))
+            self.settings = {"BOROUGH_CACHE_BYTES": size, "BOROUGH_ENGINE_CACHE_BYTES": size} | self.settings
         self.launch(servers)
         self.settle(servers)
         self.fill(servers, data)
@@ -140,6 +144,9 @@ class Borough(Store):
     def send(self, servers: Servers, data: Data, load: Load) -> Sample:
         self.warm_up(servers, data, load)
         return self.run(servers, data, load).sample()
+
+    def warm_caches(self) -> None:
+        self.command("cluster", "check")
 
     def accounts(self) -> int:
         return int(self.command("count", "accounts"))

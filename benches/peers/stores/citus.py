@@ -66,8 +66,7 @@ COMMIT;
         for table, column in DISTRIBUTED_BY.items():
             self.server.sql(f"SELECT create_distributed_table('{table}', '{column}')")
         fill(self.server, data)
-        for server in primaries:
-            replicate(servers, server)
+        self.copies = [copy for server in primaries for copy in replicate(servers, server)]
 
     def address(self) -> str:
         return f"{super().address()}?sslmode=disable"

@@ -48,15 +48,16 @@ def fill(server: postgres.Server, data: Data) -> None:
     server.sql("CREATE EXTENSION pg_prewarm")
 
 
-def replicate(servers: Servers, primary: postgres.Server) -> None:
-    """Adds the standbys. Copying a loaded primary is much faster than replaying its load."""
-    for _ in range(COPIES - 1):
-        servers.enter(postgres.Server(primary=primary, parent=servers.directory, spawn=servers.spawn))
+def replicate(servers: Servers, primary: postgres.Server) -> list[postgres.Server]:
+    """Adds the standbys, and returns all copies. Copying a loaded primary is much faster than replaying its load."""
+    copies = [primary]
+    while len(copies) < COPIES:
+        copies.append(servers.enter(postgres.Server(primary=primary, parent=servers.directory, spawn=servers.spawn)))
     primary.sql("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (*)'")
     primary.sql("SELECT pg_reload_conf()")
     standbys = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
     servers.wait("both standbys", lambda: primary.sql(standbys) == str(COPIES - 1))
-    primary.sql(PREWARM)
+    return copies
 
 
 class Postgres(Store):
@@ -87,7 +88,7 @@ class Postgres(Store):
     def tune(self, directory: str, data: Data) -> None:
         """The usual advice, for each server's share of the machine. Durability stays at its defaults."""
         count = COPIES * self.PRIMARIES
-        memory_mib = facts.memory_bytes() // count >> 20
+        memory_mib = (self.memory_bytes or facts.memory_bytes() // count) >> 20
         spare = shutil.disk_usage(directory).free - COPIES * TABLE_FACTOR * data.size_bytes()
         self.settings |= {
             "shared_buffers": f"{memory_mib // 4}MB",
@@ -120,7 +121,11 @@ class Postgres(Store):
         self.server = self.primary(servers)
         self.server.sql(f"{SCHEMA} ALTER TABLE accounts ADD PRIMARY KEY (id)")
         fill(self.server, data)
-        replicate(servers, self.server)
+        self.copies = replicate(servers, self.server)
+
+    def warm_caches(self) -> None:
+        for server in self.copies:
+            server.sql(PREWARM)
 
     def address(self) -> str:
         return f"postgresql://postgres@127.0.0.1:{self.server.port}/postgres" + "?sslmode=require" * self.has_tls

@@ -1,11 +1,14 @@
 """The data and requests of the application, and what a store must offer to be measured."""
 
+import contextlib
 import random
 import string
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
+import memory
 from processes import Servers
 
 POSTS_PER_AUTHOR = 100
@@ -27,6 +30,16 @@ Sample = dict[str, float]
 def text(rng: random.Random, length: int) -> str:
     start = int(rng.random() * (len(LETTERS) - length))
     return LETTERS[start : start + length]
+
+
+def warm_files(directory: str) -> None:
+    """Reads the files into the page cache, from which some virtual machines drop idle ones. PostgreSQL's log is only
+    written."""
+    for path in memory.files(Path(directory)):
+        if "pg_wal" not in path.parts and path.is_file():
+            with contextlib.suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
+                while file.read(1 << 20):
+                    pass
 
 
 @dataclass(frozen=True)
@@ -100,12 +113,18 @@ class Store(Peer):
     """Three durable copies of the data. A write is acknowledged once two of them have synced it."""
 
     def __init__(self) -> None:
+        # What each server's caches and buffers are sized for, if not for its share of this machine.
+        self.memory_bytes: int | None = None
         # A sign-up without a reply, because it failed or the run ended, may have created an account.
         self.sign_ups_acknowledged = self.sign_ups_sent = 0
 
     @abstractmethod
     def send(self, servers: Servers, data: Data, load: Load) -> Sample:
         """Warms up and measures. Counts the sign-ups of both."""
+
+    @abstractmethod
+    def warm_caches(self) -> None:
+        """Lets every copy read all its data, which loading it does not."""
 
     @abstractmethod
     def accounts(self) -> int: ...

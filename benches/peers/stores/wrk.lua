@@ -1,6 +1,19 @@
 -- The application's requests to Borough. wrk.py passes the arguments, and reads the last line of the output.
 
-local threads = {}
+local ffi = require("ffi")
+ffi.cdef [[
+  typedef struct { long seconds; long microseconds; } Time;
+  int gettimeofday(Time *time, void *zone);
+]]
+
+local threads, time = {}, ffi.new("Time")
+
+-- As the client libraries make it: the time in milliseconds, and 80 random bits.
+local function idempotency_key()
+  ffi.C.gettimeofday(time, nil)
+  local ms, random = tonumber(time.seconds * 1000 + time.microseconds / 1000), math.random
+  return ("borough-random-%012x%010x%010x"):format(ms, random(0, 2 ^ 40 - 1), random(0, 2 ^ 40 - 1))
+end
 
 function setup(thread)
   table.insert(threads, thread)
@@ -44,7 +57,8 @@ function init(args)
 
   local function read(path) return "GET /v1/" .. path .. head .. "\r\n" end
   local function write(line, body)
-    return line .. head .. "Content-Type: application/json\r\nContent-Length: " .. #body .. "\r\n\r\n" .. body
+    return line .. head .. "Idempotency-Key: " .. idempotency_key()
+      .. "\r\nContent-Type: application/json\r\nContent-Length: " .. #body .. "\r\n\r\n" .. body
   end
   local function latest(collection)
     return read(collection .. "?author=" .. random(0, authors - 1) .. "&orderBy=created%20desc&pageSize=" .. page)
