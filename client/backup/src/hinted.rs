@@ -11,6 +11,10 @@ pub(crate) fn hinted(cause: impl Into<String>, hint: &'static str) -> anyhow::Er
     Hinted { cause: cause.into(), hint }.into()
 }
 
+pub(crate) fn has_hint(error: &anyhow::Error, hint: &str) -> bool {
+    error.downcast_ref::<Hinted>().is_some_and(|hinted| hinted.hint == hint)
+}
+
 /// An error of [`Storage`](crate::Storage) or [`Worker`](crate::Worker) with its causes, but without its remedy.
 pub fn without_hint(error: &anyhow::Error) -> String {
     let causes = error.chain().map(|cause| match cause.downcast_ref::<Hinted>() {

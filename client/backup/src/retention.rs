@@ -11,7 +11,7 @@ use crate::format::Head;
 use crate::hinted::hinted;
 use crate::plan::Plan;
 use crate::standby::followed_cut;
-use crate::storage::Entry;
+use crate::storage::{Entry, is_full};
 use crate::{Chain, Event, Observer, Report, Storage};
 
 /// How long a file in `CHAIN/restores` or `standbys` protects a chain.
@@ -30,13 +30,15 @@ pub fn is_valid_mark(mark: &Entry, now_ms: u64) -> bool {
     between(mark.modified_ms, now_ms) <= MARK_LIFETIME
 }
 
-/// Deletes the chains whose last cut is older than `keep`, once the newest chain has been verified. `now_ms` must be
-/// the earliest time that any clock tells.
-pub async fn prune(storage: &Storage, keep: Duration, now_ms: u64, observer: Observer<'_>) -> Result<()> {
+/// Deletes the chains whose last cut is older than `keep`, once the newest finished chain has been verified. Returns
+/// whether it has deleted any. `now_ms` must be the earliest time that any clock tells.
+pub async fn prune(storage: &Storage, keep: Duration, now_ms: u64, observer: Observer<'_>) -> Result<bool> {
     let mut chains = Chain::all(storage).await?;
-    let Some(newest) = chains.last().filter(|chain| chain.last().is_some()).cloned() else { return Ok(()) };
-    let mut verified = false;
-    let Ok(cluster) = newest.head.as_ref().map(Head::cluster_id) else { return Ok(()) };
+    // A full backup that is under way can still be resumed.
+    while chains.pop_if(|chain| chain.cuts.is_empty()).is_some() {}
+    let Some(newest) = chains.last().cloned() else { return Ok(false) };
+    let (mut verified, mut has_deleted) = (false, false);
+    let Ok(cluster) = newest.head.as_ref().map(Head::cluster_id) else { return Ok(false) };
     // A chain that may be another cluster's is left to the operator.
     chains.retain(|chain| chain.head.as_ref().is_ok_and(|head| head.deleted || head.cluster_id() == cluster));
     let expired = expired(storage, &chains, keep, now_ms, observer).await?;
@@ -59,8 +61,9 @@ pub async fn prune(storage: &Storage, keep: Duration, now_ms: u64, observer: Obs
         }
         delete(storage, &chain.name).await?;
         observer(Event::Notice(format!("deleted chain {}, which was older than --keep", chain.name)));
+        has_deleted = true;
     }
-    Ok(())
+    Ok(has_deleted)
 }
 
 /// The chains to delete, which never include the last. One whose age cannot be read is left to the operator.
@@ -112,6 +115,13 @@ async fn expired<'a>(
 /// The time of the last cut before a long pause that has just ended, or else `now_ms`. A worker on the machine of the
 /// only node shares its clock.
 async fn before_pause(storage: &Storage, chains: &[&Chain], keep: Duration, now_ms: u64) -> Result<u64> {
+    // No cut ends the pause if the storage is full.
+    if let Some(newest) = chains.last()
+        && let Some(paused_ms) = newest.time_ms(storage, newest.cuts.end - 1).await?
+        && between(paused_ms, now_ms) > keep.max(PAUSE_MAX)
+    {
+        return Ok(paused_ms);
+    }
     for (earlier, later) in chains.iter().zip(chains.iter().skip(1)).rev() {
         let resumed_ms = later.time_ms(storage, later.cuts.start).await?;
         let Some(resumed_ms) = resumed_ms.filter(|&time_ms| between(time_ms, now_ms) < DOUBT) else { break };
@@ -150,7 +160,15 @@ async fn is_held(
 
 /// Marks the chain first, so that an interrupted deletion does not look like damage.
 pub async fn delete(storage: &Storage, chain: &str) -> Result<()> {
-    storage.write_json(&head_file(chain), &Head { deleted: true, ..Head::default() }).await?;
+    let (file, head) = (head_file(chain), Head { deleted: true, ..Head::default() });
+    match storage.write_json(&file, &head).await {
+        // Even the mark needs room. Without it, a chain whose deletion is interrupted is left to the operator.
+        Err(error) if is_full(&error) => {
+            storage.delete_folder(chain).await?;
+            return storage.delete(&file).await;
+        }
+        marked => marked?,
+    }
     storage.delete_folder(chain).await?;
     storage.delete(&head_file(chain)).await
 }

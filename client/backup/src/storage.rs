@@ -20,6 +20,7 @@ use crate::Chain;
 use crate::format::{Damage, FILE_BYTES_MAX};
 use crate::keys::Keys;
 use failure::explain;
+pub(crate) use failure::is_full;
 
 /// How to open a [`Storage`].
 #[derive(Debug, Clone, Default)]

@@ -151,6 +151,13 @@ async fn only_old_unused_chains_are_deleted_and_only_if_the_newest_is_intact() {
     assert!(backup.dir.path().join("2026-01-01/notes").exists());
 }
 
+#[tokio::test]
+async fn an_unfinished_full_backup_neither_keeps_old_chains_nor_counts_as_the_newest() {
+    let backup = dated(&[[1, 2, 3], [4, 5, 6]]).await;
+    backup.storage.write_json(&head_file(&Chain::new_name(7)), &Head::default()).await.unwrap();
+    assert_eq!(backup.prune_at(Duration::ZERO, 7 * DAY_MS).await.unwrap(), [4, 7]);
+}
+
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
 /// Chains whose cuts are dated on these days.
@@ -179,7 +186,7 @@ async fn a_time_is_found_across_cuts_from_the_future() {
 async fn wrong_dates_neither_keep_old_chains_nor_delete_young_ones() {
     // The chains, the day on which those older than 10 days are deleted, and the first cuts of those that stay.
     type Case = (&'static [[u64; 3]], u64, &'static [u64]);
-    let cases: [Case; 8] = [
+    let cases: [Case; 9] = [
         // Monthly backups.
         (&[[1, 1, 1], [32, 32, 32]], 32, &[4]),
         (&[[1, 2, 900], [900, 5, 6], [7, 8, 14]], 14, &[1, 4, 7]),
@@ -191,6 +198,8 @@ async fn wrong_dates_neither_keep_old_chains_nor_delete_young_ones() {
         (&[[1, 2, 3], [12, 13, 14], [900, 900, 900]], 900, &[4, 7]),
         (&[[12, 13, 14], [900, 900, 900], [900, 900, 900]], 900, &[1, 4, 7]),
         (&[[12, 13, 14], [900, 900, 901]], 901, &[4]),
+        // The storage has been full since the jump.
+        (&[[1, 2, 3], [12, 13, 14], [15, 16, 17]], 900, &[4, 7]),
     ];
     for (chains, day, kept) in cases {
         let found = dated(chains).await.prune_at(Duration::from_millis(10 * DAY_MS), day * DAY_MS).await;

@@ -18,6 +18,7 @@ use borough_proto::format::Feature;
 use crate::chain::{CUTS_MAX, head_file};
 use crate::format::{Damage, Head};
 use crate::hinted::hinted;
+use crate::storage::is_full;
 use crate::{Chain, CutSummary, Event, Observer, Storage, cluster_time_ms, now_ms, retention};
 use lease::Lease;
 pub use pages::Part;
@@ -95,7 +96,7 @@ impl<'a> Worker<'a> {
             return Ok(None);
         }
         let mut restoring = self.restoring().await?;
-        let result = self.lease.hold(self.observer, Box::pin(self.back_up())).await;
+        let result = self.lease.hold(self.observer, Box::pin(self.back_up_making_room())).await;
         self.succeeded = result.is_ok();
         let cut = result?;
         self.options.full = false;
@@ -136,6 +137,21 @@ impl<'a> Worker<'a> {
 
     fn notice(&self, text: String) {
         (self.observer)(Event::Notice(text));
+    }
+
+    /// Old chains are usually deleted only after a cut is stored, which a full disk would prevent for ever.
+    async fn back_up_making_room(&self) -> Result<CutSummary> {
+        let (error, keep) = match (Box::pin(self.back_up()).await, self.options.keep) {
+            (Err(error), Some(keep)) if is_full(&error) => (error, keep),
+            (result, _) => return result,
+        };
+        let now_ms = cluster_time_ms(self.client).await?.min(now_ms());
+        if !self.restoring().await?.is_empty()
+            || !Box::pin(retention::prune(self.storage, keep, now_ms, self.observer)).await?
+        {
+            return Err(error);
+        }
+        Box::pin(self.back_up()).await
     }
 
     async fn back_up(&self) -> Result<CutSummary> {

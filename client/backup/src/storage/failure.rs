@@ -3,12 +3,17 @@
 use std::error::Error;
 use std::io::{self, ErrorKind};
 
-use crate::hinted::hinted;
+use crate::hinted::{has_hint, hinted};
 
 pub const FULL: &str = "free some space or raise the quota; the backup then resumes where it stopped";
 #[cfg(feature = "s3")]
 pub const CHECK_PROXY: &str =
     "check the proxy in HTTPS_PROXY, HTTP_PROXY or AWS_PROXY_URL, or add the server to NO_PROXY";
+
+/// Whether the disk or the bucket has refused a write for lack of space.
+pub(crate) fn is_full(error: &anyhow::Error) -> bool {
+    has_hint(error, FULL)
+}
 
 pub fn explain(verb: &str, path: &str, error: impl Into<anyhow::Error>) -> anyhow::Error {
     let error = error.into();

@@ -7,8 +7,9 @@ use anyhow::{Context as _, Result, ensure};
 use borough_backup::{BackupOptions, Event, Phase, RestoreOptions, Storage, Worker, connect, restore};
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::Process;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, binary};
 use jepsen_tests::http::Http;
+use rand::distr::{Alphanumeric, SampleString as _};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -35,6 +36,34 @@ pub async fn damage(cluster: &Cluster) -> Result<()> {
     shell.says("backup run --to @ --full --keep 1ms --one-off", "deleted chain").await?;
     check_eq!(shell.cuts().await?.len(), 1);
     shell.ok("backup verify --from @").await.map(drop)
+}
+
+/// Runs the backups in a mount namespace, on a disk that holds only a few chains.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: fills a small file system"]
+async fn a_full_disk_recovers_by_deleting_expired_chains() -> Result<()> {
+    const SCRIPT: &str = r#"mount -t tmpfs -o size=1m none "$1" || exit 0
+        while "$0" backup run --to "$1" --full; do :; done
+        cat /dev/zero > "$1/filler"
+        ! "$0" backup run --to "$1" --full --keep 1d || exit 1
+        "$0" backup run --to "$1" --full --keep 1ms && "$0" backup verify --from "$1""#;
+    let cluster = super::one_node().await?;
+    let (shell, http) = (Shell::new(&cluster, "small"), cluster.http());
+    http.put("/v1/users/large", &json!({"text": noise(300_000)})).expect(201).await?;
+    fs::create_dir(&shell.backup)?;
+    let mut command = tokio::process::Command::new("unshare");
+    command.args(["-rm", "sh", "-c", SCRIPT]).arg(binary::path()?).arg(&shell.backup).envs(shell.env);
+    let output = command.output().await?;
+    let said = String::from_utf8([output.stdout, output.stderr].concat())?;
+    // Some machines allow no user namespaces.
+    let has_run = said.contains("full backup");
+    ensure!(!has_run || (output.status.success() && said.contains("checked 1 cut ")), "{said}");
+    Ok(())
+}
+
+/// Text that compresses little.
+pub fn noise(bytes: usize) -> String {
+    Alphanumeric.sample_string(&mut rand::rng(), bytes)
 }
 
 /// The files that name the chains' cluster are lost, one after the other.
