@@ -38,6 +38,8 @@ pub struct RestoreOptions {
     pub collection: Option<String>,
     /// The new name of `collection`.
     pub rename: Option<String>,
+    /// With `rename`, enforce the copy's references to other collections, so that it takes part in their deletions.
+    pub enforce_references: bool,
     /// Give documents the time to live that they had left at the cut.
     pub remaining_expiry: bool,
     /// Delete collections of the same name even if they have documents.

@@ -96,6 +96,12 @@ pub struct ImportArgs {
     /// Keep existing documents and write only the missing ones
     #[arg(long)]
     pub if_absent: bool,
+    /// From a full export, write only the documents, into collections that exist and keep their options and definitions
+    #[arg(long, conflicts_with = "create")]
+    pub keep_options: bool,
+    /// From a full export, create references to other collections only for `expand`, so that they block no deletion
+    #[arg(long, conflicts_with_all = ["all", "keep_options"])]
+    pub no_enforce_references: bool,
     /// Compare the input with the stored documents and write nothing
     #[arg(long, conflicts_with_all = ["dry_run", "if_absent"])]
     pub verify: bool,
@@ -193,7 +199,7 @@ pub struct ExportArgs {
     /// Export every collection; implies --full
     #[arg(long, conflicts_with_all = ["collection", "partition", "id", "sort"])]
     pub all: bool,
-    /// Export only the items with this id (sorted collections)
+    /// Export only the items with this id, or the document with this id
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]
     pub partition: Option<String>,
     /// Field for the id [default: detected]

@@ -120,6 +120,9 @@ pub struct RestoreArgs {
     /// Restore the collection under this name
     #[arg(long = "as", value_name = "NAME", requires = "collection", value_parser = collection_name)]
     pub rename: Option<String>,
+    /// Enforce the copy's references to live collections, whose deletions it can then block
+    #[arg(long, requires = "rename")]
+    pub enforce_references: bool,
     /// When restored documents expire
     #[arg(long, default_value = "absolute", ignore_case = true)]
     pub expiry: Expiry,

@@ -188,6 +188,7 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
     options.pin = args.pin;
     options.collection = args.collection;
     options.rename = args.rename;
+    options.enforce_references = args.enforce_references;
     options.remaining_expiry = args.expiry == Expiry::Remaining;
     options.replace = args.replace;
     if args.replace {

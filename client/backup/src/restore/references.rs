@@ -3,13 +3,16 @@
 //! A reference holds the ids of its source and its target, and restored collections get new ids. So its target is the
 //! restored copy if there is one, and otherwise the collection that now has the target's name. The catalog itself
 //! checks again the references that other collections have to the restored ones.
+//!
+//! A copy under another name is for looking at. Enforced references would let it refuse the application's deletions, and
+//! let those change it, so its references to live collections only serve `expand`.
 
 use anyhow::Result;
 use borough_proto::ClusterMap;
 use borough_proto::query::definition::check_reference;
 use borough_proto::wire::{self, IndexInfo, IndexState};
 
-use super::Job;
+use super::{Job, RestoreOptions};
 use crate::Event;
 use crate::format::Reference;
 
@@ -22,6 +25,7 @@ impl Job<'_> {
         for (collection, source) in self.collections.iter().zip(restore.collections.iter().copied()) {
             for reference in &collection.references {
                 let restored_target = self.id_after_restore(restore, reference.target);
+                let reference = &self.as_restored(reference, &collection.name, restored_target.is_none());
                 match resolve(&map, reference, source, restored_target) {
                     Ok(info) => {
                         self.client.create_index(info.clone()).await?;
@@ -41,6 +45,21 @@ impl Job<'_> {
             }
         }
         Ok(without_orphans)
+    }
+
+    fn as_restored(&self, reference: &Reference, collection: &str, is_target_live: bool) -> Reference {
+        let RestoreOptions { collection: original, rename, enforce_references, .. } = self.options;
+        let mut reference = reference.clone();
+        let is_copy = rename.is_some() && rename != original;
+        if is_copy && is_target_live && !enforce_references && reference.definition.on_delete.take().is_some()
+        {
+            (self.observer)(Event::Notice(format!(
+                "reference {collection}/{} only serves `expand`, so that deletions in {} ignore the copy; to enforce \
+                 it, restore with --enforce-references",
+                reference.name, reference.definition.to
+            )));
+        }
+        reference
     }
 
     /// The new id of the collection that has `old_id` in the backup. `None` if it is not being restored.

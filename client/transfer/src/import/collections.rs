@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use borough_client::{Client, Error};
 
+use super::report::Report;
 use super::rows::Destination;
 use super::send::STALL_MAX;
 use crate::cli::ImportArgs;
@@ -12,15 +13,16 @@ use crate::export::format::{self, Quotas, Rules};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Makes the collection ready for its rows. May return a note for the user.
-pub async fn prepare(
+/// Makes the collection ready for its rows.
+pub(super) async fn prepare(
     client: &Client,
     args: &ImportArgs,
     destination: &Destination,
-) -> Result<Option<String>> {
-    let options = prepare_options(client, args, destination).await?;
-    let changes = prepare_changes(client, args, destination).await?;
-    Ok(options.into_iter().chain(changes).reduce(|first, second| format!("{first}\n{second}")))
+    report: &Report<'_>,
+) -> Result<()> {
+    prepare_options(client, args, destination, report).await?.iter().for_each(|note| report.note(note));
+    prepare_changes(client, args, destination).await?.iter().for_each(|note| report.note(note));
+    Ok(())
 }
 
 /// Starts recording changes if the export did. An existing feed is left alone, because it may have consumers.
@@ -97,6 +99,7 @@ async fn prepare_options(
     client: &Client,
     args: &ImportArgs,
     destination: &Destination,
+    report: &Report<'_>,
 ) -> Result<Option<String>> {
     let Destination { name, options, restore, indexes, .. } = destination;
     let found = match client.admin().collection(name).await {
@@ -105,14 +108,15 @@ async fn prepare_options(
             if let Err(Error::CollectionNotFound(_)) = client.raw(name).list().page_size(1).page().await {
                 bail!("no such collection: {name}; creating it needs a token with the `admin` right");
             }
-            return Ok(restore.then(|| {
+            return Ok((*restore && !args.keep_options).then(|| {
                 format!("warning: skipped the options of {name}: the token lacks the `admin` right")
             }));
         }
         found => found?,
     };
     let Some(found) = found.as_ref().map(format::options) else {
-        ensure!(!args.verify && (args.create || !args.no_create), "no such collection: {name}");
+        let may_create = args.create || !(args.no_create || args.keep_options);
+        ensure!(!args.verify && may_create, "no such collection: {name}");
         client.admin().put_collection(name, options).await?;
         return Ok(None);
     };
@@ -136,7 +140,7 @@ async fn prepare_options(
             );
         }
     }
-    if !restore || found == *options {
+    if !restore || args.keep_options || found == *options {
         return Ok(None);
     }
     let (old, new) = (serde_json::to_string(&found)?, serde_json::to_string(options)?);
@@ -144,6 +148,10 @@ async fn prepare_options(
     if args.if_absent {
         return Ok(Some(format!("warning: {name} keeps its options {old}; the export has {new}")));
     }
+    // An export of one partition looks like any other.
+    report.note(&format!(
+        "warning: the export's options will apply to all documents of {name}; to import only documents, use --keep-options"
+    ));
     client.admin().put_collection(name, options).await?;
     Ok(Some(format!("changed the options of {name} from {old} to {new}")))
 }

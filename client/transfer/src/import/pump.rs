@@ -157,8 +157,7 @@ impl Queue {
         let Some((destination, documents)) = self.held.take_if(may_start) else { return Ok(()) };
         if self.destination.as_ref() != Some(&destination) {
             if !self.is_repeating {
-                let note = collections::prepare(client, args, &destination).await?;
-                note.iter().for_each(|note| report.note(note));
+                collections::prepare(client, args, &destination, report).await?;
             }
             self.order = if args.verify || is_sequential(args) {
                 Order::default()

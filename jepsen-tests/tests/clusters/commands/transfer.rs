@@ -134,7 +134,9 @@ async fn partial_restore(http: &Http) -> Result<()> {
     borough(http, "import absent -", &all, 1).await?.says("no collection named absent")?;
     let one = borough(http, "export carts --full", "", 0).await?.out;
     http.create_collection("baskets", &json!({})).await?;
-    borough(http, "import baskets -", &one, 0).await?.says("changed the options")?;
+    borough(http, "import hampers - --keep-options", &one, 1).await?.says("no such collection")?;
+    borough(http, "import baskets - --keep-options", &one, 0).await?.says("1 created")?;
+    borough(http, "import baskets -", &one, 0).await?.says("use --keep-options\nchanged the options")?;
     ensure!(borough(http, "export baskets --full", "", 0).await?.out == one.replace("carts", "baskets"));
     let cut: String = one.split_inclusive('\n').take(3).collect();
     let truncated = borough(http, "import baskets -", &cut, 1).await?;

@@ -9,7 +9,7 @@ use borough_proto::http_api::Record;
 use super::lines::Lines;
 use super::sink::Sink;
 use crate::cli::ImportArgs;
-use crate::export::format::{Line, VERSION, version};
+use crate::export::format::{Line, References, VERSION, version};
 use crate::import::rows::{Body, Destination, Item};
 
 /// An export between its header and its end marker. A file may hold several in a row.
@@ -51,7 +51,7 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
         match (line, &mut open) {
             (Line::BoroughExport { all, .. }, None) => open = Some(Export { all, ..Export::default() }),
             (
-                Line::Collection { name, options, changes, quotas, rules, indexes, mut references },
+                Line::Collection { name, options, mut changes, quotas, rules, mut indexes, mut references },
                 Some(export),
             ) => {
                 let target = args.collection().unwrap_or(&name).to_owned();
@@ -63,14 +63,16 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
                         args.all || is_first,
                         "line {number}: the file holds several collections: use --all"
                     );
-                    sink.indexes.extend(indexes.iter().cloned().map(|index| (target.clone(), index)));
-                    sink.quotas.extend((!quotas.is_empty()).then(|| (target.clone(), quotas)));
-                    sink.rules.extend((!rules.is_empty()).then(|| (target.clone(), rules)));
-                    // A collection that is imported under another name still refers to itself.
-                    for reference in references.values_mut().filter(|reference| reference.to == name) {
-                        reference.to.clone_from(&target);
+                    if args.keep_options {
+                        (changes, indexes) = (None, Vec::new());
+                    } else {
+                        sink.indexes.extend(indexes.iter().cloned().map(|index| (target.clone(), index)));
+                        sink.quotas.extend((!quotas.is_empty()).then(|| (target.clone(), quotas)));
+                        sink.rules.extend((!rules.is_empty()).then(|| (target.clone(), rules)));
+                        adapt_references(&mut references, &name, &target, args, sink);
+                        sink.references
+                            .extend((!references.is_empty()).then(|| (target.clone(), references)));
                     }
-                    sink.references.extend((!references.is_empty()).then(|| (target.clone(), references)));
                     sink.start_collection(Destination {
                         name: target,
                         options,
@@ -102,6 +104,24 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
     match args.collection() {
         Some(name) if source.is_none() => bail!("the export has no collection named {name}"),
         Some(_) | None => Ok(()),
+    }
+}
+
+/// Changes the references of the exported collection `name` to those that `target` gets.
+fn adapt_references(references: &mut References, name: &str, target: &str, args: &ImportArgs, sink: &Sink) {
+    for (title, reference) in references {
+        // A collection that is imported under another name still refers to itself.
+        if reference.to == name {
+            target.clone_into(&mut reference.to);
+        } else if args.no_enforce_references {
+            reference.on_delete = None;
+        } else if reference.on_delete.is_some() && target != name && !args.verify {
+            sink.note(&format!(
+                "warning: reference {title} of {target} stays enforced, so deletions in {} can change {target} or be \
+                 refused because of it; for a copy to look at, use --no-enforce-references",
+                reference.to
+            ));
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use anyhow::Result;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::Http;
+use serde_json::{Value, json};
 
 use super::borough;
 
@@ -41,6 +42,17 @@ pub async fn any_order(http: &Http) -> Result<()> {
     }
     let alone = borough(http, "import lone-notes -", &notes.replace("src-orgs", "lone-orgs"), 0).await?;
     alone.says("borough reference create lone-notes org --field 'id' --to lone-orgs --on-delete cascade")?;
+
+    borough(http, "import renamed-notes -", &notes, 0).await?.says("org of renamed-notes stays enforced")?;
+    borough(http, "collection delete renamed-notes --yes", "", 0).await?;
+    borough(http, "import copied-notes - --no-enforce-references", &notes, 0).await?;
+    for (name, on_delete) in [("org", Value::Null), ("up", json!("restrict"))] {
+        let path = format!("/admin/v1/collections/copied-notes/references/{name}");
+        check_eq!(
+            http.get(&path).expect(200).await?.json()?.get("onDelete").unwrap_or(&Value::Null),
+            &on_delete
+        );
+    }
 
     let all = borough(http, "export --all", "", 0).await?.out;
     let place = |name: &str| all.find(&format!("{{\"name\":\"{name}\""));

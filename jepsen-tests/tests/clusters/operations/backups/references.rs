@@ -26,10 +26,17 @@ pub async fn run(cluster: &Cluster) -> Result<()> {
     http.delete("/v1/comments/acme/c").expect(204).await?;
     shows(http, TICKET, r#""enforced""#).await?;
 
-    shell.ok("restore --from @ --collection comments --as remarks").await?;
+    shell.says("restore --from @ --collection comments --as glimpse", "only serves `expand`").await?;
+    http.get("/v1/glimpse/acme/a?expand=ticket").expect(200).await?;
+    http.delete("/v1/tickets/acme/1").expect(204).await?;
+    http.get("/v1/comments/acme/a").expect(404).await?;
+    http.get("/v1/glimpse/acme/a").expect(200).await?;
+    http.put("/v1/tickets/acme/1", &json!({})).expect(201).await?;
+
+    shell.ok("restore --from @ --collection comments --as remarks --enforce-references").await?;
     shows(http, &TICKET.replace("comments", "remarks"), r#""enforced""#).await?;
     http.delete(TICKET).expect(204).await?;
-    for name in ["remarks", "tickets"] {
+    for name in ["glimpse", "remarks", "tickets"] {
         http.delete(&format!("/admin/v1/collections/{name}")).expect(204).await?;
     }
     shell.says("restore --from @ --collection comments --as strays", "target tickets does not exist").await?;
