@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use borough_client::{Client, Error, Json, Listing};
-use borough_proto::http_api::CollectionDetails;
-use futures::TryStreamExt;
+use borough_proto::http_api::{CollectionDetails, Record};
+use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::cli::ExportArgs;
 use crate::stdio::say;
@@ -55,6 +55,22 @@ pub fn listing(client: &Client, collection: &str, partition: Option<&str>) -> Li
 fn pages(client: &Client, collection: &str, args: &ExportArgs) -> Listing<Json> {
     let pages = listing(client, collection, args.partition.as_deref()).page_size(PAGE);
     if args.stale { pages.max_stale(Duration::MAX) } else { pages }
+}
+
+/// With `--partition` on an unsorted collection, its document with that id, if there is one. Otherwise `None`.
+async fn single_document(
+    client: &Client,
+    collection: &str,
+    args: &ExportArgs,
+) -> Result<Option<Vec<Record>>> {
+    let Some(id) = &args.partition else { return Ok(None) };
+    // A token may be unable to read the collection's options, so the router's refusals tell its kind.
+    let Err(refusal) = pages(client, collection, args).page_size(1).page().await else { return Ok(None) };
+    let read = client.raw(collection).batch_get([id]);
+    let read = if args.stale { read.max_stale(Duration::MAX) } else { read };
+    let records =
+        read.records().await.and_then(|records| records.into_iter().filter_map(Result::transpose).collect());
+    records.map(Some).map_err(|_| refusal.into())
 }
 
 /// A collection of a full export.
@@ -119,7 +135,10 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
             indexes,
             references,
         })?;
-        let mut records = pages(client, &collection.name, args).deadline(PAGE_DEADLINE).records();
+        let mut records = match single_document(client, &collection.name, args).await? {
+            Some(records) => stream::iter(records).map(Ok).boxed(),
+            None => pages(client, &collection.name, args).deadline(PAGE_DEADLINE).records().boxed(),
+        };
         while let Some(record) = records.try_next().await.map_err(explain)? {
             write(Line::Record(record))?;
             documents += 1;

@@ -18,7 +18,10 @@ use crate::cli::ExportArgs;
 pub async fn write(client: &Client, name: &str, args: &ExportArgs, out: &mut Output) -> Result<Vec<String>> {
     let mut pages = Pages { client, name, args, token: None, old_router: false, expiring: 0 };
     // The first documents decide which fields hold the keys.
-    let mut documents = pages.next().await?;
+    let mut documents = match super::single_document(client, name, args).await? {
+        Some(records) => pages.keyed(records)?,
+        None => pages.next().await?,
+    };
     while documents.len() < PAGE as usize && pages.token.is_some() {
         documents.extend(pages.next().await?);
     }
@@ -78,10 +81,14 @@ impl Pages<'_> {
             page => page?,
         };
         self.token = page.next;
-        self.expiring += page.items.iter().filter(|record| record.expires_ms.is_some()).count();
+        self.keyed(page.items)
+    }
+
+    fn keyed(&mut self, records: Vec<Record>) -> Result<Vec<Keyed<Json>>> {
+        self.expiring += records.iter().filter(|record| record.expires_ms.is_some()).count();
         let keyed =
             |Record { id, sort, text, .. }| Ok(Keyed { id, sort, document: serde_json::from_str(&text)? });
-        page.items.into_iter().map(keyed).collect()
+        records.into_iter().map(keyed).collect()
     }
 
     async fn omitted(&self) -> Vec<String> {

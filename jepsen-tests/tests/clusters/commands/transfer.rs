@@ -99,6 +99,12 @@ async fn plain_export(http: &Http) -> Result<()> {
     let export = borough(http, "export orders --sort at", "", 0).await?;
     borough(http, "import orders3 -", &export.out, 0).await?.says("1 duplicate key")?.says("--sort")?;
     check_eq!(borough(http, "export orders3", "", 0).await?.err, "");
+    http.put("/v1/orders3/2", &json!({})).expect(201).await?;
+    check_eq!(borough(http, "export orders3 --partition 2", "", 0).await?.out, "{\"id\":\"2\"}\n");
+    check_eq!(borough(http, "export orders3 --partition 3", "", 0).await?.out, "");
+    let full = borough(http, "export orders3 --partition 2 --full", "", 0).await?.out;
+    ensure!(full.contains(r#"{"record":{"id":"2","#) && full.contains(r#""documents":1}"#), "{full}");
+    borough(http, "export absent --partition 2", "", 1).await?.says("absent")?;
     borough(http, "import orders4 -", "{\"id\":\"1\",\"sort\":\"a\"}\n", 0)
         .await?
         .says("delete orders4 first")?
