@@ -11,6 +11,7 @@
 //! | `CHAIN.json` | The cluster's id and the number of the last cut |
 //! | `CHAIN/cuts/000042.json` | A [`Cut`], with the checksums of its new data files and of the previous cut |
 //! | `CHAIN/pages/FIRST-LAST.N.SUM.gz` | The documents, idempotency records and events of a hash range |
+//! | `CHAIN/pages/changes.N.SUM.gz` | The changes during a full backup, which its cut lists before the others |
 //! | `CHAIN/changes/000042.N.SUM.gz` | Writes, removals and changes of backlogs, in order for each id |
 //! | `CHAIN/progress/` | Where an unfinished full backup resumes |
 //! | `CHAIN/bridge/` | For standbys, the changes between the previous chain's last cut and this chain |

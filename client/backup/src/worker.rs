@@ -3,6 +3,7 @@
 //! All state is in the storage and the cluster, so any worker can continue where another stopped.
 
 mod cut;
+mod drain;
 mod lease;
 mod pages;
 mod pipeline;
@@ -62,6 +63,8 @@ pub struct Worker<'a> {
     observer: Observer<'a>,
     lease: Lease<'a>,
     pipeline: Pipeline<'a>,
+    /// Held while changes are stored during a full backup.
+    draining: tokio::sync::Mutex<()>,
     /// The last run succeeded, so the chain's files need no new check.
     succeeded: bool,
     has_stored: bool,
@@ -81,6 +84,7 @@ impl<'a> Worker<'a> {
             observer,
             lease: Lease::new(client, storage),
             pipeline: Pipeline::new(storage),
+            draining: tokio::sync::Mutex::default(),
             succeeded: false,
             has_stored: false,
         }
@@ -167,8 +171,8 @@ impl<'a> Worker<'a> {
         match Box::pin(self.add_cut(&chain)).await {
             Err(error) if is_lost(&error) => Err(hinted(
                 "the cluster dropped changes made during the full backup",
-                "run it again; unless a restore ended meanwhile, first raise limits.changes-held-bytes-max or, \
-                 if the cluster has several shards, share the work with --part",
+                "run it again; unless a restore ended meanwhile, the writes were faster than this worker, so first \
+                 give it more CPU or faster storage, or raise limits.changes-held-bytes-max",
             )),
             result => result,
         }

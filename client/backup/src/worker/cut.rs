@@ -8,12 +8,13 @@ use borough_proto::positions::Positions;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::Worker;
+use super::drain::Drained;
 use super::pipeline::Filled;
 use crate::chain::head_file;
 use crate::format::data::Builder;
 use crate::format::{Bridge, Cut, DataFile, Head};
 use crate::standby::followed_cut;
-use crate::{Chain, CutSummary, Event, Phase, now_ms};
+use crate::{Chain, CutSummary, Event, Observer, Phase, now_ms};
 
 const PARALLEL_RANGES: usize = 4;
 /// Cuts that one run takes at most, while erasures overtake them.
@@ -23,15 +24,18 @@ impl Worker<'_> {
     pub(super) async fn add_cut(&self, chain: &Chain) -> Result<CutSummary> {
         let head = chain.head.clone()?;
         let mut cut = Cut { chain: chain.name.clone(), number: chain.cuts.end, ..Cut::default() };
+        let drained;
         if let Some(last) = chain.last() {
             let (previous, checksum) = chain.cut(self.storage, last).await?;
             previous.authenticate(&self.storage.keys)?;
             (cut.after, cut.previous) = (previous.positions, Some(checksum));
+            drained = Drained::none_after(cut.after.clone());
         } else {
             // All pages are read before the cut is taken, so none holds a later write.
-            (cut.after, cut.pages) = (head.start.clone(), self.copy_pages(chain, &head).await?);
+            (cut.pages, drained) = Box::pin(self.copy_pages_draining(chain, &head)).await?;
+            cut.after.clone_from(&head.start);
         }
-        Box::pin(self.reach_exact_cut(&mut cut, &head)).await?;
+        Box::pin(self.reach_exact_cut(&mut cut, &head, drained)).await?;
         let summary = self.commit(chain, head, &cut).await?;
         (self.observer)(Event::Cut(summary.clone()));
         self.release_changes(&cut).await?;
@@ -40,16 +44,16 @@ impl Worker<'_> {
 
     /// An erasure after a cut may rewrite changes that are not copied yet. They are right for every later cut, so
     /// another round takes one, and copies only the changes in between.
-    async fn reach_exact_cut(&self, cut: &mut Cut, head: &Head) -> Result<()> {
+    async fn reach_exact_cut(&self, cut: &mut Cut, head: &Head, drained: Drained) -> Result<()> {
         let stem = format!("{}/changes/{:06}", cut.chain, cut.number);
-        let (mut after, mut files) = (cut.after.clone(), Vec::new());
+        let (mut after, mut files) = (drained.positions, drained.files);
         for _ in 0..ROUNDS_MAX {
             let mut restoring = self.restoring().await?;
             cut.define(self.client.cut(&cut.chain).await?, head.subscriptions)?;
             restoring.extend(self.restoring().await?);
             restoring.retain(|name| cut.collections.iter().all(|included| included.name != *name));
             cut.restoring = restoring.into_iter().collect();
-            if self.copy_changes(cut, &after, head.ranges.clone(), &stem, &mut files).await? {
+            if self.copy_changes(cut, &after, head, &stem, &mut files, self.observer).await? {
                 cut.changes = files;
                 return Ok(());
             }
@@ -72,7 +76,7 @@ impl Worker<'_> {
         let gap = Cut { after: last.positions.clone(), positions: head.start.clone(), ..last };
         let (stem, mut changes) = (format!("{}/bridge/changes", new.name), Vec::new());
         // No erasure matters here, because the new chain's first cut is taken later.
-        self.copy_changes(&gap, &gap.after, head.ranges.clone(), &stem, &mut changes).await?;
+        self.copy_changes(&gap, &gap.after, head, &stem, &mut changes, self.observer).await?;
         head.bridge = Some(Bridge { chain: old.name.clone(), cut, changes });
         head.mac = head.expected_mac(&self.storage.keys, &new.name);
         self.storage.write_json(&head_file(&new.name), &*head).await
@@ -80,23 +84,24 @@ impl Worker<'_> {
 
     /// The ranges share files, so that a small increment is one file. The changes of an id stay in order. Returns whether
     /// they lead exactly to `cut`.
-    async fn copy_changes(
+    pub(super) async fn copy_changes(
         &self,
         cut: &Cut,
         after: &Positions,
-        ranges: Vec<(u64, u64)>,
+        head: &Head,
         stem: &str,
         files: &mut Vec<DataFile>,
+        observer: Observer<'_>,
     ) -> Result<bool> {
-        let overtaken = &AtomicBool::new(false);
-        (self.observer)(Event::Phase(Phase::Changes, ranges.len()));
+        let (overtaken, ranges) = (&AtomicBool::new(false), head.ranges.clone());
+        observer(Event::Phase(Phase::Changes, ranges.len()));
         let read = |(first, last)| {
             let changes = self.client.changes(&cut.chain, first..=last, after, &cut.positions);
             let changes = changes.with_backlogs(cut.subscriptions.is_some());
             let batches = stream::try_unfold(changes, move |mut changes| async move {
                 let batch = changes.next_batch().await?;
                 overtaken.fetch_or(changes.is_overtaken(), Relaxed);
-                (self.observer)(batch.as_ref().map_or(Event::Step, |batch| Event::Records(batch.len())));
+                observer(batch.as_ref().map_or(Event::Step, |batch| Event::Records(batch.len())));
                 anyhow::Ok(batch.map(|batch| (batch, changes)))
             });
             batches.boxed()

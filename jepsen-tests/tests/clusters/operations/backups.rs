@@ -2,6 +2,7 @@
 
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
+mod busy;
 mod encrypted;
 mod failures;
 mod fixture;

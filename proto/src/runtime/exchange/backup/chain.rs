@@ -69,6 +69,18 @@ impl BackupClient {
         self.call_shards(|_| Some(Call::Hold(hold.clone()))).await
     }
 
+    /// How far each shard has come. Unlike a cut, this pauses no write, and may fall into the middle of a transaction.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    #[doc(hidden)]
+    pub async fn positions(&self) -> Result<Positions, BackupError> {
+        // No collection has this id, so the page is empty.
+        let probe = wire::ReadPage { probe: Some(u32::MAX), ..Default::default() };
+        let steps = self.call_shards(|_| Some(Call::Page(probe.clone()))).await?;
+        Positions::try_from(steps).map_err(|error| BackupError::Unavailable(error.to_string()))
+    }
+
     /// A moment during this call, in all shards.
     ///
     /// # Errors
