@@ -31,6 +31,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".borough.v1.ClusterMap.promoted")
         .boxed(".borough.v1.MapUpdate.promoted")
         .boxed(".borough.v1.CopyRecord.backlog")
+        .boxed(".borough.v1.CopyRecord.origin")
         .boxed(".borough.v1.Command.reshard_task")
         .boxed(".borough.v1.Reshard.seeds")
         .boxed(".borough.v1.Op.action.update")

@@ -47,6 +47,9 @@ pub struct CutSummary {
     #[serde(rename = "time", serialize_with = "rfc3339")]
     pub time_ms: u64,
     pub full: bool,
+    /// Any moment since the previous cut can be restored.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub continuous: bool,
     pub collections: Vec<String>,
     pub subscriptions: Vec<String>,
     pub records: u64,
@@ -69,6 +72,7 @@ impl From<&Cut> for CutSummary {
             chain: cut.chain.clone(),
             time_ms: cut.time_ms,
             full: cut.previous.is_none(),
+            continuous: cut.has_times && cut.previous.is_some(),
             collections: cut.collections.iter().map(|collection| collection.name.clone()).collect(),
             subscriptions: cut.subscriptions.iter().flatten().map(|found| found.name.clone()).collect(),
             records: cut.files().map(|file| file.records).fold(0, u64::saturating_add),

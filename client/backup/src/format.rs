@@ -27,6 +27,7 @@
 //! A data file is a gzip stream of `CopyRecord` messages (`proto/proto/borough/v1/install.proto`), each
 //! preceded by its length as a varint. To get the state at a cut, apply the chain's pages and then its
 //! changes. For a document, the higher version wins. For an event, the last record that names it wins.
+//! Changes also have their times, which older readers ignore, so that a restore can stop between two cuts.
 //!
 //! # Versions
 //!
@@ -182,6 +183,9 @@ pub struct Cut {
     pub pages: Vec<DataFile>,
     /// In the order in which they apply.
     pub changes: Vec<DataFile>,
+    /// Whether all its changes have their times. It only serves listings, so no checksum of an encrypted cut covers it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_times: bool,
     /// The fingerprints of the keys that it is encrypted to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<String>,

@@ -11,6 +11,7 @@ mod event;
 pub mod format;
 mod hinted;
 mod keys;
+mod moment;
 mod plan;
 mod restore;
 mod retention;

@@ -1,5 +1,7 @@
 //! Chooses a cut, and lists the files that restoring it takes.
 
+mod between;
+
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -9,12 +11,15 @@ use borough_proto::key::hash_id;
 use borough_proto::wire::CopyRecord;
 use futures::TryStreamExt as _;
 
+use self::between::Between;
 use crate::by_time::last_until;
 use crate::chain::head_file;
 use crate::format::{Cut, Damage, DataFile};
 use crate::{Chain, Storage, now_ms};
 
-/// Which cut to restore.
+const CHOOSE: &str = "cannot tell which cut to restore, so choose one with --cut";
+
+/// What to restore.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Point {
@@ -23,6 +28,8 @@ pub enum Point {
     Cut(u64),
     /// The last cut at or before this time, in milliseconds since the Unix epoch.
     Time(u64),
+    /// The state at this time, which may lie between two cuts of a chain.
+    Moment(u64),
 }
 
 /// A cut with the files of all cuts up to it.
@@ -35,6 +42,10 @@ pub(crate) struct Plan {
     pub checksum: Option<String>,
     pub pages: Vec<DataFile>,
     pub changes: Vec<DataFile>,
+    /// How many of the `changes` belong to the last cut.
+    pub last_changes: usize,
+    /// If it is set, `cut` has the time and the definitions of that moment.
+    pub between: Option<Between>,
     /// The rest is incomplete unless this is empty.
     pub damage: Vec<Damage>,
 }
@@ -75,6 +86,7 @@ impl Plan {
                         plan.damage.push(Damage::new(&chain.cut_file(cut.number), problem));
                     }
                     plan.pages.append(&mut cut.pages);
+                    plan.last_changes = cut.changes.len();
                     plan.changes.append(&mut cut.changes);
                     (plan.cut, plan.checksum) = (cut, Some(checksum));
                 }
@@ -89,10 +101,12 @@ impl Plan {
 
     /// Never falls back to an earlier cut because the requested one is damaged.
     pub async fn at(storage: &Storage, point: Point, now_ms: u64) -> Result<Self> {
-        const CHOOSE: &str = "cannot tell which cut to restore, so choose one with --cut";
         let chains = Chain::list(storage).await?;
         let timed = match point {
             Point::Time(time_ms) => last_until(storage, &chains, time_ms, now_ms).await.context(CHOOSE)?,
+            Point::Moment(time_ms) => {
+                return Box::pin(Self::at_moment(storage, &chains, time_ms, now_ms)).await;
+            }
             Point::Latest | Point::Cut(_) => None,
         };
         for chain in chains.into_iter().rev() {
@@ -100,7 +114,9 @@ impl Plan {
                 (Point::Cut(number), _) => chain.cuts.contains(&number).then_some(number),
                 (_, Some(damage)) => bail!("{CHOOSE}: {damage}"),
                 (Point::Latest, None) => chain.last(),
-                (Point::Time(_), None) => timed.filter(|number| chain.cuts.contains(number)),
+                (Point::Time(_) | Point::Moment(_), None) => {
+                    timed.filter(|number| chain.cuts.contains(number))
+                }
             };
             if let Some(number) = found {
                 let plan = Self::of(storage, &chain, number, true).await?;
@@ -110,7 +126,9 @@ impl Plan {
         let wanted = match point {
             Point::Latest => "finished backup".to_owned(),
             Point::Cut(number) => format!("cut {number}"),
-            Point::Time(time_ms) => format!("cut at or before {}", format_time(time_ms)),
+            Point::Time(time_ms) | Point::Moment(time_ms) => {
+                format!("cut at or before {}", format_time(time_ms))
+            }
         };
         bail!("{storage} has no {wanted}; see `borough backup list`")
     }
@@ -138,6 +156,15 @@ impl Plan {
     pub fn files(&self) -> impl Iterator<Item = &DataFile> {
         self.pages.iter().chain(&self.changes)
     }
+
+    /// The records of one of its files that count.
+    pub async fn read(&self, storage: &Storage, file: &DataFile) -> Result<Vec<CopyRecord>> {
+        let mut records = storage.read_records(file).await?;
+        if let Some(between) = self.between.as_ref().filter(|between| between.files.contains(&file.name)) {
+            records.retain(|record| between.moment.includes(record));
+        }
+        Ok(records)
+    }
 }
 
 pub(crate) fn refuse_damage(cut: u64, damage: &[Damage]) -> Result<()> {
@@ -158,7 +185,7 @@ pub async fn read_documents(storage: &Storage, point: Point) -> Result<Documents
     let plan = Plan::at(storage, point, now_ms()).await?;
     let mut documents = Documents::new();
     for file in plan.files() {
-        for record in storage.read_records(file).await? {
+        for record in plan.read(storage, file).await? {
             let collection =
                 plan.cut.collections.iter().find(|collection| collection.id == record.collection);
             let (Some(collection), None, None) = (collection, &record.idempotency, &record.backlog) else {

@@ -12,8 +12,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use borough_proto::age::is_future;
 use borough_proto::exchange::backup::BackupClient;
 use borough_proto::format::{self, Feature};
+use borough_proto::http_api::format_time;
 use borough_proto::positions::HashRange;
 use borough_proto::{ClusterMap, wire};
 use serde::Serialize;
@@ -24,7 +26,7 @@ use crate::format::{Collection, Cut, Subscription, sha256};
 use crate::plan::{Plan, refuse_damage};
 use crate::retention::MARK_LIFETIME;
 use crate::verify::visit_files;
-use crate::{Event, Observer, Phase, Point, Storage, cluster_time_ms};
+use crate::{BackupOptions, Event, Observer, Phase, Point, Storage, Worker, cluster_time_ms};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// The documents that are named for one index.
@@ -68,6 +70,16 @@ pub async fn restore(
     observer: Observer<'_>,
 ) -> Result<Restored> {
     let now_ms = cluster_time_ms(client).await?;
+    if let Point::Moment(time_ms) = options.point {
+        ensure!(
+            !is_future(time_ms, now_ms),
+            "{} is in the future; times without an offset are in UTC",
+            format_time(time_ms)
+        );
+        // This machine's clock may be a little ahead of the cluster's, which dates the cut.
+        sleep(Duration::from_millis(time_ms.saturating_sub(now_ms))).await;
+        Box::pin(Worker::new(client, storage, BackupOptions::default(), observer).reach(time_ms)).await?;
+    }
     let (plan, unfinished) = choose(client, storage, options, now_ms).await?;
     let cut = &plan.cut;
     plan.check_pin(options.pin.as_deref())?;
@@ -79,6 +91,9 @@ pub async fn restore(
         collections: collections.iter().map(|collection| collection.name.clone()).collect(),
         subscriptions: subscriptions.iter().map(|subscription| subscription.name.clone()).collect(),
     };
+    if let Some(between) = &plan.between {
+        between.describe(cut.number, observer);
+    }
     if collections.is_empty() {
         return Ok(restored);
     }
@@ -119,7 +134,9 @@ fn fingerprint(cut: &Cut, options: &RestoreOptions) -> String {
     let inputs =
         serde_json::json!([install::LAYOUT, cut.chain, cut.number, collection, rename, remaining_expiry]);
     let skipped = if options.skip_subscriptions { " without subscriptions" } else { "" };
-    format!("{:.16}", sha256(format!("{inputs}{skipped}").as_bytes()))
+    let moment =
+        if let Point::Moment(time_ms) = options.point { format!(" at {time_ms}") } else { String::new() };
+    format!("{:.16}", sha256(format!("{inputs}{skipped}{moment}").as_bytes()))
 }
 
 fn parse_name(name: &str) -> Option<(u64, u64, &str)> {
@@ -159,7 +176,7 @@ fn select(cut: &Cut, options: &RestoreOptions) -> Result<Vec<Collection>> {
         let names: Vec<_> = cut.collections.iter().map(|collection| &collection.name).collect();
         format!(
             "cut {} has no collection {name:?}, only {names:?}\nhint: if it was deleted, choose an earlier cut \
-             with --cut or --time",
+             with --cut or --at",
             cut.number
         )
     })?;
@@ -327,11 +344,26 @@ impl Job<'_> {
         for info in required {
             match info.reference {
                 Some(_) => wait_unless_blocked(self.client, &info).await?,
+                None if self.plan.between.is_some() => self.check_again(&info).await?,
                 None => wait_for_index(self.client, &info).await?,
             }
             (self.observer)(Event::Step);
         }
         Ok(self.client.finish_restore(restore.id).await?)
+    }
+
+    /// Between two cuts, an index may have been deleted or not yet built, so documents may violate it.
+    async fn check_again(&self, index: &wire::IndexInfo) -> Result<()> {
+        wait_unless_blocked(self.client, index).await?;
+        let map = self.client.map().await?;
+        let index = find(&map, index)?;
+        if index.state() != wire::IndexState::Ready {
+            (self.observer)(Event::Warning(format!(
+                "{} is not ready, because documents of that moment violate it; `borough cluster status` lists them",
+                index.label(map.wire())
+            )));
+        }
+        Ok(())
     }
 }
 

@@ -116,7 +116,7 @@ pub(crate) async fn visit_files(
     mut visit: impl FnMut(&CopyRecord),
 ) -> Result<Vec<Damage>> {
     observer(Event::Phase(Phase::Verify, plan.files().count()));
-    let checks = futures::stream::iter(plan.files()).map(|file| check(storage, file, deep));
+    let checks = futures::stream::iter(plan.files()).map(|file| check(storage, plan, file, deep));
     let (mut checks, mut damage) = (checks.buffered(PARALLEL_FILES).boxed(), Vec::new());
     while let Some(checked) = checks.try_next().await? {
         match checked {
@@ -128,9 +128,14 @@ pub(crate) async fn visit_files(
     Ok(damage)
 }
 
-async fn check(storage: &Storage, file: &DataFile, deep: bool) -> Result<Result<Vec<CopyRecord>, Damage>> {
+async fn check(
+    storage: &Storage,
+    plan: &Plan,
+    file: &DataFile,
+    deep: bool,
+) -> Result<Result<Vec<CopyRecord>, Damage>> {
     Damage::split(if deep {
-        storage.read_records(file).await
+        plan.read(storage, file).await
     } else {
         storage.check_checksum(file).await.map(|()| Vec::new())
     })

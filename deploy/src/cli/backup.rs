@@ -21,7 +21,7 @@ pub enum BackupCommand {
     /// reachable from this machine.
     #[command(after_help = "Example:\n  borough backup run --to /var/backups/borough --every 1h --keep 30d")]
     Run(Box<BackupArgs>),
-    /// List the cuts that can be restored
+    /// List the cuts and the times that can be restored
     #[command(after_help = "Example:\n  borough backup list --from /var/backups/borough")]
     List {
         #[command(flatten)]
@@ -108,7 +108,11 @@ pub struct RestoreArgs {
     /// The cut to restore, as shown by `backup list` [default: the latest]
     #[arg(long, value_name = "N")]
     pub cut: Option<u64>,
-    /// Restore the last cut at or before this time: '2026-03-01 14:30' (UTC), RFC 3339, Unix time or '10m ago'
+    /// Restore the state at this moment: '2026-03-01 14:30:05' (UTC), RFC 3339, Unix time or '10m ago'. If it is after
+    /// the last cut, an incremental backup is taken first
+    #[arg(long, value_name = "TIME", value_parser = instant, conflicts_with_all = ["cut", "time"])]
+    pub at: Option<u64>,
+    /// Restore the last cut at or before this time. For the state at that very time, use --at
     #[arg(long, value_parser = instant, conflicts_with = "cut")]
     pub time: Option<u64>,
     /// Refuse unless the cut has this pin, which `backup run` printed

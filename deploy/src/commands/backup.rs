@@ -184,7 +184,8 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
     }
     let output = Output::new(args.source.json)?;
     let mut options = RestoreOptions::default();
-    options.point = args.cut.map(Point::Cut).or(args.time.map(Point::Time)).unwrap_or_default();
+    let time = args.time.map(Point::Time).or(args.at.map(Point::Moment));
+    options.point = args.cut.map(Point::Cut).or(time).unwrap_or_default();
     options.pin = args.pin;
     options.collection = args.collection;
     options.rename = args.rename;
@@ -205,6 +206,7 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
     } else {
         restored.collections.join(", ")
     };
-    let text = format!("restored cut {} of {}: {names}", restored.cut, format_time(restored.time_ms));
+    let what = if args.at.is_some() { "the state".to_owned() } else { format!("cut {}", restored.cut) };
+    let text = format!("restored {what} of {}: {names}", format_time(restored.time_ms));
     output.result("restored", &restored, &text)
 }

@@ -132,12 +132,13 @@ pub async fn changes(
     let overtaken = page.records.iter().any(|change| change.erased_at > cut);
     let mut records = Vec::new();
     for change in page.records {
+        let made = origin_of(&change, range);
         if wants_backlogs {
             let backlog = backlogs::change_of(&change).map_err(|error| unreadable(&error))?;
-            records.extend(backlog.map(|backlog| copy_of_backlog(backlog, origin)));
+            records.extend(backlog.map(|backlog| with_origin(copy_of_backlog(backlog, origin), made)));
         }
         if change.kind() != ChangeKind::Backlog {
-            records.push(copy_of(&selection, change));
+            records.push(with_origin(copy_of(&selection, change), made));
         }
     }
     Ok(wire::BackupReply {
@@ -148,6 +149,24 @@ pub async fn changes(
         overtaken,
         ..Default::default()
     })
+}
+
+fn origin_of(change: &wire::ChangeRecord, shard: wire::HashRange) -> wire::ChangeOrigin {
+    // A write keeps the position of its prepare as its version. A removal does not, but it follows what it removes.
+    let depends_on = if change.kind().is_removal() { change.before_version } else { change.version };
+    let part = |transaction| wire::TransactionPart { transaction, shard: Some(shard), depends_on };
+    wire::ChangeOrigin {
+        stamp_ms: change.stamp_ms,
+        position: change.position,
+        part: change.transaction.map(part),
+    }
+}
+
+fn with_origin(record: wire::CopyRecord, mut origin: wire::ChangeOrigin) -> wire::CopyRecord {
+    if origin.position == record.version {
+        origin.position = 0;
+    }
+    wire::CopyRecord { origin: Some(Box::new(origin)), ..record }
 }
 
 fn copy_of(selection: &Selection, change: wire::ChangeRecord) -> wire::CopyRecord {

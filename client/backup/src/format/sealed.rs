@@ -84,6 +84,7 @@ impl Cut {
             restoring: _,
             subscriptions: _,
             times_ahead: _,
+            has_times: _,
             sealed: _,
             mac: _,
         } = self;

@@ -66,7 +66,7 @@ impl Installer<'_> {
         let resume_at = client.progress(self.restore, slice).await?;
         for (file, number) in files.iter().zip(self.files_before + 1..) {
             if number >= resume_at >> BATCH_BITS {
-                let records = storage.read_records(file).await?;
+                let records = self.plan.read(storage, file).await?;
                 let mut claims = Vec::new();
                 let documents = batches(records.into_iter().filter_map(|record| {
                     let time_ms = self.shard_times.at(*record.hashes().start());
@@ -90,6 +90,7 @@ impl Installer<'_> {
 
     /// The record as the cluster should hold it, unless it is not part of this restore. `time_ms` is its shard's.
     fn translate(&self, mut record: CopyRecord, time_ms: u64) -> Option<CopyRecord> {
+        record.origin = None;
         if record.idempotency.is_some() {
             return self.with_keys.then_some(record);
         }

@@ -20,10 +20,23 @@ const PARALLEL_RANGES: usize = 4;
 /// Cuts that one run takes at most, while erasures overtake them.
 const ROUNDS_MAX: usize = 100;
 
+pub(super) struct Copied {
+    /// The changes lead exactly to the cut.
+    is_exact: bool,
+    has_times: bool,
+}
+
 impl Worker<'_> {
     pub(super) async fn add_cut(&self, chain: &Chain) -> Result<CutSummary> {
+        let (cut, summary) = Box::pin(self.store_cut(chain)).await?;
+        self.release_changes(&cut).await?;
+        Ok(summary)
+    }
+
+    pub(super) async fn store_cut(&self, chain: &Chain) -> Result<(Cut, CutSummary)> {
         let head = chain.head.clone()?;
-        let mut cut = Cut { chain: chain.name.clone(), number: chain.cuts.end, ..Cut::default() };
+        let mut cut =
+            Cut { chain: chain.name.clone(), number: chain.cuts.end, has_times: true, ..Cut::default() };
         let drained;
         if let Some(last) = chain.last() {
             let (previous, checksum) = chain.cut(self.storage, last).await?;
@@ -38,8 +51,7 @@ impl Worker<'_> {
         Box::pin(self.reach_exact_cut(&mut cut, &head, drained)).await?;
         let summary = self.commit(chain, head, &cut).await?;
         (self.observer)(Event::Cut(summary.clone()));
-        self.release_changes(&cut).await?;
-        Ok(summary)
+        Ok((cut, summary))
     }
 
     /// An erasure after a cut may rewrite changes that are not copied yet. They are right for every later cut, so
@@ -53,7 +65,9 @@ impl Worker<'_> {
             restoring.extend(self.restoring().await?);
             restoring.retain(|name| cut.collections.iter().all(|included| included.name != *name));
             cut.restoring = restoring.into_iter().collect();
-            if self.copy_changes(cut, &after, head, &stem, &mut files, self.observer).await? {
+            let copied = self.copy_changes(cut, &after, head, &stem, &mut files, self.observer).await?;
+            cut.has_times &= copied.has_times;
+            if copied.is_exact {
                 cut.changes = files;
                 return Ok(());
             }
@@ -82,8 +96,7 @@ impl Worker<'_> {
         self.storage.write_json(&head_file(&new.name), &*head).await
     }
 
-    /// The ranges share files, so that a small increment is one file. The changes of an id stay in order. Returns whether
-    /// they lead exactly to `cut`.
+    /// The ranges share files, so that a small increment is one file. The changes of an id stay in order.
     pub(super) async fn copy_changes(
         &self,
         cut: &Cut,
@@ -92,7 +105,8 @@ impl Worker<'_> {
         stem: &str,
         files: &mut Vec<DataFile>,
         observer: Observer<'_>,
-    ) -> Result<bool> {
+    ) -> Result<Copied> {
+        let lacks_times = &AtomicBool::new(false);
         let (overtaken, ranges) = (&AtomicBool::new(false), head.ranges.clone());
         observer(Event::Phase(Phase::Changes, ranges.len()));
         let read = |(first, last)| {
@@ -101,6 +115,7 @@ impl Worker<'_> {
             let batches = stream::try_unfold(changes, move |mut changes| async move {
                 let batch = changes.next_batch().await?;
                 overtaken.fetch_or(changes.is_overtaken(), Relaxed);
+                lacks_times.fetch_or(batch.iter().flatten().any(|record| record.origin.is_none()), Relaxed);
                 observer(batch.as_ref().map_or(Event::Step, |batch| Event::Records(batch.len())));
                 anyhow::Ok(batch.map(|batch| (batch, changes)))
             });
@@ -121,7 +136,7 @@ impl Worker<'_> {
         while let Some(stored) = stored.try_next().await? {
             files.extend(stored.file);
         }
-        Ok(!overtaken.load(Relaxed))
+        Ok(Copied { is_exact: !overtaken.load(Relaxed), has_times: !lacks_times.load(Relaxed) })
     }
 
     async fn commit(&self, chain: &Chain, head: Head, cut: &Cut) -> Result<CutSummary> {

@@ -35,16 +35,34 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
             say(&format!("cuts {} to {} are not shown; use --all", first + 1, recent - 1));
         }
         let mut cuts = chain.read(&storage, (first..end).filter(move |&cut| cut == first || cut >= recent));
+        // The times from and to which every moment can be restored, as far as the cuts are shown.
+        let (mut periods, mut previous_ms) = (Vec::<(u64, u64)>::new(), 0);
         while let Some(read) = cuts.try_next().await? {
             let read = match read {
                 Ok((cut, _)) if storage.has_private_key(&cut.keys) => Ok(storage.unseal(cut).await?),
                 read => read.map(|(cut, _)| cut),
             };
-            match read.map(|cut| CutSummary::from(&cut)) {
+            let read = read.map(|cut| CutSummary::from(&cut));
+            if let Ok(cut) = &read {
+                let from_ms = std::mem::replace(&mut previous_ms, cut.time_ms);
+                match periods.last_mut() {
+                    _ if !cut.continuous || from_ms == 0 => {}
+                    Some((_, to_ms)) if *to_ms == from_ms => *to_ms = cut.time_ms,
+                    _ => periods.push((from_ms, cut.time_ms)),
+                }
+            }
+            match read {
                 Ok(cut) if source.json => print_data(&(serde_json::to_string(&cut)? + "\n"))?,
                 Ok(cut) => _ = table.add_row(row(&cut)),
                 Err(damage) => problems.push(damage.to_string()),
             }
+        }
+        for (from, to) in periods.into_iter().filter(|_| !source.json) {
+            say(&format!(
+                "`restore --at` can restore any time from {} to {}",
+                format_time(from),
+                format_time(to)
+            ));
         }
     }
     if !source.json {

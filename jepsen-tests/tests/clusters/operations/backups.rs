@@ -7,6 +7,7 @@ mod encrypted;
 mod failures;
 mod fixture;
 mod lost_history;
+mod moments;
 mod queues;
 mod references;
 mod round_trip;

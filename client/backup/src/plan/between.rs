@@ -1,0 +1,113 @@
+//! The plan for a moment between two cuts.
+//!
+//! No change of a definition is recorded, so they come from the cuts. Those of the earlier one win, because the mistake
+//! that is being undone may have changed them. The later cut adds the collections that had been created and written to.
+
+use std::collections::HashSet;
+
+use anyhow::{Context as _, Result, bail};
+use borough_proto::http_api::format_time;
+
+use super::{CHOOSE, Plan, refuse_damage};
+use crate::by_time::last_until;
+use crate::format::Cut;
+use crate::moment::{Moment, Survey};
+use crate::verify::visit_files;
+use crate::{Chain, Event, Observer, Storage};
+
+/// What a [`Plan`] knows if it ends before its cut.
+pub(crate) struct Between {
+    pub moment: Moment,
+    /// The names of the last increment's files, of which only a part counts.
+    pub files: HashSet<String>,
+    /// The collections whose definitions come from the later cut.
+    pub new_collections: Vec<String>,
+    /// How many collections had changes, but are in neither cut.
+    pub unknown_collections: usize,
+}
+
+impl Between {
+    /// Says where the definitions come from. `later` is the number of the cut after the moment.
+    pub fn describe(&self, later: u64, observer: Observer<'_>) {
+        let mut text = format!("the definitions and subscriptions are those of cut {}", later - 1);
+        if !self.new_collections.is_empty() {
+            text += &format!(", and of cut {later} for {}", self.new_collections.join(", "));
+        }
+        observer(Event::Notice(text));
+        if self.unknown_collections > 0 {
+            observer(Event::Warning(format!(
+                "collections that were both created and deleted between cuts {} and {later} cannot be restored, because no \
+                 cut has their definitions; there were {}",
+                later - 1,
+                self.unknown_collections
+            )));
+        }
+    }
+}
+
+impl Plan {
+    pub(super) async fn at_moment(
+        storage: &Storage,
+        chains: &[Chain],
+        time_ms: u64,
+        now_ms: u64,
+    ) -> Result<Self> {
+        let time = format_time(time_ms);
+        let found = last_until(storage, chains, time_ms, now_ms).await.context(CHOOSE)?;
+        let found = found
+            .and_then(|number| Some((number, chains.iter().find(|chain| chain.cuts.contains(&number))?)));
+        let Some((number, chain)) = found else {
+            bail!(
+                "{time} is before the first backup in {storage}; nothing was changed\nhint: see `borough backup list`"
+            )
+        };
+        let earlier = storage.unseal(chain.cut(storage, number).await?.0).await?;
+        let last = if earlier.time_ms == time_ms { number } else { number + 1 };
+        if !chain.cuts.contains(&last) {
+            bail!(
+                "no backup has the changes between cut {number} of {} and {time}; nothing was changed\nhint: restore that \
+                 cut with --cut {number}, or see `borough backup list`",
+                format_time(earlier.time_ms)
+            );
+        }
+        let mut plan = Self::of(storage, chain, last, true).await?;
+        refuse_damage(last, &plan.damage)?;
+        if last == number {
+            return Ok(plan);
+        }
+        let first_file = plan.changes.len() - plan.last_changes;
+        let increment =
+            Self { changes: plan.changes.iter().skip(first_file).cloned().collect(), ..Self::default() };
+        let mut survey = Survey::new(time_ms);
+        refuse_damage(
+            last,
+            &visit_files(storage, &increment, true, &drop, |record| survey.add(record)).await?,
+        )?;
+        let mut written = std::mem::take(&mut survey.collections);
+        let moment = survey.finish(&plan.cut)?;
+        let new_collections = define(&mut plan.cut, earlier, &mut written);
+        (plan.cut.time_ms, plan.cut.times_ahead) = (time_ms, None);
+        let files = increment.changes.into_iter().map(|file| file.name).collect();
+        plan.between = Some(Between { moment, files, new_collections, unknown_collections: written.len() });
+        Ok(plan)
+    }
+}
+
+/// Gives `cut` the definitions at the moment, and returns the collections that keep their own. Removes from `written` the
+/// collections that either cut knows.
+fn define(cut: &mut Cut, mut earlier: Cut, written: &mut HashSet<u32>) -> Vec<String> {
+    for collection in &earlier.collections {
+        written.remove(&collection.id);
+    }
+    cut.collections.retain(|collection| written.remove(&collection.id));
+    let new: Vec<_> = cut.collections.iter().map(|collection| collection.name.clone()).collect();
+    // A collection whose name had been taken again was deleted by then.
+    earlier.collections.retain(|collection| !new.contains(&collection.name));
+    cut.collections.splice(..0, earlier.collections);
+    if let Some((own, mut older)) = cut.subscriptions.as_mut().zip(earlier.subscriptions) {
+        own.retain(|subscription| new.contains(&subscription.collection));
+        older.retain(|old| !new.contains(&old.collection) && own.iter().all(|new| new.name != old.name));
+        own.splice(..0, older);
+    }
+    new
+}
