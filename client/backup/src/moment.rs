@@ -25,6 +25,10 @@ pub(crate) struct Moment {
     /// Changes up to here count, whatever their stamps.
     positions: Positions,
     transactions: HashSet<u64>,
+    /// Those that the changes are in.
+    pub collections: HashSet<u32>,
+    /// How many of the changes have been erased since.
+    pub erased_writes: u64,
 }
 
 impl Moment {
@@ -41,14 +45,19 @@ fn position(record: &CopyRecord, origin: &ChangeOrigin) -> u64 {
     if origin.position == 0 { record.version } else { origin.position }
 }
 
+/// A change of a transaction that is stamped after the moment.
+struct LatePart {
+    part: TransactionPart,
+    hash: u64,
+    position: u64,
+    collection: u32,
+}
+
 /// What is known of an increment once all its records have been added.
 #[derive(Default)]
 pub(crate) struct Survey {
     moment: Moment,
-    /// The changes of transactions that are stamped after the moment, each with its hash and position.
-    late_parts: Vec<(TransactionPart, u64, u64)>,
-    /// The collections that have changes up to the moment.
-    pub collections: HashSet<u32>,
+    late_parts: Vec<LatePart>,
     latest_ms: u64,
     lacks_times: bool,
 }
@@ -63,12 +72,16 @@ impl Survey {
             self.lacks_times = true;
             return;
         };
+        // An event comes with the record of its document.
+        let collection = (!record.id.is_empty()).then_some(record.collection);
         self.latest_ms = self.latest_ms.max(origin.stamp_ms);
         if origin.stamp_ms <= self.moment.time_ms {
             self.moment.transactions.extend(origin.part.map(|part| part.transaction));
-            self.collections.extend((!record.id.is_empty()).then_some(record.collection));
-        } else if let Some(part) = origin.part {
-            self.late_parts.push((part, *record.hashes().start(), position(record, origin)));
+            self.moment.collections.extend(collection);
+            self.moment.erased_writes += u64::from(origin.erased);
+        } else if let Some((part, collection)) = origin.part.zip(collection) {
+            let (hash, position) = (*record.hashes().start(), position(record, origin));
+            self.late_parts.push(LatePart { part, hash, position, collection });
         }
     }
 
@@ -86,18 +99,21 @@ impl Survey {
             latest_ms <= cut.time_ms,
             "a shard's time was in the future between cuts {first} and {last}; {remedy}"
         );
+        // The write that a removal builds on may itself be a part, which is recorded after the entry that prepared it.
+        let mut needed = HashSet::new();
         loop {
             let before = left.len();
-            left.retain(|&(part, hash, position)| {
-                if position <= moment.positions.at(hash) {
+            left.retain(|&LatePart { part, hash, position, collection }| {
+                let is_needed = needed.contains(&(hash, part.depends_on));
+                if is_needed || position <= moment.positions.at(hash) {
                     moment.transactions.insert(part.transaction);
                 }
                 let is_included = moment.transactions.contains(&part.transaction);
                 if is_included {
-                    moment.positions.advance(
-                        part.shard.unwrap_or(HashRange { first: hash, last: hash }),
-                        part.depends_on,
-                    );
+                    let shard = part.shard.unwrap_or(HashRange { first: hash, last: hash });
+                    moment.positions.advance(shard, part.depends_on);
+                    needed.insert((hash, part.depends_on));
+                    moment.collections.insert(collection);
                 }
                 !is_included
             });

@@ -69,20 +69,29 @@ pub async fn restore(
     options: &RestoreOptions,
     observer: Observer<'_>,
 ) -> Result<Restored> {
-    let now_ms = cluster_time_ms(client).await?;
+    let mut now_ms = cluster_time_ms(client).await?;
     if let Point::Moment(time_ms) = options.point {
         ensure!(
             !is_future(time_ms, now_ms),
             "{} is in the future; times without an offset are in UTC",
             format_time(time_ms)
         );
+        // The same relative time would name another moment by then.
+        let time = format_time(time_ms);
+        observer(Event::Notice(format!(
+            "restoring the state of {time}; to resume after an interruption, use --at {time}"
+        )));
         // This machine's clock may be a little ahead of the cluster's, which dates the cut.
         sleep(Duration::from_millis(time_ms.saturating_sub(now_ms))).await;
         Box::pin(Worker::new(client, storage, BackupOptions::default(), observer).reach(time_ms)).await?;
+        now_ms = cluster_time_ms(client).await?;
     }
     let (plan, unfinished) = choose(client, storage, options, now_ms).await?;
     let cut = &plan.cut;
     plan.check_pin(options.pin.as_deref())?;
+    if let Some(between) = &plan.between {
+        between.describe(cut.number, observer);
+    }
     let collections = select(cut, options)?;
     let subscriptions = subscriptions::select(cut, options);
     let restored = Restored {
@@ -91,9 +100,6 @@ pub async fn restore(
         collections: collections.iter().map(|collection| collection.name.clone()).collect(),
         subscriptions: subscriptions.iter().map(|subscription| subscription.name.clone()).collect(),
     };
-    if let Some(between) = &plan.between {
-        between.describe(cut.number, observer);
-    }
     if collections.is_empty() {
         return Ok(restored);
     }

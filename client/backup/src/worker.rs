@@ -7,18 +7,18 @@ mod drain;
 mod lease;
 mod pages;
 mod pipeline;
+mod reach;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, ensure};
 use borough_proto::age::is_future;
 use borough_proto::exchange::backup::{BackupClient, BackupError};
 use borough_proto::format::Feature;
-use borough_proto::http_api::format_time;
 
 use crate::chain::{CUTS_MAX, head_file};
-use crate::format::{Cut, Damage, Head};
+use crate::format::{Damage, Head};
 use crate::hinted::hinted;
 use crate::storage::is_full;
 use crate::{Chain, CutSummary, Event, Observer, Storage, cluster_time_ms, now_ms, retention};
@@ -126,51 +126,6 @@ impl<'a> Worker<'a> {
             Box::pin(retention::prune(self.storage, keep, cut.time_ms.min(now_ms()), self.observer)).await?;
         }
         Ok(Some(cut))
-    }
-
-    /// Adds an incremental backup to the newest chain, unless that reaches `time_ms`. It leaves the recording as the
-    /// backup job has set it.
-    pub(crate) async fn reach(&self, time_ms: u64) -> Result<()> {
-        let unreached = async || {
-            let chains = Chain::list(self.storage).await?;
-            let Some(chain) = chains.into_iter().rfind(|chain| !chain.cuts.is_empty()) else {
-                return Ok(None);
-            };
-            let (last, _) = chain.cut(self.storage, chain.cuts.end - 1).await?;
-            anyhow::Ok((last.time_ms < time_ms).then_some((chain, last)))
-        };
-        let is_recorded = async |chain: &Chain| {
-            anyhow::Ok(self.client.map().await?.wire().backup_chains.contains_key(&chain.name))
-        };
-        let lost = |last: &Cut| {
-            let (number, time) = (last.number, format_time(last.time_ms));
-            anyhow!(
-                "this cluster does not have the changes since cut {number} of {time}; nothing was changed\nhint: restore that cut with --cut {number}"
-            )
-        };
-        match unreached().await? {
-            None => return Ok(()),
-            // Not under the lease, which the next full backup may hold for hours.
-            Some((chain, last)) => ensure!(is_recorded(&chain).await?, lost(&last)),
-        }
-        let extend = async {
-            // A backup job may have taken a cut meanwhile.
-            let Some((chain, last)) = unreached().await? else { return Ok(()) };
-            let head = chain.head.clone()?;
-            ensure!(
-                !self.has_other_keys(&head),
-                hinted(
-                    "an incremental backup needs exactly the keys of its chain",
-                    "give those with --key-file, or let the backup job take it"
-                )
-            );
-            head.authenticate(&self.storage.keys, &chain.name)?;
-            match Box::pin(self.store_cut(&chain)).await {
-                Err(error) if is_lost(&error) => Err(lost(&last)),
-                stored => stored.map(drop),
-            }
-        };
-        self.lease.hold(self.observer, Box::pin(extend)).await
     }
 
     /// After a run was dropped, lets the next worker start without waiting for the lease to expire.

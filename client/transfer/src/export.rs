@@ -64,13 +64,15 @@ async fn single_document(
     args: &ExportArgs,
 ) -> Result<Option<Vec<Record>>> {
     let Some(id) = &args.partition else { return Ok(None) };
-    // A token may be unable to read the collection's options, so the router's refusals tell its kind.
-    let Err(refusal) = pages(client, collection, args).page_size(1).page().await else { return Ok(None) };
-    let read = client.raw(collection).batch_get([id]);
+    // A token may be unable to read the collection's options, so the router's refusal tells its kind.
+    let probe = pages(client, collection, args).page_size(1).page().await;
+    if !matches!(probe, Err(Error::NotFound(_) | Error::Invalid(_))) {
+        return Ok(None);
+    }
+    let read = client.raw(collection).batch_get([id]).deadline(PAGE_DEADLINE);
     let read = if args.stale { read.max_stale(Duration::MAX) } else { read };
-    let records =
-        read.records().await.and_then(|records| records.into_iter().filter_map(Result::transpose).collect());
-    records.map(Some).map_err(|_| refusal.into())
+    let records = read.records().await.map_err(explain)?;
+    Ok(Some(records.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?))
 }
 
 /// A collection of a full export.

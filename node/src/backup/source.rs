@@ -153,12 +153,14 @@ pub async fn changes(
 
 fn origin_of(change: &wire::ChangeRecord, shard: wire::HashRange) -> wire::ChangeOrigin {
     // A write keeps the position of its prepare as its version. A removal does not, but it follows what it removes.
-    let depends_on = if change.kind().is_removal() { change.before_version } else { change.version };
+    let version = if change.kind().is_removal() { change.before_version } else { change.version };
+    let depends_on = version | state::SLOT_MAX as u64;
     let part = |transaction| wire::TransactionPart { transaction, shard: Some(shard), depends_on };
     wire::ChangeOrigin {
         stamp_ms: change.stamp_ms,
         position: change.position,
         part: change.transaction.map(part),
+        erased: change.kind() == ChangeKind::Erased,
     }
 }
 

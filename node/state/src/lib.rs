@@ -204,7 +204,8 @@ pub struct Header {
 }
 
 /// The last slot of a log entry. Leaders keep the changes of one entry far below it.
-const SLOT_MAX: usize = 0xffff;
+#[doc(hidden)]
+pub const SLOT_MAX: usize = 0xffff;
 
 impl Header {
     /// Whether the entries applied so far have turned on `feature`.

@@ -7,7 +7,7 @@ fn write(id: &str, position: u64, stamp_ms: u64, transaction: Option<(u64, u64)>
     let shard = Some(HashRange { first: hash_id(id), last: hash_id(id) });
     let part =
         transaction.map(|(transaction, depends_on)| TransactionPart { transaction, shard, depends_on });
-    let origin = Some(Box::new(ChangeOrigin { stamp_ms, position, part }));
+    let origin = Some(Box::new(ChangeOrigin { stamp_ms, position, part, erased: false }));
     CopyRecord {
         id: id.to_owned(),
         version: part.map_or(position, |part| part.depends_on),
@@ -45,6 +45,17 @@ fn what_a_transaction_builds_on_counts_too_if_a_clock_is_behind() {
     ];
     assert_eq!(included(&records, 10).unwrap(), "c1 c3 b1 b4 a1");
     assert_eq!(included(&records, 9).unwrap(), "");
+}
+
+#[test]
+fn a_removal_needs_the_transaction_that_wrote_its_document() {
+    let records = [
+        write("c", 1, 20, Some((8, 1))),
+        write("b", 2, 21, Some((8, 1))),
+        CopyRecord { removed: true, ..write("b", 4, 23, Some((7, 1))) },
+        write("a", 1, 10, Some((7, 1))),
+    ];
+    assert_eq!(included(&records, 10).unwrap(), "c1 b2 b4 a1");
 }
 
 #[test]

@@ -5,8 +5,9 @@
 
 use std::collections::HashSet;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use borough_proto::http_api::format_time;
+use borough_proto::positions::HashRange;
 
 use super::{CHOOSE, Plan, refuse_damage};
 use crate::by_time::last_until;
@@ -27,13 +28,21 @@ pub(crate) struct Between {
 }
 
 impl Between {
-    /// Says where the definitions come from. `later` is the number of the cut after the moment.
+    /// Says where the definitions come from, and what is missing. `later` is the number of the cut after the moment.
     pub fn describe(&self, later: u64, observer: Observer<'_>) {
         let mut text = format!("the definitions and subscriptions are those of cut {}", later - 1);
         if !self.new_collections.is_empty() {
             text += &format!(", and of cut {later} for {}", self.new_collections.join(", "));
         }
         observer(Event::Notice(text));
+        if self.moment.erased_writes > 0 {
+            observer(Event::Warning(format!(
+                "an erasure has since removed {} of the writes between cut {} and that moment; their documents are missing, \
+                 also from transactions",
+                self.moment.erased_writes,
+                later - 1
+            )));
+        }
         if self.unknown_collections > 0 {
             observer(Event::Warning(format!(
                 "collections that were both created and deleted between cuts {} and {later} cannot be restored, because no \
@@ -75,6 +84,11 @@ impl Plan {
         if last == number {
             return Ok(plan);
         }
+        ensure!(
+            earlier.times_ahead.as_ref().is_none_or(|times| times.highest(HashRange::ALL) <= time_ms),
+            "a shard's time was ahead of {time} at cut {number}; nothing was changed\nhint: restore with --cut {number} \
+             or --cut {last}"
+        );
         let first_file = plan.changes.len() - plan.last_changes;
         let increment =
             Self { changes: plan.changes.iter().skip(first_file).cloned().collect(), ..Self::default() };
@@ -83,8 +97,8 @@ impl Plan {
             last,
             &visit_files(storage, &increment, true, &drop, |record| survey.add(record)).await?,
         )?;
-        let mut written = std::mem::take(&mut survey.collections);
-        let moment = survey.finish(&plan.cut)?;
+        let mut moment = survey.finish(&plan.cut)?;
+        let mut written = std::mem::take(&mut moment.collections);
         let new_collections = define(&mut plan.cut, earlier, &mut written);
         (plan.cut.time_ms, plan.cut.times_ahead) = (time_ms, None);
         let files = increment.changes.into_iter().map(|file| file.name).collect();

@@ -12,6 +12,7 @@ use crate::format::sha256;
 use crate::hinted::hinted;
 use crate::{Event, Observer, Storage};
 
+pub const BUSY: &str = "wait for the other backup to finish, or stop it";
 const TTL: Duration = Duration::from_secs(15);
 const RENEW_EVERY: Duration = Duration::from_secs(3);
 const RETRY_EVERY: Duration = Duration::from_millis(500);
@@ -56,7 +57,7 @@ impl<'a> Lease<'a> {
             match self.renew().await {
                 Err(BackupError::Refused(_)) if Instant::now() < deadline => {}
                 Err(BackupError::Refused(why)) => {
-                    return Err(hinted(why, "wait for the other backup to finish, or stop it"));
+                    return Err(hinted(why, BUSY));
                 }
                 result => return Ok(result?),
             }

@@ -36,7 +36,7 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
         }
         let mut cuts = chain.read(&storage, (first..end).filter(move |&cut| cut == first || cut >= recent));
         // The times from and to which every moment can be restored, as far as the cuts are shown.
-        let (mut periods, mut previous_ms) = (Vec::<(u64, u64)>::new(), 0);
+        let (mut periods, mut previous) = (Vec::<(u64, u64)>::new(), (0, 0));
         while let Some(read) = cuts.try_next().await? {
             let read = match read {
                 Ok((cut, _)) if storage.has_private_key(&cut.keys) => Ok(storage.unseal(cut).await?),
@@ -44,9 +44,9 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
             };
             let read = read.map(|cut| CutSummary::from(&cut));
             if let Ok(cut) = &read {
-                let from_ms = std::mem::replace(&mut previous_ms, cut.time_ms);
+                let (number, from_ms) = std::mem::replace(&mut previous, (cut.cut, cut.time_ms));
                 match periods.last_mut() {
-                    _ if !cut.continuous || from_ms == 0 => {}
+                    _ if !cut.continuous || number + 1 != cut.cut => {}
                     Some((_, to_ms)) if *to_ms == from_ms => *to_ms = cut.time_ms,
                     _ => periods.push((from_ms, cut.time_ms)),
                 }
