@@ -15,8 +15,8 @@ Each store keeps three copies on loopback, below TMPDIR, and acknowledges a writ
 
 Every server is sized for a machine with 4 GiB, and the output lists the settings. All stores run at once and take
 turns. Before the first turn, every copy reads all its data. Before each, the store's files are read into the page
-cache, and after each write load the store may finish its background work. A round of writes lasts a minute, in which
-fjall compacts once if it takes 3,000 writes a second.
+cache, and after each write load the store may finish its background work. A round of writes lasts 100 seconds,
+because fjall compacts after about every 300,000 writes.
 
 Requests choose uniformly among the users, wallets and authors. They all go to one router, which is the leader's if one
 node leads every shard. Writes to Borough carry idempotency keys, as its client libraries send them. A load whose name
@@ -131,7 +131,7 @@ def arguments() -> argparse.Namespace:
     size.add_argument("--gigabytes", type=number(float, 0.001, 10**5), help="of users; measures one peer at a time")
     add("--wallets", type=number(int, 2, 10**7), default=10_000)
     add("--authors", type=number(int, 1, 10**5), default=500, help=f"of {POSTS_PER_AUTHOR} posts each")
-    add("--write-seconds", type=number(int, 1, 3600), default=60, help="in place of --seconds, for loads of writes")
+    add("--write-seconds", type=number(int, 1, 3600), default=100, help="in place of --seconds, for loads of writes")
     add("--memory", type=number(int, 256, 10**6), default=512, help="MiB of each server, for the disk- loads")
     add("--disk-users", type=number(int, 1, 10**9), help="for the disk- loads; default: ten times the memory")
     add("--long-seconds", type=number(int, 1, 3600), default=300, help="of long-put, all rounds together")
