@@ -3,8 +3,8 @@
 //! A task that is woken runs next, before those that were ready already. So a stream that sends whatever is queued would
 //! send one call at a time under load. If it yields once, it finds what all of them have queued.
 //!
-//! But a task that yields also makes tokio wake an idle worker, which costs a lone read more than its own work. tokio does
-//! not tell whether other tasks are ready, so [`Batching`] infers that from the stream's recent messages.
+//! But a task that yields also makes tokio wake an idle worker, which is wasted on a lone request. tokio does not tell
+//! whether other tasks are ready, so [`Batching`] infers that from the stream's recent messages.
 
 use std::future::poll_fn;
 use std::task::Poll;
