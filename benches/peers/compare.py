@@ -16,7 +16,8 @@ Each store keeps three copies on loopback, below TMPDIR, and acknowledges a writ
 Every server is sized for a machine with 4 GiB, and the output lists the settings. All stores run at once and take
 turns. Before the first turn, every copy reads all its data. Before each, the store's files are read into the page
 cache, and after each write load the store may finish its background work. A round of writes lasts 100 seconds,
-because fjall compacts after about every 300,000 writes.
+because fjall compacts after about every 300,000 writes; below 3,000 a second, raise --write-seconds. PostgreSQL's
+checkpoints are minutes apart, and need `long-put`.
 
 Requests choose uniformly among the users, wallets and authors. They all go to one router, which is the leader's if one
 node leads every shard. Writes to Borough carry idempotency keys, as its client libraries send them. A load whose name

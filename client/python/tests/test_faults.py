@@ -12,6 +12,7 @@ import pytest
 
 import borough
 from blocking import Connect, Docs, until
+from borough._call import IdempotencyKey
 from borough.testing import Cluster
 from proxy import (
     Exchange,
@@ -63,9 +64,11 @@ def test_keys_begin_with_the_time_and_end_at_random(docs: Docs, proxy: Proxy, id
     before = time.time_ns() // 1_000_000
     docs.put(id, {})
     docs.put(id, {})
-    first, second = (seen.headers["idempotency-key"].removeprefix("borough-random-") for seen in proxy.seen)
+    keys = [seen.headers["idempotency-key"] for seen in proxy.seen]
+    assert IdempotencyKey(keys[0], False).part(1).text == f"{keys[0]}-1"
+    first, second = (key.removeprefix("borough-random-") for key in keys)
     assert before <= int(first[:12], 16) <= int(second[:12], 16) <= time.time() * 1000
-    assert len(first) == 32
+    assert len(first) == 33
     assert first[12:] != second[12:]
 
 

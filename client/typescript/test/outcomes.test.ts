@@ -22,12 +22,12 @@ const down = refusal("unavailable", 503, true);
 test("keys begin with the time and end at random", async () => {
   const keys: string[] = [];
   const noted: Fault = (forward, { headers }) => {
-    keys.push(headers["idempotency-key"]!.replace("borough-random-", ""));
+    keys.push(String(headers["idempotency-key"]).replace("borough-random-", ""));
     return forward();
   };
   const before = Date.now();
-  await through(noted).put("keyed", {});
-  await through(noted).put("keyed", {});
+  await through(noted).put("keyed", { n: 0 });
+  await through(noted).put("keyed", { n: 0 });
   for (const key of keys) {
     assert.match(key, /^[0-9a-f]{32}$/);
     const time = parseInt(key.slice(0, 12), 16);

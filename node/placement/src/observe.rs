@@ -484,7 +484,11 @@ impl Observed {
     /// Whether the replica's node knows it as a voter, and says that it cannot take over. Unlike [`Self::can_take_over`],
     /// this raises no alarm for a replica that has just moved in.
     pub(crate) fn is_voter_behind(&self, replica: &wire::ReplicaInfo) -> bool {
-        self.latest(NodeId(replica.node)).is_some_and(|report| report.voters_behind.contains(&replica.id))
+        self.latest(NodeId(replica.node)).is_some_and(|report| {
+            // A node that has missed a split starts with a map that lacks the replica.
+            let is_unopened = report.catching_up && self.report_on(replica).is_none();
+            is_unopened || report.voters_behind.contains(&replica.id)
+        })
     }
 
     fn report_on(&self, replica: &wire::ReplicaInfo) -> Option<&wire::ReplicaReport> {

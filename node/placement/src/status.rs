@@ -150,6 +150,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_replica_that_its_starting_node_does_not_know_yet_is_not_healthy() {
+        let replica = wire::ReplicaInfo { id: 5, node: 1, role: wire::ReplicaRole::Voter.into() };
+        let info = wire::ShardInfo { replicas: vec![replica], ..Default::default() };
+        for (catching_up, is_healthy) in [(true, false), (false, true)] {
+            let mut observed = Observed::new(Duration::from_secs(5), Duration::from_secs(60));
+            observed.report(wire::NodeReport { node: 1, catching_up, ..Default::default() });
+            assert_eq!(shard_status(&info, 1, &observed).state == "healthy", is_healthy);
+        }
+    }
+
+    #[test]
     fn a_removed_node_is_shown_without_its_last_reported_data() {
         let mut observed = Observed::new(Duration::from_secs(5), Duration::from_secs(60));
         let replicas = vec![wire::ReplicaReport { keys: 7, bytes: 700, ..Default::default() }];

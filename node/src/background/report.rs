@@ -212,7 +212,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
     });
     let unreachable = node.unreachable.lock().keys().map(|peer| peer.get()).collect();
     let voters_behind: Vec<u64> = readiness::voters_behind(node).into_iter().map(ReplicaId::get).collect();
-    let catching_up = !voters_behind.is_empty() || !node.behind.lock().is_empty();
+    let catching_up = !voters_behind.is_empty() || !node.has_caught_up().load(Ordering::Relaxed);
     wire::NodeReport {
         certificate_invalid: has_invalid_certificate(node),
         catching_up,

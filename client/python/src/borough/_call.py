@@ -10,6 +10,7 @@ import hashlib
 import logging
 import os
 import random
+import re
 import ssl
 import time
 from collections import deque
@@ -34,6 +35,8 @@ log = logging.getLogger("borough")
 
 # Promises that a key belongs to one request, which spares the cluster a check for reuse.
 _RANDOM_PREFIX = "borough-random-"
+# A key that this library has made. The parts of other keys must stay as earlier releases derived them.
+_TIMED_KEY = re.compile(_RANDOM_PREFIX + "[0-9a-f]{12}-[0-9a-f]{20}")
 _ATTEMPT_SECONDS_MIN = 0.1
 _ROUTER_SECONDS_MAX = 60
 _URL_CHARS_MAX = 65536
@@ -82,6 +85,8 @@ class IdempotencyKey:
 
     def part(self, number: int) -> IdempotencyKey:
         """The key of one request in a series. It is the same when the caller repeats the series."""
+        if number and _TIMED_KEY.fullmatch(self.text):
+            return IdempotencyKey(f"{self.text}-{number}", self.in_doubt)
         prefix = _RANDOM_PREFIX if self.text.startswith(_RANDOM_PREFIX) else ""
         text = f"{prefix}{hashlib.sha256(self.text.encode()).hexdigest()}-{number}" if number else self.text
         return IdempotencyKey(text, self.in_doubt)
@@ -106,7 +111,7 @@ class Settings:
         """Gives a call its key, and remembers the key if the call fails or is cancelled after a possible change."""
         if text is None:
             # The time comes first, which keeps a shard's new keys together in its engine.
-            key = IdempotencyKey(f"{_RANDOM_PREFIX}{time.time_ns() // 1_000_000:012x}{os.urandom(10).hex()}", False)
+            key = IdempotencyKey(f"{_RANDOM_PREFIX}{time.time_ns() // 1_000_000:012x}-{os.urandom(10).hex()}", False)
         else:
             key = IdempotencyKey(header_value("an idempotency key", text), text in self.keys_in_doubt)
         try:
