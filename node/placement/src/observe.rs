@@ -485,9 +485,9 @@ impl Observed {
     /// this raises no alarm for a replica that has just moved in.
     pub(crate) fn is_voter_behind(&self, replica: &wire::ReplicaInfo) -> bool {
         self.latest(NodeId(replica.node)).is_some_and(|report| {
-            // A node that has missed a split starts with a map that lacks the replica.
-            let is_unopened = report.catching_up && self.report_on(replica).is_none();
-            is_unopened || report.voters_behind.contains(&replica.id)
+            // A node that has missed a split starts with a map that lacks the replica, or does not call it a voter yet.
+            let is_unlisted = report.catching_up && self.report_on(replica).is_none_or(|own| own.behind);
+            is_unlisted || report.voters_behind.contains(&replica.id)
         })
     }
 

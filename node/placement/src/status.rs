@@ -153,9 +153,16 @@ mod tests {
     fn a_replica_that_its_starting_node_does_not_know_yet_is_not_healthy() {
         let replica = wire::ReplicaInfo { id: 5, node: 1, role: wire::ReplicaRole::Voter.into() };
         let info = wire::ShardInfo { replicas: vec![replica], ..Default::default() };
-        for (catching_up, is_healthy) in [(true, false), (false, true)] {
+        let open = |behind| vec![wire::ReplicaReport { replica: 5, behind, ..Default::default() }];
+        let cases = [
+            (true, vec![], false),
+            (true, open(true), false),
+            (true, open(false), true),
+            (false, open(true), true),
+        ];
+        for (catching_up, replicas, is_healthy) in cases {
             let mut observed = Observed::new(Duration::from_secs(5), Duration::from_secs(60));
-            observed.report(wire::NodeReport { node: 1, catching_up, ..Default::default() });
+            observed.report(wire::NodeReport { node: 1, catching_up, replicas, ..Default::default() });
             assert_eq!(shard_status(&info, 1, &observed).state == "healthy", is_healthy);
         }
     }
