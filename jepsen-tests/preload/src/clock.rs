@@ -82,7 +82,8 @@ fn line(shim: &Shim) -> (Line, i64) {
         if wanted == line.rate {
             let now = ask(libc::CLOCK_MONOTONIC);
             if VERSION.load(Ordering::SeqCst) == version {
-                return (line, now);
+                let skipped = i64::try_from(shim.get(Word::SkippedNs)).unwrap_or(0);
+                return (Line { told: line.told + skipped, ..line }, now);
             }
         } else if VERSION.compare_exchange(version, version + 1, Ordering::SeqCst, Ordering::SeqCst).is_ok() {
             let now = ask(libc::CLOCK_MONOTONIC);
@@ -104,6 +105,7 @@ fn wrong() -> Option<&'static Shim> {
     shim().filter(|shim| {
         shim.get(Word::ClockRatePpm) != 0
             || shim.on(Word::WallOffsetNs)
+            || shim.on(Word::SkippedNs)
             || VERSION.load(Ordering::SeqCst) != 0
     })
 }

@@ -39,6 +39,8 @@ pub enum Word {
     SyncsBeforeFailures = 8,
     /// Not 0: the bytes that the disk says it has free. Writes are not limited.
     FreeBytes = 9,
+    /// Nanoseconds that all clocks have skipped, as in a virtual machine that was paused. It may only grow.
+    SkippedNs = 10,
     // From here on counted by the library.
     /// Calls refused, or told of no space, by `DiskFull`.
     Refused = 16,

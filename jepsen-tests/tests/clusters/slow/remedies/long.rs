@@ -96,11 +96,9 @@ async fn held_up(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
     operator.passes("shards").await
 }
 
-/// Moves a node's clocks forward. The node takes that for a suspend, so its idempotency keys do not age.
-async fn skip(shim: &Shim, time: Duration) -> Result<()> {
-    shim.set(Word::ClockRatePpm, 10_000_000_000)?;
-    tokio::time::sleep(time / 10_000).await;
-    shim.set(Word::ClockRatePpm, 0)
+/// Moves a node's clocks forward in one step. The node takes that for a suspend, so its idempotency keys do not age.
+fn skip(shim: &Shim, time: Duration) -> Result<()> {
+    shim.set(Word::SkippedNs, shim.get(Word::SkippedNs)? + u64::try_from(time.as_nanos())?)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -118,13 +116,13 @@ async fn for_a_disk_that_fills_up() -> Result<()> {
         let shim = cluster.nodes.first().context("no node")?.shim()?;
         shim.set(Word::FreeBytes, FREE_BYTES)?;
         refused_caller(&cluster.http()).await?;
-        skip(shim, Duration::from_secs(2 * 3600)).await?;
+        skip(shim, Duration::from_secs(2 * 3600))?;
         for text in ["will be full within", "the callers with the most get 503"] {
             ensure!(operator.finds(text).await?.fix.starts_with("grow the volume"));
         }
         shim.set(Word::FreeBytes, 10 << 30)?;
         // Until the trend's next sample.
-        skip(shim, Duration::from_secs(120)).await?;
+        skip(shim, Duration::from_secs(120))?;
         operator.passes("disks").await?;
         operator.passes("retries").await
     };

@@ -33,7 +33,7 @@ async fn miss_comparisons(trial: &mut Trial<'_>) -> Result<()> {
 /// Takes most of the free space in two hours. Returns by how many nanoseconds that leaves the node's clock ahead.
 async fn fill_disk(node: &Node) -> Result<u64> {
     node.shim()?.set(Word::FreeBytes, 1 << 30)?;
-    skip(node.shim()?, Duration::from_secs(2 * 3600)).await?;
+    skip(node.shim()?, Duration::from_secs(2 * 3600))?;
     let seconds = until(HEAL_LIMIT, "the other clocks to outvote it", || async {
         let offset = node.metric("borough_clock_offset_seconds").await?;
         offset.filter(|&seconds| seconds > 3600.0).with_context(|| format!("{offset:?}"))
