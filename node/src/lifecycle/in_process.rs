@@ -2,7 +2,7 @@
 //!
 //! The router's tasks never enter the node's queues, so a flood of HTTP requests cannot delay a heartbeat. Its reads
 //! are polled on its threads, but inside the node's runtime: whatever they start, such as a stream to a peer, is
-//! the node's.
+//! the node's. The one exception is the confirmation of a lone read (`raft/confirm.rs`).
 
 use std::io;
 use std::net::SocketAddr;
@@ -35,6 +35,7 @@ use crate::config::Config;
 use crate::control::{bootstrap, meta_leader};
 use crate::node::Node;
 use crate::opening::Progress;
+use crate::raft::ROUTER_RUNTIME;
 use crate::rpc::admin;
 use crate::rpc::authorize::{Peer, Trust};
 use crate::rpc::data::{DataService, Origin, vouch};
@@ -190,7 +191,7 @@ impl InProcess {
             let _inside = open.runtime.enter();
             reading.as_mut().poll(cx)
         });
-        Ok(reply.await)
+        Ok(ROUTER_RUNTIME.scope(Handle::current(), reply).await)
     }
 }
 

@@ -10,6 +10,9 @@
 //! Messages are the main cost. Reads of one group therefore share a *round*, and rounds share a message. At
 //! most one message is in flight to each node, unless its link is slow. The nearest node is asked for as long as
 //! it replies. This module knows nothing about the data being read.
+//!
+//! A lone read of an embedded router is confirmed in that router's runtime, by the worker that is awake already. Once reads
+//! share messages, the node's runtime sends them, where they do not wait behind the router's other requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,18 +23,24 @@ use borough_proto::exchange::turn::{Batching, others_first};
 use borough_proto::{GroupId, NodeId, ReplicaId, wire};
 use metrics::Counter;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use wire::raft_frame::Body;
 
 use super::lease::PROMISE_MS;
-use super::peers::Peers;
+use super::peers::{Driver, Peers};
 
 /// The timeout for a reply, plus two round trips on a slow link. A live node replies sooner even when busy. After it, other voters are asked.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(150);
 /// How long a node that did not reply is asked last.
 const AVOID_FOR: Duration = Duration::from_secs(1);
+
+tokio::task_local! {
+    /// The runtime of the embedded router whose read is being polled.
+    pub(crate) static ROUTER_RUNTIME: Handle;
+}
 
 /// How a leader knew that it could serve a linearizable read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -223,6 +232,8 @@ pub struct Confirmer {
     /// Ordered by node id, for determinism.
     queues: Mutex<BTreeMap<NodeId, Arc<PeerQueue>>>,
     tasks: TaskTracker,
+    /// The node's.
+    runtime: Handle,
     leases: AtomicBool,
     /// Reads served, in the order of [`Proof`].
     reads: [Counter; 3],
@@ -245,11 +256,12 @@ struct Queue {
 }
 
 impl Confirmer {
-    /// Creates a confirmer that spawns its tasks on `tasks`.
+    /// Creates a confirmer that spawns its tasks on `tasks`. Call it within the node's runtime.
     pub fn new(peers: Arc<Peers>, tasks: TaskTracker) -> Arc<Self> {
         let reads = ["confirmation", "vouch", "lease"]
             .map(|proof| metrics::counter!("borough_linearizable_reads_total", "proof" => proof));
-        Arc::new(Self { peers, queues: Mutex::default(), tasks, leases: AtomicBool::new(false), reads })
+        let (queues, leases) = Default::default();
+        Arc::new(Self { peers, queues, tasks, runtime: Handle::current(), leases, reads })
     }
 
     pub(super) fn allow_leases(&self) {
@@ -309,13 +321,29 @@ impl Confirmer {
                 return;
             }
         }
+        match ROUTER_RUNTIME.try_get().ok().filter(|_| self.suits_router(&peer)) {
+            Some(runtime) => self.spawn(peer, Driver::Router, &runtime),
+            None => self.spawn(peer, Driver::Node, &self.runtime),
+        }
+    }
+
+    /// A second stream does not pay on a slow link, or to a node that may be dead.
+    fn suits_router(&self, peer: &PeerQueue) -> bool {
+        let Queue { batching, avoided_until, .. } = *peer.state.lock();
+        batching.is_lone() && avoided_until.is_none() && self.peers.round_trips.spacing(peer.node).is_none()
+    }
+
+    fn spawn(self: &Arc<Self>, peer: Arc<PeerQueue>, driver: Driver, runtime: &Handle) {
         let this = Arc::clone(self);
-        self.tasks.spawn(async move { this.serve(&peer).await });
+        self.tasks.spawn_on(async move { this.serve(&peer, driver).await }, runtime);
     }
 
     /// Sends the queued requests, until the queue is empty.
-    async fn serve(self: &Arc<Self>, peer: &Arc<PeerQueue>) {
+    async fn serve(self: &Arc<Self>, peer: &Arc<PeerQueue>, driver: Driver) {
         loop {
+            if driver == Driver::Router && !self.suits_router(peer) {
+                return self.spawn(Arc::clone(peer), Driver::Node, &self.runtime);
+            }
             if peer.state.lock().batching.should_yield() {
                 others_first().await;
             }
@@ -334,10 +362,10 @@ impl Confirmer {
             let reads = batch.iter().map(|(round, _)| round.reads()).sum();
             peer.state.lock().batching.record(reads);
             match self.peers.round_trips.spacing(peer.node) {
-                None => self.send(peer, batch).await,
+                None => self.send(peer, driver, batch).await,
                 Some(spacing) => {
                     let (this, peer) = (Arc::clone(self), Arc::clone(peer));
-                    self.tasks.spawn(async move { this.send(&peer, batch).await });
+                    self.tasks.spawn(async move { this.send(&peer, driver, batch).await });
                     tokio::time::sleep(spacing).await;
                 }
             }
@@ -345,12 +373,12 @@ impl Confirmer {
     }
 
     /// Sends one message, and records its reply in each round.
-    async fn send(self: &Arc<Self>, peer: &PeerQueue, batch: Vec<(Arc<Round>, ReplicaId)>) {
+    async fn send(self: &Arc<Self>, peer: &PeerQueue, driver: Driver, batch: Vec<(Arc<Round>, ReplicaId)>) {
         let leaderships = batch.iter().map(|(round, voter)| round.claim(*voter)).collect();
         let confirm = Body::Confirm(wire::ConfirmRequest { leaderships });
         let frame = wire::RaftFrame { body: Some(confirm), ..Default::default() };
         let timeout = REPLY_TIMEOUT + self.peers.round_trips.to(peer.node) * 2;
-        let answer = self.peers.call(peer.node, frame, Instant::now() + timeout).await;
+        let answer = self.peers.call_within(driver, peer.node, frame, Instant::now() + timeout).await;
         let reply = match answer.map(|frame| frame.body) {
             Ok(Some(Body::ConfirmReply(reply))) if reply.holds.len() == batch.len() => Some(reply),
             // An older node refuses the request.

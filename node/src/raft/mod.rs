@@ -57,6 +57,7 @@ mod validate;
 
 pub use borough_proto::membership::CAUGHT_UP_LAG_MAX;
 pub(crate) use borough_proto::membership::Wait;
+pub(crate) use confirm::ROUTER_RUNTIME;
 pub use content_hash::ContentHashError;
 pub(crate) use content_hash::{Hashing, Scrub};
 pub(crate) use group::Shortcuts;

@@ -80,12 +80,20 @@ pub trait AddressBook: Send + Sync + 'static {
     }
 }
 
+/// The async runtime that drives a stream. A call from another one has to wake a worker there, and its reply another here.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Driver {
+    Node,
+    /// The embedded router's. Its stream only confirms lone reads.
+    Router,
+}
+
 /// All peers of this node.
 pub struct Peers {
     book: Arc<dyn AddressBook>,
     pub settings: ChannelSettings,
     pub(crate) round_trips: RoundTrips,
-    peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
+    peers: Mutex<HashMap<(NodeId, Driver), Arc<Peer>>>,
     /// Connections for cluster calls, one per address.
     channels: Mutex<HashMap<String, Channel>>,
     tasks: TaskTracker,
@@ -134,9 +142,9 @@ impl Peers {
         self.tasks.clone()
     }
 
-    fn peer(&self, node: NodeId) -> Arc<Peer> {
+    fn peer(&self, node: NodeId, driver: Driver) -> Arc<Peer> {
         let mut peers = self.peers.lock();
-        Arc::clone(peers.entry(node).or_insert_with(|| {
+        Arc::clone(peers.entry((node, driver)).or_insert_with(|| {
             Arc::new(Peer {
                 node,
                 mux: ArcSwapOption::empty(),
@@ -254,7 +262,18 @@ impl Peers {
         frame: wire::RaftFrame,
         deadline: Instant,
     ) -> Result<wire::RaftFrame, PeerError> {
-        let peer = self.peer(node);
+        self.call_within(Driver::Node, node, frame, deadline).await
+    }
+
+    /// [`Self::call`] for a task of that runtime.
+    pub(super) async fn call_within(
+        &self,
+        driver: Driver,
+        node: NodeId,
+        frame: wire::RaftFrame,
+        deadline: Instant,
+    ) -> Result<wire::RaftFrame, PeerError> {
+        let peer = self.peer(node, driver);
         let mux = match peer.mux.load_full() {
             Some(mux) if mux.is_open() => mux,
             Some(_) | None => self.connect(&peer)?,

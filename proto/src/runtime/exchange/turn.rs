@@ -5,6 +5,9 @@
 //!
 //! But a task that yields also makes tokio wake an idle worker, which is wasted on a lone request. tokio does not tell
 //! whether other tasks are ready, so [`Batching`] infers that from the stream's recent messages.
+//!
+//! One such wake-up remains for each message: hyper's task wakes itself when it reserves room in the HTTP/2 window. Only
+//! another executor could absorb that, and tonic's server takes none.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -22,8 +25,13 @@ pub struct Batching {
 }
 
 impl Batching {
+    /// Whether its recent messages had one item each.
+    pub fn is_lone(self) -> bool {
+        self.lone_messages >= LONE_MESSAGES_MIN
+    }
+
     pub fn should_yield(self) -> bool {
-        self.lone_messages < LONE_MESSAGES_MIN || self.lone_messages.is_multiple_of(PROBE_EVERY)
+        !self.is_lone() || self.lone_messages.is_multiple_of(PROBE_EVERY)
     }
 
     /// Records a message of so many `items`.
