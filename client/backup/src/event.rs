@@ -50,7 +50,13 @@ pub struct CutSummary {
     /// Any moment since the previous cut can be restored.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub continuous: bool,
+    /// With `continuous`, only the moments before this time, at which a restore replaced collections.
+    #[serde(rename = "continuousUntilMs", skip_serializing_if = "Option::is_none")]
+    pub continuous_until_ms: Option<u64>,
     pub collections: Vec<String>,
+    /// The collections that it lacks because of a restore.
+    #[serde(rename = "leftOut", skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<String>,
     pub subscriptions: Vec<String>,
     pub records: u64,
     pub bytes: u64,
@@ -72,7 +78,9 @@ impl From<&Cut> for CutSummary {
             chain: cut.chain.clone(),
             time_ms: cut.time_ms,
             full: cut.previous.is_none(),
-            continuous: cut.has_times && cut.previous.is_some(),
+            continuous: cut.has_times,
+            continuous_until_ms: cut.restores.closed_ms,
+            left_out: cut.restoring.clone(),
             collections: cut.collections.iter().map(|collection| collection.name.clone()).collect(),
             subscriptions: cut.subscriptions.iter().flatten().map(|found| found.name.clone()).collect(),
             records: cut.files().map(|file| file.records).fold(0, u64::saturating_add),

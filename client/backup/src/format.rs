@@ -14,9 +14,12 @@
 //! | `CHAIN/pages/changes.N.SUM.gz` | The changes during a full backup, which its cut lists before the others |
 //! | `CHAIN/changes/000042.N.SUM.gz` | Writes, removals and changes of backlogs, in order for each id |
 //! | `CHAIN/progress/` | Where an unfinished full backup resumes |
-//! | `CHAIN/bridge/` | For standbys, the changes between the previous chain's last cut and this chain |
+//! | `CHAIN/bridge/changes.N.SUM.gz` | The changes between the previous chain's last cut and this chain |
+//! | `CHAIN/bridge/pages.N.SUM.gz` | For standbys, the restored copies that the previous chain left out |
 //! | `CHAIN/restores/`, `standbys/` | Marks that protect chains from `--keep` for a day |
 //! | `recovery.json` | The report of `borough recover`, which names its pages `all.N.SUM.gz` |
+//!
+//! A full data file has `LOW_HIGH.` before its `SUM`: the leading digits of its documents' lowest and highest hash.
 //!
 //! A cut's file is written last, once its data files are durable. Readers ignore data files that no cut
 //! lists, and the next worker deletes them.
@@ -124,6 +127,12 @@ pub(crate) struct Head {
     pub subscriptions: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bridge: Option<Bridge>,
+    /// Only until the first cut.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gap: Option<Gap>,
+    /// Whether all changes of the bridge have their times. It only serves listings.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub bridge_has_times: bool,
     /// The fingerprints of the keys that the chain is encrypted to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<String>,
@@ -148,12 +157,48 @@ impl Head {
 }
 
 /// The changes between the last cut of the previous chain and the start of this one. With them, a standby crosses
-/// over without the full backup's pages.
+/// over without the full backup's pages, and a restore reaches the moments in between.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Bridge {
+    /// Empty while the bridge lacks restored documents, so that no standby of any release crosses it.
     pub chain: String,
     pub cut: u64,
     pub changes: Vec<DataFile>,
+}
+
+impl Bridge {
+    /// Its files without the pages.
+    pub fn history(&self) -> impl Iterator<Item = &DataFile> {
+        self.changes.iter().filter(|file| file.name.contains("/bridge/changes."))
+    }
+}
+
+/// What restores have installed since the previous chain began. No change record has those documents.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Gap {
+    pub collections: Vec<u32>,
+    pub closed_ms: Option<u64>,
+    /// The previous chain, while a standby that follows it needs the documents added to the bridge.
+    pub followed: Option<String>,
+}
+
+/// How restores have affected a cut.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Restores {
+    /// A restore took this cut, so it probably has the mistake that was being undone.
+    pub took_it: bool,
+    /// The collections that the changes since the previous cut do not lead to.
+    pub installed: Vec<u32>,
+    /// A restore replaced collections at this time, so the changes lead to no later moment.
+    pub closed_ms: Option<u64>,
+}
+
+impl Restores {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// `CHAIN/cuts/NUMBER.json`, written after the files that it lists.
@@ -174,7 +219,7 @@ pub struct Cut {
     pub after: Positions,
     pub positions: Positions,
     pub collections: Vec<Collection>,
-    /// The collections that are left out because they were being restored.
+    /// The collections that are left out because they were being restored, or were restored after the chain began.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restoring: Vec<String>,
     /// None in a chain that does not include subscriptions.
@@ -186,6 +231,8 @@ pub struct Cut {
     /// Whether all its changes have their times. It only serves listings, so no checksum of an encrypted cut covers it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_times: bool,
+    #[serde(default, skip_serializing_if = "Restores::is_empty")]
+    pub(crate) restores: Restores,
     /// The fingerprints of the keys that it is encrypted to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<String>,
@@ -207,6 +254,8 @@ impl Cut {
             taken.positions.zip(taken.definitions).context("the cluster sent an incomplete cut")?;
         (self.time_ms, self.positions) = (taken.time_ms, positions.try_into()?);
         self.times_ahead = taken.times_ahead.map(Positions::try_from).transpose()?;
+        self.restoring = taken.left_out;
+        self.restores.closed_ms = self.restores.closed_ms.or(taken.closed_ms);
         self.collections = map.collections.iter().map(|info| Collection::new(info, &map)).collect();
         let subscription = |info: &wire::SubscriptionInfo| {
             Subscription::new(info, &map, taken.missing.get(&info.id).copied().unwrap_or(0))

@@ -12,6 +12,8 @@ pub mod format;
 mod hinted;
 mod keys;
 mod moment;
+#[doc(hidden)]
+pub mod partition;
 mod plan;
 mod restore;
 mod retention;

@@ -10,7 +10,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use anyhow::{Result, ensure};
 use borough_proto::positions::{HashRange, Positions};
@@ -29,6 +29,8 @@ pub(crate) struct Moment {
     pub collections: HashSet<u32>,
     /// How many of the changes have been erased since.
     pub erased_writes: u64,
+    /// The times of the increment's erasures after the moment, by the hash of their ids.
+    pub later_erasures: HashMap<u64, u64>,
 }
 
 impl Moment {
@@ -73,12 +75,14 @@ impl Survey {
             return;
         };
         // An event comes with the record of its document.
-        let collection = (!record.id.is_empty()).then_some(record.collection);
+        let collection = (!record.id.is_empty() && !origin.is_erasure).then_some(record.collection);
         self.latest_ms = self.latest_ms.max(origin.stamp_ms);
         if origin.stamp_ms <= self.moment.time_ms {
             self.moment.transactions.extend(origin.part.map(|part| part.transaction));
             self.moment.collections.extend(collection);
             self.moment.erased_writes += u64::from(origin.erased);
+        } else if origin.is_erasure {
+            self.moment.later_erasures.insert(*record.hashes().start(), origin.stamp_ms);
         } else if let Some((part, collection)) = origin.part.zip(collection) {
             let (hash, position) = (*record.hashes().start(), position(record, origin));
             self.late_parts.push(LatePart { part, hash, position, collection });

@@ -4,6 +4,7 @@ mod between;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use borough_proto::http_api::format_time;
@@ -12,6 +13,7 @@ use borough_proto::wire::CopyRecord;
 use futures::TryStreamExt as _;
 
 use self::between::Between;
+pub(crate) use self::between::refuse_closed;
 use crate::by_time::last_until;
 use crate::chain::head_file;
 use crate::format::{Cut, Damage, DataFile};
@@ -45,7 +47,7 @@ pub(crate) struct Plan {
     /// How many of the `changes` belong to the last cut.
     pub last_changes: usize,
     /// If it is set, `cut` has the time and the definitions of that moment.
-    pub between: Option<Between>,
+    pub between: Option<Arc<Between>>,
     /// The rest is incomplete unless this is empty.
     pub damage: Vec<Damage>,
 }

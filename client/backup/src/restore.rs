@@ -3,6 +3,7 @@
 //! the cluster keeps the progress.
 
 pub(crate) mod install;
+pub(crate) mod point;
 mod references;
 mod shards;
 mod subscriptions;
@@ -12,10 +13,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::age::is_future;
 use borough_proto::exchange::backup::BackupClient;
 use borough_proto::format::{self, Feature};
-use borough_proto::http_api::format_time;
 use borough_proto::positions::HashRange;
 use borough_proto::{ClusterMap, wire};
 use serde::Serialize;
@@ -52,6 +51,12 @@ pub struct RestoreOptions {
     pub pin: Option<String>,
 }
 
+impl RestoreOptions {
+    fn is_copy(&self) -> bool {
+        self.collection.is_some() && self.rename.is_some() && self.rename != self.collection
+    }
+}
+
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct Restored {
@@ -69,28 +74,20 @@ pub async fn restore(
     options: &RestoreOptions,
     observer: Observer<'_>,
 ) -> Result<Restored> {
-    let mut now_ms = cluster_time_ms(client).await?;
-    if let Point::Moment(time_ms) = options.point {
-        ensure!(
-            !is_future(time_ms, now_ms),
-            "{} is in the future; times without an offset are in UTC",
-            format_time(time_ms)
-        );
-        // The same relative time would name another moment by then.
-        let time = format_time(time_ms);
-        observer(Event::Notice(format!(
-            "restoring the state of {time}; to resume after an interruption, use --at {time}"
-        )));
-        // This machine's clock may be a little ahead of the cluster's, which dates the cut.
-        sleep(Duration::from_millis(time_ms.saturating_sub(now_ms))).await;
-        Box::pin(Worker::new(client, storage, BackupOptions::default(), observer).reach(time_ms)).await?;
-        now_ms = cluster_time_ms(client).await?;
-    }
-    let (plan, unfinished) = choose(client, storage, options, now_ms).await?;
+    let plan = Box::pin(point::plan(client, storage, options.point, observer)).await?;
+    let now_ms = cluster_time_ms(client).await?;
+    let (plan, unfinished) = Box::pin(choose(client, storage, options, plan)).await?;
     let cut = &plan.cut;
     plan.check_pin(options.pin.as_deref())?;
     if let Some(between) = &plan.between {
         between.describe(cut.number, observer);
+    }
+    for name in
+        cut.restoring.iter().filter(|&name| options.collection.as_ref().is_none_or(|only| only == name))
+    {
+        observer(Event::Warning(format!(
+            "this backup lacks collection {name}, which was restored after its chain began"
+        )));
     }
     let collections = select(cut, options)?;
     let subscriptions = subscriptions::select(cut, options);
@@ -155,9 +152,9 @@ async fn choose(
     client: &BackupClient,
     storage: &Storage,
     options: &RestoreOptions,
-    now_ms: u64,
+    plan: Plan,
 ) -> Result<(Plan, Option<u64>)> {
-    let (plan, map) = (Plan::at(storage, options.point, now_ms).await?, client.map().await?);
+    let map = client.map().await?;
     for restore in &map.wire().restores {
         let Some((number, started_ms, expected)) = parse_name(&restore.name) else { continue };
         if fingerprint(&plan.cut, options) == expected {
@@ -165,7 +162,7 @@ async fn choose(
         }
         // A cut that was already outdated when that restore began was chosen on purpose.
         if options.point == Point::Latest
-            && let Ok(then) = Plan::at(storage, Point::Time(started_ms), now_ms).await
+            && let Ok(then) = point::plan(client, storage, Point::Time(started_ms), &drop).await
             && then.cut.number == number
             && fingerprint(&then.cut, options) == expected
         {
@@ -186,6 +183,8 @@ fn select(cut: &Cut, options: &RestoreOptions) -> Result<Vec<Collection>> {
             cut.number
         )
     })?;
+    // It would refuse the application's deletions of whole partitions.
+    found.require_preconditions &= !options.is_copy() || options.enforce_references;
     found.name = options.rename.clone().unwrap_or(found.name);
     Ok(vec![found])
 }
@@ -243,6 +242,9 @@ impl Job<'_> {
             replaces: replaced,
             subscriptions: self.subscriptions.iter().map(Subscription::restored).collect(),
         };
+        if unfinished.is_none() && !self.options.is_copy() {
+            self.save_changes().await?;
+        }
         let restore = self.client.begin_restore_of(&name, begin).await?;
         for name in affected.into_iter().filter(|name| self.subscriptions.iter().all(|own| own.name != *name))
         {
@@ -355,7 +357,27 @@ impl Job<'_> {
             }
             (self.observer)(Event::Step);
         }
-        Ok(self.client.finish_restore(restore.id).await?)
+        if self.options.is_copy() {
+            self.save_changes().await?;
+        }
+        Ok(self.client.finish_restore_as(restore.id, self.options.is_copy()).await?)
+    }
+
+    /// Called as late as a cut still has all collections: before any is replaced, or once a copy is complete.
+    async fn save_changes(&self) -> Result<()> {
+        if self.client.map().await?.has(Feature::ChainGaps) {
+            return Ok(());
+        }
+        // Scripts read a restore's output, which has never had a cut.
+        let observer = |event| match event {
+            Event::Cut(cut) => {
+                (self.observer)(Event::Notice(format!("saved the latest changes as cut {}", cut.cut)))
+            }
+            Event::Notice(_) | Event::Warning(_) => (self.observer)(event),
+            _ => {}
+        };
+        Box::pin(Worker::new(self.client, self.storage, BackupOptions::default(), &observer).save_changes())
+            .await
     }
 
     /// Between two cuts, an index may have been deleted or not yet built, so documents may violate it.

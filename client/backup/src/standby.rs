@@ -213,7 +213,8 @@ impl<'a> Standby<'a> {
         let file = mark::file(self.client.map().await?.cluster_id());
         if let (Err(error), None) = (storage.write_json(&file, &Mark { cut: round.cut }).await, &self.marked)
         {
-            let text = format!("without write access, the standby loads every new chain in full: {error}");
+            let text =
+                format!("without write access, the standby may have to load a new chain in full: {error}");
             (self.observer)(Event::Notice(text));
         }
         self.marked = Some((round.chain.clone(), Instant::now()));
@@ -352,7 +353,7 @@ impl<'a> Standby<'a> {
         }
         for name in cut.restoring.iter().filter(|name| !self.lacking.contains(name)) {
             (self.observer)(Event::Notice(format!(
-                "cut {} lacks collection {name}, which the primary was restoring; after a promotion, restore it from an earlier cut, and create any references to it again",
+                "cut {} lacks collection {name}, which the primary was restoring or has restored as a copy; after a promotion, restore it from an earlier cut, and create any references to it again",
                 cut.number
             )));
         }

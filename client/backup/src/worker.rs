@@ -2,6 +2,7 @@
 //!
 //! All state is in the storage and the cluster, so any worker can continue where another stopped.
 
+mod bridge;
 mod cut;
 mod drain;
 mod lease;
@@ -17,7 +18,7 @@ use borough_proto::age::is_future;
 use borough_proto::exchange::backup::{BackupClient, BackupError};
 use borough_proto::format::Feature;
 
-use crate::chain::{CUTS_MAX, head_file};
+use crate::chain::CUTS_MAX;
 use crate::format::{Damage, Head};
 use crate::hinted::hinted;
 use crate::storage::is_full;
@@ -69,6 +70,8 @@ pub struct Worker<'a> {
     /// The last run succeeded, so the chain's files need no new check.
     succeeded: bool,
     has_stored: bool,
+    /// The copies that the last run has reported as left out.
+    left_out: Vec<String>,
 }
 
 impl<'a> Worker<'a> {
@@ -88,6 +91,7 @@ impl<'a> Worker<'a> {
             draining: tokio::sync::Mutex::default(),
             succeeded: false,
             has_stored: false,
+            left_out: Vec::new(),
         }
     }
 
@@ -121,6 +125,13 @@ impl<'a> Worker<'a> {
                 "this cut lacks collection {name}, which is being restored; back up again afterwards"
             ));
         }
+        let copies = Vec::from_iter(cut.left_out.iter().filter(|name| !restoring.contains(*name)).cloned());
+        for name in copies.iter().filter(|name| !self.left_out.contains(name)) {
+            self.notice(format!(
+                "this chain leaves out the restored copy {name}; the next full backup includes it"
+            ));
+        }
+        self.left_out = copies;
         // An old chain may hold the only copy of those collections.
         if let Some(keep) = self.options.keep.filter(|_| restoring.is_empty()) {
             Box::pin(retention::prune(self.storage, keep, cut.time_ms.min(now_ms()), self.observer)).await?;
@@ -138,6 +149,11 @@ impl<'a> Worker<'a> {
         let map = self.client.map().await?;
         let closed = map.wire().collections.iter().filter(|info| map.restore_of(info.id).is_some());
         Ok(closed.map(|info| info.name.clone()).collect())
+    }
+
+    /// When a restore closed the chain. The cluster still holds its changes.
+    async fn closed_ms(&self, chain: &Chain) -> Result<Option<u64>> {
+        Ok(self.client.map().await?.wire().chain_gaps.get(&chain.name).and_then(|gap| gap.closed_ms))
     }
 
     fn notice(&self, text: String) {
@@ -251,6 +267,9 @@ impl<'a> Worker<'a> {
         let map = self.client.map().await?;
         let recorded = &map.wire().backup_chains;
         ensure!(recorded.contains_key(&chain.name), BackupError::ChainLost);
+        // An unfinished full backup goes on, because only its cut makes the changes since the previous chain usable.
+        let has_history = chain.cuts.is_empty() && head.bridge.is_some();
+        ensure!(has_history || self.closed_ms(&chain).await?.is_none(), BackupError::ChainLost);
         if !self.succeeded {
             retention::check_and_clean(self.storage, &chain).await?;
         }
@@ -291,7 +310,7 @@ impl<'a> Worker<'a> {
 
     async fn end_chain(&self, old: &Chain, new: &mut Chain) -> Result<()> {
         if let Err(error) = Box::pin(self.add_bridge(old, new)).await {
-            self.notice(format!("a standby will have to load the new chain in full: {error}"));
+            self.notice(format!("the times since the last cut cannot be restored, and a standby will have to load the new chain in full: {error}"));
         }
         self.client.end_chain(&old.name).await?;
         if old.cuts.is_empty() && old.head.is_ok() {
@@ -311,8 +330,7 @@ impl<'a> Worker<'a> {
             subscriptions: map.has(Feature::BacklogBackups),
             ..Head::new(map.cluster_id(), self.storage.keys.fingerprints())
         };
-        head.mac = head.expected_mac(&self.storage.keys, chain);
-        self.storage.write_json(&head_file(chain), &head).await?;
+        self.write_head(chain, &mut head).await?;
         Ok(head)
     }
 }

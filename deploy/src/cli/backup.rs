@@ -98,9 +98,12 @@ pub struct BackupArgs {
 ///
 /// Verifies the files first, and changes nothing if one is damaged. The cluster may have any number of nodes and
 /// shards. A collection is unavailable until it is restored. If interrupted, run the same command again.
+///
+/// With --partition, it instead puts one id's documents back by ordinary writes, while the cluster keeps serving. It
+/// shows what would change, and asks first.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Example:\n  borough restore --from /var/backups/borough --collection users --as old-users"
+    after_help = "Examples:\n  borough restore --from /var/backups/borough --partition acme --at '10m ago'\n  borough restore --from /var/backups/borough --collection users --as old-users"
 )]
 pub struct RestoreArgs {
     #[command(flatten)]
@@ -118,13 +121,28 @@ pub struct RestoreArgs {
     /// Refuse unless the cut has this pin, which `backup run` printed
     #[arg(long, value_name = "SHA256", value_parser = pin)]
     pub pin: Option<String>,
-    /// Restore only this collection
+    /// Put this id's documents back in place, and change nothing else
+    #[arg(long, value_name = "ID", conflicts_with_all = ["rename", "replace", "no_subscriptions"])]
+    pub partition: Option<String>,
+    /// Only show what restoring the partition would change
+    #[arg(long, requires = "partition", conflicts_with_all = ["rename", "replace", "no_subscriptions"])]
+    pub dry_run: bool,
+    /// In a dry run, print each document as it is and as it would be, as JSON lines
+    #[arg(long, requires = "dry_run", conflicts_with_all = ["rename", "replace", "no_subscriptions"])]
+    pub documents: bool,
+    /// Restore the partition without asking
+    #[arg(long, short, requires = "partition")]
+    pub yes: bool,
+    /// Restore the partition although its id was erased since
+    #[arg(long, requires = "partition")]
+    pub even_if_erased: bool,
+    /// Restore only this collection. With --partition, separate several by commas
     #[arg(long, value_name = "NAME")]
     pub collection: Option<String>,
     /// Restore the collection under this name
     #[arg(long = "as", value_name = "NAME", requires = "collection", value_parser = collection_name)]
     pub rename: Option<String>,
-    /// Enforce the copy's references to live collections, whose deletions it can then block
+    /// Enforce the copy's references to live collections, and its requirePreconditions. It can then block deletions
     #[arg(long, requires = "rename")]
     pub enforce_references: bool,
     /// When restored documents expire

@@ -4,6 +4,7 @@ mod inspect;
 mod metrics;
 mod nodes;
 mod output;
+mod partition;
 mod recover;
 mod standby;
 
@@ -186,6 +187,9 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
     let mut options = RestoreOptions::default();
     let time = args.time.map(Point::Time).or(args.at.map(Point::Moment));
     options.point = args.cut.map(Point::Cut).or(time).unwrap_or_default();
+    if let Some(id) = &args.partition {
+        return Box::pin(partition::restore(&connection, &storage, id, options.point, &args, &output)).await;
+    }
     options.pin = args.pin;
     options.collection = args.collection;
     options.rename = args.rename;

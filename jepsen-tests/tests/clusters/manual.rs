@@ -118,7 +118,7 @@ fn the_pages_stay_within_their_word_limits() -> anyhow::Result<()> {
     let readme = words(|name| name == "README.md");
     assert!(readme < 1000, "README.md has {readme} words");
     let manual = words(|name| name.starts_with("docs/") && !name.starts_with("docs/reference/generated/"));
-    assert!(manual <= 65_000, "docs/ has {manual} words outside generated/");
+    assert!(manual <= 66_000, "docs/ has {manual} words outside generated/");
     let others = words(|name| !name.starts_with("docs/"));
     assert!(others <= 16_500, "the Markdown files outside docs/ have {others} words");
     Ok(())

@@ -60,7 +60,7 @@ impl Cuts {
         if let Some(name) = seeking(&after, &reports) {
             return Err(failed(format!("subscription {name} is being moved to another time")));
         }
-        assemble(before, after, &reports)
+        assemble(chain, before, after, &reports)
             .map(|cut| wire::BackupReply { cut: Some(cut), ..Default::default() })
             .ok_or_else(|| {
                 failed("collections, indexes, subscriptions or shards changed meanwhile".to_owned())
@@ -90,13 +90,17 @@ fn seeking<'a>(map: &'a wire::ClusterMap, reports: &[wire::ShardPosition]) -> Op
 }
 
 fn assemble(
+    chain: &str,
     before: wire::ClusterMap,
     after: wire::ClusterMap,
     reports: &[wire::ShardPosition],
 ) -> Option<wire::Cut> {
     let ranges =
         |map: &wire::ClusterMap| BTreeMap::from_iter(map.shards.iter().map(|info| (info.last, info.id)));
-    let (before, after) = ((ranges(&before), definitions(before)), (ranges(&after), definitions(after)));
+    let gap = after.chain_gaps.get(chain).cloned().unwrap_or_default();
+    let left_out = after.collections.iter().filter(|info| gap.collections.contains(&info.id));
+    let left_out = left_out.map(|info| info.name.clone()).collect();
+    let [before, after] = [before, after].map(|map| (ranges(&map), definitions(map, &gap.collections)));
     let by_shard = BTreeMap::from_iter(reports.iter().map(|report| (report.shard, report)));
     let by_hash = |value: fn(&wire::ShardPosition) -> u64| {
         let steps: Option<Vec<_>> =
@@ -111,6 +115,8 @@ fn assemble(
     }
     (before == after).then(|| wire::Cut {
         missing,
+        left_out,
+        closed_ms: gap.closed_ms,
         positions: Some((&positions).into()),
         time_ms,
         times_ahead: Some((&times_ahead).into()),
@@ -126,7 +132,7 @@ pub(crate) fn date(times: &Positions, now_ms: u64) -> (u64, Positions) {
     (latest_ms.unwrap_or(now_ms), ahead.into_iter().collect())
 }
 
-pub(crate) fn definitions(map: wire::ClusterMap) -> wire::ClusterMap {
+pub(crate) fn definitions(map: wire::ClusterMap, left_out: &[u32]) -> wire::ClusterMap {
     let wire::ClusterMap {
         cluster_id,
         mut collections,
@@ -136,7 +142,7 @@ pub(crate) fn definitions(map: wire::ClusterMap) -> wire::ClusterMap {
         restores,
         ..
     } = map;
-    let is_open = |id: u32| !restores.iter().any(|restore| restore.closes(id));
+    let is_open = |id: u32| !left_out.contains(&id) && !restores.iter().any(|restore| restore.closes(id));
     collections.retain(|info| is_open(info.id));
     indexes.retain(|info| is_open(info.collection));
     subscriptions.retain(|info| is_open(info.collection));

@@ -10,7 +10,7 @@ mod tests;
 
 use borough_proto::wire::{self, Fault, FaultCode};
 
-fn chain_lost() -> wire::BackupReply {
+pub(crate) fn chain_lost() -> wire::BackupReply {
     wire::BackupReply { chain_lost: true, ..Default::default() }
 }
 

@@ -64,6 +64,7 @@ pub async fn page(
     if leader.node().pacer().share() < 1.0 {
         selection.bytes_max = SHORT_PAGE_BYTES;
     }
+    selection.collections.retain(|id| page.collections.is_empty() || page.collections.contains(id));
     let map = leader.map();
     let origin = hash_id(map.cluster_id());
     if !page.backlogs
@@ -161,6 +162,7 @@ fn origin_of(change: &wire::ChangeRecord, shard: wire::HashRange) -> wire::Chang
         position: change.position,
         part: change.transaction.map(part),
         erased: change.kind() == ChangeKind::Erased,
+        is_erasure: change.kind() == ChangeKind::Erasure,
     }
 }
 
@@ -178,6 +180,7 @@ fn copy_of(selection: &Selection, change: wire::ChangeRecord) -> wire::CopyRecor
     if kind == ChangeKind::Key {
         return selection.idempotency(key, body);
     }
+    let collection = if kind == ChangeKind::Erasure { 0 } else { collection };
     wire::CopyRecord { collection, id, sort, version, expires_ms, flags, body, removed, ..Default::default() }
 }
 

@@ -119,7 +119,7 @@ impl Survivors {
         );
         let mut opened = map.wire().clone();
         let round = standby::open(&mut opened, &mut report);
-        let mut definitions = cut::definitions(opened);
+        let mut definitions = cut::definitions(opened, &[]);
         shards::add_unknown_collections(&map, &shards, &mut definitions, &mut report)?;
         transactions::resolve(&map, &definitions, &mut shards, &mut report, observer)?;
         let own_times =
@@ -160,7 +160,10 @@ impl Survivors {
         }
         let (positions, definitions) = (Some((&positions).into()), Some(definitions));
         let times_ahead = Some((&times_ahead).into());
-        Ok((wire::Cut { positions, time_ms, definitions, missing, times_ahead }, report))
+        Ok((
+            wire::Cut { positions, time_ms, definitions, missing, times_ahead, ..Default::default() },
+            report,
+        ))
     }
 
     /// The usable replicas of each group, best first.

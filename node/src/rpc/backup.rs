@@ -6,28 +6,33 @@ use std::time::Duration;
 use borough_proto::exchange::backup::{CALL_MAX, TOKEN_HEADER};
 use borough_proto::format::Feature;
 use borough_proto::wire::{self, Fault, FaultCode, backup_request::Call, catalog_command::Change};
+use borough_proto::wire::{data_reply, data_request};
 use borough_proto::{ShardId, token};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::authorize::{Peer, Trust};
-use crate::backup::{chains, cut::Cuts, phases, refuse_standby, source, target};
+use super::data::DataService;
+use crate::backup::{chain_lost, chains, cut::Cuts, phases, refuse_standby, source, target};
 use crate::clock::now_ms;
 use crate::control::{events, meta_leader};
 use crate::node::Node;
 use crate::reshard::restore::split_for;
-use crate::transactions::Leader;
+use crate::transactions::{Host as _, Leader};
 
 /// How long a call waits for the caller's version of the map.
 const MAP_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Pages that are read at once (I8).
 const READS_MAX: usize = 4;
+/// For a scan or a write of a partition, which must end before its call does.
+const DATA_TIMEOUT_MS: u32 = 8000;
 const OVERTAKEN: &str = "an erasure has changed this cut; run the backup again, or upgrade borough";
 
 /// Serves `borough.v1.Backup`.
 pub struct BackupService {
     node: Arc<Node>,
+    data: Arc<DataService>,
     cuts: Cuts,
     reads: Semaphore,
 }
@@ -35,7 +40,8 @@ pub struct BackupService {
 impl BackupService {
     pub fn new(node: Arc<Node>) -> Self {
         drop(metrics::histogram!(phases::HOLD_SECONDS));
-        Self { node, cuts: Cuts::default(), reads: Semaphore::new(READS_MAX) }
+        let data = Arc::new(DataService::new(Arc::clone(&node)));
+        Self { node, data, cuts: Cuts::default(), reads: Semaphore::new(READS_MAX) }
     }
 
     /// The caller's name, if its certificate or token allows the request.
@@ -124,6 +130,9 @@ impl BackupService {
                 self.paced(Box::pin(source::page(&leader()?, first..=last, page))).await
             }
             Some(Call::Changes(read)) => {
+                if !Feature::ChainGaps.is_in(format) && would_miss_gap(map.wire(), &read.chain) {
+                    return Ok(chain_lost());
+                }
                 let reply = source::changes(&leader()?, first..=last, read, deadline).await?;
                 // An older worker would ignore the flag and store a torn cut. Its next run takes a later one.
                 if reply.overtaken && !Feature::Erasure.is_in(format) {
@@ -140,6 +149,35 @@ impl BackupService {
                 self.paced(Box::pin(target::install(&leader()?, install, deadline))).await.map(done)
             }
             Some(Call::Raise(raise)) => target::raise(&leader()?, raise, deadline).await.map(done),
+            Some(Call::Scan(scan)) => self.serve_data(leader()?.id(), data_request::Op::Scan(scan)).await,
+            Some(Call::Write(wire::Units { units })) => {
+                let command = Some(wire::Command { units, knows_references: true, ..Default::default() });
+                self.serve_data(leader()?.id(), data_request::Op::Write(wire::Write { command })).await
+            }
+        }
+    }
+
+    /// Serves `op` as if a router had sent it. It gets a task, because a write must not be given up halfway.
+    async fn serve_data(&self, shard: ShardId, op: data_request::Op) -> Result<wire::BackupReply, Fault> {
+        let epoch = self.node.map.get().shard(shard).map_or(0, |info| info.epoch);
+        let request = wire::DataRequest {
+            shard: shard.get(),
+            epoch,
+            timeout_ms: DATA_TIMEOUT_MS,
+            op: Some(op),
+            ..Default::default()
+        };
+        let data = Arc::clone(&self.data);
+        let reply = self.node.tasks.spawn(async move { Box::pin(data.answer_one(request)).await }).await;
+        match reply.ok().and_then(|reply| reply.result) {
+            Some(data_reply::Result::Scan(page)) => {
+                Ok(wire::BackupReply { scanned: Some(page), ..Default::default() })
+            }
+            Some(data_reply::Result::Write(reply)) => {
+                Ok(wire::BackupReply { written: reply.units, ..Default::default() })
+            }
+            Some(data_reply::Result::Fault(fault)) => Err(fault),
+            _ => Err(Fault::new(FaultCode::OutcomeUnknown, "the node is stopping")),
         }
     }
 
@@ -197,9 +235,19 @@ fn is_part_of_backup(call: Option<&Call>) -> bool {
             | Call::Progress(_)
             | Call::IndexProgress(_)
             | Call::Install(_)
-            | Call::Raise(_),
+            | Call::Raise(_)
+            | Call::Scan(_)
+            | Call::Write(_),
         ) => false,
     }
+}
+
+/// A worker before release 0.7 would continue a closed chain, or lead a standby into a newer chain without the documents
+/// that only that one has.
+fn would_miss_gap(map: &wire::ClusterMap, chain: &str) -> bool {
+    let lacking = |chain: &str| map.chain_gaps.get(chain).map_or(0, |gap| gap.collections.len());
+    map.chain_gaps.get(chain).is_some_and(|gap| gap.closed_ms.is_some())
+        || map.backup_chains.keys().any(|other| lacking(other) < lacking(chain))
 }
 
 /// An older caller would drop rules and the options of indexes, from a backup or from a standby.
@@ -224,7 +272,16 @@ fn check_caller(map: &wire::ClusterMap, format: u32) -> Result<(), Fault> {
 }
 
 fn audit(actor: &str, request: &Request<wire::BackupRequest>) {
-    let Some(Call::Catalog(change)) = &request.get_ref().call else { return };
+    let peer = request.extensions().get::<Arc<Peer>>().map(|peer| peer.addr).or(request.remote_addr());
+    let peer = peer.map(tracing::field::display);
+    let change = match &request.get_ref().call {
+        Some(Call::Catalog(change)) => change,
+        // Without the id, which an erasure could not remove from the log.
+        Some(Call::Write(_)) => {
+            return tracing::info!(target: "audit", actor, action = "restore", object = "partition", peer, "backup or restore requested");
+        }
+        _ => return,
+    };
     let action = match change.action {
         Some(wire::backup_change::Action::StartChain(_)) => "backup",
         Some(wire::backup_change::Action::BeginRestore(_)) => "restore",
@@ -241,8 +298,6 @@ fn audit(actor: &str, request: &Request<wire::BackupRequest>) {
         Some(wire::backup_change::Action::ForcePromotion(_)) => "promote",
         _ => return,
     };
-    let peer = request.extensions().get::<Arc<Peer>>().map(|peer| peer.addr).or(request.remote_addr());
-    let peer = peer.map(tracing::field::display);
     tracing::info!(target: "audit", actor, action, object = change.name, peer, "backup or restore requested");
 }
 
@@ -284,7 +339,7 @@ mod tests {
     use super::*;
     use crate::shard::tests::Alone;
     use crate::state::tests::{command, op, put, unit};
-    use crate::transactions::{Host as _, background_deadline, erase};
+    use crate::transactions::{background_deadline, erase};
 
     #[tokio::test(start_paused = true)]
     async fn an_older_worker_is_refused_only_the_cut_that_an_erasure_has_changed() {

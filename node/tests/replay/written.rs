@@ -95,6 +95,7 @@ fn catalog_commands() -> Vec<wire::CatalogCommand> {
             name: "b".to_owned(),
             keep_ms: 1000,
             action: Some(action),
+            ..Default::default()
         })
     };
     let security = |action| Change::Security(wire::SecurityChange { action: Some(action) });

@@ -6,6 +6,7 @@
 use std::io::{Read as _, Write as _};
 
 use anyhow::{Context as _, Result, ensure};
+use borough_proto::key::hash_id;
 use borough_proto::limits::MESSAGE_BYTES_MAX;
 use borough_proto::wire::CopyRecord;
 use bytes::Bytes;
@@ -25,6 +26,9 @@ const RECORDS_MAX: usize = 500_000;
 // That batch is one message from a node, which a single idempotency record can almost fill.
 const _: () = assert!(((BYTES_TARGET + MESSAGE_BYTES_MAX) as u64) < FILE_BYTES_MAX);
 
+/// A file's name omits this many bits of a hash, so that it identifies no id.
+const HIDDEN_BITS: u32 = 44;
+
 /// A data file as a cut lists it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -36,6 +40,17 @@ pub struct DataFile {
 }
 
 impl DataFile {
+    /// `false` if its name shows that it has no document with this hash.
+    pub(crate) fn may_hold(&self, hash: u64) -> bool {
+        let excludes = |part: &str, separator: char, value: u64| {
+            let (low, high) = part.split_once(separator)?;
+            Some(value < u64::from_str_radix(low, 16).ok()? || value > u64::from_str_radix(high, 16).ok()?)
+        };
+        let mut parts = self.name.rsplit('/').take(1).flat_map(|name| name.split('.'));
+        !parts
+            .any(|part| excludes(part, '-', hash).or(excludes(part, '_', hash >> HIDDEN_BITS)) == Some(true))
+    }
+
     pub(crate) fn check_size(&self, size: Option<u64>) -> Result<(), Damage> {
         let size = size.ok_or_else(|| Damage::missing(&self.name))?;
         if size == self.bytes {
@@ -103,11 +118,17 @@ pub fn parse(mut plain: Bytes) -> Result<Vec<CopyRecord>> {
 pub struct Builder {
     plain: Vec<u8>,
     records: u64,
+    /// The lowest and the highest hash of its documents.
+    hashes: Option<(u64, u64)>,
 }
 
 impl Builder {
     pub fn extend(&mut self, records: &[CopyRecord]) -> Result<()> {
         self.records += records.len() as u64;
+        for hash in records.iter().filter(|record| !record.id.is_empty()).map(|record| hash_id(&record.id)) {
+            let (low, high) = self.hashes.unwrap_or((hash, hash));
+            self.hashes = Some((low.min(hash), high.max(hash)));
+        }
         Ok(records.iter().try_for_each(|record| record.encode_length_delimited(&mut self.plain))?)
     }
 
@@ -137,7 +158,37 @@ impl Builder {
         let bytes = gzip.finish()?;
         let (bytes, suffix) = if keys.is_empty() { (bytes, "") } else { (keys.encrypt(&bytes)?, SUFFIX) };
         let sha256 = sha256(&bytes);
-        let name = format!("{stem}.{sha256:.12}.gz{suffix}");
+        let (low, high) = self.hashes.unwrap_or((u64::MAX, 0));
+        let span = if self.is_full() {
+            format!("{:05x}_{:05x}.", low >> HIDDEN_BITS, high >> HIDDEN_BITS)
+        } else {
+            String::new()
+        };
+        let name = format!("{stem}.{span}{sha256:.12}.gz{suffix}");
         Ok((DataFile { name, bytes: bytes.len() as u64, records: self.records, sha256 }, bytes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_rules_out_the_hashes_that_its_file_cannot_have() {
+        let file = |stem: &str, bytes: usize| {
+            let mut records = Builder::default();
+            records
+                .extend(&[CopyRecord {
+                    id: "a".to_owned(),
+                    body: vec![0; bytes].into(),
+                    ..Default::default()
+                }])
+                .unwrap();
+            records.finish(&format!("1-2/pages/{stem}.0")).unwrap().0
+        };
+        let holds = |file: DataFile| [hash_id("a"), hash_id("b"), 5].map(|hash| file.may_hold(hash));
+        assert_eq!(holds(file("all", 1)), [true, true, true]);
+        assert_eq!(holds(file("all", BYTES_TARGET)), [true, false, false]);
+        assert_eq!(holds(file("0000000000000000-0000000000000009", 1)), [false, false, true]);
     }
 }

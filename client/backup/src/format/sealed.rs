@@ -17,7 +17,7 @@ use base64::engine::general_purpose::STANDARD;
 use borough_proto::positions::Positions;
 use serde::{Deserialize, Serialize};
 
-use super::{Collection, Cut, Damage, Head, Subscription, sha256};
+use super::{Collection, Cut, Damage, Head, Restores, Subscription, sha256};
 use crate::chain::{cut_file, head_file};
 use crate::keys::Keys;
 
@@ -34,6 +34,9 @@ struct Sealed {
     subscriptions: Option<Vec<Subscription>>,
     /// It is here because release 0.4 would compute the readable part's checksum without it.
     times_ahead: Option<Positions>,
+    /// Likewise for release 0.6. Listings use a readable copy.
+    #[serde(default)]
+    restores: Restores,
 }
 
 impl Head {
@@ -46,12 +49,16 @@ impl Head {
             ranges,
             subscriptions,
             bridge,
+            gap,
+            bridge_has_times: _,
             keys: _,
             last_cut: _,
             deleted: _,
             mac: _,
         } = self;
         let covered = serde_json::json!([chain, cluster, started_ms, start, ranges, subscriptions, bridge]);
+        // Release 0.6 knows no gap, and must be able to continue a chain without one.
+        let covered = if gap.is_some() { serde_json::json!([covered, gap]) } else { covered };
         keys.mac(covered.to_string().as_bytes())
     }
 
@@ -85,6 +92,7 @@ impl Cut {
             subscriptions: _,
             times_ahead: _,
             has_times: _,
+            restores: _,
             sealed: _,
             mac: _,
         } = self;
@@ -103,6 +111,7 @@ impl Cut {
             // Leaves an empty list, by which a worker knows that the chain includes subscriptions.
             subscriptions: self.subscriptions.as_mut().map(take),
             times_ahead: self.times_ahead.take(),
+            restores: self.restores.clone(),
         };
         self.sealed = Some(STANDARD.encode(keys.encrypt(&serde_json::to_vec(&sealed)?)?));
         Ok(self)
@@ -127,7 +136,7 @@ impl Cut {
         let sealed: Sealed = serde_json::from_slice(&plain).map_err(|_| altered())?;
         let checksum = self.readable_checksum()?;
         ensure!(sealed.sha256 == checksum, altered());
-        let Sealed { collections, restoring, subscriptions, times_ahead, .. } = sealed;
-        Ok(Self { collections, restoring, subscriptions, times_ahead, ..self })
+        let Sealed { collections, restoring, subscriptions, times_ahead, restores, .. } = sealed;
+        Ok(Self { collections, restoring, subscriptions, times_ahead, restores, ..self })
     }
 }

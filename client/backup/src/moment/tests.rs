@@ -7,7 +7,7 @@ fn write(id: &str, position: u64, stamp_ms: u64, transaction: Option<(u64, u64)>
     let shard = Some(HashRange { first: hash_id(id), last: hash_id(id) });
     let part =
         transaction.map(|(transaction, depends_on)| TransactionPart { transaction, shard, depends_on });
-    let origin = Some(Box::new(ChangeOrigin { stamp_ms, position, part, erased: false }));
+    let origin = Some(Box::new(ChangeOrigin { stamp_ms, position, part, ..Default::default() }));
     CopyRecord {
         id: id.to_owned(),
         version: part.map_or(position, |part| part.depends_on),

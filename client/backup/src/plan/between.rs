@@ -4,6 +4,7 @@
 //! that is being undone may have changed them. The later cut adds the collections that had been created and written to.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use borough_proto::http_api::format_time;
@@ -23,6 +24,8 @@ pub(crate) struct Between {
     pub files: HashSet<String>,
     /// The collections whose definitions come from the later cut.
     pub new_collections: Vec<String>,
+    /// The later cut's other new collections, which had no documents yet.
+    pub empty_collections: Vec<String>,
     /// How many collections had changes, but are in neither cut.
     pub unknown_collections: usize,
 }
@@ -45,8 +48,8 @@ impl Between {
         }
         if self.unknown_collections > 0 {
             observer(Event::Warning(format!(
-                "collections that were both created and deleted between cuts {} and {later} cannot be restored, because no \
-                 cut has their definitions; there were {}",
+                "neither cut {} nor cut {later} has {} of the collections that were written to by then; those are restored \
+                 copies, or were both created and deleted in between",
                 later - 1,
                 self.unknown_collections
             )));
@@ -72,18 +75,23 @@ impl Plan {
         };
         let earlier = storage.unseal(chain.cut(storage, number).await?.0).await?;
         let last = if earlier.time_ms == time_ms { number } else { number + 1 };
-        if !chain.cuts.contains(&last) {
+        let plan = if chain.cuts.contains(&last) {
+            Some(Self::of(storage, chain, last, true).await?)
+        } else {
+            Box::pin(Self::across_bridge(storage, chains, chain, last)).await?
+        };
+        let Some(mut plan) = plan else {
             bail!(
                 "no backup has the changes between cut {number} of {} and {time}; nothing was changed\nhint: restore that \
                  cut with --cut {number}, or see `borough backup list`",
                 format_time(earlier.time_ms)
             );
-        }
-        let mut plan = Self::of(storage, chain, last, true).await?;
+        };
         refuse_damage(last, &plan.damage)?;
         if last == number {
             return Ok(plan);
         }
+        refuse_closed(plan.cut.restores.closed_ms, time_ms)?;
         ensure!(
             earlier.times_ahead.as_ref().is_none_or(|times| times.highest(HashRange::ALL) <= time_ms),
             "a shard's time was ahead of {time} at cut {number}; nothing was changed\nhint: restore with --cut {number} \
@@ -99,21 +107,64 @@ impl Plan {
         )?;
         let mut moment = survey.finish(&plan.cut)?;
         let mut written = std::mem::take(&mut moment.collections);
-        let new_collections = define(&mut plan.cut, earlier, &mut written);
+        let (new_collections, empty_collections) = define(&mut plan.cut, earlier, &mut written);
         (plan.cut.time_ms, plan.cut.times_ahead) = (time_ms, None);
         let files = increment.changes.into_iter().map(|file| file.name).collect();
-        plan.between = Some(Between { moment, files, new_collections, unknown_collections: written.len() });
+        plan.between = Some(Arc::new(Between {
+            moment,
+            files,
+            new_collections,
+            empty_collections,
+            unknown_collections: written.len(),
+        }));
         Ok(plan)
+    }
+
+    /// Treats the next chain's `first` cut as an increment of the `old` chain, if a bridge leads there.
+    async fn across_bridge(
+        storage: &Storage,
+        chains: &[Chain],
+        old: &Chain,
+        first: u64,
+    ) -> Result<Option<Self>> {
+        let Some(new) = chains.iter().find(|chain| chain.cuts.contains(&first)) else { return Ok(None) };
+        let Some(bridge) = new.head.clone()?.bridge.filter(|bridge| bridge.cut + 1 == first) else {
+            return Ok(None);
+        };
+        let (mut plan, next) =
+            (Self::of(storage, old, first - 1, true).await?, Self::of(storage, new, first, true).await?);
+        plan.damage.extend(next.check_bridge(new).err().into_iter().chain(next.damage));
+        plan.last_changes = bridge.history().count() + next.changes.len();
+        plan.changes.extend(bridge.history().cloned().chain(next.changes));
+        // No pin covers both chains. The older one is the one that `--keep` must spare.
+        (plan.cut, plan.checksum) = (Cut { chain: old.name.clone(), ..next.cut }, None);
+        Ok(Some(plan))
     }
 }
 
-/// Gives `cut` the definitions at the moment, and returns the collections that keep their own. Removes from `written` the
-/// collections that either cut knows.
-fn define(cut: &mut Cut, mut earlier: Cut, written: &mut HashSet<u32>) -> Vec<String> {
+/// Fails for a time after a restore has closed the chain.
+pub(crate) fn refuse_closed(closed_ms: Option<u64>, time_ms: u64) -> Result<()> {
+    let Some(closed_ms) = closed_ms.filter(|&closed_ms| closed_ms <= time_ms) else { return Ok(()) };
+    bail!(
+        "no backup covers the time between the restore of {} and the next full backup; nothing was changed\nhint: choose \
+         an earlier time, or see `borough backup list`",
+        format_time(closed_ms)
+    )
+}
+
+/// Gives `cut` the definitions at the moment, and returns the collections that keep their own, and those that were
+/// still empty. Removes from `written` the collections that either cut knows.
+fn define(cut: &mut Cut, mut earlier: Cut, written: &mut HashSet<u32>) -> (Vec<String>, Vec<String>) {
     for collection in &earlier.collections {
         written.remove(&collection.id);
     }
-    cut.collections.retain(|collection| written.remove(&collection.id));
+    cut.collections.retain(|collection| !cut.restores.installed.contains(&collection.id));
+    let unwritten = cut.collections.extract_if(.., |collection| !written.remove(&collection.id));
+    let empty = unwritten
+        .map(|collection| collection.name)
+        .filter(|name| earlier.collections.iter().all(|old| old.name != *name))
+        .collect();
+    cut.restoring = earlier.restoring;
     let new: Vec<_> = cut.collections.iter().map(|collection| collection.name.clone()).collect();
     // A collection whose name had been taken again was deleted by then.
     earlier.collections.retain(|collection| !new.contains(&collection.name));
@@ -123,5 +174,5 @@ fn define(cut: &mut Cut, mut earlier: Cut, written: &mut HashSet<u32>) -> Vec<St
         older.retain(|old| !new.contains(&old.collection) && own.iter().all(|new| new.name != old.name));
         own.splice(..0, older);
     }
-    new
+    (new, empty)
 }

@@ -12,7 +12,7 @@ use borough_proto::ClusterMap;
 use borough_proto::query::definition::check_reference;
 use borough_proto::wire::{self, IndexInfo, IndexState};
 
-use super::{Job, RestoreOptions};
+use super::Job;
 use crate::Event;
 use crate::format::Reference;
 
@@ -48,10 +48,11 @@ impl Job<'_> {
     }
 
     fn as_restored(&self, reference: &Reference, collection: &str, is_target_live: bool) -> Reference {
-        let RestoreOptions { collection: original, rename, enforce_references, .. } = self.options;
         let mut reference = reference.clone();
-        let is_copy = rename.is_some() && rename != original;
-        if is_copy && is_target_live && !enforce_references && reference.definition.on_delete.take().is_some()
+        if self.options.is_copy()
+            && is_target_live
+            && !self.options.enforce_references
+            && reference.definition.on_delete.take().is_some()
         {
             (self.observer)(Event::Notice(format!(
                 "reference {collection}/{} only serves `expand`, so that deletions in {} ignore the copy; to enforce \

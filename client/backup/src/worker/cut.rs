@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use anyhow::{Result, bail, ensure};
 use borough_proto::exchange::backup::BackupError;
 use borough_proto::positions::Positions;
+use borough_proto::wire::CopyRecord;
+use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::Worker;
@@ -12,9 +14,8 @@ use super::drain::Drained;
 use super::pipeline::Filled;
 use crate::chain::head_file;
 use crate::format::data::Builder;
-use crate::format::{Bridge, Cut, DataFile, Head};
-use crate::standby::followed_cut;
-use crate::{Chain, CutSummary, Event, Observer, Phase, now_ms};
+use crate::format::{Cut, DataFile, Head};
+use crate::{Chain, CutSummary, Event, Observer, Phase};
 
 const PARALLEL_RANGES: usize = 4;
 /// Cuts that one run takes at most, while erasures overtake them.
@@ -23,20 +24,23 @@ const ROUNDS_MAX: usize = 100;
 pub(super) struct Copied {
     /// The changes lead exactly to the cut.
     is_exact: bool,
-    has_times: bool,
+    pub has_times: bool,
 }
 
 impl Worker<'_> {
     pub(super) async fn add_cut(&self, chain: &Chain) -> Result<CutSummary> {
-        let (cut, summary) = Box::pin(self.store_cut(chain)).await?;
+        let (cut, summary) = Box::pin(self.store_cut(chain, false)).await?;
+        // A restore has ended meanwhile, and only a new chain can have its collections.
+        ensure!(self.closed_ms(chain).await?.is_none(), BackupError::ChainLost);
         self.release_changes(&cut).await?;
         Ok(summary)
     }
 
-    pub(super) async fn store_cut(&self, chain: &Chain) -> Result<(Cut, CutSummary)> {
-        let head = chain.head.clone()?;
+    pub(super) async fn store_cut(&self, chain: &Chain, for_restore: bool) -> Result<(Cut, CutSummary)> {
+        let mut head = chain.head.clone()?;
         let mut cut =
             Cut { chain: chain.name.clone(), number: chain.cuts.end, has_times: true, ..Cut::default() };
+        cut.restores.took_it = for_restore;
         let drained;
         if let Some(last) = chain.last() {
             let (previous, checksum) = chain.cut(self.storage, last).await?;
@@ -45,8 +49,12 @@ impl Worker<'_> {
             drained = Drained::none_after(cut.after.clone());
         } else {
             // All pages are read before the cut is taken, so none holds a later write.
-            (cut.pages, drained) = Box::pin(self.copy_pages_draining(chain, &head)).await?;
+            (cut.pages, drained) = Box::pin(self.copy_pages_draining(chain, &mut head)).await?;
             cut.after.clone_from(&head.start);
+            let gap = head.gap.take().unwrap_or_default();
+            head.mac = head.expected_mac(&self.storage.keys, &chain.name);
+            (cut.restores.installed, cut.restores.closed_ms) = (gap.collections, gap.closed_ms);
+            cut.has_times = head.bridge_has_times;
         }
         Box::pin(self.reach_exact_cut(&mut cut, &head, drained)).await?;
         let summary = self.commit(chain, head, &cut).await?;
@@ -63,6 +71,7 @@ impl Worker<'_> {
             let mut restoring = self.restoring().await?;
             cut.define(self.client.cut(&cut.chain).await?, head.subscriptions)?;
             restoring.extend(self.restoring().await?);
+            restoring.extend(std::mem::take(&mut cut.restoring));
             restoring.retain(|name| cut.collections.iter().all(|included| included.name != *name));
             cut.restoring = restoring.into_iter().collect();
             let copied = self.copy_changes(cut, &after, head, &stem, &mut files, self.observer).await?;
@@ -74,26 +83,6 @@ impl Worker<'_> {
             after.clone_from(&cut.positions);
         }
         bail!("erasures have overtaken {ROUNDS_MAX} cuts in a row; pause them, and run the backup again")
-    }
-
-    /// If a standby follows the location, stores what it needs to cross from the `old` chain to the `new` one.
-    pub(super) async fn add_bridge(&self, old: &Chain, new: &mut Chain) -> Result<()> {
-        let (Some(cut), Ok(head)) = (old.last(), &mut new.head) else { return Ok(()) };
-        if head.bridge.is_some() || followed_cut(self.storage, head.started_ms.min(now_ms())).await?.is_none()
-        {
-            return Ok(());
-        }
-        let (last, _) = old.cut(self.storage, cut).await?;
-        ensure!(last.keys == self.storage.keys.fingerprints(), "the job's keys have changed");
-        last.authenticate(&self.storage.keys)?;
-        ensure!(last.subscriptions.is_some() == head.subscriptions, "the old chain lacks the subscriptions");
-        let gap = Cut { after: last.positions.clone(), positions: head.start.clone(), ..last };
-        let (stem, mut changes) = (format!("{}/bridge/changes", new.name), Vec::new());
-        // No erasure matters here, because the new chain's first cut is taken later.
-        self.copy_changes(&gap, &gap.after, head, &stem, &mut changes, self.observer).await?;
-        head.bridge = Some(Bridge { chain: old.name.clone(), cut, changes });
-        head.mac = head.expected_mac(&self.storage.keys, &new.name);
-        self.storage.write_json(&head_file(&new.name), &*head).await
     }
 
     /// The ranges share files, so that a small increment is one file. The changes of an id stay in order.
@@ -121,8 +110,18 @@ impl Worker<'_> {
             });
             batches.boxed()
         };
-        let batches = stream::iter(ranges).flat_map_unordered(PARALLEL_RANGES, read).fuse().boxed();
-        let filled = stream::try_unfold(batches, |mut batches| async move {
+        let batches = stream::iter(ranges).flat_map_unordered(PARALLEL_RANGES, read).boxed();
+        self.store_batches(batches, stem, files).await?;
+        Ok(Copied { is_exact: !overtaken.load(Relaxed), has_times: !lacks_times.load(Relaxed) })
+    }
+
+    pub(super) async fn store_batches(
+        &self,
+        batches: BoxStream<'_, Result<Vec<CopyRecord>>>,
+        stem: &str,
+        files: &mut Vec<DataFile>,
+    ) -> Result<()> {
+        let filled = stream::try_unfold(batches.fuse(), |mut batches| async move {
             let mut records = Builder::default();
             while !records.is_full()
                 && let Some(batch) = batches.try_next().await?
@@ -136,7 +135,7 @@ impl Worker<'_> {
         while let Some(stored) = stored.try_next().await? {
             files.extend(stored.file);
         }
-        Ok(Copied { is_exact: !overtaken.load(Relaxed), has_times: !lacks_times.load(Relaxed) })
+        Ok(())
     }
 
     async fn commit(&self, chain: &Chain, head: Head, cut: &Cut) -> Result<CutSummary> {

@@ -53,14 +53,15 @@ impl Worker<'_> {
     pub(super) async fn copy_pages_draining(
         &self,
         chain: &Chain,
-        head: &Head,
+        head: &mut Head,
     ) -> Result<(Vec<DataFile>, Drained)> {
-        let is_copied = CancellationToken::new();
+        let (is_copied, begun) = (CancellationToken::new(), head.clone());
         let pages = async {
             let _ends_draining = is_copied.clone().drop_guard();
+            Box::pin(self.complete_bridge(chain, head)).await?;
             Box::pin(self.copy_pages(chain, head)).await
         };
-        tokio::try_join!(pages, Box::pin(self.drain(chain, head, &is_copied)))
+        tokio::try_join!(pages, Box::pin(self.drain(chain, &begun, &is_copied)))
     }
 
     async fn drain(&self, chain: &Chain, head: &Head, is_copied: &CancellationToken) -> Result<Drained> {

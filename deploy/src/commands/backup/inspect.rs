@@ -18,6 +18,8 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
     let storage = open(&source.from, &source.bucket, false)?;
     let mut table = new_table(&["cut", "time", "kind", "collections", "records", "size"], 3..6);
     let mut problems = Vec::new();
+    // The times from and to which every moment can be restored, as far as the cuts are shown.
+    let (mut periods, mut previous) = (Vec::<(u64, u64)>::new(), (0, 0));
     for chain in Chain::list(&storage).await? {
         problems.extend(chain.damage().map(ToString::to_string));
         let (first, end) = (chain.cuts.start, chain.cuts.end);
@@ -35,8 +37,6 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
             say(&format!("cuts {} to {} are not shown; use --all", first + 1, recent - 1));
         }
         let mut cuts = chain.read(&storage, (first..end).filter(move |&cut| cut == first || cut >= recent));
-        // The times from and to which every moment can be restored, as far as the cuts are shown.
-        let (mut periods, mut previous) = (Vec::<(u64, u64)>::new(), (0, 0));
         while let Some(read) = cuts.try_next().await? {
             let read = match read {
                 Ok((cut, _)) if storage.has_private_key(&cut.keys) => Ok(storage.unseal(cut).await?),
@@ -45,10 +45,12 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
             let read = read.map(|cut| CutSummary::from(&cut));
             if let Ok(cut) = &read {
                 let (number, from_ms) = std::mem::replace(&mut previous, (cut.cut, cut.time_ms));
+                let until_ms =
+                    cut.continuous_until_ms.map_or(cut.time_ms, |closed_ms| closed_ms.saturating_sub(1));
                 match periods.last_mut() {
-                    _ if !cut.continuous || number + 1 != cut.cut => {}
-                    Some((_, to_ms)) if *to_ms == from_ms => *to_ms = cut.time_ms,
-                    _ => periods.push((from_ms, cut.time_ms)),
+                    _ if !cut.continuous || number + 1 != cut.cut || until_ms < from_ms => {}
+                    Some((_, to_ms)) if *to_ms == from_ms => *to_ms = until_ms,
+                    _ => periods.push((from_ms, until_ms)),
                 }
             }
             match read {
@@ -57,13 +59,13 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
                 Err(damage) => problems.push(damage.to_string()),
             }
         }
-        for (from, to) in periods.into_iter().filter(|_| !source.json) {
-            say(&format!(
-                "`restore --at` can restore any time from {} to {}",
-                format_time(from),
-                format_time(to)
-            ));
-        }
+    }
+    for (from, to) in periods.into_iter().filter(|_| !source.json) {
+        say(&format!(
+            "`restore --at` can restore any time from {} to {}",
+            format_time(from),
+            format_time(to)
+        ));
     }
     if !source.json {
         print(&terminal::fit(table, terminal::size().map_or(u16::MAX, |size| size.columns)))?;

@@ -81,7 +81,7 @@ impl Output {
     }
 }
 
-fn print_event(event: &str, fields: &impl Serialize) -> Result<()> {
+pub fn print_event(event: &str, fields: &impl Serialize) -> Result<()> {
     #[derive(Serialize)]
     struct Line<'a, T> {
         event: &'a str,

@@ -8,6 +8,7 @@ mod failures;
 mod fixture;
 mod lost_history;
 mod moments;
+mod partitions;
 mod queues;
 mod references;
 mod round_trip;
@@ -70,7 +71,10 @@ async fn a_cluster_with_tls_and_tokens() -> Result<()> {
         check_eq!(printed.lines().count(), 1, "{printed}");
     }
     shell.ok("get copy 1").await?;
-    // The restore ended the chain, so only the cluster's status shows the backup.
+    shell.ok("delete users 1").await?;
+    shell.says("restore --from @ --partition 1 --yes", "restored 1 document").await?;
+    // This ends the chain, so only the cluster's status shows the backup.
+    shell.ok("backup run --to @ --one-off").await?;
     std::fs::remove_dir_all(&shell.backup)?;
     shell.says("backup run --to @", "found no backup").await?;
     cluster.stop().await;

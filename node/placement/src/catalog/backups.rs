@@ -10,7 +10,7 @@ const COUNT_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 1024;
 
 pub(super) fn apply(catalog: &mut wire::Catalog, change: wire::BackupChange) -> wire::CatalogReply {
-    let wire::BackupChange { stamp_ms, name, keep_ms, action } = change;
+    let wire::BackupChange { stamp_ms, name, keep_ms, is_copy, action } = change;
     let expires_ms = stamp_ms.saturating_add(keep_ms);
     expire(catalog, stamp_ms);
     let result = match action {
@@ -30,7 +30,7 @@ pub(super) fn apply(catalog: &mut wire::Catalog, change: wire::BackupChange) -> 
             Ok(())
         }
         Some(Action::BeginRestore(begin)) => begin_restore(catalog, name, begin, stamp_ms),
-        Some(Action::FinishRestore(id)) => finish_restore(catalog, id, stamp_ms),
+        Some(Action::FinishRestore(id)) => finish_restore(catalog, id, is_copy, stamp_ms),
         Some(Action::BeginRound(begin)) => standby::begin_round(catalog, name, begin, stamp_ms),
         Some(Action::AdvanceStandby(advance)) => standby::advance(catalog, &advance, stamp_ms),
         Some(Action::ForcePromotion(round)) => standby::force_promotion(catalog, round),
@@ -135,7 +135,7 @@ fn begin_restore(
     Ok(())
 }
 
-fn finish_restore(catalog: &mut wire::Catalog, id: u64, stamp_ms: u64) -> Result<(), String> {
+fn finish_restore(catalog: &mut wire::Catalog, id: u64, is_copy: bool, stamp_ms: u64) -> Result<(), String> {
     let map = catalog.map.as_mut().ok_or("the cluster is not initialised")?;
     let Some(restore) = map.restores.iter().find(|restore| restore.id == id) else { return Ok(()) };
     if remaining(restore, &map.collections) < restore.collections.len() {
@@ -147,10 +147,18 @@ fn finish_restore(catalog: &mut wire::Catalog, id: u64, stamp_ms: u64) -> Result
         map.promoted =
             Some(Box::new(wire::Standby { collections: Vec::new(), indexes: Vec::new(), ..standby }));
     }
+    // Installed documents leave no change records, so the next incremental backup would lack them.
+    if map.has(Feature::ChainGaps) {
+        for chain in catalog.chain_expires_ms.keys() {
+            let gap = map.chain_gaps.entry(chain.clone()).or_default();
+            gap.collections.extend(&restore.collections);
+            gap.closed_ms = gap.closed_ms.or((!is_copy).then_some(stamp_ms));
+        }
+    } else {
+        catalog.chain_expires_ms.clear();
+    }
     map.restores.retain(|restore| restore.id != id);
     map.epoch += 1;
-    // Installed documents leave no change records, so the next incremental backup would lack them.
-    catalog.chain_expires_ms.clear();
     references::check_again(catalog, held, stamp_ms);
     Ok(())
 }
@@ -158,6 +166,11 @@ fn finish_restore(catalog: &mut wire::Catalog, id: u64, stamp_ms: u64) -> Result
 /// Runs after every command. The map lists the chains, and a restore ends with its last collection.
 pub(super) fn reconcile(catalog: &mut wire::Catalog) {
     let Some(map) = catalog.map.as_mut() else { return };
+    // Whatever ends a chain or deletes a collection also raises the epoch.
+    map.chain_gaps.retain(|chain, gap| {
+        gap.collections.retain(|&id| map.collections.iter().any(|info| info.id == id));
+        catalog.chain_expires_ms.contains_key(chain)
+    });
     let restores = map.restores.len();
     map.restores.retain(|restore| restore.collections.is_empty() || remaining(restore, &map.collections) > 0);
     if map.restores.len() < restores || !map.backup_chains.keys().eq(catalog.chain_expires_ms.keys()) {

@@ -4,6 +4,7 @@
 //! nothing without its document, so it gets the kind `Erased`: feeds skip it, and backups read it as a deletion. If the
 //! write had replaced an expired document, that expiry remains an event.
 
+use borough_proto::format::Feature;
 use borough_proto::wire::{ChangeKind, ChangeRecord};
 use bytes::Bytes;
 use prost::Message;
@@ -123,7 +124,14 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// serving the erased documents unless such a record told them to drop those changes.
     pub(crate) fn announce_erasure(&mut self, target: &ErasureTarget) {
         let recorded = self.shard.rules.collections.keys().copied();
-        let covered: Vec<u32> = recorded.filter(|&collection| target.covers(collection)).collect();
+        let mut covered: Vec<u32> = recorded.filter(|&collection| target.covers(collection)).collect();
+        // A backup needs one too, so that restoring the partition does not undo its erasure unasked.
+        if covered.is_empty()
+            && self.shard.rules.all.is_some()
+            && Feature::PartitionRestore.is_in(self.header.format)
+        {
+            covered.push(0);
+        }
         for collection in covered {
             self.record_in_next_slot(ChangeRecord {
                 kind: ChangeKind::Erasure.into(),

@@ -71,11 +71,8 @@ impl Query {
         // An idempotency record without an id belongs to every part of its shard.
         let hash =
             if record.id.is_empty() && record.hash.is_none() { self.range.first } else { record.id_hash() };
-        let is_hidden = if self.filter.all {
-            record.kind() == ChangeKind::Erasure
-        } else {
-            record.kind() == ChangeKind::Erased && record.events().next().is_none()
-        };
+        let is_hidden =
+            !self.filter.all && record.kind() == ChangeKind::Erased && record.events().next().is_none();
         let selected = self.range.contains(hash)
             && !is_hidden
             && self.filter.collection.is_none_or(|collection| collection == record.collection)

@@ -281,6 +281,7 @@ impl ClusterMap {
             removed_subscriptions: removed_subscriptions.collect(),
             since: old.epoch(),
             backup_chains: self.wire.backup_chains.clone(),
+            chain_gaps: self.wire.chain_gaps.clone(),
             restores: self.wire.restores.clone(),
             promoted: self.wire.promoted.clone(),
             unconfirmed: self.wire.unconfirmed.clone(),
@@ -320,6 +321,7 @@ impl ClusterMap {
         let mut wire = self.wire.clone();
         wire.epoch = update.epoch;
         (wire.backup_chains, wire.restores) = (update.backup_chains, update.restores);
+        wire.chain_gaps = update.chain_gaps;
         wire.promoted = update.promoted;
         wire.unconfirmed = update.unconfirmed;
         wire.security = update.security.or(wire.security);

@@ -19,6 +19,7 @@ use crate::wire::{self, FaultCode, backup_change::Action, backup_request::Call};
 use crate::{ClusterMap, NodeId, ShardId};
 
 mod chain;
+mod partition;
 mod restore;
 
 pub use chain::Records;
@@ -119,10 +120,10 @@ impl BackupClient {
         action: Action,
     ) -> Result<Arc<ClusterMap>, BackupError> {
         let change = wire::BackupChange {
-            stamp_ms: 0,
             name: name.to_owned(),
             keep_ms: millis(keep),
             action: Some(action),
+            ..Default::default()
         };
         self.change_catalog(Call::Catalog(change)).await
     }

@@ -24,7 +24,7 @@ fn now_ms() -> Result<u64> {
 }
 
 /// A time after all writes so far, and before all later ones. The servers share this machine's clock.
-async fn moment() -> Result<u64> {
+pub async fn moment() -> Result<u64> {
     let time_ms = now_ms()? + 1;
     sleep(Duration::from_millis(3)).await;
     Ok(time_ms)
@@ -38,7 +38,7 @@ async fn state(shell: &Shell) -> Result<Vec<String>> {
     Ok(state)
 }
 
-async fn define(http: &Http, shell: &Shell) -> Result<()> {
+pub async fn define(http: &Http, shell: &Shell) -> Result<()> {
     for name in COLLECTIONS {
         http.create_collection(name, &json!({"sortKey": name != "wallets"})).await?;
     }
@@ -101,7 +101,8 @@ async fn every_moment_of_a_history_is_restored() -> Result<()> {
     from.says(&format!("restore --from @ --at {last} --collection cards"), "those of cut 2").await?;
     ensure!(from.export("cards").await?.contains("record"), "the deleted collection is empty");
     from.says("backup list --from @", "can restore any time from").await?;
-    from.fails("restore --from @ --at now --replace", "does not have the changes since cut 3").await?;
+    from.fails("restore --from @ --at now --replace", "no backup covers the time between the restore")
+        .await?;
     check_eq!(from.cuts().await?.len(), 3);
     check_eq!(Some(&from.export("lists").await?), expected.get(1));
     for (time_ms, expected) in states {
@@ -109,6 +110,34 @@ async fn every_moment_of_a_history_is_restored() -> Result<()> {
         check_eq!(state(&to).await?, expected, "at {time_ms}");
     }
     to.ok("cluster check --indexes").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_restore_discards_the_history_of_any_location() -> Result<()> {
+    let cluster = one_node().await?;
+    let (near, far) = (Shell::new(&cluster, "near"), Shell::new(&cluster, "far"));
+    near.ok(r#"put users 1 {"v":"night"}"#).await?;
+    near.ok("backup run --to @").await?;
+    far.ok("backup run --to @").await?;
+    near.ok(r#"put users 1 {"v":"noon"}"#).await?;
+    let noon = moment().await?;
+    near.ok("delete users 1").await?;
+    near.ok("restore --from @ --replace").await?;
+    let between = moment().await?;
+    far.says("backup run --to @", ": full backup").await?;
+    for shell in [&near, &far] {
+        shell.fails(&format!("restore --from @ --at {between} --replace"), "no backup covers").await?;
+        shell.ok(&format!("restore --from @ --at {noon} --collection users --as copy --replace")).await?;
+        shell.says("get copy 1", "noon").await?;
+    }
+    let printed = far.says("backup run --to @", "incremental").await?;
+    ensure!(printed.contains("leaves out the restored copy copy"), "{printed}");
+    far.fails("restore --from @ --collection copy --as again", "lacks collection copy").await?;
+    far.ok("backup run --to @ --full").await?;
+    far.ok("restore --from @ --collection copy --as again").await?;
+    far.says("get again 1", "noon").await?;
+    near.says("restore --from @ --replace", "skipping cut 2").await?;
+    near.says("get users 1", "night").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -82,7 +82,11 @@ async fn a_bucket_that_works_fills_and_disappears() -> Result<()> {
     minio.set_quota(1 << 30)?;
     shell.says(run, "incremental").await?;
     let expected = state(http).await?;
+    shell.ok(r#"put members 2 {"v":"latest"}"#).await?;
+    let time_ms = super::moments::moment().await?;
     shell.ok("delete members 2").await?;
+    shell.ok(&format!("restore --from @ --partition 2 --at {time_ms} --yes")).await?;
+    shell.says("get members 2", "latest").await?;
     shell.ok("restore --from @ --replace").await?;
     check_eq!(state(http).await?, expected);
     shell.says(&format!("{run} --keep 1ms"), "deleted chain").await?;

@@ -87,6 +87,29 @@ async fn swap_emails(http: &Http, [one, other]: [u32; 2]) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gets_a_restored_copy_with_the_next_chain_and_reloads_nothing() -> Result<()> {
+    let mut sites = Sites::start().await?;
+    let (private, _) = super::encrypted::keygen(&sites.primary, "key").await?;
+    sites.from = sites.from.with("BOROUGH_KEY_FILE", &private);
+    sites.to = sites.to.with("BOROUGH_KEY_FILE", private);
+    let Sites { from, to, .. } = &sites;
+    populate(&sites.primary.http(), from).await?;
+    sites.cut("").await?;
+    let worker = sites.worker("standby")?;
+    printed(&worker, "installed cut 1 ", 1).await?;
+    from.ok("restore --from @ --collection members --as copy").await?;
+    from.ok("delete copy 2").await?;
+    sites.follow(&worker, "").await?;
+    from.ok("delete copy 3").await?;
+    sites.follow(&worker, "--full").await?;
+    sites.follow(&worker, "").await?;
+    ensure!(!worker.stderr().contains("in full"), "{}", worker.stderr());
+    to.ok("standby promote --from @").await?;
+    check_eq!(to.export("copy").await?, from.export("copy").await?);
+    to.ok("cluster check --indexes").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follows_definitions_and_unique_values_across_chains() -> Result<()> {
     let mut sites = Sites::start().await?;
     let (private, public) = super::encrypted::keygen(&sites.primary, "key").await?;
@@ -250,7 +273,7 @@ async fn an_interrupted_change_of_chains_and_an_interrupted_promotion_resume() -
     ensure!(worker.wait_end(HEAL_LIMIT).await?.success());
     check_eq!(sites.to.export("users").await?, sites.from.export("users").await?);
 
-    // Only standbys read the changes between two chains, but `verify` covers them too.
+    // No cut needs the changes between two chains, but `verify` covers them too.
     sites.from.ok("backup verify --from @ --deep").await?;
     let chain = sites.from.cuts().await?[1]["chain"].as_str().context("no chain")?.to_owned();
     fs::remove_dir_all(sites.from.backup.join(chain).join("bridge"))?;

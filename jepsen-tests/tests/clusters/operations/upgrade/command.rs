@@ -2,7 +2,6 @@
 
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -34,9 +33,6 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     let load = Load::start(old, cluster.ids_by_shard("load", 4).await?, shape);
     let created_with = data_format(new).await?;
     ensure!(matches!(created_with.as_u64(), Some(1..=6)), "{created_with}");
-    if created_with == CURRENT {
-        return Box::pin(the_command_changes_nothing(&mut cluster, load, [old, new], released)).await;
-    }
 
     // All nodes are old, including the meta leader.
     let lacks_format_3 = created_with.as_u64() < Some(3);
@@ -103,31 +99,6 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
         an_old_router_cannot_bypass_consumers(old, new).await?;
     }
     rollback_is_refused(&mut cluster, last, released).await?;
-    load.stop(50).await?;
-    until(LIMIT, "equal replicas", || borough(new, "cluster check", 0, "")).await.map(drop)
-}
-
-/// With a release that has this build's data format, the command passes at any time, and a rollback stays possible.
-async fn the_command_changes_nothing(
-    cluster: &mut Cluster,
-    load: Load,
-    [old, new]: [&Http; 2],
-    released: Option<PathBuf>,
-) -> Result<()> {
-    let nodes = cluster.members(LIMIT).await?;
-    let operator = Operator::at(new.base());
-    operator.finds("versions are mixed").await?;
-    for &node in &nodes {
-        switch(cluster, &load, node, None).await?;
-        for router in [old, new] {
-            until(LIMIT, "the command", || has_nothing_to_raise(router)).await?;
-        }
-    }
-    operator.passes("versions").await?;
-    operator.passes("data format").await?;
-    for &node in &nodes {
-        switch(cluster, &load, node, released.clone()).await?;
-    }
     load.stop(50).await?;
     until(LIMIT, "equal replicas", || borough(new, "cluster check", 0, "")).await.map(drop)
 }

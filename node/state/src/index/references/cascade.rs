@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use borough_proto::format::Feature;
 use borough_proto::limits::{CASCADE_BYTES_MAX, CASCADE_DOCUMENTS_MAX, TRANSACTION_CLAIMS_MAX};
 use borough_proto::query::path::Lookup;
 use borough_proto::query::reference::array_without;
@@ -89,6 +90,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
         // An earlier unit that waits may be about to refer to the document.
         let has_same_id = |key: &Bytes| keys::parse_document_key(key).is_some_and(|(id, _)| id == op.id);
         blocked_if(self.entry.deferred.iter().any(has_same_id))?;
+        if op.options.as_ref().is_some_and(|options| options.no_cascade)
+            && Feature::PartitionRestore.is_in(self.header.format)
+        {
+            return Ok(());
+        }
         let target = keys::document_key(op.collection, &op.id, op.sort.as_deref());
         let mut parts = BTreeMap::new();
         let mut result = self.cascade_from(target, &mut parts);

@@ -1,6 +1,6 @@
 //! What each data format adds. Other code asks for a [`Feature`], so that only this module knows the numbers.
 
-use super::{V2, V3, V4, V5, V6, check_nodes_for};
+use super::{V2, V3, V4, V5, V6, V7, check_nodes_for};
 use crate::{ClusterMap, wire};
 
 /// A capability, or a change of behaviour, that starts with some data format.
@@ -125,6 +125,10 @@ pub enum Feature {
     ForcedPromotion,
     /// The cluster map records that a standby was promoted.
     RecordedPromotion,
+    /// Backup chains outlive a restore, and the cluster map lists what they lack.
+    ChainGaps,
+    /// A partition can be restored in place: a deletion can refuse to cascade, and backups learn of every erasure.
+    PartitionRestore,
 
     // Security
     /// The catalog stores tokens and the cluster's security settings.
@@ -239,6 +243,7 @@ impl Feature {
             | Self::Words
             | Self::ElementGroups
             | Self::TokenTimeRepair => V6,
+            Self::ChainGaps | Self::PartitionRestore => V7,
         }
     }
 
@@ -278,7 +283,7 @@ impl ClusterMap {
 }
 
 /// The fixes that a cluster lacks below each format. Features that raise the format by themselves are not listed.
-pub(crate) const GAINS: [(u32, &[&str]); 4] = [
+pub(crate) const GAINS: [(u32, &[&str]); 5] = [
     (
         V3,
         &[
@@ -322,4 +327,5 @@ pub(crate) const GAINS: [(u32, &[&str]); 4] = [
             "correcting the expiry of tokens in `borough cluster repair-time`",
         ],
     ),
+    (V7, &["backup chains that outlive a restore", "`borough restore --partition`"]),
 ];

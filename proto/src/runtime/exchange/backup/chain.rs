@@ -161,6 +161,16 @@ impl Records {
         self
     }
 
+    /// Reads only these collections' documents.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_collections(mut self, collections: &[u32]) -> Self {
+        if let Call::Page(page) = &mut self.call {
+            page.collections = collections.to_vec();
+        }
+        self
+    }
+
     /// Where a read of pages continues, or `None` at its end.
     pub fn cursor(&self) -> Option<(u64, Vec<u8>)> {
         let Call::Page(page) = &self.call else { return None };

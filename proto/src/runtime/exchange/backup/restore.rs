@@ -177,7 +177,18 @@ impl BackupClient {
     /// # Errors
     /// [`BackupError`].
     pub async fn finish_restore(&self, restore: u64) -> Result<(), BackupError> {
-        let map = self.change("", Duration::ZERO, Action::FinishRestore(restore)).await?;
+        self.finish_restore_as(restore, false).await
+    }
+
+    /// A copy under another name closes no backup chain.
+    #[doc(hidden)]
+    pub async fn finish_restore_as(&self, restore: u64, is_copy: bool) -> Result<(), BackupError> {
+        let change = wire::BackupChange {
+            is_copy,
+            action: Some(Action::FinishRestore(restore)),
+            ..Default::default()
+        };
+        let map = self.change_catalog(Call::Catalog(change)).await?;
         let request = wire::BackupRequest { epoch: map.epoch(), ..Default::default() };
         let calls: Vec<_> =
             map.nodes().iter().map(|node| self.send(NodeId(node.id), request.clone())).collect();

@@ -1,0 +1,123 @@
+//! Reads one partition's documents, from a backup or from the cluster.
+
+use std::collections::{BTreeMap, HashMap};
+
+use anyhow::{Result, ensure};
+use borough_proto::exchange::backup::BackupClient;
+use borough_proto::key::hash_id;
+use borough_proto::wire::{self, CopyRecord, Document};
+use bytes::Bytes;
+
+use super::Options;
+use crate::format::DataFile;
+use crate::plan::{Plan, refuse_damage};
+use crate::verify::visit_files;
+use crate::{Observer, Storage};
+
+const MEMORY_MAX: usize = 2 << 30;
+/// What a document takes besides its key and body, until it is written.
+const OVERHEAD_BYTES: usize = 512;
+
+/// By sort key.
+pub type Items = BTreeMap<Option<String>, Document>;
+
+/// Counts the documents that are kept for a comparison (I8).
+#[derive(Default)]
+pub struct Memory(usize);
+
+impl Memory {
+    /// Copies the body, which would otherwise keep its whole file or page in memory.
+    pub fn keep(&mut self, document: Document) -> Result<Document> {
+        self.0 += size(&document);
+        ensure!(
+            self.0 <= MEMORY_MAX,
+            "comparing this partition takes more than {} GiB of memory; nothing was changed\nhint: restore fewer \
+             collections at a time, or restore a copy with --as and export the partition from it",
+            MEMORY_MAX >> 30
+        );
+        Ok(Document { body: Bytes::copy_from_slice(&document.body), ..document })
+    }
+
+    fn release(&mut self, document: Option<Document>) {
+        self.0 -= document.as_ref().map_or(0, size);
+    }
+}
+
+fn size(document: &Document) -> usize {
+    OVERHEAD_BYTES + document.id.len() + document.sort.as_ref().map_or(0, String::len) + document.body.len()
+}
+
+/// A plan that reads those of `files` that can hold `id`.
+pub fn narrowed<'f>(files: impl IntoIterator<Item = &'f DataFile>, id: &str) -> Plan {
+    let changes = files.into_iter().filter(|file| file.may_hold(hash_id(id))).cloned().collect();
+    Plan { changes, ..Plan::default() }
+}
+
+/// The documents to restore, by the name of each chosen collection whose state the plan knows.
+pub async fn saved(
+    storage: &Storage,
+    plan: &Plan,
+    options: &Options<'_>,
+    now_ms: u64,
+    memory: &mut Memory,
+    observer: Observer<'_>,
+) -> Result<BTreeMap<String, Items>> {
+    let chosen = plan.cut.collections.iter().filter(|collection| options.includes(&collection.name));
+    let mut found: HashMap<_, _> = chosen.map(|one| (one.id, (one.name.clone(), Items::new()))).collect();
+    let mut outcome = Ok(());
+    let files = Plan { between: plan.between.clone(), ..narrowed(plan.files(), options.id) };
+    let damage = visit_files(storage, &files, true, observer, |record| {
+        if record.id == options.id
+            && outcome.is_ok()
+            && let Some((_, items)) = found.get_mut(&record.collection)
+        {
+            outcome = replay(items, record, memory);
+        }
+    });
+    refuse_damage(plan.cut.number, &damage.await?)?;
+    outcome?;
+    let then_ms = plan.cut.shard_times(now_ms).at(hash_id(options.id));
+    for (_, items) in found.values_mut() {
+        items.retain(|_, document| {
+            let Some(expires_ms) = &mut document.expires_ms else { return true };
+            let left_ms = expires_ms.saturating_sub(then_ms);
+            if options.remaining_expiry {
+                *expires_ms = now_ms.saturating_add(left_ms);
+            }
+            left_ms > 0 && *expires_ms > now_ms
+        });
+    }
+    let empty = plan.between.iter().flat_map(|between| &between.empty_collections);
+    let empty = empty.filter(|name| options.includes(name)).map(|name| (name.clone(), Items::new()));
+    Ok(empty.chain(found.into_values()).collect())
+}
+
+/// A page can be newer than the changes that follow it.
+fn replay(items: &mut Items, record: &CopyRecord, memory: &mut Memory) -> Result<()> {
+    let CopyRecord { id, sort, version, expires_ms, flags, body, removed, .. } = record.clone();
+    if items.get(&sort).is_none_or(|held| held.version < version) {
+        memory.release(items.remove(&sort));
+        if !removed {
+            items.insert(sort.clone(), memory.keep(Document { id, sort, version, expires_ms, flags, body })?);
+        }
+    }
+    Ok(())
+}
+
+pub async fn live(
+    client: &BackupClient,
+    collection: u32,
+    id: &str,
+    mut visit: impl FnMut(Document) -> Result<()>,
+) -> Result<()> {
+    let mut after = None;
+    loop {
+        let page = Box::pin(client.scan_partition(collection, id, after)).await?;
+        let last = page.items.last().filter(|_| page.more);
+        after = last.map(|last| wire::DocumentKey { collection, id: id.to_owned(), sort: last.sort.clone() });
+        page.items.into_iter().try_for_each(&mut visit)?;
+        if after.is_none() {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Restores of one partition in place.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result, ensure};
+use borough_backup::{Point, Storage, partition};
+use jepsen_tests::cases::Cases;
+use jepsen_tests::check_eq;
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
+use jepsen_tests::http::Http;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::{Value, json};
+
+use super::moments::{define, moment};
+use super::{Shell, encrypted, one_node};
+
+const TENANTS: u32 = 3;
+
+/// Documents by tenant, collection and sort key.
+type Model = BTreeMap<(u32, &'static str, u32), Value>;
+
+async fn check(http: &Http, model: &Model) -> Result<()> {
+    for tenant in 0..TENANTS {
+        for (collection, sort) in (0..4).flat_map(|sort| [("lists", sort), ("cards", sort)]) {
+            let found = http.document(&format!("/v1/{collection}/{tenant}/{sort}")).await?;
+            check_eq!(found.as_ref(), model.get(&(tenant, collection, sort)), "{collection} {tenant} {sort}");
+        }
+    }
+    Ok(())
+}
+
+/// One transaction on two tenants. Some are refused, for a missing list or a taken code.
+async fn write_at_random(http: &Http, rng: &mut StdRng, model: &mut Model) -> Result<()> {
+    let (first, mut next, mut ops) = (rng.random_range(0..TENANTS), model.clone(), Vec::new());
+    for tenant in [first, (first + 1) % TENANTS] {
+        let (choice, list) = (rng.random_range(0..8), rng.random_range(0..2));
+        let (collection, sort) = if choice < 4 { ("lists", list) } else { ("cards", rng.random_range(0..4)) };
+        let mut op = json!({"collection": collection, "id": tenant.to_string(), "sort": sort.to_string()});
+        if choice == 0 {
+            op["delete"] = json!(true);
+            next.retain(|key, document| key.0 != tenant || document["list"] != op["sort"]);
+        } else {
+            let code = format!("{tenant}-{}", rng.random_range(0..5));
+            op["put"] = json!({"id": op["id"], "sort": op["sort"], "list": list.to_string(), "code": code});
+            next.insert((tenant, collection, sort), op["put"].clone());
+        }
+        if choice == 7 {
+            op["ttl"] = json!("3600s");
+        }
+        ops.push(op);
+    }
+    let answer = http.post("/v1:transact", &json!({"ops": ops})).send().await?;
+    match answer.status {
+        200 => *model = next,
+        status => ensure!(matches!(status, 409 | 412), "{answer}"),
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn any_moment_of_an_encrypted_history_equals_the_model() -> Result<()> {
+    let (cluster, target) = &tokio::try_join!(Box::pin(one_node()), Box::pin(one_node()))?;
+    let (private, _) = encrypted::keygen(cluster, "key").await?;
+    let keyless = Shell::new(cluster, "history");
+    let (shell, http) = (keyless.with("BOROUGH_KEY_FILE", private), &cluster.http());
+    Box::pin(define(http, &shell)).await?;
+    shell.ok("backup run --to @").await?;
+    let (rng, mut model, mut history) = (&mut StdRng::seed_from_u64(1), Model::new(), Vec::new());
+    for step in
+        ["cluster split 0 --wait", "backup run --to @ --full", "cluster merge 1 --wait", "backup run --to @"]
+    {
+        for _ in 0..40 {
+            write_at_random(http, rng, &mut model).await?;
+            history.push((moment().await?, model.clone()));
+        }
+        shell.ok(step).await?;
+        for tenant in 0..TENANTS {
+            let (time_ms, then) = history[rng.random_range(0..history.len())].clone();
+            shell.ok(&format!("restore --from @ --partition {tenant} --at {time_ms} --yes")).await?;
+            model.retain(|key, _| key.0 != tenant);
+            model.extend(then.into_iter().filter(|(key, _)| key.0 == tenant));
+            check(http, &model).await?;
+        }
+    }
+    ensure!(history.iter().any(|(_, model)| model.len() > 10), "too few writes succeeded");
+    keyless.fails("restore --from @ --partition 0 --at now --yes", "--key-file").await?;
+    shell.ok("cluster check --indexes").await?;
+    let elsewhere = shell.with("BOROUGH_ROUTER", target.http().base());
+    for round in history.chunks(40) {
+        let (time_ms, then) = &round[rng.random_range(0..round.len())];
+        elsewhere.ok(&format!("restore --from @ --at {time_ms} --replace")).await?;
+        check(&target.http(), then).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn guards() -> Result<()> {
+    let cluster = &one_node().await?;
+    let shell = &Shell::new(cluster, "guards");
+    Box::pin(define(&cluster.http(), shell)).await?;
+    shell.ok("reference create lists next --field next --to lists --on-delete restrict --wait").await?;
+    shell.ok("backup run --to @").await?;
+    let mut cases = Cases::new();
+    cases.run("cycles are restored, and that can be undone", Box::pin(cycles(cluster, shell))).await;
+    cases.run("newer writes and taken values stay", Box::pin(conflicts(cluster, shell))).await;
+    cases.run("an erased id is refused", Box::pin(erased(shell))).await;
+    cases.finish().with_context(|| cluster.logs(10))
+}
+
+async fn put(shell: &Shell, id: &str, documents: &[(&str, &str, Value)]) -> Result<()> {
+    for (collection, sort, document) in documents {
+        shell.ok(&format!("put {collection} {id} --sort {sort} {document}")).await?;
+    }
+    Ok(())
+}
+
+async fn cycles(cluster: &Cluster, shell: &Shell) -> Result<()> {
+    cluster.http().put("/admin/v1/subscriptions/mail", &json!({"collection": "cards"})).expect(201).await?;
+    let card = |sort, code| ("cards", sort, json!({"code": code}));
+    let list = |sort, next| ("lists", sort, json!({"next": next}));
+    put(shell, "ring", &[list("a", "a"), list("b", "a"), list("a", "b"), card("1", "x"), card("2", "y")])
+        .await?;
+    let state = async || anyhow::Ok([shell.export("lists").await?, shell.export("cards").await?]);
+    let (good, line) =
+        (state().await?, format!("restore --from @ --partition ring --at {}", moment().await?));
+    shell.ok("delete-all ring --all-collections").await?;
+    put(shell, "ring", &[card("1", "y"), card("2", "x")]).await?;
+    let bad = state().await?;
+    shell.fails(&line, "subscription mail gets 2 events").await?;
+    shell.says(&format!("{line} --dry-run --documents"), r#""live":null,"restored":{"id":"ring""#).await?;
+    shell.fails(&format!("{line} --collection lists,nope --yes"), "no collection \"nope\"").await?;
+    check_eq!(state().await?, bad);
+    let printed = shell.says(&format!("{line} --yes"), "lists: add 2, change 0, delete 0").await?;
+    check_eq!(state().await?, good);
+    shell.says(&line, "nothing to restore").await?;
+    let (_, undo) = printed.rsplit_once("with --at ").context("no time to undo it")?;
+    shell.ok(&format!("restore --from @ --partition ring --at {} --yes", undo.trim())).await?;
+    check_eq!(state().await?, bad);
+    Ok(())
+}
+
+async fn conflicts(cluster: &Cluster, shell: &Shell) -> Result<()> {
+    let card = |sort| ("cards", sort, json!({"code": sort}));
+    put(shell, "busy", &["edited", "fine", "taken"].map(card)).await?;
+    let point = Point::Moment(moment().await?);
+    shell.ok("delete-all busy --all-collections").await?;
+    put(shell, "busy", &[("lists", "used", json!({}))]).await?;
+    put(shell, "other", &[card("taken")]).await?;
+    let connection = borough_backup::connect(cluster.seeds(), None, None, HEAL_LIMIT)?;
+    let options = partition::Options {
+        id: "busy",
+        point,
+        collections: Vec::new(),
+        remaining_expiry: false,
+        pin: None,
+        even_if_erased: false,
+    };
+    let preview =
+        partition::preview(&connection.client, &Storage::directory(&shell.backup)?, &options, &drop).await?;
+    put(shell, "busy", &[("cards", "edited", json!({"list": "used"}))]).await?;
+    // The second time, it is as if the replies had been lost.
+    for _ in 0..2 {
+        let skipped = partition::apply(&connection.client, &preview, &drop).await?;
+        check_eq!(
+            Vec::from_iter(skipped.iter().flat_map(|one| one.sort.as_deref())),
+            ["used", "edited", "taken"]
+        );
+        for (one, reason) in skipped.iter().zip(["still refer", "since the preview", "must be unique"]) {
+            ensure!(one.reason.contains(reason), "{one:?}");
+        }
+    }
+    shell.ok("get cards busy --sort fine").await?;
+    shell.says("get cards busy --sort edited", "used").await.map(drop)
+}
+
+async fn erased(shell: &Shell) -> Result<()> {
+    shell.ok("put wallets ada {}").await?;
+    let earlier = moment().await?;
+    shell.ok("backup run --to @").await?;
+    let later = moment().await?;
+    shell.ok("delete-all ada --collection wallets --erase").await?;
+    // The erasure is first in the cluster, then in the moment's own increment, and then in a later one.
+    for time_ms in [earlier, later, earlier] {
+        shell
+            .fails(&format!("restore --from @ --partition ada --at {time_ms} --yes"), "was erased at")
+            .await?;
+    }
+    shell.says("restore --from @ --partition ada --at now", "nothing to restore").await?;
+    shell.ok(&format!("restore --from @ --partition ada --at {later} --yes --even-if-erased")).await?;
+    shell.ok("get wallets ada").await.map(drop)
+}
