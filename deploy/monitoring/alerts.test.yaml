@@ -398,6 +398,8 @@ tests:
       - {series: 'borough_log_flush_duration_seconds_bucket{le="+Inf"}', values: '0+1000x200'}
       - {series: 'borough_cluster_operation_age_seconds', values: '0+30x200'}
       - {series: 'borough_tls_certificate_expiry_timestamp_seconds', values: '2700000x200'}
+      - {series: 'borough_tls_certificate_expiry_timestamp_seconds{use="rest"}', values: '86400x200'}
+      - {series: 'borough_tls_certificate_warning_seconds{use="rest"}', values: '21600x200'}
       - {series: 'borough_idempotency_window_seconds', values: '3600x200'}
       - {series: 'borough_cluster_conditions{kind="backup_failing"}', values: '0x100 1x20 0x80'}
       - {series: 'borough_cluster_quota_used_ratio', values: '0.89x200'}

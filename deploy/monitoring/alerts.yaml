@@ -209,6 +209,7 @@ groups:
       - alert: CertificateExpires
         expr: |
           borough_tls_certificate_expiry_timestamp_seconds - time() < 30 * 24 * 3600
+          unless borough_tls_certificate_expiry_timestamp_seconds - time() > borough_tls_certificate_warning_seconds
           or max(borough_cluster_conditions{kind="certificate_expiring"}) > 0
         for: 1h
         labels: {severity: warning}
@@ -216,7 +217,9 @@ groups:
           summary: A certificate expires within 45 days
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#certificates-and-exposure'
       - alert: CertificateExpires
-        expr: borough_tls_certificate_expiry_timestamp_seconds - time() < 2 * 24 * 3600
+        expr: |
+          borough_tls_certificate_expiry_timestamp_seconds - time() < 2 * 24 * 3600
+          unless borough_tls_certificate_expiry_timestamp_seconds - time() > borough_tls_certificate_warning_seconds / 3
         for: 1h
         labels: {severity: page}
         annotations:

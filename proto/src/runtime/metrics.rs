@@ -149,6 +149,7 @@ pub const ALL: &[Metric] = table! {
     Both Gauge "borough_build_info" [version commit unoptimized test_hooks] "Always 1; the labels identify the build. In production, `unoptimized` and `test_hooks` should be `false`";
     Both Gauge "borough_exposed" [] "1 while other machines can reach the process without TLS";
     Both Gauge "borough_tls_certificate_expiry_timestamp_seconds" [use] "Unix time at which a certificate expires";
+    Both Gauge "borough_tls_certificate_warning_seconds" [use] "How long before its expiry a certificate gets a warning";
     Node Gauge "borough_tls_caller_certificate_expiry_timestamp_seconds" [role] "Unix time at which the first known certificate of an admin or a backup job expires; 0 if there is none";
     Both Counter "borough_tls_reload_failures_total" [] "Failed attempts to reload certificates";
     Both Counter "process_cpu_seconds_total" [] "User and system CPU time";

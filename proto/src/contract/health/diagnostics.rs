@@ -273,4 +273,7 @@ pub struct Certificate {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[cfg_attr(feature = "openapi", schema(required = false))]
     pub is_renewed: bool,
+    /// How long the certificate that expires at that time is valid in all. Since release 0.7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lifetime_ms: Option<u64>,
 }

@@ -6,13 +6,14 @@ use std::time::Duration;
 use metrics::gauge;
 use parking_lot::Mutex;
 
-use crate::conditions::certificate::of_process;
+use crate::conditions::certificate::{of_process, warning_ms};
 use crate::diagnostics::{Certificate, Exposure};
 use crate::http_api::format_time;
 use crate::tls::Loaded;
 use crate::token::now_ms;
 
 const EXPIRY: &str = "borough_tls_certificate_expiry_timestamp_seconds";
+const WARNING: &str = "borough_tls_certificate_warning_seconds";
 const CALLER_EXPIRY: &str = "borough_tls_caller_certificate_expiry_timestamp_seconds";
 
 /// Reading this back from the gauges would render all metrics, which takes milliseconds of the threads that run Raft.
@@ -55,11 +56,18 @@ pub(crate) fn note_certificate(purpose: &'static str, loaded: &Loaded) {
     OWN_EXPIRIES.lock().insert(purpose, own.not_after_ms);
     gauge!(EXPIRY, "use" => purpose).set(Duration::from_millis(loaded.expires_ms));
     let mut exposure = EXPOSURE.lock();
-    let described = Certificate { expires_ms: loaded.expires_ms, ..own.describe(purpose) };
+    let described = Certificate {
+        expires_ms: loaded.expires_ms,
+        lifetime_ms: loaded.lifetime_ms,
+        ..own.describe(purpose)
+    };
+    gauge!(WARNING, "use" => purpose).set(Duration::from_millis(warning_ms(&described)));
     replace(&mut exposure.certificates, purpose, Some(described));
     if let Some(ca) = loaded.issuer() {
         gauge!(EXPIRY, "use" => "ca").set(Duration::from_millis(ca.not_after_ms));
-        replace(&mut exposure.related, "ca", Some(ca.describe("ca")));
+        let described = ca.describe("ca");
+        gauge!(WARNING, "use" => "ca").set(Duration::from_millis(warning_ms(&described)));
+        replace(&mut exposure.related, "ca", Some(described));
     }
     drop(exposure);
     log_warnings();

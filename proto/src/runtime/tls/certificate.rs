@@ -76,11 +76,16 @@ impl Certificate {
         diagnostics::Certificate {
             purpose: purpose.to_owned(),
             expires_ms: self.not_after_ms,
+            lifetime_ms: Some(self.lifetime_ms()),
             subject: self.subject.clone(),
             issuer: self.issuer.clone(),
             role: self.role_names().first().copied().unwrap_or_default().to_owned(),
             ..Default::default()
         }
+    }
+
+    pub(super) fn lifetime_ms(&self) -> u64 {
+        self.not_after_ms.saturating_sub(self.not_before_ms)
     }
 
     pub(super) fn has_role(&self, role: &str) -> bool {

@@ -73,6 +73,8 @@ pub struct Loaded {
     cas: Vec<Certificate>,
     /// The first expiry in the chain and its CA.
     pub(crate) expires_ms: u64,
+    /// Of the certificate that expires then.
+    pub(crate) lifetime_ms: Option<u64>,
     roots: Arc<RootCertStore>,
     /// Cancelled when a later set lacks one of `roots`.
     distrusted: CancellationToken,
@@ -225,13 +227,14 @@ impl Files {
         for cert in &chain {
             digest.update(&cert.der);
         }
-        let expires_ms = chain.iter().chain(issuer(&chain, &cas)).map(|cert| cert.not_after_ms).min();
+        let first = chain.iter().chain(issuer(&chain, &cas)).min_by_key(|cert| cert.not_after_ms);
         Ok(Loaded {
             server: Arc::new(server),
             client: client.map(Arc::new),
             digest: digest.finalize().into(),
             key: chain.first().map(|leaf| key_digest(&leaf.der)).unwrap_or_default(),
-            expires_ms: expires_ms.unwrap_or(0),
+            expires_ms: first.map_or(0, |cert| cert.not_after_ms),
+            lifetime_ms: first.map(Certificate::lifetime_ms),
             chain,
             cas,
             roots,

@@ -34,7 +34,8 @@ pub fn of_process(name: &str, tls: &Exposure, now_ms: u64) -> Vec<Condition> {
             "cluster" if Some(certificate.expires_ms) == ca_expires_ms => continue,
             _ => own(name, certificate, tls, &when, now_ms),
         };
-        let is_urgent = certificate.expires_ms.saturating_sub(now_ms) < URGENT_MS;
+        let is_urgent =
+            certificate.expires_ms.saturating_sub(now_ms) < URGENT_MS.min(warning_ms(certificate) / 3).max(1);
         let severity = if is_urgent { Severity::Error } else { found.severity };
         add_missing(&mut raised, [Condition { severity, ..found }]);
     }
@@ -55,14 +56,21 @@ fn has_other_issuer(certificate: &Certificate) -> bool {
     !certificate.issuer.is_empty() && !certificate.issuer.starts_with(CA_NAME)
 }
 
+/// How long before its expiry a certificate gets a warning. `deploy/monitoring/alerts.yaml` follows it.
+pub(crate) fn warning_ms(certificate: &Certificate) -> u64 {
+    if certificate.issuer.starts_with(CA_NAME) {
+        return WARNING_MS;
+    }
+    // A short-lived certificate is usually renewed with a third of its lifetime left.
+    OTHER_ISSUER_WARNING_MS.min(certificate.lifetime_ms.unwrap_or(u64::MAX) / 4)
+}
+
 fn when(certificate: &Certificate, now_ms: u64) -> Option<String> {
-    let is_ours = certificate.issuer.starts_with(CA_NAME);
-    let warning_ms = if is_ours { WARNING_MS } else { OTHER_ISSUER_WARNING_MS };
     Some(match certificate.expires_ms.saturating_sub(now_ms) {
         0 => "has expired".to_owned(),
+        left if left > warning_ms(certificate) => return None,
         left if left < URGENT_MS => format!("expires within {} h", left.div_ceil(HOUR_MS)),
-        left if left <= warning_ms => format!("expires in {} days", left / DAY_MS),
-        _ => return None,
+        left => format!("expires in {} days", left / DAY_MS),
     })
 }
 
@@ -210,6 +218,29 @@ mod tests {
         let with = |days| only(&[certificate("cluster", "node", 300), public(days)], &[]);
         assert_eq!(with(31), None);
         check(with(30), "HTTPS of node 1", Warning, "from its issuer");
+    }
+
+    #[test]
+    fn the_thresholds_of_another_issuer_follow_the_lifetime() {
+        for (lifetime_days, hours_left, expected) in [
+            (1, 8, None),
+            (1, 6, Some(Warning)),
+            (1, 1, Some(Error)),
+            (6, 47, None),
+            (45, 15 * 24, None),
+            (365, 31 * 24, None),
+            (365, 48, Some(Warning)),
+            (365, 47, Some(Error)),
+        ] {
+            let public = Certificate {
+                issuer: "R11".to_owned(),
+                expires_ms: hours_left * HOUR_MS,
+                lifetime_ms: Some(lifetime_days * DAY_MS),
+                ..certificate("rest", "", 0)
+            };
+            let severity = only(&[public], &[]).map(|found| found.severity);
+            assert_eq!(severity, expected, "{hours_left} h of {lifetime_days} days");
+        }
     }
 
     #[test]
