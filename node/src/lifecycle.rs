@@ -20,6 +20,7 @@ use crate::opening::Progress;
 
 mod admin_port;
 mod announce;
+mod http2;
 mod in_process;
 mod open;
 mod preflight;

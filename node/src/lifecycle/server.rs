@@ -22,15 +22,17 @@ use borough_proto::wire::resharder_server::ResharderServer;
 use borough_proto::wire::starts_server::StartsServer;
 use borough_proto::wire::subscriptions_server::SubscriptionsServer;
 use borough_proto::wire::traffic_server::TrafficServer;
-use futures::{Stream, StreamExt as _};
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Server;
+use tonic::service::Routes;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::server::Connected;
 
 use super::RunError;
 use super::admin_port::AdminPort;
+use super::http2::{self, Server, Services};
 use super::open::open_stored;
 use super::security::{self, Accepted, REFUSED_CALLS_MAX, Servers};
 use crate::identity::Runtime;
@@ -150,20 +152,26 @@ fn grpc_with_tls(node: &Arc<Node>, listener: Listener, tls: Arc<Credentials>) ->
 }
 
 pub(super) fn for_trusted(node: &Node) -> Server {
-    Server::builder()
+    let mut server = http2::server();
+    server
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20)
+        .max_concurrent_streams(None)
+        .max_local_error_reset_streams(None)
         // By default, 20 calls that time out while this node is stalled would close the connection.
-        .http2_max_pending_accept_reset_streams(Some(node.config.limits.requests_max))
+        .max_pending_accept_reset_streams(node.config.limits.requests_max);
+    server
 }
 
 /// HTTP/2's initial windows, a few calls, and small headers, which take far more memory than bytes on the wire.
 fn for_refused() -> Server {
-    Server::builder()
+    let mut server = http2::server();
+    server
         .initial_stream_window_size(65_535)
         .initial_connection_window_size(65_535)
         .max_concurrent_streams(REFUSED_CALLS_MAX)
-        .http2_max_header_list_size(2048)
+        .max_header_list_size(2048);
+    server
 }
 
 pub(super) fn grpc<I, S>(
@@ -189,12 +197,7 @@ where
     let map = node.map.clone();
     let traffic = TrafficServer::new(TrafficService::new(Arc::clone(node)))
         .max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let served = server
-        .http2_keepalive_interval(Some(Duration::from_secs(5)))
-        .http2_keepalive_timeout(Some(Duration::from_secs(5)))
-        .layer(tower::layer::layer_fn(move |inner| Authorize { inner, map: map.clone() }))
-        .layer(tonic::service::InterceptorLayer::new(Fence(Arc::clone(node))))
-        .add_service(AccessServer::new(AccessService(Arc::clone(node))))
+    let routes = Routes::new(AccessServer::new(AccessService(Arc::clone(node))))
         .add_service(data)
         .add_service(ChangesServer::new(ChangesService::new(Arc::clone(node))))
         .add_service(raft)
@@ -214,6 +217,7 @@ where
         )
         .add_service(cluster)
         .add_service(traffic)
-        .serve_with_incoming_shutdown(incoming, node.stop.clone().cancelled_owned());
-    async { served.await.map_err(|error| RunError::Failed(format!("serve: {error}"))) }
+        .prepare();
+    let inner = InterceptedService::new(routes, Fence(Arc::clone(node)));
+    http2::serve(server, incoming, Services::new(Authorize { inner, map }), node.stop.clone()).map(Ok)
 }

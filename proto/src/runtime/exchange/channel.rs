@@ -146,6 +146,7 @@ impl ChannelSettings {
         let endpoint = Endpoint::from_shared(format!("http://{addr}")).map_err(|_| bad())?;
         let endpoint = endpoint.user_agent(USER_AGENT).map_err(|_| bad())?;
         Ok(endpoint
+            .executor(super::turn::Executor)
             .local_address(self.local_address)
             .connect_timeout(self.connect_timeout)
             .tcp_nodelay(true)

@@ -6,11 +6,16 @@
 //! But a task that yields also makes tokio wake an idle worker, which is wasted on a lone request. tokio does not tell
 //! whether other tasks are ready, so [`Batching`] infers that from the stream's recent messages.
 //!
-//! One such wake-up remains for each message: hyper's task wakes itself when it reserves room in the HTTP/2 window. Only
-//! another executor could absorb that, and tonic's server takes none.
+//! hyper's task for a stream also wakes itself, when it reserves room in the HTTP/2 window for a message. [`Executor`] keeps
+//! that from tokio.
+
+mod executor;
 
 use std::future::poll_fn;
 use std::task::Poll;
+
+#[doc(hidden)]
+pub use self::executor::Executor;
 
 /// A stream stops yielding after this many messages in a row had a single item.
 const LONE_MESSAGES_MIN: u32 = 4;
@@ -48,6 +53,7 @@ pub async fn others_first() {
             return Poll::Ready(());
         }
         // A task that wakes itself while it runs goes to the end of the queue.
+        executor::IS_YIELDING.set(true);
         cx.waker().wake_by_ref();
         Poll::Pending
     })
