@@ -97,6 +97,8 @@ pub struct Observed {
     waits: BTreeMap<(u64, u32), Wait>,
     /// The nodes that did not answer the latest call to their addresses, and since when.
     unanswered: BTreeMap<NodeId, Instant>,
+    /// The epoch of the map with which each node has last come back from a silence.
+    returned: BTreeMap<NodeId, u64>,
     /// The totals of the running operations. `None` until the first plan of this term.
     outlook: Option<Outlook>,
     /// The latest report of each node that is opening its data directory. They outlive the term.
@@ -128,6 +130,7 @@ impl Observed {
             keeps_leaders_together: false,
             waits: BTreeMap::new(),
             unanswered: BTreeMap::new(),
+            returned: BTreeMap::new(),
             outlook: None,
             starts: BTreeMap::new(),
             events: EventLog::default(),
@@ -206,6 +209,7 @@ impl Observed {
         self.not_leader_since.clear();
         self.waits.clear();
         self.unanswered.clear();
+        self.returned.clear();
         self.outlook = None;
         self.silences.clear();
         self.disk_space.forget();
@@ -282,6 +286,9 @@ impl Observed {
     /// Records a node's report.
     pub fn report(&mut self, report: wire::NodeReport) {
         self.advance_clock();
+        if self.health(NodeId(report.node)) != Health::Up {
+            self.returned.insert(NodeId(report.node), report.map_epoch);
+        }
         for silence in &report.silences {
             // A report in this term overrides what other nodes were told about its sender.
             let node = NodeId(silence.node);
@@ -485,8 +492,10 @@ impl Observed {
     /// this raises no alarm for a replica that has just moved in.
     pub(crate) fn is_voter_behind(&self, replica: &wire::ReplicaInfo) -> bool {
         self.latest(NodeId(replica.node)).is_some_and(|report| {
-            // A node that has missed a split starts with a map that lacks the replica, or does not call it a voter yet.
-            let is_unlisted = report.catching_up && self.report_on(replica).is_none_or(|own| own.behind);
+            // A node that has missed a split comes back with a map that lacks the replica, or does not call it a voter yet.
+            let has_old_map = self.returned.get(&NodeId(replica.node)) == Some(&report.map_epoch);
+            let is_unlisted =
+                (report.catching_up || has_old_map) && self.report_on(replica).is_none_or(|own| own.behind);
             is_unlisted || report.voters_behind.contains(&replica.id)
         })
     }

@@ -149,6 +149,21 @@ mod tests {
 
     use super::*;
 
+    #[tokio::test(start_paused = true)]
+    async fn a_replica_that_its_paused_node_has_missed_is_not_healthy() {
+        let replica = wire::ReplicaInfo { id: 5, node: 1, role: wire::ReplicaRole::Voter.into() };
+        let info = wire::ShardInfo { replicas: vec![replica], ..Default::default() };
+        let mut observed = Observed::new(Duration::from_secs(5), Duration::from_secs(60));
+        let report = |node| wire::NodeReport { node, map_epoch: 3, ..Default::default() };
+        observed.report(report(1));
+        for _ in 0..6 {
+            tokio::time::advance(Duration::from_secs(1)).await;
+            observed.report(report(2));
+        }
+        observed.report(report(1));
+        assert_eq!(shard_status(&info, 1, &observed).state, "underReplicated");
+    }
+
     #[test]
     fn a_replica_that_its_starting_node_does_not_know_yet_is_not_healthy() {
         let replica = wire::ReplicaInfo { id: 5, node: 1, role: wire::ReplicaRole::Voter.into() };
