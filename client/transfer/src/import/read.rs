@@ -30,6 +30,7 @@ mod mongodb;
 mod numbers;
 mod sink;
 mod table;
+mod wrapped;
 
 pub use duplicates::Resemblance;
 pub use sink::Sink;

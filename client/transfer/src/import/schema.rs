@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use borough_client::{Client, Error, Json};
-use borough_proto::http_api::{FieldType, Index};
+use borough_proto::http_api::{FieldType, Index, IndexField};
 
 use crate::cli::{ColumnType, Format, ImportArgs};
 
@@ -29,22 +29,29 @@ impl Schema {
         let Some(name) = args.collection().filter(|_| may_be_table && !args.dry_run) else {
             return Ok(schema);
         };
-        for field in indexes(client, name).await?.into_iter().flatten().flat_map(|index| index.fields) {
-            let kind = match field.kind {
-                _ if field.array => ColumnType::Json,
-                FieldType::String | FieldType::Timestamp => ColumnType::Text,
-                FieldType::Number => ColumnType::Number,
-                FieldType::Boolean => ColumnType::Boolean,
-                _ => continue,
-            };
-            schema.indexed.entry(field.field).or_insert(kind);
-        }
+        let indexes = indexes(client, name).await?.into_iter().flatten();
+        schema.add_indexed(indexes.flat_map(|index| index.fields).collect());
         // These only lead to warnings, so the import can do without them.
         let sample = client.raw(name).list().page_size(SAMPLE_DOCUMENTS).deadline(SAMPLE_DEADLINE);
         if let Ok(page) = sample.page().await {
             page.items.iter().for_each(|document| schema.add_stored(document.get()));
         }
         Ok(schema)
+    }
+
+    pub fn add_indexed(&mut self, mut fields: Vec<IndexField>) {
+        // A word index accepts any type, so another index on its field decides.
+        fields.sort_by_key(|field| field.kind == FieldType::Words);
+        for field in fields {
+            let kind = match field.kind {
+                _ if field.array => ColumnType::Json,
+                FieldType::String | FieldType::Timestamp | FieldType::Words => ColumnType::Text,
+                FieldType::Number => ColumnType::Number,
+                FieldType::Boolean => ColumnType::Boolean,
+                _ => continue,
+            };
+            self.indexed.entry(field.field).or_insert(kind);
+        }
     }
 
     pub fn add_stored(&mut self, document: &str) {

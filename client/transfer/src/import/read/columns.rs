@@ -72,6 +72,7 @@ enum Warning {
     Null,
     Date,
     Groups,
+    Json,
 }
 
 pub struct Column {
@@ -229,7 +230,7 @@ impl Column {
         }
     }
 
-    /// Explains text that could have been a number, or that will not sort as expected.
+    /// Explains text that could have been a number or JSON, or that will not sort as expected.
     fn check_text(&mut self, value: &str, warn: impl Fn(String)) {
         if self.mixed && (self.has_empty_text || self.number(value).is_none()) {
             self.mixed = false;
@@ -239,6 +240,22 @@ impl Column {
                 excerpt(&self.name),
                 excerpt(cause),
                 self.readings(value)
+            ));
+        }
+        // `{}` is also PostgreSQL's empty array, whose other values are no JSON.
+        if self.role == Role::Data
+            && self.source != Source::Flag
+            && value.starts_with(['{', '['])
+            && value != "{}"
+            && !self.warned.contains(&Warning::Json)
+            && self.convert(ColumnType::Json, value).is_some()
+        {
+            self.warned.push(Warning::Json);
+            warn(format!(
+                "column `{}` keeps JSON as text. `--columns {}` confirms that; `--columns {}` stores arrays and objects",
+                excerpt(&self.name),
+                self.describe(),
+                self.describe_as(ColumnType::Json)
             ));
         }
         if self.role != Role::Expiry

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use super::duplicates::{Duplicates, SortedExport};
 use super::ids::{self, Ids};
 use super::mongodb::Wrappers;
-use super::{Findings, fields};
+use super::{Findings, fields, wrapped};
 use crate::cli::ImportArgs;
 use crate::export::format::{NamedIndex, Quotas, References, Rules};
 use crate::import::progress::RowSet;
@@ -40,6 +40,8 @@ pub struct Sink {
     sorted_export: SortedExport,
     ids: Option<Ids>,
     wrappers: Wrappers,
+    /// The warning about the first row, in case no other follows.
+    if_alone: Option<String>,
     pub(super) age_max: Duration,
     window: RowWindow,
     keys: HashSet<u64>,
@@ -79,6 +81,7 @@ impl Sink {
             sorted_export: SortedExport::new(args),
             ids: args.generate_ids.as_deref().map(Ids::new),
             wrappers: Wrappers::new(args),
+            if_alone: None,
             age_max: WINDOW_AGE_MAX,
             window: RowWindow::default(),
             keys: HashSet::new(),
@@ -106,6 +109,10 @@ impl Sink {
     /// Adds a row that is JSON in the input.
     pub fn json(&mut self, line: u64, json: &[u8]) -> Result<()> {
         let id = self.generate_id([json]);
+        // Otherwise a wrapper is rejected for lacking an id.
+        if id.is_some() && self.rows == 0 && json.len() <= DOCUMENT_BYTES_MAX {
+            self.if_alone = std::str::from_utf8(json).ok().and_then(wrapped::warning);
+        }
         self.document(line, Ok(json), id)
     }
 
@@ -187,6 +194,10 @@ impl Sink {
     /// Ends the input. `result` says whether it could be read to its end.
     pub fn finish(mut self, result: Result<()>) -> Findings {
         let result = self.flush_last(result);
+        self.if_alone
+            .iter()
+            .filter(|_| self.rows == 1 && result.is_ok())
+            .for_each(|warning| self.note(warning));
         self.duplicates.overflow().iter().for_each(|note| self.note(note));
         if self.ids.as_ref().is_some_and(Ids::is_full) {
             self.note(&format!(

@@ -273,3 +273,34 @@ fn the_header_of_a_table_without_ids_is_found_by_its_shape() {
     let first: Value = serde_json::from_str(&documents(",v\n0,a\n1,b", "--generate-ids")[0]).unwrap();
     assert_eq!(first, json!({"column1": 0, "v": "a"}));
 }
+
+#[test]
+fn a_word_index_makes_a_column_text_unless_another_index_has_its_field() {
+    for (types, expected) in [(&["words"][..], r#""558207""#), (&["words", "number"][..], "558207")] {
+        let field = |kind| serde_json::from_value(json!({"field": "v", "type": kind})).unwrap();
+        let mut schema = Schema::default();
+        schema.add_indexed(types.iter().map(field).collect());
+        check_in(&schema, "id,v\na,558207\n", "", expected, "");
+    }
+}
+
+#[test]
+fn json_that_stays_text_is_named() {
+    check("id,v\na,[1]\n", "", r#""[1]""#, "--columns v:json");
+    check("id,v\na,[1]\n", "--columns v:text", r#""[1]""#, "");
+    check("id,v\na,[draft]\nb,{}\n", "", r#""[draft]" "{}""#, "");
+}
+
+#[test]
+fn an_export_that_becomes_one_document_is_named() {
+    let rows = r#"[{"name":"Ada Lovelace"},{"name":"Grace Hopper"}]"#;
+    for (text, message) in [
+        (format!(r#"{{"total":2,"rows":{rows}}}"#), r#"jq '."rows"[]'"#),
+        (format!(r#"{{"hits":{{"hits":{rows}}}}}"#), r#"jq '."hits"."hits"[]'"#),
+        (r#"{"a":{"n":1},"b":{"n":2}}"#.to_owned(), "jq '.[]'"),
+        (format!("{{\"lines\":{rows}}}\n").repeat(2), ""),
+        (r#"{"name":"Ada","address":{"city":"London"}}"#.to_owned(), ""),
+    ] {
+        check(&text, "--generate-ids", "", message);
+    }
+}
