@@ -208,6 +208,16 @@ pub enum Error {
         #[source]
         source: Box<Error>,
     },
+    /// A [`DeleteInSteps`](crate::DeleteInSteps) failed after its first step. Its outcome is unknown, and
+    /// [`Error::problem`] is that of `source`. Another call continues the deletion.
+    #[error("stopped after deleting {deleted} documents and unsetting {unset} references")]
+    #[non_exhaustive]
+    PartlyDeleted {
+        deleted: u64,
+        unset: u64,
+        #[source]
+        source: Box<Error>,
+    },
 }
 
 /// Whether the problem has one of Borough's types, including those of newer versions.
@@ -312,7 +322,7 @@ impl Error {
             | Self::Decode { outcome, .. } => *outcome,
             Self::Encode { .. } | Self::NeedsRouter { .. } => Outcome::NotApplied,
             Self::BodyDropped { .. } => Outcome::Applied,
-            Self::Incomplete { .. } => Outcome::Unknown,
+            Self::PartlyDeleted { .. } | Self::Incomplete { .. } => Outcome::Unknown,
             other => other.refusal().map_or(Outcome::NotApplied, |refusal| refusal.problem.outcome),
         }
     }
@@ -345,6 +355,7 @@ impl Error {
             | Self::BodyDropped { .. }
             | Self::RuleViolation { .. }
             | Self::Incomplete { .. }
+            | Self::PartlyDeleted { .. }
             | Self::NeedsRouter { .. } => false,
         }
     }
@@ -381,7 +392,7 @@ impl Error {
             | Self::NotBorough(refusal)
             | Self::RuleViolation { refusal, .. }
             | Self::Unknown(refusal) => Some(refusal),
-            Self::Incomplete { source, .. } => source.refusal(),
+            Self::Incomplete { source, .. } | Self::PartlyDeleted { source, .. } => source.refusal(),
             Self::DeadlineExceeded { .. }
             | Self::Transport { .. }
             | Self::Decode { .. }
@@ -398,7 +409,7 @@ impl Error {
                 idempotency_key.as_deref()
             }
             // No key covers the whole call.
-            Self::Incomplete { .. } => None,
+            Self::Incomplete { .. } | Self::PartlyDeleted { .. } => None,
             other => other.refusal().and_then(|refusal| refusal.idempotency_key.as_deref()),
         }
     }
@@ -467,6 +478,7 @@ impl Error {
             | Self::BodyDropped { .. }
             | Self::RuleViolation { .. }
             | Self::Incomplete { .. }
+            | Self::PartlyDeleted { .. }
             | Self::NeedsRouter { .. } => {}
         }
         self

@@ -84,6 +84,7 @@ pub use queries::syntax::{Case, Step, ValueType, path};
 pub use request::{Create, Delete, Get, Patch, Put};
 pub use writes::counter::Add;
 pub use writes::delete_all::DeleteAll;
+pub use writes::in_steps::DeleteInSteps;
 pub use writes::many::WriteMany;
 pub use writes::optimistic::Transaction;
 pub use writes::transaction::{DocumentKey, Snapshot, Transact};

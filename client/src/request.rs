@@ -17,6 +17,7 @@ use crate::client::Core;
 use crate::document::{Doc, Etag, RawDoc, Written};
 use crate::error::{Error, Result};
 use crate::transport::{Action, Call, Condition, Key, RawWritten, WriteRule};
+use crate::writes::in_steps::DeleteInSteps;
 
 /// The caller's value as JSON. A failure is kept for when the call is awaited.
 pub(crate) fn encode<B: Serialize + ?Sized>(operation: &str, value: &B) -> Result<Bytes> {
@@ -321,6 +322,12 @@ impl Delete {
     call_options!();
     write_options!();
     conditions!();
+
+    /// Allows a cascade of any size, which is then not atomic.
+    pub fn in_steps(self) -> DeleteInSteps {
+        let Self { core, call, key, rule } = self;
+        DeleteInSteps { core, call, key, rule }
+    }
 }
 
 impl IntoFuture for Delete {

@@ -2,6 +2,7 @@
 
 pub(crate) mod counter;
 pub(crate) mod delete_all;
+pub(crate) mod in_steps;
 pub(crate) mod many;
 pub(crate) mod optimistic;
 pub(crate) mod transaction;

@@ -187,6 +187,10 @@ class Features:
             request = user("DELETE", f"/v1/parents/{HEAVY_USER}/{parent}")
             return heavy(request, before=before, also="document-not-found")
 
+        def in_steps(parent: str, before: Callable[[], object] = lambda: None) -> Route:
+            return heavy(user("POST", f"/v1/parents/{HEAVY_USER}/{parent}:deleteInSteps"), before=before)
+
+        steps = "POST /v1/{collection}/{id}/{sort}:deleteInSteps"
         # Each replaces all the references of the other.
         arrays = [{"parents": list(range(first, first + 100))} for first in (0, 100)]
         puts = [{"put": {"id": HEAVY_USER, "sort": "0", "document": arrays[n % 2]}} for n in range(most(100))]
@@ -198,6 +202,9 @@ class Features:
             f"{name} (restrict)": refused(deletion("held"), "still-referenced"),
             f"{name} (beyond)": refused(deletion("beyond"), "cascade-too-large"),
             f"{name} (bytes)": at_a_limit(deletion("bytes"), frozenset({"cascade-too-large"})),
+            f"{steps} (cascade)": in_steps("steps", partial(self.family, "steps", most(2 * CASCADE_DOCUMENTS))),
+            f"{steps} (restrict)": refused(in_steps("held"), "still-referenced"),
+            "POST /v1/{collection}/{id}:deleteInSteps": route(user("POST", f"/v1/scratch/{HEAVY_USER}:deleteInSteps")),
             "POST /v1/{collection}:batchWrite (references)": at_a_limit(
                 heavy(
                     user("POST", "/v1/holders:batchWrite", {"writes": puts}),

@@ -1,19 +1,22 @@
 """Compares generated writes with PostgreSQL's foreign keys, and `expand` with its joins, while a shard splits.
 
 After each request, both must have the same outcome, and the same documents under the ids that it named.
+Some writes go through the clients, and some race with a change of `onDelete`.
 """
 
 import tempfile
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 from typing import Any
 
+import drivers
 from check import Borough
 from cluster import Response, dev
 from psql import postgres
-from relations import ATTEMPT, SORT_KEYS, Reference, Schema, State, Verdict
+from relations import ATTEMPT, ON_DELETE, SORT_KEYS, Reference, Schema, State, Verdict
 from trial import (
     Action,
     Coverage,
@@ -49,17 +52,22 @@ COVERED = [
     *["chain", "cycle", "diamond", "restrict below a cascade", "restrict lifted", "cascade across shards"],
     *["expanded target", "expanded array", "expanded fields", "expanded null", "expanded across ids"],
     *["expanded get", "expanded query", "expanded without its field", "bad definition"],
+    *[f"{name} {form} applied" for name in drivers.NAMES for form in ("batch", "transaction")],
+    *["changed action", "deletion during a change", "deletion after a change"],
 ]
 
 
 class Run:
     """One schema in both systems."""
 
-    def __init__(self, borough: Borough, schema: Schema, random: Random, coverage: Coverage) -> None:
+    def __init__(
+        self, borough: Borough, clients: list[drivers.Driver], schema: Schema, random: Random, coverage: Coverage
+    ) -> None:
+        self.clients = clients
         self.borough, self.schema, self.random, self.coverage = borough, schema, random, coverage
         self.state = State({}, {}, [])
         self.shards: dict[str, str] = {}
-        self.history: list[Request] = []
+        self.history: list[object] = []
 
     def create(self) -> None:
         """Some references see every write, and the others must check the first documents."""
@@ -137,6 +145,84 @@ class Run:
             self.compare_get()
             self.compare_query(random.choice(schema.tables).name, random.choice([None, ids[0]]))
 
+    def dependent_writes(self, id_: str) -> list[Write]:
+        """They include the deletion of a target and a write of its referrer, so their order matters."""
+        writes = {write.key: write for write in self.writes(self.schema.keys(id_), self.random.randint(1, 4))}
+        if edges := [edge for edge in self.state.edges if edge.target.id == id_]:
+            _, source, target = self.random.choice(edges)
+            writes |= {source: self.write(source, self.random.choice(ACTIONS)), target: Write("delete", target)}
+        return self.random.sample(list(writes.values()), len(writes))
+
+    def client_step(self) -> None:
+        client, id_ = self.random.choice(self.clients), self.random.choice(self.schema.ids)
+        if self.random.random() < 0.5:
+            self.client_batch(client, self.dependent_writes(id_))
+        else:
+            self.client_transaction(client, self.dependent_writes(id_))
+        self.compare_ids([id_])
+
+    def client_batch(self, client: drivers.Driver, writes: list[Write]) -> None:
+        self.history.append((client.name, "batch", writes))
+        for write, problem in zip(writes, client.batch(writes), strict=True):
+            # Only the Rust client reports that there was nothing to delete.
+            may_skip = write.action == "delete" and client.name != "rust"
+            self.judge(f"{client.name} batch", [replace(write, if_exists=may_skip)], problem)
+
+    def client_transaction(self, client: drivers.Driver, writes: list[Write]) -> None:
+        stored = [key for key in self.schema.keys(writes[0].key.id) if key in self.state.documents]
+        reads = self.random.sample(stored, self.random.randint(0, len(stored)))
+        writes = [
+            replace(it, body=it.body | drivers.ADDED) if it.body else replace(it, if_exists=True) for it in writes
+        ]
+        self.history.append((client.name, "transaction", reads, writes))
+        # Once its own cascade has deleted a document that it has read, a transaction cannot put that back.
+        expected = [replace(it, needs_document=it.key in reads) for it in writes]
+        self.judge(f"{client.name} transaction", expected, client.transaction(reads, writes))
+
+    def change_action(self) -> None:
+        """Until the change is complete, a deletion may follow either action, but never neither."""
+        if not self.state.edges:
+            return
+        old = self.random.choice(self.state.edges).reference
+        actions = [it for it in ON_DELETE if it != old.action and (it != "unset" or old.is_stored)]
+        new = replace(old, action=self.random.choice(actions))
+        self.history.append((old.name, "changes from", old.action, "to", new.action))
+
+        def deletion() -> Write | None:
+            targets = [edge.target for edge in self.state.edges if edge.reference.name == old.name]
+            return Write("delete", self.random.choice(targets)) if targets else None
+
+        with ThreadPoolExecutor(1) as thread:
+            change = thread.submit(self.define, [new])
+            for _ in range(2):
+                if write := deletion():
+                    self.race(write, old, new)
+            change.result()
+        self.schema.change(new.name, new.action)
+        self.state = self.schema.state()
+        self.coverage.add("changed action")
+        self.transact(self.filling(self.random.choice(self.schema.ids)))
+        if write := deletion():
+            self.send_plain(write)
+            self.compare_ids([write.key.id])
+            self.coverage.add("deletion after a change")
+
+    def race(self, write: Write, old: Reference, new: Reference) -> None:
+        response, keys = self.send(plain(write)), self.schema.keys(write.key.id)
+        found = self.borough.require("POST", "/v1:batchGet", {"keys": [key.named for key in keys]})["items"]
+        problem = response.json() if response.status >= 300 else None
+        self.schema.change(old.name, old.action)
+        as_before = self.schema.state(supposing=[write]).documents
+        is_old = [item.get("document") for item in found] == list(map(as_before.get, keys))
+        # Both actions may refuse, for different references.
+        if is_old and problem:
+            is_old = any(name in problem["detail"] for name in self.schema.attempt([write]).broken)
+        if not is_old:
+            self.schema.change(new.name, new.action)
+        self.judge("plain", [write], problem)
+        self.compare_ids([write.key.id])
+        self.coverage.add("deletion during a change")
+
     def send(self, request: Request) -> Response:
         self.history.append(request)
         key = new_key()
@@ -185,7 +271,8 @@ class Run:
             is_across = form == "across shards" and "cascade" in found
             self.coverage.add(f"{form} applied", *found, *["cascade across shards"] * is_across)
         elif kind in ("missing-reference", "still-referenced"):
-            expect((problem["status"], problem["outcome"]), (409, "not-applied"), problem)
+            status = None if form.startswith(drivers.NAMES) else 409
+            expect((problem.get("status"), problem["outcome"]), (status, "not-applied"), problem)
             if not any(name in problem["detail"] for name in verdict.broken):
                 raise Fault(f"{problem} names none of {verdict.broken}")
             direct = {edge.reference.name for edge in self.state.edges if edge.target == writes[0].key}
@@ -250,8 +337,10 @@ class Run:
             self.compare_query(table.name, None)
 
     def steps(self, count: int) -> None:
-        for _ in range(count):
+        for number in range(count):
             self.step()
+            if number % 3 == 0:
+                self.client_step()
         self.compare_all()
 
     def explaining(self, action: Callable[["Run"], None]) -> None:
@@ -268,7 +357,7 @@ def outcomes(form: str, writes: list[Write], verdict: Verdict) -> set[str]:
     """A unit with several faults may report any of them."""
     allowed = set()
     if verdict.is_absent:
-        allowed.add("document-not-found" if form in ("plain", "batch") else "precondition-failed")
+        allowed.add("document-not-found" if form.endswith(("plain", "batch")) else "precondition-failed")
     if verdict.broken:
         allowed |= {"still-referenced" if write.action == "delete" else "missing-reference" for write in writes}
     return allowed or {"applied"}
@@ -320,7 +409,7 @@ def refuse_bad_definitions(borough: Borough, coverage: Coverage) -> None:
                 {"ondelete": "cascade"},
             )
         ),
-        Request("PUT", f"{path}/good", good | {"onDelete": "cascade"}),
+        Request("PUT", f"{path}/good", good | {"field": "other"}),
         Request("DELETE", "/admin/v1/collections/parents"),
         Request("PATCH", "/admin/v1/collections/parents", {"defaultTtl": "3600s"}),
         Request("PUT", "/v1/parents/a/1?ttl=1h", {}),
@@ -351,10 +440,15 @@ def compare(borough: Borough, runs: list[Run], steps: int) -> None:
         in_all(lambda run: run.steps(steps // 2))
         borough.wait(f"/admin/v1/operations/{operation['id']}", "done")
         in_all(lambda run: run.steps(steps // 2))
+        # Last, because the seed does not decide how a race ends.
+        for _ in range(max(steps // 25, 1)):
+            in_all(Run.change_action)
+            in_all(lambda run: run.steps(1))
 
 
 def main() -> None:
     parser = parser_of(__doc__)
+    parser.add_argument("rust_driver", type=Path, help="the program that `cargo build -p borough-driver` builds")
     parser.add_argument("--schemas", type=int, default=8, help="default: %(default)s")
     parser.add_argument("--steps", type=int, default=50, help="requests in each schema; default: %(default)s")
     options = parser.parse_args()
@@ -364,12 +458,13 @@ def main() -> None:
         postgres() as sql,
         tempfile.TemporaryDirectory() as temporary,
         dev(options.borough, Path(temporary, "data"), options.engine, layout) as url,
+        drivers.start(options.rust_driver, url) as clients,
     ):
         sql(f"{ATTEMPT}; SELECT 1")
         borough, runs = Borough(url), []
         for number in range(options.schemas):
             random = Random(f"{options.seed} {number}")
-            runs.append(Run(borough, Schema(sql, random, number), random, coverage))
+            runs.append(Run(borough, clients, Schema(sql, random, number), random, coverage))
         refuse_bad_definitions(borough, coverage)
         compare(borough, runs, options.steps)
         check_replicas(options.borough, borough, "--indexes")

@@ -5,7 +5,7 @@ A plain field is a column, and an array is a link table. PostgreSQL decides what
 
 import json
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 from typing import Any, NamedTuple
 
@@ -77,7 +77,6 @@ class Reference:
         """They end with a view of its edges: what each row names, joined with the target."""
         source, target, links = self.source.name, self.target.name, f"{self.relation}_links"
         holder, column, position = (links, "key", "position") if self.is_array else (source, self.field, "0")
-        own, theirs = (f"id, {column}", "id, sort") if self.target.is_sorted else (column, "id")
         join = f"(t.id, t.sort) = (s.id, s.{column})" if self.target.is_sorted else f"t.id = s.{column}"
         made = []
         if self.is_array:
@@ -85,20 +84,31 @@ class Reference:
                 FOREIGN KEY (id, sort) REFERENCES {source} ON DELETE CASCADE)""")
         elif self.is_stored:
             made.append(f"ALTER TABLE {source} ADD {column} text")
-        if self.action:
-            # Unsetting an element deletes its link. No foreign key can delete the link's owner, so a trigger does.
-            action = {"cascade": "restrict", "unset": "cascade"}.get(self.action) if self.is_array else None
-            made.append(f"""ALTER TABLE {holder} ADD FOREIGN KEY ({own}) REFERENCES {target} ({theirs})
-                ON DELETE {ON_DELETE[action or self.action].format(column)} {DEFERRED}""")
-        if self.is_array and self.action == "cascade":
+        if self.is_array:
             made.append(f"""CREATE FUNCTION {links}() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
                 DELETE FROM {source} WHERE (id, sort) IN (SELECT id, sort FROM {links} WHERE (id, key) = (OLD.id, OLD.sort));
                 RETURN NULL; END $$""")
-            made.append(f"CREATE TRIGGER {links} AFTER DELETE ON {target} FOR EACH ROW EXECUTE FUNCTION {links}()")
         view = f"""CREATE VIEW {self.relation} AS
             SELECT s.id, s.sort, {position} AS position, s.{column} AS key, t.id AS target_id, t.sort AS target_sort
             FROM {holder} s LEFT JOIN {target} t ON {join}"""
-        return [*made, view]
+        return [*made, *self.enforcement(), view]
+
+    def enforcement(self, replaces: "Reference | None" = None) -> list[str]:
+        if not self.action:
+            return []
+        target, links = self.target.name, f"{self.relation}_links"
+        holder, column = (links, "key") if self.is_array else (self.source.name, self.field)
+        own, theirs = (f"id, {column}", "id, sort") if self.target.is_sorted else (column, "id")
+        made = [f"ALTER TABLE {holder} DROP CONSTRAINT {self.name}"] if replaces else []
+        # Unsetting an element deletes its link. No foreign key can delete the link's owner, so a trigger does.
+        action = {"cascade": "restrict", "unset": "cascade"}.get(self.action) if self.is_array else None
+        made.append(f"""ALTER TABLE {holder} ADD CONSTRAINT {self.name} FOREIGN KEY ({own}) REFERENCES {target} ({theirs})
+            ON DELETE {ON_DELETE[action or self.action].format(column)} {DEFERRED}""")
+        if self.is_array and replaces and replaces.action == "cascade":
+            made.append(f"DROP TRIGGER {links} ON {target}")
+        if self.is_array and self.action == "cascade":
+            made.append(f"CREATE TRIGGER {links} AFTER DELETE ON {target} FOR EACH ROW EXECUTE FUNCTION {links}()")
+        return made
 
 
 def generate(random: Random, prefix: str) -> tuple[list[Table], list[Reference]]:
@@ -190,6 +200,12 @@ class Schema:
             made.append(f"CREATE FUNCTION {self.name}_{name}() RETURNS jsonb LANGUAGE plpgsql AS {body}")
         sql("; ".join([*made, "SELECT 1"]))
 
+    def change(self, name: str, action: str | None) -> None:
+        """Gives an enforced reference another action."""
+        position, old = next((position, it) for position, it in enumerate(self.references) if it.name == name)
+        new = self.references[position] = replace(old, action=action)
+        self.sql("; ".join([*new.enforcement(old), "SELECT 1"]))
+
     def references_of(self, collection: str) -> list[Reference]:
         return [reference for reference in self.references if reference.source.name == collection]
 
@@ -219,7 +235,8 @@ class Schema:
             made.append(f"DELETE FROM {reference.relation}_links {where}")
             for position, value in enumerate(body.get(reference.field) or []):
                 made.append(f"INSERT INTO {reference.relation}_links VALUES ({own}, {position}, {literal(value)})")
-        guard = "SELECT true" if write.action == "put" else f"SELECT EXISTS (SELECT FROM {table} {where})"
+        creates = write.action == "put" and not write.needs_document
+        guard = "SELECT true" if creates else f"SELECT EXISTS (SELECT FROM {table} {where})"
         return {"guard": guard, "required": not write.if_exists, "sql": "; ".join(made)}
 
     def attempt(self, writes: Sequence[Write]) -> Verdict:
@@ -228,8 +245,13 @@ class Schema:
         assert is_violated == bool(broken), f"the foreign keys and the joins disagree on {writes}: {broken}"
         return Verdict(is_absent, broken)
 
-    def state(self) -> State:
-        rows, state = json.loads(self.sql(f"SELECT {self.name}_rows()")), State({}, {}, [])
+    def state(self, supposing: Sequence[Write] = ()) -> State:
+        """As it is, or as it would be after an attempt of these writes."""
+        query = f"SELECT {self.name}_rows()"
+        if supposing:
+            steps = jsonb(list(map(self.step, supposing)))
+            query = f"BEGIN; DO $$ BEGIN PERFORM attempt({steps}, 'SELECT 1'); END $$; {query}; ROLLBACK"
+        rows, state = json.loads(self.sql(query)), State({}, {}, [])
         for table in self.tables:
             for row in rows[table.name]:
                 key = Key(table.name, row["id"], row["sort"])

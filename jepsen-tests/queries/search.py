@@ -43,7 +43,10 @@ VOCABULARY = {
     "Cyrillic": "Москва МОСКВА моск мой мои ёлка елка Київ",
     "CJK": "東京 京都 東京都 東 京 都 大阪東京 とうきょう トウキョウ ﾄｳｷｮｳ ラーメン 서울 서울특별시 울 log東京42 𠮷野家",
     "Thai": "ภาษาไทย ไทย ภาษา ไ กรุงเทพ น้ำ",
-    "other scripts": "हिन्दी हिंदी שלום مرحبا",
+    "other scripts": "हिन्दी हिंदी שלום שָׁלוֹם مرحبا محمد مُحَمَّد أحمد احمد",
+    "equivalent": "\u09b8\u09ae\u09df \u09b8\u09ae\u09af\u09bc \uf900 \u8c48 ก\u0e48\u0e38 ก\u0e38\u0e48",
+    "like Thai": "ພາສາລາວ ລາວ ភាសាខ្មែរ ខ្មែរ ភាសា\u200bខ្មែរ မြန်မာစာ စာ",
+    "joiners": "dont don log's log\u2019s b\u00adlog l'b\u00adlog log\u200cin п\u02bcять пять",
     "punctuation": 'e-mail don\'t a.b@example.com C++ 100% snake_case "log" back\\slash (x86) AND NOT 3.14 😀log',
     "long word": " ".join(stem + end for stem in ("w" * 31, "w" * 70, "ж" * 40, "w" * 1200) for end in ("", "a", "ab")),
 }
@@ -55,7 +58,7 @@ COVERED = [
     *["prefix", "several words", "several fields", "no words", "no match", "long text", "longest text"],
     *["scan", "collection index", "partition index", "unsorted index", "AND", "OR", "NOT", "two searches"],
     *["order", "whole word first", "earlier field first", "equal match", "paged", "total", "changed between pages"],
-    *["if true", "if false", "element groups", "group of no elements", "groups of a search"],
+    *["if true", "if false", "element groups", "group of no elements", "groups of a search", "few partitions"],
 ]
 
 
@@ -117,7 +120,7 @@ class Query:
         return self.form not in ("OR", "NOT")
 
     def copies(self) -> list[Copy]:
-        return [copy for copy in COPIES if copy.is_sorted or not self.partition]
+        return [copy for copy in COPIES if copy.is_sorted or not (self.partition or self.form == "few partitions")]
 
 
 class Run:
@@ -126,7 +129,7 @@ class Run:
         self.documents: dict[int, Json] = {}
 
     def phrase(self, count: int) -> str:
-        kinds = self.random.choices(list(VOCABULARY), [6, 4, 2, 2, 4, 2, 1, 2, 1], k=count)
+        kinds = self.random.choices(list(VOCABULARY), [6, 4, 2, 2, 4, 2, 2, 1, 1, 3, 2, 1], k=count)
         chosen = [self.random.choice(VOCABULARY[kind].split(" ")) for kind in kinds]
         return "".join(word + self.random.choice(SEPARATORS) for word in chosen).removesuffix(" ")
 
@@ -135,7 +138,7 @@ class Run:
         # The longer kind has more words than an index gives rows to.
         if random.random() < 0.01:
             return " ".join(f"n{n}" for n in range(random.choice([1010, 1010, 5100]))) + " " + self.phrase(5)
-        odd = [None, 42, True, {"log": "log"}, [42, ["log"], "blog"], ""]
+        odd = [None, 42, -4242, 4.2, True, {"log": "log"}, [42, ["log"], "blog"], ""]
         return random.choice(
             [self.phrase(random.randint(1, 6))] * 5 + [[self.phrase(2), self.phrase(1)], random.choice(odd)]
         )
@@ -228,9 +231,10 @@ class Run:
             "OR": (f"{one} OR n < 100000", lambda it: one.holds(it) or it["n"] < 100000),
             "NOT": (f"NOT {one}", lambda it: not one.holds(it)),
             "two searches": (f"{one} AND NOT {two}", lambda it: one.holds(it) and not two.holds(it)),
+            "few partitions": (f'id IN ("a", "c") AND {one}', lambda it: it["slot"] % len(IDS) != 1 and one.holds(it)),
         }
-        form = random.choices(list(forms), [8, 3, 1, 1, 1])[0]
-        by_match = ["MATCH desc", "MATCH desc, n", "MATCH desc, n"] * (form in ("alone", "AND"))
+        form = random.choices(list(forms), [8, 3, 1, 1, 1, 3])[0]
+        by_match = ["MATCH desc", "MATCH desc", "MATCH desc, n"] * (form in ("alone", "AND", "few partitions"))
         order = random.choice(["", "", "n", "n desc", *by_match])
         return Query(one, form, *forms[form], order, random.choice([None, None, *IDS[:2]]), random.random() < 0.4)
 
@@ -240,7 +244,8 @@ class Run:
 
     def ask(self, copy: Copy, query: Query, changes_between: bool = False) -> None:
         right = self.matching(query.holds, query.partition)
-        can_use_index = copy.scope == "collection" or (copy.scope == "partition" and query.partition is not None)
+        names_partitions = query.partition is not None or query.form == "few partitions"
+        can_use_index = copy.scope == "collection" or (copy.scope == "partition" and names_partitions)
         is_indexed = can_use_index and query.needs_every_word
         path = f"/v1/{copy.name}/{query.partition}:query" if query.partition else f"/v1/{copy.name}:query"
         members = {"filter": query.filter, "orderBy": query.order, "totalSize": query.has_total, "scan": not is_indexed}
@@ -312,13 +317,13 @@ class Run:
 
     def compare_condition(self, query: Query) -> None:
         slot = self.random.choice(sorted(self.matching(query.holds, None)) * 20 + sorted(self.documents))
-        op = self.random.choice(COPIES).key(slot).named | {"patch": {}, "if": query.filter}
+        op = self.random.choice(query.copies()).key(slot).named | {"patch": {}, "if": query.filter}
         response, holds = self.borough.send("POST", "/v1:transact", {"ops": [op]}), query.holds(self.documents[slot])
         expect(response.status, 200 if holds else 412, f"{op} on {self.documents[slot]}: {response.text}")
         self.coverage.add("if true" if holds else "if false")
 
     def compare_groups(self, query: Query) -> None:
-        random, copy = self.random, self.random.choice(COPIES)
+        random, copy = self.random, self.random.choice(query.copies())
         partition, is_filtered = query.partition if copy.is_sorted else None, random.random() < 0.6
         paths = random.choice([[".tags[]"], ["open", ".tags[]"], [".tags[]", "open"]])
         counts: Counter[str] = Counter()

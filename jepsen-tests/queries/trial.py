@@ -48,6 +48,8 @@ class Write:
     body: Json | None = None
     # Only in a transaction.
     if_exists: bool = False
+    # Even if it is a put.
+    needs_document: bool = False
 
 
 class Request(NamedTuple):

@@ -137,6 +137,10 @@ table! { |method|
         spec(Post, Route::Update, Need::Write).collection(collection).id(id);
     Target::Update { collection, id, sort: Some(_) } => "/v1/{collection}/{id}/{sort}:update",
         spec(Post, Route::Update, Need::Write).collection(collection).id(id);
+    Target::DeleteInSteps { collection, id, sort: None } => "/v1/{collection}/{id}:deleteInSteps",
+        spec(Post, Route::DeleteAll, Need::Write).collection(collection).id(id);
+    Target::DeleteInSteps { collection, id, sort: Some(_) } => "/v1/{collection}/{id}/{sort}:deleteInSteps",
+        spec(Post, Route::DeleteAll, Need::Write).collection(collection).id(id);
     Target::DeleteAll { collection: Some(collection), id } => "/v1/{collection}/{id}:deleteAll",
         spec(Post, Route::DeleteAll, Need::Write).collection(collection).id(id);
     // The handler checks every collection.

@@ -1,12 +1,17 @@
 """Loading the targets of references, and the errors and side effects of enforced ones."""
 
 import pickle
+from collections.abc import Callable
+from dataclasses import replace
+from unittest import mock
 
 import pytest
 from pydantic import BaseModel
 
 import borough
 from blocking import Connect
+from borough._codec import _log_once
+from borough._requests import delete_step
 from borough.testing import Cluster
 
 
@@ -75,6 +80,28 @@ def test_an_enforced_reference_refuses_writes(db: borough.Client, id: str) -> No
     assert db.delete_partition(id) == 1003
 
 
+def test_a_deletion_in_steps_has_a_cascade_of_any_size(connect: Connect, cluster: Cluster, id: str) -> None:
+    db = connect(cluster.url, timeout=60)
+    labels, tickets, replies = (db.collection(name) for name in ("labels", "tickets", "replies"))
+    labels.put((id, "bug"), {})
+    tickets.put((id, "1"), {"labels": ["bug"]})
+    assert labels.partition(id).delete_in_steps("bug") == borough.Deletion(deleted=1, unset=1)
+    db.batch_write(replies.ops.put((id, str(n)), {"ticket": "1"}) for n in range(2001))
+    other = tickets.put((id, "2"), {"blocker": "1"}).etag
+    with pytest.raises(borough.PreconditionFailed):
+        tickets.delete_in_steps((id, "1"), if_match=other)
+    with pytest.raises(borough.StillReferenced, match=f"tickets/{id}/2"):
+        tickets.delete_in_steps((id, "1"))
+    tickets.delete((id, "2"))
+
+    first = delete_step(tickets.ops.delete((id, "1")), is_first=True)
+    spoiled = mock.patch("borough._requests.delete_step", side_effect=[first, replace(first, body=b"{")])
+    with spoiled, pytest.raises(borough.OutcomeUnknown, match="after deleting 1000") as error:
+        tickets.delete_in_steps((id, "1"))
+    assert (error.value.deleted, error.value.unset) == (1000, 0)
+    assert [tickets.delete_in_steps((id, "1")).deleted for _ in range(2)] == [1002, 0]
+
+
 def test_a_function_can_move_a_document_before_it_deletes_the_old_target(cluster: Cluster, id: str) -> None:
     with cluster.client(timeout=30) as db:
         tickets, replies = db.collection("tickets"), db.collection("replies")
@@ -113,3 +140,47 @@ def test_a_document_that_an_older_release_has_pickled_has_no_expansions() -> Non
     old: borough.Document[borough.Json] = borough.Document("a", None, {}, '"1"')
     del vars(old)["expanded"]
     assert pickle.loads(pickle.dumps(old)).expanded == {}
+
+
+def test_a_path_past_a_reference_is_named(db: borough.Client, id: str, caplog: pytest.LogCaptureFixture) -> None:
+    mine = db.collection("tickets").partition(id)
+    mine.put("1", {"author": "ada", "watchers": ["ada"], "ownerId": "ada"})
+    reads: list[Callable[[], object]] = [
+        lambda: mine.query({"author.name": "Ada"}).all(),
+        lambda: mine.query({"owner.name": "Ada"}).all(),
+        lambda: mine.query(borough.Field(".watchers[].name").contains("Ada")).all(),
+        lambda: mine.query(borough.matches("author.bio", "Ada")).all(),
+        lambda: mine.query(order_by="author.age").all(),
+        lambda: mine.count({"author.city": "Rome"}),
+        lambda: mine.aggregate(group_by=[".watchers[].team"]),
+    ]
+    for number, read in enumerate(reads):
+        _log_once.cache_clear()
+        caplog.clear()
+        read()
+        assert "past the reference" in caplog.text, number
+    with pytest.raises(borough.BoroughError, match="past the reference"):
+        db.collection("tickets").query({"author.name": "Ada"}).all()
+    for path in ("author.active", "owner.active"):
+        with pytest.raises(borough.InvalidRequest, match="past the reference"):
+            mine.delete_many(borough.Field(path) != 1)
+
+    # An element is no target, and documents may have a field with a reference's name.
+    mine.patch("1", {"owner": {"name": "Ada"}})
+    assert len(mine.query({".watchers[0]": "ada", "owner.name": "Ada", "owner.age": None}, strict=True).all()) == 1
+    assert mine.delete_many(borough.Field("author.active") != 1, strict=False) == 1
+
+
+def test_a_deletion_warns_if_it_unsets_what_its_filter_tests(
+    db: borough.Client, id: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    mine, parent = db.collection("tickets").partition(id), borough.Field("parent")
+    mine.put("1", {})
+    mine.put("2", {"parent": "1"})
+    with pytest.raises(borough.InvalidRequest, match="unsets"):
+        mine.delete_many(parent != None, strict=True)  # noqa: E711
+    _log_once.cache_clear()
+    assert mine.delete_many(parent == "1") == 1
+    assert "unsets" not in caplog.text
+    assert mine.delete_many({"parent": None}) == 1
+    assert "unsets" in caplog.text

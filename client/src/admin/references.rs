@@ -12,7 +12,8 @@ use crate::transport::rest::{Outgoing, segment};
 
 impl Admin {
     /// Creates a reference unless it exists. With `on_delete`, it is enforced once [`Reference::operation`] has checked
-    /// the existing documents.
+    /// the existing documents, or [at once](ReferenceDefinition::enforce_at_once()). From data format 7, this also changes
+    /// the action of an enforced reference.
     ///
     /// # Errors
     /// [`Error::Invalid`] when it cannot be enforced; [`Error::Conflict`] when the name has another definition, or a

@@ -4,14 +4,14 @@
 //! whole budget. Resending is safe for two reasons:
 //!
 //! - The cluster stores the refusal under the batch's idempotency key, so no earlier attempt can still apply the write.
-//! - A write is resent only if the writes of its document keep their order.
+//! - A write is resent only if it passes no write that it depends on.
 
 use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::key::hash_id;
 use borough_proto::problem::ProblemKind;
 use tokio::time::Instant;
 
-use super::{Item, send};
+use super::{Item, ItemAction, send};
 use crate::client::Core;
 use crate::error::Error;
 use crate::transport::{BatchItem, Call};
@@ -28,8 +28,9 @@ pub(super) async fn resend(
     replies: &mut [BatchItem],
     until: Option<Instant>,
 ) {
+    let deletes: Vec<_> = items.iter().map(|item| matches!(item.action, ItemAction::Delete)).collect();
     for (position, item) in items.iter().enumerate() {
-        if !may_resend(replies, position) {
+        if !may_resend(replies, &deletes, position) {
             continue;
         }
         let again = Call {
@@ -52,14 +53,16 @@ pub(super) async fn resend(
     }
 }
 
-/// Whether the write was refused for what others cost, and the writes of its document would keep their order.
-fn may_resend(replies: &[BatchItem], position: usize) -> bool {
-    let Some((earlier, [own, later @ ..])) = replies.split_at_checked(position) else { return false };
-    let is_same_document = |other: &&BatchItem| other.id == own.id && other.sort == own.sort;
-    replies.len() > 1
-        && is_too_costly(own)
-        && earlier.iter().filter(is_same_document).all(is_final)
-        && later.iter().filter(is_same_document).all(is_too_costly)
+/// Whether the write was refused for what others cost, and would keep its order with the writes of its document. A
+/// deletion can cascade, so it also keeps its order with the other kinds of write to its id.
+fn may_resend(replies: &[BatchItem], deletes: &[bool], position: usize) -> bool {
+    let Some(own) = replies.get(position) else { return false };
+    let depends = |&(at, other): &(usize, &BatchItem)| {
+        other.id == own.id && (other.sort == own.sort || deletes.get(at) != deletes.get(position))
+    };
+    let allows =
+        |(at, other): (usize, &BatchItem)| if at < position { is_final(other) } else { is_too_costly(other) };
+    replies.len() > 1 && is_too_costly(own) && replies.iter().enumerate().filter(depends).all(allows)
 }
 
 fn is_too_costly(reply: &BatchItem) -> bool {
@@ -91,24 +94,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_is_resent_unless_it_could_overtake_another_of_its_document() {
-        // The document and the status of each write, and the positions that are resent.
+    fn a_write_is_resent_unless_it_could_pass_one_that_it_depends_on() {
+        // The document and the status of each write, and the positions that are resent. `x` is deleted.
         for (writes, expected) in [
             (&[("a", 200), ("b", 400), ("c", 400)][..], &[1_usize, 2][..]),
             (&[("a", 400)][..], &[][..]),
             (&[("a", 400), ("a", 200), ("b", 400)][..], &[2][..]),
             (&[("a", 200), ("a", 400), ("a", 400)][..], &[1, 2][..]),
             (&[("a", 504), ("a", 400), ("b", 400)][..], &[2][..]),
+            (&[("a", 400), ("x", 200), ("b", 400)][..], &[2][..]),
+            (&[("x", 400), ("a", 200)][..], &[][..]),
+            (&[("a", 400), ("x", 400)][..], &[0, 1][..]),
         ] {
-            let reply = |&(id, status): &(&str, u16)| {
+            let reply = |&(sort, status): &(&str, u16)| {
                 let problem = match status {
                     400 => Some(FullProblem::new(ProblemKind::WRITE_TOO_COSTLY, "")),
                     504 => Some(FullProblem::new(ProblemType::DeadlineExceeded, "")),
                     _ => None,
                 };
                 BatchItem {
-                    id: id.to_owned(),
-                    sort: None,
+                    id: "acme".to_owned(),
+                    sort: Some(sort.to_owned()),
                     status,
                     etag: None,
                     document: None,
@@ -117,8 +123,9 @@ mod tests {
                 }
             };
             let replies: Vec<_> = writes.iter().map(reply).collect();
+            let deletes: Vec<_> = writes.iter().map(|&(sort, _)| sort == "x").collect();
             let resent: Vec<_> =
-                (0..replies.len()).filter(|&position| may_resend(&replies, position)).collect();
+                (0..replies.len()).filter(|&position| may_resend(&replies, &deletes, position)).collect();
             assert_eq!(resent, expected, "{writes:?}");
         }
     }

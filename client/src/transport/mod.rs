@@ -310,6 +310,19 @@ impl Transport {
         either!(self.size(call, collection, id))
     }
 
+    /// One step.
+    pub async fn delete_in_steps(
+        &self,
+        call: &Call,
+        key: &Key,
+        rule: &WriteRule,
+        request: http_api::DeleteInStepsRequest,
+    ) -> Result<http_api::StepwiseDeletion> {
+        key.check(&call.operation)?;
+        let _writing = call.writing([Scope::Partition(&key.id)]);
+        either!(self.delete_in_steps(call, key, rule, request))
+    }
+
     /// One step. Without a collection, in all of them.
     pub async fn delete_all(
         &self,

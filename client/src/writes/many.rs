@@ -2,6 +2,8 @@
 //!
 //! A batch writes a page at the versions that the search saw. If a document has changed since, the page is read again,
 //! because a write's `if` does not test exactly as a search does.
+//!
+//! A deletion that its referrers prevent is postponed, because they may be among the matches.
 
 use std::collections::HashSet;
 use std::future::IntoFuture;
@@ -9,6 +11,7 @@ use std::time::Duration;
 
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::UpdateRequest;
+use borough_proto::problem::ProblemKind;
 use futures::future::BoxFuture;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -16,7 +19,7 @@ use tokio::time::Instant;
 use crate::batch::{BatchWrite, ItemKey, no_ttl_text, ttl_text};
 use crate::document::Doc;
 use crate::error::{Error, Result};
-use crate::queries::search::{Search, SearchPage};
+use crate::queries::search::Search;
 use crate::transport::Call;
 use crate::writes::transaction::operation_on;
 use crate::writes::update::Edit;
@@ -85,6 +88,8 @@ impl WriteMany {
                 count: 0,
                 done: HashSet::new(),
                 outdated: HashSet::new(),
+                postponed: Vec::new(),
+                refusal: None,
                 warned: HashSet::new(),
                 stopped_at: None,
             }),
@@ -118,6 +123,9 @@ struct Progress {
     done: HashSet<ItemKey>,
     /// The documents that others changed first, and that have not been written since.
     outdated: HashSet<ItemKey>,
+    postponed: Vec<Doc<Value>>,
+    /// Why the first of them could not be deleted.
+    refusal: Option<Error>,
     /// The warnings that were logged, which later pages may repeat.
     warned: HashSet<String>,
     stopped_at: Option<ItemKey>,
@@ -127,15 +135,42 @@ fn key_of(found: &Doc<Value>) -> ItemKey {
     ItemKey { id: found.id.clone(), sort: found.sort.clone() }
 }
 
+/// Whether a deletion may succeed once the documents that refer to its own are gone.
+fn is_due_to_referrers(error: &Error) -> bool {
+    let kinds =
+        [ProblemKind::STILL_REFERENCED, ProblemKind::CASCADE_TOO_LARGE, ProblemKind::WRITE_TOO_COSTLY];
+    error.outcome() == Outcome::NotApplied
+        && error.problem().and_then(ProblemKind::of).is_some_and(|kind| kinds.contains(&kind))
+}
+
 impl Progress {
     async fn run(&mut self) -> Result<()> {
-        // The second pass finds the documents that others have moved to an earlier page.
-        for only_outdated in [false, true] {
-            let mut next = Some(self.search.clone());
-            while let Some(search) = next.filter(|_| !only_outdated || !self.outdated.is_empty()) {
-                let token = Box::pin(self.finish_page(&search, only_outdated)).await?;
-                next = token.map(|token| search.page_token(token));
+        self.pass(false).await?;
+        let mut count_before = 0;
+        loop {
+            // This finds the documents that others have moved to an earlier page.
+            self.pass(true).await?;
+            self.outdated.clear();
+            let Some(refusal) = self.refusal.take() else { return Ok(()) };
+            if self.count == count_before {
+                self.stopped_at = self.postponed.first().map(key_of);
+                return Err(refusal);
             }
+            count_before = self.count;
+            // Backwards, one round is enough if parents came before their children.
+            let mut left = std::mem::take(&mut self.postponed).into_iter().rev();
+            while left.len() > 0 {
+                let items = left.by_ref().take(PAGE_SIZE as usize).collect();
+                Box::pin(self.write(items, false, false)).await?;
+            }
+        }
+    }
+
+    async fn pass(&mut self, only_outdated: bool) -> Result<()> {
+        let mut next = Some(self.search.clone());
+        while let Some(search) = next.filter(|_| !only_outdated || !self.outdated.is_empty()) {
+            let token = Box::pin(self.finish_page(&search, only_outdated)).await?;
+            next = token.map(|token| search.page_token(token));
         }
         Ok(())
     }
@@ -150,23 +185,27 @@ impl Progress {
         page.warnings.retain(|warning| self.warned.insert(warning.clone()));
         crate::queries::search::log(&page.warnings);
         let (next, until) = (page.next.take(), Instant::now() + search.call.deadline);
-        while let Some((key, conflict)) = self.write(page, only_outdated).await? {
+        loop {
+            let is_if_safe = page.plan.is_none_or(|plan| !plan.stricter_than_if);
+            let Some((key, conflict)) = self.write(page.items, is_if_safe, only_outdated).await? else {
+                return Ok(next);
+            };
             if Instant::now() >= until {
                 self.stopped_at = Some(key);
                 return Err(conflict);
             }
             (page, only_outdated) = (Box::pin(search.clone().page()).await?, true);
         }
-        Ok(next)
     }
 
     /// Returns one of the documents that were outdated, if any.
     async fn write(
         &mut self,
-        page: SearchPage<Value>,
+        mut items: Vec<Doc<Value>>,
+        is_if_safe: bool,
         only_outdated: bool,
     ) -> Result<Option<(ItemKey, Error)>> {
-        let (SearchPage { mut items, plan, .. }, mut distinct) = (page, HashSet::new());
+        let mut distinct = HashSet::new();
         items.retain(|found| {
             let key = key_of(found);
             !self.done.contains(&key)
@@ -195,7 +234,7 @@ impl Progress {
         }
         // An unknown outcome comes first, so that no other error hides it.
         failed.sort_by_key(|(_, error)| error.outcome() == Outcome::NotApplied);
-        let (is_if_safe, mut conflict) = (plan.is_none_or(|plan| !plan.stricter_than_if), None);
+        let mut conflict = None;
         for (found, error) in failed {
             let key = key_of(found);
             match self.repeat(found, error, is_if_safe && self.outdated.contains(&key)).await {
@@ -204,6 +243,11 @@ impl Progress {
                 Err(error @ Error::PreconditionFailed { .. }) => {
                     self.outdated.insert(key.clone());
                     conflict.get_or_insert((key, error));
+                }
+                Err(error) if self.update.is_none() && is_due_to_referrers(&error) => {
+                    self.outdated.remove(&key);
+                    self.postponed.push(found.clone());
+                    self.refusal.get_or_insert(error);
                 }
                 Err(error) => {
                     self.stopped_at = Some(key);

@@ -1,6 +1,7 @@
 //! Transactions as functions: reads note their versions, writes wait, and one request commits both or starts over.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -32,14 +33,18 @@ pub struct Transaction {
     until: Instant,
     /// `None` once the function has returned.
     entries: Arc<Mutex<Option<Entries>>>,
+    /// The number of writes so far.
+    writes: Arc<AtomicUsize>,
 }
 
 type Entries = HashMap<Key, Entry>;
 
 #[derive(Debug, Default)]
 struct Entry {
-    /// Operations are sent in the order in which their documents were first named.
+    /// Checks are sent in the order in which their documents were first named.
     position: usize,
+    /// The number of its write, from 1. Writes keep their order, because a deletion cascades at once.
+    turn: usize,
     /// `Some(None)` if a read found no document.
     read: Option<Option<RawDoc>>,
     write: Option<TransactionOp>,
@@ -134,6 +139,7 @@ impl Transaction {
                 return Err("the document has been written already; make all changes in one update");
             }
             entry.write = Some(op);
+            entry.turn = self.writes.fetch_add(1, Ordering::Relaxed) + 1;
             Ok(())
         })
     }
@@ -192,10 +198,14 @@ impl Transaction {
     /// Ends this run. Each operation comes with whether its failed precondition means that a read is outdated.
     fn finish(&self) -> (Vec<TransactionOp>, Vec<bool>) {
         let mut entries = Vec::from_iter(self.lock().take().unwrap_or_default());
-        entries.sort_by_key(|(_, entry)| entry.position);
+        entries.sort_by_key(|(_, entry)| (entry.turn, entry.position));
         let mut ops = Vec::from_iter(entries.into_iter().filter_map(|(key, entry)| operation(key, entry)));
-        // Deletions go last, or their cascades would take documents that the function has moved.
-        ops.sort_by_key(|(op, _)| op.delete);
+        let mut deleted = HashSet::new();
+        for (op, can_conflict) in &mut ops {
+            // A write also fails if the transaction's own cascade has deleted its document.
+            *can_conflict &= op.if_absent || !deleted.contains(&op.id);
+            deleted.extend(op.delete.then(|| op.id.clone()));
+        }
         ops.into_iter().unzip()
     }
 }
@@ -239,7 +249,7 @@ where
     let mut retries = 0;
     loop {
         let entries = Arc::new(Mutex::new(Some(Entries::new())));
-        let transaction = Transaction { core: core.clone(), until, entries };
+        let transaction = Transaction { core: core.clone(), until, entries, writes: Arc::default() };
         let (value, versions, (ops, can_conflict)) = {
             let result = function(transaction.clone()).await;
             let (versions, finished) = (transaction.versions(), transaction.finish());

@@ -173,7 +173,9 @@ async fn indexes(client: &Client, details: &CollectionDetails, census: &Census) 
 
 async fn references(client: &Client, collection: &str, census: &Census) -> Result<References> {
     let references = census.references(&client.admin(), collection).await?;
-    for reference in references.iter().filter(|reference| reference.is_checking()) {
+    for reference in
+        references.iter().filter(|reference| reference.is_checking() && !reference.enforce_at_once)
+    {
         say(&format!(
             "warning: reference {} of {collection} is not enforced yet; documents that block its check will block it after an import too",
             reference.name

@@ -86,32 +86,44 @@ export async function batchGet(core: Core, ops: readonly Op[], options?: ReadOpt
 
 export const documentOf = ({ collection, key }: Op) => JSON.stringify([collection, key]);
 
+/** Whether their order matters. A deletion can cascade to any document of its id. */
+const depends = (one: Op, other: Op) =>
+  one.key.id === other.key.id && ((one.action === "delete") !== (other.action === "delete") || documentOf(one) === documentOf(other));
+
 /** The writes of one request. */
 interface Part {
   collection: string;
   writes: { op: Op; position: number; text: string }[];
   bytes: number;
   documents: Set<string>;
+  /** An earlier request of its collection would have overtaken a write to the same id. */
+  forOrder: boolean;
 }
 
 /**
  * A request never writes a document twice. Otherwise the first write could fail, and its retry then
- * apply after the second.
+ * apply after the second. The writes to one id keep their order across collections, because references can
+ * make them depend on each other.
  */
 function split(ops: readonly Op[]): Part[] {
   const parts: Part[] = [];
-  const open = new Map<string, Part>();
+  // The number of the latest part with each.
+  const ofCollection = new Map<string, number>();
+  const ofId = new Map<string, number>();
   for (const [position, op] of ops.entries()) {
     const text = batchText(op, position);
     const document = documentOf(op);
     const bytes = byteLength(text) + 1;
-    let part = open.get(op.collection);
+    let number = ofCollection.get(op.collection) ?? parts.length;
+    let part = parts[number];
+    const forOrder = number < (ofId.get(op.key.id) ?? 0);
     const full = part && (part.writes.length === BATCH_ITEMS_MAX || part.bytes + bytes > BATCH_BYTES_MAX);
-    if (!part || full || part.documents.has(document)) {
-      part = { collection: op.collection, writes: [], bytes: 0, documents: new Set() };
-      open.set(op.collection, part);
-      parts.push(part);
+    if (!part || full || forOrder || part.documents.has(document)) {
+      part = { collection: op.collection, writes: [], bytes: 0, documents: new Set(), forOrder };
+      number = parts.push(part) - 1;
     }
+    ofCollection.set(op.collection, number);
+    ofId.set(op.key.id, number);
     part.writes.push({ op, position, text });
     part.bytes += bytes;
     part.documents.add(document);
@@ -166,11 +178,12 @@ function copy(error: BoroughError): BoroughError {
 export async function writeAll(call: Call, ops: readonly Op[], renew = () => call): Promise<unknown[]> {
   const results: unknown[] = [];
   const repeated = call.unknown;
-  const lastWrite = new Map(ops.map((op, position) => [documentOf(op), position]));
   let stopped = false;
   const parts = split(ops);
   for (const [number, part] of parts.entries()) {
     call.unknown = repeated;
+    // There can be one such request for every write, which the caller's deadline does not allow for.
+    if (part.forOrder) call.start();
     const notSent = () =>
       call.fail(new BoroughError("not-sent", `${call.operation}: not sent, because an earlier write is unresolved`));
     const done: unknown[] = stopped
@@ -179,8 +192,10 @@ export async function writeAll(call: Call, ops: readonly Op[], renew = () => cal
     for (const [n, write] of part.writes.entries()) {
       const { op, position } = write;
       let result = done[n];
+      const allows = (other: typeof write, at: number) =>
+        !depends(op, other.op) || (at < n ? !stopped : isBoroughError(done[at], "write-too-costly"));
       // The writes shared a budget of work. The refusal is stored with the key, so no earlier attempt can still apply.
-      if (part.writes.length > 1 && isBoroughError(result, "write-too-costly")) {
+      if (part.writes.length > 1 && isBoroughError(result, "write-too-costly") && part.writes.every(allows)) {
         const again = renew();
         again.unknown = repeated;
         // The key depends on no other write's result, so a repeat of the batch uses the same one.
@@ -188,10 +203,10 @@ export async function writeAll(call: Call, ops: readonly Op[], renew = () => cal
       }
       results[position] = result;
       if (!isBoroughError(result)) continue;
-      // Every repeat would get the same refusal, so it holds up only a batch that writes its document again.
-      const harmless = result.problem !== undefined && lastWrite.get(documentOf(op)) === position;
+      // Every repeat would get the same refusal, so it holds up only the writes that depend on it.
+      const follows = (other: Op, at: number) => at > position && depends(op, other);
       // Later writes must not overtake one that is still on its way, or that the caller will repeat.
-      stopped ||= result.retryable || (result.outcome === "unknown" && !harmless);
+      stopped ||= result.retryable || (result.outcome === "unknown" && (!result.problem || ops.some(follows)));
     }
   }
   return results;

@@ -42,7 +42,7 @@ export class Call {
   /** That of the latest attempt. */
   token: string | undefined;
   #pauses = 0;
-  readonly #deadline: number;
+  #deadline = 0;
 
   constructor(
     readonly core: Core,
@@ -50,7 +50,12 @@ export class Call {
     readonly timeoutMs: number,
     readonly signal: AbortSignal | undefined,
   ) {
-    this.#deadline = performance.now() + checkTimeout(timeoutMs);
+    this.start();
+  }
+
+  /** Gives the call its whole time from now on. */
+  start(): void {
+    this.#deadline = performance.now() + checkTimeout(this.timeoutMs);
   }
 
   get leftMs(): number {

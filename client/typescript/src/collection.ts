@@ -13,9 +13,10 @@ import { changesBody, checkDocument, guarded, Op, Ops, tailsOf } from "./op.js";
 import { CALL, checkOptions, EXPIRY, GUARDS, KEYED, RANGE, READ, type OptionNames } from "./options.js";
 import { Partition } from "./partition.js";
 import { list, query, type Cursor, type ListOptions, type QueryOptions, type SortRange } from "./query.js";
+import { deleteInSteps } from "./steps.js";
 import { fromStored, opened, revived, toStored, type Revive } from "./stored.js";
 import { checkHeader, readCall, readHeaders, send, writeCall, type Reply } from "./transport.js";
-import type { CallOptions, Changes, Data, DeleteAllOptions, Doc, Fields, Item, Key, KeyedOptions } from "./types.js";
+import type { CallOptions, Changes, Data, DeleteAllOptions, Deletion, Doc, Fields, Item, Key, KeyedOptions } from "./types.js";
 import type { Patch, Projected, ReadOptions, StoredOption, Ttl, WriteOptions, Written } from "./types.js";
 import { copyOf } from "./values.js";
 import { watch, type Watch, type WatchOptions } from "./watch.js";
@@ -231,6 +232,13 @@ export class Collection<T, R = AnyReferences> {
       decode: () => true,
     }).catch(nullIfMissing);
     return deleted ?? false;
+  }
+
+  /** Deletes a document after a cascade of any size. It is not atomic, and all its steps share one timeout. */
+  async deleteInSteps(key: Key, options: KeyedOptions & { ifMatch?: string } = {}): Promise<Deletion> {
+    checkOptions("deleteInSteps", options, [[...KEYED, "ifMatch"], [...GUARDS, "erase"]]);
+    const parts = splitKey(key);
+    return deleteInSteps(writeCall(this.#core, `deleteInSteps ${this.name}`, options), this.#path(parts), parts.id, preconditions(options));
   }
 
   /** Deletes all items of an id, atomically up to 1,000, and returns their number. */

@@ -8,7 +8,7 @@ import type { BatchError } from "./batch.js";
  * - `not-applied`: it changed nothing and never will. Failed reads always say this.
  * - `unknown`: it may have taken effect, or may still. Repeat it with `idempotencyKey` to find out.
  * - `applied`: it took effect, but its result is not available.
- * - `partial`: some writes of a batch or of `deleteAll` took effect, and the others did not.
+ * - `partial`: some writes of a batch, `deleteAll` or `deleteInSteps` took effect, and the others did not.
  */
 export type Outcome = "not-applied" | "unknown" | "applied" | "partial";
 
@@ -65,6 +65,10 @@ export class BoroughError extends Error {
   declare count?: number;
   /** The document whose write has stopped one of those. */
   declare stoppedAt?: { id: string; sort?: string };
+  /** How many documents a `deleteInSteps` that stopped halfway has certainly deleted. */
+  declare deleted?: number;
+  /** How many links it has certainly unset or cut. */
+  declare unset?: number;
   /** The position of the transaction's operation that failed. */
   declare op?: number;
   /** The key under which the write was sent. */

@@ -1,6 +1,8 @@
 /**
  * Writes by filter. A batch writes a page at the versions that the query saw. If a document has changed since, the page is
  * read again, because a write's `if` does not test exactly as a query does.
+ *
+ * A deletion that its referrers prevent is postponed, because they may be among the matches.
  */
 
 import { documentOf, transact, writeAll } from "./batch.js";
@@ -18,6 +20,7 @@ import { keyOf, ttlText, type KeyParts } from "./wire.js";
 
 const TAKEN = [...CALL, "scan", "partition", "strict"];
 const REFUSED = [...GUARDS, ...SELECTORS, "limit", "idempotencyKey"];
+const DUE_TO_REFERRERS = ["still-referenced", "cascade-too-large", "write-too-costly"];
 
 /** The deadline applies to each request. */
 export interface ManyOptions extends CallOptions {
@@ -67,6 +70,10 @@ async function writeMany<T>(core: Core, name: string, where: Filter<T>, options:
   const outdated = new Set<string>();
   const warned = new Set<string>();
   let unknown = false;
+  const postponed: Op[] = [];
+  /** Why the last of them could not be deleted. */
+  let refusal: unknown;
+  const newCall = () => writeCall(core, `batchWrite ${name}`, limits);
 
   /** Writes a page until nothing in it is outdated, and returns the token of the next. */
   async function finishPage(pageToken: string | undefined, onlyOutdated: boolean, first?: Call) {
@@ -78,15 +85,21 @@ async function writeMany<T>(core: Core, name: string, where: Filter<T>, options:
       const op = write(keyOf(item), { ifMatch: item.etag });
       if (onlyOutdated ? outdated.has(documentOf(op)) : !done.has(documentOf(op))) found.set(documentOf(op), op);
     }
-    const newCall = () => writeCall(core, `batchWrite ${name}`, limits);
     const call = newCall();
-    const ops = [...found.values()];
+    const conflict = await writePage(call, [...found.values()], !page.plan?.stricterThanIf);
+    if (conflict && first && first.leftMs < 1) throw conflict;
+    if (conflict) await finishPage(pageToken, true, first ?? call);
+    return page.nextPageToken;
+  }
+
+  /** Returns the error of one of the documents that were outdated, if any. */
+  async function writePage(call: Call, ops: Op[], isIfSafe?: boolean) {
     const results = await writeAll(call, ops, newCall);
     let failure: BoroughError | undefined, conflict: BoroughError | undefined;
     for (const [position, op] of ops.entries()) {
       let result = results[position];
       // Only an `if` can catch a document that keeps changing.
-      if (isConflict(result) && outdated.has(documentOf(op)) && !page.plan?.stricterThanIf) {
+      if (isConflict(result) && outdated.has(documentOf(op)) && isIfSafe) {
         // The query may match where the `if` is false.
         const keepConflict = (error: unknown) => (isConflict(error) ? result : error);
         result = await transact(core, [write(op.key, { ifMatch: "*", if: condition })], limits).catch(keepConflict);
@@ -95,26 +108,36 @@ async function writeMany<T>(core: Core, name: string, where: Filter<T>, options:
       if (isBoroughError(result)) {
         result.stoppedAt = op.key;
         unknown ||= result.outcome === "unknown";
-        outdated.add(documentOf(op));
-        if (isConflict(result)) conflict = result;
-        else failure ??= result;
+        if (isConflict(result)) {
+          outdated.add(documentOf(op));
+          conflict = result;
+        } else if (deletes && !unknown && DUE_TO_REFERRERS.includes(result.code)) {
+          outdated.delete(documentOf(op));
+          postponed.push(op);
+          refusal = result;
+        } else failure ??= result;
       } else {
         done.add(documentOf(op));
         outdated.delete(documentOf(op));
       }
     }
-    if (first && first.leftMs < 1) failure ??= conflict;
     if (failure) throw failure;
-    if (conflict) await finishPage(pageToken, true, first ?? call);
-    return page.nextPageToken;
+    return conflict;
   }
 
   try {
     let token: string | undefined;
     while ((token = await finishPage(token, false)));
-    // A second pass finds the documents that others have moved to an earlier page.
-    while (outdated.size > 0 && (token = await finishPage(token, true)));
-    return done.size;
+    for (let countBefore = 0; ; ) {
+      // This finds the documents that others have moved to an earlier page.
+      for (token = undefined; outdated.size > 0 && (token = await finishPage(token, true)); );
+      outdated.clear();
+      if (postponed.length === 0) return done.size;
+      if (done.size === countBefore) throw refusal;
+      countBefore = done.size;
+      // Backwards, one round is enough if parents came before their children.
+      for (const left = postponed.splice(0); left.length > 0; ) await writePage(newCall(), left.splice(-WRITE_PAGE_SIZE).reverse());
+    }
   } catch (error) {
     if (isBoroughError(error)) {
       if (done.size > 0 || unknown) error.outcome = "unknown";

@@ -8,7 +8,7 @@ import type { Filter } from "./filter.js";
 import type { ManyOptions } from "./many.js";
 import { checkOptions } from "./options.js";
 import type { Cursor, ListOptions, QueryOptions } from "./query.js";
-import type { Changes, DeleteAllOptions, Doc, Fields, Item, KeyedOptions, Patch } from "./types.js";
+import type { Changes, DeleteAllOptions, Deletion, Doc, Fields, Item, KeyedOptions, Patch } from "./types.js";
 import type { Projected, ReadOptions, Ttl, WriteOptions, Written } from "./types.js";
 import { segment } from "./wire.js";
 
@@ -52,6 +52,10 @@ export class Partition<T, R = AnyReferences> {
 
   delete(sort: string, options?: KeyedOptions & { ifMatch?: string }): Promise<boolean> {
     return this.#collection.delete([this.id, sort], options);
+  }
+
+  deleteInSteps(sort: string, options?: KeyedOptions & { ifMatch?: string }): Promise<Deletion> {
+    return this.#collection.deleteInSteps([this.id, sort], options);
   }
 
   async deleteAll(options?: DeleteAllOptions): Promise<number> {

@@ -90,14 +90,16 @@ export class Transaction {
     this.#ended = true;
     const uses = [...this.#uses.values()];
     await Promise.all(uses.map(async ({ reading }) => reading));
-    // Deletions go last, or their cascades would take documents that the function has moved.
-    const rank = ({ read, write }: Use) => +(read !== null && write?.action === "delete");
-    return uses.sort((one, other) => rank(one) - rank(other));
+    return uses;
   }
 
   #write<T>(collection: Collection<T>, key: Key, op: Op): void {
     const write = withOptions(op, {});
-    this.#use(collection.op.check(key)).write = write;
+    const use = this.#use(collection.op.check(key));
+    use.write = write;
+    // Writes keep their order, because a deletion cascades at once.
+    this.#uses.delete(documentOf(op));
+    this.#uses.set(documentOf(op), use);
   }
 
   #use(check: Op): Use {
@@ -126,7 +128,10 @@ export async function transaction<R>(core: Core, work: (tx: Transaction) => R | 
     } catch (error) {
       if (!isBoroughError(error) || error.outcome !== "not-applied" || error.retryable) throw error;
       conflict = error;
-      if (!isConflict(error) || error.field === "if" || !uses[error.op ?? -1]?.reading) {
+      const failed = uses[error.op ?? -1];
+      // A write also fails if the transaction's own cascade has deleted its document.
+      const mayBeOwn = failed?.read && uses.some(({ write }) => write?.action === "delete");
+      if (!isConflict(error) || error.field === "if" || !failed?.reading || mayBeOwn) {
         // The cluster names only the first fault, which may follow from a stale read.
         const reads = uses.filter(({ read }) => read !== undefined).map((use) => ({ ...use, write: undefined }));
         conflict = await commit(reads).then(() => error, (other: unknown) => call.fail(other as BoroughError));

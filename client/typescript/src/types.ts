@@ -74,6 +74,14 @@ export interface DeleteAllOptions extends KeyedOptions {
   erase?: boolean | undefined;
 }
 
+/** What `deleteInSteps` has changed. */
+export interface Deletion {
+  /** The documents deleted in all collections, including the one that was named. */
+  deleted: number;
+  /** The links removed from documents: by `unset`, or to cut a long chain or cycle that is being deleted. */
+  unset: number;
+}
+
 export interface Preconditions {
   /** Write only if the document has this ETag. With `"*"`, it must exist. `undefined` sets no condition. */
   ifMatch?: string | undefined;

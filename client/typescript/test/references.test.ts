@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
-import { and, Borough, each, matches, not, path, type Collection, type Doc, type Partition } from "borough-client";
+import { and, Borough, each, matches, not, path, type Collection, type Doc, type Fetch, type Partition } from "borough-client";
 import { startCluster } from "borough-client/testing";
 import { fails, failure } from "./faults.js";
 
@@ -166,4 +166,19 @@ test("an aggregate groups by an array's elements", async () => {
   assert.deepEqual([names, groups.map(({ values }) => values.n)], [[null, "bug", "idea"], [1, 2, 1]]);
   const built = path("tags", each);
   assert.deepEqual((await own.aggregate({ groupBy: [built] })).map(({ group }) => group[built]), names);
+});
+
+test("a deletion in steps has a cascade of any size, and reports how far it came", async () => {
+  const [id, timeoutMs] = ["steps", 60_000];
+  const { etag } = await tickets.put([id, "1"], { subject: "" });
+  await db.batchWrite(Array.from({ length: 2001 }, (_, n) => comments.op.put([id, `${n}`], { text: "", ticket: "1" })), { timeoutMs });
+  await fails(tickets.delete([id, "1"]), "cascade-too-large");
+  await fails(tickets.deleteInSteps([id, "1"], { ifMatch: '"1"' }), "precondition-failed");
+
+  let steps = 0;
+  const spoilLater: Fetch = (url, init) => fetch(url, init.method === "POST" && steps++ ? { ...init, body: "{" } : init);
+  const spoiled = new Borough({ url: cluster.url, fetch: spoilLater }).collection("tickets");
+  await assert.rejects(spoiled.deleteInSteps([id, "1"], { timeoutMs }), { outcome: "partial", deleted: 1000, unset: 0 });
+  assert.deepEqual(await tickets.partition(id).deleteInSteps("1", { ifMatch: etag, timeoutMs }), { deleted: 1002, unset: 0 });
+  assert.deepEqual(await tickets.deleteInSteps([id, "1"]), { deleted: 0, unset: 0 });
 });

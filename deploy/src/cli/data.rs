@@ -266,6 +266,9 @@ pub struct DeleteAllArgs {
 pub struct DeleteArgs {
     #[command(flatten)]
     pub key: Key,
+    /// Allow a cascade of any size, which is then not atomic, and print what has changed
+    #[arg(long)]
+    pub in_steps: bool,
     #[command(flatten)]
     pub write: WriteArgs,
     #[command(flatten)]

@@ -8,7 +8,7 @@ use super::Target;
 #[derive(Debug, Subcommand)]
 #[non_exhaustive]
 pub enum ReferenceCommand {
-    /// Create a reference unless it exists
+    /// Create a reference unless it exists, or change its --on-delete
     ///
     /// With --on-delete, it is enforced once the existing documents have been checked. The check is an operation, like
     /// the build of an index. If documents name a missing target, it lists them and waits until you repair them.
@@ -43,7 +43,8 @@ pub struct CreateReferenceArgs {
     pub collection: String,
     /// Reference name: a letter, then letters, digits, _ or -
     pub name: String,
-    /// The field that holds a target's id or an array of them; for a sorted target, sort keys under the document's own id
+    /// The field that holds a target's id or an array of them; for a sorted target, sort keys under the document's own id.
+    /// A path such as `.lines[].product` leads through an array of objects
     #[arg(long, value_name = "PATH")]
     pub field: String,
     /// The target collection
@@ -52,7 +53,10 @@ pub struct CreateReferenceArgs {
     /// Enforce it, and restrict, cascade or unset when a target is deleted. Needs a sorted target, or --field id
     #[arg(long, value_name = "ACTION", value_parser = on_delete)]
     pub on_delete: Option<OnDelete>,
-    /// Wait until the reference is enforced and show progress
+    /// Enforce it while the existing documents are still being checked
+    #[arg(long, requires = "on_delete")]
+    pub enforce_at_once: bool,
+    /// Wait until the existing documents have passed the check, and show progress
     #[arg(long)]
     pub wait: bool,
     #[command(flatten)]

@@ -8,8 +8,8 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use borough_client::{
-    Client, Collection, Doc, DocumentKey, Edit, Error, Result, Search, Session, Sorted, Target, Transact,
-    Transaction,
+    Client, Collection, Doc, DocumentKey, Edit, Error, ItemKey, Result, Search, Session, Sorted, Target,
+    Transact, Transaction,
 };
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -63,6 +63,8 @@ struct Call {
     or_create: Option<Value>,
     ids: Vec<String>,
     writes: Vec<Call>,
+    /// Further documents that a transaction reads.
+    reads: Vec<Call>,
     #[serde(rename = "where")]
     conditions: Vec<(String, String, Value)>,
     order_by: Option<String>,
@@ -82,6 +84,19 @@ struct Call {
 impl Call {
     fn id(&self) -> &str {
         self.id.as_deref().unwrap_or_default()
+    }
+
+    fn item(&self) -> ItemKey {
+        self.sort.as_ref().map_or_else(|| self.id().into(), |sort| (self.id(), sort).into())
+    }
+
+    fn collection_in<'a>(&'a self, call: &'a Self) -> &'a str {
+        if self.collection.is_empty() { &call.collection } else { &self.collection }
+    }
+
+    fn key_in(&self, call: &Self) -> DocumentKey {
+        let (collection, id) = (self.collection_in(call), self.id());
+        self.sort.as_ref().map_or_else(|| (collection, id).into(), |sort| (collection, id, sort).into())
     }
 }
 
@@ -184,7 +199,7 @@ async fn run(handle: &Handle, call: &Call) -> Result<Value> {
             }
             results.into()
         }
-        "batch_write" => batch_write(&documents, call).await,
+        "batch_write" => batch_write(handle, call).await,
         "transact" => match &call.id {
             None => {
                 let target = |write: &Call| DocumentKey::from((&write.collection, write.id()));
@@ -262,16 +277,18 @@ async fn modify(documents: &Collection<Value>, call: &Call) -> Result<Value> {
     }
 }
 
-async fn batch_write(documents: &Collection<Value>, call: &Call) -> Value {
+async fn batch_write(handle: &Handle, call: &Call) -> Value {
     let mut results = Vec::new();
-    for writes in call.writes.chunks(BATCH_ITEMS_MAX) {
+    let runs = call.writes.chunk_by(|one, next| one.collection == next.collection);
+    for writes in runs.flat_map(|run| run.chunks(BATCH_ITEMS_MAX)) {
+        let documents = handle.collection(writes.first().unwrap_or(call).collection_in(call));
         let batch = writes.iter().fold(documents.batch_write(), |batch, write| match write.op.as_str() {
-            "put" if write.if_absent => batch.put(write.id(), &write.document).if_absent(),
-            "put" => batch.put(write.id(), &write.document),
-            "patch" => batch.patch(write.id(), &write.merge),
-            "add" => with!(batch.add(write.id(), &write.field, &write.amount), at_least: &write.at_least),
-            "edit" => batch.update(write.id(), edit(write)),
-            "delete" => batch.delete(write.id()),
+            "put" if write.if_absent => batch.put(write.item(), &write.document).if_absent(),
+            "put" => batch.put(write.item(), &write.document),
+            "patch" => batch.patch(write.item(), &write.merge),
+            "add" => with!(batch.add(write.item(), &write.field, &write.amount), at_least: &write.at_least),
+            "edit" => batch.update(write.item(), edit(write)),
+            "delete" => batch.delete(write.item()),
             other => panic!("unknown write {other}"),
         });
         match with!(batch, deadline: call.deadline_ms.map(Duration::from_millis)).await {
@@ -305,8 +322,11 @@ async fn add_up(tx: Transaction, call: &Call) -> Result<i64> {
         let read = tx.get::<Value>((&call.collection, id)).await?;
         total += read.and_then(|document| document.value.get(&call.field)?.as_i64()).unwrap_or(0);
     }
+    for read in &call.reads {
+        tx.get::<Value>(read.key_in(call)).await?;
+    }
     for write in &call.writes {
-        let key = (&call.collection, write.id());
+        let key = write.key_in(call);
         match write.op.as_str() {
             "put" => {
                 let mut document = write.document.as_object().cloned().unwrap_or_default();

@@ -65,10 +65,14 @@ def arguments(write: Call) -> dict[str, Any]:
     return values
 
 
+def key_of(call: Call) -> Any:
+    return (call["id"], call["sort"]) if "sort" in call else call.get("id")
+
+
 def operations(client: Client, call: Call) -> list[borough.Op]:
     def operation(write: Call) -> Any:
         ops = client.collection(write.get("collection") or call["collection"]).ops
-        return getattr(ops, write["op"])(write.get("id") or call["id"], **arguments(write))
+        return getattr(ops, write["op"])(key_of(write) or call["id"], **arguments(write))
 
     return [operation(write) for write in call["writes"]]
 
@@ -80,7 +84,7 @@ def where(call: Call) -> Any:
 
 async def run(client: Client, call: Call) -> Any:
     documents: Any = client.collection(call.get("collection", "unused"))
-    key = (call["id"], call["sort"]) if "sort" in call else call.get("id")
+    key = key_of(call)
     timeout = call["deadline_ms"] / 1000 if "deadline_ms" in call else None
     keyed: dict[str, Any] = {"timeout": timeout, "idempotency_key": call.get("key")}
     match call["op"]:
@@ -113,7 +117,7 @@ async def run(client: Client, call: Call) -> Any:
         case "transact":
             return len(await done(client.transact(operations(client, call), **keyed)))
         case "transaction":
-            return await done(client.transaction(adding_up(documents, call), timeout=timeout))
+            return await done(client.transaction(adding_up(client, call), timeout=timeout))
         case "update_many" | "delete_many":
             return await done(getattr(documents, call["op"])(where(call), **arguments(call), timeout=timeout))
         case "snapshot":
@@ -139,15 +143,20 @@ async def run(client: Client, call: Call) -> Any:
     raise ValueError(f"unknown call {call['op']}")
 
 
-def adding_up(documents: Any, call: Call) -> Any:
+def adding_up(client: Client, call: Call) -> Any:
     """The function of a transaction."""
 
+    def documents(named: Call) -> Any:
+        return client.collection(named.get("collection") or call["collection"])
+
     async def function(tx: Any) -> int:
-        read = [await done(tx.get(documents, id)) for id in call["ids"]]
+        read = [await done(tx.get(documents(call), id)) for id in call["ids"]]
         total: int = sum(document.data[call["field"]] for document in read if document)
+        for named in call.get("reads", []):
+            await done(tx.get(documents(named), key_of(named)))
         for write in call["writes"]:
             values = {"value": write["document"] | {call["field"]: total}} if write["op"] == "put" else arguments(write)
-            getattr(tx, write["op"])(documents, write["id"], **values)
+            getattr(tx, write["op"])(documents(write), key_of(write), **values)
         return total
 
     def at_once(tx: Any) -> Any:

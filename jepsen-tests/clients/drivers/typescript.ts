@@ -35,6 +35,7 @@ interface Call {
   or_create?: Data;
   ids: string[];
   writes: Call[];
+  reads?: Call[];
   where?: [field: string, operator: string, value: Scalar][];
   order_by?: string;
   descending?: boolean;
@@ -79,10 +80,14 @@ function changes({ merge, field, amount, at_least, append, or_create }: Call): C
   };
 }
 
+function keyOf({ id = "", sort }: Call) {
+  return sort === undefined ? id : ([id, sort] as const);
+}
+
 function operations(client: borough.Borough, call: Call): Op[] {
   return call.writes.map((write) => {
     const { op } = client.collection(write.collection ?? call.collection ?? "");
-    const id = write.id ?? call.id ?? "";
+    const id = keyOf({ id: call.id, ...write });
     const options = { ifMatch: write.if_match, ifAbsent: write.if_absent };
     if (write.op === "put") return op.put(id, write.document, options);
     if (write.op === "patch") return op.patch(id, write.merge ?? {}, options);
@@ -104,8 +109,8 @@ function filter({ where = [] }: Call): Filter<Data> {
 }
 
 async function run(client: borough.Borough, call: Call): Promise<unknown> {
-  const { id = "", sort, field = "", deadline_ms: timeoutMs, page_size: pageSize } = call;
-  const key = sort === undefined ? id : ([id, sort] as const);
+  const { id = "", field = "", deadline_ms: timeoutMs, page_size: pageSize } = call;
+  const key = keyOf(call);
   const maxStaleMs = call.max_stale_seconds && call.max_stale_seconds * 1000;
   const keyed = { timeoutMs, idempotencyKey: call.key };
   const options = { ...keyed, ifMatch: call.if_match, ifAbsent: call.if_absent };
@@ -144,7 +149,7 @@ async function run(client: borough.Borough, call: Call): Promise<unknown> {
     case "transact":
       return (await client.transact(operations(client, call), keyed)).length;
     case "transaction":
-      return client.transaction((tx) => addUp(tx, documents, call), { timeoutMs });
+      return client.transaction((tx) => addUp(tx, client, call), { timeoutMs });
     case "update_many":
       return documents.updateMany(filter(call), changes(call), { timeoutMs });
     case "delete_many":
@@ -180,12 +185,14 @@ async function run(client: borough.Borough, call: Call): Promise<unknown> {
   }
 }
 
-async function addUp(tx: borough.Transaction, documents: borough.Collection<Data>, call: Call): Promise<number> {
+async function addUp(tx: borough.Transaction, client: borough.Borough, call: Call): Promise<number> {
   const { field = "" } = call;
+  const collectionOf = (named: Call) => client.collection(named.collection ?? call.collection ?? "");
   let total = 0;
-  for (const id of call.ids) total += Number((await tx.get(documents, id))?.data[field] ?? 0);
+  for (const id of call.ids) total += Number((await tx.get(collectionOf(call), id))?.data[field] ?? 0);
+  for (const read of call.reads ?? []) await tx.get(collectionOf(read), keyOf(read));
   for (const write of call.writes) {
-    const { id = "" } = write;
+    const [documents, id] = [collectionOf(write), keyOf(write)];
     if (write.op === "put") tx.put(documents, id, { ...write.document, [field]: total });
     else if (write.op === "patch") tx.patch(documents, id, write.merge ?? {});
     else if (write.op === "delete") tx.delete(documents, id);

@@ -48,6 +48,13 @@ pub fn rounds(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Observ
     changes
 }
 
+/// The change that starts to rebuild a word index, if one is due.
+#[doc(hidden)]
+pub fn rebuild(map: &wire::ClusterMap, stamp_ms: u64) -> Option<Change> {
+    let index = Some(indexes::next_rebuild(map)?);
+    Some(Change::Index(wire::IndexChange { index, stamp_ms, ..Default::default() }))
+}
+
 fn changes(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Observed) -> Vec<Change> {
     let change = |build: &wire::Operation| {
         let all_led = map.shards.iter().all(|shard| observed.leader(ShardId(shard.id)).is_some());
@@ -89,6 +96,12 @@ fn next(
 #[doc(hidden)]
 pub fn blocking(map: &wire::ClusterMap, observed: &Observed, index: u32) -> u64 {
     reports(map, observed, index).iter().map(|shard| shard.violations).sum()
+}
+
+/// The keys of some documents that do not fit an index or a reference.
+#[doc(hidden)]
+pub fn misfits<'o>(map: &wire::ClusterMap, observed: &'o Observed, index: u32) -> Vec<&'o String> {
+    reports(map, observed, index).into_iter().flat_map(|shard| &shard.bad_values).collect()
 }
 
 /// By operation id, the names that builds have recorded. They never change.
@@ -156,7 +169,8 @@ fn violations(map: &wire::ClusterMap, index: &wire::IndexInfo, reports: &[&Index
     let misfits = match index.reference {
         Some(_) => {
             let to = index.shown_reference(map).to;
-            format!("orphans, whose target in {to} is missing or has a TTL, for the field")
+            let hidden = if index.has_nested_reference() { ", or whose keys an array hides" } else { "" };
+            format!("orphans, whose target in {to} is missing or has a TTL{hidden}, for the field")
         }
         None => "wrong type or size of".to_owned(),
     };
@@ -228,6 +242,43 @@ mod tests {
             let change = decide(catalog, shards, all_led);
             assert_eq!(record(catalog, change), expected, "{shards:?}");
         }
+    }
+
+    #[test]
+    fn a_word_index_serves_until_its_rebuild_is_ready() {
+        let catalog = &mut building(format::V6);
+        catalog.map.as_mut().unwrap().indexes[0].fields[0].set_kind(wire::FieldKind::Words);
+        let finish = |catalog: &mut wire::Catalog| {
+            for round in [1, 2] {
+                let change = decide(catalog, [(round, 0); 2], true);
+                record(catalog, change);
+            }
+        };
+        let due = |catalog: &wire::Catalog| rebuild(catalog.map.as_ref().unwrap(), 0);
+        let listed = |catalog: &wire::Catalog| -> Vec<_> {
+            let indexes = catalog.map.iter().flat_map(|map| &map.indexes);
+            indexes.map(|index| (index.tokenizer(), index.is_hidden())).collect()
+        };
+        finish(catalog);
+        assert_eq!(due(catalog), None);
+        catalog.map.as_mut().unwrap().format = format::V7;
+        let start = due(catalog);
+        for _ in 0..2 {
+            record(catalog, start.clone());
+            assert_eq!(
+                listed(catalog),
+                [(wire::Tokenizer::Format6, false), (wire::Tokenizer::Format7, true)]
+            );
+        }
+
+        let deleted = &mut catalog.clone();
+        let index = deleted.map.as_ref().unwrap().indexes.first().cloned();
+        record(deleted, Some(Change::Index(wire::IndexChange { index, delete: true, ..Default::default() })));
+        record(deleted, start);
+        assert_eq!(listed(deleted), []);
+
+        finish(catalog);
+        assert_eq!((listed(catalog), due(catalog)), (vec![(wire::Tokenizer::Format7, false)], None));
     }
 
     #[test]

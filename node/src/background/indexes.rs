@@ -14,13 +14,15 @@ use tokio::time::{Instant, sleep};
 use crate::node::Node;
 use crate::pace::StepSize;
 use crate::pause::Pause;
-use crate::state::index::Index;
-use crate::transactions::{Host, Leader, backfill, background_deadline, claims};
+use crate::state::index::{HiddenSearch, Index};
+use crate::transactions::{Host, Leader, backfill, background_deadline, claims, scan};
 
 const POLL: Duration = Duration::from_millis(200);
 const MAINTAIN_EVERY: Duration = Duration::from_secs(1);
 /// The repair of violations may take days, so waiting for it must cost little.
 const RECHECK_PAUSE: Pause = Pause { times: 10, min: MAINTAIN_EVERY, max: Duration::from_secs(5) };
+/// A search for hidden keys reads whole collections, and only serves a warning.
+const SEARCH_PAUSE: Pause = Pause { times: 100, min: Duration::from_secs(5), max: Duration::from_secs(3600) };
 /// The shortest step, so that a request behind it waits for less than a write takes.
 const SHORT_STEP_DOCUMENTS: usize = 64;
 const LONG_STEP_DOCUMENTS: usize = 4000;
@@ -33,6 +35,7 @@ pub async fn run(node: Arc<Node>) {
         () = Box::pin(define(&node)) => {}
         () = Box::pin(build(&node)) => {}
         () = Box::pin(recheck(&node)) => {}
+        () = Box::pin(search_hidden(&node)) => {}
         () = Box::pin(clean(&node)) => {}
         () = Box::pin(drop_unique(&node)) => {}
         () = node.stop.cancelled() => {}
@@ -172,6 +175,39 @@ async fn recheck(node: &Arc<Node>) {
             sleep(RECHECK_PAUSE.after(started.elapsed())).await;
         }
     }
+}
+
+/// Searches the documents of references from before data format 7 for hidden keys, until a pass finds none. No write
+/// can add any.
+async fn search_hidden(node: &Arc<Node>) {
+    loop {
+        let started = Instant::now();
+        let is_unchecked = |index: &Index| {
+            let info = &index.info;
+            info.has_nested_reference()
+                && !info.checks_arrays
+                && info.state() == wire::IndexState::Ready
+                && !index.dropped
+        };
+        for (leader, index) in led_indexes(node, is_unchecked) {
+            let known = leader.machine().hidden_keys.lock().get(&index.info.id).map(|found| found.violations);
+            if known != Some(0) && leader.map().has(Feature::ReferenceArrays) {
+                logged(search_shard(node, &leader, &index).await);
+            }
+        }
+        sleep(SEARCH_PAUSE.after(started.elapsed())).await;
+    }
+}
+
+async fn search_shard(node: &Node, leader: &Leader, index: &Arc<Index>) -> Result<(), Fault> {
+    let mut search = HiddenSearch::default();
+    while !search.is_done {
+        let (index, now_ms, started) = (Arc::clone(index), leader.now_ms(), Instant::now());
+        search = scan(leader, move |storage| search.step(&storage.space, &index.info, now_ms)).await?;
+        node.pacer().idle_after(started).await;
+    }
+    leader.machine().hidden_keys.lock().insert(index.info.id, search.found);
+    Ok(())
 }
 
 async fn clean(node: &Arc<Node>) {

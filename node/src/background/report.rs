@@ -301,7 +301,17 @@ fn index_progress(node: &Node, group: &Group, machine: &ShardMachine) -> Vec<wir
     let is_ready = |id| map.index(id).is_some_and(|info| info.state() == wire::IndexState::Ready);
     let open =
         indexes.all().filter(|index| !index.is_counter() && !index.dropped && !is_ready(index.info.id));
-    open.filter_map(|index| state::index::progress(&storage.space, index, shard).ok()).collect()
+    let mut all: Vec<_> =
+        open.filter_map(|index| state::index::progress(&storage.space, index, shard).ok()).collect();
+    all.extend(
+        machine
+            .hidden_keys
+            .lock()
+            .values()
+            .filter(|found| found.violations > 0 && is_ready(found.index))
+            .cloned(),
+    );
+    all
 }
 
 fn unreadable_times(machine: &ShardMachine) -> BTreeMap<u64, u64> {

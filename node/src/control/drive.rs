@@ -166,8 +166,8 @@ async fn advance_index_builds(node: &Arc<Node>, catalog: &wire::Catalog, map: &w
         record(node, Change::EndOperation(wire::EndOperation { stamp_ms: now_ms(), ..end })).await;
     }
     let rounds = builds::rounds(catalog, map, &node.observed.lock());
-    for round in rounds {
-        record(node, round).await;
+    for change in rounds.into_iter().chain(builds::rebuild(map, now_ms())) {
+        record(node, change).await;
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::conditions::{Kind, LOST_QUORUM_REMEDY, Severity};
+use borough_proto::conditions::{Kind, LOST_QUORUM_REMEDY, Severity, without_ids};
 use borough_proto::exchange::fence::Run;
 use borough_proto::http_api::{ClusterEvent, OperationStatus};
 use borough_proto::wire;
@@ -58,7 +58,11 @@ impl Recorder {
         let catalog = node.catalog.catalog();
         let (status, names) = (conditions::status(node, &catalog), builds::recorded_names(&catalog));
         events.extend(status.base.operations.iter().flat_map(|one| operation(one, &names)));
-        let raised = status.conditions.unwrap_or_default();
+        let mut raised = status.conditions.unwrap_or_default();
+        // Events and logs would keep an id after its erasure.
+        for condition in &mut raised {
+            condition.message.truncate(without_ids(&condition.message).len());
+        }
         self.tokens.write(&raised, now_ms);
         let log = &mut node.observed.lock().events;
         log.extend(events);

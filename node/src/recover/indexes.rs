@@ -6,6 +6,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use anyhow::Result;
+use borough_proto::format::Feature;
 use borough_proto::query::row::{Source, claim_key, rows};
 use borough_proto::wire;
 use bytes::Bytes;
@@ -87,7 +88,10 @@ impl IndexCheck {
                 .push(format!("{} may have orphans, so a restore checks it again", info.label(definitions)));
             blocked.insert(info.id);
         }
+        let lasts = definitions.has(Feature::LastingReferences);
         for index in definitions.indexes.iter_mut().filter(|index| blocked.contains(&index.id)) {
+            index.enforce_at_once |=
+                lasts && index.enforced().is_some() && index.state() == wire::IndexState::Ready;
             index.set_state(wire::IndexState::Building);
         }
         Ok(())

@@ -449,7 +449,10 @@ async fn serve_here(
         Some(Op::IndexScan(scan)) if scan.map_epoch > map.epoch() => {
             Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"))
         }
-        Some(Op::IndexScan(scan)) if known(scan.collection) && (scan.index == 0 || known(scan.index)) => {
+        Some(Op::IndexScan(scan))
+            if known(scan.collection)
+                && (scan.index == 0 || known(scan.index) || map.index_or_successor(scan.index).is_some()) =>
+        {
             Box::pin(reading.index_scan(node, scan, room)).await
         }
         Some(Op::IndexScan(_)) => Err(unknown_collection()),

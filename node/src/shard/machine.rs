@@ -62,6 +62,8 @@ pub struct ShardMachine {
     pub indexes: ArcSwap<Indexes>,
     /// Read-locked by each step of an index build, which reads documents' keys and then logs them.
     pub(crate) index_steps: tokio::sync::RwLock<()>,
+    /// Held during the read-only pass of a deletion in steps, so that a shard has the keys of only one in memory (I8).
+    pub(crate) surveying: tokio::sync::Mutex<()>,
     /// Keeps batches out while index rows and their documents are read, or a size and the documents that have expired.
     pub(super) rows: RwLock<()>,
     pub(super) row_cache: RowCache,
@@ -72,6 +74,8 @@ pub struct ShardMachine {
     pub(super) sweep_target: Mutex<Option<u64>>,
     /// Collections that were counted by reading them. The leader starts maintaining their counts.
     pub counted: Mutex<BTreeSet<u32>>,
+    /// By reference, the result of this replica's last search for hidden keys.
+    pub(crate) hidden_keys: Mutex<BTreeMap<u32, wire::IndexProgress>>,
     /// The bytes of each collection that has any.
     sizes: Mutex<BTreeMap<u32, u64>>,
     /// The last result of [`state::size::Uncounted`], or 0 before the first.
@@ -133,10 +137,12 @@ impl ShardMachine {
             expired: AtomicU64::new(0),
             sweep_target: Mutex::default(),
             counted: Mutex::default(),
+            hidden_keys: Mutex::default(),
             sizes: Mutex::default(),
             uncounted_bytes: AtomicU64::new(0),
             copy_filled_disk: AtomicBool::new(false),
             index_steps: tokio::sync::RwLock::default(),
+            surveying: tokio::sync::Mutex::default(),
             locks: Locks::default(),
             estimator: Arc::default(),
             unapplied: Arc::default(),

@@ -39,12 +39,12 @@ pub async fn sync_definitions(host: &impl Host) -> Result<(), Fault> {
         // Every shard has had a global index that is ready. One that lacks it has dropped it, and this map is old.
         .filter(|info| !info.global || info.state() != IndexState::Ready)
         .chain(&counters)
-        .filter(|info| {
-            indexes.get(info.collection, info.id).is_none() && !indexes.closed().contains(info.id)
-        });
-    let tasks: Vec<_> = missing.cloned().map(Task::Define).collect();
-    for task in tasks {
-        propose_task(host, task).await?;
+        .filter(|info| indexes.lacks(info));
+    let mut missing: Vec<_> = missing.cloned().collect();
+    // Writes wait for revisions, so those must not queue behind a definition that a full disk refuses.
+    missing.sort_by_key(|info| info.revision == 0);
+    for info in missing {
+        propose_task(host, Task::Define(info)).await?;
     }
     drop_unused(host).await
 }
@@ -55,9 +55,15 @@ pub async fn sync_definitions(host: &impl Host) -> Result<(), Fault> {
 /// When this replica no longer leads.
 pub(crate) async fn drop_unused(host: &impl Host) -> Result<(), Fault> {
     let (map, indexes) = (host.map(), host.machine().indexes.load_full());
+    // A reference that a restore has replaced goes only after its successor is defined.
+    let is_awaited = |info: &wire::IndexInfo| {
+        map.revised_references().any(|new| new.is_named_like(info) && indexes.lacks(new))
+    };
     // Another shard may answer lookups from its claims until it has closed the index, so writes must keep taking them.
     let is_unused = |info: &wire::IndexInfo| {
-        !info.global && (!info.unique || (map.has(Feature::ConfirmedChanges) && !map.is_closing(info.id)))
+        !is_awaited(info)
+            && !info.global
+            && (!info.unique || (map.has(Feature::ConfirmedChanges) && !map.is_closing(info.id)))
     };
     let deleted = indexes
         .all()
@@ -187,8 +193,11 @@ pub(crate) async fn build_empty(host: &impl Host) -> Result<bool, Fault> {
     Ok(built)
 }
 
+/// A reference that is already enforced reads its documents even so, because deletions of its targets wait for that.
 fn is_paused(host: &impl Host, index: &Index) -> bool {
-    host.map().index(index.info.id).is_some_and(|info| info.state() == IndexState::Paused)
+    host.map().index(index.info.id).is_some_and(|info| {
+        info.state() == IndexState::Paused && (!info.enforce_at_once || info.awaits_targets)
+    })
 }
 
 /// A transaction that was prepared before the index existed may still write a value that is invalid or unclaimed.

@@ -56,13 +56,35 @@ pub async fn write<H: Host>(host: &H, mut command: wire::Command, deadline: Inst
 /// Whether one log entry will probably be enough. Apply checks again.
 fn is_plain(host: &impl Host, command: &wire::Command) -> bool {
     let (locks, indexes) = (&host.machine().locks, host.machine().indexes.load());
+    let mut order = Order::default();
     command.units.iter().all(|unit| {
-        (unit.ops.len() == 1 || !host.map().spans_shards(host.id(), unit))
+        (command.units.len() == 1 || order.admits(unit, |collection| indexes.is_guarded(collection)))
+            && (unit.ops.len() == 1 || !host.map().spans_shards(host.id(), unit))
             && (indexes.is_empty()
-                || unit.ops.iter().all(wire::Op::deletes_all)
+                || unit.ops.iter().all(wire::Op::is_stepwise)
                 || !unit.ops.iter().any(|op| indexes.of(op.collection).any(|index| index.info.has_claims())))
             && (!locks.in_use() || locks.is_free(&locks_of(unit)))
     })
+}
+
+/// Keeps the deletions of targets in order with the other writes of their id. Locks cannot, because a cascade reaches
+/// documents that its unit does not name.
+#[derive(Default)]
+struct Order {
+    /// The ids of earlier units, each with whether it was a deletion.
+    earlier: BTreeSet<(String, bool)>,
+}
+
+impl Order {
+    /// Notes the next open unit, and returns whether it may share a round with the earlier ones. The units of a batch
+    /// are all in one collection, so only those in a target collection matter.
+    fn admits(&mut self, unit: &wire::Unit, is_target: impl Fn(u32) -> bool) -> bool {
+        let ops = unit.ops.iter().filter(|op| is_target(op.collection));
+        let deletes = |op: &wire::Op| matches!(op.action, Some(wire::op::Action::Delete(_)));
+        let waits = ops.clone().any(|op| self.earlier.contains(&(op.id.clone(), !deletes(op))));
+        self.earlier.extend(ops.map(|op| (op.id.clone(), deletes(op))));
+        !waits
+    }
 }
 
 /// Each shard bounds its own part of a large transaction, but the claims of all parts can meet in one message.
@@ -235,6 +257,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
         self.repair = header.repair;
         // The documents and claims of earlier units, and the targets that those name.
         let (mut used, mut named) = (BTreeMap::<Bytes, bool>::new(), BTreeSet::<Bytes>::new());
+        let mut order = Order::default();
         let (mut budget, mut effort) = (self.work_left(), 0);
         for transaction in &mut self.transactions {
             transaction.attempt = None;
@@ -243,7 +266,8 @@ impl<'h, H: Host> Coordinator<'h, H> {
             }
             transaction.follow_documents(&map);
             let mut keys = locks_of(&transaction.unit);
-            if !keys.keys().any(|key| used.contains_key(key) || named.contains(key))
+            if order.admits(&transaction.unit, |collection| machine.indexes.load().is_guarded(collection))
+                && !keys.keys().any(|key| used.contains_key(key) || named.contains(key))
                 && !transaction.targets.iter().any(|key| used.contains_key(key))
             {
                 let own = transaction.unit_for(self.host.id());
@@ -357,7 +381,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
             });
             calls.push(self.host.send(
                 shard,
-                wire::Steps { units: units.collect(), wait, age_ms },
+                wire::Steps { units: units.collect(), wait, age_ms, ..Default::default() },
                 self.wait.until,
             ));
         }

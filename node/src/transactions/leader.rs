@@ -45,6 +45,15 @@ pub struct Leader {
     pub shard: Shard,
     /// Who is charged for its entries.
     caller: u64,
+    /// The caller's right to cascade is checked for the references of this epoch, so no other revision may act.
+    checked_epoch: u64,
+}
+
+/// The latest epoch whose references the shard is known to have.
+fn epoch_of_references(map: &ClusterMap, machine: &ShardMachine) -> u64 {
+    let indexes = machine.indexes.load();
+    let is_behind = map.revised_references().any(|info| indexes.lacks(info));
+    indexes.revision().max(if is_behind { 0 } else { map.epoch() })
 }
 
 impl Leader {
@@ -59,12 +68,18 @@ impl Leader {
             .group
             .shard()
             .ok_or_else(|| Fault::new(FaultCode::Internal, "the meta group is not a shard"))?;
-        Ok(Self { node: Arc::clone(node), id, shard, caller: caller::NODE })
+        let checked_epoch = epoch_of_references(&node.map.get(), &shard.machine);
+        Ok(Self { node: Arc::clone(node), id, shard, caller: caller::NODE, checked_epoch })
     }
 
     /// Makes its entries, and its steps in other shards, the work of `caller` instead of the node's own.
     pub(crate) fn on_behalf_of(self, caller: u64) -> Self {
         Self { caller, ..self }
+    }
+
+    /// Makes it a participant. Only the coordinator has checked the caller's rights.
+    pub(crate) fn serving(self, steps: &wire::Steps) -> Self {
+        Self { checked_epoch: steps.checked_epoch, ..self }
     }
 
     /// The open shards that the node leads and that `wanted` selects, in order.
@@ -78,6 +93,7 @@ impl Leader {
                 id,
                 shard: shard.clone(),
                 caller: caller::NODE,
+                checked_epoch: epoch_of_references(&map, &shard.machine),
             })
             .collect();
         leaders.sort_by_key(Self::id);
@@ -107,6 +123,30 @@ impl Leader {
             Ignored::ClosedCollection(_) => not_fresh(CLOSED),
             Ignored::RulesEpoch(_) => not_fresh("this node has not received the latest rules yet"),
         }
+    }
+
+    /// What the deletions of `command` may do to other documents.
+    ///
+    /// Writes and confirmations are sent again until the shard has the references' revisions from `map`. A shard that a
+    /// split or merge has made may start without them.
+    fn cascades_of(&self, command: &wire::Command, map: &ClusterMap) -> Result<Vec<wire::Op>, Fault> {
+        let indexes = self.shard.machine.indexes.load();
+        let cascades = indexes.cascades_of(command);
+        let relies_on_them = |unit: &wire::Unit| {
+            let kind = unit.step.as_ref().and_then(|step| step.kind.as_ref());
+            !unit.ops.is_empty() || matches!(kind, Some(wire::step::Kind::CloseDeleted(_)))
+        };
+        let is_behind = map.revised_references().any(|info| indexes.lacks(info))
+            && (!cascades.is_empty() || command.units.iter().any(relies_on_them));
+        let changing = |code| Err(Fault::new(code, "a reference is being changed"));
+        // A coordinator does not resend its steps after this code. The caller starts again, with a new check of its rights.
+        if !cascades.is_empty() && self.checked_epoch < indexes.revision() {
+            return changing(FaultCode::Contended);
+        }
+        if is_behind || (!cascades.is_empty() && self.checked_epoch > map.epoch()) {
+            return changing(FaultCode::NotFresh);
+        }
+        Ok(cascades)
     }
 
     /// # Errors
@@ -268,13 +308,13 @@ impl Host for Leader {
         // First, so that the checks and the stamp are not outdated by the wait.
         let room = self.take_room(command, deadline).await?;
         let urgent = state::txn::releases_locks(command);
-        let cascades = self.shard.machine.indexes.load().cascades_of(command);
+        let map = self.map();
+        let cascades = self.cascades_of(command, &map)?;
         if !urgent {
             self.admit(command, &cascades)?;
         }
         // The leader stamps (I5).
         command.stamp_ms = now_ms();
-        let map = self.map();
         command.format = borough_proto::format::stamp(&map);
         command.quotas = crate::quotas::of_command(&self.node, &map, self.id(), command);
         command.rules = rules_of(&map, command, &cascades);
@@ -328,8 +368,9 @@ impl Host for Leader {
         if self.map().is_gone(shard) {
             return Ok((participant::answer_for_gone(&steps), 0));
         }
+        let steps = wire::Steps { checked_epoch: self.checked_epoch, ..steps };
         if let Some(local) = self.node.shard(shard).and_then(|shard| Self::new(&self.node, shard).ok()) {
-            let local = local.on_behalf_of(self.caller);
+            let local = local.on_behalf_of(self.caller).serving(&steps);
             match participant::serve(&local, steps.clone(), deadline).await {
                 Err(fault)
                     if matches!(

@@ -160,7 +160,10 @@ impl Transaction {
 
     /// Whether this transaction writes the claim's owner, which did not have the value when that write was evaluated.
     fn may_release(&self, claim: &Claim) -> bool {
-        let writes = |op: &&wire::Op| !matches!(op.action, Some(Action::Check(_) | Action::Reindex(_)));
+        // Only the last step of a deletion writes the document that it names.
+        let writes = |op: &&wire::Op| {
+            !matches!(op.action, Some(Action::Check(_) | Action::Reindex(_))) && op.in_steps().is_none()
+        };
         let mut changes = self.parts.values().flat_map(|part| &part.changes);
         self.unit.ops.iter().filter(writes).any(|op| Some(key_of(op)) == claim.owner)
             && !changes.any(|change| change.claim == claim.key && change.owner == claim.owner)
@@ -356,9 +359,11 @@ impl Transaction {
         let wanted = |change: &&ValueChange| change.claim == claim.key && change.owner != claim.owner;
         let owners: Vec<_> =
             self.changes(Change::Gained).filter(wanted).filter_map(|change| change.owner.as_ref()).collect();
-        let position = owners.iter().filter_map(|&owner| self.writer_of(owner)).max();
-        if let (Some(position), Some(key)) = (position, &claim.key) {
-            let taken = wire::OpReply { index: key.collection, ..status(OpStatus::Taken) };
+        let last = owners.iter().filter_map(|&owner| Some((self.writer_of(owner)?, owner))).max();
+        if let (Some((position, owner)), Some(key)) = (last, &claim.key) {
+            let is_unset = self.unit.ops.iter().all(|op| key_of(op) != *owner);
+            let culprit = is_unset.then(|| Box::new(owner.clone()));
+            let taken = wire::OpReply { index: key.collection, culprit, ..status(OpStatus::Taken) };
             self.refusal = Some(refused_at(self.unit.ops.len(), position, taken));
         }
     }

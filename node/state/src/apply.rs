@@ -391,7 +391,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// A replay must not tell a later coordinator that its own attempt committed, so step replies are not stored. Nor
-    /// are documents that the caller does not get.
+    /// are documents that the caller does not get, or culprits.
     fn record_outcome(
         &mut self,
         session: &wire::Session,
@@ -401,6 +401,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let mut stored = std::borrow::Cow::Borrowed(reply);
         if reply.units.iter().any(|unit| unit.step.is_some()) {
             stored.to_mut().units.iter_mut().for_each(|unit| unit.step = None);
+        }
+        if reply.units.iter().flat_map(|unit| &unit.ops).any(|op| op.culprit.is_some()) {
+            stored.to_mut().units.iter_mut().for_each(wire::UnitReply::omit_culprits);
         }
         if self.header.has(Feature::CompactSessions)
             && reply.units.iter().flat_map(|unit| &unit.ops).any(|op| !op.document.is_empty())

@@ -130,6 +130,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             reply: Some(wire::UnitReply { step: None, ..reply.clone() }),
             ..Default::default()
         };
+        record.reply.iter_mut().for_each(wire::UnitReply::omit_culprits);
         if self.header.has(Feature::ProtectedKeys) {
             record.caller = Some(idempotency.caller);
             record.hash = unit.ops.first().map(|op| hash_id(&op.id));

@@ -21,6 +21,8 @@ pub use query::Cursor;
 #[doc(hidden)]
 pub use query::Watch;
 pub(crate) use references::{Cascaded, Notes};
+#[doc(hidden)]
+pub use references::{HiddenSearch, Survey};
 pub(crate) use rows::owner_of_row;
 #[doc(hidden)]
 pub use select::{Merge, Selector};
@@ -79,6 +81,7 @@ pub struct Indexes {
     closed: Closed,
     /// The collection of each enforced reference, by its target and its id.
     by_target: BTreeMap<(u32, u32), u32>,
+    revision: u64,
 }
 
 impl Indexes {
@@ -119,6 +122,12 @@ impl Indexes {
         self.get(collection, id).is_some_and(|index| index.is_complete())
     }
 
+    /// Whether it also has the rows of every document, which a reference that lists orphans may not.
+    #[doc(hidden)]
+    pub fn has_all_rows(&self, collection: u32, id: u32) -> bool {
+        self.get(collection, id).is_some_and(|index| index.is_complete() && index.violations == 0)
+    }
+
     /// The index with this id, if it is global and not closed.
     pub(crate) fn serving_global_rows(&self, id: u32) -> Option<&Index> {
         let is_open = |index: &&Index| index.info.global && !index.info.closed && !index.dropped;
@@ -128,6 +137,19 @@ impl Indexes {
     #[doc(hidden)]
     pub fn closed(&self) -> &Closed {
         &self.closed
+    }
+
+    /// The latest revision of any reference.
+    #[doc(hidden)]
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Whether the shard has yet to define `info`, or this revision of it.
+    #[doc(hidden)]
+    pub fn lacks(&self, info: &wire::IndexInfo) -> bool {
+        self.get(info.collection, info.id).is_none_or(|own| own.info.revision < info.revision)
+            && !self.closed.contains(info.id)
     }
 
     pub(super) fn set_closed(&mut self, closed: Closed) {
@@ -144,9 +166,11 @@ impl Indexes {
     fn remove(&mut self, info: &wire::IndexInfo) {
         self.by_collection.remove(&(info.collection, info.id));
         self.by_target.retain(|&(_, id), _| id != info.id);
+        self.revision = self.all().map(|index| index.info.revision).max().unwrap_or(0);
     }
 
     fn insert(&mut self, index: Index) {
+        self.revision = self.revision.max(index.info.revision);
         if let Some(reference) = index.info.enforced() {
             self.by_target.insert((reference.target, index.info.id), index.info.collection);
         }

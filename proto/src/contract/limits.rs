@@ -24,6 +24,8 @@ pub const TRANSACTION_CLAIMS_MAX: usize = 10_000;
 pub const CASCADE_DOCUMENTS_MAX: usize = 1000;
 /// Bytes of documents and index rows that they may read and write for that.
 pub const CASCADE_BYTES_MAX: usize = 16 << 20;
+/// The longest chain of cascades that a deletion in steps descends.
+pub const CASCADE_DEPTH_MAX: usize = 10_000;
 /// Largest answer of a router, in bytes: a `:batchGet` of the largest documents, each with what is said about it.
 pub const ANSWER_BYTES_MAX: usize = BATCH_ITEMS_MAX * (DOCUMENT_BYTES_MAX + (16 << 10));
 /// Items of a page unless `pageSize` says otherwise.
@@ -171,6 +173,9 @@ pub const INDEXED_TEXT_BYTES_MAX: usize = 256 << 10;
 /// Most whole words of a search among which a node looks for the rarest.
 #[doc(hidden)]
 pub const LOOKED_UP_WORDS_MAX: usize = 8;
+/// Most partitions, or targets of a reference, whose rows a scan reads in place of its documents.
+#[doc(hidden)]
+pub const SHORTCUT_KEYS_MAX: usize = 100;
 /// Most indexes of a collection that have an array field or words.
 pub const ARRAY_INDEXES_MAX: usize = 4;
 /// Most distinct elements of an indexed array.

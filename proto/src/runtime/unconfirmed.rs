@@ -29,6 +29,12 @@ pub fn index(collection: &str, name: &str) -> String {
     format!("index {name} of {collection}")
 }
 
+/// The subject of a reference's revision.
+#[doc(hidden)]
+pub fn reference(collection: &str, name: &str) -> String {
+    format!("reference {name} of {collection}")
+}
+
 /// The subject of a subscription's deletion.
 pub fn subscription(name: &str) -> String {
     format!("subscription {name}")

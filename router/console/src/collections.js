@@ -166,9 +166,9 @@ export async function showReferences(collection) {
   /** What a check waits for lists the orphans. @param {string} [id] */
   const waits = (id) => admin("GET", `operations/${id}`).then((operation) => operation.waits, message);
   /** @param {Reference} reference */
-  const row = async ({ name, field: source, to, onDelete, state, operation }) => [
+  const row = async ({ name, field: source, to, onDelete, enforceAtOnce, state, operation }) => [
     name, div("wrap", code(`${source} → ${to}`), onDelete && ` (${onDelete})`),
-    [badge(state), state === "checking" && div("muted wrap", await waits(operation))],
+    [badge(state), enforceAtOnce && " enforced for new writes", state === "checking" && div("muted wrap", await waits(operation))],
     button("Delete…", () => ask(`Delete reference ${name}?`, "It is no longer enforced, and reads that expand it will fail.",
       submit("Delete", "danger"), () => admin("DELETE", `${base}/${name}`).then(load))),
   ];

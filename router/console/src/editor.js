@@ -1,5 +1,6 @@
 // The document editor. Every save is conditional; on a conflict it shows both versions.
 import { hasStatus, may } from "./api.js";
+import { consequences } from "./cascades.js";
 import { checkObject, compact, pretty } from "./json.js";
 import { countAll, load, remove, removeAll, save } from "./store.js";
 import {
@@ -77,10 +78,12 @@ export async function editDocument(key, changed) {
     area.focus();
   }
 
-  const confirmDelete = () => ask("Delete this document?", code(title), submit("Delete", "danger"), async () => {
-    if (base) await remove(key, base);
-    finish("Document deleted");
-  });
+  async function confirmDelete() {
+    ask("Delete this document?", [code(title), await consequences(key.collection)], submit("Delete", "danger"), async () => {
+      if (base) await remove(key, base);
+      finish("Document deleted");
+    });
+  }
 
   const element = open(title, area, form(
     (values) => save(key, compact(checkObject(area.value)), ttlOf(values), base).then(
@@ -96,7 +99,7 @@ export async function deleteItems(collection, id, changed) {
   // An id with too many items to count must still be deletable.
   const items = await countAll(collection, id).then((count) => plural(count, "item"), () => "all items, which could not be counted,");
   const content = [code(`${collection} / ${id}`), caution(`This deletes ${items} and ignores any filter or range of sort keys.`)];
-  ask("Delete all items of this id?", content, submit("Delete items", "danger"), async () => {
+  ask("Delete all items of this id?", [content, await consequences(collection, true)], submit("Delete items", "danger"), async () => {
     const total = await removeAll(collection, id).finally(changed);
     toast(`Deleted ${plural(total, "item")}`);
   });

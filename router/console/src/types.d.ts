@@ -25,7 +25,7 @@ interface Index {
   name: string; unique?: boolean; scope: string; where?: string; state: string;
   fields: { field: string; type?: string; ignoreCase?: boolean; array?: boolean; descending?: boolean }[];
 }
-interface Reference { name: string; field: string; to: string; onDelete?: string; state: string; operation?: string }
+interface Reference { name: string; field: string; to: string; onDelete?: string; enforceAtOnce?: boolean; state: string; operation?: string }
 interface HotKey extends Key { nodes: number[]; readsPerSecond: number; writesPerSecond: number }
 
 interface Grant { rights: string[]; collections?: string[]; partition?: string }

@@ -35,6 +35,9 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
             check_sort(&info, sort.as_deref())?;
             Box::pin(write::update(call, body, &info, id, sort.as_deref())).await
         }
+        Target::DeleteInSteps { collection, id, sort } => {
+            Box::pin(delete_all::delete_in_steps(call, body, collection, id, sort.as_deref())).await
+        }
         Target::DeleteAll { collection, id } => {
             Box::pin(delete_all::delete_all(call, body, collection.as_deref(), id)).await
         }

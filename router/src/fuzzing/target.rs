@@ -22,7 +22,7 @@ macro_rules! released {
             Ok(match target {
                 $(path::Target::$variant $({ $($field),* })? => Target::$variant $({ $($field),* })?,)*
                 path::Target::SetEngine | path::Target::Purge | path::Target::RepairTime | path::Target::Mark { .. } | path::Target::Aggregate { .. } | path::Target::QueryShapes
-                | path::Target::References { .. } | path::Target::Reference { .. } => {
+                | path::Target::References { .. } | path::Target::Reference { .. } | path::Target::DeleteInSteps { .. } => {
                     return Err(no_such_path(path));
                 }
             })

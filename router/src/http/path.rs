@@ -98,6 +98,12 @@ pub enum Target<'a> {
         id: Cow<'a, str>,
         sort: Option<Cow<'a, str>>,
     },
+    /// `POST /v1/{collection}/{id}:deleteInSteps` and `/v1/{collection}/{id}/{sort}:deleteInSteps`
+    DeleteInSteps {
+        collection: Cow<'a, str>,
+        id: Cow<'a, str>,
+        sort: Option<Cow<'a, str>>,
+    },
     /// `/v1/{collection}/{id}:deleteAll` and `/v1/partitions/{id}:deleteAll`
     DeleteAll {
         collection: Option<Cow<'a, str>>,
@@ -221,22 +227,25 @@ pub enum NodeChange {
 }
 
 impl<'a> Target<'a> {
-    /// Like [`Self::parse`], but recognizes `:add` and `:update`. With any method but POST, they are the end of a sort key.
+    /// Like [`Self::parse`], but recognizes `:add`, `:update` and `:deleteInSteps`. With any method but POST,
+    /// they are the end of a sort key.
     ///
     /// # Errors
     /// Those of [`Self::parse`].
     pub fn of(method: &Method, path: &'a str) -> Result<Self, Refusal> {
         let split = path.rsplit_once(':').filter(|_| method == Method::POST && path.starts_with("/v1/"));
-        let Some((document, verb @ ("add" | "update"))) = split else { return Self::parse(path) };
+        let Some((document, verb @ ("add" | "update" | "deleteInSteps"))) = split else {
+            return Self::parse(path);
+        };
         let (collection, id, sort) = match Self::parse(document)? {
             Self::Document { collection, id } => (collection, id, None),
             Self::Item { collection, id, sort } => (collection, id, Some(sort)),
             _ => return Self::parse(path),
         };
-        Ok(if verb == "add" {
-            Self::Add { collection, id, sort }
-        } else {
-            Self::Update { collection, id, sort }
+        Ok(match verb {
+            "add" => Self::Add { collection, id, sort },
+            "update" => Self::Update { collection, id, sort },
+            _ => Self::DeleteInSteps { collection, id, sort },
         })
     }
 
@@ -473,7 +482,7 @@ fn outside_api(path: &str) -> Refusal {
 /// A raw `:` after an id starts a custom method.
 fn no_colon(id: &str) -> Result<(), Refusal> {
     if id.contains(':') {
-        let detail = "a `:` in an id must be percent-encoded as %3A; the only custom methods are POST :query, :aggregate, :add, :update and :deleteAll, and GET :list, :size";
+        let detail = "a `:` in an id must be percent-encoded as %3A; the only custom methods are POST :query, :aggregate, :add, :update, :deleteInSteps and :deleteAll, and GET :list, :size";
         let refusal = Refusal::new(ProblemType::BadId, detail).field("id");
         let hint = "to watch one id, use /v1/partitions/{id}:watch";
         return Err(if id.ends_with(":watch") { refusal.detail(hint) } else { refusal });

@@ -54,8 +54,8 @@ impl Refusal {
     }
 
     /// See [`FullProblem::conceal`].
-    pub fn conceal(mut self, knows: impl Fn(&str) -> bool) -> Self {
-        self.0.problem.conceal(knows);
+    pub fn conceal(mut self, knows: impl Fn(&str) -> bool, reads: impl Fn(&str, &str) -> bool) -> Self {
+        self.0.problem.conceal(knows, reads);
         self
     }
 

@@ -28,11 +28,14 @@ fn get_reference() {}
 /// `onDelete` needs a sorted target or the field `id`, and a target without a TTL. Enforcement starts once an operation has
 /// found no orphans among the existing documents; on an empty collection, the response waits for that. Deleting a target
 /// then needs the right to write every collection that its cascades and unsets can reach.
+///
+/// From data format 7, an existing reference can get another `onDelete` or `enforceAtOnce`, without a new check. The
+/// response waits until every shard has the change. Any other difference gets 409.
 #[utoipa::path(put, path = "/admin/v1/collections/{name}/references/{reference}", operation_id = "putReference", tag = "admin",
     params(OfName, OfReference, Timeout),
     request_body(content = ReferenceDefinition, example = json!({"field": "customer", "to": "users"})),
     responses((status = 202, description = "Created. With `onDelete`, `Location` names the operation that checks it.", body = Reference),
-        (status = 200, description = "It exists with this definition.", body = Reference),
+        (status = 200, description = "It existed, and now has this definition.", body = Reference),
         (status = 409, response = Problem), BodyProblems, ReadProblems, CallProblems))]
 fn put_reference() {}
 

@@ -1,8 +1,10 @@
-//! `:update` and `:deleteAll`.
+//! `:update`, `:deleteAll` and `:deleteInSteps`.
 
 #![expect(dead_code, reason = "only their descriptions are used")]
 
-use borough_proto::http_api::{BatchUpdate, DeleteAllRequest, Deletion, UpdateRequest};
+use borough_proto::http_api::{
+    BatchUpdate, DeleteAllRequest, DeleteInStepsRequest, Deletion, StepwiseDeletion, UpdateRequest,
+};
 use borough_proto::openapi::Document;
 
 use super::parameters::{Conditions, Idempotency, InCollection, NewTtl, OfId, OfSort, Session, Timeout};
@@ -10,15 +12,22 @@ use super::problems::{BodyProblems, CallProblems, ConditionProblems, Problem, Wr
 
 #[derive(utoipa::OpenApi)]
 #[openapi(
-    paths(update_document, update_item, delete_all, delete_partition),
+    paths(
+        update_document,
+        update_item,
+        delete_all,
+        delete_partition,
+        delete_document_in_steps,
+        delete_item_in_steps
+    ),
     components(schemas(BatchUpdate))
 )]
 pub struct Routes;
 
-/// Makes the body of `:deleteAll` optional. An `Option` in its description would also allow `null`.
+/// Makes the bodies of deletions optional. An `Option` in their description would also allow `null`.
 pub(super) fn allow_empty_bodies(api: &mut serde_json::Value) {
     let paths = api.get_mut("paths").and_then(serde_json::Value::as_object_mut).into_iter().flatten();
-    for (_, item) in paths.filter(|(path, _)| path.ends_with(":deleteAll")) {
+    for (_, item) in paths.filter(|(path, _)| path.contains(":delete")) {
         if let Some(required) = item.pointer_mut("/post/requestBody/required") {
             *required = false.into();
         }
@@ -58,3 +67,25 @@ fn delete_all() {}
     responses((status = 200, description = "One step was applied. Repeat until `done`, each time with a new idempotency key.", body = Deletion),
         (status = 428, response = Problem), WriteProblems, BodyProblems, CallProblems))]
 fn delete_partition() {}
+
+/// Delete a document with a cascade of any size
+///
+/// The document goes last, and no step leaves a dangling reference. A step can change its ETag, so compare that only in the
+/// first. If it is missing, the response is `done`.
+#[utoipa::path(post, path = "/v1/{collection}/{id}:deleteInSteps", operation_id = "deleteDocumentInSteps", tag = "documents",
+    params(InCollection, OfId, Conditions, Idempotency, Session, Timeout),
+    request_body(content = DeleteInStepsRequest, example = json!({"skipCheck": false})),
+    responses((status = 200, description = "One step was applied. Repeat until `done`, each time with a new idempotency key.", body = StepwiseDeletion),
+        ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
+fn delete_document_in_steps() {}
+
+/// Delete an item with a cascade of any size
+///
+/// The item goes last, and no step leaves a dangling reference. A step can change its ETag, so compare that only in the
+/// first. If it is missing, the response is `done`.
+#[utoipa::path(post, path = "/v1/{collection}/{id}/{sort}:deleteInSteps", operation_id = "deleteItemInSteps", tag = "documents",
+    params(InCollection, OfId, OfSort, Conditions, Idempotency, Session, Timeout),
+    request_body(content = DeleteInStepsRequest, example = json!({"skipCheck": false})),
+    responses((status = 200, description = "One step was applied. Repeat until `done`, each time with a new idempotency key.", body = StepwiseDeletion),
+        ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
+fn delete_item_in_steps() {}

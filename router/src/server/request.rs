@@ -167,7 +167,8 @@ async fn answer(
     if let Some(change) = change {
         change.end(&result);
     }
-    let result = result.map_err(|refusal| refusal.conceal(|collection| caller.knows(collection)));
+    let result = result
+        .map_err(|refusal| refusal.conceal(|name| caller.knows(name), |name, id| caller.can_read(name, id)));
     let mut response = result.map_err(|refusal| explain_weak_tag(&head.headers, refusal))?;
     if reads(&head.method) {
         preconditions::check_read(&head.headers, &mut response)?;

@@ -35,9 +35,9 @@ async fn every_described_path_serves_exactly_the_methods_described() {
             item.get(method.to_lowercase()).is_some()
         };
         // With other methods, these are part of the key.
-        let is_post_only = path.ends_with(":add") || path.ends_with(":update");
+        let is_post_only = [":add", ":update", ":deleteInSteps"].iter().any(|verb| path.ends_with(verb));
         // The fake node cannot apply these, so a bad parameter stops them in the router.
-        let query = if path.ends_with(":update") || path.ends_with(":deleteAll") { "?unknown" } else { "" };
+        let query = if path.ends_with(":update") || path.contains(":delete") { "?unknown" } else { "" };
         for method in METHODS.into_iter().filter(|&method| method == "POST" || !is_post_only) {
             let response = send(method, &format!("{path}{query}")).await;
             assert_eq!(response.status() != 405, described(method), "{method} {path}: {}", response.status());

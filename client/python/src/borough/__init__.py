@@ -45,7 +45,7 @@ from ._errors import (
 from ._filters import BEST_MATCH, Condition, Field, Order, matches, path
 from ._json import Json
 from ._ops import Op, Ops, Ref
-from ._results import Change, Document, Item, Job, Page, Size, Written
+from ._results import Change, Deletion, Document, Item, Job, Page, Size, Written
 from ._sync.client import Client
 from ._sync.collection import Collection
 from ._sync.pages import Pages, Query
@@ -80,6 +80,7 @@ __all__ = [
     "ConnectionFailed",
     "DeadlineExceeded",
     "DecodeError",
+    "Deletion",
     "Document",
     "DocumentNotFound",
     "Duration",

@@ -32,6 +32,8 @@ class Writes:
     def __init__(self, collection: str) -> None:
         self.operation = f"batch write {collection}"
         self.ops: dict[int, Op] = {}
+        self.is_for_order = False
+        """An earlier request of its collection would have overtaken a write to the same id."""
         self._target = f"/v1/{collection}:batchWrite"
         self._parts: list[bytes] = []
         self._bytes = 0
@@ -87,11 +89,19 @@ class Writes:
         """
         alone = {}
         for (position, op), part in zip(self.ops.items(), self._parts, strict=True):
-            result = self._results.get(position)
-            if len(self.ops) > 1 and isinstance(result, BoroughError) and result.type == "write-too-costly":
+            if len(self.ops) > 1 and _is_too_costly(self._results.get(position)):
                 alone[position] = Writes(op.collection)
                 alone[position].take(position, op, part)
         return alone
+
+    def may_resend(self, position: int, results: Mapping[int, Result]) -> bool:
+        """A deletion can cascade, so it keeps its order with the other kinds of write to its id."""
+        own = self.ops[position]
+        return all(
+            not blocks(results[at], last=False) if at < position else _is_too_costly(results[at])
+            for at, other in self.ops.items()
+            if other.id == own.id and (other.action == "delete") != (own.action == "delete")
+        )
 
     def results(self, key: IdempotencyKey, failure: BoroughError | None, in_doubt: bool) -> dict[int, Result]:
         """`failure` ended the attempts, and `in_doubt` says that the response to one of them was lost."""
@@ -109,20 +119,41 @@ class Writes:
         return results
 
 
+def _is_too_costly(result: Result | None) -> bool:
+    return isinstance(result, BoroughError) and result.type == "write-too-costly"
+
+
 def split(ops: Sequence[Op]) -> list[Writes]:
-    """The same writes always give the same requests, so that a caller can repeat a batch under its key."""
+    """The same writes always give the same requests, so that a caller can repeat a batch under its key.
+
+    The writes to one id keep their order across collections, because references can make them depend on each other.
+    """
     requests: list[Writes] = []
-    latest: dict[str, Writes] = {}
+    # The number of the latest request with each.
+    of_collection: dict[str, int] = {}
+    of_id: dict[str, int] = {}
     for position, op in enumerate(ops):
         part = bounded(f"batch write {op.collection}", op._in_batch(), _PARTS_BYTES_MAX)
-        while op.collection not in latest or not latest[op.collection].take(position, op, part):
-            latest[op.collection] = Writes(op.collection)
-            requests.append(latest[op.collection])
+        number = of_collection.get(op.collection)
+        overtakes = number is not None and number < of_id.get(op.id, 0)
+        if number is None or overtakes or not requests[number].take(position, op, part):
+            number = of_collection[op.collection] = len(requests)
+            requests.append(Writes(op.collection))
+            requests[number].take(position, op, part)
+            requests[number].is_for_order = overtakes
+        of_id[op.id] = number
     return requests
 
 
+def last_writes(ops: Sequence[Op]) -> set[int]:
+    """The positions of the writes that no later one depends on, by its document or through a cascade."""
+    of_document = {(op.collection, op.id, op.sort): position for position, op in enumerate(ops)}
+    of_kind = {(op.id, op.action == "delete"): position for position, op in enumerate(ops)}
+    return {at for at in of_document.values() if of_kind.get((ops[at].id, ops[at].action != "delete"), 0) <= at}
+
+
 def blocks(result: Result, *, last: bool) -> bool:
-    """Whether the requests after this write must wait for a repeat. `last` says that none writes its document."""
+    """Whether the requests after this write must wait for a repeat. `last` says that none depends on it."""
     if last and isinstance(result, errors.OutcomeUnknown) and isinstance(result.__cause__, BoroughError):
         # Every repeat would get the same lasting refusal, and so never reach the other writes.
         return result.__cause__.retryable

@@ -90,13 +90,19 @@ class Cache:
     def store(self, token: str | None, name: Name, miss: Miss, found: Found | None) -> None:
         key, entry = (token, name), found and _entry(token, miss, found)
         with self._lock:
-            if old := self._entries.pop(key, None):
-                self._bytes -= old.size
-            if entry and entry.size <= self._bytes_max:
-                self._entries[key] = entry
-                self._bytes += entry.size
-            while self._bytes > self._bytes_max or len(self._entries) > self._entries_max:
-                self._bytes -= self._entries.popitem(last=False)[1].size
+            try:
+                if old := self._entries.pop(key, None):
+                    self._bytes -= old.size
+                if entry and entry.size <= self._bytes_max:
+                    self._entries[key] = entry
+                    self._bytes += entry.size
+                while self._bytes > self._bytes_max or len(self._entries) > self._entries_max:
+                    self._bytes -= self._entries.popitem(last=False)[1].size
+            except BaseException:
+                # A signal's exception may have left the sum wrong.
+                self._bytes = 0
+                self._entries.clear()
+                raise
 
     def wrote(self, scopes: Iterable[Scope] | None) -> None:
         """Call it when a write has ended, however it did. `None` stands for any document."""

@@ -31,6 +31,10 @@ class BoroughError(Exception):
     """The documents that `update_many` or `delete_many` has certainly changed."""
     stopped_at: str | tuple[str, str] | None = None
     """The key of the document whose write has stopped one of those."""
+    deleted: int | None = None
+    """The documents that a `delete_in_steps` which stopped halfway has certainly deleted."""
+    unset: int | None = None
+    """The links that it has certainly unset or cut."""
     op: int | None = None
     """The position of the operation that failed a transaction."""
     etag: str | None = None
@@ -124,7 +128,7 @@ class StillReferenced(Conflict):
 
 
 class CascadeTooLarge(Conflict):
-    """The deletion would change too much at once. The message says which documents to delete first."""
+    """The deletion would change too much at once. Use `delete_in_steps`."""
 
 
 class QuotaExceeded(BoroughError):

@@ -14,7 +14,7 @@ from ._codec import Codec, warn_of_mistakes
 from ._errors import InvalidRequest, TooLarge
 from ._json import Json, encoded, expect, join
 from ._ops import Op, Ref
-from ._results import Document, Written, read_document
+from ._results import Deletion, Document, Written, read_document
 
 T = TypeVar("T")
 
@@ -128,6 +128,18 @@ def delete_all(path: str, id: str, erase: bool) -> Request[tuple[int, bool]]:
 
     body = b'{"erase":true}' if erase else b"{}"
     return Request(f"delete all of {path[4:]}", "POST", f"{path}:deleteAll", read, body, write=True, changes=[id])
+
+
+def delete_step(op: Op, is_first: bool) -> Request[tuple[Deletion, bool]]:
+    def read(reply: Reply) -> tuple[Deletion, bool]:
+        step = reply.json()
+        return Deletion(expect(int, step["deleted"]), expect(int, step["unset"])), expect(bool, step["done"])
+
+    plain = write(op)
+    # A step that cuts a cycle can change the document's version, so only the first compares it.
+    body, headers = (b"{}", plain.headers) if is_first else (b'{"skipCheck":true}', {"if-match": "*"})
+    target = f"{plain.target}:deleteInSteps"
+    return Request(plain.operation, "POST", target, read, body, headers, write=True, changes=[op.id])
 
 
 def aggregate(path: str, members: Mapping[str, bytes], headers: Mapping[str, str]) -> Request[list[Group]]:

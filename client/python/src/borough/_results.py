@@ -105,6 +105,16 @@ class Page(Generic[T]):
 
 
 @dataclass(frozen=True)
+class Deletion:
+    """What `delete_in_steps` has changed."""
+
+    deleted: int
+    """The documents deleted in all collections, including the one that was named."""
+    unset: int
+    """The links removed from documents: by `unset`, or to cut a long chain or cycle that is being deleted."""
+
+
+@dataclass(frozen=True)
 class Size:
     """The stored bytes of a collection or a partition, and its quota."""
 

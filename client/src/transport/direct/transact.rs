@@ -1,17 +1,20 @@
-//! Transactions, snapshots and the deletion of partitions.
+//! Transactions, snapshots and deletions in steps.
 
 use borough_proto::exchange::costly;
-use borough_proto::http_api::{DeleteAllRequest, Deletion, TransactionOp};
+use borough_proto::http_api::{
+    DeleteAllRequest, DeleteInStepsRequest, Deletion, StepwiseDeletion, TransactionOp,
+};
 use borough_proto::problem::FullProblem;
 use borough_proto::wire;
-use borough_proto::write::check_item;
 use borough_proto::write::delete_all::{self, Scope};
+use borough_proto::write::status::Named;
 use borough_proto::write::transaction::{Transaction, resolve_ids};
+use borough_proto::write::{check_item, in_steps};
 
 use super::batch::{blank, found};
-use super::{Direct, Way};
+use super::{Direct, Way, ops};
 use crate::error::Result;
-use crate::transport::{BatchItem, BatchReply, Call, envelope};
+use crate::transport::{Action, BatchItem, BatchReply, Call, Key, WriteRule, envelope};
 
 impl Direct {
     pub async fn transact(
@@ -39,6 +42,28 @@ impl Direct {
         let items = transaction.conclude(&way.forwarder.watch().map(), &replies);
         let items = items.map_err(|refused| call.refused(refused))?;
         Ok(BatchReply { items: items.into_iter().map(BatchItem::from).collect() })
+    }
+
+    pub async fn delete_in_steps(
+        &self,
+        call: &Call,
+        key: &Key,
+        rule: &WriteRule,
+        request: DeleteInStepsRequest,
+    ) -> Result<StepwiseDeletion> {
+        let mut way = self.way_to(call, Some(&key.id)).await?;
+        let info = way.collection(&key.collection, key.sort.is_some()).await?;
+        let unit = ops::write(key, &Action::Delete, rule)
+            .and_then(|write| in_steps::unit(&way.map, &info, write, call.key().as_ref(), request));
+        let reply = way
+            .write_one(unit.map_err(|problem| call.refused(problem))?)
+            .await?
+            .ops
+            .pop()
+            .unwrap_or_default();
+        let named = Named::new(&key.collection, &key.id, key.sort.as_deref());
+        in_steps::conclude(&way.forwarder.watch().map(), named, &reply)
+            .map_err(|refused| call.refused(refused))
     }
 
     pub async fn delete_all(

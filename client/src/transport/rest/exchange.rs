@@ -91,6 +91,7 @@ fn next(error: &Error, write: bool, repeatable: bool) -> Next {
         | Error::BodyDropped { .. }
         | Error::RuleViolation { .. }
         | Error::Incomplete { .. }
+        | Error::PartlyDeleted { .. }
         | Error::NeedsRouter { .. } => Next::Stop,
     }
 }

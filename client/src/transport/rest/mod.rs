@@ -10,8 +10,9 @@ mod reply;
 use borough_proto::document::{KeyField, inspect_unbounded};
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{
-    AggregateReply, AggregateRequest, BatchGetRequest, BatchKey, CountReply, DeleteAllRequest, Deletion,
-    Page, QueryPage, QueryRequest, ReadKey, Size, TransactionOp, headers,
+    AggregateReply, AggregateRequest, BatchGetRequest, BatchKey, CountReply, DeleteAllRequest,
+    DeleteInStepsRequest, Deletion, Page, QueryPage, QueryRequest, ReadKey, Size, StepwiseDeletion,
+    TransactionOp, headers,
 };
 use bytes::Bytes;
 use http::Method;
@@ -53,6 +54,16 @@ fn target(operation: &str, key: &Key) -> Result<String> {
         None => Ok(format!("/v1/{}/{id}", key.collection)),
         Some(sort) => Ok(format!("/v1/{}/{id}/{}", key.collection, segment(operation, sort)?)),
     }
+}
+
+/// Adds the header of a write's precondition.
+fn conditional(call: &Call, out: Outgoing, rule: &WriteRule) -> Result<Outgoing> {
+    Ok(match &rule.condition {
+        Condition::None => out,
+        Condition::Match(etag) => out.header(IF_MATCH, header(call, "If-Match", etag.as_str())?),
+        Condition::Absent => out.header(IF_NONE_MATCH, HeaderValue::from_static("*")),
+        Condition::Present => out.header(IF_MATCH, HeaderValue::from_static("*")),
+    })
 }
 
 /// The query of a write.
@@ -116,7 +127,7 @@ impl Rest {
             Action::Put(_) | Action::Patch(_) | Action::Delete => "",
         };
         let target = format!("{}{verb}{}", target(&call.operation, key)?, ttl_query(rule.ttl.as_deref()));
-        let mut out = match action {
+        let out = match action {
             Action::Put(document) => Outgoing::write(Method::PUT, target).body(JSON, document.clone()),
             Action::Patch(merge) => Outgoing::write(Method::PATCH, target).body(MERGE_PATCH, merge.clone()),
             Action::Add(request) => {
@@ -127,13 +138,7 @@ impl Rest {
             }
             Action::Delete => Outgoing::write(Method::DELETE, target),
         };
-        match &rule.condition {
-            Condition::None => {}
-            Condition::Match(etag) => out = out.header(IF_MATCH, header(call, "If-Match", etag.as_str())?),
-            Condition::Absent => out = out.header(IF_NONE_MATCH, HeaderValue::from_static("*")),
-            Condition::Present => out = out.header(IF_MATCH, HeaderValue::from_static("*")),
-        }
-        let answer = self.exchange(call, &out).await?;
+        let answer = self.exchange(call, &conditional(call, out, rule)?).await?;
         let etag = match action {
             // What was deleted has no version any more; the answer may say which one it was.
             Action::Delete => answer.header("etag").map_or_else(|| Etag::from_version(0), Etag::from),
@@ -192,6 +197,18 @@ impl Rest {
         let Listing { items, next_page_token, warnings } = decoded(call, &answer, Outcome::NotApplied)?;
         crate::queries::search::log(&warnings);
         Ok(Page { items, next_page_token })
+    }
+
+    pub async fn delete_in_steps(
+        &self,
+        call: &Call,
+        key: &Key,
+        rule: &WriteRule,
+        request: DeleteInStepsRequest,
+    ) -> Result<StepwiseDeletion> {
+        let target = format!("{}:deleteInSteps", target(&call.operation, key)?);
+        let out = Outgoing::write(Method::POST, target).json(body(&call.operation, &request)?);
+        decoded(call, &self.exchange(call, &conditional(call, out, rule)?).await?, Outcome::Applied)
     }
 
     pub async fn delete_all(
@@ -261,6 +278,7 @@ impl Rest {
     ) -> Result<QueryPage> {
         // Writes by filter must work through older routers, which refuse an unknown member.
         let preferences = request.any_order.then(|| match request.strict.take() {
+            Some(true) if request.deletes => "any-order, handling=strict, deletion",
             Some(true) => "any-order, handling=strict",
             None if request.deletes => "any-order, deletion",
             Some(false) | None => "any-order",

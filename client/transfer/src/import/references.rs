@@ -50,9 +50,13 @@ pub async fn restore(
                 admin.create_reference(collection, name, wanted).await?
             };
             reference.warnings.iter().for_each(|warning| report.note(&format!("warning: {warning}")));
-            if reference.definition() != *wanted {
+            if reference.definition().enforce_at_once(wanted.enforce_at_once) != *wanted {
                 ensure!(!args.verify, "{title} has another definition than in the export");
                 report.note(&format!("warning: {title} keeps its definition; the export has another one"));
+            } else if reference.enforce_at_once && wanted.enforce_at_once {
+                report.note(&format!(
+                    "{title} is enforced; `borough cluster status` lists any orphans from the export"
+                ));
             } else if reference.is_checking() {
                 ensure!(!args.verify, "{title} is still being checked");
                 checks.extend(reference.operation.map(|operation| Check { title, operation }));
@@ -73,5 +77,6 @@ pub async fn wait(admin: &Admin, checks: Vec<Check>, report: &Report<'_>) -> Res
 fn command(collection: &str, name: &str, definition: &ReferenceDefinition) -> String {
     let (field, to) = (definition.field.replace('\'', r"'\''"), &definition.to);
     let action = definition.on_delete.map(|action| format!(" --on-delete {action}")).unwrap_or_default();
-    format!("borough reference create {collection} {name} --field '{field}' --to {to}{action}")
+    let at_once = if definition.enforce_at_once { " --enforce-at-once" } else { "" };
+    format!("borough reference create {collection} {name} --field '{field}' --to {to}{action}{at_once}")
 }

@@ -53,7 +53,9 @@ pub async fn create(migration: &Migration, source: &Source) -> Result<()> {
         let collection = &table.collection;
         let mut planned = foreign_keys.planned(table);
         for existing in admin.references(collection).await? {
-            if planned.remove(&existing.name).is_some_and(|planned| planned != existing.definition()) {
+            if planned.remove(&existing.name).is_some_and(|planned| {
+                planned != existing.definition().enforce_at_once(planned.enforce_at_once)
+            }) {
                 migration.note(&format!(
                     "warning: {collection} keeps its reference {}, which differs from the plan",
                     existing.name
@@ -81,7 +83,7 @@ pub async fn warn_of_checks(migration: &Migration) -> Result<()> {
             found => found?,
         };
         for reference in references {
-            if reference.is_checking() {
+            if reference.is_checking() && !reference.enforce_at_once {
                 migration.note(&format!(
                     "warning: reference {} of {collection} neither refuses nor cascades until its documents are \
                      checked; `borough cluster status` shows the progress and any orphans",

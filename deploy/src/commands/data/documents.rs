@@ -193,6 +193,11 @@ pub async fn delete(args: DeleteArgs) -> Result<()> {
     if let Some(key) = args.write.idempotency_key {
         delete = delete.idempotency_key(key);
     }
+    if args.in_steps {
+        let total = delete.in_steps().await?;
+        ensure!(total.deleted + total.unset > 0, "no such document: {}", name(&args.key));
+        return print_line(&serde_json::json!({"deleted": total.deleted, "unset": total.unset}).to_string());
+    }
     if delete.await? { Ok(()) } else { bail!("no such document: {}", name(&args.key)) }
 }
 

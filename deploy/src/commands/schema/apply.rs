@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use borough_client::{Admin, Error};
+use borough_proto::format::Feature;
 use borough_proto::http_api::{CollectionOptions, CollectionPatch, ReferenceDefinition};
 use borough_proto::query::conflict;
 use borough_transfer::export::Census;
@@ -127,9 +128,15 @@ async fn load(
         let building = indexes.iter().filter(|index| !index.is_ready());
         usage.building.extend(building.map(|index| (name.clone(), index.name.clone())));
         let indexes = indexes.iter().map(|index| (index.name.clone(), index.definition())).collect();
+        let unenforced = references.iter().filter(|it| it.is_checking() && !it.enforce_at_once);
+        usage.unenforced.extend(unenforced.map(|it| (name.clone(), it.name.clone())));
         let references = references.iter().map(|it| (it.name.clone(), it.definition())).collect();
         let options = definitions::options_of(&details)?;
         found.collections.insert(name.clone(), definitions::Collection { options, indexes, references });
+    }
+    if found.collections.values().any(|collection| !collection.references.is_empty()) {
+        let format = admin.whoami().await?.data_format;
+        usage.references_last = format.is_some_and(|format| Feature::LastingReferences.is_in(format));
     }
     Ok((found, usage))
 }
@@ -153,7 +160,12 @@ async fn carry_out(
         }
         for name in definition.references.keys() {
             let reference = admin.reference(collection, name).await?;
-            if reference.is_checking() {
+            // Also after a restore, whose orphans must not hold up every deployment.
+            if reference.enforce_at_once {
+                say(&format!(
+                    "reference {collection}/{name} is enforced; `borough cluster status` lists any older orphans"
+                ));
+            } else if reference.is_checking() {
                 say(&format!("waiting for reference {collection}/{name}"));
                 follow_check(admin, collection, &reference).await?;
             }
@@ -215,7 +227,7 @@ async fn act(admin: &Admin, action: &Action) -> Result<()> {
         Action::DeleteIndex { collection, name } => {
             admin.delete_index(collection, name).await?;
         }
-        Action::CreateReference { collection, name, definition } => {
+        Action::PutReference { collection, name, definition } => {
             create_reference(admin, collection, name, definition).await?;
         }
         Action::ReplaceReference { collection, name, definition } => {

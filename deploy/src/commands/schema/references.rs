@@ -38,6 +38,7 @@ pub async fn run(command: ReferenceCommand) -> Result<()> {
 async fn create(args: &CreateReferenceArgs) -> Result<()> {
     let (admin, mut definition) = (admin(&args.target)?, ReferenceDefinition::new(&args.field, &args.to));
     definition.on_delete = args.on_delete;
+    definition.enforce_at_once = args.enforce_at_once;
     let mut reference = admin.create_reference(&args.collection, &args.name, &definition).await?;
     for warning in std::mem::take(&mut reference.warnings) {
         warn(&warning);

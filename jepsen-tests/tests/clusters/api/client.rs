@@ -1,6 +1,7 @@
 //! The Rust client against real nodes, through a router and straight to the leaders: the same calls, the same answers,
 //! and no write applied twice while a leader dies.
 
+mod in_steps;
 mod searches;
 mod values;
 
@@ -61,6 +62,7 @@ async fn client() -> anyhow::Result<()> {
         cases
             .run(&named("searches, aggregates and writes to many"), Box::pin(searches::run(&client, way)))
             .await;
+        cases.run(&named("a deletion in steps"), Box::pin(in_steps::run(&client, way))).await;
         cases.run(&named("partitions and transactions"), transactions(&client, way)).await;
         cases
             .run(&named("a session reads its writes, continued from its token"), sessions(&client, way))

@@ -17,6 +17,7 @@ mod paths;
 mod queries;
 mod results;
 mod search;
+mod shortcuts;
 mod sorting;
 mod times;
 mod transactions;

@@ -51,6 +51,7 @@ async fn contract() -> Result<()> {
     cases.run("a file is changed, refused whole, and pruned", changes(http)).await;
     cases.run("what the cluster fills in is no difference", implied_options(http)).await;
     cases.run("references are checked, replaced and pruned", references(http)).await;
+    cases.run("a reference leads through an array, and is enforced at once", order_lines(http)).await;
     cases.run("a patch keeps the other options", patch(http)).await;
     cases.run("an index on an empty collection is ready at once", ready_at_once(http)).await;
     cases.run("writes during the creation of an index are not missed", racing_writes(http)).await;
@@ -135,7 +136,14 @@ references.org = { field = "id", to = "orgs", onDelete = "cascade" }
     http.put("/v1/d-notes/1/a", &json!({})).expect(201).await?;
 
     let restricting = file.replace("cascade", "restrict");
-    borough(http, "apply - --prefix d-", &restricting, 1).await?.says("--prune")?;
+    check_eq!(
+        printed(http, "apply - --prefix d-", &restricting).await?.starts_with("change reference"),
+        true
+    );
+    borough(http, "delete d-orgs 1", "", 1).await?;
+    let declared = file.replace(r#", onDelete = "cascade""#, "");
+    borough(http, "apply - --prefix d-", &declared, 1).await?.says("--prune")?;
+    printed(http, "apply - --prefix d- --prune", &declared).await?;
     printed(http, "apply - --prefix d- --prune", &restricting).await?;
     borough(http, "delete d-orgs 1", "", 1).await?;
     printed(http, "apply - --prefix d- --prune", "[collections.notes]").await?;
@@ -143,7 +151,7 @@ references.org = { field = "id", to = "orgs", onDelete = "cascade" }
 
     http.put("/v1/d-notes/1/a", &json!({"links": [{"note": "a"}]})).expect(200).await?;
     let nested = "reference create d-notes links --field links.note --to d-notes";
-    borough(http, nested, "", 0).await?.says("ignores the keys in an array of objects")?;
+    borough(http, nested, "", 0).await?.says(".links[].note")?;
 
     let create = "reference create d-notes org --field id --to d-orgs --on-delete cascade --wait";
     let created: Value = serde_json::from_str(&printed(http, create, "").await?)?;
@@ -152,6 +160,38 @@ references.org = { field = "id", to = "orgs", onDelete = "cascade" }
     http.get("/v1/d-notes/1/a").expect(404).await?;
     borough(http, "reference delete d-notes org", "", 0).await?.says("missing documents of d-orgs")?;
     borough(http, "reference delete d-notes org", "", 1).await?.says("has no reference org").map(drop)
+}
+
+async fn order_lines(http: &Http) -> Result<()> {
+    let file = |field: &str, action: &str| {
+        format!(
+            "collections.goods.sortKey = true\n[collections.sales]\nsortKey = true\n\
+             references.sold = {{ field = '{field}', to = 'goods', onDelete = '{action}', enforceAtOnce = true }}"
+        )
+    };
+    for name in ["goods", "sales"] {
+        http.create_collection(name, &json!({"sortKey": true})).await?;
+    }
+    let sale = json!({"lines": [{"sku": "pen", "n": 1}, {}, {"sku": "gone"}], "tags": ["pen"]});
+    http.put("/v1/goods/1/pen", &json!({"price": 2})).expect(201).await?;
+    http.put("/v1/sales/1/a", &sale).expect(201).await?;
+    borough(http, "apply -", &file("tags", "cascade"), 0).await?.says(r#"use "unset""#)?;
+    printed(http, "apply - --prune", &file("lines.sku", "restrict")).await?;
+    http.put("/v1/sales/1/b", &sale).refused(ProblemKind::INDEX_VALUE).await?;
+    borough(http, "apply - --prune", &file(".lines[].sku", "cascade"), 0).await?.says(r#"use "unset""#)?;
+    http.put("/v1/sales/1/b", &sale).refused(ProblemKind::MISSING_REFERENCE).await?;
+    let item = http.get("/v1/sales/1/a?expand=sold.price").expect(200).await?.json()?;
+    check_eq!(item["expanded"]["sold"], json!([{"price": 2}, null, null]));
+    printed(http, "apply -", &file(".lines[].sku", "unset")).await?;
+    check_eq!(printed(http, "apply -", &file(".lines[].sku", "unset")).await?, "done: no changes\n");
+    http.delete("/v1/goods/1/pen").expect(204).await?;
+    let left = http.get("/v1/sales/1/a").expect(200).await?.json()?;
+    check_eq!(left["lines"], json!([{"n": 1}, {}, {"sku": "gone"}]));
+    let exported = printed(http, "export sales --full", "").await?;
+    http.delete("/admin/v1/collections/sales").expect(204).await?;
+    borough(http, "import sales -", &exported, 0).await?.says("is enforced")?;
+    http.put("/v1/sales/1/b", &sale).refused(ProblemKind::MISSING_REFERENCE).await?;
+    http.delete("/admin/v1/collections/sales").expect(204).await.map(drop)
 }
 
 async fn patch(http: &Http) -> Result<()> {

@@ -88,6 +88,7 @@ fn cases(method: &str, path: &str) -> Result<Vec<(Need, Value)>> {
         ("post", "/{id}:update" | "/{id}/{sort}:update") => {
             return Ok(vec![(Write, json!({})), (Both, json!({"if": "n != 0"}))]);
         }
+        ("post", "/{id}:deleteInSteps" | "/{id}/{sort}:deleteInSteps") => (Write, json!({})),
         ("post", "/{id}:deleteAll") => return Ok(vec![(Write, json!({})), (Write, json!({"erase": true}))]),
         ("post", "/v1/partitions/{id}:deleteAll") => {
             return Ok(vec![(WriteAll, json!({})), (WriteAll, json!({"erase": true}))]);
@@ -275,6 +276,7 @@ async fn a_deletion_needs_the_rights_of_its_cascades(open: &Http, http: &Http) -
     for call in [
         http.delete("/v1/users/42"),
         http.post("/v1/users/42:deleteAll", &json!({})),
+        http.post("/v1/users/42:deleteInSteps", &json!({})),
         http.post("/v1/users:batchWrite", &json!({"writes": [{"delete": {"id": "42"}}]})),
         http.post("/v1/partitions/42:transact", &json!({"ops": [{"collection": "users", "delete": true}]})),
     ] {
@@ -290,6 +292,41 @@ async fn a_deletion_needs_the_rights_of_its_cascades(open: &Http, http: &Http) -
     .await?;
     until(LIMIT, "the deletion", || own(http.delete("/v1/users/42")).expect(204)).await?;
     open.get("/v1/posts/42/a").expect(404).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_refusal_names_a_document_only_to_its_readers() -> Result<()> {
+    let (cluster, router, _) = start().await?;
+    let (open, http, shell) = (cluster.http(), &router.http, Shell::of(&cluster.router));
+    shell.ok("reference create posts quotes --field quotes --to posts --on-delete restrict --wait").await?;
+    open.put("/v1/posts/42/a", &json!({})).expect(201).await?;
+    open.put("/v1/posts/42/private", &json!({"quotes": "a"})).expect(201).await?;
+    let orphan = || http.put("/v1/posts/42/b", &json!({"quotes": "private-too"}));
+    until(LIMIT, "the router to know the reference", || async {
+        let refused = by("42", &["member"], orphan()).expect(409).await?.to_string();
+        anyhow::ensure!(refused.contains("reference quotes"), "{refused}");
+        Ok(())
+    })
+    .await?;
+    // Both may write every id, and read only their own.
+    for user in ["42", "43"] {
+        for call in [
+            orphan(),
+            http.delete("/v1/posts/42/a"),
+            http.post("/v1/posts/42/a:deleteInSteps", &json!({})),
+            http.post("/v1/posts:batchWrite", &json!({"writes": [{"delete": {"id": "42", "sort": "a"}}]})),
+            http.post(
+                "/v1/partitions/42:transact",
+                &json!({"ops": [{"collection": "posts", "sort": "a", "delete": true}]}),
+            ),
+        ] {
+            let refused = by(user, &["member", "editor"], call).send().await?.json()?.to_string();
+            assert!(refused.contains("reference quotes"), "{refused}");
+            assert_eq!(refused.contains("posts/42/private"), user == "42", "{refused}");
+        }
+    }
+    assert_eq!(shell.ok("delete posts 42 --sort private --in-steps").await?, r#"{"deleted":1,"unset":0}"#);
+    open.get("/v1/posts/42/a").expect(200).await.map(drop)
 }
 
 #[tokio::test]

@@ -8,3 +8,4 @@ pub mod readiness;
 pub mod rollback_warnings;
 pub mod serve_faults;
 pub mod slow_start;
+mod word_rebuild;

@@ -95,6 +95,8 @@ fn features_of_collection(info: &wire::CollectionInfo) -> Vec<Feature> {
 fn features_of_index(index: &wire::IndexInfo) -> Vec<Feature> {
     used([
         (Feature::References, index.reference.is_some()),
+        (Feature::LastingReferences, index.enforce_at_once),
+        (Feature::ReferenceArrays, index.refers_through_array()),
         (Feature::IndexOptions, !index.is_plain()),
         (Feature::ExtendedIndexes, index.is_extended()),
         (Feature::Words, index.has_words()),

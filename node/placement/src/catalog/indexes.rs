@@ -3,7 +3,7 @@
 use borough_proto::format::Feature;
 use borough_proto::http_api::REFERENCE_INFIX;
 use borough_proto::query::{definition, rules};
-use borough_proto::wire::{self, IndexState, OperationKind, OperationState};
+use borough_proto::wire::{self, IndexState, OperationKind, OperationState, Tokenizer};
 
 use super::{changed, operations, references, refuse};
 
@@ -18,7 +18,14 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> 
             map.epoch += 1;
             changed()
         }
+        _ if wanted.replaces != 0 && !change.delete => match next_rebuild(map) {
+            Some(due) if due.replaces == wanted.replaces => add(catalog, due, change.stamp_ms),
+            _ => wire::CatalogReply::default(),
+        },
         None if change.delete => wire::CatalogReply::default(),
+        Some(index) if index.checks_like(&wanted) && map.has(Feature::LastingReferences) => {
+            references::revise(map, &wanted)
+        }
         Some(index)
             if (&index.fields, index.unique, index.partition_scope, index.global)
                 == (&wanted.fields, wanted.unique, wanted.partition_scope, wanted.global)
@@ -43,12 +50,34 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> 
     }
 }
 
+/// The replacement for a word index with an old tokenizer, if one is due. Both exist until it is ready, so there is only
+/// one at a time.
+pub(crate) fn next_rebuild(map: &wire::ClusterMap) -> Option<wire::IndexInfo> {
+    // A restore or a standby manages the indexes itself.
+    if !map.restores.is_empty() || map.indexes.iter().any(wire::IndexInfo::is_hidden) {
+        return None;
+    }
+    let old = map.indexes.iter().find(|index| {
+        index.has_words()
+            && index.state() == IndexState::Ready
+            && index.tokenizer() != Tokenizer::of_format(map.format)
+    })?;
+    Some(wire::IndexInfo { replaces: old.id, ..old.clone() })
+}
+
 /// Adds a valid definition under a new id, and starts its build if it needs one.
-pub(super) fn add(catalog: &mut wire::Catalog, wanted: wire::IndexInfo, stamp_ms: u64) -> wire::CatalogReply {
+pub(super) fn add(
+    catalog: &mut wire::Catalog,
+    mut wanted: wire::IndexInfo,
+    stamp_ms: u64,
+) -> wire::CatalogReply {
     let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
     let (id, operation) = (map.next_collection, catalog.next_operation.max(1));
     map.next_collection += 1;
     map.epoch += 1;
+    if wanted.has_words() {
+        wanted.set_tokenizer(Tokenizer::of_format(map.format));
+    }
     if !wanted.is_in_shards() {
         map.indexes.push(wire::IndexInfo { id, operation: 0, state: IndexState::Ready.into(), ..wanted });
         return changed();
@@ -59,6 +88,12 @@ pub(super) fn add(catalog: &mut wire::Catalog, wanted: wire::IndexInfo, stamp_ms
     let orders_ids = wanted.may_order_ids(map);
     // Its targets are still being installed. The end of their restore starts another check.
     let is_held = map.restores.iter().any(|restore| references::awaits(&wanted, restore));
+    let wanted = wire::IndexInfo {
+        awaits_targets: is_held && wanted.enforce_at_once,
+        revision: if wanted.enforce_at_once { map.epoch } else { 0 },
+        checks_arrays: wanted.reference.is_some() && map.has(Feature::ReferenceArrays),
+        ..wanted
+    };
     map.indexes.push(wire::IndexInfo { id, operation, state, round, keeps_nulls, orders_ids, ..wanted });
     let kind = OperationKind::Index.into();
     let build = wire::Operation { kind, index: id, index_name, started_ms: stamp_ms, ..Default::default() };
@@ -111,9 +146,15 @@ pub(super) fn reconcile(catalog: &mut wire::Catalog) {
             Some(OperationState::Done) | None => Some(IndexState::Ready),
             Some(_) => None,
         };
+        index.enforce_at_once &= state != Some(IndexState::Ready);
         touched |= state != Some(index.state());
         state.inspect(|&state| index.set_state(state)).is_some()
     });
+    if touched {
+        let ready = map.indexes.iter().filter(|index| index.replaces != 0 && !index.is_hidden());
+        let replaced: Vec<_> = ready.map(|index| index.replaces).collect();
+        map.indexes.retain(|index| !replaced.contains(&index.id));
+    }
     map.epoch += u64::from(touched);
     for build in operations.iter_mut().filter(|operation| is_open_build(operation)) {
         if !map.indexes.iter().any(|index| index.id == build.index) {

@@ -1,9 +1,36 @@
-//! Keeps references valid while their targets are deleted or restored. `indexes` creates and deletes them.
+//! Keeps references valid while they change, or their targets are deleted or restored. `indexes` creates and deletes them.
 
+use borough_proto::format::Feature;
 use borough_proto::query::definition::check_reference;
-use borough_proto::wire::{self, IndexInfo};
+use borough_proto::wire::{self, IndexInfo, IndexState};
 
 use super::indexes;
+
+/// Gives a reference the action of `wanted`, or enforces it at once. Its rows and its check stay valid.
+pub(super) fn revise(map: &mut wire::ClusterMap, wanted: &IndexInfo) -> wire::CatalogReply {
+    let is_held = map.restores.iter().any(|restore| awaits(wanted, restore));
+    let Some(info) = map.indexes.iter_mut().find(|info| info.is_named_like(wanted)) else {
+        return wire::CatalogReply::default();
+    };
+    let starts = wanted.enforce_at_once && !info.enforce_at_once && info.state() != IndexState::Ready;
+    let mut changed = starts;
+    if let Some((own, new)) = info.reference.as_mut().zip(wanted.reference) {
+        changed |= std::mem::replace(&mut own.on_delete, new.on_delete) != new.on_delete;
+    }
+    if changed {
+        map.epoch += 1;
+        info.revision = map.epoch;
+        info.enforce_at_once |= starts;
+        info.awaits_targets |= starts && is_held;
+    }
+    wire::CatalogReply { changed, operation: info.operation, ..Default::default() }
+}
+
+/// Keeps a reference that has passed its check enforced during the next one.
+pub(super) fn keep_enforced(map: &wire::ClusterMap, info: &mut IndexInfo) {
+    info.enforce_at_once |=
+        info.enforced().is_some() && info.state() == IndexState::Ready && map.has(Feature::LastingReferences);
+}
 
 /// Why a collection cannot be deleted.
 pub(super) fn keeping(map: &wire::ClusterMap, name: &str) -> Option<String> {
@@ -44,8 +71,9 @@ pub(super) fn awaits(info: &IndexInfo, restore: &wire::Restore) -> bool {
 
 /// Replaces the references of these names. With a new id, each is checked from the start.
 pub(super) fn check_again(catalog: &mut wire::Catalog, references: Vec<IndexInfo>, stamp_ms: u64) {
-    for wanted in references {
+    for mut wanted in references {
         if let Some(map) = &mut catalog.map {
+            keep_enforced(map, &mut wanted);
             map.indexes.retain(|info| !info.is_named_like(&wanted));
         }
         indexes::add(catalog, wanted, stamp_ms);
@@ -56,10 +84,10 @@ pub(super) fn check_again(catalog: &mut wire::Catalog, references: Vec<IndexInfo
 mod tests {
     use borough_proto::format;
     use borough_proto::http_api::{IndexDefinition, IndexField, OnDelete, ReferenceDefinition};
+    use borough_proto::wire::CollectionInfo;
     use borough_proto::wire::backup_change::Action;
     use borough_proto::wire::catalog_command::Change;
     use borough_proto::wire::standby::Phase;
-    use borough_proto::wire::{CollectionInfo, IndexState};
 
     use super::*;
 
@@ -183,6 +211,36 @@ mod tests {
     }
 
     #[test]
+    fn from_format_7_a_reference_changes_in_place_and_stays_enforced_through_a_restore() {
+        let catalog = &mut defined(Some(OnDelete::Cascade));
+        let (first, unset) = (only(catalog), ticket(2, 1, Some(OnDelete::Unset)));
+        reject(catalog, index(unset.clone(), false), "another definition");
+        accept(catalog, index(IndexInfo { enforce_at_once: true, ..first.clone() }, false));
+        accept(catalog, index(unset.clone(), false));
+        let revised = only(catalog);
+        assert_eq!(
+            (revised.id, revised.reference, revised.enforce_at_once),
+            (first.id, unset.reference, true)
+        );
+        accept(catalog, index(unset, false));
+        assert_eq!(catalog.map.as_ref().unwrap().unconfirmed.len(), 2);
+        reject(catalog, index(ticket(2, 1, None), false), "another definition");
+        let end = wire::EndOperation { operation: first.operation, round: first.round, ..Default::default() };
+        accept(catalog, Change::EndOperation(end));
+        let flags = |catalog: &wire::Catalog| (only(catalog).enforce_at_once, only(catalog).awaits_targets);
+        assert_eq!(flags(catalog), (false, false));
+
+        let collections = vec![sorted(1, "tickets")];
+        let begin = wire::BeginRestore { collections, replaces: vec![1], ..Default::default() };
+        accept(catalog, backup(Action::BeginRestore(begin)));
+        assert_eq!(flags(catalog), (true, true));
+        let restore = catalog.map.as_ref().unwrap().restores[0].id;
+        accept(catalog, Change::Confirmed(u64::MAX));
+        accept(catalog, backup(Action::FinishRestore(restore)));
+        assert_eq!(flags(catalog), (true, false));
+    }
+
+    #[test]
     fn a_standby_keeps_a_reference_until_a_partial_cut_is_promoted() {
         let round = |number: u64| {
             let ready = IndexInfo { state: IndexState::Ready.into(), ..ticket(8, 7, Some(OnDelete::Unset)) };
@@ -194,6 +252,7 @@ mod tests {
             }))
         };
         let catalog = &mut empty();
+        accept(catalog, Change::RaiseFormat(format::V7));
         accept(catalog, round(1));
         let first = only(catalog);
         assert_eq!(first.shown_reference(catalog.map.as_ref().unwrap()).to, "tickets");
@@ -205,5 +264,6 @@ mod tests {
         accept(catalog, backup(Action::BuildIndexes(true)));
         let checked = only(catalog);
         assert!(checked.id > first.id && checked.reference == first.reference, "{checked:?}");
+        assert!(checked.enforce_at_once);
     }
 }

@@ -167,10 +167,22 @@ fn is_ready(index: &IndexInfo) -> bool {
 }
 
 fn is_same_and_ready(index: &IndexInfo, wanted: &IndexInfo) -> bool {
-    let IndexInfo { id, state, operation, round, keeps_nulls, orders_ids, .. } = *index;
+    let IndexInfo { id, state, operation, round, keeps_nulls, orders_ids, tokenizer, replaces, .. } = *index;
+    let wanted = &IndexInfo { checks_arrays: index.checks_arrays, ..wanted.clone() };
     is_ready(wanted)
         && index.is_named_like(wanted)
-        && *index == IndexInfo { id, state, operation, round, keeps_nulls, orders_ids, ..wanted.clone() }
+        && *index
+            == IndexInfo {
+                id,
+                state,
+                operation,
+                round,
+                keeps_nulls,
+                orders_ids,
+                tokenizer,
+                replaces,
+                ..wanted.clone()
+            }
 }
 
 /// Creates those of the cut's indexes that are `due`, unless they exist.
@@ -181,7 +193,12 @@ fn create_indexes(
     due: impl Fn(&IndexInfo) -> bool,
 ) -> Refusable {
     for index in standby.indexes.iter().filter(|index| due(index)) {
-        let change = wire::IndexChange { index: Some(index.clone()), delete: false, stamp_ms };
+        let mut index = index.clone();
+        if standby.phase() != Phase::Installing {
+            // The cluster is being promoted, and may serve before the check ends.
+            super::references::keep_enforced(map_of(catalog)?, &mut index);
+        }
+        let change = wire::IndexChange { index: Some(index), delete: false, stamp_ms };
         accepted(indexes::change(catalog, change))?;
     }
     Ok(())

@@ -16,6 +16,7 @@ const UNCONFIRMED_MAX: usize = 1024;
 
 /// The definitions before a command.
 pub(super) struct Before {
+    epoch: u64,
     collections: Vec<wire::CollectionInfo>,
     with_claims: Vec<wire::IndexInfo>,
     subscriptions: Vec<(u64, String)>,
@@ -29,6 +30,7 @@ impl Before {
         let is_served = |id: u32| !map.restores.iter().any(|restore| restore.closes(id));
         let subscriptions = map.subscriptions.iter().filter(|info| !info.restoring);
         Some(Self {
+            epoch: map.epoch,
             collections: map.collections.iter().filter(|info| is_served(info.id)).cloned().collect(),
             with_claims: map.indexes.iter().filter(|index| index.has_claims()).cloned().collect(),
             subscriptions: subscriptions.map(|info| (info.id, info.name.clone())).collect(),
@@ -50,6 +52,10 @@ impl Before {
         for old in self.with_claims.iter().filter(|old| !indexes.contains(&old.id)) {
             let owner = self.collections.iter().find(|info| info.id == old.collection);
             changes.extend(owner.map(|info| (unconfirmed::index(&info.name, &old.name), old.id)));
+        }
+        for new in map.indexes.iter().filter(|index| index.revision > self.epoch) {
+            let owner = collections.get(&new.collection);
+            changes.extend(owner.map(|info| (unconfirmed::reference(&info.name, &new.name), 0)));
         }
         let subscriptions: BTreeSet<_> = map.subscriptions.iter().map(|info| info.id).collect();
         for (_, name) in self.subscriptions.iter().filter(|(id, _)| !subscriptions.contains(id)) {

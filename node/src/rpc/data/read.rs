@@ -107,6 +107,25 @@ impl Reading<'_> {
         room: &mut RequestMemory<'_>,
     ) -> Result<(Answer, LogIndex), Fault> {
         let &Self { map, shard, deadline, .. } = self;
+        if let Some(select) = &mut scan.select {
+            select.shortcut.take_if(|shortcut| {
+                !shard.machine.indexes.load().has_all_rows(scan.collection, shortcut.index)
+            });
+        }
+        if scan.index != 0
+            && let Some(index) = map.index_or_successor(scan.index)
+        {
+            let is_replaced = std::mem::replace(&mut scan.index, index.id) != index.id;
+            if scan.select.as_ref().is_some_and(|select| !select.has_terms_of(index)) {
+                let detail = format!(
+                    "index {} splits these words differently from data format 7; try again, or upgrade this router or client",
+                    index.name
+                );
+                // A query that was planned just before the rebuild ended succeeds when it is repeated.
+                let code = if is_replaced { FaultCode::UnknownCollection } else { FaultCode::OutdatedNode };
+                return Err(Fault::new(code, detail));
+            }
+        }
         // Such a caller takes a word index for one of strings.
         if let Some(index) = map.index(scan.index).filter(|index| index.has_words())
             && scan.select.as_ref().is_none_or(|select| select.words.is_none())

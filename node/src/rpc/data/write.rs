@@ -17,7 +17,7 @@ use crate::control::meta_leader;
 use crate::node::Node;
 use crate::raft::Shortcuts;
 use crate::shard::Shard;
-use crate::state::{self, index::Indexes};
+use crate::state::{self, index::Indexes, index::Survey};
 use crate::subscriptions::Subscription;
 use crate::transactions::{self, Host, Leader, backfill, erase, participant};
 
@@ -58,6 +58,12 @@ pub(super) async fn serve_write(
     }
     crate::idempotency::admit(map, &leader.shard, &mut command)?;
     room.require(leader.shard.reply_bytes(map, &command).await, deadline).await?;
+    if let Some(op) =
+        command.units.first_mut().and_then(|unit| unit.ops.first_mut()).filter(|op| op.in_steps().is_some())
+    {
+        let planned = Box::pin(find_obstacles(&leader, map, op, deadline)).await;
+        planned.map_err(|fault| fault.with_outcome(wire::Outcome::NotApplied))?;
+    }
     let several = command.units.iter().map(|unit| unit.ops.len()).sum::<usize>() > 1;
     let erasure = erase::requested_by(&command);
     let (mut reply, mut index) = transactions::write(&leader, command, deadline).await?;
@@ -98,6 +104,42 @@ fn check_cascades(indexes: &Indexes, command: &mut wire::Command) -> Result<(), 
             Fault::new(FaultCode::OutdatedNode, detail)
         });
     }
+    Ok(())
+}
+
+/// Adds to a deletion in steps what would stop it halfway, if its sender asks for that. Refusing it is left to apply,
+/// which knows whether the request repeats one that has succeeded.
+async fn find_obstacles(
+    leader: &Leader,
+    map: &ClusterMap,
+    op: &mut wire::Op,
+    deadline: Instant,
+) -> Result<(), Fault> {
+    // An older replica would apply it as a plain deletion (I5).
+    if !map.has(format::Feature::DeletionInSteps) {
+        return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
+    }
+    if !op.in_steps().is_some_and(|steps| steps.check) {
+        return Ok(());
+    }
+    let late = || Fault::new(FaultCode::DeadlineExceeded, "the deadline passed while looking for a restrict");
+    let machine = &leader.shard.machine;
+    let _turn = tokio::time::timeout_at(deadline, machine.surveying.lock()).await.map_err(|_| late())?;
+    super::barrier(map, &leader.shard, None, Shortcuts::NONE, deadline).await?;
+    let (mut more, mut survey) = (true, Survey::new(machine.indexes.load_full(), op, leader.now_ms()));
+    if survey.must_wait() {
+        return Err(Fault::new(FaultCode::NotFresh, "a new reference has not read all its documents yet"));
+    }
+    while more {
+        if Instant::now() >= deadline {
+            return Err(late());
+        }
+        (more, survey) =
+            transactions::scan(leader, move |storage| Ok((survey.next_page(&storage.space)?, survey)))
+                .await?;
+    }
+    op.options.get_or_insert_default().in_steps =
+        Some(wire::InSteps { check: false, obstacles: survey.obstacles });
     Ok(())
 }
 
@@ -155,7 +197,7 @@ pub(super) async fn serve_steps(
     steps: wire::Steps,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
-    let (leader, map) = (Leader::new(node, shard)?.on_behalf_of(caller), node.map.get());
+    let (leader, map) = (Leader::new(node, shard)?.on_behalf_of(caller).serving(&steps), node.map.get());
     // Only the coordinator has checked that the collections exist. One that is newer than this map may have rules.
     if steps.units.iter().flat_map(|unit| &unit.ops).any(|op| op.collection >= map.wire().next_collection) {
         return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
@@ -297,6 +339,37 @@ mod tests {
         };
         assert_eq!(covers_deleted(old).await, Err(FaultCode::NotFresh));
         assert_eq!(covers_deleted(new).await, Ok(true));
+        alone.end().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_participant_cascades_only_by_the_references_that_its_coordinator_has_checked() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let leader = Leader::new(&alone.node, alone.shard.clone()).unwrap();
+        let on_delete = wire::reference::OnDelete::Cascade.into();
+        let reference = Some(wire::Reference { target: 1, is_target_sorted: true, on_delete });
+        let info = wire::IndexInfo { id: 3, collection: 2, reference, revision: 5, ..Default::default() };
+        let index_task = Some(Box::new(wire::IndexTask { task: Some(Task::Define(info.clone())) }));
+        let mut define = wire::Command { index_task, ..Default::default() };
+        leader.propose(&mut define, background_deadline()).await.unwrap();
+        let map = wire::ClusterMap {
+            epoch: 6,
+            format: format::V7,
+            collections: [1, 2]
+                .map(|id| wire::CollectionInfo { id, name: format!("c{id}"), ..Default::default() })
+                .into(),
+            indexes: vec![info],
+            next_collection: 4,
+            ..Default::default()
+        };
+        assert!(alone.node.map.offer(Arc::new(ClusterMap::try_from(map).unwrap())));
+        let (again, later) = (Some(FaultCode::Contended), Some(FaultCode::NotFresh));
+        for (checked_epoch, expected) in [(4, again), (5, None), (6, None), (7, later)] {
+            let participant = leader.clone().serving(&wire::Steps { checked_epoch, ..Default::default() });
+            let mut deletion = command(0, vec![unit(vec![delete("a")])]);
+            let fault = participant.propose(&mut deletion, background_deadline()).await.err();
+            assert_eq!(fault.map(|fault| fault.code()), expected);
+        }
         alone.end().await;
     }
 

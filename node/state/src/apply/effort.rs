@@ -99,6 +99,7 @@ impl OpEffort {
                 (update::payload_bytes(changes), 2 + arrays + changes.add.len() + changes.set.len())
             }
             Some(Action::DeleteAll(_)) => return Self { fixed: HIGH, ..Self::default() },
+            Some(Action::Delete(_)) if op.is_stepwise() => return Self { fixed: HIGH, ..Self::default() },
             Some(Action::Delete(_) | Action::Check(_) | Action::Reindex(_)) | None => (0, 0),
         };
         // A key takes a few bytes, and no field has more than so many.

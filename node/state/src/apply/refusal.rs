@@ -2,6 +2,7 @@
 
 use borough_proto::wire;
 
+use crate::keys;
 use crate::store::StoreError;
 
 /// Why a unit is rolled back.
@@ -11,6 +12,16 @@ pub(crate) enum Refusal {
     Operation(Box<wire::OpReply>),
     /// The unit has no outcome yet, and its sender tries it again.
     Blocked,
+}
+
+impl Refusal {
+    /// Names the document under `key` as the cause.
+    pub fn blaming(mut self, key: &[u8]) -> Self {
+        if let Self::Operation(reply) = &mut self {
+            reply.culprit = keys::parse_key(key).map(Box::new);
+        }
+        self
+    }
 }
 
 /// Why apply does not go on: a refusal, which becomes a reply, or a storage error, which ends the batch.

@@ -50,8 +50,8 @@ pub fn validate(command: &wire::Command) -> Result<(), String> {
         validate_locked_read(&command.units)?;
     }
     let mut ops = command.units.iter().flat_map(|unit| &unit.ops);
-    if ops.clone().any(wire::Op::deletes_all) && ops.clone().count() > 1 {
-        return Err("deleting a partition must be the only operation of its command".to_owned());
+    if ops.clone().any(wire::Op::is_stepwise) && ops.clone().count() > 1 {
+        return Err("deleting a partition, or in steps, must be the only operation of its command".to_owned());
     }
     if command.units.len() > 1 && ops.any(wire::Op::has_return) {
         return Err("only a command of one unit can return documents".to_owned());

@@ -29,12 +29,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
         );
         self.unit.free_work = FREE_PER_OPERATION * bytes_u64(ops.len());
         let mut replies = Vec::with_capacity(ops.len());
-        let (others, cause) = match self.run_all(ops, &mut replies) {
+        let (others, mut cause) = match self.run_all(ops, &mut replies) {
             Ok(()) => return Ok(replies),
             Err(Stop::Refused(Refusal::Operation(cause))) => (OpStatus::Aborted, *cause),
             Err(Stop::Refused(Refusal::Blocked)) => (OpStatus::Blocked, status(OpStatus::Blocked)),
             Err(Stop::Store(error)) => return Err(error),
         };
+        if !self.header.has(Feature::NamedCulprits) {
+            cause.culprit = None;
+        }
         replies.clear();
         replies.resize(ops.len(), status(others));
         if let Some(reply) = replies.get_mut(self.unit.op) {
@@ -52,7 +55,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             if !reply.succeeded() {
                 return Err(reply.into());
             }
-            if reply.status() == OpStatus::Deleted && !op.deletes_all() {
+            if reply.status() == OpStatus::Deleted && !op.is_stepwise() {
                 self.cascade(op)?;
             }
             // Up to this many operations, the limits of one document bound the bytes. Larger units need format 4.
@@ -147,6 +150,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 None => Err(status(OpStatus::NotFound)),
             },
             (Action::DeleteAll(all), _) => return self.delete_all(op, all),
+            (Action::Delete(_), Some(_)) if let Some(steps) = op.in_steps() => {
+                return self.delete_in_steps(key, steps);
+            }
             (Action::Delete(_), Some(_)) => Ok((OpStatus::Deleted, None)),
             (Action::Merge(_) | Action::Add(_) | Action::Delete(_), None) => Err(status(OpStatus::NotFound)),
             (Action::Reindex(index), Some(live)) => return self.reindex(*index, &key, live),

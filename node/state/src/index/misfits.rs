@@ -28,6 +28,15 @@ pub(super) enum Rule {
 
 impl Index {
     pub(super) fn rule(&self) -> Rule {
+        match self.round_rule() {
+            Rule::Accept | Rule::Hold if self.info.awaits_targets => Rule::Hold,
+            _ if self.info.enforce_at_once => Rule::Refuse,
+            rule => rule,
+        }
+    }
+
+    /// The rule of the build's round. A reference that is enforced at once still lists its older orphans by it.
+    pub(super) fn round_rule(&self) -> Rule {
         if self.info.round == 0 || self.info.state() == IndexState::Ready {
             Rule::Refuse
         } else if self.info.round.is_multiple_of(2) {
@@ -39,7 +48,7 @@ impl Index {
 
     /// Whether documents may be missing from the index. On a replica that lags, that can be so after it is ready in the map.
     pub(super) fn may_lack_documents(&self) -> bool {
-        match self.rule() {
+        match self.round_rule() {
             Rule::Accept => true,
             Rule::Hold => self.violations > 0 || self.info.awaits_prepares,
             Rule::Refuse => false,
@@ -57,7 +66,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if next.ready {
             index.info.set_state(IndexState::Ready);
         }
-        let holds = index.rule() == Rule::Hold;
+        let holds = index.round_rule() == Rule::Hold;
         if holds && is_new {
             index.defined_at = self.entry.index;
         }
@@ -73,7 +82,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         document: &[u8],
         is_misfit: bool,
     ) -> Result<(), StoreError> {
-        if index.rule() == Rule::Refuse || !(index.built || *document <= *index.cursor) {
+        if index.round_rule() == Rule::Refuse || !(index.built || *document <= *index.cursor) {
             return Ok(());
         }
         self.set_listed(index, document, is_misfit)
@@ -110,7 +119,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Whether a document that the leader has found repaired may have become a misfit since.
     pub(super) fn may_be_misfit(&self, index: &Index, document: &[u8]) -> Result<bool, StoreError> {
-        if index.rule() == Rule::Refuse {
+        if index.round_rule() == Rule::Refuse {
             return Ok(false);
         }
         // A prepared transaction can keep a document that has expired meanwhile.

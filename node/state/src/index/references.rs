@@ -3,7 +3,7 @@
 //! A reference is an index with one row for each key that a document names, so a target's **referrers** are one range
 //! of rows. An **orphan** is a referrer whose target is missing or has a TTL. While a new reference is
 //! [being checked](super::misfits), a write that makes an orphan is listed, or has to wait. Once the reference is enforced,
-//! the write is refused.
+//! the write is refused. From format 7 it can be enforced during its check, which then lists only older orphans.
 //!
 //! A **unit** is the operations that succeed or fail together, such as a transaction's. A write only notes what it may have
 //! broken. The notes are checked at the end of its unit, so the order of the operations does not matter. Changes that
@@ -13,23 +13,30 @@
 //! therefore waits for the prepared referrers that have no rows yet, and a new referrer waits for a prepared deletion.
 
 mod cascade;
+mod hidden;
+mod in_steps;
 mod lookup;
 mod orphans;
 mod partition;
+mod reach;
+mod survey;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use borough_proto::format::Feature;
 use borough_proto::query::path::Lookup;
-use borough_proto::query::reference::Unfit;
+use borough_proto::query::reference::{Unfit, hidden_keys};
 use borough_proto::query::row::Source;
 use borough_proto::wire::{self, OpStatus, op_reply::ReferenceRefusal};
 use bytes::Bytes;
 
 pub(crate) use cascade::Cascaded;
+pub use hidden::HiddenSearch;
 pub(super) use lookup::{Finder, is_lasting, stored_targets};
+pub use survey::Survey;
 
 use self::lookup::{LOOKUP_PRICE, ROW_PRICE, collection_of, referrers, targets_in};
 use super::Index;
@@ -58,6 +65,7 @@ pub(crate) struct Notes {
 struct Named {
     op: usize,
     targets: Result<Vec<Bytes>, Unfit>,
+    hides_keys: bool,
 }
 
 impl UnitState {
@@ -108,16 +116,28 @@ impl<V: View + ?Sized> Apply<'_, V> {
         &mut self,
         reference: &Index,
         key: &[u8],
+        old: Option<&Lookup<'a, '_>>,
         new: Option<(Source<'a>, &Lookup<'a, '_>)>,
         gains: bool,
     ) {
+        let is_checked = self.header.has(Feature::ReferenceArrays);
+        let hidden_in = |document: Option<&Lookup<'a, '_>>| {
+            document
+                .filter(|_| is_checked)
+                .map(|lookup| hidden_keys(&reference.info, lookup))
+                .unwrap_or_default()
+        };
+        let hidden = hidden_in(new.map(|(_, lookup)| lookup));
+        let hides_keys = !hidden.is_empty();
+        // Earlier formats accepted hidden keys, and their documents stay writable.
+        let gains = gains || (hides_keys && !hidden.is_subset(&hidden_in(old)));
         let place = (Bytes::copy_from_slice(key), reference.info.id);
         let earlier = self.unit.notes.named.remove(&place).map(|named| named.op);
         let may_repair = reference.violations > 0 && reference.rule() == Rule::Accept;
         let op = if gains || may_repair { Some(self.unit.op) } else { earlier };
         if let (Some(op), Some((document, lookup))) = (op, new) {
             let targets = targets_in(&reference.info, document, lookup);
-            self.unit.notes.named.insert(place, Named { op, targets });
+            self.unit.notes.named.insert(place, Named { op, targets, hides_keys });
         }
     }
 
@@ -142,6 +162,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 continue;
             };
             self.unit.op = named.op;
+            if named.hides_keys {
+                return Err(reference.refuse(ReferenceRefusal::HiddenKeys).into());
+            }
             let targets = named.targets.as_ref().map_err(|unfit| match unfit {
                 Unfit::Impossible => reference.refuse(ReferenceRefusal::MissingTarget),
                 Unfit::TooManyKeys => reference.refuse(ReferenceRefusal::TooManyKeys),
@@ -151,7 +174,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let is_complete = self.has_targets(targets, &mut finder)?;
             self.pay(finder.spent - spent)?;
             if !is_complete {
-                return Err(reference.refuse(ReferenceRefusal::MissingTarget).into());
+                let missing = targets.iter().find(|&target| !finder.found.contains(target));
+                let refusal = reference.refuse(ReferenceRefusal::MissingTarget);
+                return Err(missing.into_iter().fold(refusal, |refusal, key| refusal.blaming(key)).into());
             }
             if finder.found.len() > UNIT_TARGETS_MAX {
                 return Err(over_budget().into());
@@ -170,8 +195,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             }
             self.unit.op = op;
             for reference in indexes.guarding(collection_of(target)) {
-                if !self.live_referrers(reference, target, 1)?.is_empty() {
-                    return Err(reference.refuse(ReferenceRefusal::StillReferenced).into());
+                if let Some(key) = self.live_referrers(reference, target, 1)?.first() {
+                    return Err(reference.refuse(ReferenceRefusal::StillReferenced).blaming(key).into());
                 }
             }
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use borough_proto::format::Feature;
-use borough_proto::query::path::Lookup;
+use borough_proto::query::path::{Found, Lookup};
 use borough_proto::query::row::{BadValue, Placed, Source, claims_of_row, partition_prefix, rows, rows_in};
 use borough_proto::wire::{self, IndexInfo, OpStatus, value_change::Kind};
 use borough_proto::work::Work;
@@ -177,9 +177,17 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.remove_row(index, subject, row);
         }
         if index.reference.is_some() {
-            let gains = live.is_none() || computed.is_err() || after.iter().any(|row| !has_row(&before, row));
+            // An orphan that is older than its reference stays writable, even if no document can have its key.
+            let is_untouched = |(old, new): (&Version<'a, '_>, &Version<'a, '_>)| {
+                let path = [index.reference_path()];
+                let found = new.lookup.find_all(&path);
+                found.first() != Some(&Found::NoObject) && found == old.lookup.find_all(&path)
+            };
+            let is_unfit =
+                computed.is_err() && !(index.enforce_at_once && live.zip(new).is_some_and(is_untouched));
+            let gains = live.is_none() || is_unfit || after.iter().any(|row| !has_row(&before, row));
             let document = new.map(|new| (subject.source(new.record), &new.lookup));
-            self.note_referrer(state, subject.key, document, gains);
+            self.note_referrer(state, subject.key, live.map(|old| &old.lookup), document, gains);
         }
         let Some(new) = new else { return Ok(Ok(())) };
         for row in after {

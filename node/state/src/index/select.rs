@@ -3,6 +3,7 @@
 //! It reads a document only once its row has won the merge. Like a [`Cursor`](super::Cursor) it works in chunks, between
 //! which apply may run. So it keeps only the rank of each range's next row, and reads that row again in a new chunk.
 
+mod shortcut;
 mod words;
 
 use std::borrow::Cow;
@@ -21,7 +22,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::rows::RowRecord;
-use super::{Index, Indexes};
+use super::{Index, Indexes, is_row};
 use crate::apply::bytes_u64;
 use crate::documents::read;
 use crate::documents::record::{Borrowed, Record};
@@ -52,7 +53,7 @@ pub struct Selector {
 }
 
 /// The rows that start with one combination of the choices.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Run {
     prefix: Vec<u8>,
     /// Takes the place of the prefix in a row's rank.
@@ -60,6 +61,8 @@ struct Run {
     range: KeyRange,
     /// Its rows are global, so what follows the prefix is a sort key.
     is_global: bool,
+    /// Set if it has the documents of this partition, and a shortcut may take its place.
+    partition: Option<Bytes>,
 }
 
 impl Selector {
@@ -90,6 +93,10 @@ impl Selector {
             let run =
                 |span: &Range<&Bytes>| Run::new(&scan, span.clone(), chosen.clone(), select.after.as_ref());
             runs.extend(spans.iter().flatten().filter_map(run));
+        }
+        select.shortcut.take_if(|_| scan.index != 0 || scan.global);
+        if let Some(shortcut) = &select.shortcut {
+            runs = shortcut::divide(&runs, scan.collection, shortcut)?;
         }
         select.rows_max = select.rows_max.min(QUERY_ROWS_MAX);
         select.bytes_max = select.bytes_max.min(QUERY_BYTES_MAX);
@@ -129,7 +136,8 @@ impl Selector {
     /// Whether it may read far more rows than it returns.
     #[doc(hidden)]
     pub fn is_scan(&self) -> bool {
-        self.fold.is_some() || (self.scan.index == 0 && self.refinement.tested_fields() > 0)
+        self.fold.is_some()
+            || (self.scan.index == 0 && self.select.shortcut.is_none() && self.refinement.tested_fields() > 0)
     }
 
     /// Whether it continues a walk that has already read many rows.
@@ -142,7 +150,13 @@ impl Selector {
     pub fn is_served_by(&self, indexes: &Indexes) -> bool {
         let wire::IndexScan { collection, index, global, .. } = self.scan;
         let is_open = |index: &Arc<Index>| index.info.global && !index.info.closed;
-        indexes.can_scan(&self.scan) && (!global || indexes.get(collection, index).is_some_and(is_open))
+        indexes.can_scan(&self.scan)
+            && (!global || indexes.get(collection, index).is_some_and(is_open))
+            && self
+                .select
+                .shortcut
+                .as_ref()
+                .is_none_or(|shortcut| indexes.has_all_rows(collection, shortcut.index))
     }
 
     /// The transactions that lock what it may read, and whether they write.
@@ -194,7 +208,7 @@ impl Run {
         }
         let end = end.map_or_else(|| keys::after_prefix(&prefix), |end| Bound::Excluded(key(&end)));
         let range = (Bound::Included(key(&start)), end);
-        (!read::is_empty(&range)).then_some(Self { prefix, rank, range, is_global })
+        (!read::is_empty(&range)).then_some(Self { prefix, rank, range, is_global, partition: None })
     }
 
     fn rank_of(&self, key: &Bytes) -> Bytes {
@@ -271,8 +285,8 @@ pub struct Merge {
     pub parts: Vec<Part>,
     /// The number of sources whose first row was read.
     started: usize,
-    /// The runs that shards have chosen for a word search. Their numbers follow those of the selector's.
-    word_runs: Vec<Run>,
+    /// The runs that shards have chosen for a word search or a shortcut. Their numbers follow those of the selector's.
+    chosen_runs: Vec<Run>,
     heads: BinaryHeap<Head>,
     /// The rank of the last row that was taken.
     last: Option<Bytes>,
@@ -282,6 +296,8 @@ pub struct Merge {
     /// The document that has ended the last chunk.
     costly: Option<Candidate>,
     fold: Option<Fold>,
+    /// No later row can get into the fold.
+    is_outranked: bool,
     pub reply: wire::IndexScanReply,
 }
 
@@ -296,12 +312,13 @@ impl Merge {
             selector,
             parts,
             started: 0,
-            word_runs: Vec::new(),
+            chosen_runs: Vec::new(),
             heads: BinaryHeap::new(),
             last: None,
             reply_bytes: 0,
             effort: 0,
             costly: None,
+            is_outranked: false,
             fold,
             reply,
         }
@@ -358,12 +375,16 @@ impl Merge {
             taken += 1;
             let next = (self.started / runs, self.started % runs);
             if let Some((&view, run)) = views.get(next.0).zip(selector.runs.get(next.1)) {
-                self.follow(next, view.scan(run.range.clone(), reverse), &mut open)?;
-                let chosen = if next.1 == 0 { selector.rarest_word(view)? } else { Vec::new() };
+                let chosen = if let Some(instead) = selector.shortcut(view, run)? {
+                    instead
+                } else {
+                    self.follow(next, view.scan(run.range.clone(), reverse), &mut open)?;
+                    if next.1 == 0 { selector.rarest_word(view)? } else { Vec::new() }
+                };
                 for run in chosen {
                     let (source, rows) =
-                        ((next.0, runs + self.word_runs.len()), view.scan(run.range.clone(), reverse));
-                    self.word_runs.push(run);
+                        ((next.0, runs + self.chosen_runs.len()), view.scan(run.range.clone(), reverse));
+                    self.chosen_runs.push(run);
                     self.follow(source, rows, &mut open)?;
                 }
                 self.started += 1;
@@ -383,7 +404,7 @@ impl Merge {
                     return Ok(true);
                 }
                 self.take((source.0, view), &rank, &key, value)?;
-                if self.reply.more {
+                if self.reply.more || self.is_outranked {
                     return Ok(true);
                 }
                 self.last = Some(rank);
@@ -396,7 +417,7 @@ impl Merge {
 
     fn run(&self, number: usize) -> Option<&Run> {
         let own = &self.selector.runs;
-        own.get(number).or_else(|| self.word_runs.get(number - own.len()))
+        own.get(number).or_else(|| self.chosen_runs.get(number - own.len()))
     }
 
     /// Enters the next of `rows` into the merge.
@@ -436,7 +457,7 @@ impl Merge {
         let is_full = self.selector.is_range && self.is_full();
         let Selector { scan, select, refinement, passes, .. } = &*self.selector;
         let Some(part) = self.parts.get_mut(shard) else { return Ok(()) };
-        let (row, record) = if scan.index == 0 || scan.global {
+        let (row, record) = if !is_row(key) {
             let expires_ms = Borrowed::decode(&value)?.expires_ms;
             (RowRecord { document_at: keys::SCOPE_BYTES as u32, expires_ms, shared_bytes: 0 }, Some(value))
         } else {
@@ -459,7 +480,12 @@ impl Merge {
         }
         let (tested, is_sent) = (refinement.tested_fields(), !scan.count && !select.ranks_only);
         let needs_document = match (&self.fold, &record) {
-            (Some(fold), _) if fold.skips(rest) => return Ok(()),
+            (Some(fold), _) if fold.skips(rest) => {
+                let is_by_key =
+                    scan.index == 0 || select.words.as_ref().is_some_and(|words| !words.whole.is_empty());
+                self.is_outranked = is_by_key && scan.reverse && fold.ends_at(rest);
+                return Ok(());
+            }
             (Some(_), _) => true,
             (None, Some(claim)) if scan.global => {
                 self.add(shard, rank, None, Record::decode(claim)?.body);
@@ -471,8 +497,9 @@ impl Merge {
             self.add(shard, rank, None, Bytes::new());
             return Ok(());
         }
-        let overflows =
-            select.words.is_some() && key.strip_suffix(rest).is_some_and(wire::WordRows::is_overflow);
+        let overflows = record.is_none()
+            && self.selector.words().is_some()
+            && key.strip_suffix(rest).is_some_and(wire::WordRows::is_overflow);
         let stored: Bytes;
         let (key, record) = match record {
             Some(record) => (key, record),

@@ -128,12 +128,20 @@ impl<V: View + ?Sized> Apply<'_, V> {
             |id| self.shard.indexes.all().find(|index| index.info.id == id).map(|index| Index::clone(index));
         match task {
             Task::Define(info) => {
-                if find(info.id).is_none() {
-                    self.store_index(Index {
+                match find(info.id) {
+                    None => self.store_index(Index {
                         info: info.clone(),
                         defined_at: self.entry.index,
                         ..Index::default()
-                    });
+                    }),
+                    Some(mut index) if index.info.revision < info.revision => {
+                        index.info.revision = info.revision;
+                        index.info.reference = info.reference;
+                        index.info.enforce_at_once |= info.enforce_at_once;
+                        index.info.awaits_targets = info.awaits_targets;
+                        self.store_index(index);
+                    }
+                    Some(_) => {}
                 }
                 Ok(())
             }

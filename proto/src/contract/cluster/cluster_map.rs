@@ -27,6 +27,8 @@ pub struct ClusterMap {
     collection_ids: HashMap<CollectionId, Arc<wire::CollectionInfo>>,
     /// The ids of references, by their target.
     referrers: BTreeMap<u32, Vec<u32>>,
+    /// The ids of the references that have a revision.
+    revised: Vec<u32>,
 }
 
 /// Why a map or an update cannot be used.
@@ -70,7 +72,8 @@ impl TryFrom<wire::ClusterMap> for ClusterMap {
                 referrers.entry(reference.target).or_default().push(info.id);
             }
         }
-        Ok(Self { wire, shards, newest_shard, nodes, collections, collection_ids, referrers })
+        let revised = wire.indexes.iter().filter(|info| info.revision > 0).map(|info| info.id).collect();
+        Ok(Self { wire, shards, newest_shard, nodes, collections, collection_ids, referrers, revised })
     }
 }
 
@@ -144,10 +147,16 @@ impl ClusterMap {
         self.wire.indexes.get(self.wire.indexes.binary_search_by_key(&id, |index| index.id).ok()?)
     }
 
+    /// The index with this id, or the rebuilt one that has taken its place since a query was planned.
+    #[doc(hidden)]
+    pub fn index_or_successor(&self, id: u32) -> Option<&wire::IndexInfo> {
+        self.index(id).or_else(|| self.wire.indexes.iter().find(|index| index.first_id() == id))
+    }
+
     /// The indexes of a collection, oldest first.
     pub fn indexes_of(&self, collection: u32) -> impl Iterator<Item = &wire::IndexInfo> + Clone {
         let own = self.wire.indexes.iter().filter(move |index| index.collection == collection);
-        own.filter(|index| index.reference.is_none())
+        own.filter(|index| index.reference.is_none() && !index.is_hidden())
     }
 
     /// The references that a collection declares, oldest first.
@@ -163,12 +172,20 @@ impl ClusterMap {
         self.referrers.get(&target).into_iter().flatten().filter_map(|&id| self.index(id))
     }
 
+    /// The references that a shard must have as they are here before it takes a write.
+    #[doc(hidden)]
+    pub fn revised_references(&self) -> impl Iterator<Item = &wire::IndexInfo> {
+        self.revised.iter().filter_map(|&id| self.index(id))
+    }
+
     /// The map for a process that knows data formats up to `format`. Before format 4, it would drop what is new in an
     /// index and plan wrong queries, so its map lacks such indexes.
     #[doc(hidden)]
     pub fn readable_in(self: Arc<Self>, format: u32) -> Arc<Self> {
         let known = format.max(Feature::IndexOptions.format());
-        let is_readable = |index: &wire::IndexInfo| index.format() <= known;
+        let is_readable = |index: &wire::IndexInfo| {
+            index.format() <= known && (!index.is_hidden() || Feature::NormalizedWords.is_in(known))
+        };
         if self.wire.indexes.iter().all(is_readable) {
             return self;
         }

@@ -141,6 +141,18 @@ impl wire::Op {
         matches!(self.action, Some(wire::op::Action::DeleteAll(_)))
     }
 
+    /// Its options, if it deletes one document in steps.
+    #[doc(hidden)]
+    pub fn in_steps(&self) -> Option<&wire::InSteps> {
+        self.options.as_ref()?.in_steps.as_ref()
+    }
+
+    /// Whether it is one step of a deletion, whose documents apply chooses.
+    #[doc(hidden)]
+    pub fn is_stepwise(&self) -> bool {
+        self.deletes_all() || self.in_steps().is_some()
+    }
+
     /// The collections that it may change or read.
     pub fn collections(&self) -> impl Iterator<Item = u32> + Clone {
         let (first, second): (&[u32], &[u32]) = match &self.action {
@@ -169,6 +181,12 @@ impl wire::OpReply {
 }
 
 impl wire::UnitReply {
+    /// Leaves out the keys that refusals name. In a stored response, they would outlast an erasure.
+    #[doc(hidden)]
+    pub fn omit_culprits(&mut self) {
+        self.ops.iter_mut().for_each(|op| op.culprit = None);
+    }
+
     /// Whether the unit has no outcome yet and may be proposed again.
     pub fn is_blocked(&self) -> bool {
         self.ops.first().is_some_and(|op| op.status() == wire::OpStatus::Blocked)

@@ -56,7 +56,10 @@ pub use subscription::{
 };
 pub use time_repair::{RepairTime, TIME_AHEAD_MS_MAX, TimeRepairPlan};
 pub use transaction::{AddRequest, BatchAdd, Numbers, TransactionOp};
-pub use update::{BatchUpdate, DeleteAllRequest, Deletion, Elements, OrCreate, UpdateRequest};
+pub use update::{
+    BatchUpdate, DeleteAllRequest, DeleteInStepsRequest, Deletion, Elements, OrCreate, StepwiseDeletion,
+    UpdateRequest,
+};
 pub use upgrade::FormatUpgrade;
 
 /// Header names of the contract, lower case.

@@ -112,12 +112,21 @@ pub struct FullProblem {
 }
 
 /// The start of a detail that names collections which the request has not.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Mention {
     collections: Vec<String>,
     text: String,
     /// Takes its place for a caller who has no access to one of them.
     instead: String,
+    citation: Option<Citation>,
+}
+
+/// A later clause that names a document. It is only for a caller who may read `id` in all the `collections`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Citation {
+    collections: Vec<String>,
+    id: String,
+    text: String,
 }
 
 impl FullProblem {
@@ -161,15 +170,37 @@ impl FullProblem {
     #[must_use]
     pub fn naming(mut self, collections: &[&str], instead: impl Into<String>) -> Self {
         let collections = collections.iter().map(|&name| name.to_owned()).collect();
-        self.mention =
-            Some(Box::new(Mention { collections, text: self.detail.clone(), instead: instead.into() }));
+        let citation = self.mention.take().and_then(|mention| mention.citation);
+        self.mention = Some(Box::new(Mention {
+            collections,
+            text: self.detail.clone(),
+            instead: instead.into(),
+            citation,
+        }));
+        self
+    }
+
+    /// Adds a clause for callers who may read `id` in these collections.
+    pub(crate) fn citing(mut self, collections: &[&str], id: &str, clause: &str) -> Self {
+        let (collections, text) =
+            (collections.iter().map(|&name| name.to_owned()).collect(), format!("; {clause}"));
+        self.detail.push_str(&text);
+        self.mention.get_or_insert_default().citation =
+            Some(Citation { collections, id: id.to_owned(), text });
         self
     }
 
     /// Rewords a detail that is [naming](Self::naming) a collection which the caller does not know.
+    /// Removes the key of a document unless the caller `reads` its collection and id.
     #[doc(hidden)]
-    pub fn conceal(&mut self, knows: impl Fn(&str) -> bool) {
+    pub fn conceal(&mut self, knows: impl Fn(&str) -> bool, reads: impl Fn(&str, &str) -> bool) {
         let Some(mention) = self.mention.take() else { return };
+        if let Some(Citation { collections, id, text }) = &mention.citation
+            && !collections.iter().all(|name| reads(name, id))
+            && let Some((before, after)) = self.detail.rsplit_once(text)
+        {
+            self.detail = format!("{before}{after}");
+        }
         if !mention.collections.iter().all(|name| knows(name)) {
             let added = self.detail.strip_prefix(&mention.text).unwrap_or_default();
             self.detail = format!("{}{added}", mention.instead);

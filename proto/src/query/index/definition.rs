@@ -100,7 +100,7 @@ pub fn validate(index: &wire::IndexInfo, map: &wire::ClusterMap) -> Result<(), I
     if index.partition_scope && !collection.sort_key {
         return Err(Invalid::new("scope", "\"partition\" needs a sorted collection"));
     }
-    let others = siblings.filter(|other| other.name != index.name);
+    let others = siblings.filter(|other| other.name != index.name && !other.is_hidden());
     if others.clone().count() >= INDEXES_MAX {
         let detail = format!("a collection can have at most {INDEXES_MAX} indexes");
         return Err(Invalid::new("index", detail).limit(INDEXES_MAX));

@@ -1,8 +1,12 @@
 //! The targets that a document names in the field of a reference. Apply uses this, so it is part of data format 6.
 
+mod nested;
+
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+#[doc(hidden)]
+pub use self::nested::{document_without, hidden_keys};
 use crate::limits::{ARRAY_ELEMENTS_MAX, ID_BYTES_MAX, SORT_BYTES_MAX};
 use crate::query::path::{self, Found, Lookup};
 use crate::query::row::{BadValue, Source};
@@ -64,6 +68,12 @@ impl wire::IndexInfo {
         self.reference.as_ref().filter(|reference| reference.on_delete() != OnDelete::Unenforced)
     }
 
+    /// Whether it is a reference whose field lies inside another, so that documents can have [`hidden_keys`].
+    #[doc(hidden)]
+    pub fn has_nested_reference(&self) -> bool {
+        self.reference.is_some() && self.reference_path().contains('.')
+    }
+
     /// The path of its reference's field.
     pub fn reference_path(&self) -> &str {
         self.fields.first().map_or("", |field| field.path.as_str())
@@ -79,6 +89,7 @@ pub fn targets<'a>(info: &wire::IndexInfo, document: Source<'a>, lookup: &Lookup
     let json = match (info.reference_path(), document.sort) {
         ("id", _) => return Targets::One(Target::Key(document.id.into())),
         ("sort", Some(sort)) => return Targets::One(Target::Key(sort.into())),
+        (path, _) if path::has_each(path) => return nested::targets(reference, path, lookup),
         (path, _) => match lookup.find_all(&[path]).first() {
             Some(&Found::Value(json)) => json,
             _ => return Targets::One(Target::Nothing),

@@ -28,7 +28,7 @@ use crate::query::path::Lookup;
 use crate::query::row::Source;
 use crate::query::value::Value;
 use crate::query::{Invalid, case_folding, path};
-use crate::wire::{FieldKind, IdOrder};
+use crate::wire::{FieldKind, IdOrder, Tokenizer};
 use crate::work::{FOLDED_BYTE, TIME, Work};
 
 /// A parsed condition.
@@ -49,6 +49,8 @@ pub(crate) struct Field {
     has_new_time: bool,
     /// Only a query has one.
     id_order: Option<IdOrder>,
+    /// Likewise. Otherwise the data format decides.
+    tokenizer: Option<Tokenizer>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -240,6 +242,7 @@ impl Expression {
             is_extended: path::is_extended(path),
             has_new_time: false,
             id_order: None,
+            tokenizer: None,
         });
         Self { root: Node::All(vec![root, test]), fields }
     }

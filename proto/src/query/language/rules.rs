@@ -135,7 +135,8 @@ impl wire::IndexInfo {
 impl wire::ClusterMap {
     /// By collection, the number of rules and indexes that need data format 4, if there are any.
     pub fn format4_definitions(&self) -> BTreeMap<String, u64> {
-        let indexes: Vec<_> = self.indexes.iter().filter(|index| index.is_extended()).collect();
+        let indexes: Vec<_> =
+            self.indexes.iter().filter(|index| index.is_extended() && index.reference.is_none()).collect();
         let count = |info: &wire::CollectionInfo| {
             let rules = info.rules.as_ref().map_or(0, |rules| rules.conditions.len());
             (rules + indexes.iter().filter(|index| index.collection == info.id).count()) as u64

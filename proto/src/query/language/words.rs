@@ -28,8 +28,11 @@
 //! prefix. A run that is found counts as whole. The better match has more whole words, and then the greater sum of
 //! 4, 3, 2 or 1 for each word in the first, second, third or fourth field. Both numbers are added up over the searches
 //! of a filter that the document matches, other than negated ones.
+//!
+//! `words/normal.rs` has the rules that data format 7 adds.
 
 mod field;
+mod normal;
 mod query;
 mod rows;
 mod summary;
@@ -38,16 +41,71 @@ mod tables;
 mod tests;
 
 pub(crate) use self::field::{add_field, string};
-pub(crate) use self::query::Query;
-pub(crate) use self::rows::{OVERFLOW, WordRow, rows, wanted};
+pub(crate) use self::query::{Query, WHOLE};
+pub(crate) use self::rows::{OVERFLOW, WordRow, own_id_row, rows, wanted};
 
 use self::tables::{COMPOSED, IN_WORDS, MARKS, REPLACED};
+use crate::format::Feature;
 use crate::query::case_folding;
+use crate::wire::Tokenizer;
 
-/// Appends the words of `text`, each followed by a space.
+impl Tokenizer {
+    /// The one that conditions and new indexes have in this data format.
+    #[doc(hidden)]
+    pub fn of_format(format: u32) -> Self {
+        if Feature::NormalizedWords.is_in(format) { Self::Format7 } else { Self::Format6 }
+    }
+
+    /// Appends the words of a field's text, each followed by a space. Returns the number of bytes that it read again.
+    fn split(self, text: &str, out: &mut String) -> usize {
+        out.reserve(text.len() + 1);
+        if self == Self::Format7 {
+            return normal::split(text, out);
+        }
+        split(text, out);
+        0
+    }
+
+    fn is_run(self, word: &str) -> bool {
+        word.starts_with(|first| self.is_paired(first))
+    }
+
+    fn is_paired(self, character: char) -> bool {
+        self.script(character) != Script::Spaced
+    }
+
+    fn script(self, character: char) -> Script {
+        match u32::from(character) {
+            ..0xe00 => Script::Spaced,
+            0xe00..=0xe7f
+            | 0x1100..=0x11ff
+            | 0x3000..=0x9fff
+            | 0xa960..=0xa97f
+            | 0xac00..=0xd7ff
+            | 0xf900..=0xfaff
+            | 0x1aff0..=0x1b16f
+            | 0x20000..=0x3ffff => Script::Paired,
+            0xe80..=0xeff | 0x1000..=0x109f | 0x1780..=0x17ff | 0xa9e0..=0xa9ff | 0xaa60..=0xaa7f
+                if self == Self::Format7 =>
+            {
+                Script::PairedFromFormat7
+            }
+            _ => Script::Spaced,
+        }
+    }
+}
+
+/// A word ends where this changes.
+#[derive(PartialEq, Eq)]
+enum Script {
+    Spaced,
+    Paired,
+    PairedFromFormat7,
+}
+
+/// Appends the words of `text` in format 6, each followed by a space.
 fn split(text: &str, out: &mut String) {
-    out.reserve(text.len() + 1);
-    let mut splitter = Splitter { out, base: None };
+    let mut splitter = Splitter { out, base: None, tokenizer: Tokenizer::Format6 };
     for character in text.chars() {
         if character.is_ascii_alphanumeric() {
             splitter.push_base(character.to_ascii_lowercase());
@@ -66,6 +124,7 @@ struct Splitter<'a> {
     out: &'a mut String,
     /// The last letter or digit, if a word has begun.
     base: Option<char>,
+    tokenizer: Tokenizer,
 }
 
 impl Splitter<'_> {
@@ -78,8 +137,7 @@ impl Splitter<'_> {
             return self.end_word();
         }
         let is_mark = is_in(&MARKS, character);
-        let is_selector = matches!(character, '\u{fe00}'..='\u{fe0f}' | '\u{e0100}'..='\u{e01ef}');
-        if is_mark && (is_selector || self.base.is_none_or(|base| base < '\u{400}')) {
+        if is_mark && (is_selector(character) || self.base.is_none_or(|base| base < '\u{400}')) {
             return;
         }
         let compose = if is_mark { with_mark } else { with_jamo };
@@ -94,7 +152,11 @@ impl Splitter<'_> {
     }
 
     fn push_base(&mut self, character: char) {
-        if self.base.replace(character).is_some_and(|base| is_paired(base) != is_paired(character)) {
+        if self
+            .base
+            .replace(character)
+            .is_some_and(|base| self.tokenizer.script(base) != self.tokenizer.script(character))
+        {
             self.out.push(' ');
         }
         self.out.push(character);
@@ -111,23 +173,8 @@ fn is_in(ranges: &[u32], character: char) -> bool {
     !ranges.partition_point(|&bound| bound <= u32::from(character)).is_multiple_of(2)
 }
 
-fn is_run(word: &str) -> bool {
-    word.starts_with(is_paired)
-}
-
-fn is_paired(character: char) -> bool {
-    !character.is_ascii()
-        && matches!(
-            u32::from(character),
-            0xe00..=0xe7f
-                | 0x1100..=0x11ff
-                | 0x3000..=0x9fff
-                | 0xa960..=0xa97f
-                | 0xac00..=0xd7ff
-                | 0xf900..=0xfaff
-                | 0x1aff0..=0x1b16f
-                | 0x20000..=0x3ffff
-        )
+fn is_selector(character: char) -> bool {
+    matches!(character, '\u{fe00}'..='\u{fe0f}' | '\u{e0100}'..='\u{e01ef}')
 }
 
 fn replacement(character: char) -> Option<&'static str> {

@@ -9,12 +9,16 @@ mod doubts;
 mod fit;
 mod fold;
 mod guard;
+mod joins;
 mod key_doubt;
 mod keys;
 mod masked;
 mod omission;
 mod planner;
+#[cfg(feature = "exchange")]
+mod ranked;
 mod scope;
+mod shortcut;
 mod sort;
 mod stricter;
 mod terms;
@@ -35,6 +39,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(crate) use self::doubts::Doubt;
 pub use self::fold::Fold;
+pub(crate) use self::joins::Join;
 pub(crate) use self::key_doubt::KeyDoubt;
 pub(crate) use self::omission::Omission;
 #[cfg(feature = "exchange")]
@@ -53,8 +58,8 @@ use crate::error::ProblemType;
 use crate::format::{self, Feature};
 use crate::http_api::{QueryPlan, QueryRequest};
 use crate::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
-use crate::problem::FullProblem;
-use crate::query::expression::Test;
+use crate::problem::{FullProblem, ProblemKind};
+use crate::query::expression::{IdBound, Test};
 use crate::query::filter::{Criteria, within, written_order};
 use crate::query::path::{self, Found, Lookup, PerPath};
 use crate::query::{Expression, Invalid, Projection, plan, row};
@@ -83,6 +88,10 @@ pub struct Search {
     /// The `FIELD=VALUE` of a URL, which `filter` has and its text lacks.
     parameters: Vec<(String, Test)>,
     checks: Vec<PathCheck>,
+    /// Only these partitions are read, which the filter names.
+    partitions: Option<BTreeSet<String>>,
+    /// The paths of an aggregate, each with its member of the request.
+    aggregated: Vec<(String, String)>,
 }
 
 /// How to run a [`Search`].
@@ -106,6 +115,11 @@ pub struct Selection {
     pub advice: Option<String>,
     /// Only these documents are read, by key.
     pub(crate) ids: Option<BTreeSet<String>>,
+    /// The name of the index or reference in `select.shortcut`.
+    shortcut: Option<String>,
+    /// The greatest score of a match, if that alone decides the order.
+    #[cfg_attr(not(feature = "exchange"), allow(dead_code))]
+    score_max: Option<u64>,
     /// The branches of an `OR`, which are read instead of this selection. No two have the same match.
     branches: Vec<Selection>,
     /// Set if this selection is a branch, and the branches are read one after another.
@@ -113,6 +127,9 @@ pub struct Selection {
     /// See [`QueryPlan::stricter_than_if`].
     is_stricter_than_if: bool,
     pub(crate) doubts: Vec<Doubt>,
+    pub(crate) joins: Vec<Join>,
+    /// See [`key_doubt::quoted_numbers`].
+    pub(crate) quoted_numbers: Vec<IdBound>,
     pub(crate) text_times: Vec<TextTime>,
     pub(crate) key_doubt: Option<Box<KeyDoubt>>,
     /// A likely mistake is refused, and not only reported.
@@ -121,7 +138,7 @@ pub struct Selection {
     pub(crate) is_write: bool,
     /// Set if the matches will be written, and a likely mistake that makes more documents match is refused.
     pub(crate) guard: Option<Guard>,
-    /// The filter has named the partition, and the request has not. Only on the first page.
+    /// The filter has named the partitions, and the request has not. Only on the first page.
     pub(crate) is_partition_inferred: bool,
     /// The documents that the index may leave out. Set only on the first page.
     pub(crate) omission: Option<Omission>,
@@ -189,6 +206,8 @@ impl Search {
             is_definition: false,
             parameters: Vec::new(),
             checks,
+            partitions: None,
+            aggregated: Vec::new(),
         })
     }
 
@@ -200,6 +219,7 @@ impl Search {
     /// Also checks this path of the request against the matches.
     pub(crate) fn check(&mut self, path: &str, member: &str, used: PathUse) {
         self.checks.extend(PathCheck::of(path, member, used));
+        self.aggregated.push((path.to_owned(), member.to_owned()));
     }
 
     /// Of equally good indexes it takes the oldest. Later pages stay with the index of the first. Where nothing else
@@ -214,12 +234,25 @@ impl Search {
         partition: Option<&str>,
     ) -> Result<Selection, FullProblem> {
         // The collection comes first, because only there does the filter find the items that store the id as their own.
-        match self.plan_in(map, collection, partition) {
+        let planned = match self.plan_in(map, collection, partition) {
             Err(problem) if partition.is_none() => {
-                self.plan_in_named_partition(map, collection).unwrap_or(Err(problem))
+                let in_one = self.plan_in_named_partition(map, collection);
+                in_one.or_else(|| self.plan_in_named_partitions(map, collection)).unwrap_or(Err(problem))
             }
             planned => planned,
-        }
+        };
+        planned.map_err(|mut problem| {
+            // The index that it asks for would stay empty.
+            if ProblemKind::of(&problem) == Some(ProblemKind::NO_INDEX)
+                && let Some(join) = self
+                    .joins(map, collection.id)
+                    .iter()
+                    .find(|join| join.unless_stored.is_none() && !join.is_tolerated)
+            {
+                problem.base.detail = format!("{}. However, {}", problem.base.detail, join.invalid.detail);
+            }
+            problem
+        })
     }
 
     /// Adds what the reader needs to judge the filter.
@@ -239,6 +272,10 @@ impl Search {
                 let written = self.filter.as_ref().unwrap_or(filter);
                 selection.text_times = text_times::of(written, filter, asks_only_for_keys(&self.request));
             }
+        }
+        if token.is_none() {
+            selection.joins = self.joins(scope.map, scope.collection.id);
+            selection.quoted_numbers = key_doubt::quoted_numbers(scope);
         }
         selection.key_doubt = KeyDoubt::of(scope, selection).map(Box::new);
         selection.is_strict = self.request.strict == Some(true);
@@ -311,10 +348,14 @@ impl Selection {
             expands: false,
             advice: None,
             ids: None,
+            shortcut: None,
+            score_max: None,
             branches: Vec::new(),
             turn: None,
             is_stricter_than_if: false,
             doubts: Vec::new(),
+            joins: Vec::new(),
+            quoted_numbers: Vec::new(),
             text_times: Vec::new(),
             key_doubt: None,
             is_strict: false,
@@ -336,7 +377,7 @@ impl Selection {
 
     /// Whether an index or a list of ids finds the matches.
     fn is_narrowed(&self) -> bool {
-        self.index.is_some() || self.ids.is_some() || self.has_branches()
+        self.index.is_some() || self.ids.is_some() || self.shortcut.is_some() || self.has_branches()
     }
 
     pub(crate) fn has_branches(&self) -> bool {
@@ -358,7 +399,7 @@ impl Selection {
         let name = |selection: &Self| selection.index.as_ref().map(|index| index.name.clone());
         let indexes: BTreeSet<_> = self.branches.iter().filter_map(name).collect();
         QueryPlan {
-            index: name(self),
+            index: name(self).or_else(|| self.shortcut.clone()),
             indexes: indexes.into_iter().collect(),
             sorted: self.sorts(),
             scanned: self.scans(),
@@ -427,7 +468,11 @@ impl Selection {
 
     fn token_of(&self, rank: &[u8]) -> String {
         let checksum = xxh3_64_with_seed(rank, self.fingerprint).to_be_bytes();
-        let index = if self.sort.is_some() || self.turn.is_some() { SORTED } else { self.scan.index };
+        let index = if self.sort.is_some() || self.turn.is_some() {
+            SORTED
+        } else {
+            self.index.as_ref().map_or(self.scan.index, wire::IndexInfo::first_id)
+        };
         URL_SAFE_NO_PAD.encode([&index.to_be_bytes()[..], rank, &checksum].concat())
     }
 
@@ -475,6 +520,7 @@ impl Refinement {
     pub fn new(select: &wire::Select) -> Result<Self, Invalid> {
         let mut filter =
             (!select.filter.is_empty()).then(|| Expression::parse(&select.filter)).transpose()?;
+        filter = filter.map(|filter| filter.with_tokenizer(select.tokenizer()));
         let is_scored = select.sort.iter().flat_map(|sort| &sort.keys).any(|key| key.by_match);
         let scored = filter.as_ref().filter(|_| is_scored).cloned();
         if let Some(branch) = select.branch {

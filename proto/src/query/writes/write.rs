@@ -9,6 +9,8 @@
 pub mod batch;
 pub mod create;
 pub mod delete_all;
+#[doc(hidden)]
+pub mod in_steps;
 mod refusal;
 pub(crate) mod rise;
 pub mod status;
@@ -114,6 +116,7 @@ impl Write {
             let method = match self.action {
                 Action::Put(_) => "PUT",
                 Action::Merge(_) => "PATCH",
+                Action::Delete(_) if self.options.in_steps.is_some() => "deleteInSteps",
                 Action::Delete(_) | Action::DeleteAll(_) => "DELETE",
                 // An update can have the same text as an add.
                 Action::Update(_) => "UPDATE",

@@ -280,6 +280,22 @@ test("a reference lists its orphans, is enforced once they are repaired, and exp
   await user.sees("No references.");
 });
 
+test("the dialogs that delete say what else will go", async (t) => {
+  for (const name of ["lanes", "tasks", "remarks", "bills"]) await cluster.call("PUT", `/admin/v1/collections/${name}`, { sortKey: true });
+  for (const [name, to, onDelete] of [["tasks", "lanes", "cascade"], ["remarks", "tasks", "unset"], ["bills", "remarks", "restrict"]]) {
+    await cluster.call("PUT", `/admin/v1/collections/${name}/references/up`, { field: "up", to, onDelete });
+  }
+  await cluster.call("PUT", "/v1/lanes/acme/done", {});
+  for (const buttons of [["acme / done", "Delete…"], ["Delete all items…"]]) {
+    const user = await visit(t, cluster, { hash: "#documents?collection=lanes&id=acme" });
+    await user.signIn();
+    for (const button of buttons) await user.press(button);
+    await user.sees("Also deletes any documents in tasks whose up names a deleted one in lanes");
+    await user.sees("Removes the reference from any documents in remarks");
+    assert.doesNotMatch(await user.top.innerText(), /bills/);
+  }
+});
+
 test("a word search takes any text, and uses a word index created in the console", async (t) => {
   await cluster.call("PUT", "/admin/v1/collections/notes", {});
   const notes = { a: { title: "Slow", body: "The café logs", n: 1 }, b: { title: "Cafe log", n: 2 }, c: { title: "Tea", n: 3 } };

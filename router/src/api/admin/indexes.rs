@@ -259,7 +259,8 @@ async fn change(
     if let Some(header) =
         [IF_MATCH, IF_NONE_MATCH].iter().find(|header| call.head.headers.contains_key(*header))
     {
-        let detail = format!("the {header} header is not supported here; PUT never replaces a definition");
+        let why = if index.reference.is_some() { "" } else { "; PUT never replaces a definition" };
+        let detail = format!("the {header} header is not supported here{why}");
         return Err(Refusal::new(ProblemType::BadRequest, detail).field(header.as_str()));
     }
     let change = wire::IndexChange { index: Some(index), delete, stamp_ms: 0 };

@@ -2,7 +2,6 @@
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::ClusterMap;
 use borough_proto::error::ProblemType;
 use borough_proto::format::Feature;
 use borough_proto::http_api::{OnDelete, ReferenceDefinition, ReferenceList};
@@ -10,8 +9,10 @@ use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::problem::ProblemKind;
 use borough_proto::query::{Invalid, definition};
 use borough_proto::wire::{CollectionInfo, IndexInfo};
+use borough_proto::{ClusterMap, unconfirmed};
 use http::{Method, StatusCode};
 
+use super::confirm;
 use super::indexes::{self, Named};
 use crate::api::call::Call;
 use crate::api::query::advising_reader;
@@ -31,7 +32,7 @@ pub async fn list(call: &Call<'_>, collection: &str) -> Result<Response, Refusal
     Ok(json_value(StatusCode::OK, &list))
 }
 
-/// Shows, creates or deletes one reference.
+/// Shows, creates, changes or deletes one reference.
 ///
 /// # Errors
 /// 400, 404, 409 (another definition, a restore, or an outdated node), 503, 504.
@@ -68,10 +69,15 @@ async fn put(call: &Call<'_>, body: &mut Body, named: Named<'_>) -> Result<Respo
     let (map, source) = (call.map().await?, named.info);
     let wanted = IndexInfo::of_reference(named.name, &written, source, &target);
     definition::check_reference(map.wire(), &wanted)?;
-    // An older meta leader would take it for an index.
-    Feature::References
-        .check_nodes(map.wire())
-        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+    // An older meta leader would take it for an index, or drop what it does not know.
+    let needed = if wanted.enforce_at_once {
+        Feature::LastingReferences
+    } else if wanted.refers_through_array() {
+        Feature::ReferenceArrays
+    } else {
+        Feature::References
+    };
+    needed.check_nodes(map.wire()).map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
     // The check could end before all documents are installed. A standby has a refusal of its own.
     if map.restore_of(source.id).is_some() && map.standby().is_none() {
         let detail =
@@ -79,18 +85,24 @@ async fn put(call: &Call<'_>, body: &mut Body, named: Named<'_>) -> Result<Respo
         return Err(Refusal::new(ProblemType::Conflict, detail));
     }
     let mut warnings = Vec::new();
-    if indexes::known(call, named).is_none() {
+    let before = indexes::known(call, named);
+    let is_other = before.as_ref().is_none_or(|before| before.reference != wanted.reference);
+    let is_revision = is_other && before.as_ref().is_some_and(|before| before.checks_like(&wanted));
+    if before.is_none() {
         warnings.extend(Box::pin(check_field(call, &map, source, wanted.reference_path())).await?);
     }
     if warnings.is_empty() {
         warnings.extend(wanted.doubt());
     }
-    // That advice is shared with queries and indexes, which take more kinds of paths.
-    if let Some(warning) = warnings.first_mut() {
-        warning.push_str(
-            ". A reference takes no path with brackets, and ignores the keys in an array of objects; \
-             store those in an array of their own",
-        );
+    if is_other
+        && written.on_delete == Some(OnDelete::Cascade)
+        && Box::pin(is_array(call, &map, source, &wanted)).await
+    {
+        warnings.push(format!(
+            "{:?} is an array, so \"cascade\" deletes a whole document of {} when any one of its targets is deleted; \
+             to remove only the key, use \"unset\"",
+            written.field, source.name
+        ));
     }
     if source.require_preconditions && matches!(written.on_delete, Some(OnDelete::Cascade | OnDelete::Unset))
     {
@@ -99,10 +111,33 @@ async fn put(call: &Call<'_>, body: &mut Body, named: Named<'_>) -> Result<Respo
             source.name
         ));
     }
-    let (reply, found) = indexes::create(call, &map, named, wanted).await?;
+    let (mut reply, found) = indexes::create(call, &map, named, wanted).await.map_err(|refusal| {
+        if is_revision && refusal.status() == 409 && !map.has(Feature::LastingReferences) {
+            refusal.detail("after `borough cluster upgrade`, onDelete can change in place")
+        } else {
+            refusal
+        }
+    })?;
+    confirm::changes(call, &unconfirmed::reference(&source.name, named.name), false).await?;
+    // A change in place starts no operation.
+    reply.changed &= before.is_none_or(|before| before.id != found.id);
     let mut shown = found.shown_reference(call.app.forwarder.watch().map().wire());
     shown.warnings = warnings;
     Ok(indexes::with_status(&reply, json_value(StatusCode::OK, &shown)))
+}
+
+/// Whether its path, an index or a stored document shows that the reference's field is an array.
+async fn is_array(call: &Call<'_>, map: &ClusterMap, info: &CollectionInfo, reference: &IndexInfo) -> bool {
+    let path = reference.reference_path();
+    let is_indexed = map
+        .indexes_of(info.id)
+        .flat_map(|index| &index.fields)
+        .any(|field| field.array && field.path == path);
+    if is_indexed || reference.refers_through_array() {
+        return true;
+    }
+    let Some(mut reader) = advising_reader(call, map, info) else { return false };
+    !matches!(path, "id" | "sort") && reader.finds_array(info.id, path).await
 }
 
 /// Compares the field with the stored documents. It refuses a certain mistake, and returns a warning for a likely one.

@@ -76,7 +76,7 @@ pub async fn batch_write(
         batch.fill(&call.app.forwarder.watch().map(), positions, replies);
     }
     for refused in batch.items.iter_mut().filter_map(|item| item.result.as_mut().err()) {
-        refused.problem.conceal(|collection| call.caller.knows(collection));
+        refused.problem.conceal(|name| call.caller.knows(name), |name, id| call.caller.can_read(name, id));
     }
     let mut response = json(StatusCode::OK, render(&batch.items));
     trace.write(response.headers_mut());

@@ -1,17 +1,22 @@
-//! `:deleteAll`: deletes or erases the documents of one id in a collection, or in every collection.
+//! The deletions that take several requests: `:deleteAll` for the documents of one id, and `:deleteInSteps` for one
+//! document and its cascade.
 
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
-use borough_proto::http_api::DeleteAllRequest;
+use borough_proto::format::Feature;
+use borough_proto::http_api::{DeleteAllRequest, DeleteInStepsRequest};
 use borough_proto::write::delete_all::{self, Scope};
+use borough_proto::write::status::Named;
+use borough_proto::write::{Change, Write, in_steps, require_precondition};
 use http::StatusCode;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 
-use super::cascades;
-use crate::api::call::Call;
+use super::{Sent, cascades, send};
+use crate::api::call::{Call, check_sort};
 use crate::auth::Right;
-use crate::http::answer::json_value;
+use crate::http::answer::{Trace, json_value};
+use crate::http::headers::Conditions;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 
@@ -68,7 +73,41 @@ pub async fn delete_all(
     trace.note_write(&answer);
     let reply = answer.body.units.pop().and_then(|mut unit| unit.ops.pop()).unwrap_or_default();
     let deletion = delete_all::conclude(&call.app.forwarder.watch().map(), id, &reply);
-    let mut result = deletion.map_err(Refusal::from).map(|deletion| json_value(StatusCode::OK, &deletion));
+    traced(&trace, deletion.map(|deletion| json_value(StatusCode::OK, &deletion)).map_err(Refusal::from))
+}
+
+/// 200 with what the step has changed, and whether the document is gone.
+///
+/// # Errors
+/// A [`Refusal`] with the step's outcome.
+pub async fn delete_in_steps(
+    call: &Call<'_>,
+    body: &mut Body,
+    collection: &str,
+    id: &str,
+    sort: Option<&str>,
+) -> Result<Response, Refusal> {
+    let info = call.collection(collection).await?;
+    check_sort(&info, sort)?;
+    Query::parse(call.head.uri.query(), &[])?;
+    let conditions = Conditions::read(&call.head.headers)?;
+    require_precondition(&info, !conditions.is_empty(), "if-match")?;
+    let text = call.untyped_body(body, BODY_BYTES_MAX).await?;
+    let request = if text.is_empty() { DeleteInStepsRequest::default() } else { call.parse(&text).await? };
+    let mut write = Write::new(id.to_owned(), sort.map(str::to_owned), Change::Delete)?;
+    write.precondition = conditions.precondition();
+    if !call.map().await?.has(Feature::DeletionInSteps) {
+        // The cluster may just have been upgraded.
+        call.app.catalog.catch_up(call.arrived, call.deadline).await?;
+    }
+    let unit = in_steps::unit(&*call.map().await?, &info, write, call.key()?.as_ref(), request)?;
+    let named = Named::new(&info.name, id, sort);
+    let Sent { reply, trace, .. } = send(call, unit, &named).await?;
+    let step = in_steps::conclude(&call.app.forwarder.watch().map(), named, &reply);
+    traced(&trace, step.map(|step| json_value(StatusCode::OK, &step)).map_err(Refusal::from))
+}
+
+fn traced(trace: &Trace, mut result: Result<Response, Refusal>) -> Result<Response, Refusal> {
     trace.write(match &mut result {
         Ok(response) => response.headers_mut(),
         Err(refusal) => refusal.headers_mut(),

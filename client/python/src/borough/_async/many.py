@@ -2,6 +2,8 @@
 
 A batch writes a page at the versions that the query saw. If a document has changed since, the page is read again,
 because a write's `if` does not test exactly as a query does.
+
+A deletion that its referrers prevent is postponed, because they may be among the matches.
 """
 
 from __future__ import annotations
@@ -17,13 +19,14 @@ from .._codec import PLAIN
 from .._errors import BoroughError
 from .._json import Json
 from .._ops import Op
-from .._results import Document, Page
+from .._results import Document
 from .._wire import Duration, Key
 from .pages import AsyncQuery
 from .sender import Sender
 
 PAGE_SIZE = 50
 """A request may update 60 MiB in one shard, and a document may have 1 MiB."""
+_DUE_TO_REFERRERS = ("still-referenced", "cascade-too-large", "write-too-costly")
 
 
 @dataclass
@@ -39,18 +42,20 @@ class Many:
     """The updated ones, which a later page can find again."""
     outdated: set[Key] = field(default_factory=set)
     """The documents that others changed first, and that have not been written since."""
+    postponed: list[Document[Json]] = field(default_factory=list)
+    refusal: BoroughError | None = None
+    """Why the first of them could not be deleted."""
 
     async def run(self, query: AsyncQuery[Json], *, strict: bool | None) -> int:
         # Older routers ignore a preference, but refuse an unknown member.
-        prefer = "any-order" + (", deletion" if strict is None else ", handling=strict" if strict else "")
+        is_guarded = self.op.action == "delete" and strict is not False
+        prefer = "any-order" + (", handling=strict" if strict else "") + (", deletion" if is_guarded else "")
         query = AsyncQuery(replace(query._paging, headers={"prefer": prefer}), query._members, PLAIN)
         try:
             token = await self._finish_page(query, None, only_outdated=False)
             while token is not None:
                 token = await self._finish_page(query, token, only_outdated=False)
-            # A second pass finds the documents that others have moved to an earlier page.
-            while self.outdated and (token := await self._finish_page(query, token, only_outdated=True)):
-                pass
+            await self._finish_rest(query)
         except BoroughError as cause:
             place = "" if cause.stopped_at is None else f" at {cause.stopped_at!r}"
             message = f"{cause}; stopped{place} after changing {self.count} documents"
@@ -62,21 +67,42 @@ class Many:
             raise error from error.__cause__
         return self.count
 
+    async def _finish_rest(self, query: AsyncQuery[Json]) -> None:
+        """Writes the outdated and the postponed documents, in rounds."""
+        count_before = 0
+        while True:
+            # This finds the documents that others have moved to an earlier page.
+            token = None
+            while self.outdated and (token := await self._finish_page(query, token, only_outdated=True)):
+                pass
+            self.outdated.clear()
+            if self.refusal is None:
+                return
+            if self.count == count_before:
+                raise self.refusal
+            # Backwards, one round is enough if parents came before their children.
+            left = self.postponed[::-1]
+            count_before, self.postponed, self.refusal = self.count, [], None
+            for start in range(0, len(left), PAGE_SIZE):
+                await self._write(left[start : start + PAGE_SIZE], is_if_safe=False, only_outdated=False)
+
     async def _finish_page(self, query: AsyncQuery[Json], token: str | None, *, only_outdated: bool) -> str | None:
         """Writes a page until nothing in it is outdated, and returns the token of the next."""
         first = page = await query.page(token, explain=True)
         deadline = self._deadline()
-        while conflict := await self._write(page, only_outdated):
+        while conflict := await self._write(page.items, not (page.plan or {}).get("stricterThanIf"), only_outdated):
             if time.monotonic() >= deadline:
                 raise conflict
             page, only_outdated = await query.page(token, explain=True), True
         return first.next_page_token
 
-    async def _write(self, page: Page[Document[Json]], only_outdated: bool) -> BoroughError | None:
+    async def _write(
+        self, items: Sequence[Document[Json]], is_if_safe: bool, only_outdated: bool
+    ) -> BoroughError | None:
         """Returns the error of one of the documents that were outdated, if any."""
         found = {
             document.key: document
-            for document in page.items
+            for document in items
             if document.key not in self.done and (not only_outdated or document.key in self.outdated)
         }
         ops = [self._on(document, document.etag) for document in found.values()]
@@ -90,7 +116,7 @@ class Many:
                 failed.append((key, result))
             elif not result.skipped:
                 self._note_written(key)
-        is_if_safe, conflict = not (page.plan or {}).get("stricterThanIf"), None
+        conflict = None
         # An unknown outcome comes first, so that no other error hides it.
         for key, failure in sorted(failed, key=lambda pair: pair[1].outcome != "unknown"):
             # Only an `if` can catch a document that keeps changing.
@@ -99,6 +125,11 @@ class Many:
             if left is None or isinstance(left, errors.DocumentNotFound):
                 continue
             left.stopped_at = failure.stopped_at = key
+            if self.op.action == "delete" and left.type in _DUE_TO_REFERRERS and left.outcome == "not-applied":
+                self.outdated.discard(key)
+                self.postponed.append(found[key])
+                self.refusal = self.refusal or left
+                continue
             if not isinstance(left, errors.PreconditionFailed):
                 raise left
             self.outdated.add(key)

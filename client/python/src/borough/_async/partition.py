@@ -9,7 +9,7 @@ from .. import _wire as wire
 from .._aggregates import Aggregation, Group
 from .._filters import OrderBy, Where
 from .._ops import Changes, Edits, Numbers
-from .._results import Document, Item, Size, Written
+from .._results import Deletion, Document, Item, Size, Written
 from .._wire import Duration, Expand, Ttl
 from .pages import AsyncPages, AsyncQuery
 from .runtime import Deferred
@@ -134,6 +134,9 @@ class AsyncPartition(Generic[T]):
 
     async def delete(self, sort: str, *, if_match: str | None = None, **options: Unpack[_Keyed]) -> bool:
         return await self._collection.delete((self._id, sort), if_match=if_match, **options)
+
+    async def delete_in_steps(self, sort: str, *, if_match: str | None = None, **options: Unpack[_Keyed]) -> Deletion:
+        return await self._collection.delete_in_steps((self._id, sort), if_match=if_match, **options)
 
     async def delete_all(self, *, erase: bool = False, **options: Unpack[_Keyed]) -> int:
         return await self._collection.delete_all(self._id, erase=erase, **options)

@@ -52,6 +52,11 @@ async def uninterrupted(function: Callable[..., Awaitable[None]], *arguments: An
         raise
 
 
+async def supervised(function: Callable[[], Awaitable[None]], interrupt: Callable[[], None]) -> None:
+    """Needs no `interrupt`, because a cancellation reaches `function` only where that awaits."""
+    await function()
+
+
 class Tasks:
     """Waits for its tasks on exit. If it is cancelled, so are they."""
 

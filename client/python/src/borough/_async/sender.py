@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
@@ -14,7 +15,7 @@ from .._call import Broken, Call, IdempotencyKey, Request, Settings
 from .._errors import BoroughError
 from .._json import Json
 from .._ops import Op, Ref
-from .._results import Document, Written, typed
+from .._results import Deletion, Document, Written, typed
 from .._session import Session
 from .._wire import BATCH_ITEMS_MAX, Duration, freshness, partition_path
 from .runtime import Connections, Deferred, resolve, sleep
@@ -116,26 +117,29 @@ class Sender:
         self, ops: Sequence[Op], deadline: float, idempotency_key: str | None, renew: Callable[[], float] | None = None
     ) -> list[Written[Any]]:
         """`renew` gives a write that is sent again a deadline of its own."""
+        seconds = deadline - time.monotonic()
         parts = batch.split(ops)
         results: dict[int, batch.Result] = {}
         with self.settings.keyed(idempotency_key) as key:
             stopped = False
-            last_write = {(op.collection, op.id, op.sort): position for position, op in enumerate(ops)}
+            last_writes = batch.last_writes(ops)
             for number, writes in enumerate(parts):
+                # There can be one such request for every write, which the caller's deadline does not allow for.
+                if writes.is_for_order:
+                    deadline = time.monotonic() + seconds
                 if stopped:
                     failure = errors.Unavailable(f"{writes.operation}: not sent, because an earlier write failed")
                     latest = writes.results(key, failure, key.in_doubt)
                 else:
                     latest = await self._write_part(writes, deadline, key, number)
                 for position, alone in writes.too_costly().items():
+                    if not writes.may_resend(position, latest):
+                        continue
                     # The key depends on no other write's result, so a repeat of the batch uses the same one.
                     latest |= await self._write_part(alone, renew() if renew else deadline, key, len(parts) + position)
                 results |= latest
                 # Later writes must not overtake one that is still in flight, or that a repeat would apply.
-                stopped = any(
-                    batch.blocks(latest[position], last=last_write[op.collection, op.id, op.sort] == position)
-                    for position, op in writes.ops.items()
-                )
+                stopped = any(batch.blocks(latest[position], last=position in last_writes) for position in writes.ops)
             return batch.conclude([results[position] for position in range(len(ops))])
 
     async def _write_part(
@@ -147,6 +151,23 @@ class Sender:
         except BoroughError as error:
             return writes.results(key, error, call.in_doubt)
         return writes.results(key, None, call.in_doubt)
+
+    async def delete_in_steps(self, op: Op, timeout: Duration | None, idempotency_key: str | None) -> Deletion:
+        deadline, deleted, unset, number, done = self.settings.deadline(timeout), 0, 0, 0, False
+        with self.settings.keyed(idempotency_key) as key:
+            while not done:
+                request = requests.delete_step(op, is_first=number == 0)
+                try:
+                    step, done = await self.run(self.call(request, deadline, key.part(number)))
+                except BoroughError as error:
+                    if number == 0:
+                        raise
+                    message = f"{error}; stopped after deleting {deleted} documents and unsetting {unset} references"
+                    progress = {"outcome": "unknown", "idempotency_key": key.text, "deleted": deleted, "unset": unset}
+                    details = {**vars(error), "retryable": error.retryable, **progress}
+                    raise errors.OutcomeUnknown(message, **details) from error
+                deleted, unset, number = deleted + step.deleted, unset + step.unset, number + 1
+        return Deletion(deleted, unset)
 
     async def delete_all(
         self, scope: str, id: str, erase: bool, timeout: Duration | None, idempotency_key: str | None

@@ -155,7 +155,7 @@ class Client:
     def batch_write(
         self, ops: Iterable[Op], *, idempotency_key: str | None = None, timeout: Duration | None = None
     ) -> list[Written[Any]]:
-        """Applies any number of writes, each by itself, and those to one document in order.
+        """Applies any number of writes, each by itself, and those to one id in order.
 
         Raises `BatchError` with all results unless all succeed. Repeating the whole batch with that error's
         `idempotency_key` applies only what is missing.

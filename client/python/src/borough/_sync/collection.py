@@ -17,7 +17,7 @@ from .._codec import PLAIN, Codec, warn_of_mistakes, warn_of_no_partition
 from .._filters import OrderBy, Where, condition_text, filter_text, order_text
 from .._json import ExactFloat, Json, encoded, expect, join, lossless, parser
 from .._ops import Changes, Edits, Numbers, Op, Ops, Ref
-from .._results import Document, Item, Size, Written, typed
+from .._results import Deletion, Document, Item, Size, Written, typed
 from .._wire import Duration, Expand, Key, Ttl
 from .many import PAGE_SIZE, Many
 from .pages import Listing, Pages, Query, Paging
@@ -212,6 +212,20 @@ class Collection(Generic[T]):
         except errors.DocumentNotFound:
             return False
         return True
+
+    def delete_in_steps(
+        self,
+        key: Key,
+        *,
+        if_match: str | None = None,
+        idempotency_key: str | None = None,
+        timeout: Duration | None = None,
+    ) -> Deletion:
+        """Deletes a document after a cascade of any size. It is not atomic, and `timeout` covers all its steps.
+
+        If it stops halfway, it raises `OutcomeUnknown` with `deleted` and `unset`. Another call continues it.
+        """
+        return self._sender.delete_in_steps(self.ops.delete(key, if_match=if_match), timeout, idempotency_key)
 
     def _write(self, op: Op, idempotency_key: str | None, timeout: Duration | None) -> Written[T]:
         return self._sender.write(requests.write(op), self._sender.settings.deadline(timeout), idempotency_key)

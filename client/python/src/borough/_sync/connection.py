@@ -9,7 +9,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any, TypeVar
 
 import httpx
@@ -132,6 +132,9 @@ class HttpxConnection:
         # httpx has no public way to choose an address. If its private one changes, it still connects by itself.
         with suppress(AttributeError):
             self._share_deadline(self._transport._pool._network_backend)
+            # One thread at a time uses this pool, and a signal's exception could leave it locked.
+            pool: Any = self._transport._pool
+            pool._optional_thread_lock = nullcontext()
 
     def _share_deadline(self, backend: Any) -> None:
         connect = backend.connect_tcp

@@ -10,7 +10,7 @@ from .. import _wire as wire
 from .._aggregates import Aggregation, Group
 from .._filters import OrderBy, Where
 from .._ops import Changes, Edits, Numbers
-from .._results import Document, Item, Size, Written
+from .._results import Deletion, Document, Item, Size, Written
 from .._wire import Duration, Expand, Ttl
 from .pages import Pages, Query
 from .runtime import Deferred
@@ -135,6 +135,9 @@ class Partition(Generic[T]):
 
     def delete(self, sort: str, *, if_match: str | None = None, **options: Unpack[_Keyed]) -> bool:
         return self._collection.delete((self._id, sort), if_match=if_match, **options)
+
+    def delete_in_steps(self, sort: str, *, if_match: str | None = None, **options: Unpack[_Keyed]) -> Deletion:
+        return self._collection.delete_in_steps((self._id, sort), if_match=if_match, **options)
 
     def delete_all(self, *, erase: bool = False, **options: Unpack[_Keyed]) -> int:
         return self._collection.delete_all(self._id, erase=erase, **options)

@@ -1,4 +1,8 @@
-"""Connections, waiting and tasks on threads. `_async/runtime.py` has the same names for asyncio."""
+"""Connections, waiting and tasks on threads. `_async/runtime.py` has the same names for asyncio.
+
+A signal's handler can raise an exception in the main thread after any call. `Semaphore`, `Event` and executors are
+written in Python, and can then stay locked, so that thread waits only on plain locks.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +15,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Annotated, Any, TypeVar
 
 from .._call import Broken
@@ -23,6 +28,8 @@ Deferred = Annotated[T, "the result of a callback"]
 Event = threading.Event
 Interrupted = (KeyboardInterrupt, SystemExit)
 sleep = time.sleep
+# An interrupted thread may fail to wake the next, and on Windows no signal ends a wait.
+_WAIT_SECONDS_MAX = 0.1
 
 
 def resolve(value: T, deadline: float | None = None) -> T:
@@ -38,14 +45,45 @@ def wait(event: Event, seconds: float) -> bool:
 
 
 def uninterrupted(function: Callable[..., None], *arguments: Any) -> None:
-    """Lets `function` finish before a signal's exception is raised, which happens only in the main thread."""
+    """Within `supervised`, nothing interrupts `function`."""
+    function(*arguments)
+
+
+def supervised(function: Callable[[], None], interrupt: Callable[[], None]) -> None:
+    """Runs `function` outside the main thread. A signal's exception calls `interrupt`, and waits for it to return."""
     if threading.current_thread() is not threading.main_thread():
-        function(*arguments)
+        function()
         return
-    with ThreadPoolExecutor(1, "borough-worker") as thread:
-        # An executor that is interrupted while it starts its thread would not wait for it.
-        thread.submit(lambda: None).result()
-        thread.submit(contextvars.copy_context().run, function, *arguments).result()
+    failures: list[BaseException] = []
+    has_started = has_ended = False
+    running = threading.Lock()
+
+    def run() -> None:
+        nonlocal has_started, has_ended
+        has_started = True
+        try:
+            function()
+        except BaseException as error:  # noqa: BLE001 - the caller's thread raises it
+            failures.append(error)
+        has_ended = True
+        running.release()
+
+    def join() -> None:
+        while not has_ended:
+            running.acquire(timeout=_WAIT_SECONDS_MAX)
+
+    running.acquire()
+    try:
+        threading.Thread(target=contextvars.copy_context().run, args=[run], name="borough-worker", daemon=True).start()
+        join()
+    except BaseException:
+        interrupt()
+        # A thread whose start was interrupted may never run.
+        if has_started:
+            join()
+        raise
+    if failures:
+        raise failures.pop()
 
 
 class Tasks:
@@ -68,7 +106,27 @@ class _Pool:
     def __init__(self, most: int) -> None:
         self.pid = os.getpid()
         self.idle: defaultdict[tuple[str, type[Connection]], list[Connection]] = defaultdict(list)
-        self.slots = threading.Semaphore(most)
+        self.calls: set[object] = set()
+        """Those with a slot. Unlike a count, it lets an interrupted call leave without knowing whether it got one."""
+        self._most, self._admitting, self._turn = most, threading.RLock(), threading.Lock()
+
+    def admit(self, call: object, deadline: float) -> bool:
+        while True:
+            with self._admitting:
+                if len(self.calls) < self._most:
+                    self.calls.add(call)
+                    break
+            if (left := deadline - time.monotonic()) <= 0:
+                return False
+            self._turn.acquire(timeout=min(left, _WAIT_SECONDS_MAX))
+        self.wake_next()
+        return True
+
+    def wake_next(self) -> None:
+        if self._turn.locked() and len(self.calls) < self._most:
+            # Another thread may have released it meanwhile.
+            with suppress(RuntimeError):
+                self._turn.release()
 
 
 class Connections:
@@ -80,21 +138,23 @@ class Connections:
         if self._pool.pid != os.getpid():
             disown_inherited()
             self.close()
-        pool, connection = self._pool, None
-        if not background and not pool.slots.acquire(timeout=max(deadline - time.monotonic(), 0)):
-            raise Broken(None, sent=False)
+        pool, connection, call = self._pool, None, object()
         try:
+            if not background and not pool.admit(call, deadline):
+                raise Broken(None, sent=False)
             kind = HttpxConnection if needs_httpx(self._transport) else SocketConnection
             idle = pool.idle[router, kind]
             connection = _take(idle) or kind(router, self._tls)
             result = connection.send(request, deadline)
             if len(idle) < self._most and pool is self._pool:
-                idle.append(connection)
-                connection = None
+                # In this order, an interruption cannot close a connection that another thread has taken.
+                kept, connection = connection, None
+                idle.append(kept)
             return result
         finally:
-            if not background:
-                pool.slots.release()
+            # No call may come before this one.
+            pool.calls.discard(call)
+            pool.wake_next()
             if connection is not None:
                 connection.close()
 

@@ -15,7 +15,7 @@ from .._errors import BoroughError, DecodeError, InvalidRequest, RetryAfter, fro
 from .._json import encoded, expect, join
 from .._results import Job, change_fields
 from .._wire import EVENTS_MAX, Duration, duration_text, seconds
-from .runtime import Deferred, Event, Interrupted, Tasks, resolve, uninterrupted, wait
+from .runtime import Deferred, Event, Interrupted, Tasks, resolve, supervised, uninterrupted, wait
 from .sender import Sender
 
 T = TypeVar("T")
@@ -55,7 +55,8 @@ class Subscription(Generic[T]):
             raise InvalidRequest(f"`concurrency` must be from 1 to {EVENTS_MAX}")
         if inspect.iscoroutinefunction(handler) and not inspect.iscoroutinefunction(self.run):
             raise TypeError("a coroutine handler needs the asyncio client")
-        _Worker(self, handler, seconds(lease)).run(concurrency, stop or Event())
+        worker = _Worker(self, handler, seconds(lease))
+        supervised(lambda: worker.run(concurrency, stop or Event()), worker.interrupt)
 
     def pull(
         self, max: int = 10, *, lease: Duration = 30, wait: Duration = 0, timeout: Duration | None = None
@@ -149,13 +150,17 @@ class _Worker(Generic[T]):
         self._pulled: deque[list[Job[T]]] = deque()
         """The jobs of each id that no handler has taken yet."""
         self._freed, self._done = Event(), Event()
+        self._is_interrupted = False
+
+    def interrupt(self) -> None:
+        self._is_interrupted = True
 
     def run(self, concurrency: int, stop: Event) -> None:
         with Tasks(1) as background:
             background.spawn(self._keep_leases)
             try:
                 with Tasks(concurrency) as handlers:
-                    while not stop.is_set():
+                    while not stop.is_set() and not self._is_interrupted:
                         self._freed.clear()
                         if free := concurrency - len(self._leases):
                             try:

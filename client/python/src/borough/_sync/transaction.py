@@ -80,7 +80,7 @@ class Transaction:
 
     def _conflict(self, ops: list[Op], error: errors.BoroughError) -> errors.BoroughError | None:
         """The conflict behind a refusal, if any. The cluster names one failure, which can hide an outdated read."""
-        if isinstance(error, errors.PreconditionFailed) and error.op is not None and _is_outdated(ops[error.op], error):
+        if isinstance(error, errors.PreconditionFailed) and error.op is not None and _is_outdated(ops, error.op, error):
             return error
         for name, before in list(self._reads.items()):
             now = self._read(name)
@@ -101,8 +101,9 @@ class Transaction:
             raise errors.InvalidRequest(f"the transaction has written {document}; read it first, and write it once")
 
     def _ops(self) -> list[Op]:
-        # Deletions go last, or their cascades would take documents that the function has moved.
-        return sorted(map(self._op, self._reads | self._writes), key=lambda op: op.action == "delete")
+        # Writes keep their order, because a deletion cascades at once.
+        only_read = [name for name in self._reads if name not in self._writes]
+        return [self._op(name) for name in (*only_read, *self._writes)]
 
     def _op(self, name: Name) -> Op:
         op = self._writes.get(name)
@@ -115,8 +116,12 @@ class Transaction:
         return replace(op, _options=op._options | version)
 
 
-def _is_outdated(op: Op, error: errors.PreconditionFailed) -> bool:
+def _is_outdated(ops: list[Op], position: int, error: errors.PreconditionFailed) -> bool:
     """Whether the failure shows that the document has changed since it was read."""
+    op = ops[position]
+    # A write also fails if the transaction's own cascade has deleted its document.
+    if op._options["ifMatch"] and any(other.action == "delete" and other.id == op.id for other in ops[:position]):
+        return False
     needs_document = op.action in ("patch", "update") and "orCreate" not in op._members
     return error.field != "if" and bool(op._options["ifMatch"] or (op._options["ifAbsent"] and not needs_document))
 

@@ -115,6 +115,7 @@ fn adapt_references(references: &mut References, name: &str, target: &str, args:
             target.clone_into(&mut reference.to);
         } else if args.no_enforce_references {
             reference.on_delete = None;
+            reference.enforce_at_once = false;
         } else if reference.on_delete.is_some() && target != name && !args.verify {
             sink.note(&format!(
                 "warning: reference {title} of {target} stays enforced, so deletions in {} can change {target} or be \

@@ -48,7 +48,7 @@ pub enum Action {
     PatchCollection { name: String, options: Members },
     PutSubscription { name: String, options: Members },
     CreateIndex { collection: String, name: String, definition: IndexDefinition },
-    CreateReference { collection: String, name: String, definition: ReferenceDefinition },
+    PutReference { collection: String, name: String, definition: ReferenceDefinition },
     ReplaceReference { collection: String, name: String, definition: ReferenceDefinition },
     DeleteReference { collection: String, name: String },
     DeleteSubscription { name: String },
@@ -73,7 +73,7 @@ impl Action {
             Self::CreateCollection { .. } | Self::PatchCollection { .. } => 0,
             Self::PutSubscription { .. } => 1,
             Self::CreateIndex { .. } => 2,
-            Self::CreateReference { .. } | Self::ReplaceReference { .. } => 3,
+            Self::PutReference { .. } | Self::ReplaceReference { .. } => 3,
             Self::DeleteReference { .. } => 4,
             Self::DeleteSubscription { .. } | Self::DeleteIndex { .. } => 5,
             Self::StopChanges { .. } => 6,
@@ -107,7 +107,7 @@ pub fn make(wanted: &Definitions, current: &Definitions, usage: &Usage, prune: b
         plan.collection(name, &collection.options, found.map(|found| &found.options));
         plan.indexes(name, collection, found, prune);
         plan.conflicts(name, collection, found, usage, prune);
-        plan.references(name, collection, found, prune);
+        plan.references(name, collection, found, usage, prune);
         let merged = merged.collections.entry(name.clone()).or_default();
         merged.options.extend(collection.options.clone());
         merged.indexes.extend(collection.indexes.clone());
@@ -250,21 +250,41 @@ impl Plan {
     }
 
     /// Programs expand a reference by its name, so a changed one is replaced instead of getting another name.
-    fn references(&mut self, owner: &str, wanted: &Collection, current: Option<&Collection>, prune: bool) {
+    fn references(
+        &mut self,
+        owner: &str,
+        wanted: &Collection,
+        current: Option<&Collection>,
+        usage: &Usage,
+        prune: bool,
+    ) {
         for (name, definition) in &wanted.references {
             let found = current.and_then(|current| current.references.get(name));
             let (subject, details) =
                 (format!("reference {owner}/{name}"), assignments(&short_definition(definition)));
-            let (collection, name, definition) = (owner.to_owned(), name.clone(), definition.clone());
+            let (collection, name, mut definition) = (owner.to_owned(), name.clone(), definition.clone());
+            let is_unenforced = usage.unenforced.contains(&(collection.clone(), name.clone()));
+            let starts = definition.enforce_at_once && is_unenforced;
+            let may_change = usage.references_last || definition.enforce_at_once;
             match found {
                 None => self.add(
-                    Action::CreateReference { collection, name, definition },
+                    Action::PutReference { collection, name, definition },
                     format!("create {subject}"),
                     details,
                 ),
-                Some(found) if is_same_reference(found, &definition) => {}
+                Some(found) if is_same_reference(found, &definition) && !starts => {}
+                Some(found) if may_change && checks_alike(found, &definition) => self.add(
+                    Action::PutReference { collection, name, definition },
+                    format!("change {subject}"),
+                    details,
+                ),
                 Some(found) if prune => {
-                    if found.on_delete.is_some() {
+                    let was_enforced = found.on_delete.is_some() && !is_unenforced;
+                    if may_change && was_enforced && definition.on_delete.is_some() {
+                        definition.enforce_at_once = true;
+                        self.warnings
+                            .push(format!("{subject} is not enforced for a moment while it is replaced"));
+                    } else if found.on_delete.is_some() {
                         let until =
                             definition.on_delete.map_or("", |_| " until its documents are checked again");
                         self.warnings.push(format!("once replaced, {subject} is not enforced{until}"));
@@ -383,7 +403,14 @@ impl Plan {
     }
 }
 
-/// Unlike `==`, it disregards how the path is written.
+/// Whether both are enforced, and differ at most in their action.
+fn checks_alike(one: &ReferenceDefinition, other: &ReferenceDefinition) -> bool {
+    one.on_delete
+        .and(other.on_delete)
+        .is_some_and(|action| is_same_reference(&one.clone().on_delete(action), other))
+}
+
+/// Unlike `==`, it disregards how the path is written, and how enforcement starts.
 pub fn is_same_reference(one: &ReferenceDefinition, other: &ReferenceDefinition) -> bool {
     (path::canonical(&one.field), &one.to, one.on_delete)
         == (path::canonical(&other.field), &other.to, other.on_delete)

@@ -16,6 +16,10 @@ const MIGRATIONS: &str = "borough-migrations";
 pub struct Usage {
     /// The collections and names of the indexes that are not ready.
     pub building: BTreeSet<(String, String)>,
+    /// Likewise for the references that are enforced only after their check.
+    pub unenforced: BTreeSet<(String, String)>,
+    /// Whether the data format lets a reference stay enforced while it changes.
+    pub references_last: bool,
     /// The collections and paths of fields that the file gives another type, and that no document has.
     pub unused_fields: BTreeSet<(String, String)>,
     /// The subscriptions that migrations keep for the way back to PostgreSQL.

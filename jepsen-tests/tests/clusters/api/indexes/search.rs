@@ -48,6 +48,7 @@ async fn contract() -> Result<()> {
     cases.run("elements are unique", unique_elements(http)).await;
     cases.run("times order by instant", super::times::run(http)).await;
     cases.run("words are found alike with and without an index", super::words::run(http)).await;
+    cases.run("searches and children cost few rows", Box::pin(super::shortcuts::run(http))).await;
     cases.run("partitions and batch reads in the client", in_client(cluster)).await;
     cases.run("the command line", commands(http)).await;
     cases.run("all indexes match their documents", super::commands::check(http)).await;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use borough_proto::format::Feature;
 use borough_proto::limits::{CASCADE_BYTES_MAX, CASCADE_DOCUMENTS_MAX, TRANSACTION_CLAIMS_MAX};
 use borough_proto::query::path::Lookup;
-use borough_proto::query::reference::array_without;
+use borough_proto::query::reference::{array_without, document_without};
 use borough_proto::wire::{self, ChangeKind, OpStatus, op_reply::ReferenceRefusal, reference::OnDelete};
 use borough_proto::work::Work;
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use crate::changes::Change;
 use crate::documents::merge::{self, Edits, Merged};
 use crate::documents::record::Record;
 use crate::index::Index;
+use crate::store::StoreError;
 use crate::{Apply, SLOT_MAX, View, keys, status};
 
 /// The work of one change, besides its bytes.
@@ -52,13 +53,16 @@ pub(super) enum OnConflict {
 }
 
 /// The document of `op` once its field no longer names `target`.
-fn without_target(
+pub(super) fn without_target(
     info: &wire::IndexInfo,
     op: &wire::Op,
     body: &[u8],
     target: &[u8],
 ) -> Result<Merged, OpStatus> {
     let (id, sort) = keys::parse_document_key(target).unwrap_or_default();
+    if let Some(edited) = document_without(info, body, sort.unwrap_or(id)) {
+        return Ok(merge::all(&edited, None::<&[u8]>, &op.id, op.sort.as_deref())?);
+    }
     let work = Work::unlimited();
     let path = info.reference_path();
     let lookup = Lookup::new(body, &work);
@@ -173,6 +177,19 @@ impl<V: View + ?Sized> Apply<'_, V> {
         target: &[u8],
         on_conflict: OnConflict,
     ) -> Result<(), Stop> {
+        self.write_unset(reference, key.clone(), target, on_conflict).map_err(|stop| match stop {
+            Stop::Refused(refusal) => refusal.blaming(&key).into(),
+            Stop::Store(_) => stop,
+        })
+    }
+
+    fn write_unset(
+        &mut self,
+        reference: &Index,
+        key: Bytes,
+        target: &[u8],
+        on_conflict: OnConflict,
+    ) -> Result<(), Stop> {
         let Some(old) = self.stored(&key)? else { return Ok(()) };
         let wire::DocumentKey { collection, id, sort } = keys::parse_key(&key).unwrap_or_default();
         let op = wire::Op { collection, id, sort, ..Default::default() };
@@ -188,9 +205,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 (ChangeKind::Merged, new)
             }
             Err(why) if may_refuse => return Err(Stop::from(status(why))),
-            Ok(new) if new.body.len() <= old.body.len() && !self.may_object(&key, &old, &new)? => {
-                (ChangeKind::Merged, new)
-            }
+            Ok(new) if self.is_harmless(&key, &old, &new)? => (ChangeKind::Merged, new),
             // Without flags, not even its key is indexed.
             Ok(_) | Err(_) => (
                 ChangeKind::Replaced,
@@ -199,6 +214,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
         };
         self.record_change(slot, &Change { kind, key: &key, old: Some(&old), new: Some(&new) });
         self.write_cascaded(kind, key, &old, Some(&new))
+    }
+
+    /// Whether no quota and no index can refuse the change.
+    pub(super) fn is_harmless(&self, key: &[u8], old: &Record, new: &Record) -> Result<bool, StoreError> {
+        Ok(new.body.len() <= old.body.len() && !self.may_object(key, old, new)?)
     }
 
     fn next_slot(&self) -> usize {

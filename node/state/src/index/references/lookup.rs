@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use borough_proto::format::Feature;
 use borough_proto::query::path::Lookup;
 use borough_proto::query::reference::{Unfit, distinct_keys, row_value};
 use borough_proto::query::row::{Source, partition_prefix};
@@ -13,6 +14,7 @@ use borough_proto::work::Work;
 use bytes::Bytes;
 use prost::Message as _;
 
+use super::hidden::hides_keys;
 use crate::apply::bytes_u64;
 use crate::apply::overlay::Overlay;
 use crate::apply::refusal::Refusal;
@@ -64,7 +66,8 @@ impl Indexes {
         self.references_to(target).filter(|reference| reference.rule() != Rule::Accept)
     }
 
-    pub(crate) fn is_guarded(&self, collection: u32) -> bool {
+    #[doc(hidden)]
+    pub fn is_guarded(&self, collection: u32) -> bool {
         self.guarding(collection).next().is_some()
     }
 
@@ -123,10 +126,12 @@ impl Indexes {
         self.cascades(command.units.iter().flat_map(|unit| &unit.ops))
     }
 
-    /// Whether `command` would store or unset documents for a leader whose map is older than the confirmed rules.
+    /// Whether `command` would store or unset documents for a leader whose map is older than the confirmed rules, or
+    /// cascade by a revision for which that leader has checked neither rules nor rights.
     #[doc(hidden)]
     pub fn may_lack_rules(&self, command: &wire::Command) -> bool {
         self.closed.may_lack_rules(command)
+            || (command.map_epoch < self.revision && !self.cascades_of(command).is_empty())
             || (command.map_epoch < self.closed.rules_epoch
                 && self.cascades_of(command).iter().any(wire::Op::stores))
     }
@@ -290,6 +295,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ) -> Result<bool, StoreError> {
         if info.reference.is_none() {
             return Ok(false);
+        }
+        if self.header.has(Feature::ReferenceArrays) && hides_keys(info, record) {
+            return Ok(true);
         }
         let Ok(targets) = stored_targets(info, key, record) else { return Ok(true) };
         Ok(!self.has_targets(&targets, finder)?)

@@ -32,11 +32,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
         finder.spent = self.entry.listing_work;
         for ((document, id), named) in &notes.named {
             let reference = self.shard.indexes.reference(collection_of(document), *id);
-            let Some(reference) = reference.filter(|one| rules.contains(&one.rule())).cloned() else {
+            let Some(reference) = reference.filter(|one| rules.contains(&one.round_rule())).cloned() else {
                 continue;
             };
             let is_orphan = match &named.targets {
-                Ok(targets) => !self.has_targets(targets, &mut finder)?,
+                Ok(targets) => named.hides_keys || !self.has_targets(targets, &mut finder)?,
                 Err(_) => true,
             };
             self.set_listed(&reference, document, is_orphan)?;
@@ -45,7 +45,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let indexes = Arc::clone(&self.shard.indexes);
         for target in notes.lost.keys() {
             for reference in indexes.references_to(collection_of(target)) {
-                if rules.contains(&reference.rule()) && !is_lasting(self.overlay.get(target)?.as_ref())? {
+                if rules.contains(&reference.round_rule()) && !is_lasting(self.overlay.get(target)?.as_ref())?
+                {
                     self.list_referrers(&reference.info, target)?;
                 }
             }

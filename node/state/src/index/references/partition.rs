@@ -16,7 +16,7 @@ use borough_proto::wire::{self, OpStatus, op_reply::ReferenceRefusal, reference:
 use bytes::Bytes;
 
 use super::cascade::{OldBody, OnConflict};
-use super::lookup::{Referrer, collection_of, first_referrer, referrers, stored_targets};
+use super::lookup::{collection_of, first_referrer, referrers, stored_targets};
 use crate::apply::refusal::{Stop, blocked_if};
 use crate::documents::delete_all::{STEP_BYTES_MAX, STEP_DOCUMENTS_MAX};
 use crate::index::Index;
@@ -25,34 +25,38 @@ use crate::store::StoreError;
 use crate::{Apply, View, status};
 
 /// The links within cycles that a step follows before it cuts them.
-const CYCLIC_LINKS_MAX: usize = 10_000;
+pub(super) const CYCLIC_LINKS_MAX: usize = 10_000;
 /// The documents that are read to learn whether a cascade reaches a referrer.
 const ANCESTORS_MAX: usize = 32;
 
+/// Handles the link of a reference from a target to a live referrer.
+type Follow<'f, A> = dyn FnMut(&mut A, &mut Walk, &Index, &Bytes, Bytes) -> Result<(), Stop> + 'f;
+
 #[derive(Default)]
-struct Walk {
+pub(super) struct Walk {
     /// The collections that the request names.
     scope: BTreeSet<u32>,
     erases: bool,
     /// The documents that wait for their referrers, in the order in which they were reached.
-    open: Vec<Open>,
+    pub open: Vec<Open>,
+    pub open_bytes: usize,
     /// The place of each document in `open`.
     places: BTreeMap<Bytes, usize>,
     /// The places at which groups begin, ascending.
     groups: Vec<usize>,
     /// Each document on the path refers to the one before it.
     path: Vec<Visit>,
-    cyclic_links: usize,
+    pub cyclic_links: usize,
     /// How many visible documents in `scope` were deleted.
     deleted: u32,
     /// The step has ended before the walk.
-    is_unfinished: bool,
+    pub is_unfinished: bool,
 }
 
-struct Open {
-    key: Bytes,
-    /// The size of this document and those before it.
-    total_bytes: usize,
+pub(super) struct Open {
+    pub key: Bytes,
+    /// Its part of [`Walk::open_bytes`], or 0 if it has not been read.
+    pub bytes: usize,
 }
 
 /// How far the walk has come through a document's referrers.
@@ -65,13 +69,38 @@ struct Visit {
 }
 
 impl Walk {
-    fn open_bytes(&self) -> usize {
-        self.open.last().map_or(0, |open| open.total_bytes)
+    pub fn depth(&self) -> usize {
+        self.path.len()
+    }
+
+    pub fn place_of(&self, key: &[u8]) -> Option<usize> {
+        self.places.get(key).copied()
+    }
+
+    pub fn enter(&mut self, key: Bytes, bytes: usize) {
+        let place = self.open.len();
+        debug_assert!(
+            self.groups.last() < Some(&place),
+            "groups begin at {:?}, not before {place}",
+            self.groups
+        );
+        self.open.push(Open { key: key.clone(), bytes });
+        self.open_bytes += bytes;
+        self.places.insert(key.clone(), place);
+        self.groups.push(place);
+        self.path.push(Visit { key, place, references: 0, after: None });
+        debug_assert_eq!(self.places.len(), self.open.len(), "a document is open twice");
+    }
+
+    /// Joins the documents from `place` on into one group.
+    pub fn close_cycle(&mut self, place: usize) {
+        self.cyclic_links += 1;
+        self.groups.truncate(self.groups.partition_point(|&start| start <= place));
     }
 
     /// Whether the open documents exceed a step by this much.
     fn exceeds_step(&self, documents: usize, bytes: usize) -> bool {
-        self.open.len() >= STEP_DOCUMENTS_MAX + documents || self.open_bytes() >= STEP_BYTES_MAX + bytes
+        self.open.len() >= STEP_DOCUMENTS_MAX + documents || self.open_bytes >= STEP_BYTES_MAX + bytes
     }
 }
 
@@ -84,10 +113,21 @@ impl<V: View + ?Sized> Apply<'_, V> {
         scope: &[u32],
         erases: bool,
     ) -> Result<wire::OpReply, Stop> {
-        let mut walk = Walk { scope: scope.iter().copied().collect(), erases, ..Walk::default() };
+        let walk = Walk { scope: scope.iter().copied().collect(), erases, ..Walk::default() };
+        self.refuse_early(&walk.scope, id)?;
+        self.walk_step(walk, first, &mut Self::follow)
+    }
+
+    /// Continues `walk`, and then walks from each of the `first` documents, until the step is full.
+    pub(super) fn walk_step(
+        &mut self,
+        mut walk: Walk,
+        first: Vec<Bytes>,
+        follow: &mut Follow<'_, Self>,
+    ) -> Result<wire::OpReply, Stop> {
         // The size of a step bounds the work.
         let budget = std::mem::take(&mut self.entry.budget);
-        let result = self.refuse_early(&walk.scope, id).and_then(|()| self.walk(&mut walk, first));
+        let result = self.walk(&mut walk, first, follow);
         self.entry.budget = budget;
         result?;
         let notes = std::mem::take(&mut self.unit.notes);
@@ -107,7 +147,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 && !self.is_held(&referrer.key, true)
                 && !self.is_doomed(scope, &referrer.key)?;
             if stays {
-                return Err(reference.refuse(ReferenceRefusal::StillReferenced).into());
+                return Err(reference
+                    .refuse(ReferenceRefusal::StillReferenced)
+                    .blaming(&referrer.key)
+                    .into());
             }
         }
         // Every step repeats these reads, so they must not shorten it.
@@ -115,9 +158,14 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
-    fn walk(&mut self, walk: &mut Walk, first: Vec<Bytes>) -> Result<(), Stop> {
+    fn walk(
+        &mut self,
+        walk: &mut Walk,
+        first: Vec<Bytes>,
+        follow: &mut Follow<'_, Self>,
+    ) -> Result<(), Stop> {
         let (indexes, mut first) = (Arc::clone(&self.shard.indexes), first.into_iter());
-        while !(walk.path.is_empty() && first.as_slice().is_empty()) {
+        while !(walk.is_unfinished || (walk.path.is_empty() && first.as_slice().is_empty())) {
             let changes = self.unit.cascaded.len();
             if changes >= STEP_DOCUMENTS_MAX || (changes > 0 && self.unit.cascaded_bytes >= STEP_BYTES_MAX) {
                 walk.is_unfinished = true;
@@ -139,7 +187,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
             match next {
                 Some(referrer) => {
                     visit.after = Some(referrer.key.clone());
-                    self.follow(walk, reference, &target, referrer)?;
+                    blocked_if(self.is_held(&referrer.key, true))?;
+                    if referrer.is_visible(self.header.time_ms) {
+                        follow(self, walk, reference, &target, referrer.key)?;
+                    } else {
+                        // Skipping expired referrers would make a step unbounded. They have a TTL, and so no referrers.
+                        self.delete_walked(walk, referrer.key)?;
+                    }
                 }
                 None => visit.references += 1,
             }
@@ -149,13 +203,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     fn enter(&self, walk: &mut Walk, key: Bytes) -> Result<(), StoreError> {
         let Some(record) = self.overlay.get(&key)? else { return Ok(()) };
-        let (place, total_bytes) = (walk.open.len(), walk.open_bytes() + record.len());
-        walk.open.push(Open { key: key.clone(), total_bytes });
-        walk.places.insert(key.clone(), place);
-        walk.groups.push(place);
-        walk.path.push(Visit { key, place, references: 0, after: None });
-        debug_assert_eq!(walk.places.len(), walk.open.len(), "a document is open twice");
-        debug_assert!(walk.groups.is_sorted(), "groups begin at {:?}", walk.groups);
+        walk.enter(key, record.len());
         Ok(())
     }
 
@@ -163,8 +211,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
     fn leave(&mut self, walk: &mut Walk) -> Result<(), Stop> {
         let Some(Visit { place, .. }) = walk.path.pop() else { return Ok(()) };
         if walk.groups.pop_if(|start| *start == place).is_some() {
-            for Open { key, .. } in walk.open.split_off(place).into_iter().rev() {
+            for Open { key, bytes } in walk.open.split_off(place).into_iter().rev() {
                 walk.places.remove(&key);
+                walk.open_bytes -= bytes;
                 self.delete_walked(walk, key)?;
             }
         }
@@ -179,20 +228,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
-    fn follow(
-        &mut self,
-        walk: &mut Walk,
-        reference: &Index,
-        target: &Bytes,
-        referrer: Referrer,
-    ) -> Result<(), Stop> {
-        blocked_if(self.is_held(&referrer.key, true))?;
-        // Skipping expired referrers would make a step unbounded. They have a TTL, and so no referrers.
-        if !referrer.is_visible(self.header.time_ms) {
-            return self.delete_walked(walk, referrer.key);
-        }
-        let key = referrer.key;
-        let place = walk.places.get(&key).copied();
+    fn follow(&mut self, walk: &mut Walk, reference: &Index, target: &Bytes, key: Bytes) -> Result<(), Stop> {
+        let place = walk.place_of(&key);
         let is_named = walk.scope.contains(&reference.info.collection);
         if is_named {
             let can_cut = !matches!(reference.info.reference_path(), "id" | "sort") && key != *target;
@@ -205,16 +242,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 if action == OnDelete::Unset {
                     return self.unset(reference, key, target, OnConflict::Refuse);
                 }
-                return Err(reference.refuse(ReferenceRefusal::StillReferenced).into());
+                return Err(reference.refuse(ReferenceRefusal::StillReferenced).blaming(&key).into());
             }
             // A cut would save the document from the cascade.
             if walk.exceeds_step(CASCADE_DOCUMENTS_MAX, CASCADE_BYTES_MAX) {
-                return Err(reference.refuse(ReferenceRefusal::CascadeTooLarge).into());
+                return Err(reference.refuse(ReferenceRefusal::CascadeTooLarge).blaming(&key).into());
             }
         }
         let Some(place) = place else { return Ok(self.enter(walk, key)?) };
-        walk.cyclic_links += 1;
-        walk.groups.retain(|&start| start <= place);
+        walk.close_cycle(place);
         Ok(())
     }
 
@@ -232,6 +268,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 let Some(record) = self.stored(&key)? else { continue };
                 self.unit.cascaded_bytes += record.body.len();
                 for target in stored_targets(&reference.info, &key, &record).unwrap_or_default() {
+                    // No cascade reaches an old orphan through its missing target.
+                    if reference.info.enforce_at_once && self.overlay.get(&target)?.is_none() {
+                        continue;
+                    }
                     if scope.contains(&collection_of(&target)) {
                         return Ok(true);
                     }

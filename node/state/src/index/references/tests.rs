@@ -1,5 +1,8 @@
 //! References in one shard: against a model, beside prepared transactions, and during their builds.
 
+mod in_steps;
+mod lasting;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

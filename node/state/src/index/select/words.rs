@@ -13,6 +13,7 @@ use std::ops::Bound;
 
 use borough_proto::limits::LOOKED_UP_WORDS_MAX;
 use borough_proto::query::row::Source;
+use borough_proto::wire::WordRows;
 use bytes::Bytes;
 
 use super::{Run, Selector};
@@ -44,27 +45,19 @@ impl Selector {
         let Some(words) = self.select.words.as_deref().filter(|words| !words.whole.is_empty()) else {
             return Ok(Vec::new());
         };
-        let whole = words.whole.iter().take(LOOKED_UP_WORDS_MAX);
-        let whole = whole.map(|word| Ok::<_, StoreError>(Some(vec![word.clone()])));
-        let mut rarest = Vec::new();
-        let mut furthest = Bytes::new();
-        for candidate in whole.chain(std::iter::once_with(|| self.words_under(view, &words.prefix))) {
-            let Some(spellings) = candidate? else { continue };
-            let after = self.select.after.as_ref();
-            let runs: Vec<_> = spellings.iter().filter_map(|word| self.run_of(word, after)).collect();
-            // With so few rows, it is not worth looking for a rarer word.
-            let Some(reach) = sample_end(view, &runs)? else { return Ok(runs) };
-            if reach > furthest {
-                rarest = runs;
-                furthest = reach;
-            }
-        }
-        Ok(rarest)
+        let Some(all) = self.run_of(&Bytes::new(), None) else { return Ok(Vec::new()) };
+        let run_of = |word: &Bytes| self.run_of(word, self.select.after.as_ref());
+        Ok(rarest(view, words, &all.prefix, run_of)?.unwrap_or_default())
+    }
+
+    /// The words that it looks up, in its index or through its shortcut.
+    pub(super) fn words(&self) -> Option<&WordRows> {
+        self.select.words.as_deref().or_else(|| self.select.shortcut.as_ref()?.words.as_ref())
     }
 
     /// Whether a document that has the overflow row certainly lacks one of the words.
     pub(super) fn rules_out(&self, key: &[u8], record: &Bytes) -> Result<bool, StoreError> {
-        let (Some(words), Some((id, sort))) = (&self.select.words, keys::parse_document_key(key)) else {
+        let (Some(words), Some((id, sort))) = (self.words(), keys::parse_document_key(key)) else {
             return Ok(false);
         };
         let Borrowed { flags, body, .. } = Borrowed::decode(record)?;
@@ -84,26 +77,58 @@ impl Selector {
         let earlier = earlier.iter().filter_map(|choice| Some((choice, choice.values.first()?)));
         Run::new(&self.scan, &self.scan.start..&self.scan.end, earlier.chain([(last, word)]).collect(), after)
     }
+}
 
-    /// The words of the shard that start with `prefix`. `None` if there is no prefix, or it has too many.
-    fn words_under<V: View + ?Sized>(
-        &self,
-        view: &V,
-        prefix: &Bytes,
-    ) -> Result<Option<Vec<Bytes>>, StoreError> {
-        let Some(run) = self.run_of(prefix, None).filter(|_| !prefix.is_empty()) else { return Ok(None) };
-        let word_at = run.prefix.len().saturating_sub(prefix.len());
-        let (mut words, mut start) = (Vec::new(), run.range.0.clone());
-        while words.len() <= PREFIXED_WORDS_MAX {
-            let Some((key, _)) = view.scan((start, run.range.1.clone()), false).next().transpose()? else {
-                return Ok(Some(words));
-            };
-            let terminator = key.iter().skip(word_at).position(|&byte| byte == 0);
-            let Some(end) = terminator.map(|place| word_at + place + 1) else { break };
-            let Bound::Excluded(next) = keys::after_prefix(&key.slice(..end)) else { break };
-            words.push(key.slice(word_at..end));
-            start = Bound::Included(next);
+/// The runs of the rarest word, and of the joined ones. `head` is what precedes the term in a row's key. `None` if there
+/// is no whole word, and no usable prefix.
+pub(super) fn rarest<V: View + ?Sized>(
+    view: &V,
+    words: &WordRows,
+    head: &[u8],
+    run_of: impl Fn(&Bytes) -> Option<Run>,
+) -> Result<Option<Vec<Run>>, StoreError> {
+    let has_choice = words.whole.len() + usize::from(!words.prefix.is_empty()) > 1;
+    let whole = words.whole.iter().take(LOOKED_UP_WORDS_MAX);
+    let whole = whole.map(|word| Ok::<_, StoreError>(Some(vec![word.clone()])));
+    let (mut rarest, mut furthest) = (None, None);
+    for candidate in whole.chain(std::iter::once_with(|| words_under(view, head, &words.prefix))) {
+        let Some(spellings) = candidate? else { continue };
+        let runs: Vec<_> = spellings.iter().filter_map(&run_of).collect();
+        let reach = if has_choice { sample_end(view, &runs)? } else { None };
+        // With so few rows, it is not worth looking for a rarer word.
+        if reach.is_none() {
+            rarest = Some(runs);
+            break;
         }
-        Ok(None)
+        if reach > furthest {
+            (rarest, furthest) = (Some(runs), reach);
+        }
     }
+    // Each whole word has at most one, and so has the prefix.
+    let joined = words.joined.iter().take(LOOKED_UP_WORDS_MAX + 1).filter_map(run_of);
+    Ok(rarest.map(|runs| joined.chain(runs).collect()))
+}
+
+/// The words after `head` that start with `prefix`. `None` if there is no prefix, or it has too many.
+fn words_under<V: View + ?Sized>(
+    view: &V,
+    head: &[u8],
+    prefix: &[u8],
+) -> Result<Option<Vec<Bytes>>, StoreError> {
+    if prefix.is_empty() {
+        return Ok(None);
+    }
+    let (mut start, last) = keys::prefixed(&[head, prefix].concat());
+    let (mut words, word_at) = (Vec::new(), head.len());
+    while words.len() <= PREFIXED_WORDS_MAX {
+        let Some((key, _)) = view.scan((start, last.clone()), false).next().transpose()? else {
+            return Ok(Some(words));
+        };
+        let terminator = key.iter().skip(word_at).position(|&byte| byte == 0);
+        let Some(end) = terminator.map(|place| word_at + place + 1) else { break };
+        let Bound::Excluded(next) = keys::after_prefix(&key.slice(..end)) else { break };
+        words.push(key.slice(word_at..end));
+        start = Bound::Included(next);
+    }
+    Ok(None)
 }

@@ -32,6 +32,10 @@ pub enum Feature {
     LargeTransactions,
     /// A write is refused once it has used up its budget of work.
     WorkBudget,
+    /// One document can be deleted with a cascade of any size.
+    DeletionInSteps,
+    /// A reference's refusal names the missing target or the document at fault.
+    NamedCulprits,
 
     // Retries
     /// An idempotency key records its caller and its collections, and is kept for a guaranteed time.
@@ -57,8 +61,14 @@ pub enum Feature {
     Rules,
     /// References between collections, and their enforcement within a partition.
     References,
+    /// A reference can be enforced while it is checked, and its action can change in place.
+    LastingReferences,
+    /// A reference's path can have `[]`, and no write can put keys in an array that the path does not enter.
+    ReferenceArrays,
     /// Word search, with its Unicode tables, and word indexes.
     Words,
+    /// The tokenizer that normalises text, and the rebuild of word indexes with it.
+    NormalizedWords,
     /// An aggregate can group by the elements of an array.
     ElementGroups,
     /// Secondary indexes, and the definitions that shards keep of them.
@@ -243,7 +253,13 @@ impl Feature {
             | Self::Words
             | Self::ElementGroups
             | Self::TokenTimeRepair => V6,
-            Self::ChainGaps | Self::PartitionRestore => V7,
+            Self::NormalizedWords
+            | Self::LastingReferences
+            | Self::ReferenceArrays
+            | Self::DeletionInSteps
+            | Self::NamedCulprits
+            | Self::ChainGaps
+            | Self::PartitionRestore => V7,
         }
     }
 
@@ -327,5 +343,16 @@ pub(crate) const GAINS: [(u32, &[&str]); 5] = [
             "correcting the expiry of tokens in `borough cluster repair-time`",
         ],
     ),
-    (V7, &["backup chains that outlive a restore", "`borough restore --partition`"]),
+    (
+        V7,
+        &[
+            "backup chains that outlive a restore",
+            "`borough restore --partition`",
+            "word search that finds integers and equivalent spellings",
+            "references that stay enforced through a restore or a change of `onDelete`",
+            "refusing the keys that an array hides from a reference",
+            "`borough delete --in-steps`",
+            "naming the document at fault when a reference refuses a write",
+        ],
+    ),
 ];

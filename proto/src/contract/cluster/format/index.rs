@@ -20,6 +20,18 @@ impl wire::IndexInfo {
         self.fields.iter().any(|field| field.kind() == wire::FieldKind::Words)
     }
 
+    /// Whether it is the unfinished rebuild of another index, so that users do not see it.
+    #[doc(hidden)]
+    pub fn is_hidden(&self) -> bool {
+        self.replaces != 0 && self.state() != wire::IndexState::Ready
+    }
+
+    /// Its id before any rebuild. Page tokens have this one, so that they stay valid.
+    #[doc(hidden)]
+    pub fn first_id(&self) -> u32 {
+        if self.replaces == 0 { self.id } else { self.replaces }
+    }
+
     /// Whether a document has a row for each element of an array, or for each word.
     #[doc(hidden)]
     pub fn has_many_rows(&self) -> bool {
@@ -38,9 +50,17 @@ impl wire::IndexInfo {
         !self.condition.is_empty() || self.has_times() || has_extended_paths
     }
 
+    /// Whether it is a reference whose path has `[]`.
+    #[doc(hidden)]
+    pub fn refers_through_array(&self) -> bool {
+        self.reference.is_some() && self.fields.iter().any(|field| field_path::has_each(&field.path))
+    }
+
     /// The oldest data format whose nodes, routers and backup jobs understand it.
     pub fn format(&self) -> u32 {
-        if self.reference.is_some() {
+        if self.refers_through_array() {
+            Feature::ReferenceArrays.format()
+        } else if self.reference.is_some() {
             Feature::References.format()
         } else if self.has_words() {
             Feature::Words.format()

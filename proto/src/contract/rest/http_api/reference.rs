@@ -15,7 +15,8 @@ pub const REFERENCE_INFIX: &str = "/references/";
 #[non_exhaustive]
 pub struct ReferenceDefinition {
     /// The field that holds a target's id, or an array of them. For a sorted target, it holds sort keys under the
-    /// document's own id. `id` and `sort` stand for the document's key.
+    /// document's own id. `id` and `sort` stand for the document's key. A path such as `.lines[].product` leads through
+    /// an array of objects.
     pub field: String,
     /// The target collection.
     pub to: String,
@@ -23,17 +24,27 @@ pub struct ReferenceDefinition {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub on_delete: Option<OnDelete>,
+    /// Enforces the reference while the existing documents are still being checked, like PostgreSQL's `NOT VALID`.
+    /// It lasts until the check ends, and has no effect afterwards.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub enforce_at_once: bool,
 }
 
 impl ReferenceDefinition {
     pub fn new(field: impl Into<String>, to: impl Into<String>) -> Self {
-        Self { field: field.into(), to: to.into(), on_delete: None }
+        Self { field: field.into(), to: to.into(), on_delete: None, enforce_at_once: false }
     }
 
     /// Enforces the reference.
     #[must_use]
     pub fn on_delete(self, action: OnDelete) -> Self {
         Self { on_delete: Some(action), ..self }
+    }
+
+    /// Whether to enforce the reference before the existing documents have been checked.
+    #[must_use]
+    pub fn enforce_at_once(self, enforce_at_once: bool) -> Self {
+        Self { enforce_at_once, ..self }
     }
 }
 
@@ -67,6 +78,9 @@ pub struct Reference {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub on_delete: Option<OnDelete>,
+    /// Only while it is `checking`: it is enforced already, as its definition asked or because it was before a restore.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub enforce_at_once: bool,
     /// `declared` without `onDelete`. Otherwise `checking`, and `enforced` once the existing documents have passed.
     pub state: String,
     /// The id of the operation that checks the existing documents, and lists the orphans.
@@ -85,7 +99,12 @@ impl Reference {
     }
 
     pub fn definition(&self) -> ReferenceDefinition {
-        ReferenceDefinition { field: self.field.clone(), to: self.to.clone(), on_delete: self.on_delete }
+        ReferenceDefinition {
+            field: self.field.clone(),
+            to: self.to.clone(),
+            on_delete: self.on_delete,
+            enforce_at_once: self.enforce_at_once,
+        }
     }
 }
 

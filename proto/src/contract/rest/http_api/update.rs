@@ -1,4 +1,4 @@
-//! JSON types of `:update` and `:deleteAll`.
+//! JSON types of `:update`, `:deleteAll` and `:deleteInSteps`.
 
 use std::collections::BTreeMap;
 
@@ -157,5 +157,29 @@ pub struct Deletion {
     /// The number of documents that this request deleted.
     pub deleted: u64,
     /// Whether none are left. If false, send another request.
+    pub done: bool,
+}
+
+/// The options of `:deleteInSteps`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct DeleteInStepsRequest {
+    /// Does not look ahead for a `restrict`, which saves time after the first step. A step that meets one is still refused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_check: bool,
+}
+
+/// The response of `:deleteInSteps`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct StepwiseDeletion {
+    /// The number of documents deleted, in all collections.
+    pub deleted: u64,
+    /// The number of links removed from documents: by `unset`, or to cut a long chain or cycle that is being deleted.
+    pub unset: u64,
+    /// Whether the document itself is gone. If false, send another request.
     pub done: bool,
 }

@@ -29,6 +29,7 @@ impl IndexInfo {
             name: name.to_owned(),
             fields: vec![wire::IndexField { path, ..Default::default() }],
             partition_scope: definition.on_delete.is_some(),
+            enforce_at_once: definition.enforce_at_once,
             reference: Some(wire::Reference {
                 target: target.id,
                 is_target_sorted: target.sort_key,
@@ -58,6 +59,7 @@ impl IndexInfo {
             field: self.reference_path().to_owned(),
             to: name_of(map, reference.target).to_owned(),
             on_delete,
+            enforce_at_once: self.enforce_at_once,
             state: state.to_owned(),
             operation: on_delete.map(|_| self.operation.to_string()),
             warnings: Vec::new(),
@@ -68,6 +70,13 @@ impl IndexInfo {
     #[doc(hidden)]
     pub fn is_in_shards(&self) -> bool {
         self.reference.is_none() || self.enforced().is_some()
+    }
+
+    /// Whether both are enforced references that check the same, so that one can become the other in place.
+    #[doc(hidden)]
+    pub fn checks_like(&self, other: &Self) -> bool {
+        let both = self.enforced().zip(other.enforced());
+        self.fields == other.fields && both.is_some_and(|(own, other)| own.target == other.target)
     }
 
     /// What messages call it.
@@ -111,9 +120,12 @@ pub fn check_reference(map: &wire::ClusterMap, info: &IndexInfo) -> Result<(), I
     validate_name(&info.name, "reference")?;
     let reference = info.reference.unwrap_or_default();
     let field = info.reference_path();
-    if path::is_extended(field) || path::has_subscript(field) {
-        let detail =
-            format!("{field:?} is not a plain path such as order.customer; for an array, name it without []");
+    let has_position = path::steps(field).iter().any(|step| matches!(step, path::Step::Position(_)));
+    if (path::is_extended(field) && !path::has_each(field)) || has_position || path::has_subscript(field) {
+        let detail = format!(
+            "{field:?} is neither a plain path such as order.customer, nor one through an array of objects such as \
+             .lines[].product, with its leading dot"
+        );
         return Err(Invalid::new("field", detail));
     }
     path::validate(field, "field")?;
@@ -138,6 +150,8 @@ pub fn check_reference(map: &wire::ClusterMap, info: &IndexInfo) -> Result<(), I
     }
     if info.enforced().is_some() {
         check_enforcement(field, reference.on_delete(), target)?;
+    } else if info.enforce_at_once {
+        return Err(Invalid::new("enforceAtOnce", "needs onDelete"));
     }
     let others = map.indexes.iter().filter(|other| {
         other.collection == info.collection && other.reference.is_some() && other.name != info.name
@@ -266,7 +280,10 @@ mod tests {
             ("users sort tickets", Some("field")),
             ("users id users", Some("field")),
             ("votes sort votes", Some("field")),
-            ("tickets .tags[] votes", Some("field")),
+            ("tickets .tags[] votes", None),
+            ("tickets .lines[].vote votes unset", None),
+            ("tickets .lines[0].votes[] votes", Some("field")),
+            ("tickets .lines[ votes", Some("field")),
             ("tickets tags[] votes", Some("field")),
             ("tickets a..b votes", Some("field")),
             ("tickets 1st votes", Some("reference")),

@@ -207,6 +207,7 @@ impl<'a> Grammar<'a> {
             is_extended,
             has_new_time: false,
             id_order: None,
+            tokenizer: None,
         });
         self.fields.len() - 1
     }

@@ -4,6 +4,7 @@ use super::{Expression, Found, Node, Source, Subject};
 use crate::format::{self, Feature};
 use crate::query::path::{Lookup, PerPath};
 use crate::query::words::{Query, add_field};
+use crate::wire::Tokenizer;
 use crate::work::Work;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,11 +25,16 @@ impl WordSearch {
     /// `None` unless the document matches.
     pub(super) fn score(&self, found: &[Found<'_, '_>]) -> Option<u64> {
         let fields = self.fields.iter().filter_map(|&field| found.get(field));
-        self.query.score(fields.map(|field| field.words()), found.first()?.work())
+        let first = found.first()?;
+        self.query.score(first.tokenizer(), fields.map(|field| field.words()), first.work())
     }
 }
 
 impl Found<'_, '_> {
+    fn tokenizer(&self) -> Tokenizer {
+        self.field.tokenizer.unwrap_or(Tokenizer::of_format(self.subject.format))
+    }
+
     /// The words of the field, with a space before and after each.
     fn words(&self) -> &str {
         self.words.get_or_init(|| {
@@ -36,13 +42,32 @@ impl Found<'_, '_> {
             let mut room = usize::MAX;
             let document = self.subject.document;
             let lookup = self.subject.lookup;
-            add_field(document, lookup, &self.field.path, self.stored, &mut room, &mut words);
+            add_field(
+                self.tokenizer(),
+                document,
+                lookup,
+                &self.field.path,
+                self.stored,
+                &mut room,
+                &mut words,
+            );
             words
         })
     }
 }
 
 impl Expression {
+    pub(crate) fn with_tokenizer(mut self, tokenizer: Tokenizer) -> Self {
+        self.fields.iter_mut().for_each(|field| field.tokenizer = Some(tokenizer));
+        self
+    }
+
+    /// The greatest [`Self::score`] that a document can have.
+    pub(crate) fn score_max(&self, tokenizer: Tokenizer) -> u64 {
+        let wanted = self.searches().into_iter().filter(|used| !used.is_negated);
+        wanted.map(|used| used.search.query.score_max(tokenizer)).sum()
+    }
+
     pub(crate) fn searches(&self) -> Vec<SearchUse<'_>> {
         let mut searches = Vec::new();
         collect(&self.root, false, &mut searches);
@@ -112,11 +137,37 @@ mod tests {
             WORDS(.items[].name, "a") MATCH "hat cafe"; WORDS(og:title) MATCH "x"; NOT WORDS(a) MATCH ""; WORDS(MATCH) MATCH "y"
             WORDS = 1 AND MATCH = "y"; WORDS IN (1); n = 1 OR (WORDS(a) MATCH "l")"#;
         let failing = r#"WORDS(a) MATCH "log cafe"; WORDS(a) MATCH "log log"; WORDS(a) MATCH "ogin"; WORDS(a) MATCH " ?! "
-            WORDS(b) MATCH "都に"; WORDS(b) MATCH "東都"; WORDS(n) MATCH "12"; WORDS(tags) MATCH "7"; WORDS(items, none) MATCH "hat""#;
+            WORDS(b) MATCH "都に"; WORDS(b) MATCH "東都"; WORDS(items, none) MATCH "hat""#;
         for (list, expected) in [(holding, true), (failing, false)] {
             for text in list.split([';', '\n']) {
                 assert_eq!(Expression::parse(text).unwrap().matches_stored(source(body)), expected, "{text}");
             }
+        }
+    }
+
+    #[test]
+    fn the_format_chooses_the_tokenizer() {
+        for (value, text, expected) in [
+            ("12", "12", [false, true]),
+            ("[-7, 1.2e2]", "120 7", [false, true]),
+            ("1.5", "1", [false, false]),
+            (r#""Пётр""#, "петр", [false, true]),
+            (r#""мой""#, "мои", [false, false]),
+            (r#""مُحَمَّد أحمد""#, "محمد احمد", [false, true]),
+            (r#""שָׁלוֹם""#, "שלום", [false, true]),
+            (r#""ພາສາລາວ ភាសាខ្មែរ မြန်မာစာ""#, "ລາວ ខ្មែរ စာ", [false, true]),
+            (r#""hitchhiker’s guide""#, "hitchhikers guide", [false, true]),
+            (r#""hitchhikers guide""#, "hitchhiker's guide", [false, true]),
+            (r#""s hitchhiker""#, "hitchhiker's", [true, true]),
+            (r#""l'Donau\u00adschiff""#, "donauschiff l", [true, true]),
+            (r#""l'Donau\u00adschiff""#, "schiff ldonauschiff", [false, true]),
+            (r#""ภาษา\u200bไทย""#, "ภาษาไทย", [false, true]),
+        ] {
+            let search = Expression::parse(&format!("WORDS(a) MATCH \"{text}\"")).unwrap();
+            let body = format!(r#"{{"a":{value}}}"#);
+            let holds =
+                [format::V6, format::V7].map(|format| search.matches_in_format(source(&body), format));
+            assert_eq!(holds, expected, "{text} in {value}");
         }
     }
 

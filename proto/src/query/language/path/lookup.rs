@@ -63,6 +63,11 @@ impl<'a, 'w> Lookup<'a, 'w> {
         self.outline.get_or_init(|| Outline::new(self.body))
     }
 
+    /// Pays for following `path` through the outline. `None` if the work is exhausted.
+    pub(crate) fn outline_for(&self, path: &str) -> Option<&Outline<'a>> {
+        self.pay(path.len()).then(|| self.outline())
+    }
+
     /// [`find`](super::find) for each path.
     pub fn find_all(&self, paths: &[&str]) -> PerPath<Found<'a>> {
         if paths.is_empty() || !self.pay(paths.iter().map(|path| path.len()).sum()) {
@@ -94,7 +99,7 @@ impl<'a, 'w> Lookup<'a, 'w> {
 
     /// Follows the `steps` of `path`. `None` if the work is exhausted.
     pub fn reach(&self, path: &str, steps: &[Step<'_>]) -> Option<Reached<'a>> {
-        let outline = self.pay(path.len()).then(|| self.outline())?;
+        let outline = self.outline_for(path)?;
         let (value, taken) = outline.walk(steps, self.work);
         Some(Reached { json: outline.json(value), start: outline.start(value), taken })
     }

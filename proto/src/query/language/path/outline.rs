@@ -111,7 +111,7 @@ impl<'a> Outline<'a> {
     }
 
     /// Takes a step that leads to one value. Of members with the same name, the last one counts.
-    fn step(&self, value: usize, step: &Step<'_>, work: &Work) -> Option<usize> {
+    pub fn step(&self, value: usize, step: &Step<'_>, work: &Work) -> Option<usize> {
         let (mut found, mut passed) = (None, 0);
         match step {
             Step::Member(wanted) => {

@@ -6,14 +6,16 @@ use std::fmt;
 use serde::Deserializer as _;
 use serde::de::Visitor;
 
-use super::split;
+use crate::decimal::Decimal;
 use crate::query::path::{Found, Lookup};
 use crate::query::row::Source;
+use crate::wire::Tokenizer;
 use crate::work::WORD_BYTE;
 
 /// Appends the words of what `lookup` has `found` at `path`, each followed by a space. It deducts the bytes of JSON
 /// that it reads from `room`, and returns false if they do not fit.
 pub(crate) fn add_field<'a>(
+    tokenizer: Tokenizer,
     document: Source<'a>,
     lookup: &Lookup<'a, '_>,
     path: &str,
@@ -21,25 +23,52 @@ pub(crate) fn add_field<'a>(
     room: &mut usize,
     out: &mut String,
 ) -> bool {
+    let mut split = |text: &str| {
+        let again = tokenizer.split(text, out);
+        if again > 0 {
+            lookup.work().charge(WORD_BYTE, again);
+        }
+    };
     if let Some(key) = document.added(path) {
         lookup.work().charge(WORD_BYTE, key.len());
-        split(key, out);
+        split(key);
         return true;
     }
     let mut fits = true;
+    let is_searched_number = |json: &str| tokenizer == Tokenizer::Format7 && is_number(json);
     let mut add = |json: &str| {
         fits = json.len() <= *room;
         *room = room.saturating_sub(json.len());
         if fits && json.starts_with('"') && lookup.work().charge(WORD_BYTE, json.len()) {
-            split(&string(json).unwrap_or_default(), out);
+            split(&string(json).unwrap_or_default());
+        } else if fits && is_searched_number(json) {
+            let digits = digits(json).unwrap_or_default();
+            if lookup.work().charge(WORD_BYTE, json.len().max(digits.len())) {
+                split(&digits);
+            }
         }
         fits
     };
     match found {
-        Found::Value(json) if json.starts_with('"') => add(json),
+        Found::Value(json) if json.starts_with('"') || is_searched_number(json) => add(json),
         Found::Value(_) | Found::Nothing | Found::NoObject => lookup.elements(path, found, add),
     };
     fits
+}
+
+pub(super) fn is_number(json: &str) -> bool {
+    json.starts_with(|first: char| first == '-' || first.is_ascii_digit())
+}
+
+/// The digits of a JSON number that is an integer, even if it is written like `12.0` or `1e3`.
+pub(super) fn digits(json: &str) -> Option<Cow<'_, str>> {
+    let is_plain = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+    let unsigned = json.trim_start_matches('-');
+    if is_plain(unsigned) {
+        return Some(unsigned.into());
+    }
+    let plain = Decimal::parse(unsigned).filter(Decimal::fits_counter)?.to_string();
+    is_plain(&plain).then_some(plain.into())
 }
 
 /// Decodes a JSON string. An unpaired surrogate, as in text that JavaScript has cut short, becomes U+FFFD.

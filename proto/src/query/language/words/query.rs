@@ -1,17 +1,23 @@
 //! The text of a search, and how well the words of some fields match it.
 
-use super::{is_run, split};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::normal::{self, Skipped};
+use super::split;
 use crate::limits::WORD_FIELDS_MAX;
+use crate::wire::Tokenizer;
 use crate::work::effort::WORD_PASSES;
 use crate::work::{WORD, Work};
 
 /// What a whole word adds to a score. The weights of fields never add up to it.
-const WHOLE: u64 = 1 << 32;
+pub(crate) const WHOLE: u64 = 1 << 32;
 
-/// The distinct words of a search's text.
+/// The distinct words of a search's text, by each tokenizer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Query {
-    pub(super) words: Vec<Word>,
+    format_6: Vec<Word>,
+    format_7: Vec<Word>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,29 +25,59 @@ pub(super) struct Word {
     /// A run, or another word between two spaces.
     pub needle: String,
     pub may_be_prefix: bool,
+    /// The joined word that it is a part of, between two spaces. Its parts share it, since they can be many.
+    pub joined: Option<Arc<str>>,
 }
 
 impl Query {
     pub fn new(text: &str) -> Self {
         let mut all = String::new();
         split(text, &mut all);
-        let mut words: Vec<&str> = all.split_terminator(' ').collect();
-        let prefix = match words.split_last() {
-            Some((last, earlier)) if !is_run(last) && !earlier.contains(last) => Some(*last),
-            _ => None,
-        };
-        words.sort_unstable();
-        words.dedup();
-        let word = |word: &str| Word {
-            needle: if is_run(word) { word.to_owned() } else { format!(" {word} ") },
-            may_be_prefix: prefix == Some(word),
-        };
-        Self { words: words.into_iter().map(word).collect() }
+        let plain: Vec<_> = all.split_terminator(' ').map(|word| (word.to_owned(), None)).collect();
+        let mut normalized = Vec::new();
+        for piece in normal::pieces(text) {
+            let (mut parts, mut joined) = (String::new(), String::new());
+            normal::read(piece, Skipped::Soft, &mut parts);
+            normal::read(piece, Skipped::All, &mut joined);
+            let joins = parts.matches(' ').count() > 1
+                && joined.matches(' ').count() == 1
+                && !Tokenizer::Format7.is_run(&joined);
+            let joined: Option<Arc<str>> = joins.then(|| format!(" {joined}").into());
+            normalized.extend(parts.split_terminator(' ').map(|word| (word.to_owned(), joined.clone())));
+        }
+        Self {
+            format_6: distinct(Tokenizer::Format6, plain),
+            format_7: distinct(Tokenizer::Format7, normalized),
+        }
+    }
+
+    pub(super) fn words(&self, tokenizer: Tokenizer) -> &[Word] {
+        match tokenizer {
+            Tokenizer::Format6 => &self.format_6,
+            Tokenizer::Format7 => &self.format_7,
+        }
+    }
+
+    /// Whether both tokenizers find the same words in it.
+    pub fn is_split_alike(&self) -> bool {
+        let [old, new] = [&self.format_6, &self.format_7]
+            .map(|words| words.iter().map(|word| &word.needle).collect::<BTreeSet<_>>());
+        old == new
+    }
+
+    /// The score of a document that has every word whole in the first field.
+    pub fn score_max(&self, tokenizer: Tokenizer) -> u64 {
+        self.words(tokenizer).len() as u64 * (WHOLE + WORD_FIELDS_MAX as u64)
     }
 
     /// Greater is better, and `None` is no match. Each of `fields` has a space before and after each of its words.
-    pub fn score<'a>(&self, fields: impl Iterator<Item = &'a str> + Clone, work: &Work) -> Option<u64> {
-        if self.words.is_empty() {
+    pub fn score<'a>(
+        &self,
+        tokenizer: Tokenizer,
+        fields: impl Iterator<Item = &'a str> + Clone,
+        work: &Work,
+    ) -> Option<u64> {
+        if self.words(tokenizer).is_empty() {
             return None;
         }
         let weight = |needle: &str| {
@@ -49,16 +85,32 @@ impl Query {
                 |words: &str| work.charge(WORD, 1) && work.charge(1, words.len()) && words.contains(needle);
             fields.clone().position(has).map(|place| WORD_FIELDS_MAX.saturating_sub(place) as u64)
         };
+        let of_joined = |word: &Word| word.joined.as_deref().and_then(weight);
         let of_word = |word: &Word| match weight(&word.needle) {
             Some(of_field) => Some(WHOLE + of_field),
-            None if word.may_be_prefix => weight(word.needle.trim_end_matches(' ')),
-            None => None,
+            None if word.may_be_prefix => weight(word.needle.trim_end_matches(' ')).max(of_joined(word)),
+            None => of_joined(word),
         };
-        self.words.iter().map(of_word).sum()
+        self.words(tokenizer).iter().map(of_word).sum()
     }
 
     /// About how often it may read a document. Looking for a word costs far less than splitting the text.
     pub fn passes(&self) -> usize {
-        WORD_PASSES + self.words.len() / 8
+        WORD_PASSES + self.format_6.len().max(self.format_7.len()) / 8
     }
+}
+
+/// `words` has each word of a text, with the joined word that it is a part of.
+fn distinct(tokenizer: Tokenizer, mut words: Vec<(String, Option<Arc<str>>)>) -> Vec<Word> {
+    let prefix = words.split_last().and_then(|((last, _), earlier)| {
+        (!tokenizer.is_run(last) && earlier.iter().all(|(word, _)| word != last)).then(|| last.clone())
+    });
+    words.sort_unstable();
+    words.dedup();
+    let word = |(word, joined): (String, _)| Word {
+        may_be_prefix: prefix.as_ref() == Some(&word),
+        needle: if tokenizer.is_run(&word) { word } else { format!(" {word} ") },
+        joined,
+    };
+    words.into_iter().map(word).collect()
 }

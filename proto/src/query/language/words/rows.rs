@@ -1,20 +1,24 @@
-//! A document's rows in a word index, and the rows that lead to a search's matches. The former are part of data format 6.
+//! A document's rows in a word index, and the rows that lead to a search's matches. The former are part of the data format.
 //!
 //! A document has a row for each distinct **term**: the first bytes of a word, or each character of a run together with
 //! the one after it. A document with too much text or too many terms has only the **overflow row**, which every search
 //! reads. So rows only narrow a search, and the nodes test each document.
 //!
 //! For example, `Red car` has the terms `car` and `red`, and the run `東京都` has `東京`, `京都` and `都`.
+//!
+//! From format 7, an item that stores an `id` other than its key also has a row for that, unless the index has partition
+//! scope. A search with `id = "acme"` thereby finds its matches outside that partition.
 
 use std::cmp::Reverse;
 
 use bytes::Bytes;
 
-use super::{Query, add_field, is_run};
+use super::{Query, add_field, string};
+use crate::key::hash_id;
 use crate::limits::{INDEXED_TEXT_BYTES_MAX, INDEXED_WORDS_MAX, LOOKED_UP_WORDS_MAX};
-use crate::query::path::{Lookup, PerPath};
+use crate::query::path::{Found, Lookup, PerPath};
 use crate::query::row::Source;
-use crate::wire;
+use crate::wire::{self, Tokenizer};
 use crate::work::WORD;
 
 /// The value of the overflow row, which is that of null.
@@ -35,16 +39,44 @@ pub(crate) fn rows<'a>(
     document: Source<'a>,
     lookup: &Lookup<'a, '_>,
 ) -> Vec<WordRow> {
+    let mut rows = term_rows(index, document, lookup);
+    if index.lists_own_ids()
+        && document.sort.is_some()
+        && document.added("id").is_none()
+        && let Some(&Found::Value(json)) = lookup.find_all(&["id"]).first()
+        && lookup.work().decode(json)
+        && let Some(own) = string(json).filter(|own| own != document.id)
+    {
+        let values = own_id_row(&own);
+        rows.insert(rows.partition_point(|row| row.values < values), WordRow { values, shared_bytes: 0 });
+    }
+    rows
+}
+
+impl wire::IndexInfo {
+    /// Whether this word index has rows for the ids that items store.
+    pub(crate) fn lists_own_ids(&self) -> bool {
+        self.tokenizer() == Tokenizer::Format7 && !self.partition_scope
+    }
+}
+
+/// The value of such a row. Its tag puts it between the overflow rows and the terms.
+pub(crate) fn own_id_row(id: &str) -> Vec<u8> {
+    [&[2][..], &hash_id(id).to_be_bytes(), &[0]].concat()
+}
+
+fn term_rows<'a>(index: &wire::IndexInfo, document: Source<'a>, lookup: &Lookup<'a, '_>) -> Vec<WordRow> {
+    let tokenizer = index.tokenizer();
     let overflow = || vec![WordRow { values: OVERFLOW.to_vec(), shared_bytes: 0 }];
     let paths: PerPath<&str> = index.fields.iter().map(|field| field.path.as_str()).collect();
     let mut words = String::new();
     let mut room = INDEXED_TEXT_BYTES_MAX;
     for (path, found) in paths.iter().zip(lookup.find_all(&paths)) {
-        if !add_field(document, lookup, path, found, &mut room, &mut words) {
+        if !add_field(tokenizer, document, lookup, path, found, &mut room, &mut words) {
             return overflow();
         }
     }
-    let mut all: Vec<&[u8]> = words.split_terminator(' ').flat_map(terms).collect();
+    let mut all: Vec<&[u8]> = words.split_terminator(' ').flat_map(|word| terms(tokenizer, word)).collect();
     if !lookup.work().charge(WORD, all.len()) {
         return Vec::new();
     }
@@ -65,17 +97,20 @@ pub(crate) fn rows<'a>(
 }
 
 /// What every document that matches all `queries` has rows for, unless it overflows. Empty if none can match.
-pub(crate) fn wanted(queries: &[&Query]) -> wire::WordRows {
-    if queries.iter().any(|query| query.words.is_empty()) {
-        return wire::WordRows::default();
+pub(crate) fn wanted(tokenizer: Tokenizer, queries: &[&Query]) -> wire::WordRows {
+    let mut rows = wire::WordRows { tokenizer: tokenizer.into(), ..Default::default() };
+    if queries.iter().any(|query| query.words(tokenizer).is_empty()) {
+        return rows;
     }
-    let mut whole: Vec<&[u8]> = Vec::new();
-    let mut prefixes: Vec<&[u8]> = Vec::new();
-    for word in queries.iter().flat_map(|query| &query.words) {
+    // Each term comes with that of its joined word.
+    let (mut whole, mut prefixes) = (Vec::new(), Vec::new());
+    for word in queries.iter().flat_map(|query| query.words(tokenizer)) {
         let text = word.needle.trim_matches(' ');
-        let mut own: Vec<_> = terms(text).collect();
+        let joined =
+            word.joined.as_deref().and_then(|joined| terms(tokenizer, joined.trim_matches(' ')).next());
+        let mut own: Vec<_> = terms(tokenizer, text).map(|term| (term, joined)).collect();
         // The last character of a run may start a pair in the document.
-        if word.may_be_prefix || is_run(text) {
+        if word.may_be_prefix || tokenizer.is_run(text) {
             let last = own.pop();
             // The pairs of a longer run already cover its last character.
             if own.is_empty() {
@@ -85,19 +120,39 @@ pub(crate) fn wanted(queries: &[&Query]) -> wire::WordRows {
         whole.append(&mut own);
     }
     // Longer words tend to be rarer.
-    whole.sort_unstable_by_key(|&term| (Reverse(term.len()), term));
-    whole.dedup();
-    let mut prefix = prefixes.into_iter().max_by_key(|term| term.len()).map(encoded).unwrap_or_default();
-    // Without its terminator, it is also the start of longer terms.
-    prefix.pop();
-    wire::WordRows {
-        whole: whole.into_iter().take(LOOKED_UP_WORDS_MAX).map(|term| Bytes::from(encoded(term))).collect(),
-        prefix: prefix.into(),
+    whole.sort_unstable_by_key(|&(term, joined)| (Reverse(term.len()), term, joined));
+    whole.dedup_by_key(|&mut (term, _)| term);
+    whole.truncate(LOOKED_UP_WORDS_MAX);
+    let prefix = prefixes.into_iter().max_by_key(|(term, _)| term.len());
+    rows.whole = whole.iter().map(|(term, _)| encoded(term).into()).collect();
+    rows.joined =
+        whole.iter().chain(&prefix).filter_map(|&(_, joined)| Some(encoded(joined?).into())).collect();
+    rows.joined.sort_unstable();
+    rows.joined.dedup();
+    if let Some((term, _)) = prefix {
+        // Without its terminator, it is also the start of longer terms.
+        rows.prefix = Bytes::from(encoded(term)).slice(..=term.len());
+    }
+    rows
+}
+
+impl wire::WordRows {
+    /// Narrows it to the documents that have every word whole. Returns whether that changed anything.
+    #[cfg_attr(not(feature = "exchange"), allow(dead_code))]
+    pub(crate) fn require_whole_words(&mut self) -> bool {
+        // A single character of a run is whole wherever it occurs.
+        let has_prefix = !self.prefix.is_empty()
+            && !self.tokenizer().is_run(&String::from_utf8_lossy(&decoded(&self.prefix)));
+        if has_prefix {
+            self.whole.insert(0, encoded(&decoded(&self.prefix)).into());
+            self.prefix.clear();
+        }
+        !std::mem::take(&mut self.joined).is_empty() || has_prefix
     }
 }
 
-pub(super) fn terms(word: &str) -> impl Iterator<Item = &[u8]> {
-    let is_pairs = is_run(word);
+pub(super) fn terms(tokenizer: Tokenizer, word: &str) -> impl Iterator<Item = &[u8]> {
+    let is_pairs = tokenizer.is_run(word);
     word.char_indices().take(if is_pairs { word.len() } else { 1 }).filter_map(move |(start, _)| {
         let rest = word.get(start..)?;
         let end = if is_pairs { rest.char_indices().nth(2).map(|(end, _)| end) } else { None };

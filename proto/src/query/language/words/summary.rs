@@ -1,7 +1,8 @@
 //! Remembers how the words of overflowing documents begin, so that a search can pass them without splitting their text.
 //!
 //! Every search reads each document that has the overflow row, and any user can store such documents. A **summary** is
-//! a Bloom filter of the first bytes of a document's terms. It covers all of its strings, and so suits any index.
+//! a Bloom filter of the first bytes of a document's terms. It covers all of its strings and integers, and so suits any
+//! index with its tokenizer.
 //! Summaries are only in memory, and each holds for exactly the bytes that it was made of.
 
 use std::collections::BTreeMap;
@@ -9,10 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
+use super::field::{digits, is_number, string};
 use super::rows::{OVERFLOW, decoded, terms};
-use super::{split, string};
 use crate::query::row::Source;
-use crate::wire;
+use crate::wire::{self, Tokenizer};
 
 /// A summary has the starts of each term that have these lengths.
 const LENGTHS: [usize; 10] = [1, 2, 3, 4, 6, 9, 12, 16, 24, 32];
@@ -28,7 +29,7 @@ static CACHE: Mutex<Cache> = Mutex::new(Cache::EMPTY);
 
 struct Cache {
     /// By the document's key and a hash of its body. With the key, a forged collision harms only the forger's document.
-    summaries: BTreeMap<(Vec<u8>, u128), Arc<Summary>>,
+    summaries: BTreeMap<(Vec<u8>, u128, Tokenizer), Arc<Summary>>,
     bytes: usize,
     misses: usize,
 }
@@ -62,15 +63,22 @@ impl Summary {
         document.body.len() / SIZE_RATIO + 1
     }
 
-    fn of(document: Source<'_>) -> Option<Self> {
+    fn of(tokenizer: Tokenizer, document: Source<'_>) -> Option<Self> {
         let mut words = String::new();
-        [document.id, document.sort.unwrap_or_default()].iter().for_each(|key| split(key, &mut words));
+        for key in [document.id, document.sort.unwrap_or_default()] {
+            tokenizer.split(key, &mut words);
+        }
         let mut rest = str::from_utf8(document.body).ok()?;
-        while let Some(json) = next_string(&mut rest) {
-            split(&string(json)?, &mut words);
+        loop {
+            let tokens = rest.split('"').next()?.split([',', ':', '[', ']', '}']).map(str::trim);
+            for number in tokens.filter(|token| is_number(token)).filter_map(digits) {
+                tokenizer.split(&number, &mut words);
+            }
+            let Some(json) = next_string(&mut rest) else { break };
+            tokenizer.split(&string(json)?, &mut words);
         }
         let mut bits = vec![0; Self::bytes_for(document)];
-        for term in words.split_terminator(' ').flat_map(terms) {
+        for term in words.split_terminator(' ').flat_map(|word| terms(tokenizer, word)) {
             for (byte, mask) in places(term, bits.len()) {
                 *bits.get_mut(byte)? |= mask;
             }
@@ -117,14 +125,15 @@ impl wire::WordRows {
     /// Whether `document`, which is stored under `key`, certainly lacks one of these words.
     #[doc(hidden)]
     pub fn rules_out(&self, key: &[u8], document: Source<'_>) -> bool {
-        let Some(summary) = summary(key, document) else { return false };
-        !self.whole.iter().chain([&self.prefix]).all(|term| summary.may_have_start(&decoded(term)))
+        let Some(summary) = summary(self.tokenizer(), key, document) else { return false };
+        let may_have = |term: &bytes::Bytes| summary.may_have_start(&decoded(term));
+        !self.whole.iter().chain([&self.prefix]).all(may_have) && !self.joined.iter().any(may_have)
     }
 }
 
 /// `None` if the cache has no room for it.
-fn summary(key: &[u8], document: Source<'_>) -> Option<Arc<Summary>> {
-    let name = (key.to_vec(), xxh3_128(document.body));
+fn summary(tokenizer: Tokenizer, key: &[u8], document: Source<'_>) -> Option<Arc<Summary>> {
+    let name = (key.to_vec(), xxh3_128(document.body), tokenizer);
     {
         let mut cache = Cache::lock();
         if let Some(known) = cache.summaries.get(&name) {
@@ -134,7 +143,7 @@ fn summary(key: &[u8], document: Source<'_>) -> Option<Arc<Summary>> {
             return None;
         }
     }
-    let made = Arc::new(Summary::of(document)?);
+    let made = Arc::new(Summary::of(tokenizer, document)?);
     Cache::lock().summaries.insert(name, Arc::clone(&made));
     Some(made)
 }
@@ -149,16 +158,17 @@ mod tests {
 
     fn rules_out(body: &str, text: &str) -> bool {
         let document = Source { id: "Key", sort: Some("7"), flags: 0, body: body.as_bytes() };
-        wanted(&[&Query::new(text)]).rules_out(b"key", document)
+        wanted(Tokenizer::Format7, &[&Query::new(text)]).rules_out(b"key", document)
     }
 
     #[test]
     fn a_long_document_is_passed_for_words_that_it_lacks() {
         let words: Vec<_> = (0..20_000).map(|number| format!("wörd{number}")).collect();
-        let body = json!({"a": words.join(" ")}).to_string();
+        let body = json!({"a": words.join(" "), "b": [-558_207, 1e20, "dont"]}).to_string();
         let passed = (0..100).filter(|number| rules_out(&body, &format!("other{number}"))).count();
         assert!(passed > 95, "{passed}");
         assert!(!rules_out(&body, "word19999 key 7"));
+        assert!(!rules_out(&body, "558207 100000000000000000000") && !rules_out(&body, "don't"));
         assert!(!rules_out(&body.replace("wörd1 ", "other1 "), "other1"), "an old summary was used");
     }
 

@@ -53,6 +53,11 @@ impl Fold {
         }
     }
 
+    /// Whether the same holds for all lower positions too.
+    pub fn ends_at(&self, position: &[u8]) -> bool {
+        matches!(self, Self::Sort(sorter) if sorter.is_outranked(position))
+    }
+
     /// `found` has what the match has at each of [`Self::paths`], `score` says how well it matches, and `whole` gives it
     /// as it would be sent.
     pub fn add<'a>(

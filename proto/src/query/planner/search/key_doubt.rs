@@ -144,14 +144,36 @@ impl KeyDoubt {
     }
 }
 
+/// The bounds such as `id < "98"`, which compare a document's id as a number only if it stores one.
+pub(super) fn quoted_numbers(scope: &Scope<'_>) -> Vec<IdBound> {
+    if scope.collection.sort_key || scope.id_order() == wire::IdOrder::Numeric {
+        return Vec::new();
+    }
+    let mut bounds = scope.id_bounds();
+    bounds.retain(|bound| number_of(&bound.text).is_some_and(|number| number.to_string() == bound.text));
+    bounds
+}
+
 #[cfg_attr(not(feature = "exchange"), allow(dead_code))]
 impl IdBound {
+    /// Whether one of [`quoted_numbers`] compares this document's id as a number.
+    pub fn compares_number(document: &wire::Document) -> bool {
+        matches!(value(document, "id"), Some(Value::Number(_)))
+    }
+
+    /// Whether it would treat the document otherwise if that stored its id as a number.
+    pub fn depends_on_type(&self, document: &wire::Document) -> bool {
+        let id = document.id.as_str();
+        number_of(id).is_some()
+            && !Self::compares_number(document)
+            && self.admits_as_text(id) != self.admits_in_order(id)
+    }
+
     /// The warning, if it may be no cursor, and would treat one of these documents otherwise as text. `is_id` says
     /// that it is some document's id.
     pub fn doubt(&self, is_id: bool, documents: &[&wire::Document]) -> Option<String> {
         let differs = |document: &&wire::Document| {
-            let is_always_number =
-                self.is_number() && matches!(value(document, "id"), Some(Value::Number(_)));
+            let is_always_number = self.is_number() && Self::compares_number(document);
             !is_always_number && self.admits_as_text(&document.id) != self.admits_in_order(&document.id)
         };
         // `2026` can be an id, and still be meant as the start of `2026-01`.

@@ -5,6 +5,8 @@
 //! - The **order of ids** has ids of digits as numbers, before all others: `9`, `10`, `a`. Older indexes have them as
 //!   text: `10`, `9`, `a`. A query's order, its bounds on `id` and its index must agree, or paging would lose documents.
 
+use std::collections::BTreeSet;
+
 use super::fit::AFTER_DIGITS;
 use super::scope::Scope;
 use super::terms::{Relation, Terms};
@@ -12,7 +14,7 @@ use super::{Search, Selection, bad, guard};
 use crate::ClusterMap;
 use crate::format::Feature;
 use crate::http_api::QueryRequest;
-use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
+use crate::limits::{ID_BYTES_MAX, SHORTCUT_KEYS_MAX, SORT_BYTES_MAX};
 use crate::problem::FullProblem;
 use crate::query::expression::IdBound;
 use crate::query::filter::{Operator, within};
@@ -38,13 +40,7 @@ impl Search {
         collection: &wire::CollectionInfo,
     ) -> Option<Result<Selection, FullProblem>> {
         let terms = Terms::new(self.filter.as_ref(), &[]);
-        let ready = map.indexes_of(collection.id).filter(|index| index.state() == IndexState::Ready);
-        let mut fields = ready.flat_map(|index| &index.fields);
-        let has_other_spellings = terms.says_time("id")
-            || fields.any(|field| {
-                field.path == "id" && (field.ignore_case || field.kind() == wire::FieldKind::Timestamp)
-            });
-        if !collection.sort_key || self.exact || has_other_spellings {
+        if !self.may_name_partitions(map, collection, &terms) {
             return None;
         }
         // A number asks for the items that store it as an id of their own.
@@ -55,6 +51,51 @@ impl Search {
         let is_partition_inferred = self.request.page_token.is_none();
         let planned = self.plan_in(map, collection, Some(&id));
         Some(planned.map(|selection| Selection { is_partition_inferred, ..selection }))
+    }
+
+    /// Plans a word search in the few partitions that its filter names with `id IN (...)`, if it does.
+    pub(super) fn plan_in_named_partitions(
+        &self,
+        map: &ClusterMap,
+        collection: &wire::CollectionInfo,
+    ) -> Option<Result<Selection, FullProblem>> {
+        self.filter.as_ref().filter(|filter| filter.has_search())?;
+        let partitions = Some(self.named_partitions(map, collection)?);
+        let is_partition_inferred = self.request.page_token.is_none();
+        let planned = Self { partitions, ..self.clone() }.plan_in(map, collection, None);
+        Some(planned.map(|selection| Selection { is_partition_inferred, ..selection }))
+    }
+
+    /// The few ids of which every match has one, as its key or as a field of its own.
+    pub(super) fn named_partitions(
+        &self,
+        map: &ClusterMap,
+        collection: &wire::CollectionInfo,
+    ) -> Option<BTreeSet<String>> {
+        let terms = Terms::new(self.filter.as_ref(), &[]);
+        let id = |value: &&Value<'_>| match value {
+            Value::Text(id) if id.len() <= ID_BYTES_MAX => Some(id.to_string()),
+            _ => None,
+        };
+        let lists = terms.on("id").filter(|term| term.relation == Relation::OneOf);
+        let ids: BTreeSet<_> =
+            lists.filter_map(|term| term.values.iter().map(id).collect()).min_by_key(BTreeSet::len)?;
+        (ids.len() <= SHORTCUT_KEYS_MAX && self.may_name_partitions(map, collection, &terms)).then_some(ids)
+    }
+
+    fn may_name_partitions(
+        &self,
+        map: &ClusterMap,
+        collection: &wire::CollectionInfo,
+        terms: &Terms<'_>,
+    ) -> bool {
+        let ready = map.indexes_of(collection.id).filter(|index| index.state() == IndexState::Ready);
+        let mut fields = ready.flat_map(|index| &index.fields);
+        let has_other_spellings = terms.says_time("id")
+            || fields.any(|field| {
+                field.path == "id" && (field.ignore_case || field.kind() == wire::FieldKind::Timestamp)
+            });
+        collection.sort_key && !self.exact && !has_other_spellings
     }
 
     pub(super) fn has_range(&self) -> bool {

@@ -6,7 +6,7 @@
 //! 1. **A word index**, if it covers a word search in the filter: see `words.rs`.
 //! 2. **A ready index that has the order.** An index on `status, total` serves `status = "open"` ordered by `total`.
 //! 3. **The documents in the order of their keys**, if no other order is wanted, and the query has no filter, names a
-//!    partition or asks for a scan.
+//!    partition or asks for a scan. The rows of a reference or a word index may spare most of them: see `shortcut.rs`.
 //! 4. **A sort in the nodes**, of the matches from any source in `scope.rs`. With only an index on `status`, the query
 //!    above reads the open documents, and sorts them by `total`.
 //!

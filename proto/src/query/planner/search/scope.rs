@@ -20,7 +20,7 @@ use crate::format::Feature;
 use crate::limits::{ID_BYTES_MAX, IN_VALUES_MAX, PAGE_SIZE_DEFAULT};
 use crate::query::value::Value;
 use crate::query::{Expression, path, row};
-use crate::wire::{self, IndexInfo, IndexState};
+use crate::wire::{self, IndexInfo, IndexState, Tokenizer};
 
 impl IndexInfo {
     /// Whether `filter` repeats the index's condition, so that the documents without a row cannot match.
@@ -44,7 +44,7 @@ pub(super) struct Scope<'a> {
     /// The usable word indexes, which say nothing about the case or type of their fields.
     pub word_indexes: Vec<&'a IndexInfo>,
     /// If there is a partial index: the fields in which the filter may ignore case.
-    folded: Vec<String>,
+    pub folded: Vec<String>,
 }
 
 /// How the matches of some terms are found.
@@ -95,7 +95,7 @@ impl<'a> Scope<'a> {
         used.chain(ready).copied().flat_map(|index| &index.fields).find(|field| field.path == path)
     }
 
-    fn ignores_case(&self, used: &[&'a IndexInfo], path: &str) -> bool {
+    pub fn ignores_case(&self, used: &[&'a IndexInfo], path: &str) -> bool {
         self.field(used, path).is_some_and(|field| field.ignore_case)
     }
 
@@ -165,6 +165,9 @@ impl<'a> Scope<'a> {
 
     /// The only ids that can match. Only in an unsorted collection is a document's own `id` always its key.
     pub fn ids(&self, terms: &Terms<'_>) -> Option<BTreeSet<String>> {
+        if self.search.partitions.is_some() {
+            return self.search.partitions.clone();
+        }
         let ready = self.usable.iter().filter(|index| index.state() == IndexState::Ready);
         let mut fields = ready.flat_map(|index| &index.fields);
         if self.collection.sort_key
@@ -224,9 +227,12 @@ impl<'a> Scope<'a> {
         if fields.any(|field| field.ignore_case != self.ignores_case(&used, &field.path)) {
             return None;
         }
-        let mut union = self.selection(Access::Scan { reverse: false }, &used);
+        let mut union = self.plain_selection(Access::Scan { reverse: false }, &used);
+        // The rows of a rebuilt index also lead to the whole words that the old tokenizer finds.
+        let tokenizer = self.tokenizer(accesses.iter().filter_map(Access::index));
         for (number, access) in (0..).zip(accesses) {
-            let mut branch = self.selection(access, &used);
+            let mut branch = self.plain_selection(access, &used);
+            branch.select.set_tokenizer(tokenizer);
             branch.select.filter.clone_from(&union.select.filter);
             branch.select.ignore_case.clone_from(&union.select.ignore_case);
             branch.select.branch = Some(wire::Branch { term: u32::try_from(place).ok()?, number });
@@ -235,8 +241,22 @@ impl<'a> Scope<'a> {
         Some(union)
     }
 
+    /// A word index serves with its own tokenizer until it is rebuilt.
+    pub fn tokenizer(&self, read: impl IntoIterator<Item = &'a IndexInfo>) -> Tokenizer {
+        let of_indexes = read.into_iter().filter(|index| index.has_words()).map(IndexInfo::tokenizer);
+        of_indexes.min().unwrap_or(Tokenizer::of_format(self.map.wire().format))
+    }
+
     /// The selection that reads by `access`. `used` has further indexes that decide on case.
     pub fn selection(&self, access: Access<'a>, used: &[&'a IndexInfo]) -> Selection {
+        let mut selection = self.plain_selection(access, used);
+        if selection.index.is_none() {
+            self.add_shortcut(&mut selection);
+        }
+        selection
+    }
+
+    fn plain_selection(&self, access: Access<'a>, used: &[&'a IndexInfo]) -> Selection {
         let Search { request, filter, .. } = self.search;
         let index = access.index();
         let (fit, ids, reverse) = match access {
@@ -259,17 +279,28 @@ impl<'a> Scope<'a> {
             select.filter = request.filter.clone().unwrap_or_default();
             select.ignore_case = paths.filter(|path| self.ignores_case(&used, path)).collect();
         }
+        let mut words = None;
         if let Some(fit) = fit {
-            (scan.index, scan.reverse) = (fit.index.id, fit.reverse);
+            (scan.index, scan.reverse) = (fit.index.first_id(), fit.reverse);
             (scan.start, scan.end) = (fit.start.into(), fit.end.into());
             select.choices.extend(fit.choices);
-            select.words = fit.words;
+            words = fit.words;
+            select.words = words.as_ref().map(|words| {
+                Box::new(wire::WordRows {
+                    whole: words.whole.clone(),
+                    prefix: words.prefix.clone(),
+                    ..Default::default()
+                })
+            });
             select.gap = fit
                 .gap
                 .map(|gap| Box::new(wire::PositionRange { start: gap.start.into(), end: gap.end.into() }));
         }
         let fingerprint =
             xxh3_64_with_seed(&select.encode_to_vec(), xxh3_64_with_seed(&scan.encode_to_vec(), 0));
+        // What a rebuild changes is left out of the fingerprint, so that page tokens outlive it.
+        (scan.index, select.words) = (index.map_or(0, |index| index.id), words);
+        select.set_tokenizer(self.tokenizer(index));
         // A read by ids returns documents in the order of a scan, so each can continue from the other's page token. The
         // choice of ids is added after the fingerprint is computed, because a different fingerprint would refuse that
         // token. The choice has no values yet: the reader fills in the ids of each shard (`exchange/reader/walk.rs`).
@@ -318,6 +349,10 @@ impl<'a> Scope<'a> {
     }
 
     pub fn sorted_by(&self, mut selection: Selection, keys: Vec<wire::SortKey>) -> Selection {
+        if matches!(keys.as_slice(), [key] if key.by_match && key.descending) {
+            let tokenizer = selection.select.tokenizer();
+            selection.score_max = self.search.filter.as_ref().map(|filter| filter.score_max(tokenizer));
+        }
         let sort = wire::Sort { keys, ..Default::default() };
         let texts = [self.search.request.filter.as_deref(), self.partition].map(Option::unwrap_or_default);
         let mut seed = xxh3_64_with_seed(&sort.encode_to_vec(), self.collection.id.into());

@@ -17,6 +17,9 @@ use crate::query::value::Value;
 use crate::query::{Invalid, plan};
 use crate::wire;
 
+/// In a position, the id follows its hash and its length.
+const ID_AT: usize = 10;
+
 impl wire::SortKey {
     /// Appends bytes that sort like the document's value, which its body has as `found`. None is a prefix of another.
     pub(crate) fn encode<'a>(&self, document: Source<'a>, found: Found<'a>, out: &mut Vec<u8>) {
@@ -135,7 +138,16 @@ impl Sorter {
     }
 
     pub(super) fn skips(&self, position: &[u8]) -> bool {
-        self.sort.keys.is_empty() && !self.sort.counts && !self.wants(position)
+        (self.sort.keys.is_empty() && !self.sort.counts && !self.wants(position))
+            || self.is_outranked(position)
+    }
+
+    /// Whether the document at this position, and each at a lower one, comes after the cut however well it matches.
+    pub(super) fn is_outranked(&self, position: &[u8]) -> bool {
+        let Some((score, cut)) = self.sort.score_max.zip(self.best.cut.as_ref()) else { return false };
+        // Without its terminator, the position comes before the ranks of all lower ones, unless a key has a zero byte.
+        let least = score.to_be_bytes().into_iter().chain(position.iter().copied()).map(|byte| !byte);
+        least.ge(cut.iter().copied()) && !position.iter().skip(ID_AT).any(|&byte| byte == 0)
     }
 
     pub(super) fn add<'a>(

@@ -10,7 +10,8 @@ use super::fit::Fit;
 use super::planner::KeyOrder;
 use super::scope::{Access, Scope};
 use super::terms::Terms;
-use super::{SORTED, Search, Selection, advice};
+use super::{BY_KEY, SORTED, Search, Selection, advice};
+use crate::query::Expression;
 use crate::wire::{self, FieldKind, IndexState};
 
 /// How `orderBy` names the quality of the match.
@@ -32,14 +33,26 @@ impl Search {
         let fit = scope.by_words(terms, continued).filter(|_| !self.exact && !self.reads_by_key())?;
         let is_lookup = scope.ids(terms).is_some() || other.is_some_and(|fit| fit.claim().is_some());
         let is_sorted = !self.order.is_empty() || continued == Some(SORTED);
-        let own = if is_sorted { SORTED } else { fit.index.id };
+        // Only a shortcut narrows a scan of the collection, to the partitions that the filter names.
+        let named = (scope.partition.is_none()
+            && matches!(continued, None | Some(BY_KEY | SORTED))
+            && terms.on("id").next().is_some())
+        .then(|| scope.selection(Access::Scan { reverse: false }, &[]))
+        .filter(Selection::is_narrowed);
+        let unsorted = if named.is_some() { BY_KEY } else { fit.index.first_id() };
+        let own = if is_sorted { SORTED } else { unsorted };
         if is_lookup
             || continued.is_some_and(|index| index != own)
             || advice::order_hint(scope, terms).is_some()
         {
             return None;
         }
-        let found = scope.selection(Access::Index(Box::new(fit)), &[]);
+        let in_index = scope.selection(Access::Index(Box::new(fit)), &[]);
+        // A shortcut reads whole partitions for a prefix of many words, and those may have more rows than the prefix.
+        let (found, spare) = match named {
+            Some(named) => (named, Some(in_index)),
+            None => (in_index, None),
+        };
         let key_order = by_key.filter(|_| !self.order.is_empty());
         // A common word may have too many rows, whereas the other plan still works. Only a first page can change plans.
         let fallback = match key_order {
@@ -47,7 +60,8 @@ impl Search {
             Some(KeyOrder { reverse }) => Some(scope.selection(Access::Scan { reverse }, &[])),
             None if is_sorted => {
                 let ordered = other.filter(|fit| fit.index.state() == IndexState::Ready).cloned();
-                ordered.map(|fit| scope.selection(Access::Index(Box::new(fit)), &[]))
+                let ordered = ordered.map(|fit| scope.selection(Access::Index(Box::new(fit)), &[]));
+                ordered.or_else(|| spare.map(|spare| scope.sorted(spare)))
             }
             None => (found.skip > 0 || found.total_size).then(|| scope.sorted(found.clone())),
         };
@@ -70,11 +84,23 @@ impl Search {
     }
 }
 
+impl wire::Select {
+    /// Whether the terms that it looks up are those that `index` has for its words. They may not be if it was planned
+    /// before a rebuild ended, or by release 0.6.
+    #[doc(hidden)]
+    pub fn has_terms_of(&self, index: &wire::IndexInfo) -> bool {
+        let is_split_alike =
+            |filter: Expression| filter.searches().iter().all(|used| used.search.query.is_split_alike());
+        self.words.as_ref().is_none_or(|words| words.tokenizer == index.tokenizer)
+            || Expression::parse(&self.filter).is_ok_and(is_split_alike)
+    }
+}
+
 impl<'a> Scope<'a> {
     /// A ready word index that serves `terms`: the one that is `continued`, or else the oldest.
     pub(super) fn by_words(&self, terms: &Terms<'_>, continued: Option<u32>) -> Option<Fit<'a>> {
         let ready = self.word_fits(terms).into_iter().filter(|fit| fit.index.state() == IndexState::Ready);
-        ready.min_by_key(|fit| continued != Some(fit.index.id))
+        ready.min_by_key(|fit| (continued != Some(fit.index.first_id()), fit.index.first_id()))
     }
 
     /// The word index that would serve the first search in `terms`.

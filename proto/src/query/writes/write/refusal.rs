@@ -3,7 +3,8 @@
 use crate::error::ProblemType;
 use crate::http_api::FieldType;
 use crate::limits::{
-    ARRAY_ELEMENTS_MAX, CASCADE_BYTES_MAX, CASCADE_DOCUMENTS_MAX, INDEX_VALUE_BYTES_MAX, NUMBER_DIGITS_MAX,
+    ARRAY_ELEMENTS_MAX, CASCADE_BYTES_MAX, CASCADE_DEPTH_MAX, CASCADE_DOCUMENTS_MAX, INDEX_VALUE_BYTES_MAX,
+    NUMBER_DIGITS_MAX,
 };
 use crate::problem::{FullProblem, ProblemKind};
 use crate::query::path;
@@ -12,6 +13,9 @@ use crate::{ClusterMap, CollectionId};
 
 pub(super) const TARGETS_CANNOT_EXPIRE: &str =
     "these documents cannot have a TTL, because they are the targets of an enforced reference";
+
+pub(super) const DELETE_IN_STEPS: &str =
+    "delete the document in steps, with :deleteInSteps or `borough delete --in-steps`";
 
 impl FullProblem {
     /// Explains a refusal caused by an index, a rule, a counter or a lock. `added` has the operation's [`crate::add::fields`].
@@ -24,7 +28,30 @@ impl FullProblem {
             }
             _ => None,
         };
-        Some(advice.iter().fold(problem, |problem, advice| problem.and(advice)))
+        Some(advice.iter().fold(problem, |problem, advice| problem.and(advice)).with_culprit(reply, map))
+    }
+
+    /// Names the document that has caused the refusal, if the reply does.
+    pub(super) fn with_culprit(self, reply: &wire::OpReply, map: &ClusterMap) -> Self {
+        let Some(key) = reply.culprit.as_deref().filter(|_| !reply.over_budget) else { return self };
+        let Some(info) = map.collection_by_id(CollectionId(key.collection)) else { return self };
+        let sort = key.sort.as_ref().map(|sort| format!("/{sort}")).unwrap_or_default();
+        let name = format!("{}/{}{sort}", info.name, key.id);
+        let mut collections = vec![info.name.as_str()];
+        let clause = match reply.reference_refusal() {
+            ReferenceRefusal::MissingTarget => {
+                // After a patch, the key can come from the stored document.
+                let Some(reference) = map.index(reply.index) else { return self };
+                collections.push(reference.collection_name(map.wire()));
+                format!("{name:?} is missing or has a TTL")
+            }
+            ReferenceRefusal::StillReferenced => format!("one of them is {name:?}"),
+            ReferenceRefusal::CascadeTooDeep | ReferenceRefusal::CascadeTooLarge => {
+                format!("first delete {name:?} in steps")
+            }
+            _ => format!("the deletion would unset a reference in {name:?}"),
+        };
+        self.citing(&collections, &key.id, &clause)
     }
 
     fn of_status(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Self> {
@@ -66,7 +93,6 @@ impl FullProblem {
     }
 }
 
-/// Never mentions a referring document, which the caller may have no right to see.
 fn of_reference(reply: &wire::OpReply, map: &ClusterMap) -> Option<FullProblem> {
     let name_of = |id| map.collection_by_id(CollectionId(id)).map(|info| info.name.as_str());
     let known = map.index(reply.index);
@@ -77,6 +103,8 @@ fn of_reference(reply: &wire::OpReply, map: &ClusterMap) -> Option<FullProblem> 
         || "a reference that was just created or deleted".to_owned(),
         |info| format!("reference {} of {source}", info.name),
     );
+    let too_many =
+        format!("the deletion would change too many documents in other collections; {DELETE_IN_STEPS}");
     let (mut problem, field, instead) = match reply.reference_refusal() {
         ReferenceRefusal::Unspecified => return None,
         ReferenceRefusal::MissingTarget => {
@@ -98,14 +126,22 @@ fn of_reference(reply: &wire::OpReply, map: &ClusterMap) -> Option<FullProblem> 
         ReferenceRefusal::CascadeTooLarge => {
             let detail = format!(
                 "{subject}: the deletion would change more than {CASCADE_DOCUMENTS_MAX} documents or \
-                 {CASCADE_BYTES_MAX} bytes; first delete or change the documents in {source} that refer to {target}"
+                 {CASCADE_BYTES_MAX} bytes; {DELETE_IN_STEPS}"
             );
-            let instead = "the deletion would change too many documents in other collections";
+            let instead = too_many.as_str();
             (
                 FullProblem::new(ProblemKind::CASCADE_TOO_LARGE, detail).over(CASCADE_DOCUMENTS_MAX),
                 None,
                 instead,
             )
+        }
+        ReferenceRefusal::CascadeTooDeep => {
+            let detail = format!(
+                "{subject}: the cascade has a chain of more than {CASCADE_DEPTH_MAX} documents, or links that can \
+                 neither be cut nor fit into one step"
+            );
+            let instead = "the cascade has too long a chain or cycle";
+            (FullProblem::new(ProblemKind::CASCADE_TOO_LARGE, detail).over(CASCADE_DEPTH_MAX), None, instead)
         }
         ReferenceRefusal::TargetTtl => {
             let detail = format!("{subject} is enforced, so documents in {target} cannot have a TTL");
@@ -114,6 +150,11 @@ fn of_reference(reply: &wire::OpReply, map: &ClusterMap) -> Option<FullProblem> 
                 Some("ttl".to_owned()),
                 TARGETS_CANNOT_EXPIRE,
             )
+        }
+        ReferenceRefusal::HiddenKeys => {
+            let instead = "the reference cannot see the document's keys; its path needs [] exactly where the document \
+                           has an array of objects, as in .lines[].product";
+            (FullProblem::new(ProblemKind::INDEX_VALUE, format!("{subject}: {instead}")), field, instead)
         }
         ReferenceRefusal::TooManyKeys => {
             let detail = format!("{subject}: an array can have at most {ARRAY_ELEMENTS_MAX} distinct keys");

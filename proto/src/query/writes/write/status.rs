@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::delete_all::protected;
+use super::refusal::DELETE_IN_STEPS;
 use crate::error::{Outcome, ProblemType};
 use crate::limits::{
     BATCH_ITEMS_MAX, DOCUMENT_BYTES_MAX, RETURNED_BYTES_MAX, TRANSACTION_CLAIMS_MAX,
@@ -115,12 +116,12 @@ impl<'a> Named<'a> {
                 };
                 match map.index(reply.index).filter(|info| info.reference.is_some()) {
                     Some(info) => {
-                        let first = format!(
-                            "first delete or change the documents that use {}, ",
-                            info.label(map.wire())
-                        );
-                        FullProblem::new(ProblemKind::WRITE_TOO_COSTLY, detail(&first))
-                            .naming(&[info.collection_name(map.wire())], detail(""))
+                        let first =
+                            format!("it cascades through {}, so {DELETE_IN_STEPS}, ", info.label(map.wire()));
+                        FullProblem::new(ProblemKind::WRITE_TOO_COSTLY, detail(&first)).naming(
+                            &[info.collection_name(map.wire())],
+                            detail(&format!("{DELETE_IN_STEPS}, ")),
+                        )
                     }
                     None => FullProblem::new(ProblemKind::WRITE_TOO_COSTLY, detail("")),
                 }
@@ -192,10 +193,12 @@ impl<'a> Named<'a> {
             | OpStatus::OutOfBounds
             | OpStatus::NotAnArray
             | OpStatus::NoSuchPlace
-            | OpStatus::NotANumber => FullProblem::of_reply(reply, map, self.added).unwrap_or_else(unknown),
+            | OpStatus::NotANumber => {
+                return Err(FullProblem::of_reply(reply, map, self.added).unwrap_or_else(unknown).into());
+            }
             OpStatus::Unspecified => unknown(),
         };
-        Err(problem.into())
+        Err(problem.with_culprit(reply, map).into())
     }
 }
 

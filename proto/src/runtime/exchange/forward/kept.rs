@@ -9,6 +9,8 @@ use crate::wire;
 
 /// From this many values on, a write is kept encoded, and each multiple adds the time of an attempt.
 pub(super) const MANY_VALUES: usize = 100_000;
+/// The time, in attempts, of a deletion that first reads its cascade. Each resent copy would start that again.
+const SURVEY_ATTEMPTS: u32 = 10;
 
 pub(super) enum Kept {
     Decoded(Vec<wire::Unit>),
@@ -29,7 +31,11 @@ impl Kept {
 
     /// How many times the usual wait for a node it gets. A node that is still at work would hold each resent copy too.
     pub fn patience_factor(&self) -> u32 {
+        let surveys = |unit: &wire::Unit| {
+            unit.ops.first().and_then(wire::Op::in_steps).is_some_and(|steps| steps.check)
+        };
         match self {
+            Self::Decoded(units) if units.first().is_some_and(surveys) => SURVEY_ATTEMPTS,
             Self::Decoded(_) => 1,
             Self::Encoded { values, .. } => u32::try_from(1 + values / MANY_VALUES).unwrap_or(u32::MAX),
         }

@@ -30,12 +30,12 @@ struct Evidence {
 }
 
 impl Evidence {
-    fn add(&mut self, items: &[wire::Document], id: &str) {
+    fn add(&mut self, items: &[wire::Document], ids: &[&String]) {
         for item in items {
             self.partitions.insert(item.id.clone());
             if let Some(own) = own_id(item) {
                 self.storing.insert(item.id.clone());
-                self.has_match |= own == id;
+                self.has_match |= ids.contains(&&own);
             }
         }
     }
@@ -49,9 +49,12 @@ impl<C: ReadContext> Reader<'_, C> {
         has_matches: bool,
     ) -> Result<Option<String>, FullProblem> {
         let is_due = selection.is_partition_inferred && selection.after.is_none();
-        let Some(id) = selection.partition.as_deref().filter(|_| is_due) else { return Ok(None) };
+        if !is_due {
+            return Ok(None);
+        }
+        let ids: Vec<_> = selection.partition.iter().chain(selection.ids.iter().flatten()).collect();
         let Some((found, is_complete)) =
-            self.sample_own_ids(selection.scan.collection, id, has_matches).await
+            self.sample_own_ids(selection.scan.collection, &ids, has_matches).await
         else {
             return Ok(None);
         };
@@ -65,7 +68,11 @@ impl<C: ReadContext> Reader<'_, C> {
         }
         let may_miss =
             found.has_match || (is_usual && !is_complete) || (!has_matches && !found.storing.is_empty());
-        Ok(may_miss.then(|| format!("only the partition {id:?} was read, but elsewhere a filter {ADVICE}")))
+        let read = match ids.as_slice() {
+            [id] => format!("partition {id:?} was"),
+            _ => "listed partitions were".to_owned(),
+        };
+        Ok(may_miss.then(|| format!("only the {read} read, but elsewhere a filter {ADVICE}")))
     }
 
     /// [`Self::review_own_ids`] for a query that was given as URL parameters.
@@ -82,17 +89,17 @@ impl<C: ReadContext> Reader<'_, C> {
     async fn sample_own_ids(
         &mut self,
         collection: u32,
-        id: &str,
+        ids: &[&String],
         has_matches: bool,
     ) -> Option<(Evidence, bool)> {
         // The query needs that shard anyway, and a large collection then involves no other.
-        let home = self.shard_of(id).ok()?;
+        let home = self.shard_of(ids.first()?).ok()?;
         let mut shards = self.shards(None).ok()?;
         shards.sort_by_key(|&shard| shard != home);
         let select = wire::Select { fields: vec!["id".to_owned()], ..Default::default() };
         let sample = self.read_sample(collection, &shards, select.clone()).await?;
         let mut found = Evidence::default();
-        found.add(&sample.matches, id);
+        found.add(&sample.matches, ids);
         // One partition can fill a sample, so the items after it decide whether it is an exception.
         if let Some(last) = sample.matches.last()
             && found.storing.len() == 1
@@ -100,7 +107,7 @@ impl<C: ReadContext> Reader<'_, C> {
         {
             let after = Some(plan::after(&partition_prefix(&last.id)).into());
             let later = self.read_sample(collection, &shards, wire::Select { after, ..select }).await;
-            found.add(&later.map(|sample| sample.matches).unwrap_or_default(), id);
+            found.add(&later.map(|sample| sample.matches).unwrap_or_default(), ids);
         }
         Some((found, sample.is_complete))
     }

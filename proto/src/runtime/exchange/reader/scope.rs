@@ -64,8 +64,15 @@ impl<C: ReadContext> Reader<'_, C> {
             // The index may have been deleted since the query was planned.
             checked.map_err(|error| if self.map.is_deleted(scan.index) { deleted(*shard) } else { error })?;
         }
+        let is_restricted = scans.iter().any(|(shard, scan)| {
+            scan.select.as_ref().is_some_and(|select| select.shortcut.is_some())
+                && self.check(*shard, scan.collection, |_| false).is_err()
+        });
         let request = |place: usize, freshness| {
-            let scan = scans.get(place).map(|(_, scan)| scan.clone()).unwrap_or_default();
+            let mut scan = scans.get(place).map(|(_, scan)| scan.clone()).unwrap_or_default();
+            if is_restricted {
+                hide_other_words(&mut scan);
+            }
             wire::data_request::Op::IndexScan(wire::IndexScan { freshness, ..scan })
         };
         self.forwarder.scatter(shards, nodes, request, came, self.deadline).await
@@ -154,6 +161,14 @@ fn deleted(shard: ShardId) -> ForwardError {
     failure(shard, Why::UnknownCollection, "the collection or its index was deleted during the request")
 }
 
+/// In an index of the whole collection, the cost of a prefix would tell how many words of other partitions have it.
+fn hide_other_words(scan: &mut wire::IndexScan) {
+    let shortcut = scan.select.as_mut().and_then(|select| select.shortcut.as_deref_mut());
+    if let Some(wire::Shortcut { partition_scope: false, words: Some(words), .. }) = shortcut {
+        words.prefix.clear();
+    }
+}
+
 /// Whether `scan` can meet only the documents of these ids.
 fn stays_within(map: &ClusterMap, scan: &wire::IndexScan, ids: &[&str]) -> bool {
     if scan.size {
@@ -161,7 +176,8 @@ fn stays_within(map: &ClusterMap, scan: &wire::IndexScan, ids: &[&str]) -> bool 
         return scan.partition.as_deref().is_some_and(|id| id.is_empty() || ids.contains(&id));
     }
     // Only these positions start with the partition.
-    let is_by_partition = scan.index == 0 || map.index(scan.index).is_some_and(|index| index.partition_scope);
+    let is_by_partition =
+        scan.index == 0 || map.index_or_successor(scan.index).is_some_and(|index| index.partition_scope);
     if !is_by_partition || scan.global {
         return false;
     }

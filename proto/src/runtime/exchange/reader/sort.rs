@@ -1,4 +1,4 @@
-//! Serves a page that the nodes sort. Each page reads all matches, so it is complete or refused.
+//! Serves a page that the nodes sort. Each page reads all matches that could be on it, so it is complete or refused.
 
 use std::collections::BTreeSet;
 
@@ -78,37 +78,44 @@ impl<C: ReadContext> Reader<'_, C> {
         pace: &mut Pace,
         selected: &mut Selected,
     ) -> Result<Result<Best, FullProblem>, ForwardError> {
-        let (mut walk, mut best, mut count) =
-            (self.walk(selection)?, Best::new(sort.limit, PAGE_BYTES_MAX), 0);
-        loop {
-            let round = sort.clone();
-            let prepare = move |select: &mut wire::Select| {
-                (select.sort, select.ranks_only) = (Some(round.clone()), ranks_only);
-            };
-            let replies = match self.step(&mut walk, pace, prepare).await {
-                Ok(Some(replies)) => replies,
-                Ok(None) => break,
-                Err(error) => return pace.explain(error, selection).map(Err),
-            };
-            let is_spent = walk.rows_read >= SORT_ROWS_MAX || walk.bytes_read >= SORT_BYTES_READ_MAX;
-            if is_spent && !walk.is_done() {
-                return Ok(Err(too_many_rows(selection)));
+        let (mut best, mut count, mut checks) = (Best::new(sort.limit, PAGE_BYTES_MAX), 0, Vec::new());
+        for stage in selection.stages(&sort) {
+            if !stage.may_precede(best.cut.as_deref()) {
+                break;
             }
-            if pace.is_spent_at(Instant::now()) && !walk.is_done() {
-                return Ok(Err(too_slow(selection)));
+            sort.score_max = stage.score_max;
+            let mut walk = self.walk(&stage.selection)?;
+            loop {
+                let round = sort.clone();
+                let prepare = move |select: &mut wire::Select| {
+                    (select.sort, select.ranks_only) = (Some(round.clone()), ranks_only);
+                };
+                let replies = match self.step(&mut walk, pace, prepare).await {
+                    Ok(Some(replies)) => replies,
+                    Ok(None) => break,
+                    Err(error) => return pace.explain(error, selection).map(Err),
+                };
+                let is_spent = walk.rows_read >= SORT_ROWS_MAX || walk.bytes_read >= SORT_BYTES_READ_MAX;
+                if is_spent && !walk.is_done() {
+                    return Ok(Err(too_many_rows(selection)));
+                }
+                if pace.is_spent_at(Instant::now()) && !walk.is_done() {
+                    return Ok(Err(too_slow(selection)));
+                }
+                for reply in replies {
+                    count += reply.count;
+                    best.merge(reply);
+                }
+                sort.before = best.cut.as_ref().map(rounded_up);
             }
-            for reply in replies {
-                count += reply.count;
-                best.merge(reply);
-            }
-            sort.before = best.cut.as_ref().map(rounded_up);
+            selected.plan.shards = u32::try_from(walk.asked.len()).unwrap_or(u32::MAX);
+            selected.plan.rows_read += walk.rows_read;
+            wire::PathCheck::merge(&mut checks, walk.checks);
         }
-        selected.warnings = match self.review(selection, &walk.checks, !best.rows.is_empty()).await? {
+        selected.warnings = match self.review(selection, &checks, !best.rows.is_empty()).await? {
             Ok(warnings) => warnings,
             Err(problem) => return Ok(Err(problem)),
         };
-        selected.plan.shards = u32::try_from(walk.asked.len()).unwrap_or(u32::MAX);
-        selected.plan.rows_read += walk.rows_read;
         if sort.counts {
             selected.total_size = Some(count);
         }

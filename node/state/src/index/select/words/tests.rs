@@ -17,7 +17,8 @@ use crate::tests::{Shard, budgeted, delete, dump, put, unit};
 
 fn index() -> wire::IndexInfo {
     let definition = IndexDefinition::new([IndexField::words("a"), IndexField::words("b")]);
-    wire::IndexInfo { id: 2, collection: 1, state: IndexState::Ready.into(), ..definition.into() }
+    let tokenizer = wire::Tokenizer::Format7.into();
+    wire::IndexInfo { tokenizer, id: 2, collection: 1, state: IndexState::Ready.into(), ..definition.into() }
 }
 
 fn build(shard: &mut Shard) {
@@ -40,8 +41,12 @@ struct Found {
 
 /// Reads in small pages and short chunks.
 fn search(shard: &Shard, fields: &str, text: &str, scan: bool) -> Found {
-    let map =
-        ClusterMap::try_from(wire::ClusterMap { indexes: vec![index()], ..Default::default() }).unwrap();
+    let map = ClusterMap::try_from(wire::ClusterMap {
+        format: format::V7,
+        indexes: vec![index()],
+        ..Default::default()
+    })
+    .unwrap();
     let mut request = QueryRequest::default();
     (request.filter, request.scan) = (Some(format!("WORDS({fields}) MATCH {}", json!(text))), Some(scan));
     let collection = wire::CollectionInfo { id: 1, ..Default::default() };
@@ -68,7 +73,7 @@ fn rows(shard: &Shard) -> usize {
 }
 
 fn text(words_max: usize) -> impl Strategy<Value = String> {
-    let word = "[abÁ]{1,2}|c[a-h]{2}|[東京都]{1,4}|x{31}[aéя]{0,2}|[.]";
+    let word = "[abÁ]{1,2}|c[a-h]{2}|[東京都]{1,4}|x{31}[aéя]{0,2}|[.]|[ab]['\u{ad}][ab]|[ກຂ]{1,3}|1";
     prop::collection::vec(word, 0..=words_max).prop_map(|words| words.join(" "))
 }
 

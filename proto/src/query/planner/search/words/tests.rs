@@ -114,3 +114,35 @@ fn bad_definitions_name_their_member() {
         assert_eq!(definition::validate(&index, &map).err().map(|invalid| invalid.field).as_deref(), member);
     }
 }
+
+#[test]
+fn an_index_keeps_its_tokenizer_until_its_rebuild_and_its_tokens_beyond() {
+    let old = map(vec![text()], IndexState::Ready).wire().indexes[0].clone();
+    let new =
+        wire::IndexInfo { id: 2, replaces: 1, tokenizer: wire::Tokenizer::Format7.into(), ..old.clone() };
+    let building = wire::IndexInfo { state: IndexState::Building.into(), ..new.clone() };
+    let maps = [vec![old, building], vec![new.clone()]].map(|indexes| {
+        ClusterMap::try_from(wire::ClusterMap { format: crate::format::V7, indexes, ..Default::default() })
+            .unwrap()
+    });
+    let [before, after] = maps.each_ref().map(|map| plan(map, r#"WORDS(body) MATCH "it's""#, "").unwrap());
+    assert_eq!((before.scan.index, before.select.tokenizer()), (1, wire::Tokenizer::Format6));
+    assert_eq!((after.scan.index, after.select.tokenizer()), (2, wire::Tokenizer::Format7));
+    assert_eq!(before.token(b"rank"), after.token(b"rank"));
+    assert!(before.select.has_terms_of(&new));
+    assert!(!plan(&maps[0], r#"WORDS(body) MATCH "ёлка""#, "").unwrap().select.has_terms_of(&new));
+}
+
+#[test]
+fn a_sorted_search_in_a_named_partition_falls_back_on_the_whole_index() {
+    let index = map(vec![text()], IndexState::Ready).wire().indexes[0].clone();
+    let indexes = vec![wire::IndexInfo { tokenizer: wire::Tokenizer::Format7.into(), ..index }];
+    let map =
+        ClusterMap::try_from(wire::ClusterMap { format: crate::format::V7, indexes, ..Default::default() });
+    let filter = Some(r#"id = "a" AND WORDS(body) MATCH "inv""#.to_owned());
+    let request = QueryRequest { filter, order_by: Some("n".to_owned()), ..Default::default() };
+    let sorted = wire::CollectionInfo { sort_key: true, ..Default::default() };
+    let selection = Search::new(request).unwrap().plan(&map.unwrap(), &sorted, None).unwrap();
+    assert!(selection.select.shortcut.is_some());
+    assert_eq!(selection.sorted_instead.map(|other| other.scan.index), Some(1));
+}

@@ -13,7 +13,8 @@ use crate::error::ProblemType;
 use crate::http_api::QueryRequest;
 use crate::problem::FullProblem;
 use crate::query::Invalid;
-use crate::query::search::{Doubt, KeyDoubt, Search, Selection, UrlPlan};
+use crate::query::expression::IdBound;
+use crate::query::search::{Doubt, Join, KeyDoubt, Search, Selection, UrlPlan};
 use crate::wire::{Document, PathCheck, PathUse};
 
 /// Each doubt or time may cost two scans. A guarded write tries them all, as far as its filter's size and its deadline allow.
@@ -104,6 +105,8 @@ impl<C: ReadContext> Reader<'_, C> {
         let mut guesses = Vec::new();
         let may_guess = checks.iter().any(PathCheck::is_suspect)
             || !selection.doubts.is_empty()
+            || !selection.joins.is_empty()
+            || !selection.quoted_numbers.is_empty()
             || !selection.text_times.is_empty();
         // Before a later page, the caller may have deleted the documents that suited the query. A write is still
         // checked there, because the first page may have had no document with the field that was meant.
@@ -131,7 +134,7 @@ impl<C: ReadContext> Reader<'_, C> {
     #[doc(hidden)]
     pub async fn warnings(&mut self, plan: &UrlPlan, has_matches: bool) -> Vec<String> {
         let reviewed = match plan {
-            UrlPlan::Range(plan) if plan.text_times.is_empty() => return Vec::new(),
+            UrlPlan::Range(plan) if plan.text_times.is_empty() => Ok(Ok(Vec::new())),
             UrlPlan::Range(plan) => {
                 let mut selection = Box::new(Selection::of_range(plan, scan_of(plan)));
                 selection.text_times.clone_from(&plan.text_times);
@@ -145,8 +148,16 @@ impl<C: ReadContext> Reader<'_, C> {
             }
         };
         let mut warnings = reviewed.ok().and_then(Result::ok).unwrap_or_default();
-        if let UrlPlan::Selection(selection) | UrlPlan::Query(selection) = plan {
-            warnings.extend(Box::pin(self.doubt_order(selection, &[])).await);
+        match plan {
+            UrlPlan::Range(plan) => {
+                let fields = plan.index.fields.iter();
+                let joins = fields
+                    .filter_map(|field| Join::of(self.map, plan.index.collection, &field.path, "filter"));
+                warnings.extend(joins.map(|join| join.invalid.detail));
+            }
+            UrlPlan::Selection(selection) | UrlPlan::Query(selection) => {
+                warnings.extend(Box::pin(self.doubt_order(selection, &[])).await);
+            }
         }
         warnings
     }
@@ -187,6 +198,62 @@ impl<C: ReadContext> Reader<'_, C> {
             None
         };
         Box::pin(timeout(wait, search)).await.ok().flatten()
+    }
+
+    /// Warns if a bound compares some ids as numbers and others as text, with different results.
+    async fn doubt_id_types(&mut self, selection: &Selection) -> Option<Invalid> {
+        let sample = self.sample_ids(selection).await?;
+        if !sample.iter().any(IdBound::compares_number) {
+            return None;
+        }
+        for bound in selection.quoted_numbers.iter().take(SEARCHES_MAX) {
+            let text = &bound.text;
+            let differs = format!(
+                r#"id IS STRING AND (id < "{text}" AND id > {text} OR id > "{text}" AND id < {text})"#
+            );
+            // A query that an index has served must not cost a scan.
+            if sample.iter().any(|document| bound.depends_on_type(document))
+                || (selection.scans() && self.exists(selection, &differs).await.ok()? == Some(true))
+            {
+                let detail = format!(
+                    "the bound {text:?} compares numbers in the documents that store \"id\" as a number, but text in \
+                     the others; write {text} without quotes"
+                );
+                return Some(Invalid::new("filter", detail));
+            }
+        }
+        None
+    }
+
+    /// Like [`Self::guess`], for the paths that continue past a reference.
+    async fn guess_joins(
+        &mut self,
+        query: Reviewed<'_>,
+        refusing: bool,
+        guesses: &mut Vec<Invalid>,
+    ) -> Result<(), ForwardError> {
+        let Reviewed { selection, checks, .. } = query;
+        // Each name is searched for once, and a collection has few references.
+        let mut searched = Vec::new();
+        for Join { path, unless_stored, invalid, is_tolerated } in &selection.joins {
+            let is_guarded = query.is_guarded() || (selection.guard.is_some() && unless_stored.is_none());
+            if refusing != (selection.is_strict || (is_guarded && !is_tolerated)) {
+                continue;
+            }
+            if let Some(name) = unless_stored {
+                if searched.contains(&name)
+                    || checks.iter().any(|check| check.path == *path && check.is_present)
+                {
+                    continue;
+                }
+                searched.push(name);
+                if self.exists(selection, &format!("{} != null", json!(name))).await? == Some(true) {
+                    continue;
+                }
+            }
+            guesses.push(invalid.clone());
+        }
+        Ok(())
     }
 
     /// Some documents of the collection or partition, with only their ids. A page cannot show those that a bound has left out.
@@ -236,6 +303,7 @@ impl<C: ReadContext> Reader<'_, C> {
         let is_due = |widens: bool| refusing == (is_strict || (is_guarded && widens));
         let (guards_write, is_first) = (refusing && is_guarded, selection.after.is_none());
         let (collection, partition) = (selection.scan.collection, selection.partition.as_deref());
+        Box::pin(self.guess_joins(query, refusing, guesses)).await?;
         let mut searches_left = if guards_write { usize::MAX } else { SEARCHES_MAX };
         for check in checks
             .iter()
@@ -292,6 +360,9 @@ impl<C: ReadContext> Reader<'_, C> {
                 guesses.push(Invalid::new("filter", detail));
             }
         }
+        if refusing == is_strict && !selection.quoted_numbers.is_empty() {
+            guesses.extend(Box::pin(self.doubt_id_types(selection)).await);
+        }
         Ok(())
     }
 
@@ -342,6 +413,13 @@ impl<C: ReadContext> Reader<'_, C> {
         // Only the checks of a filter see the documents that do not match.
         let Some(check) = PathCheck::of(path, "filter", PathUse::AnyValue) else { return Ok(None) };
         Ok(Some(self.probe(collection, None, &check).await?).filter(PathCheck::is_suspect))
+    }
+
+    /// Whether a document was found that has an array at this plain path.
+    #[doc(hidden)]
+    pub async fn finds_array(&mut self, collection: u32, path: &str) -> bool {
+        let Some(check) = PathCheck::of(path, "filter", PathUse::Elements) else { return false };
+        self.probe(collection, None, &check).await.is_ok_and(|check| check.is_present)
     }
 
     /// The warnings that a query would get for a rule or for the `where` of an index, as far as the documents can be

@@ -1,0 +1,140 @@
+//! The leader's read-only pass before a deletion in steps, which looks for what would stop it halfway.
+//!
+//! It first lists the documents that the cascades reach, nearest first, and then reads their `restrict` referrers.
+//! Writes go on between its pages, so apply confirms each finding before it refuses the deletion.
+
+use std::sync::Arc;
+
+use borough_proto::limits::CASCADE_DEPTH_MAX;
+use borough_proto::wire::{self, reference::OnDelete};
+use bytes::Bytes;
+
+use super::lookup::{Referrer, collection_of, referrers};
+use super::reach::{Fate, Reach};
+use crate::apply::overlay::Overlay;
+use crate::index::{Index, Indexes};
+use crate::store::StoreError;
+use crate::{View, keys};
+
+/// The documents whose referrers it checks, and the bytes of their keys.
+const DOCUMENTS_MAX: usize = 50_000;
+const KEY_BYTES_MAX: usize = 4 << 20;
+/// The rows and lookups of one page.
+const PAGE_ROWS: usize = 1000;
+/// More than one, because a finding can be out of date by the time it is applied.
+const OBSTACLES_MAX: usize = 16;
+
+#[derive(Debug)]
+pub struct Survey {
+    indexes: Arc<Indexes>,
+    reach: Reach,
+    now_ms: u64,
+    /// The documents that the cascades reach, each with its distance from the first.
+    found: Vec<(Bytes, usize)>,
+    key_bytes: usize,
+    /// The references that it is reading: first cascades, then restricts.
+    phase: OnDelete,
+    cursor: Cursor,
+    pub obstacles: Vec<wire::Obstacle>,
+}
+
+#[derive(Debug, Default)]
+struct Cursor {
+    document: usize,
+    reference: usize,
+    after: Option<Bytes>,
+}
+
+impl Survey {
+    pub fn new(indexes: Arc<Indexes>, op: &wire::Op, now_ms: u64) -> Self {
+        let root = keys::document_key(op.collection, &op.id, op.sort.as_deref());
+        Self {
+            reach: Reach::new(&indexes, &root),
+            indexes,
+            now_ms,
+            found: vec![(root, 0)],
+            key_bytes: 0,
+            phase: OnDelete::Cascade,
+            cursor: Cursor::default(),
+            obstacles: Vec::new(),
+        }
+    }
+
+    /// Whether a reference that is already enforced still lacks rows, so that the pass could miss an obstacle.
+    pub fn must_wait(&self) -> bool {
+        self.reach.collections.iter().flat_map(|&id| self.indexes.guarding(id)).any(|one| one.awaits_rows())
+    }
+
+    /// Reads one page, and returns whether there are more.
+    ///
+    /// # Errors
+    /// [`StoreError`] of the engine.
+    pub fn next_page(&mut self, view: &dyn View) -> Result<bool, StoreError> {
+        let (overlay, indexes, mut read) = (Overlay::new(view), Arc::clone(&self.indexes), 0);
+        while read < PAGE_ROWS {
+            if self.phase == OnDelete::Cascade && (self.is_full() || self.cursor.document == self.found.len())
+            {
+                (self.phase, self.cursor) = (OnDelete::Restrict, Cursor::default());
+            }
+            let next = self.found.get(self.cursor.document).filter(|_| self.obstacles.len() < OBSTACLES_MAX);
+            let Some((target, depth)) = next.cloned() else { return Ok(false) };
+            let phase = self.phase;
+            let mut references =
+                indexes.guarding(collection_of(&target)).filter(|one| one.on_delete() == phase);
+            let Some(reference) = references.nth(self.cursor.reference) else {
+                self.cursor = Cursor { document: self.cursor.document + 1, ..Cursor::default() };
+                continue;
+            };
+            let after = self.cursor.after.take();
+            // It could no longer tell whether these referrers stay, so it would read all of them for nothing.
+            if self.reach.is_exhausted() && self.reach.collections.contains(&reference.info.collection) {
+                self.cursor.reference += 1;
+                continue;
+            }
+            let page: Vec<Referrer> = referrers(&overlay, &reference.info, &target, after.as_deref())
+                .take(PAGE_ROWS)
+                .collect::<Result<_, _>>()?;
+            read += 1 + page.len();
+            match page.get(PAGE_ROWS - 1) {
+                Some(last) => self.cursor.after = Some(last.key.clone()),
+                None => self.cursor.reference += 1,
+            }
+            for referrer in page {
+                if !referrer.is_visible(self.now_ms) {
+                    continue;
+                }
+                if phase == OnDelete::Cascade {
+                    self.add(reference, referrer.key, depth + 1);
+                } else if self.reach.fate(&overlay, &referrer.key, |_| false)? == Fate::Stays {
+                    self.report(reference, &referrer.key, false);
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    fn is_full(&self) -> bool {
+        self.found.len() >= DOCUMENTS_MAX || self.key_bytes >= KEY_BYTES_MAX
+    }
+
+    fn add(&mut self, reference: &Index, key: Bytes, depth: usize) {
+        if self.is_full() || !self.reach.add(key.clone()) {
+            return;
+        }
+        if depth > CASCADE_DEPTH_MAX {
+            return self.report(reference, &key, true);
+        }
+        self.key_bytes += key.len();
+        self.found.push((key, depth));
+    }
+
+    fn report(&mut self, reference: &Index, key: &[u8], too_deep: bool) {
+        if self.obstacles.len() < OBSTACLES_MAX {
+            self.obstacles.push(wire::Obstacle {
+                reference: reference.info.id,
+                referrer: keys::parse_key(key),
+                too_deep,
+            });
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Finds the paths that continue past a reference, such as `author.name` where `author` holds a key.
+//!
+//! `expand` and ORMs read that spelling as a field of the target. A query reads it in the document itself, where it is
+//! missing, so `author.active != true` matches everything.
+//!
+//! It also finds the deletions that change their own matches, by unsetting a reference that their filter tests.
+
+use std::borrow::Cow;
+
+use super::Search;
+use super::terms::{Relation, Terms};
+use crate::ClusterMap;
+use crate::query::Invalid;
+use crate::query::path::{self, Step};
+use crate::query::value::Value;
+use crate::wire::reference::OnDelete;
+
+/// A path that seems to be meant as a join.
+#[derive(Debug, Clone)]
+#[cfg_attr(not(feature = "exchange"), allow(dead_code))]
+pub(crate) struct Join {
+    pub path: String,
+    /// Set if the path starts with the reference's name, and not its field. Documents may have a field of that name too,
+    /// and then there is no mistake.
+    pub unless_stored: Option<String>,
+    pub invalid: Invalid,
+    /// The query may be meant as it is, so only `strict` refuses it.
+    pub is_tolerated: bool,
+}
+
+/// The names in a path, without its subscripts.
+fn names(path: &str) -> Vec<Cow<'_, str>> {
+    let name = |step| if let Step::Member(name) = step { Some(name) } else { None };
+    path::steps(path).into_iter().filter_map(name).collect()
+}
+
+impl Join {
+    /// For a path that the request has in `member`.
+    pub fn of(map: &ClusterMap, collection: u32, path: &str, member: &str) -> Option<Self> {
+        let continues = |start: &str| {
+            let (own, start) = (names(path), names(start));
+            own.len() > start.len() && own.starts_with(&start)
+        };
+        // An index says that the documents have the path, also while there are none.
+        let is_indexed =
+            || map.indexes_of(collection).flat_map(|index| &index.fields).any(|field| field.path == path);
+        let by_field = map.references_of(collection).find(|one| continues(one.reference_path()));
+        let by_name = || {
+            // The reference `lines` may be in `.lines[].product`, beside `.lines[].price`.
+            map.references_of(collection).find(|one| {
+                continues(&one.name)
+                    && names(one.reference_path()).first() != names(path).first()
+                    && !is_indexed()
+            })
+        };
+        let reference = by_field.or_else(by_name)?;
+        let detail = format!(
+            "{path:?} continues past the reference {:?}, but only expand reads a target's fields, so it counts as \
+             null; find the targets first and test {:?} for their keys, or copy the field into these documents",
+            reference.name,
+            reference.reference_path()
+        );
+        Some(Self {
+            path: path.to_owned(),
+            unless_stored: by_field.is_none().then(|| reference.name.clone()),
+            invalid: Invalid::new(member, detail),
+            is_tolerated: false,
+        })
+    }
+}
+
+impl Search {
+    pub(super) fn joins(&self, map: &ClusterMap, collection: u32) -> Vec<Join> {
+        let tested =
+            self.filter.iter().flat_map(|filter| &filter.fields).map(|field| (&field.path, "filter"));
+        let ordered = self.order.iter().map(|key| (&key.path, "orderBy"));
+        let aggregated = self.aggregated.iter().map(|(path, member)| (path, member.as_str()));
+        let paths = tested.chain(ordered).chain(aggregated);
+        let joins = paths.filter_map(|(path, member)| Join::of(map, collection, path, member));
+        joins.chain(self.own_unset(map, collection)).collect()
+    }
+
+    fn own_unset(&self, map: &ClusterMap, collection: u32) -> Option<Join> {
+        let filter = self.filter.as_ref().filter(|_| self.request.deletes)?;
+        let terms = Terms::new(Some(filter), &[]);
+        let reference = map.references_of(collection).find(|one| {
+            let path = one.reference_path();
+            // The children of one target are not each other's targets.
+            let names_one = terms.on(path).any(|term| {
+                matches!(term.relation, Relation::OneOf | Relation::Has)
+                    && matches!(term.values.as_slice(), [value] if *value != &Value::Null)
+            });
+            one.enforced().is_some_and(|own| own.target == collection && own.on_delete() == OnDelete::Unset)
+                && filter.fields.iter().any(|field| field.path == path)
+                && !names_one
+        })?;
+        let path = reference.reference_path().to_owned();
+        let detail = format!(
+            "deleting a match unsets {path:?} in its children, which then stop or start matching; select the documents \
+             by another field, or list them first and delete them by key"
+        );
+        Some(Join { path, unless_stored: None, invalid: Invalid::new("filter", detail), is_tolerated: true })
+    }
+}

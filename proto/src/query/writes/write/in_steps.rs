@@ -1,0 +1,47 @@
+//! `:deleteInSteps`: one bounded step of deleting a document with a cascade of any size.
+//!
+//! It is an option of an ordinary deletion, so a node that did not know it could delete nothing but that document.
+
+use super::Write;
+use super::status::{Named, Refused};
+use crate::ClusterMap;
+use crate::format::Feature;
+use crate::http_api::{DeleteInStepsRequest, StepwiseDeletion};
+use crate::idempotency::Key;
+use crate::problem::{FullProblem, ProblemKind};
+use crate::wire::{self, CollectionInfo, OpStatus};
+
+/// The unit that makes one step of the deletion `write`.
+///
+/// # Errors
+/// 428, or 409 if the cluster's data format is too old.
+pub fn unit(
+    map: &ClusterMap,
+    info: &CollectionInfo,
+    mut write: Write,
+    key: Option<&Key>,
+    request: DeleteInStepsRequest,
+) -> Result<wire::Unit, FullProblem> {
+    if !map.has(Feature::DeletionInSteps) {
+        let format = Feature::DeletionInSteps.format();
+        let detail = format!("deleting in steps needs data format {format}; run `borough cluster upgrade`");
+        return Err(FullProblem::new(ProblemKind::OUTDATED_NODE, detail));
+    }
+    write.options.in_steps = Some(wire::InSteps { check: !request.skip_check, obstacles: Vec::new() });
+    write.into_unit(info, key)
+}
+
+/// What the step did. A missing document is no error, because another caller may have finished its deletion.
+///
+/// # Errors
+/// Why it did nothing.
+pub fn conclude(
+    map: &ClusterMap,
+    named: Named<'_>,
+    reply: &wire::OpReply,
+) -> Result<StepwiseDeletion, Refused> {
+    if reply.status() != OpStatus::NotFound {
+        named.status(reply, map)?;
+    }
+    Ok(StepwiseDeletion { deleted: reply.deleted.into(), unset: reply.unset.into(), done: !reply.more })
+}
