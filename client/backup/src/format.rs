@@ -264,6 +264,11 @@ impl Cut {
         Ok(())
     }
 
+    /// It follows a restore whose collections it lacks, so it only serves the moments before that restore.
+    pub(crate) fn is_only_history(&self) -> bool {
+        self.previous.is_some() && self.restores.closed_ms.is_some()
+    }
+
     /// Its time, or `now_ms` if that time lies in the future.
     pub(crate) fn time_until(&self, now_ms: u64) -> u64 {
         if is_future(self.time_ms, now_ms) { now_ms } else { self.time_ms }

@@ -27,6 +27,8 @@ pub(crate) struct Moment {
     transactions: HashSet<u64>,
     /// Those that the changes are in.
     pub collections: HashSet<u32>,
+    /// By collection, the time of the increment's last change, even if that is after the moment.
+    pub last_changes: HashMap<u32, u64>,
     /// How many of the changes have been erased since.
     pub erased_writes: u64,
     /// The times of the increment's erasures after the moment, by the hash of their ids.
@@ -77,6 +79,10 @@ impl Survey {
         // An event comes with the record of its document.
         let collection = (!record.id.is_empty() && !origin.is_erasure).then_some(record.collection);
         self.latest_ms = self.latest_ms.max(origin.stamp_ms);
+        if let Some(collection) = collection {
+            let last_ms = self.moment.last_changes.entry(collection).or_default();
+            *last_ms = origin.stamp_ms.max(*last_ms);
+        }
         if origin.stamp_ms <= self.moment.time_ms {
             self.moment.transactions.extend(origin.part.map(|part| part.transaction));
             self.moment.collections.extend(collection);
@@ -87,6 +93,11 @@ impl Survey {
             let (hash, position) = (*record.hashes().start(), position(record, origin));
             self.late_parts.push(LatePart { part, hash, position, collection });
         }
+    }
+
+    /// Whether a change may count because of records that are not added.
+    pub fn has_late_parts(&self) -> bool {
+        !self.late_parts.is_empty()
     }
 
     /// `cut` ends the increment.

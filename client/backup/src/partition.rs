@@ -19,10 +19,11 @@ use borough_proto::limits::ID_BYTES_MAX;
 use borough_proto::wire::{self, ChangeKind, Document};
 use serde::Serialize;
 
+pub use self::erasure::check_erasure_again;
 use self::read::{Items, Memory};
-pub use self::write::{Skipped, apply, undo_time_ms};
+pub use self::write::{Skipped, apply, save};
 use crate::plan::Plan;
-use crate::restore::point;
+use crate::restore::point::{self, Scope};
 use crate::{Event, Observer, Point, Storage, cluster_time_ms};
 
 /// The log holds a time to live, so a write in a busy shard can expire a little later than it has asked to.
@@ -76,6 +77,9 @@ pub struct Preview {
     pub subscriptions: BTreeMap<String, u64>,
     #[serde(skip)]
     pub differences: Vec<Difference>,
+    /// The first cut that was not searched for an erasure. `None` if one would not matter.
+    #[serde(skip)]
+    unsearched_cut: Option<u64>,
 }
 
 impl Preview {
@@ -119,8 +123,11 @@ pub async fn preview(
         "restoring a partition needs data format {}; nothing was changed\nhint: run `borough cluster upgrade`",
         Feature::PartitionRestore.format()
     );
-    let plan = Box::pin(point::plan(client, storage, options.point, observer)).await?;
+    let plan = Box::pin(point::plan(client, storage, options.point, Scope::Partition(id), observer)).await?;
     plan.check_pin(options.pin)?;
+    if let Some(between) = &plan.between {
+        between.doubt(plan.cut.number, |name| options.includes(name), observer);
+    }
     let (now_ms, mut memory) = (cluster_time_ms(client).await?, Memory::default());
     let mut saved = Box::pin(read::saved(storage, &plan, options, now_ms, &mut memory, observer)).await?;
     let map = client.map().await?;
@@ -148,7 +155,8 @@ pub async fn preview(
         read::live(client, info.id, id, compare).await?;
         wanted.into_values().for_each(|wanted| preview.add(&map, info, None, Some(wanted)));
     }
-    Box::pin(erasure::check(client, storage, &plan, options, observer)).await?;
+    let next_cut = Box::pin(erasure::check(client, storage, &plan, options, observer)).await?;
+    preview.unsearched_cut = (!options.even_if_erased).then_some(next_cut);
     Ok(preview)
 }
 

@@ -103,11 +103,16 @@ impl Plan {
 
     /// Never falls back to an earlier cut because the requested one is damaged.
     pub async fn at(storage: &Storage, point: Point, now_ms: u64) -> Result<Self> {
+        Self::at_for(storage, point, now_ms, None).await
+    }
+
+    /// With an `id`, it is exact only for that one, and reads less.
+    pub async fn at_for(storage: &Storage, point: Point, now_ms: u64, id: Option<&str>) -> Result<Self> {
         let chains = Chain::list(storage).await?;
         let timed = match point {
             Point::Time(time_ms) => last_until(storage, &chains, time_ms, now_ms).await.context(CHOOSE)?,
             Point::Moment(time_ms) => {
-                return Box::pin(Self::at_moment(storage, &chains, time_ms, now_ms)).await;
+                return Box::pin(Self::at_moment(storage, &chains, time_ms, now_ms, id)).await;
             }
             Point::Latest | Point::Cut(_) => None,
         };
@@ -153,6 +158,12 @@ impl Plan {
             return Ok(());
         }
         Err(Damage::new(&head_file(&chain.name), "damaged: its bridge is not the one that the cuts name"))
+    }
+
+    /// A plan that reads those of `files` that can hold `id`.
+    pub fn narrowed<'f>(files: impl IntoIterator<Item = &'f DataFile>, id: &str) -> Self {
+        let changes = files.into_iter().filter(|file| file.may_hold(hash_id(id))).cloned().collect();
+        Self { changes, ..Self::default() }
     }
 
     pub fn files(&self) -> impl Iterator<Item = &DataFile> {

@@ -21,6 +21,7 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use self::install::{Claims, Installer};
+use self::point::Scope;
 use crate::format::{Collection, Cut, Subscription, sha256};
 use crate::plan::{Plan, refuse_damage};
 use crate::retention::MARK_LIFETIME;
@@ -52,6 +53,10 @@ pub struct RestoreOptions {
 }
 
 impl RestoreOptions {
+    fn scope(&self) -> Scope<'static> {
+        if self.collection.is_some() { Scope::Collection } else { Scope::Everything }
+    }
+
     fn is_copy(&self) -> bool {
         self.collection.is_some() && self.rename.is_some() && self.rename != self.collection
     }
@@ -74,19 +79,22 @@ pub async fn restore(
     options: &RestoreOptions,
     observer: Observer<'_>,
 ) -> Result<Restored> {
-    let plan = Box::pin(point::plan(client, storage, options.point, observer)).await?;
+    let plan = Box::pin(point::plan(client, storage, options.point, options.scope(), observer)).await?;
     let now_ms = cluster_time_ms(client).await?;
     let (plan, unfinished) = Box::pin(choose(client, storage, options, plan)).await?;
     let cut = &plan.cut;
     plan.check_pin(options.pin.as_deref())?;
+    let is_chosen = |name: &str| options.collection.as_ref().is_none_or(|only| only == name);
     if let Some(between) = &plan.between {
         between.describe(cut.number, observer);
+        between.doubt(cut.number, is_chosen, observer);
+        if options.collection.is_none() {
+            warn_of_newer_collections(&*client.map().await?, cut, observer);
+        }
     }
-    for name in
-        cut.restoring.iter().filter(|&name| options.collection.as_ref().is_none_or(|only| only == name))
-    {
+    for name in cut.restoring.iter().filter(|name| is_chosen(name)) {
         observer(Event::Warning(format!(
-            "this backup lacks collection {name}, which was restored after its chain began"
+            "this backup lacks collection {name}, which was restored after its chain began, or deleted after a restore"
         )));
     }
     let collections = select(cut, options)?;
@@ -131,6 +139,18 @@ pub async fn restore(
     result.map(|()| restored)
 }
 
+/// They can hold the other halves of transactions that the restore undoes.
+fn warn_of_newer_collections(map: &ClusterMap, cut: &Cut, observer: Observer<'_>) {
+    let live = map.wire().collections.iter().map(|info| info.name.as_str());
+    let newer = Vec::from_iter(live.filter(|&name| cut.collections.iter().all(|own| own.name != name)));
+    if !newer.is_empty() {
+        observer(Event::Warning(format!(
+            "the backup has no documents of that time in {}; those collections stay as they are, with their later writes",
+            newer.join(", ")
+        )));
+    }
+}
+
 /// Identifies what a restore installs. Its name in the catalog is `CUT-START-FINGERPRINT`.
 fn fingerprint(cut: &Cut, options: &RestoreOptions) -> String {
     let RestoreOptions { collection, rename, remaining_expiry, .. } = options;
@@ -162,7 +182,8 @@ async fn choose(
         }
         // A cut that was already outdated when that restore began was chosen on purpose.
         if options.point == Point::Latest
-            && let Ok(then) = point::plan(client, storage, Point::Time(started_ms), &drop).await
+            && let Ok(then) =
+                point::plan(client, storage, Point::Time(started_ms), options.scope(), &drop).await
             && then.cut.number == number
             && fingerprint(&then.cut, options) == expected
         {
@@ -179,7 +200,7 @@ fn select(cut: &Cut, options: &RestoreOptions) -> Result<Vec<Collection>> {
         let names: Vec<_> = cut.collections.iter().map(|collection| &collection.name).collect();
         format!(
             "cut {} has no collection {name:?}, only {names:?}\nhint: if it was deleted, choose an earlier cut \
-             with --cut or --at",
+             with --cut or --at; one that was both created and deleted between two cuts cannot be restored",
             cut.number
         )
     })?;
@@ -242,8 +263,8 @@ impl Job<'_> {
             replaces: replaced,
             subscriptions: self.subscriptions.iter().map(Subscription::restored).collect(),
         };
-        if unfinished.is_none() && !self.options.is_copy() {
-            self.save_changes().await?;
+        if unfinished.is_none() && !(self.options.is_copy() && begin.replaces.is_empty()) {
+            self.save_changes(&begin.replaces).await?;
         }
         let restore = self.client.begin_restore_of(&name, begin).await?;
         for name in affected.into_iter().filter(|name| self.subscriptions.iter().all(|own| own.name != *name))
@@ -358,16 +379,13 @@ impl Job<'_> {
             (self.observer)(Event::Step);
         }
         if self.options.is_copy() {
-            self.save_changes().await?;
+            self.save_changes(&[]).await?;
         }
         Ok(self.client.finish_restore_as(restore.id, self.options.is_copy()).await?)
     }
 
     /// Called as late as a cut still has all collections: before any is replaced, or once a copy is complete.
-    async fn save_changes(&self) -> Result<()> {
-        if self.client.map().await?.has(Feature::ChainGaps) {
-            return Ok(());
-        }
+    async fn save_changes(&self, replaced: &[u32]) -> Result<()> {
         // Scripts read a restore's output, which has never had a cut.
         let observer = |event| match event {
             Event::Cut(cut) => {
@@ -376,8 +394,15 @@ impl Job<'_> {
             Event::Notice(_) | Event::Warning(_) => (self.observer)(event),
             _ => {}
         };
-        Box::pin(Worker::new(self.client, self.storage, BackupOptions::default(), &observer).save_changes())
-            .await
+        let worker = Worker::new(self.client, self.storage, BackupOptions::default(), &observer);
+        if !self.client.map().await?.has(Feature::ChainGaps) {
+            return Box::pin(worker.save_changes()).await;
+        }
+        if self.options.replace && !replaced.is_empty() {
+            // This location need not have a chain of this cluster, or be writable.
+            drop(Box::pin(worker.cover(replaced)).await);
+        }
+        Ok(())
     }
 
     /// Between two cuts, an index may have been deleted or not yet built, so documents may violate it.

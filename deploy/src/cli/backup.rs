@@ -103,7 +103,7 @@ pub struct BackupArgs {
 /// shows what would change, and asks first.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  borough restore --from /var/backups/borough --partition acme --at '10m ago'\n  borough restore --from /var/backups/borough --collection users --as old-users"
+    after_help = "Example:\n  borough restore --from /var/backups/borough --partition acme --at '10m ago'"
 )]
 pub struct RestoreArgs {
     #[command(flatten)]

@@ -118,7 +118,7 @@ impl Collection {
             wire::Images::After => Images::After,
             wire::Images::Both => Images::Both,
         });
-        let own = map.indexes.iter().filter(|index| index.collection == id);
+        let own = map.indexes.iter().filter(|index| index.collection == id && !index.is_hidden());
         let references = own.clone().filter_map(|index| Reference::new(index, map)).collect();
         let indexes = own.filter(|index| index.reference.is_none()).map(Index::new).collect();
         Self {

@@ -132,6 +132,13 @@ impl Builder {
         Ok(records.iter().try_for_each(|record| record.encode_length_delimited(&mut self.plain))?)
     }
 
+    pub(crate) fn append(&mut self, mut other: Self) {
+        self.plain.append(&mut other.plain);
+        self.records += other.records;
+        let spans = self.hashes.into_iter().chain(other.hashes);
+        self.hashes = spans.reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)));
+    }
+
     pub fn is_empty(&self) -> bool {
         self.records == 0
     }

@@ -15,6 +15,9 @@ pub(crate) struct Reference {
     is_target_sorted: bool,
     /// The cut has no orphans, or it is not enforced.
     pub ready: bool,
+    /// It was enforced during its check. Older readers would refuse this inside `definition`, and can do without it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub enforce_at_once: bool,
 }
 
 impl Reference {
@@ -23,7 +26,8 @@ impl Reference {
         let wire::Reference { target, is_target_sorted, .. } = info.reference?;
         Some(Self {
             name: info.name.clone(),
-            definition: info.shown_reference(map).definition(),
+            definition: info.shown_reference(map).definition().enforce_at_once(false),
+            enforce_at_once: info.enforce_at_once,
             target,
             is_target_sorted,
             ready: info.state() == wire::IndexState::Ready,
@@ -38,6 +42,7 @@ impl Reference {
         let state = if self.ready { wire::IndexState::Ready } else { wire::IndexState::Building }.into();
         wire::IndexInfo {
             state,
+            enforce_at_once: self.enforce_at_once && self.definition.on_delete.is_some(),
             ..wire::IndexInfo::of_reference(&self.name, &self.definition, &source, &target)
         }
     }

@@ -1,56 +1,51 @@
 //! Looks for an erasure of the id after the restored moment, in the later backups and in the changes that the cluster holds.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use borough_proto::exchange::backup::BackupClient;
 use borough_proto::http_api::format_time;
 use borough_proto::key::hash_id;
 use borough_proto::wire::CopyRecord;
 
-use super::Options;
-use super::read::narrowed;
+use super::{Options, Preview};
 use crate::plan::Plan;
 use crate::verify::visit_files;
 use crate::{Chain, Event, Observer, Storage};
 
 /// A running backup job can move the held changes into a cut while they are being looked for.
 const ATTEMPTS: usize = 3;
+const REFUSAL: &str = "nothing was changed\nhint: to bring its data back all the same, add --even-if-erased";
 
+/// Returns the first cut that it has not searched.
 pub async fn check(
     client: &BackupClient,
     storage: &Storage,
     plan: &Plan,
     options: &Options<'_>,
     observer: Observer<'_>,
-) -> Result<()> {
-    let mut search = Search {
-        storage,
-        id: options.id,
-        after_ms: plan.cut.time_ms,
-        next_cut: plan.cut.number + 1,
-        erased_ms: None,
-        is_complete: true,
-    };
+) -> Result<u64> {
+    let mut search = Search::new(storage, options.id, plan.cut.time_ms, plan.cut.number + 1);
     search.erased_ms = plan
         .between
         .as_ref()
         .and_then(|between| between.moment.later_erasures.get(&hash_id(options.id)).copied());
-    let mut has_reached_now = false;
-    for _ in 0..ATTEMPTS {
-        has_reached_now = has_reached_now || Box::pin(search.run(client)).await.is_ok();
-    }
-    if let Some(erased_ms) = search.erased_ms {
-        let erased = format!("this id was erased at {}", format_time(erased_ms));
-        ensure!(
-            options.even_if_erased,
-            "{erased}; nothing was changed\nhint: to bring its data back all the same, add --even-if-erased"
-        );
+    let has_reached_now = search.reach_now(client).await;
+    if let Some(erased) = search.erasure() {
+        ensure!(options.even_if_erased, "{erased}; {REFUSAL}");
         observer(Event::Warning(format!("{erased}, along with its writes that were not backed up by then")));
     } else if !has_reached_now || !search.is_complete {
         let text =
             "some changes since that time cannot be read, so check yourself that this id was not erased";
         observer(Event::Warning(text.to_owned()));
     }
-    Ok(())
+    Ok(search.next_cut)
+}
+
+/// Fails if the id has been erased since the preview, for example while the operator was reading it.
+pub async fn check_erasure_again(client: &BackupClient, storage: &Storage, preview: &Preview) -> Result<()> {
+    let Some(next_cut) = preview.unsearched_cut else { return Ok(()) };
+    let mut search = Search::new(storage, &preview.partition, preview.time_ms, next_cut);
+    search.reach_now(client).await;
+    search.erasure().map_or(Ok(()), |erased| bail!("{erased}; {REFUSAL}"))
 }
 
 struct Search<'a> {
@@ -62,7 +57,25 @@ struct Search<'a> {
     is_complete: bool,
 }
 
-impl Search<'_> {
+impl<'a> Search<'a> {
+    fn new(storage: &'a Storage, id: &'a str, after_ms: u64, next_cut: u64) -> Self {
+        Self { storage, id, after_ms, next_cut, erased_ms: None, is_complete: true }
+    }
+
+    fn erasure(&self) -> Option<String> {
+        self.erased_ms.map(|erased_ms| format!("this id was erased at {}", format_time(erased_ms)))
+    }
+
+    /// Returns whether it has also seen the changes that the cluster holds.
+    async fn reach_now(&mut self, client: &BackupClient) -> bool {
+        for _ in 0..ATTEMPTS {
+            if Box::pin(self.run(client)).await.is_ok() {
+                return true;
+            }
+        }
+        false
+    }
+
     fn visit(&mut self, record: &CopyRecord) {
         let origin = record.origin.as_ref().filter(|origin| origin.is_erasure && record.id == self.id);
         self.erased_ms = self
@@ -99,7 +112,7 @@ impl Search<'_> {
                 None => self.is_complete = false,
             }
         }
-        let files = narrowed(&later.changes, self.id);
+        let files = Plan::narrowed(&later.changes, self.id);
         let damage = visit_files(self.storage, &files, true, &drop, |record| self.visit(record)).await?;
         self.is_complete &= damage.is_empty() && later.damage.is_empty();
         Ok(())

@@ -16,7 +16,7 @@ use super::Difference;
 pub type Group<'d> = Vec<&'d Difference>;
 
 /// The groups of one round depend only on earlier rounds.
-pub fn rounds<'d>(indexes: &[IndexInfo], differences: &'d [Difference]) -> Vec<Vec<Group<'d>>> {
+pub fn rounds<'d>(indexes: &[IndexInfo], differences: &[&'d Difference]) -> Vec<Vec<Group<'d>>> {
     let graph = dependencies(indexes, differences);
     let (mut rounds, mut round_of) = (BTreeMap::<usize, Vec<_>>::new(), BTreeMap::new());
     // A group comes after all that it has edges to.
@@ -30,10 +30,10 @@ pub fn rounds<'d>(indexes: &[IndexInfo], differences: &'d [Difference]) -> Vec<V
 }
 
 /// An edge leads from a write to one that it must not precede.
-fn dependencies<'d>(indexes: &[IndexInfo], differences: &'d [Difference]) -> DiGraph<&'d Difference, ()> {
+fn dependencies<'d>(indexes: &[IndexInfo], differences: &[&'d Difference]) -> DiGraph<&'d Difference, ()> {
     let (mut graph, mut edges) = (DiGraph::new(), Vec::new());
     let nodes: BTreeMap<_, _> =
-        differences.iter().map(|one| (&one.key, (graph.add_node(one), one))).collect();
+        differences.iter().map(|&one| (&one.key, (graph.add_node(one), one))).collect();
     for index in indexes.iter().filter(|index| index.unique || index.enforced().is_some()) {
         let own = nodes.values().filter(|(_, one)| one.key.collection == index.collection);
         let held = own

@@ -1,6 +1,6 @@
 //! Reads one partition's documents, from a backup or from the cluster.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use anyhow::{Result, ensure};
 use borough_proto::exchange::backup::BackupClient;
@@ -9,10 +9,9 @@ use borough_proto::wire::{self, CopyRecord, Document};
 use bytes::Bytes;
 
 use super::Options;
-use crate::format::DataFile;
 use crate::plan::{Plan, refuse_damage};
 use crate::verify::visit_files;
-use crate::{Observer, Storage};
+use crate::{Event, Observer, Storage};
 
 const MEMORY_MAX: usize = 2 << 30;
 /// What a document takes besides its key and body, until it is written.
@@ -47,12 +46,6 @@ fn size(document: &Document) -> usize {
     OVERHEAD_BYTES + document.id.len() + document.sort.as_ref().map_or(0, String::len) + document.body.len()
 }
 
-/// A plan that reads those of `files` that can hold `id`.
-pub fn narrowed<'f>(files: impl IntoIterator<Item = &'f DataFile>, id: &str) -> Plan {
-    let changes = files.into_iter().filter(|file| file.may_hold(hash_id(id))).cloned().collect();
-    Plan { changes, ..Plan::default() }
-}
-
 /// The documents to restore, by the name of each chosen collection whose state the plan knows.
 pub async fn saved(
     storage: &Storage,
@@ -64,9 +57,10 @@ pub async fn saved(
 ) -> Result<BTreeMap<String, Items>> {
     let chosen = plan.cut.collections.iter().filter(|collection| options.includes(&collection.name));
     let mut found: HashMap<_, _> = chosen.map(|one| (one.id, (one.name.clone(), Items::new()))).collect();
-    let mut outcome = Ok(());
-    let files = Plan { between: plan.between.clone(), ..narrowed(plan.files(), options.id) };
+    let (mut outcome, mut written) = (Ok(()), HashSet::new());
+    let files = Plan { between: plan.between.clone(), ..Plan::narrowed(plan.files(), options.id) };
     let damage = visit_files(storage, &files, true, observer, |record| {
+        written.extend((record.id == options.id).then_some(record.collection));
         if record.id == options.id
             && outcome.is_ok()
             && let Some((_, items)) = found.get_mut(&record.collection)
@@ -76,6 +70,13 @@ pub async fn saved(
     });
     refuse_damage(plan.cut.number, &damage.await?)?;
     outcome?;
+    if options.collections.is_empty()
+        && plan.between.as_ref().is_some_and(|between| !between.unknown_collections.is_disjoint(&written))
+    {
+        let text = "this id also had writes in a collection that no cut has, and those are not restored; it is a restored \
+                    copy, or was both created and deleted between two cuts";
+        observer(Event::Warning(text.to_owned()));
+    }
     let then_ms = plan.cut.shard_times(now_ms).at(hash_id(options.id));
     for (_, items) in found.values_mut() {
         items.retain(|_, document| {

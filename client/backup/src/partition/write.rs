@@ -1,7 +1,6 @@
 //! Writes the differences of a preview, and finds out which of them were refused.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use anyhow::Result;
 use borough_proto::ClusterMap;
@@ -13,15 +12,13 @@ use serde::Serialize;
 
 use super::order::{self, Group};
 use super::{Difference, Preview, is_same, read};
-use crate::{Event, Observer, Phase, cluster_time_ms};
+use crate::{BackupOptions, Event, Observer, Phase, Storage, Worker};
 
 /// A batch ends before the group that would take it past this.
 const BATCH_BYTES: usize = 256 << 10;
 const GROUP_BYTES_MAX: usize = 4 << 20;
 const GROUP_TOO_LARGE: &str =
     "it is in a cycle of references or unique values that is too large for one transaction";
-/// The shard's clock may be this far behind that of the node which tells the time.
-const CLOCK_MARGIN: Duration = Duration::from_millis(250);
 
 /// A document that stays as it is.
 #[derive(Debug, Serialize)]
@@ -32,26 +29,36 @@ pub struct Skipped {
     pub reason: String,
 }
 
-/// A moment before all later writes. `None` if no backup will be able to restore it.
-pub async fn undo_time_ms(client: &BackupClient) -> Result<Option<u64>> {
-    let (map, time_ms) = (client.map().await?, cluster_time_ms(client).await?);
-    let is_open = |chain| map.wire().chain_gaps.get(chain).is_none_or(|gap| gap.closed_ms.is_none());
-    tokio::time::sleep(CLOCK_MARGIN).await;
-    Ok(map.wire().backup_chains.keys().any(is_open).then_some(time_ms))
+/// Takes a cut of the documents that the preview overwrites. Returns the time that restores them, unless these backups
+/// cannot.
+pub async fn save(
+    client: &BackupClient,
+    storage: &Storage,
+    preview: &Preview,
+    observer: Observer<'_>,
+) -> Option<u64> {
+    let mut collections = Vec::from_iter(preview.differences.iter().map(|one| one.key.collection));
+    collections.dedup();
+    Box::pin(Worker::new(client, storage, BackupOptions::default(), observer).cover(&collections)).await.ok()
 }
 
 pub async fn apply(client: &BackupClient, preview: &Preview, observer: Observer<'_>) -> Result<Vec<Skipped>> {
     let (map, id) = (client.map().await?, preview.partition.as_str());
-    let batches = Vec::from_iter(
-        order::rounds(&map.wire().indexes, &preview.differences).into_iter().flat_map(batches),
-    );
-    observer(Event::Phase(Phase::Restore, batches.len()));
-    let mut refused = Vec::new();
-    for batch in batches {
-        refused.extend(Box::pin(write(client, &map, id, batch)).await?);
-        observer(Event::Step);
+    let mut left = Vec::from_iter(&preview.differences);
+    // A write that has met a quota may fit after the others.
+    loop {
+        let batches = Vec::from_iter(order::rounds(&map.wire().indexes, &left).into_iter().flat_map(batches));
+        observer(Event::Phase(Phase::Restore, batches.len()));
+        let mut refused = Vec::new();
+        for batch in batches {
+            refused.extend(Box::pin(write(client, &map, id, batch)).await?);
+            observer(Event::Step);
+        }
+        if refused.is_empty() || refused.len() == left.len() {
+            return Box::pin(still_different(client, id, refused)).await;
+        }
+        left = refused.into_iter().map(|(one, _)| one).collect();
     }
-    Box::pin(still_different(client, id, refused)).await
 }
 
 fn bytes(group: &Group<'_>) -> usize {

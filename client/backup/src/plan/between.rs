@@ -9,10 +9,11 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, bail, ensure};
 use borough_proto::http_api::format_time;
 use borough_proto::positions::HashRange;
+use borough_proto::wire::CopyRecord;
 
 use super::{CHOOSE, Plan, refuse_damage};
 use crate::by_time::last_until;
-use crate::format::Cut;
+use crate::format::{Collection, Cut};
 use crate::moment::{Moment, Survey};
 use crate::verify::visit_files;
 use crate::{Chain, Event, Observer, Storage};
@@ -26,11 +27,24 @@ pub(crate) struct Between {
     pub new_collections: Vec<String>,
     /// The later cut's other new collections, which had no documents yet.
     pub empty_collections: Vec<String>,
-    /// How many collections had changes, but are in neither cut.
-    pub unknown_collections: usize,
+    /// The collections that had changes, but are in neither cut.
+    pub unknown_collections: HashSet<u32>,
+    /// The earlier cut's collections whose names others have taken, before or after the moment.
+    pub replaced_collections: Vec<String>,
 }
 
 impl Between {
+    /// Warns of the collections that `is_chosen` and that may not have existed any more at the moment.
+    pub fn doubt(&self, later: u64, is_chosen: impl Fn(&str) -> bool, observer: Observer<'_>) {
+        for name in self.replaced_collections.iter().filter(|name| is_chosen(name)) {
+            observer(Event::Warning(format!(
+                "collection {name} was replaced between cuts {} and {later}; this restores the older one, even if it was \
+                 gone by that time",
+                later - 1
+            )));
+        }
+    }
+
     /// Says where the definitions come from, and what is missing. `later` is the number of the cut after the moment.
     pub fn describe(&self, later: u64, observer: Observer<'_>) {
         let mut text = format!("the definitions and subscriptions are those of cut {}", later - 1);
@@ -46,12 +60,12 @@ impl Between {
                 later - 1
             )));
         }
-        if self.unknown_collections > 0 {
+        if !self.unknown_collections.is_empty() {
             observer(Event::Warning(format!(
                 "neither cut {} nor cut {later} has {} of the collections that were written to by then; those are restored \
                  copies, or were both created and deleted in between",
                 later - 1,
-                self.unknown_collections
+                self.unknown_collections.len()
             )));
         }
     }
@@ -63,6 +77,7 @@ impl Plan {
         chains: &[Chain],
         time_ms: u64,
         now_ms: u64,
+        id: Option<&str>,
     ) -> Result<Self> {
         let time = format_time(time_ms);
         let found = last_until(storage, chains, time_ms, now_ms).await.context(CHOOSE)?;
@@ -73,7 +88,7 @@ impl Plan {
                 "{time} is before the first backup in {storage}; nothing was changed\nhint: see `borough backup list`"
             )
         };
-        let earlier = storage.unseal(chain.cut(storage, number).await?.0).await?;
+        let mut earlier = storage.unseal(chain.cut(storage, number).await?.0).await?;
         let last = if earlier.time_ms == time_ms { number } else { number + 1 };
         let plan = if chain.cuts.contains(&last) {
             Some(Self::of(storage, chain, last, true).await?)
@@ -91,7 +106,6 @@ impl Plan {
         if last == number {
             return Ok(plan);
         }
-        refuse_closed(plan.cut.restores.closed_ms, time_ms)?;
         ensure!(
             earlier.times_ahead.as_ref().is_none_or(|times| times.highest(HashRange::ALL) <= time_ms),
             "a shard's time was ahead of {time} at cut {number}; nothing was changed\nhint: restore with --cut {number} \
@@ -100,14 +114,19 @@ impl Plan {
         let first_file = plan.changes.len() - plan.last_changes;
         let increment =
             Self { changes: plan.changes.iter().skip(first_file).cloned().collect(), ..Self::default() };
-        let mut survey = Survey::new(time_ms);
-        refuse_damage(
-            last,
-            &visit_files(storage, &increment, true, &drop, |record| survey.add(record)).await?,
-        )?;
-        let mut moment = survey.finish(&plan.cut)?;
+        let restored_ms = plan.cut.restores.closed_ms.filter(|&closed_ms| closed_ms <= time_ms);
+        // Other ids' writes can show when a collection was replaced.
+        let id = id.filter(|_| restored_ms.is_none() && replaced(&earlier, &plan.cut).is_empty());
+        let mut moment = Box::pin(increment.survey(storage, last, time_ms, id)).await?.finish(&plan.cut)?;
+        if let Some(restored_ms) = restored_ms.filter(|_| !earlier.is_only_history()) {
+            leave_out_restored(&mut earlier, &plan.cut, restored_ms, &moment);
+        }
+        let mut replaced_collections = replaced(&earlier, &plan.cut);
         let mut written = std::mem::take(&mut moment.collections);
-        let (new_collections, empty_collections) = define(&mut plan.cut, earlier, &mut written);
+        let (new_collections, mut empty_collections) = define(&mut plan.cut, earlier, &mut written);
+        // Their names may have belonged to restored collections then.
+        empty_collections.retain(|_| restored_ms.is_none());
+        replaced_collections.retain(|name| !new_collections.contains(name));
         (plan.cut.time_ms, plan.cut.times_ahead) = (time_ms, None);
         let files = increment.changes.into_iter().map(|file| file.name).collect();
         plan.between = Some(Arc::new(Between {
@@ -115,9 +134,33 @@ impl Plan {
             files,
             new_collections,
             empty_collections,
-            unknown_collections: written.len(),
+            unknown_collections: written,
+            replaced_collections,
         }));
         Ok(plan)
+    }
+
+    /// Reads the increment of `cut`. An `id` needs the others' changes only if it has later transactions across shards,
+    /// because those may have begun to count in another shard.
+    async fn survey(&self, storage: &Storage, cut: u64, time_ms: u64, id: Option<&str>) -> Result<Survey> {
+        if let Some(id) = id
+            && let own = Self::narrowed(&self.changes, id)
+            && own.changes.len() < self.changes.len()
+        {
+            let mut survey = Survey::new(time_ms);
+            let add = |record: &CopyRecord| {
+                if record.id == id {
+                    survey.add(record);
+                }
+            };
+            refuse_damage(cut, &visit_files(storage, &own, true, &drop, add).await?)?;
+            if !survey.has_late_parts() {
+                return Ok(survey);
+            }
+        }
+        let mut survey = Survey::new(time_ms);
+        refuse_damage(cut, &visit_files(storage, self, true, &drop, |record| survey.add(record)).await?)?;
+        Ok(survey)
     }
 
     /// Treats the next chain's `first` cut as an increment of the `old` chain, if a bridge leads there.
@@ -142,14 +185,34 @@ impl Plan {
     }
 }
 
-/// Fails for a time after a restore has closed the chain.
+/// Fails for a time after a restore has closed the chain. Only the collections that it has not touched can be restored then.
 pub(crate) fn refuse_closed(closed_ms: Option<u64>, time_ms: u64) -> Result<()> {
     let Some(closed_ms) = closed_ms.filter(|&closed_ms| closed_ms <= time_ms) else { return Ok(()) };
     bail!(
-        "no backup covers the time between the restore of {} and the next full backup; nothing was changed\nhint: choose \
-         an earlier time, or see `borough backup list`",
+        "no backup covers the time between the restore of {} and the next full backup for all collections; nothing was \
+         changed\nhint: choose an earlier time, or one of the other collections with --collection",
         format_time(closed_ms)
     )
+}
+
+/// Removes the collections that the restore which ended at `restored_ms` may have replaced: they are gone by the `later` cut,
+/// and have not changed since that restore. If one was in fact deleted later, an earlier moment has the same documents.
+fn leave_out_restored(earlier: &mut Cut, later: &Cut, restored_ms: u64, moment: &Moment) {
+    let is_gone = |old: &mut Collection| {
+        later.collections.iter().all(|new| new.id != old.id)
+            && moment.last_changes.get(&old.id).is_none_or(|&last_ms| last_ms <= restored_ms)
+    };
+    let gone = Vec::from_iter(earlier.collections.extract_if(.., is_gone).map(|old| old.name));
+    earlier.restoring.extend(gone);
+}
+
+/// The names that belong to another collection in the `later` cut.
+fn replaced(earlier: &Cut, later: &Cut) -> Vec<String> {
+    let is_taken = |old: &&Collection| {
+        later.restoring.contains(&old.name)
+            || later.collections.iter().any(|new| new.name == old.name && new.id != old.id)
+    };
+    earlier.collections.iter().filter(is_taken).map(|old| old.name.clone()).collect()
 }
 
 /// Gives `cut` the definitions at the moment, and returns the collections that keep their own, and those that were

@@ -8,14 +8,23 @@ use borough_proto::exchange::backup::BackupClient;
 use borough_proto::http_api::format_time;
 use tokio::time::sleep;
 
-use crate::plan::Plan;
+use crate::plan::{Plan, refuse_closed};
 use crate::{BackupOptions, Event, Observer, Point, Storage, Worker, cluster_time_ms};
+
+/// What is to be restored.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope<'a> {
+    Everything,
+    Collection,
+    Partition(&'a str),
+}
 
 /// For a moment after the last cut, it first takes another.
 pub(crate) async fn plan(
     client: &BackupClient,
     storage: &Storage,
     point: Point,
+    scope: Scope<'_>,
     observer: Observer<'_>,
 ) -> Result<Plan> {
     let mut now_ms = cluster_time_ms(client).await?;
@@ -32,18 +41,23 @@ pub(crate) async fn plan(
         )));
         // This machine's clock may be a little ahead of the cluster's, which dates the cut.
         sleep(Duration::from_millis(time_ms.saturating_sub(now_ms))).await;
-        Box::pin(Worker::new(client, storage, BackupOptions::default(), observer).reach(time_ms)).await?;
+        let worker = Worker::new(client, storage, BackupOptions::default(), observer);
+        Box::pin(worker.reach(time_ms, matches!(scope, Scope::Everything))).await?;
         now_ms = cluster_time_ms(client).await?;
     }
-    let (mut plan, map) = (Plan::at(storage, point, now_ms).await?, client.map().await?);
+    let id = if let Scope::Partition(id) = scope { Some(id) } else { None };
+    let (mut plan, map) = (Plan::at_for(storage, point, now_ms, id).await?, client.map().await?);
+    if matches!(scope, Scope::Everything) && plan.between.is_some() {
+        refuse_closed(plan.cut.restores.closed_ms, plan.cut.time_ms)?;
+    }
     // Otherwise the second of two restores would bring back the mistake that the first one has saved.
     while matches!(point, Point::Latest | Point::Time(_))
-        && plan.cut.restores.took_it
-        && plan.cluster.as_deref() == Some(map.cluster_id())
+        && (plan.cut.is_only_history()
+            || (plan.cut.restores.took_it && plan.cluster.as_deref() == Some(map.cluster_id())))
     {
         let number = plan.cut.number;
         observer(Event::Notice(format!(
-            "skipping cut {number}, which a restore took; to restore it, use --cut {number}"
+            "skipping cut {number}, which was taken around a restore; to restore it, use --cut {number}"
         )));
         plan = Plan::at(storage, Point::Cut(number.saturating_sub(1)), now_ms).await?;
     }

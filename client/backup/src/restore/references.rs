@@ -9,6 +9,7 @@
 
 use anyhow::Result;
 use borough_proto::ClusterMap;
+use borough_proto::format::Feature;
 use borough_proto::query::definition::check_reference;
 use borough_proto::wire::{self, IndexInfo, IndexState};
 
@@ -17,8 +18,8 @@ use crate::Event;
 use crate::format::Reference;
 
 impl Job<'_> {
-    /// Returns the references that can have no orphans, because they were enforced at the cut and their targets come
-    /// from it too.
+    /// Returns the references whose checks the restore waits for, unless they find orphans: those that were enforced at
+    /// the cut, and whose targets come from it too.
     pub(super) async fn create_references(&self, restore: &wire::Restore) -> Result<Vec<IndexInfo>> {
         let map = self.client.map().await?;
         let mut without_orphans = Vec::new();
@@ -27,7 +28,10 @@ impl Job<'_> {
                 let restored_target = self.id_after_restore(restore, reference.target);
                 let reference = &self.as_restored(reference, &collection.name, restored_target.is_none());
                 match resolve(&map, reference, source, restored_target) {
-                    Ok(info) => {
+                    Ok(mut info) => {
+                        info.enforce_at_once = (reference.ready || reference.enforce_at_once)
+                            && info.enforced().is_some()
+                            && map.has(Feature::LastingReferences);
                         self.client.create_index(info.clone()).await?;
                         if reference.ready && restored_target.is_some() {
                             without_orphans.push(info);
@@ -89,13 +93,14 @@ fn resolve(
     Ok(info)
 }
 
-/// One line for each reference from or to a restored collection that is not enforced yet.
+/// One line for each reference from or to a restored collection that is still being checked.
 pub(super) fn unchecked(map: &ClusterMap, restore: &wire::Restore) -> Vec<String> {
     let describe = |info: &IndexInfo| {
         let is_touched = restore.closes(info.enforced()?.target) || restore.closes(info.collection);
         (is_touched && info.state() != IndexState::Ready).then(|| {
+            let state = if info.enforce_at_once { "stays enforced, but may have orphans until" } else { "is enforced once" };
             format!(
-                "{} is enforced once operation {} has checked its documents; `borough cluster status` lists any orphans",
+                "{} {state} operation {} has checked its documents; `borough cluster status` lists any orphans",
                 info.label(map.wire()),
                 info.operation
             )

@@ -62,7 +62,12 @@ impl Standby<'_> {
         }
         let mut caveats = standby.caveats();
         if standby.is_partial() {
-            for index in map.wire().indexes.iter().filter(|index| index.state() != IndexState::Ready) {
+            for index in map
+                .wire()
+                .indexes
+                .iter()
+                .filter(|index| index.state() != IndexState::Ready && !index.is_hidden())
+            {
                 let blocking = violations(self.client, index.id).await.ok().flatten();
                 caveats.push(unready(&map, index, blocking));
             }
@@ -216,7 +221,9 @@ fn unready(map: &ClusterMap, index: &wire::IndexInfo, blocking: Option<(u64, Vec
     let (name, collection) = (&index.name, collection.map_or("", |info| &info.name));
     let (effect, work, repair) = match index.reference {
         Some(_) => {
-            ("is not enforced", "check", "write the targets of its orphans, or change or delete those")
+            let effect =
+                if index.enforce_at_once { "is enforced only for new writes" } else { "is not enforced" };
+            (effect, "check", "write the targets of its orphans, or change or delete those")
         }
         None => (
             "serves no queries",

@@ -13,6 +13,13 @@ use crate::{Chain, Storage};
 pub async fn chains(storage: &Storage, last: &StandbyRound) -> Result<Vec<Chain>> {
     let mut chains = Chain::since(storage, &last.chain).await?;
     chains.retain(|chain| !chain.is_deleted() && !chain.cuts.is_empty());
+    for chain in &mut chains {
+        let Some(number) = chain.last().filter(|&number| number > last.cut) else { continue };
+        // Installing it would delete the collections that the primary has restored.
+        if Damage::split(chain.cut(storage, number).await)?.is_ok_and(|(cut, _)| cut.is_only_history()) {
+            chain.cuts.end = number;
+        }
+    }
     let newest = chains.last().with_context(|| {
         format!("{storage} has no finished backup; use the location given to `borough backup run --to`")
     })?;

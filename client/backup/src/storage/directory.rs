@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 
 /// Creates missing directories durably, and readable only by their owner. Returns whether any was missing.
@@ -14,6 +14,27 @@ pub fn create(path: &Path) -> io::Result<bool> {
     Ok(missing > 0)
 }
 
+/// Keeps a new folder or file usable for the backup job when a restore runs as root, or as another user of the job's group.
+/// `access` is what that group may need.
+fn share(new: &fs::File, parent: &fs::File, access: u32) -> io::Result<()> {
+    let (own, parent) = (new.metadata()?, parent.metadata()?);
+    // Only root can give it away.
+    if own.uid() != parent.uid()
+        && fchown(new, Some(parent.uid()), Some(parent.gid())).is_err()
+        && own.gid() == parent.gid()
+    {
+        new.set_permissions(fs::Permissions::from_mode(own.mode() | (parent.mode() & access)))?;
+    }
+    Ok(())
+}
+
+/// Refuses a symbolic link, whose target root must not give away.
+fn open_folder(path: &Path) -> io::Result<fs::File> {
+    let folder = fs::File::open(path)?;
+    let [opened, named] = [folder.metadata()?, fs::symlink_metadata(path)?].map(|own| (own.dev(), own.ino()));
+    if opened == named { Ok(folder) } else { Err(io::ErrorKind::NotADirectory.into()) }
+}
+
 pub fn write(root: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let mut folder = root.to_owned();
     for part in Path::new(name).parent().into_iter().flatten() {
@@ -21,16 +42,35 @@ pub fn write(root: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
         folder.push(part);
         match fs::create_dir(&folder) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            // Whoever else created it may not have synced it yet.
-            _ => parent.sync_all()?,
+            Err(_) => {}
+            // Some file systems have no owners or modes.
+            Ok(()) => drop(open_folder(&folder).and_then(|new| share(&new, &parent, 0o070))),
         }
+        // Whoever else created it may not have synced it yet.
+        parent.sync_all()?;
     }
     // Listings hide names that end with `#` and digits.
     let temporary = root.join(format!("{name}#{}", rand::random::<u64>()));
-    let mut file = fs::File::create_new(&temporary)?;
+    let (mut file, folder) = (fs::File::create_new(&temporary)?, fs::File::open(folder)?);
+    drop(share(&file, &folder, 0o040));
     let synced = file.write_all(bytes).and_then(|()| file.sync_all());
     synced
         .and_then(|()| fs::rename(&temporary, root.join(name)))
         .inspect_err(|_| drop(fs::remove_file(&temporary)))?;
-    fs::File::open(folder)?.sync_all()
+    folder.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_written_belongs_to_the_owner_of_the_location() {
+        let dir = tempfile::tempdir().unwrap();
+        // It takes root to make the owner differ from the writer.
+        drop(std::os::unix::fs::chown(dir.path(), Some(12345), Some(12345)));
+        write(dir.path(), "chain/changes/file", b"").unwrap();
+        let owner = |name| fs::metadata(dir.path().join(name)).map(|own| (own.uid(), own.gid())).unwrap();
+        assert_eq!(["chain", "chain/changes", "chain/changes/file"].map(owner), [owner("."); 3]);
+    }
 }

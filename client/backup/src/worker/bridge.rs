@@ -5,6 +5,7 @@ use borough_proto::wire::CopyRecord;
 use futures::{StreamExt as _, stream};
 
 use super::Worker;
+use super::cut::fill_files;
 use crate::chain::head_file;
 use crate::format::{Bridge, Cut, Gap, Head};
 use crate::standby::followed_cut;
@@ -58,8 +59,8 @@ impl Worker<'_> {
             batch.retain_mut(keep);
             Ok(Some((batch, pages)))
         });
-        self.store_batches(batches.boxed(), &format!("{}/bridge/pages", chain.name), &mut bridge.changes)
-            .await?;
+        let stem = format!("{}/bridge/pages", chain.name);
+        self.store_files(fill_files(batches.boxed()), &stem, &mut bridge.changes).await?;
         bridge.chain = followed;
         self.write_head(&chain.name, head).await
     }

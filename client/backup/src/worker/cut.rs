@@ -27,6 +27,36 @@ pub(super) struct Copied {
     pub has_times: bool,
 }
 
+/// All but the last are full.
+pub(super) fn fill_files(batches: BoxStream<'_, Result<Vec<CopyRecord>>>) -> BoxStream<'_, Result<Builder>> {
+    let files = stream::try_unfold(batches.fuse(), |mut batches| async move {
+        let mut records = Builder::default();
+        while !records.is_full()
+            && let Some(batch) = batches.try_next().await?
+        {
+            records.extend(&batch)?;
+        }
+        anyhow::Ok((!records.is_empty()).then_some((records, batches)))
+    });
+    files.boxed()
+}
+
+/// Passes full files on at once, and joins the others.
+fn join_rests(parts: BoxStream<'_, Result<Builder>>) -> BoxStream<'_, Result<Builder>> {
+    let files = stream::try_unfold((parts.fuse(), Builder::default()), |(mut parts, mut rests)| async move {
+        while !rests.is_full()
+            && let Some(part) = parts.try_next().await?
+        {
+            if part.is_full() {
+                return Ok(Some((part, (parts, rests))));
+            }
+            rests.append(part);
+        }
+        anyhow::Ok((!rests.is_empty()).then_some((rests, (parts, Builder::default()))))
+    });
+    files.boxed()
+}
+
 impl Worker<'_> {
     pub(super) async fn add_cut(&self, chain: &Chain) -> Result<CutSummary> {
         let (cut, summary) = Box::pin(self.store_cut(chain, false)).await?;
@@ -85,7 +115,8 @@ impl Worker<'_> {
         bail!("erasures have overtaken {ROUNDS_MAX} cuts in a row; pause them, and run the backup again")
     }
 
-    /// The ranges share files, so that a small increment is one file. The changes of an id stay in order.
+    /// A full file has the changes of one range, so that restoring an id can skip it. What is left of the ranges shares
+    /// files, so that a small increment is one file. The changes of an id stay in order.
     pub(super) async fn copy_changes(
         &self,
         cut: &Cut,
@@ -108,29 +139,20 @@ impl Worker<'_> {
                 observer(batch.as_ref().map_or(Event::Step, |batch| Event::Records(batch.len())));
                 anyhow::Ok(batch.map(|batch| (batch, changes)))
             });
-            batches.boxed()
+            fill_files(batches.boxed())
         };
-        let batches = stream::iter(ranges).flat_map_unordered(PARALLEL_RANGES, read).boxed();
-        self.store_batches(batches, stem, files).await?;
+        let parts = stream::iter(ranges).flat_map_unordered(PARALLEL_RANGES, read).boxed();
+        self.store_files(join_rests(parts), stem, files).await?;
         Ok(Copied { is_exact: !overtaken.load(Relaxed), has_times: !lacks_times.load(Relaxed) })
     }
 
-    pub(super) async fn store_batches(
+    pub(super) async fn store_files(
         &self,
-        batches: BoxStream<'_, Result<Vec<CopyRecord>>>,
+        records: BoxStream<'_, Result<Builder>>,
         stem: &str,
         files: &mut Vec<DataFile>,
     ) -> Result<()> {
-        let filled = stream::try_unfold(batches.fuse(), |mut batches| async move {
-            let mut records = Builder::default();
-            while !records.is_full()
-                && let Some(batch) = batches.try_next().await?
-            {
-                records.extend(&batch)?;
-            }
-            anyhow::Ok((!records.is_empty()).then_some((Filled { records, next: None }, batches)))
-        })
-        .boxed();
+        let filled = records.map_ok(|records| Filled { records, next: None }).boxed();
         let mut stored = self.pipeline.store(stem, files.len(), filled);
         while let Some(stored) = stored.try_next().await? {
             files.extend(stored.file);

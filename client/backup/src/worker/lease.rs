@@ -21,12 +21,20 @@ pub struct Lease<'a> {
     client: &'a BackupClient,
     name: String,
     holder: String,
+    /// By default, it outwaits the lease of a worker that was killed.
+    patience: Duration,
 }
 
 impl<'a> Lease<'a> {
     pub fn new(client: &'a BackupClient, storage: &Storage) -> Self {
         let name = format!("{:.16}", sha256(storage.identity().as_bytes()));
-        Self { client, name, holder: format!("process-{}-{:08x}", std::process::id(), rand::random::<u32>()) }
+        let holder = format!("process-{}-{:08x}", std::process::id(), rand::random::<u32>());
+        Self { client, name, holder, patience: TTL * 2 }
+    }
+
+    /// The same lease, for which it waits only briefly.
+    pub fn impatient(&self) -> Self {
+        Self { name: self.name.clone(), holder: self.holder.clone(), patience: RETRY_EVERY * 4, ..*self }
     }
 
     /// Runs `work` under the lease, and drops it if the lease is lost.
@@ -48,10 +56,9 @@ impl<'a> Lease<'a> {
         result
     }
 
-    /// Outwaits the lease of a worker that was killed.
     async fn acquire(&self, observer: Observer<'_>) -> Result<()> {
         Feature::Backups.check_nodes(self.client.map().await?.wire()).map_err(BackupError::Refused)?;
-        let deadline = Instant::now() + TTL * 2;
+        let deadline = Instant::now() + self.patience;
         let mut notice = Some("waiting for another backup to this location to end");
         loop {
             match self.renew().await {

@@ -1,23 +1,33 @@
 //! The incremental backups that a restore takes. They never start a chain, and leave the recording as the backup job has
 //! set it.
 
-use anyhow::{Result, anyhow, ensure};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
 use borough_proto::http_api::format_time;
 
 use super::{Worker, is_lost, lease};
 use crate::format::Cut;
 use crate::hinted::{has_hint, hinted};
 use crate::plan::refuse_closed;
-use crate::{Chain, Event, without_hint};
+use crate::{Chain, Event, cluster_time_ms, without_hint};
+
+/// A shard's clock may be this far behind that of the node which tells the time.
+const CLOCK_MARGIN: Duration = Duration::from_millis(250);
+const LEFT_OUT: &str = "the chain leaves out a restored collection";
 
 impl Worker<'_> {
-    /// Returns once the backups have a cut at or after `time_ms`.
-    pub(crate) async fn reach(&self, time_ms: u64) -> Result<()> {
+    /// Returns once the backups have a cut at or after `time_ms`. With `needs_all`, it takes none that lacks the
+    /// collections of an earlier restore.
+    pub(crate) async fn reach(&self, time_ms: u64, needs_all: bool) -> Result<()> {
         // Also before taking the lease, which a backup job may hold for hours.
-        while self.chain_short_of(time_ms).await?.is_some() {
+        while let Some((chain, _)) = self.chain_short_of(time_ms).await? {
+            if needs_all {
+                refuse_closed(self.closed_ms(&chain).await?, time_ms)?;
+            }
             match self.lease.hold(self.observer, Box::pin(self.extend(time_ms))).await {
                 Err(error) if has_hint(&error, lease::BUSY) => {}
-                result => return result,
+                result => return result.map(drop),
             }
         }
         Ok(())
@@ -28,7 +38,7 @@ impl Worker<'_> {
         let own = Chain::newest(self.storage).await?.map(|chain| chain.name);
         for name in self.client.map().await?.wire().backup_chains.keys() {
             let saved = if own.as_ref() == Some(name) {
-                self.lease.hold(self.observer, Box::pin(self.extend(u64::MAX))).await
+                self.lease.hold(self.observer, Box::pin(self.extend(u64::MAX))).await.map(drop)
             } else {
                 Err(anyhow!("it is not in {}", self.storage))
             };
@@ -43,6 +53,36 @@ impl Worker<'_> {
         Ok(())
     }
 
+    /// Takes a cut before these live collections are overwritten, because the changes that the cluster holds may be
+    /// dropped. Returns the time that restores their present state, and fails if this location cannot do that.
+    pub(crate) async fn cover(&self, collections: &[u32]) -> Result<u64> {
+        let (chain, last) = self.chain_short_of(u64::MAX).await?.context("there is no finished backup")?;
+        let gap = self.client.map().await?.wire().chain_gaps.get(&chain.name).cloned().unwrap_or_default();
+        ensure!(!collections.iter().all(|id| gap.collections.contains(id)), LEFT_OUT);
+        // An unfinished full backup, or any that is running, stores the changes itself.
+        let taken = if chain.cuts.is_empty() {
+            None
+        } else {
+            match self.lease.impatient().hold(self.observer, Box::pin(self.extend(u64::MAX))).await {
+                Err(error) if has_hint(&error, lease::BUSY) => None,
+                taken => taken?,
+            }
+        };
+        let time_ms = match &taken {
+            Some(cut) => cut.time_ms,
+            None => self.time_before_writes().await?,
+        };
+        let cut = taken.unwrap_or(last);
+        ensure!(collections.iter().all(|&id| cut.collections.iter().any(|known| known.id == id)), LEFT_OUT);
+        Ok(time_ms)
+    }
+
+    async fn time_before_writes(&self) -> Result<u64> {
+        let time_ms = cluster_time_ms(self.client).await?;
+        tokio::time::sleep(CLOCK_MARGIN).await;
+        Ok(time_ms)
+    }
+
     /// The newest chain, and the last cut if that is before `time_ms`. Fails if the cluster lacks the changes since.
     async fn chain_short_of(&self, time_ms: u64) -> Result<Option<(Chain, Cut)>> {
         let chains = Chain::list(self.storage).await?;
@@ -53,13 +93,13 @@ impl Worker<'_> {
             return Ok(None);
         }
         ensure!(self.client.map().await?.wire().backup_chains.contains_key(&newest.name), lost(&last));
-        refuse_closed(self.closed_ms(newest).await?, time_ms)?;
         // A missing private key must be reported before a cut is added.
         Ok(Some((newest.clone(), self.storage.unseal(last).await?)))
     }
 
-    async fn extend(&self, time_ms: u64) -> Result<()> {
-        let Some((chain, last)) = self.chain_short_of(time_ms).await? else { return Ok(()) };
+    /// Returns the cut that it has taken, if it needed one.
+    async fn extend(&self, time_ms: u64) -> Result<Option<Cut>> {
+        let Some((chain, last)) = self.chain_short_of(time_ms).await? else { return Ok(None) };
         ensure!(
             !chain.cuts.is_empty(),
             hinted(
@@ -78,7 +118,7 @@ impl Worker<'_> {
         head.authenticate(&self.storage.keys, &chain.name)?;
         match Box::pin(self.store_cut(&chain, true)).await {
             Err(error) if is_lost(&error) => Err(lost(&last)),
-            stored => stored.map(drop),
+            stored => stored.map(|(cut, _)| Some(cut)),
         }
     }
 }

@@ -18,7 +18,7 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
     let storage = open(&source.from, &source.bucket, false)?;
     let mut table = new_table(&["cut", "time", "kind", "collections", "records", "size"], 3..6);
     let mut problems = Vec::new();
-    // The times from and to which every moment can be restored, as far as the cuts are shown.
+    // The times from and to which every moment can be restored.
     let (mut periods, mut previous) = (Vec::<(u64, u64)>::new(), (0, 0));
     for chain in Chain::list(&storage).await? {
         problems.extend(chain.damage().map(ToString::to_string));
@@ -36,7 +36,9 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
         } else if recent > first + 1 {
             say(&format!("cuts {} to {} are not shown; use --all", first + 1, recent - 1));
         }
-        let mut cuts = chain.read(&storage, (first..end).filter(move |&cut| cut == first || cut >= recent));
+        // The first hidden cut stands for the others, because a job of an older release can only have come earlier.
+        let mut cuts =
+            chain.read(&storage, (first..end).filter(move |&cut| cut <= first + 1 || cut >= recent));
         while let Some(read) = cuts.try_next().await? {
             let read = match read {
                 Ok((cut, _)) if storage.has_private_key(&cut.keys) => Ok(storage.unseal(cut).await?),
@@ -44,13 +46,18 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
             };
             let read = read.map(|cut| CutSummary::from(&cut));
             if let Ok(cut) = &read {
-                let (number, from_ms) = std::mem::replace(&mut previous, (cut.cut, cut.time_ms));
+                let is_hidden = (first + 1..recent).contains(&cut.cut);
+                let number = if is_hidden && cut.continuous { recent - 1 } else { cut.cut };
+                let (number, from_ms) = std::mem::replace(&mut previous, (number, cut.time_ms));
                 let until_ms =
                     cut.continuous_until_ms.map_or(cut.time_ms, |closed_ms| closed_ms.saturating_sub(1));
                 match periods.last_mut() {
                     _ if !cut.continuous || number + 1 != cut.cut || until_ms < from_ms => {}
                     Some((_, to_ms)) if *to_ms == from_ms => *to_ms = until_ms,
                     _ => periods.push((from_ms, until_ms)),
+                }
+                if is_hidden {
+                    continue;
                 }
             }
             match read {

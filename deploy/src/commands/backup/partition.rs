@@ -51,19 +51,16 @@ pub async fn restore(
     if args.dry_run || preview.differences.is_empty() {
         return Ok(());
     }
-    if partition::undo_time_ms(client).await?.is_none() {
-        warn(
-            "the cluster records no changes for a backup, so this cannot be undone; `borough backup run` starts that",
-        );
+    ensure!(
+        args.yes || terminal::is_interactive(),
+        "nothing was changed\nhint: to restore without a terminal, add --yes"
+    );
+    let undo_time = partition::save(client, storage, &preview, &observer).await.map(format_time);
+    if undo_time.is_none() {
+        warn("these backups cannot undo this, unless you first run `borough backup run --full`");
     }
-    if !args.yes {
-        ensure!(
-            terminal::is_interactive(),
-            "nothing was changed\nhint: to restore without a terminal, add --yes"
-        );
-        ensure!(terminal::confirm("Write these changes?")?, "nothing was changed");
-    }
-    let undo_time = partition::undo_time_ms(client).await?.map(format_time);
+    ensure!(args.yes || terminal::confirm("Write these changes?")?, "nothing was changed");
+    Box::pin(partition::check_erasure_again(client, storage, &preview)).await?;
     if let Some(time) = &undo_time {
         output.notice(&format!("to undo this, restore the partition with --at {time}"));
     }

@@ -24,7 +24,8 @@ use tokio::time::timeout;
 
 use super::page::{Example, root};
 
-const TOOLS: &str = "bash cat cmp curl cut diff grep gzip head od rm sed sha256sum sleep sort tail tr wc";
+const TOOLS: &str =
+    "bash cat cmp curl cut date diff grep gzip head od rm sed sha256sum sleep sort tail tr wc";
 const LOOPBACK: &str = "127.0.0.1:";
 const PRELUDE: &str = include_str!("prelude.sh");
 /// Ends a start or a page that hangs.

@@ -14,6 +14,7 @@ mod references;
 mod round_trip;
 mod s3;
 mod standby;
+mod upgrade;
 
 use std::path::{Path, PathBuf};
 

@@ -141,6 +141,67 @@ async fn no_restore_discards_the_history_of_any_location() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restoring_one_collection_keeps_the_others_covered() -> Result<()> {
+    let cluster = one_node().await?;
+    let shell = Shell::new(&cluster, "others");
+    shell.ok("collection create flags").await?;
+    // More cuts than a listing shows.
+    for _ in 0..24 {
+        shell.ok("backup run --to @").await?;
+    }
+    let listed = shell.says("backup list --from @", "are not shown").await?;
+    check_eq!(listed.matches("can restore any time").count(), 1, "{listed}");
+    let early = moment().await?;
+    shell.ok("collection create newer").await?;
+    shell.says(&format!("restore --from @ --at {early}"), "of that time in newer").await?;
+    shell.ok("backup run --to @").await?;
+
+    shell.ok("restore --from @ --collection flags --replace").await?;
+    shell.ok(r#"put users 1 {"v":"later"}"#).await?;
+    let later = moment().await?;
+    shell.ok("delete users 1").await?;
+    for next in ["backup run --to @", "get users 1"] {
+        shell.says(&format!("restore --from @ --at {later} --partition 1 --yes"), "restored 1").await?;
+        shell.fails(&format!("restore --from @ --at {later} --replace"), "no backup covers").await?;
+        shell
+            .fails(&format!("restore --from @ --at {later} --collection flags --as f"), "lacks collection")
+            .await?;
+        shell.ok(next).await?;
+        shell.ok("delete users 1").await?;
+    }
+    shell.ok(&format!("restore --from @ --at {later} --collection users --replace")).await?;
+    shell.says("get users 1", "later").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_moment_between_two_restores_has_only_what_the_changes_lead_to() -> Result<()> {
+    let cluster = one_node().await?;
+    let (near, far) = (Shell::new(&cluster, "near"), Shell::new(&cluster, "far"));
+    near.ok("collection create flags").await?;
+    near.ok("backup run --to @").await?;
+    far.ok("backup run --to @").await?;
+    near.ok(r#"put flags 1 {"v":"mistake"}"#).await?;
+    near.ok("restore --from @ --collection flags --replace").await?;
+    near.ok(r#"put users 1 {"v":"between"}"#).await?;
+    let between = moment().await?;
+    for line in [
+        "collection delete flags --yes",
+        "collection delete users --yes",
+        "restore --from @ --collection users",
+    ] {
+        near.ok(line).await?;
+    }
+    for shell in [&near, &far] {
+        shell
+            .fails(&format!("restore --from @ --at {between} --collection flags"), "lacks collection")
+            .await?;
+        shell.ok(&format!("restore --from @ --at {between} --collection users --as copy --replace")).await?;
+        shell.says("get copy 1", "between").await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_moment_has_half_of_a_transfer() -> Result<()> {
     let cluster = Cluster::start(Options { nodes: 1, replicas: 1, shards: 4, ..Options::steady() }).await?;
     let (shell, http) = (Shell::new(&cluster, "transfers"), &cluster.http());

@@ -106,6 +106,10 @@ async fn guards() -> Result<()> {
     cases.run("cycles are restored, and that can be undone", Box::pin(cycles(cluster, shell))).await;
     cases.run("newer writes and taken values stay", Box::pin(conflicts(cluster, shell))).await;
     cases.run("an erased id is refused", Box::pin(erased(shell))).await;
+    cases.run("so is one that is erased after the preview", Box::pin(erased_late(cluster, shell))).await;
+    cases.run("other ids' changes are not read", Box::pin(unread(cluster))).await;
+    cases.run("deletions make room within a quota", Box::pin(quota(cluster, shell))).await;
+    cases.run("collections change between cuts", Box::pin(recreated(shell))).await;
     cases.finish().with_context(|| cluster.logs(10))
 }
 
@@ -136,9 +140,22 @@ async fn cycles(cluster: &Cluster, shell: &Shell) -> Result<()> {
     check_eq!(state().await?, good);
     shell.says(&line, "nothing to restore").await?;
     let (_, undo) = printed.rsplit_once("with --at ").context("no time to undo it")?;
+    // The cluster may drop the changes that it holds, so only a cut keeps the promise.
+    shell.says("backup list --from @ --json", undo.trim()).await?;
     shell.ok(&format!("restore --from @ --partition ring --at {} --yes", undo.trim())).await?;
     check_eq!(state().await?, bad);
     Ok(())
+}
+
+fn options(id: &str, point: Point) -> partition::Options<'_> {
+    partition::Options {
+        id,
+        point,
+        collections: Vec::new(),
+        remaining_expiry: false,
+        pin: None,
+        even_if_erased: false,
+    }
 }
 
 async fn conflicts(cluster: &Cluster, shell: &Shell) -> Result<()> {
@@ -149,14 +166,7 @@ async fn conflicts(cluster: &Cluster, shell: &Shell) -> Result<()> {
     put(shell, "busy", &[("lists", "used", json!({}))]).await?;
     put(shell, "other", &[card("taken")]).await?;
     let connection = borough_backup::connect(cluster.seeds(), None, None, HEAL_LIMIT)?;
-    let options = partition::Options {
-        id: "busy",
-        point,
-        collections: Vec::new(),
-        remaining_expiry: false,
-        pin: None,
-        even_if_erased: false,
-    };
+    let options = options("busy", point);
     let preview =
         partition::preview(&connection.client, &Storage::directory(&shell.backup)?, &options, &drop).await?;
     put(shell, "busy", &[("cards", "edited", json!({"list": "used"}))]).await?;
@@ -190,4 +200,88 @@ async fn erased(shell: &Shell) -> Result<()> {
     shell.says("restore --from @ --partition ada --at now", "nothing to restore").await?;
     shell.ok(&format!("restore --from @ --partition ada --at {later} --yes --even-if-erased")).await?;
     shell.ok("get wallets ada").await.map(drop)
+}
+
+async fn erased_late(cluster: &Cluster, shell: &Shell) -> Result<()> {
+    shell.ok("put wallets grace {}").await?;
+    let options = options("grace", Point::Moment(moment().await?));
+    shell.ok("delete wallets grace").await?;
+    let connection = borough_backup::connect(cluster.seeds(), None, None, HEAL_LIMIT)?;
+    let (client, storage) = (&connection.client, &Storage::directory(&shell.backup)?);
+    let preview = partition::preview(client, storage, &options, &drop).await?;
+    partition::check_erasure_again(client, storage, &preview).await?;
+    shell.ok("delete-all grace --collection wallets --erase").await?;
+    let refusal =
+        partition::check_erasure_again(client, storage, &preview).await.err().context("not refused")?;
+    ensure!(refusal.to_string().contains("was erased at"), "{refusal}");
+    Ok(())
+}
+
+async fn unread(cluster: &Cluster) -> Result<()> {
+    let shell = &Shell::new(cluster, "unread");
+    shell.ok("backup run --to @").await?;
+    for _ in 0..20 {
+        cluster.http().put("/v1/wallets/large", &json!({"text": "x".repeat(1_000_000)})).send().await?;
+    }
+    shell.ok("put wallets small {}").await?;
+    let time_ms = moment().await?;
+    shell.ok("delete wallets small").await?;
+    shell.ok("backup run --to @").await?;
+    let cut = shell.cuts().await?.pop().context("no cut")?;
+    let chain = shell.backup.join(cut["chain"].as_str().context("no chain")?);
+    let files = std::fs::read_dir(chain.join("changes"))?.flatten();
+    let full = files.filter(|file| file.file_name().to_string_lossy().contains('_'));
+    let first = full.map(|file| file.path()).min().context("no full file")?;
+    std::fs::write(&first, vec![0; std::fs::read(&first)?.len()])?;
+    let line = |id| format!("restore --from @ --partition {id} --at {time_ms} --dry-run");
+    shell.fails(&line("large"), "wrong checksum").await?;
+    shell.says(&line("small"), "wallets: add 1").await.map(drop)
+}
+
+async fn quota(cluster: &Cluster, shell: &Shell) -> Result<()> {
+    cluster.http().create_collection("small", &json!({"sortKey": true, "maxPartitionBytes": 3000})).await?;
+    let large = |sort| [("small", sort, json!({"text": "x".repeat(2000)}))];
+    put(shell, "full", &large("good")).await?;
+    let time_ms = moment().await?;
+    shell.ok("delete small full --sort good").await?;
+    put(shell, "full", &large("junk")).await?;
+    shell
+        .says(&format!("restore --from @ --partition full --at {time_ms} --yes"), "restored 2")
+        .await
+        .map(drop)
+}
+
+async fn recreated(shell: &Shell) -> Result<()> {
+    const RECREATE: [&str; 2] = ["collection delete t --yes", "collection create t"];
+    let run = async |lines: &[&str]| {
+        for line in lines {
+            shell.ok(line).await?;
+        }
+        moment().await
+    };
+    let brief = run(&[
+        "collection create t",
+        "put t id {}",
+        "backup run --to @",
+        "collection create brief",
+        "put brief id {}",
+    ])
+    .await?;
+    shell.ok("collection delete brief --yes").await?;
+    let line = format!("restore --from @ --partition id --at {brief} --yes");
+    shell.says(&line, "a collection that no cut has").await?;
+
+    let emptied = run(&RECREATE).await?;
+    shell
+        .says(&format!("restore --from @ --partition id --at {emptied} --dry-run"), "t was replaced")
+        .await?;
+    let printed = shell.says(&line, "t: add 1").await?;
+    let (_, undo) = printed.rsplit_once("with --at ").context("no time to undo it")?;
+    shell.says(&format!("restore --from @ --partition id --at {} --yes", undo.trim()), "delete 1").await?;
+
+    run(&RECREATE).await?;
+    let replaced = run(&[r#"put t id {"v":"new"}"#]).await?;
+    shell.ok("restore --from @ --collection wallets --as t --replace").await?;
+    shell.says(&format!("restore --from @ --partition id --at {replaced} --yes"), "cannot undo").await?;
+    shell.says("get t id", "new").await.map(drop)
 }

@@ -22,6 +22,18 @@ pub async fn run(cluster: &Cluster) -> Result<()> {
     http.put("/v1/tickets/acme/3", &json!({})).expect(201).await?;
     http.put("/v1/comments/acme/c", &json!({"ticket": 3})).expect(201).await?;
     shell.says("restore --from @ --collection tickets --replace", "reference comments/ticket").await?;
+    binds(http).await?;
+    lists_orphan(http, "comments/acme/c").await?;
+    let file = cluster.dir().join("references.toml");
+    let reference = r#"references.ticket = { field = "ticket", to = "tickets", onDelete = "cascade" }"#;
+    std::fs::write(&file, format!("[collections.comments]\nsortKey = true\n{reference}"))?;
+    shell.says(&format!("apply {}", file.display()), "comments/ticket is enforced").await?;
+    Box::pin(split_all(http)).await?;
+    binds(http).await?;
+    let later = Shell::new(cluster, "orphans");
+    later.ok("backup run --to @").await?;
+    later.says("restore --from @ --collection comments --replace", "stays enforced").await?;
+    binds(http).await?;
     lists_orphan(http, "comments/acme/c").await?;
     http.delete("/v1/comments/acme/c").expect(204).await?;
     shows(http, TICKET, r#""enforced""#).await?;
@@ -66,6 +78,27 @@ async fn define(http: &Http) -> Result<()> {
     http.delete("/admin/v1/collections/tickets").expect(409).await?;
     http.put("/v1/tickets/acme/2", &json!({})).expect(201).await?;
     shows(http, TICKET, r#""enforced""#).await
+}
+
+async fn split_all(http: &Http) -> Result<()> {
+    let status = http.get("/admin/v1/cluster").expect(200).await?.json()?;
+    for shard in status["shards"].as_array().into_iter().flatten() {
+        let path = format!("/admin/v1/shards/{}:split", shard["id"]);
+        let operation = http.post(&path, &json!({})).expect(202).await?.json()?;
+        let id = operation["id"].as_str().unwrap_or_default();
+        shows(http, &format!("/admin/v1/operations/{id}"), r#""state":"done""#).await?;
+    }
+    Ok(())
+}
+
+/// The reference refuses and cascades, and its old orphan stays writable.
+async fn binds(http: &Http) -> Result<()> {
+    http.put("/v1/comments/acme/d", &json!({"ticket": 4})).expect(409).await?;
+    http.put("/v1/tickets/acme/4", &json!({})).expect(201).await?;
+    http.put("/v1/comments/acme/d", &json!({"ticket": 4})).expect(201).await?;
+    http.delete("/v1/tickets/acme/4").expect(204).await?;
+    http.get("/v1/comments/acme/d").expect(404).await?;
+    http.put("/v1/comments/acme/c", &json!({"ticket": 3, "seen": true})).expect(200).await.map(drop)
 }
 
 async fn lists_orphan(http: &Http, key: &str) -> Result<()> {

@@ -104,7 +104,11 @@ async fn gets_a_restored_copy_with_the_next_chain_and_reloads_nothing() -> Resul
     sites.follow(&worker, "--full").await?;
     sites.follow(&worker, "").await?;
     ensure!(!worker.stderr().contains("in full"), "{}", worker.stderr());
-    to.ok("standby promote --from @").await?;
+    // A cut that is taken after this restore lacks every collection.
+    from.ok("restore --from @ --replace").await?;
+    from.says("restore --from @ --partition 1 --at now --dry-run", "cut 6 ").await?;
+    to.says("standby promote --from @", "promoted at cut 5").await?;
+    to.says("restore --from @ --collection members --as other", "restored cut 5").await?;
     check_eq!(to.export("copy").await?, from.export("copy").await?);
     to.ok("cluster check --indexes").await.map(drop)
 }

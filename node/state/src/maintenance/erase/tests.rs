@@ -181,7 +181,7 @@ fn feeds_see_the_deletion_and_backups_see_removals() {
     assert_eq!(world.holding("secret"), "");
     assert_eq!(kinds(&world.read(false), "a"), [Deleted, Erasure, Erasure]);
     let copied = world.read(true);
-    assert_eq!(kinds(&copied, "a"), [Erased, Erased, Key, Deleted]);
+    assert_eq!(kinds(&copied, "a"), [Erased, Erased, Key, Deleted, Erasure, Erasure]);
     let mut backlog = copied.iter().filter_map(|record| backup::change_of(record).unwrap());
     assert!(backlog.all(|change| backup::is_well_formed(&change)));
     // The worker that has the events can still acknowledge them.

@@ -1,0 +1,59 @@
+//! A released backup job and standby, through an upgrade and restores.
+
+use anyhow::{Context as _, Result};
+use jepsen_tests::cluster::process::Process;
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, binary};
+use jepsen_tests::wait::until;
+
+use super::{Shell, encrypted, printed};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the latest release's binary in JEPSEN_OTHER_BIN"]
+async fn a_released_job_and_standby_keep_working() -> Result<()> {
+    let released = binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?;
+    let options =
+        || Options { nodes: 1, replicas: 1, shards: 2, binary: Some(released.clone()), ..Options::steady() };
+    let (mut primary, standby) =
+        tokio::try_join!(Box::pin(Cluster::start(options())), Box::pin(Cluster::start(options())))?;
+    let (key, _) = encrypted::keygen(&primary, "key").await?;
+    let from = Shell::new(&primary, "backups").with("BOROUGH_KEY_FILE", key);
+    let to = from.with("BOROUGH_ROUTER", standby.http().base());
+    let start = |name: &str, shell: &Shell, line| {
+        Process::start_as(Some(&released), name, standby.dir(), &shell.words(line), &shell.env)
+    };
+    let old_job = async |name, line, expected| {
+        let mut job = start(name, &from, line)?;
+        job.wait_end(HEAL_LIMIT).await?;
+        printed(&job, expected, 1).await
+    };
+    from.ok("put users 1 {}").await?;
+    old_job("first", "backup run --to @", "full backup").await?;
+    let follower = start("standby", &to, "standby run --from @")?;
+    for server in primary.nodes.iter_mut().chain([&mut *primary.router]) {
+        server.terminate().await?;
+        server.binary = None;
+        server.launch().await?;
+    }
+    primary.wait_whole(HEAL_LIMIT).await?;
+
+    // In the old data format, a restore ends the chain.
+    from.ok("put users 2 {}").await?;
+    from.says("restore --from @ --collection users --as a", "saved the latest changes as cut 2").await?;
+    from.ok("restore --from @ --cut 2 --collection users --as b").await?;
+    from.ok("get b 2").await?;
+    old_job("second", "backup run --to @", "cut 3").await?;
+    printed(&follower, "installed cut 3 ", 1).await?;
+
+    until(HEAL_LIMIT, "the upgrade", || from.ok("cluster upgrade")).await?;
+    from.ok("restore --from @ --collection users --as c").await?;
+    old_job("third", "backup run --to @", "incremental").await?;
+    old_job("fourth", "backup run --to @ --full", "cut 5").await?;
+    printed(&follower, "installed cut 5 ", 1).await?;
+    from.ok("restore --from @ --at now --collection users --as d").await?;
+    from.ok("backup run --to @ --full").await?;
+    old_job("fifth", "backup run --to @", "incremental").await?;
+    printed(&follower, "installed cut 8 ", 1).await?;
+    to.ok("standby promote --from @").await?;
+    to.ok("get c 2").await?;
+    to.ok("get d 2").await.map(drop)
+}
