@@ -54,6 +54,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".borough.v1.Command.change_task")
         .type_attribute(".borough.v1.Txn", "#[derive(PartialOrd, Ord)]")
         .type_attribute(".borough.v1.DocumentKey", "#[derive(PartialOrd, Ord)]")
+        // prost leaves these out for a repeated message, but programs may rely on those of `OpOptions`.
+        .type_attribute(".borough.v1.InSteps", "#[derive(Eq, Hash)]")
+        .type_attribute(".borough.v1.OpOptions", "#[derive(Eq, Hash)]")
         .compile_fds(descriptors)?;
     Ok(())
 }
