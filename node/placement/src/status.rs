@@ -158,7 +158,8 @@ mod tests {
         observed.report(report(1));
         for _ in 0..6 {
             tokio::time::advance(Duration::from_secs(1)).await;
-            observed.report(report(2));
+            let replicas = vec![wire::ReplicaReport { replica: 6, leader: true, ..Default::default() }];
+            observed.report(wire::NodeReport { replicas, ..report(2) });
         }
         observed.report(report(1));
         assert_eq!(shard_status(&info, 1, &observed).state, "underReplicated");
