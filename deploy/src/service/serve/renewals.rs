@@ -80,6 +80,11 @@ async fn wait_for_renewal(own: &Held, channel: ChannelSettings, peers: &[String]
 /// Runs beside the node. `channel` has no TLS.
 pub(super) async fn run(dir: &Directory, channel: ChannelSettings, local: &'static InProcess) -> Infallible {
     let mut logged = BTreeSet::new();
+    // At once, because after months without a start `borough cert renew` would take these keys for abandoned.
+    while local.map().is_none() {
+        sleep(EVERY / 50).await;
+    }
+    keep(&other_certificates(dir), local);
     loop {
         sleep(EVERY).await;
         let Some(map) = local.map() else { continue };
@@ -101,14 +106,18 @@ struct Round {
     expired: Option<Held>,
 }
 
+fn keep(certificates: &[Held], local: &InProcess) {
+    for held in certificates.iter().filter(|held| held.current().not_before_ms <= now_ms()) {
+        local.keep_certificate(held.current());
+    }
+}
+
 /// Signs the renewals that are due, and installs those of this machine's certificates.
 fn round(dir: &Directory, map: &ClusterMap, local: &InProcess) -> Round {
     let certs = dir.certs();
     let own = Held::read(&certs.0, Role::Node.name()).filter(|own| !is_excluded(dir, map, own));
     let others = other_certificates(dir);
-    for held in others.iter().filter(|held| held.current().not_before_ms <= now_ms()) {
-        local.keep_certificate(held.current());
-    }
+    keep(&others, local);
     let mut outcomes = Vec::new();
     if let Some(own) = &own {
         outcomes.push(sign_own(dir, own));
