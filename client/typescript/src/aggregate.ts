@@ -53,14 +53,15 @@ export interface Group<T, S, G extends readonly string[]> {
 }
 
 export function aggregate<T, R>(core: Core, collection: string, options: AggregateOptions<T, unknown, unknown>): Promise<R[]> {
-  checkOptions("aggregate", options, [
+  checkOptions(
+    "aggregate",
+    options,
     [...READ, ...RANGE, "where", "groupBy", "select", "scan", "partition", "strict"],
     [...SELECTORS, "limit"],
     RANGE,
-  ]);
+  );
   const { where, start, end, groupBy, select, scan, strict } = options;
   return send(readCall(core, `aggregate ${collection}`, options), {
-    method: "POST",
     path: `${scope(collection, options)}:aggregate`,
     headers: readHeaders(options),
     body: stringifyJson({ filter: filterText(where), start, end, groupBy, select, scan, strict }),

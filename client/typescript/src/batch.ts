@@ -1,13 +1,13 @@
-/** Batches of any length, transactions, and `deleteAll`: the calls that cover many documents. */
+/** Batches of any length, and transactions. */
 
 import type { Call, Core } from "./call.js";
 import { BoroughError, fromProblem, invalid, isBoroughError, isFinal, isRetryable } from "./error.js";
-import { isObject, stringifyJson } from "./json.js";
+import { stringifyJson } from "./json.js";
 import { BATCH_BYTES_MAX, BATCH_ITEMS_MAX, PARALLEL_READS } from "./limits.js";
 import { batchText, checkOps, toResult, type Op } from "./op.js";
-import { checkOptions, EXPIRY, GUARDS, KEYED, RANGE, READ } from "./options.js";
+import { checkOptions, EXPIRY, GUARDS, KEYED, READ } from "./options.js";
 import { readCall, readHeaders, send, writeCall, type Reply } from "./transport.js";
-import type { DeleteAllOptions, KeyedOptions, ReadOptions } from "./types.js";
+import type { KeyedOptions, ReadOptions } from "./types.js";
 import { byteLength, expect, isDots, itemsOf, segment } from "./wire.js";
 
 /** At least one write of a batch failed. */
@@ -54,7 +54,7 @@ function allResults(call: Call, ops: readonly Op[], reply: Reply): unknown[] {
 }
 
 export async function batchGet(core: Core, ops: readonly Op[], options?: ReadOptions) {
-  checkOptions("batchGet", options, [READ, ["stored"]]);
+  checkOptions("batchGet", options, READ, ["stored"]);
   checkOps(ops);
   if (ops.some((op) => op.action !== "get" || op.options.if !== undefined)) {
     throw invalid("batchGet takes only `get` operations without `if`");
@@ -68,7 +68,6 @@ export async function batchGet(core: Core, ops: readonly Op[], options?: ReadOpt
       const part = ops.slice(number * BATCH_ITEMS_MAX, next * BATCH_ITEMS_MAX);
       const keys = part.map((op) => ({ collection: op.collection, ...op.key, ...op.options }));
       parts[number] = await send(call, {
-        method: "POST",
         path: "/v1:batchGet",
         headers: readHeaders(options),
         body: stringifyJson({ keys }),
@@ -145,12 +144,13 @@ interface Progress {
  */
 async function writePart(call: Call, part: Part, key: string | undefined): Promise<unknown[]> {
   const ops = part.writes.map(({ op }) => op);
-  const plain = part.writes.map(({ op, position, text }) => (op.unguarded ? batchText(op.unguarded, position) : text));
+  const bodyOf = (textOf: (write: Part["writes"][number]) => string) => `{"writes":[${part.writes.map(textOf).join()}]}`;
   const request = {
-    method: "POST",
     path: `/v1/${part.collection}:batchWrite`,
-    body: `{"writes":[${part.writes.map(({ text }) => text).join()}]}`,
-    unguarded: ops.some((op) => op.unguarded) ? `{"writes":[${plain.join()}]}` : undefined,
+    body: bodyOf(({ text }) => text),
+    unguarded: ops.some((op) => op.unguarded)
+      ? bodyOf(({ op, position, text }) => (op.unguarded ? batchText(op.unguarded, position) : text))
+      : undefined,
     key,
     changes: ops,
     decode: (reply: Reply) => itemResults(call, ops, reply),
@@ -160,18 +160,16 @@ async function writePart(call: Call, part: Part, key: string | undefined): Promi
     const answer = await send(call, request).catch((error: unknown) => error as BoroughError);
     for (const [position, item] of items.entries()) {
       if (item.settled) continue;
-      const result = (item.result = Array.isArray(answer) ? answer[position] : copy(answer));
+      // Each item needs its own error, because their outcomes can differ.
+      const result = (item.result = Array.isArray(answer)
+        ? answer[position]
+        : new BoroughError(answer.code, answer.message, Object.assign({ cause: answer.cause }, answer)));
       item.settled = !isBoroughError(result) || isFinal(result);
       if (isBoroughError(result)) item.unknown = call.fail(result, item.unknown || call.unknown).outcome === "unknown";
     }
     const retry = ({ result }: Progress) => isRetryable(result) && result.code !== "internal";
     if (!(Array.isArray(answer) && items.some(retry) && (await call.pause()))) return items.map(({ result }) => result);
   }
-}
-
-/** Each item needs its own error, because their outcomes can differ. */
-function copy(error: BoroughError): BoroughError {
-  return new BoroughError(error.code, error.message, Object.assign({ cause: error.cause }, error));
 }
 
 /** Returns each write's result or error. `renew` gives a write that is sent again a deadline of its own. */
@@ -185,7 +183,7 @@ export async function writeAll(call: Call, ops: readonly Op[], renew = () => cal
     // There can be one such request for every write, which the caller's deadline does not allow for.
     if (part.forOrder) call.start();
     const notSent = () =>
-      call.fail(new BoroughError("not-sent", `${call.operation}: not sent, because an earlier write is unresolved`));
+      call.fail(new BoroughError("not-sent", `${call.operation}: not sent after an unresolved write`));
     const done: unknown[] = stopped
       ? part.writes.map(notSent)
       : await writePart(call, part, call.partKey(number));
@@ -217,7 +215,7 @@ function checkWrites(call: string, ops: readonly Op[], options: unknown): void {
   checkOps(ops);
   const isUsed = (name: string) => ops.some((op) => op.options[name === "ttlMs" ? "ttl" : name] !== undefined);
   const repeated = ["ttlMs", "ifMatch", "ifAbsent"].filter((name) => ops.length === 0 || isUsed(name));
-  checkOptions(call, options, [[...KEYED, ...repeated], [...GUARDS, ...EXPIRY]]);
+  checkOptions(call, options, [...KEYED, ...repeated], [...GUARDS, ...EXPIRY]);
 }
 
 export async function batchWrite(core: Core, ops: readonly Op[], options?: KeyedOptions) {
@@ -247,39 +245,10 @@ export async function transact(core: Core, ops: readonly Op[], options?: KeyedOp
   });
   const text = (all: readonly Op[]) => stringifyJson({ ops: all.map(toWire) });
   return send(call, {
-    method: "POST",
     path: local ? `/v1/partitions/${segment(id)}:transact` : "/v1:transact",
     body: text(ops),
     unguarded: ops.some((op) => op.unguarded) ? text(ops.map((op) => op.unguarded ?? op)) : undefined,
     changes: ops.filter(({ action }) => action !== "get" && action !== "check"),
     decode: (reply) => allResults(call, ops, reply),
   });
-}
-
-/** `scope` is a collection, or `partitions` for all of them. */
-export async function deleteAll(core: Core, scope: string, id: string, options?: DeleteAllOptions) {
-  checkOptions("deleteAll", options, [[...KEYED, "erase"], [...GUARDS, ...RANGE, "limit"]]);
-  const path = `/v1/${scope}/${segment(id)}:deleteAll`;
-  const call = writeCall(core, `deleteAll ${scope}`, options);
-  const repeated = call.unknown;
-  const decode = ({ body }: Reply) => {
-    expect(isObject(body) && typeof body.deleted === "number" && typeof body.done === "boolean");
-    return body as { deleted: number; done: boolean };
-  };
-  const body = options?.erase ? '{"erase":true}' : undefined;
-  for (let part = 0, total = 0; ; part++) {
-    call.unknown = repeated;
-    try {
-      const step = await send(call, { method: "POST", path, body, key: call.partKey(part), changes: [{ key: { id } }], decode });
-      total += step.deleted;
-      if (step.done) return total;
-    } catch (error) {
-      // A step that deleted no document may still have erased copies.
-      if ((body ? part : total) > 0 && isBoroughError(error) && error.outcome === "not-applied") {
-        error.outcome = "partial";
-        call.doubt();
-      }
-      throw error;
-    }
-  }
 }

@@ -32,7 +32,7 @@ export interface Stored {
 interface Entry extends Stamp, Stored {
   bytes: number;
   /** The time from `sent` in which the document cannot expire. */
-  lifetimeMs: number;
+  ttlMs: number;
 }
 
 /** Without a `stamp`, `old` is fresh enough and needs no request. */
@@ -71,7 +71,7 @@ export class Cache {
     this.#entriesMax = entriesMax;
   }
 
-  lookUp(token: string | undefined, scope: Scope, boundMs: number): Lookup {
+  get(token: string | undefined, scope: Scope, boundMs: number): Lookup {
     const now = performance.now();
     const wall = Date.now();
     const name = nameOf(scope);
@@ -85,7 +85,7 @@ export class Cache {
     if (old) {
       // The monotonic clock may stop while the machine sleeps.
       const age = Math.max(now - old.sent, wall - old.sentWall);
-      if (age + old.lagMs < boundMs && age < old.lifetimeMs && old.sent - old.lagMs > written) {
+      if (age + old.lagMs < boundMs && age < old.ttlMs && old.sent - old.lagMs > written) {
         renew(this.#entries, key, old);
         return { old };
       }
@@ -104,8 +104,8 @@ export class Cache {
     const bytes = CACHE_ENTRY_BYTES + 2 * (found.text.length + key.length);
     if (bytes > this.#bytesMax) return;
     // This machine's clock may be behind the cluster's. `Date` is rounded down to seconds.
-    const lifetimeMs = found.expires - Math.max(stamp.sentWall, Date.parse(date ?? "") + 1000 || 0);
-    this.#entries.set(key, { ...stamp, ...found, bytes, lifetimeMs });
+    const ttlMs = found.expires - Math.max(stamp.sentWall, Date.parse(date ?? "") + 1000 || 0);
+    this.#entries.set(key, { ...stamp, ...found, bytes, ttlMs });
     this.#bytes += bytes;
     while (this.#bytes > this.#bytesMax || this.#entries.size > this.#entriesMax) {
       this.#bytes -= shift(this.#entries).bytes;

@@ -1,8 +1,8 @@
 /** One call of the user's: its deadline, its idempotency key, and what its attempts may have done. */
 
-import { onAbort } from "./abort.js";
 import { BoroughError, invalid, isFinal } from "./error.js";
 import { DOUBTED_KEYS_MAX, KEY_PREFIX_MAX, PAUSE_MAX_MS, PAUSE_MIN_MS } from "./limits.js";
+import { onAbort } from "./platform.js";
 import type { Seen } from "./session.js";
 import type { Revive } from "./stored.js";
 import type { Transport } from "./transport.js";
@@ -21,16 +21,23 @@ export function checkTimeout(ms: number): number {
   throw invalid(`${ms} is not a valid timeout in milliseconds`);
 }
 
+/** Calls `listener` after `ms`, and when `signal` aborts, unless the returned function was called before. */
+export function alarm(ms: number, signal: AbortSignal | undefined, listener: () => void): () => void {
+  const timer = setTimeout(listener, signal?.aborted ? 0 : ms);
+  const forget = onAbort(signal, listener);
+  return () => {
+    clearTimeout(timer);
+    forget();
+  };
+}
+
 /** Resolves after `ms`, or as soon as `signal` aborts. */
 export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   return new Promise((resolve) => {
-    const wake = () => {
-      clearTimeout(timer);
+    const forget = alarm(ms, signal, () => {
       forget();
       resolve();
-    };
-    const timer = setTimeout(wake, signal?.aborted ? 0 : ms);
-    const forget = onAbort(signal, wake);
+    });
   });
 }
 
@@ -64,16 +71,22 @@ export class Call {
 
   /** The key of one request of a call that makes several. A repeat of the call gets the same ones. */
   partKey(part: number): string | undefined {
-    if (this.key !== undefined && this.key.length > KEY_PREFIX_MAX) {
+    if (this.key && this.key.length > KEY_PREFIX_MAX) {
       throw invalid(`${this.operation}: idempotencyKey must have at most ${KEY_PREFIX_MAX} characters`);
     }
-    return part === 0 ? this.key : `${this.key}#part${part}`;
+    return part ? `${this.key}#part${part}` : this.key;
   }
 
   /** Why the call cannot go on, if it cannot. `cause` is the last attempt's error. */
   ended(cause?: BoroughError): BoroughError | undefined {
     if (this.signal?.aborted) return new BoroughError("aborted", `${this.operation}: aborted`, { cause: this.signal.reason });
     return this.leftMs < 1 ? this.timeout(cause) : undefined;
+  }
+
+  /** Throws if the call cannot go on. */
+  check(cause?: BoroughError): void {
+    const ended = this.ended(cause);
+    if (ended) throw this.fail(ended);
   }
 
   timeout(cause?: BoroughError): BoroughError {
@@ -91,23 +104,20 @@ export class Call {
 
   /** Waits for the user's own code, but not past the end of the call. */
   async within<R>(work: R | PromiseLike<R>): Promise<R> {
-    const done = new AbortController();
-    const stop = () => done.abort();
-    const forget = onAbort(this.signal, stop);
-    const ended = sleep(this.signal?.aborted ? 0 : this.leftMs, done.signal).then(() => {
+    let forget!: () => void;
+    const ended = new Promise<void>((resolve) => (forget = alarm(this.leftMs, this.signal, resolve))).then(() => {
       throw this.ended() ?? this.timeout();
     });
     try {
       return await Promise.race([work, ended]);
     } finally {
       forget();
-      stop();
     }
   }
 
   /** Turns the last attempt's error into the call's, whose outcome covers all attempts. */
   fail(error: BoroughError, unknown = this.unknown): BoroughError {
-    if (this.key === undefined) {
+    if (!this.key) {
       error.outcome = "not-applied";
       return error;
     }
@@ -119,7 +129,7 @@ export class Call {
 
   /** Remembers that the call may have changed something, which a refused repeat must not deny. */
   doubt(): void {
-    if (this.key === undefined) return;
+    if (!this.key) return;
     const { doubted } = this.core.transport;
     const [oldest = ""] = doubted.add(this.key);
     if (doubted.size > DOUBTED_KEYS_MAX) doubted.delete(oldest);

@@ -1,12 +1,13 @@
 /** The client, and the calls that span collections. */
 
-import { batchGet, batchWrite, deleteAll, transact } from "./batch.js";
+import { batchGet, batchWrite, transact } from "./batch.js";
 import type { Core } from "./call.js";
 import { Collection } from "./collection.js";
 import type { AnyReferences } from "./expand.js";
 import type { Op, Results } from "./op.js";
 import { checkOptions } from "./options.js";
 import { Seen } from "./session.js";
+import { deleteAll } from "./steps.js";
 import type { Revive } from "./stored.js";
 import { Subscription } from "./subscription.js";
 import { transaction, type Transaction } from "./transaction.js";
@@ -46,9 +47,9 @@ export class Borough {
    */
   session(token?: string): Borough {
     // Its own transport is replaced, so that both clients share what they know of the routers.
-    const session = new Borough({ url: "http://localhost" });
+    const session = new Borough({ url: "http://127.0.0.1:8080" });
     session.#core = { transport: this.#core.transport, seen: new Seen() };
-    if (token) session.#core.seen?.absorb(token);
+    if (token) session.#core.seen?.merge(token);
     return session;
   }
 
@@ -97,7 +98,7 @@ export class Borough {
   }
 
   #reviving(call: string, options?: { revive?: object }): Core {
-    checkOptions(call, options, [["revive"]]);
+    checkOptions(call, options, ["revive"]);
     return { ...this.#core, revive: options?.revive as Revive };
   }
 }

@@ -1,7 +1,7 @@
 /** The calls on one collection. */
 
 import { aggregate, type AggregateOptions, type Group, type GroupBy, type Select } from "./aggregate.js";
-import { batchGet, deleteAll, writeAll } from "./batch.js";
+import { batchGet, writeAll } from "./batch.js";
 import type { Cache } from "./cache.js";
 import type { Call, Core } from "./call.js";
 import { invalid, isBoroughError, isConflict, notFound } from "./error.js";
@@ -10,10 +10,10 @@ import { filterText, needsQuery, type Filter } from "./filter.js";
 import { isObject, parseJson, randomKey, stringifyJson } from "./json.js";
 import { deleteMany, updateMany, type ManyOptions } from "./many.js";
 import { changesBody, checkDocument, guarded, Op, Ops, tailsOf } from "./op.js";
-import { CALL, checkOptions, EXPIRY, GUARDS, KEYED, RANGE, READ, type OptionNames } from "./options.js";
+import { CALL, checkOptions, GUARDS, KEYED, RANGE, READ, UNAPPLIED } from "./options.js";
 import { Partition } from "./partition.js";
 import { list, query, type Cursor, type ListOptions, type QueryOptions, type SortRange } from "./query.js";
-import { deleteInSteps } from "./steps.js";
+import { deleteAll, inSteps } from "./steps.js";
 import { fromStored, opened, revived, toStored, type Revive } from "./stored.js";
 import { checkHeader, readCall, readHeaders, send, writeCall, type Reply } from "./transport.js";
 import type { CallOptions, Changes, Data, DeleteAllOptions, Deletion, Doc, Fields, Item, Key, KeyedOptions } from "./types.js";
@@ -22,9 +22,6 @@ import { copyOf } from "./values.js";
 import { watch, type Watch, type WatchOptions } from "./watch.js";
 import { checkCollection, duration, expect, queryString, segment, ttlText, warn } from "./wire.js";
 import { keyOf, splitKey, withData, type KeyParts } from "./wire.js";
-
-const UNAPPLIED = [...GUARDS, ...EXPIRY, "orCreate"];
-const WRITE_OPTIONS: OptionNames = [[...KEYED, "ttlMs", "ifMatch", "ifAbsent"], UNAPPLIED];
 
 /** `Omit` alone keeps only the fields that all members of a union have. */
 type WithoutId<T> = Omit<T, "id"> | (T extends unknown ? Omit<T, "id"> : never);
@@ -63,16 +60,16 @@ function version(key: KeyParts, reply: Reply): KeyParts & { etag: string; expire
   return Object.assign(keyOf(key), expires === null ? { etag } : { etag, expires: new Date(expires) });
 }
 
-/** Makes a response's `data`. */
-type Read = (reply: Reply, revive: Revive) => unknown;
-const presented: Read = ({ body }, revive) => revived(body, revive);
+/** Makes `data` from a response's text, in place of its parsed body. */
+type Read = (text: string, revive: Revive) => unknown;
 
-function found<T>(call: Call, key: KeyParts, reply: Reply, read = presented): Doc<T> & { refresh?: true } {
+function found<T>(call: Call, key: KeyParts, reply: Reply, read?: Read): Doc<T> & { refresh?: true } {
   expect(isObject(reply.body));
   if (reply.headers.get("etag") === null && Array.isArray(reply.body.items)) {
     throw invalid(`${call.operation}: the collection is sorted, so a key is [id, sort]`);
   }
-  const doc = Object.assign(version(key, reply), { data: read(reply, call.core.revive) as T });
+  const { revive } = call.core;
+  const doc = Object.assign(version(key, reply), { data: (read ? read(reply.text, revive) : revived(reply.body, revive)) as T });
   return reply.headers.get("borough-refresh") ? { ...doc, refresh: true } : doc;
 }
 
@@ -84,7 +81,7 @@ function written<T>(key: KeyParts, reply: Reply, revive: Revive): Written & Doc<
 /** Other calls refuse a `partition` that is present but has no value. `count` and `size` have always ignored it. */
 function warnOfNoPartition(operation: string, options?: object): void {
   if (!isObject(options) || !("partition" in options)) return;
-  console.warn(`borough: ${operation}: \`partition\` has no value, so the call covers every id`);
+  console.warn(`borough: ${operation}: \`partition\` has no value, so all ids count`);
 }
 
 function nullIfMissing(error: unknown): null {
@@ -122,10 +119,10 @@ export class Collection<T, R = AnyReferences> {
   /** The document, or `null` if a router says that there is none. */
   get(key: Key, options?: GetOptions): Promise<(Doc<T> & { refresh?: true }) | null>;
   async get(key: Key, options: GetOptions & { expand?: Expand<R> } = {}): Promise<unknown> {
-    checkOptions("get", options, [[...READ, "refreshAheadMs", "stored", "expand"]]);
+    checkOptions("get", options, [...READ, "refreshAheadMs", "stored", "expand"]);
     const { maxStaleMs = -1, refreshAheadMs, stored, expand } = options;
     if (expand) {
-      checkOptions("a get with `expand`", options, [[], ["refreshAheadMs", "stored"]]);
+      checkOptions("a get with `expand`", options, [], ["refreshAheadMs", "stored"]);
       // Unlike a query string, a batch can name any field.
       return (await batchGet(this.#core, [this.op.get(key, { expand })], options))[0];
     }
@@ -136,8 +133,9 @@ export class Collection<T, R = AnyReferences> {
       return this.#getCached(call, transport.cache, splitKey(key), maxStaleMs);
     }
     const search = queryString({ refreshAhead: duration(refreshAheadMs), view: stored ? "stored" : undefined });
-    const read: Read = stored ? ({ text }, revive) => fromStored(text, revive) : presented;
-    return this.#get<T>(call, splitKey(key), search, readHeaders(options), read);
+    const parts = splitKey(key);
+    const read = stored ? fromStored : undefined;
+    return this.#get(call, parts, search, readHeaders(options), (reply) => found<T>(call, parts, reply, read));
   }
 
   /** Reads any number of documents. The results are in the order of the keys. */
@@ -145,7 +143,7 @@ export class Collection<T, R = AnyReferences> {
     keys: Iterable<Key>,
     options: ReadOptions & { fields?: F; expand?: X } = {},
   ): Promise<((Doc<Projected<T, F>> & Expanded<R, X>) | null)[]> {
-    checkOptions("batchGet", options, [[...READ, "fields", "expand"]]);
+    checkOptions("batchGet", options, [...READ, "fields", "expand"]);
     const { fields, expand } = options;
     const ops = Array.from(keys, (key) => this.op.get(key, { fields, expand }));
     return (await batchGet(this.#core, ops, options)) as ((Doc<Projected<T, F>> & Expanded<R, X>) | null)[];
@@ -156,10 +154,9 @@ export class Collection<T, R = AnyReferences> {
     document: WithoutId<T> & { id?: string; sort?: string },
     options: KeyedOptions & Ttl = {},
   ): Promise<Written & Doc<T>> {
-    checkOptions("create", options, [[...KEYED, "ttlMs", "ifAbsent"], UNAPPLIED]);
+    const call = this.#writeCall("create", options, [...KEYED, "ttlMs", "ifAbsent"]);
     const { revive } = this.#core;
-    const sent = send(writeCall(this.#core, `create ${this.name}`, options), {
-      method: "POST",
+    const sent = send(call, {
       path: `/v1/${this.name}${queryString({ ttl: ttlText(options.ttlMs) })}`,
       body: stringifyJson(toStored(checkDocument(document))),
       decode(reply) {
@@ -186,15 +183,13 @@ export class Collection<T, R = AnyReferences> {
 
   /** Creates or replaces a document. Its TTL is `ttlMs`, or else the collection's default. */
   async put(key: Key, document: T, options: WriteOptions = {}): Promise<Written & Doc<T>> {
-    checkOptions("put", options, WRITE_OPTIONS);
-    const call = writeCall(this.#core, `put ${this.name}`, options);
+    const call = this.#writeCall("put", options);
     return this.#write(call, "PUT", splitKey(key), "", toStored(checkDocument(document)), options);
   }
 
   /** Merges `patch` into an existing document; `null` removes a field. */
   async patch(key: Key, patch: Patch<T>, options: WriteOptions = {}): Promise<Written & Doc<T>> {
-    checkOptions("patch", options, WRITE_OPTIONS);
-    const call = writeCall(this.#core, `patch ${this.name}`, options);
+    const call = this.#writeCall("patch", options);
     if (tailsOf(patch).length > 0) return this.#change(call, splitKey(key), { merge: patch }, options);
     return this.#write(call, "PATCH", splitKey(key), "", checkDocument(patch), options);
   }
@@ -217,14 +212,13 @@ export class Collection<T, R = AnyReferences> {
     options: WriteOptions & ModifyOptions<T> = {},
   ): Promise<Written & Doc<T>> {
     if (typeof change === "function") return this.#modify(splitKey(key), change, options);
-    checkOptions("update", options, WRITE_OPTIONS);
-    return this.#change(writeCall(this.#core, `update ${this.name}`, options), splitKey(key), change, options);
+    return this.#change(this.#writeCall("update", options), splitKey(key), change, options);
   }
 
   /** Returns whether there was a document. */
   async delete(key: Key, options: KeyedOptions & { ifMatch?: string } = {}): Promise<boolean> {
-    checkOptions("delete", options, [[...KEYED, "ifMatch", "ifAbsent", "ifExists"], GUARDS]);
-    const deleted = await send(writeCall(this.#core, `delete ${this.name}`, options), {
+    const call = this.#writeCall("delete", options, [...KEYED, "ifMatch", "ifAbsent", "ifExists"], GUARDS);
+    const deleted = await send(call, {
       method: "DELETE",
       path: this.#path(splitKey(key)),
       headers: preconditions(options),
@@ -236,9 +230,11 @@ export class Collection<T, R = AnyReferences> {
 
   /** Deletes a document after a cascade of any size. It is not atomic, and all its steps share one timeout. */
   async deleteInSteps(key: Key, options: KeyedOptions & { ifMatch?: string } = {}): Promise<Deletion> {
-    checkOptions("deleteInSteps", options, [[...KEYED, "ifMatch"], [...GUARDS, "erase"]]);
+    const call = this.#writeCall("deleteInSteps", options, [...KEYED, "ifMatch"], [...GUARDS, "erase"]);
     const parts = splitKey(key);
-    return deleteInSteps(writeCall(this.#core, `deleteInSteps ${this.name}`, options), this.#path(parts), parts.id, preconditions(options));
+    // A step that cuts a cycle can change the document's version, so only the first compares it.
+    const later = { headers: { "if-match": "*" }, body: '{"skipCheck":true}' };
+    return inSteps(call, `${this.#path(parts)}:deleteInSteps`, parts.id, { headers: preconditions(options) }, later);
   }
 
   /** Deletes all items of an id, atomically up to 1,000, and returns their number. */
@@ -280,7 +276,7 @@ export class Collection<T, R = AnyReferences> {
    */
   async count(where?: Filter<T>, options?: CountOptions): Promise<number> {
     const filter = filterText(where);
-    checkOptions("count", options, [[...READ, ...RANGE, "partition"], [...RANGE, ...(where ? [] : ["where"])], RANGE]);
+    checkOptions("count", options, [...READ, ...RANGE, "partition"], [...RANGE, ...(where ? [] : ["where"])], RANGE);
     const { partition, start, end, timeoutMs, signal, maxStaleMs } = options ?? {};
     const shared = { where, timeoutMs, signal, maxStaleMs };
     if ((partition ?? false) !== false) {
@@ -306,7 +302,7 @@ export class Collection<T, R = AnyReferences> {
 
   /** The size of the collection, or of one `partition`. */
   async size(options: ReadOptions & { partition?: string } = {}): Promise<Size> {
-    checkOptions("size", options, [[...READ, "partition"], ["where", "filter"]]);
+    checkOptions("size", options, [...READ, "partition"], ["where", "filter"]);
     const id = options.partition === undefined ? "" : `/${segment(options.partition)}`;
     if (!id) warnOfNoPartition(`size ${this.name}`, options);
     return send(readCall(this.#core, `size ${this.name}`, options), {
@@ -327,24 +323,28 @@ export class Collection<T, R = AnyReferences> {
 
   /** @internal The latest version as it is stored. */
   getText(call: Call, key: KeyParts): Promise<Doc<string> | null> {
-    return this.#get<string>(call, key, "?view=stored", { "cache-control": "no-cache" }, ({ text }) => text);
+    const decode = (reply: Reply) => found<string>(call, key, reply, (text) => text);
+    return this.#get(call, key, "?view=stored", { "cache-control": "no-cache" }, decode);
+  }
+
+  #writeCall(method: string, options: KeyedOptions, taken = [...KEYED, "ttlMs", "ifMatch", "ifAbsent"], refused = UNAPPLIED): Call {
+    checkOptions(method, options, taken, refused);
+    return writeCall(this.#core, `${method} ${this.name}`, options);
   }
 
   #path({ id, sort }: KeyParts): string {
     return `/v1/${this.name}/${segment(id)}${sort === undefined ? "" : `/${segment(sort)}`}`;
   }
 
-  #get<D>(call: Call, key: KeyParts, search: string, headers: Record<string, string>, read: Read) {
-    const decode = (reply: Reply) => found<D>(call, key, reply, read);
+  #get<D>(call: Call, key: KeyParts, search: string, headers: Record<string, string>, decode: (reply: Reply) => D) {
     return send(call, { method: "GET", path: this.#path(key) + search, headers, decode }).catch(nullIfMissing);
   }
 
   async #getCached(call: Call, cache: Cache, key: KeyParts, boundMs: number): Promise<Doc<T> | null> {
     const scope = { collection: this.name, key };
     const token = await this.#core.transport.token(call);
-    const ended = call.ended();
-    if (ended) throw call.fail(ended);
-    const { old, stamp } = cache.lookUp(token, scope, boundMs);
+    call.check();
+    const { old, stamp } = cache.get(token, scope, boundMs);
     if (!stamp) {
       const { text, etag, expires } = old;
       const doc = { ...key, etag, data: revived(parseJson(text) as T, this.#core.revive) };
@@ -362,7 +362,7 @@ export class Collection<T, R = AnyReferences> {
       cache.store(call.token, scope, stamp, stored, reply.headers.get("date"));
       return doc;
     };
-    const doc = await send(call, { method: "GET", path: this.#path(key), headers, decode }).catch(nullIfMissing);
+    const doc = await this.#get(call, key, "", headers, decode);
     if (!doc) cache.store(call.token, scope, stamp);
     return doc;
   }
@@ -398,7 +398,7 @@ export class Collection<T, R = AnyReferences> {
       if (!isConflict(error) || error.field !== "if" || "if" in changes) throw error;
       const paths = tails.map((tail) => tail.replace(/\.\d+$/, ""));
       throw invalid(
-        `${call.operation}: a merge cannot shorten the typed array ${paths.join(" or ")}; use an update with a function`,
+        `${call.operation}: a merge cannot shorten a typed array (${paths.join(" or ")}); use an update with a function`,
         paths[0],
       );
     }
@@ -411,7 +411,7 @@ export class Collection<T, R = AnyReferences> {
     options: WriteOptions & ModifyOptions<T>,
   ): Promise<Written & Doc<T>> {
     const { orCreate, ttlMs } = options;
-    checkOptions("an update with a function", options, [[...CALL, "ttlMs", "orCreate"], [...UNAPPLIED, "idempotencyKey"]]);
+    checkOptions("an update with a function", options, [...CALL, "ttlMs", "orCreate"], [...UNAPPLIED, "idempotencyKey"]);
     const call = readCall(this.#core, `update ${this.name}`, options);
     const { revive } = this.#core;
     for (;;) {
@@ -427,27 +427,25 @@ export class Collection<T, R = AnyReferences> {
       call.key = randomKey();
       call.unknown = false;
       try {
-        if (old && ttlMs === undefined) return { ...(await this.#replace(call, key, document, old)), data };
-        return await this.#write(call, "PUT", key, "", document, { ifMatch: old?.etag, ifAbsent: !old, ttlMs });
+        if (!old || ttlMs !== undefined) {
+          return await this.#write(call, "PUT", key, "", document, { ifMatch: old?.etag, ifAbsent: !old, ttlMs });
+        }
+        // A `PUT` would reset the expiry time, whereas a restored record keeps it exactly.
+        const { etag, expires } = old;
+        const [result] = await writeAll(call, [new Op(this.name, key, "restore", { ...key, expires, document }, { ifMatch: etag })]);
+        if (isBoroughError(result)) throw result;
+        return { ...(result as Written), ...(expires && { expires }), data };
       } catch (error) {
         if (!isConflict(error)) throw error;
         if (!(await call.pause())) throw call.timeout(error);
       }
     }
   }
-
-  /** A `PUT` would reset the expiry time, whereas a restored record keeps it exactly. */
-  async #replace(call: Call, key: KeyParts, document: unknown, { etag, expires }: Doc<unknown>) {
-    const op = new Op(this.name, key, "restore", { ...key, expires, document }, { ifMatch: etag });
-    const [result] = await writeAll(call, [op]);
-    if (isBoroughError(result)) throw result;
-    return { ...(result as Written), ...(expires && { expires }) };
-  }
 }
 
 function preconditions(options: WriteOptions): Record<string, string> {
   // Ignoring it would make a conditional write unconditional.
-  if ("if" in options) throw invalid("`if` belongs in an update's changes, or in a transaction");
+  if ("if" in options) throw invalid("the option `if` needs a transaction, or an update's changes");
   const headers: Record<string, string> = {};
   if (options.ifMatch !== undefined) headers["if-match"] = checkHeader("ifMatch", options.ifMatch);
   if (options.ifAbsent) headers["if-none-match"] = "*";

@@ -121,7 +121,7 @@ export function invalid(message: string, field?: string): BoroughError {
 }
 
 export function notFound(operation: string): BoroughError {
-  return new BoroughError("document-not-found", `${operation}: there is no such document`, { status: 404 });
+  return new BoroughError("document-not-found", `${operation}: no such document`, { status: 404 });
 }
 
 const PREFIX = "urn:borough:problem:";

@@ -1,6 +1,7 @@
 /** One request and its whole response, through a `fetch` or past it. */
 
-import { onAbort } from "./abort.js";
+import { alarm } from "./call.js";
+import { readBody } from "./platform.js";
 
 /** The part of `fetch` that the client uses. */
 export type Fetch = (
@@ -39,25 +40,14 @@ export type Exchange = (router: string, path: string, request: Outgoing, timeout
 /** What a `fetch` of this package does, without the signal and the URL that each call of it would need. */
 export const shortcuts = new WeakMap<Fetch, Exchange>();
 
-/** The response had begun, so the request was sent, whatever `cause` says. */
-export class BodyFailed extends Error {}
-
 export function exchangeOf(fetch: Fetch): Exchange {
-  const shortcut = shortcuts.get(fetch);
-  if (shortcut) return shortcut;
   return async (router, path, request, timeoutMs) => {
     const controller = new AbortController();
-    const abort = () => controller.abort();
-    const timer = setTimeout(abort, timeoutMs);
-    const forget = onAbort(request.signal, abort);
-    let response: FetchResponse | undefined;
+    const forget = alarm(timeoutMs, request.signal, () => controller.abort());
     try {
-      response = await fetch(router + path, { ...request, signal: controller.signal, redirect: "manual" });
-      return { status: response.status, headers: response.headers, bytes: await response.arrayBuffer() };
-    } catch (cause) {
-      throw response ? new BodyFailed("", { cause }) : cause;
+      const response = await fetch(router + path, { ...request, signal: controller.signal, redirect: "manual" });
+      return { status: response.status, headers: response.headers, bytes: await readBody(response) };
     } finally {
-      clearTimeout(timer);
       forget();
     }
   };

@@ -63,7 +63,7 @@ function literal(value: unknown): string {
 }
 
 function list(values: Iterable<unknown>): string {
-  if (typeof values !== "object") throw invalid("a list of values must be an array or a set");
+  if (typeof values !== "object") throw invalid("a list must be an array or a set");
   return `(${Array.from(values, literal).join(", ")})`;
 }
 
@@ -90,7 +90,7 @@ export interface TextOptions {
 }
 
 function finding(before: string, part: string, after: string, options?: TextOptions): Test<never> {
-  checkOptions("a filter", options, [["ignoreCase"]]);
+  checkOptions("a filter", options, ["ignoreCase"]);
   return (options?.ignoreCase ? ilike : like)(before + checkText(part, "pattern").replace(/[%_\\]/g, "\\$&") + after);
 }
 

@@ -1,16 +1,13 @@
 /** JSON that keeps large integers, also where `JSON.parse` does not show a number's source text. */
 
 import { invalid, isBoroughError } from "./error.js";
+import { randomWords } from "./platform.js";
 import { kindOf, lossOf } from "./values.js";
 
 /** 128 random bits. Unlike `crypto.randomUUID`, this works on pages that are served without TLS. */
 function randomId(): string {
-  if (used === pool.length) {
-    crypto.getRandomValues(pool);
-    used = 0;
-  }
   let id = "";
-  for (const word of pool.subarray(used, (used += 4))) id += word.toString(16).padStart(8, "0");
+  for (const word of randomWords()) id += word.toString(16).padStart(8, "0");
   return id;
 }
 
@@ -21,9 +18,6 @@ function randomId(): string {
 export function randomKey(): string {
   return `borough-random-${Date.now().toString(16).padStart(12, "0")}${randomId().slice(12)}`;
 }
-
-const pool = new Uint32Array(256);
-let used = pool.length;
 
 const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 
@@ -91,7 +85,7 @@ export function stringifyAt(place: string, root: unknown): string {
     const loss = lossOf(own, value);
     if (loss) throw invalid(`cannot write ${pathTo(name) || "the value"} as JSON: it is ${loss}`, pathTo(name));
     // With an exponent it is read back as a `number`.
-    if (typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER) return verbatim(value.toExponential());
+    if (typeof value === "number" && Number.isInteger(value) && !Number.isSafeInteger(value)) return verbatim(value.toExponential());
     if (hasMembers(value)) open.push({ value, name });
     return value;
   }

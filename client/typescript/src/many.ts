@@ -39,9 +39,9 @@ export interface ManyOptions extends CallOptions {
 type Write = (key: KeyParts, guard: { ifMatch: string; if?: string }) => Op;
 
 export function updateMany<T>(core: Core, name: string, where: Filter<T>, changes: Changes<T>, options: ManyOptions & Ttl = {}) {
-  checkOptions("updateMany", options, [[...TAKEN, "ttlMs"], [...REFUSED, ...EXPIRY, "orCreate"]]);
+  checkOptions("updateMany", options, [...TAKEN, "ttlMs"], [...REFUSED, ...EXPIRY, "orCreate"]);
   const { if: own, ...body } = changesBody(changes);
-  checkOptions("updateMany", body, [[], ["orCreate"]]);
+  checkOptions("updateMany", body, [], ["orCreate"]);
   // Their guard's failure would look like a document that no longer matches.
   if (tailsOf(body.merge).length > 0) throw invalid("a merge cannot shorten a typed array; use `set`", "merge");
   const value = snapshot(body);
@@ -51,7 +51,7 @@ export function updateMany<T>(core: Core, name: string, where: Filter<T>, change
 }
 
 export function deleteMany<T>(core: Core, name: string, where: Filter<T>, options: ManyOptions = {}) {
-  checkOptions("deleteMany", options, [TAKEN, REFUSED]);
+  checkOptions("deleteMany", options, TAKEN, REFUSED);
   return writeMany(core, name, where, options, (key, guard) => new Op(name, key, "delete", true, guard), true);
 }
 

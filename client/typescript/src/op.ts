@@ -5,7 +5,7 @@ import type { AnyReferences, Expand, Expanded } from "./expand.js";
 import { conditionText, type Filter } from "./filter.js";
 import { isObject, stringifyAt } from "./json.js";
 import { PATH_BYTES_MAX, TAILS_MAX } from "./limits.js";
-import { checkOptions, EXPIRY, GUARDS, type OptionNames } from "./options.js";
+import { checkOptions, UNAPPLIED } from "./options.js";
 import { revived, toStored, type Revive } from "./stored.js";
 import type { Changes, Doc, Fields, Item, Key, Patch } from "./types.js";
 import type { Preconditions, Projected, Ttl, Written } from "./types.js";
@@ -84,7 +84,7 @@ export function guarded(members: Record<string, unknown>, tails: string[]): Reco
 /** The body of an `:update`. Unknown members stay in it, so that the router refuses them. */
 export function changesBody<T>(changes: Changes<T>): Record<string, unknown> {
   const { orCreate, ...body } = checkDocument(changes);
-  checkOptions("orCreate", orCreate, [["document", "ttlMs"]]);
+  checkOptions("orCreate", orCreate, ["document", "ttlMs"]);
   const { ttlMs, ...start } = orCreate ?? {};
   for (const member of ["set", "atLeast", "atMost"] as const) {
     for (const [field, value] of Object.entries(body[member] ?? {})) {
@@ -98,11 +98,6 @@ export function changesBody<T>(changes: Changes<T>): Record<string, unknown> {
     orCreate: orCreate && { ...start, ttl: ttlText(ttlMs) },
   };
 }
-
-const WRITE_OPTIONS: OptionNames = [
-  ["if", "ifMatch", "ifAbsent", "ifExists", "return", "ttlMs"],
-  [...GUARDS, ...EXPIRY, "orCreate"],
-];
 
 export class Ops<T, R = AnyReferences> {
   readonly #collection: string;
@@ -154,7 +149,8 @@ export class Ops<T, R = AnyReferences> {
   }
 
   #op<Result>(key: Key, action: Action, value: unknown, all: OpOptions<T> & Ttl = {}): Op<Result> {
-    checkOptions(`op.${action}`, all, action === "get" ? [["fields", "expand", "if"]] : WRITE_OPTIONS);
+    if (action === "get") checkOptions("op.get", all, ["fields", "expand", "if"]);
+    else checkOptions(`op.${action}`, all, ["if", "ifMatch", "ifAbsent", "ifExists", "return", "ttlMs"], UNAPPLIED);
     const { ttlMs, ifAbsent, ...rest } = all;
     const options = {
       ...rest,

@@ -6,8 +6,7 @@
 import { invalid } from "./error.js";
 import { isObject } from "./json.js";
 
-/** The options that a call takes, those that it must not ignore, and those that count as `LENIENT` for it. */
-export type OptionNames = readonly [taken: readonly string[], refused?: readonly string[], lenient?: readonly string[]];
+type Names = readonly string[];
 
 export const CALL = ["timeoutMs", "signal"];
 export const READ = [...CALL, "maxStaleMs"];
@@ -17,6 +16,8 @@ export const RANGE = ["start", "end"];
 /** What a write may be given to restrict it, with the names that other libraries use. `if` stands for any `ifName`. */
 export const GUARDS = ["if", "ifMatch", "ifAbsent", "atLeast", "atMost", "etag", "where", "filter", "condition"];
 export const EXPIRY = ["ttlMs", "expires", "expiresIn", "expiresAt"];
+/** What the write of one document must apply or refuse. */
+export const UNAPPLIED = [...GUARDS, ...EXPIRY, "orCreate"];
 
 /** A name like one of these may be the program's own, such as `timeout` or `stores`, and ignoring it does no harm. */
 const LENIENT = [
@@ -63,7 +64,8 @@ function resembles(name: string, known: string): boolean {
   return alphabet(letters(name)) === alphabet(stem(known));
 }
 
-export function checkOptions(call: string, options: unknown, [taken, refused = [], lenient = []]: OptionNames): void {
+/** The lists are the options that the call takes, those that it must not ignore, and those that count as `LENIENT` for it. */
+export function checkOptions(call: string, options: unknown, taken: Names, refused: Names = [], lenient: Names = []): void {
   if (!isObject(options)) return;
   for (const name of Object.keys(options)) {
     if (taken.includes(name) || (options[name] ?? false) === false) continue;

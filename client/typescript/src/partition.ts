@@ -97,7 +97,7 @@ export class Partition<T, R = AnyReferences> {
   #within<Options extends object>(options: Options | undefined): Options & { partition: string } {
     // Whoever passes a string to `deleteAll`, or names another id, does not mean all items of this one.
     if (typeof options === "string") throw invalid("a partition's options must be an object");
-    checkOptions("a partition", options, [[], ["partition"]]);
+    checkOptions("a partition", options, [], ["partition"]);
     return { ...(options as Options), partition: this.id };
   }
 }

@@ -156,7 +156,7 @@ export function scope(collection: string, options: { partition?: string }): stri
 }
 
 export function list<T>(core: Core, collection: string, options: ListOptions): Cursor<Item<T>> {
-  checkOptions("list", options, [[...PAGE, ...RANGE, "reverse", "stored"], SELECTORS]);
+  checkOptions("list", options, [...PAGE, ...RANGE, "reverse", "stored"], SELECTORS);
   const { start, end, reverse, stored } = options;
   const path = scope(collection, options) + ("partition" in options ? ":list" : "");
   const fixed = { keys: true, start, end, reverse: reverse || undefined, view: stored ? "stored" : undefined };
@@ -182,17 +182,18 @@ export function query<T, R>(
   headers?: Record<string, string>,
   warned?: Set<string>,
 ): Cursor<Doc<R>> {
-  checkOptions("query", options, [
+  checkOptions(
+    "query",
+    options,
     [...PAGE, ...RANGE, "where", "orderBy", "fields", "expand", "skip", "totalSize", "scan", "explain", "strict"],
     SELECTORS,
     RANGE,
-  ]);
+  );
   const { where, start, end, orderBy, fields, expand, skip, totalSize, scan, explain, strict } = options;
   const path = `${scope(collection, options)}:query`;
   const fixed = { filter: filterText(where), start, end, orderBy: orderText(orderBy), fields, expand, skip, scan, explain, strict };
   const load: Load<Doc<R>> = (pageSize, pageToken, first) =>
     send(readCall(core, `query ${collection}`, options), {
-      method: "POST",
       path,
       headers: headers ?? readHeaders(options),
       body: stringifyJson({ ...fixed, pageSize, pageToken, totalSize: first && totalSize }),

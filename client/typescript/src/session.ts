@@ -14,7 +14,7 @@ export class Seen {
   /** The log index for each shard. */
   #indexes = new Map<number, number>();
 
-  absorb(token: string): void {
+  merge(token: string): void {
     if (token === this.token || this.token === EVERYTHING) return;
     const indexes = this.#indexes;
     const other = decode(token);

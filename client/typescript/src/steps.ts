@@ -1,40 +1,52 @@
-/** Deletes one document with a cascade of any size. */
+/** Deletions that take several requests: of all of an id, or of one document with a cascade of any size. */
 
-import type { Call } from "./call.js";
+import type { Call, Core } from "./call.js";
 import { isBoroughError } from "./error.js";
 import { isObject } from "./json.js";
-import { send, type Reply } from "./transport.js";
-import type { Deletion } from "./types.js";
-import { expect } from "./wire.js";
+import { checkOptions, GUARDS, KEYED, RANGE } from "./options.js";
+import { send, writeCall, type Reply, type Request } from "./transport.js";
+import type { DeleteAllOptions, Deletion } from "./types.js";
+import { expect, segment } from "./wire.js";
 
-/** A step that cuts a cycle can change the document's version, so only the first compares it. */
-const LATER = { headers: { "if-match": "*" }, body: '{"skipCheck":true}' };
+type Step = Pick<Request<never>, "headers" | "body">;
 
 function decode({ body }: Reply) {
-  expect(isObject(body) && typeof body.deleted === "number" && typeof body.unset === "number" && typeof body.done === "boolean");
-  return body as unknown as Deletion & { done: boolean };
+  expect(isObject(body) && typeof body.deleted === "number" && typeof body.done === "boolean");
+  return body as { deleted: number; unset?: number; done: boolean };
 }
 
-/** `path` is the document's, and `headers` has its preconditions. */
-export async function deleteInSteps(call: Call, path: string, id: string, headers: Record<string, string>): Promise<Deletion> {
-  const request = { method: "POST" as const, path: `${path}:deleteInSteps`, changes: [{ key: { id } }], decode };
+/** Sends steps until the cluster is done. Only `deleteInSteps` has `later` ones that differ, and errors with the totals. */
+export async function inSteps(call: Call, path: string, id: string, first: Step, later?: Step): Promise<Deletion> {
   const repeated = call.unknown;
   const total = { deleted: 0, unset: 0 };
   for (let part = 0; ; part++) {
     call.unknown = repeated;
+    const request = part && later ? later : first;
     try {
-      const step = await send(call, { ...request, ...(part ? LATER : { headers }), key: call.partKey(part) });
+      const key = call.partKey(part);
+      const step = await send(call, { ...request, path, key, changes: [{ key: { id } }], decode });
       total.deleted += step.deleted;
-      total.unset += step.unset;
+      total.unset += step.unset ?? 0;
       if (step.done) return total;
     } catch (error) {
-      if (part > 0 && isBoroughError(error)) {
-        Object.assign(error, total);
-        error.message += `; stopped after deleting ${total.deleted} documents and unsetting ${total.unset} references`;
+      // Except in a plain `deleteAll`, a step that deleted no document may still have erased copies or unset references.
+      if ((request.body ? part : total.deleted) > 0 && isBoroughError(error)) {
+        if (later) {
+          Object.assign(error, total);
+          error.message += `; stopped after deleting ${total.deleted} documents and unsetting ${total.unset} references`;
+        }
         if (error.outcome === "not-applied") error.outcome = "partial";
         call.doubt();
       }
       throw error;
     }
   }
+}
+
+/** `scope` is a collection, or `partitions` for all of them. */
+export async function deleteAll(core: Core, scope: string, id: string, options?: DeleteAllOptions) {
+  checkOptions("deleteAll", options, [...KEYED, "erase"], [...GUARDS, ...RANGE, "limit"]);
+  const path = `/v1/${scope}/${segment(id)}:deleteAll`;
+  const body = options?.erase ? '{"erase":true}' : undefined;
+  return (await inSteps(writeCall(core, `deleteAll ${scope}`, options), path, id, { body })).deleted;
 }

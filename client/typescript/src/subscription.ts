@@ -55,18 +55,17 @@ export class Subscription<T> {
    * the pull in flight, and resolves. That pull takes about a second, or up to its deadline in an outage.
    */
   async run(handler: (job: Job<T>) => unknown, options: WorkerOptions<T> = {}): Promise<void> {
-    checkOptions("run", options, [["concurrency", "leaseMs", "signal", "onError"], ["where"]]);
+    checkOptions("run", options, ["concurrency", "leaseMs", "signal", "onError"], ["where"]);
     return runWorker(this, handler, options);
   }
 
   /** If the call is aborted, the events that it was about to return each lose an attempt. */
   async pull(options: PullOptions = {}): Promise<Delivery<T>[]> {
-    checkOptions("pull", options, [[...CALL, "max", "leaseMs", "waitMs"], ["where"]]);
+    checkOptions("pull", options, [...CALL, "max", "leaseMs", "waitMs"], ["where"]);
     const { max, leaseMs, waitMs = 0, signal } = options;
     const body = { subscription: this.name, max, lease: duration(leaseMs), wait: duration(waitMs) };
     const { timeoutMs = this.#core.transport.timeoutMs + 2 * waitMs } = options;
     return send(readCall(this.#core, `pull ${this.name}`, { signal, timeoutMs }), {
-      method: "POST",
       path: "/v1/-:pull",
       body: stringifyJson(body),
       decode: ({ body }) =>
@@ -102,7 +101,7 @@ export class Subscription<T> {
   }
 
   async #leases(method: string, all: readonly string[], members: object, options?: CallOptions) {
-    checkOptions(method, options, [[...CALL, "delayMs", "unstarted"]]);
+    checkOptions(method, options, [...CALL, "delayMs", "unstarted"]);
     const call = readCall(this.#core, `${method} ${this.name}`, options);
     const leases = all.map((ackId): Progress => ({ ackId, status: "unknown", doubt: false }));
     for (let open = leases; open.length > 0; ) {
@@ -110,7 +109,6 @@ export class Subscription<T> {
       const ackIds = part.map(({ ackId }) => ackId);
       try {
         const items = await send(call, {
-          method: "POST",
           path: `/v1/-:${method}`,
           body: stringifyJson({ subscription: this.name, ackIds, ...members }),
           decode: ({ body }) => itemsOf<{ status: number }>(body, part.length),

@@ -13,7 +13,8 @@ import type { CallOptions, Changes, Doc, Key, Patch, StoredOption, Ttl } from ".
 
 /** What a transaction has done with one document. */
 interface Use {
-  check: Op;
+  /** Its first operation, which is a `check` if it was read. */
+  op: Op;
   reading?: Promise<unknown>;
   /** `null` for a document that was missing, and `undefined` for one that was not read. */
   read?: Doc<string> | null;
@@ -22,7 +23,7 @@ interface Use {
 
 /** The deadline, the key and the guards are the whole transaction's, so a method refuses all that it does not take. */
 function checkOnly(options: object | undefined, ...taken: string[]): void {
-  checkOptions("transaction", options, [taken, Object.keys(options ?? {})]);
+  checkOptions("transaction", options, taken, Object.keys(options ?? {}));
 }
 
 function ttlOf(options?: Ttl): Ttl {
@@ -36,7 +37,7 @@ function withOptions(op: Op, more: object): Op {
   return new Op(op.collection, op.key, op.action, snapshot(op.value), { ...op.options, ...more }, op.revive, unguarded);
 }
 
-function toOp({ check, read, write }: Use): Op {
+function toOp({ op: check, read, write }: Use): Op {
   const op = write ?? check;
   if (read) return withOptions(op, { ifMatch: read.etag });
   if (read === undefined) return op.action === "delete" ? withOptions(op, { ifExists: true }) : op;
@@ -62,27 +63,27 @@ export class Transaction {
   async get<T>(collection: Collection<T>, key: Key, options?: StoredOption): Promise<Doc<T> | null> {
     checkOnly(options, "stored");
     const use = this.#use(collection.op.check(key));
-    const { key: parts, revive } = use.check;
+    const { key: parts, revive } = use.op;
     await (use.reading ??= collection.getText(this.#call, parts).then((read) => (use.read = read)));
     return use.read ? { ...use.read, data: fromStored(use.read.data, revive, options?.stored ? {} : parts) as T } : null;
   }
 
   put<T>(collection: Collection<T>, key: Key, document: NoInfer<T>, options?: Ttl): void {
-    this.#write(collection, key, collection.op.put(key, document, ttlOf(options)));
+    this.#write(collection.op.put(key, document, ttlOf(options)));
   }
 
   patch<T>(collection: Collection<T>, key: Key, patch: Patch<NoInfer<T>>, options?: Ttl): void {
-    this.#write(collection, key, collection.op.patch(key, patch, ttlOf(options)));
+    this.#write(collection.op.patch(key, patch, ttlOf(options)));
   }
 
   update<T>(collection: Collection<T>, key: Key, changes: Changes<NoInfer<T>>, options?: Ttl): void {
-    this.#write(collection, key, collection.op.update(key, changes, ttlOf(options)));
+    this.#write(collection.op.update(key, changes, ttlOf(options)));
   }
 
   /** A missing document is no error. To delete only one version, `get` the document first. */
   delete<T>(collection: Collection<T>, key: Key, options?: Record<string, never>): void {
     checkOnly(options);
-    this.#write(collection, key, collection.op.delete(key));
+    this.#write(collection.op.delete(key));
   }
 
   /** @internal */
@@ -93,32 +94,31 @@ export class Transaction {
     return uses;
   }
 
-  #write<T>(collection: Collection<T>, key: Key, op: Op): void {
+  #write(op: Op): void {
     const write = withOptions(op, {});
-    const use = this.#use(collection.op.check(key));
+    const use = this.#use(op);
     use.write = write;
     // Writes keep their order, because a deletion cascades at once.
     this.#uses.delete(documentOf(op));
     this.#uses.set(documentOf(op), use);
   }
 
-  #use(check: Op): Use {
+  #use(op: Op): Use {
     if (this.#ended) throw invalid("the transaction has ended");
-    const use = this.#uses.get(documentOf(check)) ?? { check };
-    if (use.write) throw invalid(`the transaction has already written ${check.collection}/${check.key.id}`);
-    this.#uses.set(documentOf(check), use);
+    const use = this.#uses.get(documentOf(op)) ?? { op };
+    if (use.write) throw invalid(`the transaction has already written ${op.collection}/${op.key.id}`);
+    this.#uses.set(documentOf(op), use);
     return use;
   }
 }
 
 /** Only a definite conflict starts over. After an unknown outcome, that could apply the writes twice. */
 export async function transaction<R>(core: Core, work: (tx: Transaction) => R | Promise<R>, options?: CallOptions) {
-  checkOptions("transaction", options, [CALL, [...GUARDS, ...EXPIRY, "idempotencyKey"]]);
+  checkOptions("transaction", options, CALL, [...GUARDS, ...EXPIRY, "idempotencyKey"]);
   const call = readCall(core, "transaction", options);
   const commit = (uses: Use[]) => transact(core, uses.map(toOp), { timeoutMs: Math.max(call.leftMs, 1), signal: call.signal });
   for (let conflict: BoroughError | undefined; ; ) {
-    const ended = call.ended(conflict);
-    if (ended) throw ended;
+    call.check(conflict);
     const tx = new Transaction(call);
     const result = await call.within(work(tx));
     const uses = await tx.end();

@@ -7,13 +7,13 @@
 
 import { Cache, type Scope } from "./cache.js";
 import { Call, checkTimeout, type Core } from "./call.js";
-import { diagnose } from "./diagnosis.js";
 import { BoroughError, fromProblem, invalid } from "./error.js";
-import { BodyFailed, exchangeOf, type Exchange, type Fetch, type Incoming } from "./exchange.js";
+import { exchangeOf, shortcuts, type Exchange, type Fetch, type Incoming } from "./exchange.js";
 import { parseJson, randomKey } from "./json.js";
 import { ATTEMPT_MIN_MS, ROUTER_TIMEOUT_MAX_MS, SHUN_MS } from "./limits.js";
 import { UNFOLLOW_MS, WRONG_SERVER_ATTEMPTS } from "./limits.js";
 import { checkOptions } from "./options.js";
+import { isTlsFailure, noResponse } from "./platform.js";
 import type { CallOptions, KeyedOptions, ReadOptions } from "./types.js";
 
 /** Called before every attempt, so it should cache. `refresh` says that the last token got 401. */
@@ -50,7 +50,8 @@ export interface Reply {
 }
 
 export interface Request<R> {
-  method: string;
+  /** Default: `POST`. */
+  method?: string;
   path: string;
   body?: string;
   /** The body without the client's own guard of typed arrays. That is a condition, which needs the `read` right. */
@@ -66,7 +67,8 @@ export interface Request<R> {
 
 interface Router {
   url: string;
-  shunnedUntil: number;
+  /** After a failure, other routers are preferred until then. */
+  retryAt: number;
 }
 
 const utf8 = new TextDecoder("utf-8", { fatal: true });
@@ -102,8 +104,7 @@ export function send<R>(call: Call, request: Request<R>): Promise<R> {
 }
 
 function environment(name: string): string | undefined {
-  const { process } = globalThis as { process?: { env?: Record<string, string | undefined> } };
-  return process?.env?.[name] || undefined;
+  return (globalThis as { process?: { env?: Record<string, string | undefined> } }).process?.env?.[name] || undefined;
 }
 
 /** Empty unless it can be a router's URL. */
@@ -117,9 +118,9 @@ function normalised(text: string): string {
 
 function toRouter(text: string): Router {
   const url = normalised(text.trim());
-  if (url) return { url, shunnedUntil: 0 };
+  if (url) return { url, retryAt: 0 };
   // It may contain a password, so the message does not quote it.
-  throw invalid("a router's URL must be http or https, without credentials or a query");
+  throw invalid("url must be http or https, without credentials or a query");
 }
 
 export class Transport {
@@ -137,17 +138,18 @@ export class Transport {
   #followFrom = 0;
 
   constructor(options: ClientOptions) {
-    checkOptions("Borough", options, [["url", "token", "timeoutMs", "fetch", "cacheBytes", "cacheEntries", "followLeader"]]);
-    const { url, token, timeoutMs = 10_000, fetch, cacheBytes = 0, cacheEntries = 10_000 } = options;
+    checkOptions("Borough", options, ["url", "token", "timeoutMs", "fetch", "cacheBytes", "cacheEntries", "followLeader"]);
+    const { url, token, timeoutMs = 10_000, cacheBytes = 0, cacheEntries = 10_000 } = options;
     const urls = url ?? (environment("BOROUGH_ROUTER") ?? "http://127.0.0.1:8080").split(",");
     this.#routers = [urls].flat().map(toRouter);
-    if (this.#routers.length === 0) throw invalid("url must name at least one router");
+    if (this.#routers.length === 0) throw invalid("url must not be empty");
     this.#turn = Math.floor(Math.random() * this.#routers.length);
     // The environment's token belongs to the environment's router.
     this.#token = token ?? (url === undefined ? environment("BOROUGH_TOKEN") : undefined);
     if (typeof this.#token === "string") this.#token = checkHeader("token", this.#token.trim());
     this.timeoutMs = checkTimeout(timeoutMs);
-    this.#exchange = exchangeOf(fetch ?? ((url, init) => globalThis.fetch(url, init)));
+    const fetch = options.fetch ?? ((url, init) => globalThis.fetch(url, init));
+    this.#exchange = shortcuts.get(fetch) ?? exchangeOf(fetch);
     this.#follows = options.followLeader;
     if (!(cacheBytes >= 0 && cacheEntries >= 1)) {
       throw invalid("cacheBytes must not be negative, and cacheEntries must be at least 1");
@@ -168,8 +170,7 @@ export class Transport {
       let token = this.token(call, refresh);
       if (typeof token === "object") token = await token;
       call.token = token;
-      const ended = call.ended(last);
-      if (ended) throw call.fail(ended);
+      call.check(last);
       const router = this.#pick();
       try {
         return await this.#attempt(call, request, router, token);
@@ -179,21 +180,21 @@ export class Transport {
       call.unknown ||= last.outcome === "unknown";
       const { code, status = 0, retryAfterMs } = last;
       const routerFailed = ["connection", "not-borough", "bad-response"].includes(code);
-      if (routerFailed) router.shunnedUntil = performance.now() + SHUN_MS;
+      if (routerFailed) router.retryAt = performance.now() + SHUN_MS;
       if (last.retryable && !call.signal?.aborted && router.url === this.#leader?.url) this.#unfollow();
       if (call.signal?.aborted || (code === "connection" && call.leftMs < 1)) continue;
 
       refresh = status === 401 && typeof this.#token === "function" && !refreshed;
       refreshed ||= refresh;
       if (refresh) continue;
-      if (code === "forbidden" && request.unguarded !== undefined) {
+      if (code === "forbidden" && request.unguarded) {
         request = { ...request, body: request.unguarded, unguarded: undefined };
         continue;
       }
       const wrongServer = code === "not-borough" && (status < 400 || status === 404);
-      if (wrongServer || diagnose(last.cause).noTls) wrongServers++;
+      if (wrongServer || isTlsFailure(last.cause)) wrongServers++;
       // The same bug would answer a write in the same way.
-      const broken = code === "internal" && call.key !== undefined;
+      const broken = code === "internal" && call.key;
       if (!last.retryable || broken || wrongServers >= WRONG_SERVER_ATTEMPTS * routers) {
         throw call.fail(last);
       }
@@ -223,9 +224,9 @@ export class Transport {
     if (leader) return leader;
     for (let left = routers.length; left > 0; left--) {
       const router = routers[this.#turn++ % routers.length];
-      if (router && router.shunnedUntil <= now) return router;
+      if (router && router.retryAt <= now) return router;
     }
-    return routers.reduce((a, b) => (a.shunnedUntil <= b.shunnedUntil ? a : b));
+    return routers.reduce((a, b) => (a.retryAt <= b.retryAt ? a : b));
   }
 
   /** Throws only `BoroughError`s, whose outcome is that of this attempt. */
@@ -241,9 +242,9 @@ export class Transport {
       "borough-timeout-ms": String(Math.max(Math.floor(routerMs), 1)),
       ...request.headers,
     };
-    const { method, path, body, key = call.key } = request;
-    if (key !== undefined) headers["idempotency-key"] = key;
-    if (body !== undefined) headers["content-type"] = "application/json";
+    const { method = "POST", path, body, key = call.key } = request;
+    if (key) headers["idempotency-key"] = key;
+    if (body) headers["content-type"] = "application/json";
     if (token !== undefined) headers.authorization = `Bearer ${token}`;
     if (core.seen?.token) headers["borough-session"] = core.seen.token;
 
@@ -251,10 +252,7 @@ export class Transport {
     try {
       response = await this.#exchange(router.url, path, { method, headers, body, signal }, Math.ceil(budgetMs) + 1);
     } catch (thrown) {
-      const cause = thrown instanceof BodyFailed ? thrown.cause : thrown;
-      const { reason, unsent } = diagnose(cause);
-      const outcome = unsent && cause === thrown ? "not-applied" : "unknown";
-      throw new BoroughError("connection", `${call.operation}: no response from ${router.url} ${reason}`, { cause, outcome });
+      throw noResponse(`${call.operation}: no response from ${router.url}`, thrown);
     }
     const leader = this.#follows && response.headers.get("borough-leader");
     if (leader) this.#noteLeader(leader, response.headers.get("borough-shard"));
@@ -281,10 +279,10 @@ function interpret<R>(
 ): R {
   const fromRouter = (headers.get("borough-node") ?? headers.get("borough-shard")) !== null;
   const session = headers.get("borough-session");
-  if (session) call.core.seen?.absorb(session);
+  if (session) call.core.seen?.merge(session);
   let error: BoroughError | undefined, cause: unknown;
   try {
-    const unchanged = status === 304 && request.headers?.["if-none-match"] !== undefined;
+    const unchanged = status === 304 && request.headers?.["if-none-match"];
     const empty = unchanged || (bytes.byteLength === 0 && headers.get("content-type") === null);
     const text = utf8.decode(bytes);
     const body = empty ? undefined : parseJson(text);
@@ -298,7 +296,7 @@ function interpret<R>(
     else cause = thrown;
   }
   // Whatever stands in front of a router may have forwarded the request.
-  const what = fromRouter ? "a damaged response" : "a response that is not from a Borough router";
+  const what = fromRouter ? "a damaged response" : "a response that is not from Borough";
   error ??= new BoroughError(
     fromRouter ? "bad-response" : "not-borough",
     `${call.operation}: ${url} sent ${what} (status ${status})`,
@@ -306,7 +304,7 @@ function interpret<R>(
   );
   // JSON escapes no other surrogates than lone ones, and the router's parser does not explain them.
   if (error.code === "malformed-json" && /\\ud[89a-f]/.test(request.body ?? "")) {
-    error.message += "; a string has half a character, as `slice` can leave of an emoji";
+    error.message += "; a string has half a character, such as a sliced emoji";
   }
   const requestId = headers.get("x-request-id");
   const seconds = Number(headers.get("retry-after"));

@@ -50,7 +50,7 @@ function objectLoss(value: object): string | undefined {
   }
   const hidden = names.length === 0 && (kind !== "Object" || hasPrivateFields(value));
   return hidden || value instanceof Map || value instanceof Set
-    ? `an instance of ${kind === "Object" ? value.constructor.name : kind}, whose content JSON leaves out`
+    ? `an instance of ${kind === "Object" ? value.constructor.name : kind}, whose content is hidden`
     : undefined;
 }
 

@@ -1,11 +1,11 @@
 /** Change events, and watches that follow them with long polls and resume after any outage. */
 
-import { onAbort } from "./abort.js";
 import { sleep, type Core } from "./call.js";
 import { isRetryable, type BoroughError } from "./error.js";
 import { isObject } from "./json.js";
 import { POLL_WAIT_MS, RETRY_PAUSE_MS } from "./limits.js";
 import { CALL, checkOptions } from "./options.js";
+import { onAbort } from "./platform.js";
 import { Source } from "./source.js";
 import { revived, type Revive } from "./stored.js";
 import { readCall, send } from "./transport.js";
@@ -158,10 +158,12 @@ export class Watch<T> extends Source implements AsyncIterable<Change<T>> {
 
 /** `subject` is a collection, or `partitions/ID`. */
 export async function watch<T>(core: Core, subject: string, options: WatchOptions = {}) {
-  checkOptions("watch", options, [
+  checkOptions(
+    "watch",
+    options,
     [...CALL, "from", "token", "pageSize", "images", "slice", "onError"],
     ["where", "filter", "partition", "pageToken"],
-  ]);
+  );
   const { from, pageSize, images, slice, timeoutMs = core.transport.timeoutMs } = options;
   const fixed = { from, pageSize, images, slice: slice?.join("/") };
   const poll = (pageToken: string | undefined, signal: AbortSignal | undefined, waitMs = POLL_WAIT_MS) =>

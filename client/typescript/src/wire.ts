@@ -19,7 +19,7 @@ export function checkCollection(name: string): string {
 
 export function checkText(text: unknown, what = "key"): string {
   if (typeof text !== "string") throw invalid(`a ${what} must be a string, not ${typeof text}`);
-  if (/\p{Surrogate}/u.test(text)) throw invalid(`a ${what} must not contain a lone surrogate`);
+  if (/\p{Surrogate}/u.test(text)) throw invalid(`a ${what} must not have half a character`);
   return text;
 }
 
@@ -42,7 +42,7 @@ export function isDots(key: string): boolean {
 }
 
 export function segment(key: string): string {
-  if (isDots(key)) throw invalid(`the key "${key}" works only in batches and transactions`);
+  if (isDots(key)) throw invalid(`the key "${key}" needs a batch or a transaction`);
   return encodeURIComponent(checkKey(key));
 }
 
@@ -68,7 +68,7 @@ export function ttlText(ms: number | undefined): string | undefined {
 
 /** Throws unless a response has the expected shape. The transport then sends the request again. */
 export function expect(condition: unknown): asserts condition {
-  if (!condition) throw new TypeError("unexpected content");
+  if (!condition) throw new TypeError("a damaged response");
 }
 
 /** An element of a page, a batch or a transaction. */
@@ -121,7 +121,7 @@ export function withData<W extends object>(written: W, data: unknown): W & { dat
   const missing = () => {
     throw new BoroughError(
       "body-dropped",
-      "the write was applied, but returned no document: the token cannot read, or the stored response is gone",
+      "the write was applied, but the token cannot read the document, or the stored response is gone",
       { outcome: "applied" },
     );
   };

@@ -54,7 +54,7 @@ export async function runWorker<T>(
       ),
   } = options;
   if (!(Number.isInteger(concurrency) && concurrency > 0)) {
-    throw invalid("concurrency must be a whole number above 0");
+    throw invalid("concurrency must be a whole number, at least 1");
   }
   checkTimeout(leaseMs);
   /** The leases to extend. */
@@ -151,7 +151,7 @@ export async function runWorker<T>(
 
   function lose(lease: Lease<T>): void {
     if (!held.delete(lease)) return;
-    lease.lost.abort(new BoroughError("lease-expired", "the job's lease has ended"));
+    lease.lost.abort(new BoroughError("lease-expired", "a job lost its lease and may run again"));
   }
 
   // An extension that waits for an unavailable shard does not delay the next one.

@@ -33,7 +33,7 @@ function databaseOf(auth: BetterAuthOptions, { client, prefix = "auth-" }: Adapt
  * does not need. It takes the `admin` right. The default deadline is two minutes.
  */
 export async function migrate(auth: BetterAuthOptions, options: AdapterOptions & CallOptions): Promise<void> {
-  checkOptions("migrate", options, [["client", "prefix", ...CALL]]);
+  checkOptions("migrate", options, ["client", "prefix", ...CALL]);
   const { client, prefix = "auth-", timeoutMs = MIGRATION_MS, signal } = options;
   const call = readCall(client.core, "migrate", { timeoutMs, signal });
   const tables = Object.values(getAuthTables(auth)).filter((table) => !table.disableMigrations);
@@ -48,7 +48,7 @@ export async function migrate(auth: BetterAuthOptions, options: AdapterOptions &
  * restricts deletes stay. It reads every row that has a reference, and returns how many it found and changed.
  */
 export async function removeOrphans(auth: BetterAuthOptions, options: AdapterOptions): Promise<number> {
-  checkOptions("removeOrphans", options, [["client", "prefix"]]);
+  checkOptions("removeOrphans", options, ["client", "prefix"]);
   const database = databaseOf(auth, options);
   let count = 0;
   for (const reference of database.references.filter(({ onDelete }) => onDelete !== "restrict")) {
@@ -65,7 +65,7 @@ export async function removeOrphans(auth: BetterAuthOptions, options: AdapterOpt
 
 /** The `database` of Better Auth's options. */
 export function boroughAdapter(options: AdapterOptions): (auth: BetterAuthOptions) => DBAdapter {
-  checkOptions("boroughAdapter", options, [["client", "prefix"]]);
+  checkOptions("boroughAdapter", options, ["client", "prefix"]);
   const { client, prefix = "auth-" } = options;
   const tableOf = (model: string) => client.collection(collectionOf(prefix, model));
 

@@ -30,7 +30,7 @@ export class BoroughRateLimitStore implements Store {
   #windowMs = 60_000;
 
   constructor(options: RateLimitStoreOptions) {
-    checkOptions("BoroughRateLimitStore", options, [["client", "collection", "prefix"]]);
+    checkOptions("BoroughRateLimitStore", options, ["client", "collection", "prefix"]);
     const { client, collection = "rate-limits", prefix = "" } = options;
     this.prefix = prefix;
     this.#client = client;

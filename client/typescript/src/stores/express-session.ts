@@ -89,7 +89,7 @@ export class BoroughSessionStore extends Base {
 
   constructor(options: SessionStoreOptions) {
     super();
-    checkOptions("BoroughSessionStore", options, [OPTIONS]);
+    checkOptions("BoroughSessionStore", options, OPTIONS);
     this.#client = options.client;
     this.#sessions = options.client.collection(options.collection ?? "sessions");
     this.#ttlMs = options.ttlMs ?? DAY_MS;

@@ -33,7 +33,7 @@ export class BoroughKeyvStore extends EventEmitter {
 
   constructor(options: KeyvStoreOptions) {
     super();
-    checkOptions("BoroughKeyvStore", options, [["client", "collection", "indexed"]]);
+    checkOptions("BoroughKeyvStore", options, ["client", "collection", "indexed"]);
     const { client, collection = "keyv", indexed } = options;
     this.#client = client;
     this.#entries = client.collection(collection);
