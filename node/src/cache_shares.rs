@@ -18,7 +18,7 @@ pub fn of(map: &wire::ClusterMap, node: NodeId) -> HashMap<ReplicaId, f64> {
     let members = map.nodes.iter().filter(|node| node.state() == wire::NodeState::Member).count();
     let fair = (f64::from(map.replication_factor) / members.max(1) as f64).min(1.0);
     let total = map.shards.iter().filter_map(held).map(|(_, width)| width).sum::<f64>().max(fair);
-    let replicas = map.shards.iter().chain(map.targets()).filter_map(held);
+    let replicas = map.shards.iter().chain(map.all_targets()).filter_map(held);
     replicas.map(|(replica, width)| (replica, width / total)).collect()
 }
 

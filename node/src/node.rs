@@ -3,6 +3,7 @@
 pub(crate) mod damage;
 mod engine;
 mod files;
+pub(crate) mod given_up;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -301,7 +302,8 @@ impl Node {
     /// # Errors
     /// A message if a replica cannot be opened. The other replicas are still tried.
     pub async fn reconcile(&self, map: &ClusterMap) -> Result<(), String> {
-        if map.epoch() == 0 {
+        // A lost node keeps its replicas, which may have the only copy of some writes.
+        if map.epoch() == 0 || map.is_lost(self.node_id()) {
             return Ok(());
         }
         let _one_at_a_time = self.reconciling.lock().await;
@@ -320,7 +322,8 @@ impl Node {
                 );
             }
         }
-        let mut failures = Vec::new();
+        let left = Box::pin(self.leave_given_up(map, |replica| wanted.contains_key(&replica))).await;
+        let mut failures = Vec::from_iter(left.err());
         for running in self.groups.all() {
             // A map that is older than the one which assigned the replica says nothing about it.
             let newer = match self.registry.standing(running.replica) {
@@ -342,13 +345,14 @@ impl Node {
                 }
             } else if self.registry.standing(replica) != Standing::Removed
                 && !self.groups.is_set_aside(replica)
+                && !given_up::is_given_up(map, group)
                 && let Err(error) =
                     self.open_or_set_aside(group, replica, first.then_some(me), map.epoch()).await
             {
                 failures.push(error.to_string());
             }
         }
-        for target in map.wire().targets() {
+        for target in map.wire().all_targets() {
             if !map.starts_from_seed(ShardId(target.id).into()) {
                 failures.extend(self.initialize_target(target).await.err());
             }

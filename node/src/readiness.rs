@@ -59,7 +59,7 @@ fn needed(node: &Node) -> Vec<ReplicaId> {
         let group = ShardId(target.id).into();
         !map.starts_from_seed(group) || node.groups.group(group).is_some_and(|own| own.state.applied() > 0)
     };
-    voters(node, map.shards().iter().chain(map.meta()).chain(map.wire().targets().iter().filter(has_started)))
+    voters(node, map.shards().iter().chain(map.meta()).chain(map.wire().all_targets().filter(has_started)))
 }
 
 /// The node's voters in `groups`, open or not. Lost ones are left to the repair.

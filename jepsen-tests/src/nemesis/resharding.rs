@@ -29,6 +29,8 @@ const START_LIMIT: Duration = Duration::from_secs(15);
 const END_LIMIT: Duration = Duration::from_secs(30);
 /// Longer than the meta leader takes to start an automatic split that is due.
 const QUIET: Duration = Duration::from_secs(5);
+/// The same for a split that has failed once or twice.
+const QUIET_AFTER_FAILURE: Duration = Duration::from_secs(25);
 /// Before and after a pause or a cancel, and between operations.
 const DELAY_MS: Range<u64> = 0..500;
 
@@ -96,21 +98,24 @@ pub(super) fn router(field: &Field<'_>) -> Result<Http> {
     field.routers().choose(&mut rand::rng()).cloned().context("no router is running")
 }
 
-/// Waits for a split or merge that other faults have held up.
+/// Waits for the splits and merges that other faults have held up, and keeps failed ones from starting again.
 pub async fn finish(field: &Field<'_>) -> Result<()> {
     until(HEAL_LIMIT, "splits and merges to end", || async {
         for operation in field.status().await?.operations {
-            if matches!(operation.kind.as_str(), "split" | "merge") && operation.ended_ms.is_none() {
-                reshard::poll_end(&router(field)?, &operation.id).await?;
+            if !matches!(operation.kind.as_str(), "split" | "merge") || operation.state == "done" {
+                continue;
             }
+            reshard::poll_end(&router(field)?, &operation.id).await?;
+            // It is refused unless the operation would start again.
+            let _ = reshard::control(&router(field)?, &operation.id, "cancel").await;
         }
         Ok(())
     })
     .await
 }
 
-/// In a cluster that started small, waits until no split has started for a while. One that a fault has made fail is not
-/// repeated for an hour, so the number of shards cannot tell.
+/// In a cluster that started small, waits until no split has started for a while. One that was cancelled is not repeated
+/// for an hour, so the number of shards cannot tell.
 pub async fn finish_automatic(field: &Field<'_>) -> Result<()> {
     if !field.with(|cluster| cluster.options().start_small) {
         return Ok(());
@@ -121,11 +126,12 @@ pub async fn finish_automatic(field: &Field<'_>) -> Result<()> {
         operations.retain(|it| it.kind != "index");
         let open = operations.iter().find(|it| it.ended_ms.is_none());
         ensure!(open.is_none(), "{open:?}");
-        anyhow::Ok(operations.first().map(|it| it.id.clone()))
+        anyhow::Ok(operations.first().map(|it| (it.id.clone(), it.state == "failed")))
     };
     until(HEAL_LIMIT, "automatic splits to end", || async {
         let before = newest().await?;
-        tokio::time::sleep(QUIET).await;
+        let has_failed = matches!(before, Some((_, true)));
+        tokio::time::sleep(if has_failed { QUIET_AFTER_FAILURE } else { QUIET }).await;
         ensure!(newest().await? == before, "another operation has run");
         Ok(())
     })

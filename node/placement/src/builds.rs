@@ -71,7 +71,7 @@ fn next(
     all_led: bool,
 ) -> Option<Change> {
     let round = map.indexes.iter().find(|index| index.id == build.index).map_or(0, |index| index.round);
-    let may_end = build.state() == OperationState::Running && map.running_reshard().is_none();
+    let may_end = build.state() == OperationState::Running && map.reshard_holding_builds().is_none();
     let confirmed = reports.iter().filter(|shard| is_complete(shard) && shard.round == round).count();
     let is_confirmed = may_end && confirmed == map.shards.len();
     if build.state() == OperationState::Cancelling || (is_confirmed && round.is_multiple_of(2)) {
@@ -119,7 +119,9 @@ pub fn names(catalog: &wire::Catalog) -> BTreeMap<String, String> {
         let index = map.indexes.iter().find(|index| index.operation == build.id)?;
         Some((build.id.to_string(), indexes::name(map, index)?))
     };
-    catalog.operations.iter().filter_map(from_map).chain(recorded_names(catalog)).collect()
+    let is_unnamed =
+        |build: &&wire::Operation| build.kind() == wire::OperationKind::Index && build.index_name.is_empty();
+    catalog.operations.iter().filter(is_unnamed).filter_map(from_map).chain(recorded_names(catalog)).collect()
 }
 
 /// Fills in the progress of a build, counting shards as moves.
@@ -139,10 +141,24 @@ pub(crate) fn describe(
         status.bytes_done = reports.iter().map(|shard| shard.bytes_done).sum();
         status.bytes_total = reports.iter().map(|shard| shard.bytes_total).sum();
         status.waits = status.waits.take().or_else(|| violations(map, index, &reports));
-        let reshard =
-            map.running_reshard().map(|running| format!("it ends after operation {}", running.operation));
-        status.waits = status.waits.take().or(reshard);
+        status.waits = status.waits.take().or_else(|| obstacle(map, observed, index.id));
     }
+}
+
+/// What keeps a build from ending although no document is at fault.
+fn obstacle(map: &wire::ClusterMap, observed: &Observed, index: u32) -> Option<String> {
+    let of_shard = |info: &wire::ShardInfo| {
+        let shard = ShardId(info.id);
+        let Some((leader, report)) = observed.leading(shard.into()) else {
+            return observed.is_leaderless(shard).then(|| format!("shard {} has no leader", info.id));
+        };
+        let is_built = report.indexes.iter().any(|progress| progress.index == index && progress.built);
+        (!is_built && observed.is_full(leader)).then(|| format!("the disk of node {} is full", leader.get()))
+    };
+    map.shards.iter().find_map(of_shard).or_else(|| {
+        let id = map.reshard_holding_builds()?.operation;
+        Some(format!("it ends after operation {id}, a split or merge that began below data format 7"))
+    })
 }
 
 fn violations(map: &wire::ClusterMap, index: &wire::IndexInfo, reports: &[&IndexProgress]) -> Option<String> {

@@ -3,7 +3,7 @@
 //! The catalog does not record a growth. Its past is the recent operations, and its future is what the planner would
 //! do, so a new meta leader shows the same.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::time::Duration;
 
 use borough_proto::http_api::Growth;
@@ -15,13 +15,12 @@ use super::balance::{self, Standing};
 use super::catalog::operations::{is_open, is_unfinished};
 use super::catalog::reshard::is_reshard;
 use super::observe::Observed;
+use super::reshard::queue::{self, Held, Turn};
 use super::{plan, progress, reshard};
 use crate::PlacementConfig;
 
 /// Operations follow each other after `placement.settle`, or twice that if the meta leader changes, plus this.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-const SPLITS_HELD: &str =
-    "shards split once all nodes are up and other operations have ended, or an hour after a split has failed";
 
 /// `None` unless a new node is still to get data.
 pub fn describe(
@@ -70,7 +69,7 @@ pub fn describe(
         }
     }
     growth.waits = if reasons.is_empty() {
-        obstacle(catalog, map, observed, !ahead.splits.is_empty(), now_ms)
+        obstacle(catalog, map, observed, settings, !ahead.splits.is_empty(), now_ms)
     } else {
         // It makes progress while one of its operations does.
         reasons.into_iter().min().flatten()
@@ -140,8 +139,6 @@ struct Ahead {
 #[derive(Clone)]
 struct Part {
     source: u32,
-    /// Its last hash minus its first.
-    span: u64,
     group: balance::Group,
 }
 
@@ -159,7 +156,7 @@ impl Ahead {
             node.standing = Standing::Open;
         }
         let splits = if reshard::is_automatic(map, settings.auto_split) {
-            split_for_nodes(map, settings, &mut cluster)
+            split_for_nodes(map, observed, settings, &mut cluster)
         } else {
             BTreeSet::new()
         };
@@ -181,44 +178,49 @@ impl Ahead {
         Self { splits, moves }
     }
 
-    /// Without the running split, which is an operation. A shard counts once, however many parts it gets.
+    /// Without the running splits, which are operations. A shard counts once, however many parts it gets.
     fn bytes(&self, map: &wire::ClusterMap, observed: &Observed) -> u64 {
-        let is_running = |id: u32| {
-            map.running_reshard().is_some_and(|running| running.sources.iter().any(|info| info.id == id))
-        };
-        let splits = self.splits.iter().filter(|&&id| !is_running(id));
+        let running = running_sources(map);
+        let splits = self.splits.difference(&running);
         let splits = splits.map(|&id| plan::bytes_of(ShardId(id), observed));
         splits.chain(self.moves.iter().map(|step| step.bytes)).sum()
     }
+}
+
+fn running_sources(map: &wire::ClusterMap) -> BTreeSet<u32> {
+    map.running_reshards().flat_map(|running| &running.sources).map(|info| info.id).collect()
 }
 
 /// Halves the widest group of `cluster` until its nodes have the shards that they need. Returns the shards that it
 /// has split.
 fn split_for_nodes(
     map: &wire::ClusterMap,
+    observed: &Observed,
     settings: &PlacementConfig,
     cluster: &mut balance::Cluster,
 ) -> BTreeSet<u32> {
-    let rules = reshard::rules(map, settings);
+    let (rules, running) = (reshard::rules(map, observed, settings), running_sources(map));
     let groups = map.shards.iter().zip(std::mem::take(&mut cluster.groups));
-    let mut parts: Vec<Part> =
-        groups.map(|(info, group)| Part { source: info.id, span: info.last - info.first, group }).collect();
-    let mut splits = BTreeSet::new();
-    while parts.len() < SHARDS_MAX as usize {
+    let mut parts: Vec<Part> = groups.map(|(info, group)| Part { source: info.id, group }).collect();
+    // Each part's last hash minus its first, and its place. Among equals, those that are being split come first.
+    let rank = |(place, info): (usize, &wire::ShardInfo)| {
+        (info.last - info.first, running.contains(&info.id), place)
+    };
+    let mut widest: BinaryHeap<_> = map.shards.iter().enumerate().map(rank).collect();
+    let (needed, span_max, mut splits) = (rules.shards_needed(), queue::span_max(&rules), BTreeSet::new());
+    while parts.len() < SHARDS_MAX as usize
+        && let Some((span, _, place)) = widest.pop()
+        && (parts.len() < needed || span > span_max)
+    {
         let count = parts.len();
-        let widest = parts.iter_mut().max_by_key(|part| part.span);
-        let Some(widest) =
-            widest.filter(|part| count < rules.shards_needed() || rules.is_too_wide(0, part.span))
-        else {
-            break;
-        };
-        splits.insert(widest.source);
-        widest.span /= 2;
-        widest.group.bytes /= 2;
-        let mut other = widest.clone();
+        let Some(part) = parts.get_mut(place) else { break };
+        splits.insert(part.source);
+        part.group.bytes /= 2;
+        let mut other = part.clone();
         // The planner needs only that ids differ.
         other.group.id = GroupId(u32::MAX - count as u32);
         parts.push(other);
+        widest.extend([(span / 2, false, place), (span / 2, false, count)]);
     }
     cluster.groups = parts.into_iter().map(|part| part.group).collect();
     splits
@@ -229,17 +231,27 @@ fn obstacle(
     catalog: &wire::Catalog,
     map: &wire::ClusterMap,
     observed: &Observed,
+    settings: &PlacementConfig,
     has_splits: bool,
     now_ms: u64,
 ) -> Option<String> {
+    let splits =
+        if has_splits { queue::of(catalog, observed, settings, now_ms, |_, _| false) } else { Vec::new() };
+    if splits.iter().any(|due| matches!(due.turn, Turn::Now(_))) {
+        return None;
+    }
     if let Some(node) = plan::silent_members(map, observed).first() {
         return Some(format!("node {} is silent", node.get()));
     }
     if !has_splits {
         return plan::unreachable_member(map, observed);
     }
-    match reshard::due(catalog, observed, u64::MAX, now_ms, |_| false) {
-        Some((shard, _)) => reshard::start(map, observed, shard, false).err(),
-        None => Some(SPLITS_HELD.to_owned()),
-    }
+    let held = splits.into_iter().find_map(|due| {
+        let Turn::Held(Held { reason, failed, .. }) = due.turn else { return None };
+        let failed = failed.map(|failed| format!("; {failed}")).unwrap_or_default();
+        Some(format!("shard {} cannot split yet: {reason}{failed}", due.shard))
+    });
+    Some(held.unwrap_or_else(|| {
+        "the shards split after their other operations, or an hour after a merge".to_owned()
+    }))
 }

@@ -13,12 +13,19 @@ pub mod disks;
 pub mod event_log;
 #[doc(hidden)]
 pub mod growth;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod model;
 pub mod observe;
 pub mod plan;
 pub mod progress;
 #[doc(hidden)]
 pub mod purge;
 pub mod reshard;
+#[doc(hidden)]
+pub mod revival;
+#[doc(hidden)]
+pub mod stalls;
 pub mod status;
 #[doc(hidden)]
 pub mod time_repair;

@@ -17,15 +17,26 @@ use borough_proto::http_api::StartProgress;
 use borough_proto::{GroupId, NodeId, ShardId, wire};
 use tokio::time::Instant;
 
+use super::disks;
 use super::event_log::EventLog;
 use super::plan::Outlook;
+use super::stalls::Stalls;
 use borough_proto::membership::Wait;
+#[doc(hidden)]
+pub use copy_lag::CopyLag;
 use disk_space::DiskSpace;
+use sizes::Sums;
 
+mod copy_lag;
 mod disk_space;
+mod sizes;
 
 /// A starting node reports at least twice in this time, even if some of its peers do not respond.
 const START_REPORTS_DUE: Duration = Duration::from_secs(3);
+/// How long replies repeat the list of full groups, unless a disk's level changes.
+const FULL_GROUPS_FOR: Duration = Duration::from_millis(200);
+
+type FullGroups = Vec<(GroupId, wire::DiskLevel)>;
 
 /// A node's health as the meta leader sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,6 +87,8 @@ pub struct Observed {
     led: BTreeMap<u32, (NodeId, Instant)>,
     /// For each shard and node, since when the node has reported that it is not the leader.
     not_leader_since: BTreeMap<u32, BTreeMap<NodeId, Instant>>,
+    /// Since when each shard has been in service, as of the last tick, and the epoch of that tick's map.
+    serving: (u64, BTreeMap<u32, Instant>),
     /// The last sign of life of nodes that have not reported in this term. It comes from the previous leader,
     /// or is when the node first appeared in the map.
     seen: BTreeMap<NodeId, Instant>,
@@ -89,12 +102,20 @@ pub struct Observed {
     suspect_after: Duration,
     down_after: Duration,
     disk_space: DiskSpace,
+    /// The last result of [`Self::full_groups`], and its time.
+    full_groups: Option<(Instant, Option<FullGroups>)>,
+    sums: Sums,
     leader_zones: Vec<String>,
     /// Whether all shards' leaders belong on one node now.
     #[doc(hidden)]
     pub keeps_leaders_together: bool,
     /// Why a move (operation, position) waits.
     waits: BTreeMap<(u64, u32), Wait>,
+    /// How far each split or merge is behind the writes.
+    copy_lags: BTreeMap<u64, copy_lag::LagHistory>,
+    /// How long operations have waited.
+    #[doc(hidden)]
+    pub stalls: Stalls,
     /// The nodes that did not answer the latest call to their addresses, and since when.
     unanswered: BTreeMap<NodeId, Instant>,
     /// The epoch of the map with which each node has last come back from a silence.
@@ -126,9 +147,14 @@ impl Observed {
             suspect_after,
             down_after,
             disk_space: DiskSpace::default(),
+            full_groups: None,
+            sums: Sums::default(),
             leader_zones: Vec::new(),
             keeps_leaders_together: false,
             waits: BTreeMap::new(),
+            copy_lags: BTreeMap::new(),
+            serving: (0, BTreeMap::new()),
+            stalls: Stalls::default(),
             unanswered: BTreeMap::new(),
             returned: BTreeMap::new(),
             outlook: None,
@@ -208,11 +234,16 @@ impl Observed {
         self.led.clear();
         self.not_leader_since.clear();
         self.waits.clear();
+        self.copy_lags.clear();
+        self.serving.1.clear();
+        self.stalls = Stalls::default();
         self.unanswered.clear();
         self.returned.clear();
         self.outlook = None;
         self.silences.clear();
         self.disk_space.forget();
+        self.full_groups = None;
+        self.sums = Sums::default();
     }
 
     /// Starts a term of leadership. Nodes that were silent stay silent, and the last signs of life that
@@ -259,6 +290,12 @@ impl Observed {
         for &node in &present {
             self.seen.entry(node).or_insert(self.now);
         }
+        let (epoch, known) = &self.serving;
+        if map.epoch > *epoch || known.is_empty() {
+            let new = if known.is_empty() { self.since } else { self.now };
+            let since = |info: &wire::ShardInfo| (info.id, known.get(&info.id).copied().unwrap_or(new));
+            self.serving = (map.epoch, map.shards.iter().map(since).collect());
+        }
         let up = self.reports.iter().filter(|(node, _)| self.health(**node) == Health::Up);
         let up: Vec<&wire::NodeReport> = up.map(|(_, (_, report))| report).collect();
         self.disk_space.update(self.now, &up);
@@ -286,6 +323,7 @@ impl Observed {
     /// Records a node's report.
     pub fn report(&mut self, report: wire::NodeReport) {
         self.advance_clock();
+        let (node, level) = (NodeId(report.node), disks::level(NodeId(report.node), self));
         if self.health(NodeId(report.node)) != Health::Up {
             self.returned.insert(NodeId(report.node), report.map_epoch);
         }
@@ -300,11 +338,36 @@ impl Observed {
             }
         }
         self.store_report(self.now, report);
+        if disks::level(node, self) != level {
+            self.full_groups = None;
+        }
     }
 
     fn store_report(&mut self, heard: Instant, report: wire::NodeReport) {
         let node = NodeId(report.node);
         self.starts.remove(&node);
+        let role =
+            |replica: &wire::ReplicaReport| (replica.meta, replica.shard, replica.replica, replica.leader);
+        // Most reports differ from the last one only in their figures.
+        if self
+            .latest(node)
+            .is_none_or(|old| !old.replicas.iter().map(role).eq(report.replicas.iter().map(role)))
+        {
+            self.index_report(heard, &report);
+        }
+        for replica in report.replicas.iter().filter(|replica| replica.leader && !replica.meta) {
+            self.led.insert(replica.shard, (node, heard));
+        }
+        let both = self.latest(node).into_iter().chain([&report]).flat_map(|report| &report.replicas);
+        let sized: BTreeSet<u32> =
+            both.filter(|replica| replica.sizes.is_some()).map(|replica| replica.shard).collect();
+        self.reports.insert(node, (heard, report));
+        self.update_sums(|sums, observed| sized.into_iter().for_each(|shard| sums.count(shard, observed)));
+    }
+
+    /// Notes where the replicas are in a report that is about to replace its node's last one.
+    fn index_report(&mut self, heard: Instant, report: &wire::NodeReport) {
+        let node = NodeId(report.node);
         if let Some((_, old)) = self.reports.get(&node) {
             for replica in old.replicas.iter().filter(|replica| !replica.meta) {
                 if let Some(nodes) = self.by_shard.get_mut(&replica.shard) {
@@ -316,7 +379,6 @@ impl Observed {
             self.by_shard.entry(replica.shard).or_default().insert(node, place);
             let not_leader_since = self.not_leader_since.entry(replica.shard).or_default();
             if replica.leader {
-                self.led.insert(replica.shard, (node, heard));
                 not_leader_since.remove(&node);
             } else {
                 not_leader_since.entry(node).or_insert(heard);
@@ -330,7 +392,6 @@ impl Observed {
         }
         self.by_replica
             .insert(node, report.replicas.iter().map(|replica| replica.replica).zip(0..).collect());
-        self.reports.insert(node, (heard, report));
     }
 
     /// Records why a move of an operation is waiting, or that it is not.
@@ -359,6 +420,7 @@ impl Observed {
     /// Forgets why moves of an operation waited.
     pub fn forget_waits(&mut self, operation: u64) {
         self.waits.retain(|(of, _), _| *of != operation);
+        self.forget_copy_lag(operation);
     }
 
     /// Why a move of an operation waits, if it does.
@@ -372,7 +434,8 @@ impl Observed {
     }
 
     /// Backdates a node's last report so that it counts as down.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
+    #[doc(hidden)]
     pub fn lose(&mut self, node: NodeId) {
         let long_ago = self.now.checked_sub(self.down_after).unwrap_or(self.now);
         self.store_report(long_ago, wire::NodeReport { node: node.get(), ..Default::default() });
@@ -448,6 +511,19 @@ impl Observed {
         let nodes = map.nodes.iter().filter(|info| info.state() != wire::NodeState::Removed);
         let mut ids = nodes.map(|info| NodeId(info.id));
         ids.any(|node| !self.reports.contains_key(&node) && self.health(node) == Health::Up)
+    }
+
+    /// The groups that have no quorum without a full disk, for the reply to a report. `None` while a node's first report
+    /// is due, because one full disk would then look like the lack of a quorum with room.
+    #[doc(hidden)]
+    pub fn full_groups(&mut self, map: &wire::ClusterMap) -> Option<FullGroups> {
+        let fresh = self
+            .full_groups
+            .take()
+            .filter(|(at, _)| self.now.saturating_duration_since(*at) < FULL_GROUPS_FOR);
+        let found = fresh
+            .unwrap_or_else(|| (self.now, (!self.awaits_report(map)).then(|| disks::full_groups(map, self))));
+        self.full_groups.insert(found).1.clone()
     }
 
     /// How long this node has been collecting reports.
@@ -610,7 +686,12 @@ impl Observed {
         // The last leader may have handed over and stopped before its successor reports.
         let led = self.led.get(&shard.get());
         let led = led.is_some_and(|(_, at)| self.now.saturating_duration_since(*at) < self.suspect_after);
+        // The targets of a split have no leader until just before they serve, and the reports on them may be older.
+        let (_, serving) = &self.serving;
+        let is_recent = |since: &Instant| self.now.saturating_duration_since(*since) < self.suspect_after;
+        let is_new = !serving.is_empty() && serving.get(&shard.get()).is_none_or(is_recent);
         self.leader(shard).is_none()
+            && !is_new
             && !led
             && self
                 .replicas(shard)

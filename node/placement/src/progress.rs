@@ -160,6 +160,9 @@ fn wait_reason(catalog: &wire::Catalog, operation: &wire::Operation, observed: &
             if let Some((_, group)) = other {
                 return format!("{} is being moved by another operation", group.title());
             }
+            if let Some(running) = super::catalog::reshard::rival(map, &[], &[operation.node]) {
+                return format!("operation {} is making new shards on the node", running.operation);
+            }
             let cannot = plan::cannot_drain(catalog, observed, NodeId(operation.node));
             cannot.unwrap_or_else(|| PLANNED.to_owned())
         });
@@ -222,10 +225,10 @@ pub fn rebalance_plan(catalog: &wire::Catalog, map: &wire::ClusterMap, observed:
             }
         }
     }
-    let size = |group: GroupId| cluster.groups.iter().find(|it| it.id == group).map_or(0, |it| it.bytes);
+    let sizes: BTreeMap<GroupId, u64> = cluster.groups.iter().map(|group| (group.id, group.bytes)).collect();
     for step in &plan.moves {
         let change = |share: &mut PlannedShare, sign: bool| {
-            let bytes = size(step.group);
+            let bytes = sizes.get(&step.group).copied().unwrap_or(0);
             if sign {
                 share.replicas += 1;
                 share.bytes += bytes;

@@ -5,6 +5,8 @@ mod excess;
 #[doc(hidden)]
 pub mod journal;
 #[doc(hidden)]
+pub mod queue;
+#[doc(hidden)]
 pub mod restore;
 #[doc(hidden)]
 pub mod room;
@@ -21,14 +23,12 @@ use borough_proto::wire::reshard_change::Start;
 use borough_proto::wire::{self, NodeState, OperationState, ReplicaRole, StorageEngine};
 use borough_proto::{NodeId, ShardId};
 
-use super::builds::blocking;
-use super::catalog::indexes::is_open_build;
 use super::catalog::operations::is_open;
-use super::catalog::reshard::{is_reshard, obstacle};
+use super::catalog::reshard::{is_reshard, obstacle, rival, wait_for};
 use super::observe::{Health, Observed};
 use super::plan::bytes_of;
 use crate::PlacementConfig;
-use borough_proto::shard_count::limit_factor_min;
+use queue::Turn;
 
 pub use excess::enough_shards;
 pub(crate) use saturation::{fits_one_node, needs_relief};
@@ -36,8 +36,10 @@ pub(crate) use saturation::{fits_one_node, needs_relief};
 /// A shard is hot from this many requests a second, if that is also this multiple of the average node's load.
 const HOT_RATE_MIN: f64 = 1000.0;
 const HOT_FACTOR: f64 = 1.5;
-/// No shard splits automatically for this long after its split has failed or was cancelled.
-const RETRY_AFTER: Duration = Duration::from_secs(3600);
+/// The most splits and merges at once that are not local. The meta leader passes on all that they copy (I8).
+const RELAYED_MAX: usize = 4;
+/// The status mentions a copy that has come no closer to the writes for this long.
+const LAG_SHOWN_AFTER: Duration = Duration::from_secs(10);
 
 /// The start of a split of `shard`, or of a merge with its smaller neighbour. The targets get the nodes of `shard`.
 ///
@@ -49,7 +51,7 @@ pub fn start(
     shard: &wire::ShardInfo,
     merge: bool,
 ) -> Result<Start, String> {
-    obstacle(map).map_or(Ok(()), Err)?;
+    obstacle(map).or_else(|| rival(map, &[shard.id], &[]).map(wait_for)).map_or(Ok(()), Err)?;
     let bytes_of = |info: &wire::ShardInfo| bytes_of(ShardId(info.id), observed);
     let mut sources = vec![shard];
     if merge {
@@ -60,13 +62,27 @@ pub fn start(
         sources.push(neighbour.ok_or("the cluster has only one shard")?);
         sources.sort_by_key(|info| info.first);
     }
-    let bytes = sources.iter().map(|info| bytes_of(info)).sum::<u64>();
+    start_of(map, observed, shard, &sources)
+}
+
+/// The start of the split or merge that replaces `sources` on the nodes of `shard`, which is one of them.
+fn start_of(
+    map: &wire::ClusterMap,
+    observed: &Observed,
+    shard: &wire::ShardInfo,
+    sources: &[&wire::ShardInfo],
+) -> Result<Start, String> {
+    let ids: Vec<u32> = sources.iter().map(|info| info.id).collect();
+    let mut nodes: Vec<u64> = shard.replicas.iter().map(|replica| replica.node).collect();
+    let is_local = sources.len() == 1 && seeds::is_local(map, observed, shard);
+    let relayed =
+        || map.running_reshards().filter(|running| !running.local && !is_local).nth(RELAYED_MAX - 1);
+    rival(map, &ids, &nodes).or_else(relayed).map(wait_for).map_or(Ok(()), Err)?;
     if shard.replicas.iter().any(|replica| replica.role() != ReplicaRole::Voter) {
         return Err(format!("a replica of shard {} is being moved; wait for that", shard.id));
     }
-    let mut nodes: Vec<_> = shard.replicas.iter().map(|replica| NodeId(replica.node)).collect();
-    for &node in &nodes {
-        let id = node.get();
+    for &id in &nodes {
+        let node = NodeId(id);
         if !observed.is_up(node) || observed.is_leaving(node) {
             return Err(format!("node {id}, which has a replica of shard {}, is not up", shard.id));
         }
@@ -78,15 +94,13 @@ pub fn start(
             return Err(format!("node {id} lacks the disk space for a second copy of the shard"));
         }
     }
-    for source in &sources {
+    for source in sources {
         check_replicas(map, observed, source, shard)?;
     }
     // The first target starts out with the same leader.
-    nodes.sort_by_key(|&node| Some(node) != observed.leader(ShardId(shard.id)));
-    let (sources, nodes) =
-        (sources.iter().map(|info| info.id).collect(), nodes.into_iter().map(NodeId::get).collect());
-    let local_targets = if !merge && seeds::is_local(map, observed, shard) { 2 } else { 0 };
-    Ok(Start { sources, nodes, bytes, local_targets })
+    nodes.sort_by_key(|&node| Some(NodeId(node)) != observed.leader(ShardId(shard.id)));
+    let bytes = ids.iter().map(|&id| bytes_of(ShardId(id), observed)).sum();
+    Ok(Start { sources: ids, nodes, bytes, local_targets: if is_local { 2 } else { 0 }, asked: false })
 }
 
 /// Whether the node's new replicas get trees of their own in fjall. Below format 4, they share one database, which
@@ -160,29 +174,22 @@ pub fn is_automatic(map: &wire::ClusterMap, setting: Option<bool>) -> bool {
     setting.unwrap_or_else(|| map.resharding.as_ref().is_some_and(|all| all.automatic))
 }
 
-pub(crate) fn rules(map: &wire::ClusterMap, settings: &PlacementConfig) -> SplitRules {
+/// Whether the shards are too few or too wide for the nodes.
+fn lacks_shards(map: &wire::ClusterMap, rules: &SplitRules) -> bool {
+    let widest = map.shards.iter().map(|info| info.last - info.first).max().unwrap_or(0);
+    map.shards.len() < rules.shards_needed() || rules.is_too_wide(0, widest)
+}
+
+/// A node that is down needs no shards. If it did, replacing it would split some.
+pub(crate) fn rules(map: &wire::ClusterMap, observed: &Observed, settings: &PlacementConfig) -> SplitRules {
+    let members = map.nodes.iter().filter(|node| node.state() == NodeState::Member);
     SplitRules {
         started_small: map.started_small(),
-        nodes: map.nodes.iter().filter(|node| node.state() == NodeState::Member).count(),
+        nodes: members.filter(|node| observed.health(NodeId(node.id)) != Health::Down).count(),
         replicas: map.replication_factor as usize,
         split_bytes: settings.split_bytes,
         first_split_bytes: settings.first_split_bytes,
     }
-}
-
-/// Whether the cluster is healthy and has nothing else to do.
-fn is_steady(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Observed) -> bool {
-    let mut members = map.nodes.iter().filter(|node| node.state() == NodeState::Member);
-    // Such a build waits for an operator. The new shards start it again.
-    let is_held_build = |operation: &wire::Operation| {
-        is_open_build(operation)
-            && (operation.state() == OperationState::Paused || blocking(map, observed, operation.index) > 0)
-    };
-    // Conversions and purges move no replicas, and can take days.
-    let mut open = catalog.operations.iter().filter(|operation| is_open(operation));
-    open.all(|operation| {
-        operation.conversion.is_some() || operation.purge.is_some() || is_held_build(operation)
-    }) && members.all(|node| observed.is_up(NodeId(node.id)))
 }
 
 /// The requests a second above which a shard is hot, if the cluster gets `total`.
@@ -190,7 +197,7 @@ fn hot_rate(total: f64, nodes: usize) -> f64 {
     HOT_RATE_MIN.max(HOT_FACTOR * total / nodes as f64)
 }
 
-/// The shard to split automatically, if the cluster is healthy and has nothing else to do.
+/// The shard that most needs an automatic split, apart from those that are being split or have just failed to.
 pub fn due<'a>(
     catalog: &'a wire::Catalog,
     observed: &Observed,
@@ -216,62 +223,9 @@ pub fn due_under<'a>(
     now_ms: u64,
     skipped: impl Fn(u32) -> bool,
 ) -> Option<(&'a wire::ShardInfo, Cause)> {
-    let map = catalog.map.as_ref().filter(|map| is_steady(catalog, map, observed))?;
-    let rules = rules(map, settings);
-    let is_recent = |operation: &&wire::Operation| {
-        Duration::from_millis(now_ms.abs_diff(operation.ended_ms)) < RETRY_AFTER
-    };
-    let recent = || catalog.operations.iter().filter(|operation| is_reshard(operation)).filter(is_recent);
-    let has_failed = |info: &wire::ShardInfo| recent().any(|operation| operation.sources.contains(&info.id));
-    // A recently merged shard is not split again either.
-    let was_merged = |info: &wire::ShardInfo| {
-        recent().any(|operation| operation.sources.len() > 1 && operation.targets.contains(&info.id))
-    };
-    let splittable = || map.shards.iter().filter(|info| !has_failed(info) && !skipped(info.id));
-    let candidates = || splittable().filter(|info| !was_merged(info));
-    let bytes = |info: &wire::ShardInfo| bytes_of(ShardId(info.id), observed);
-    let is_above =
-        |info: &wire::ShardInfo, has_room| bytes(info) > rules.bytes_max(map.shards.len(), has_room);
-    let has_room = |info: &wire::ShardInfo| {
-        room::is_borrowed(catalog, map)
-            || room::least(map, observed, &[info]).is_none_or(|room| room.allows(1))
-    };
-    let too_large = candidates().filter(|info| is_above(info, false) && is_above(info, has_room(info)));
-    if let Some(largest) = too_large.max_by_key(|info| bytes(info)) {
-        return Some((largest, Cause::Size));
-    }
-    // A cluster that has merged back to one shard gives a new node its share at once, like a new cluster.
-    let is_as_new = rules.started_small && map.shards.len() == 1;
-    let widest =
-        splittable().filter(|info| is_as_new || !was_merged(info)).max_by_key(|info| info.last - info.first);
-    let is_too_few = map.shards.len() < rules.shards_needed();
-    if is_too_few || widest.is_some_and(|info| rules.is_too_wide(info.first, info.last)) {
-        return widest.map(|widest| (widest, Cause::IdleNodes));
-    }
-    let load = |info: &wire::ShardInfo| {
-        let leading = observed.leading(ShardId(info.id).into());
-        leading.map_or(0.0, |(_, report)| report.reads_per_second + report.writes_per_second)
-    };
-    let hot = hot_rate(map.shards.iter().map(load).sum(), rules.nodes);
-    // A wide shard has more than the average node's load just because it is wide.
-    let is_wide = |info: &wire::ShardInfo| limit_factor_min(map, info) > 1;
-    let saturated =
-        candidates().filter(|info| is_wide(info) && saturation::is_saturated(map, observed, info));
-    saturated
-        .max_by_key(|info| info.last - info.first)
-        .or_else(|| candidates().find(|info| !is_wide(info) && load(info) > hot))
-        .map(|info| (info, Cause::Load))
-}
-
-/// The shard to split because the cluster has too few for its nodes.
-fn due_for_nodes<'a>(
-    catalog: &'a wire::Catalog,
-    observed: &Observed,
-    settings: &PlacementConfig,
-    now_ms: u64,
-) -> Option<&'a wire::ShardInfo> {
-    let (shard, cause) = due_under(catalog, observed, settings, now_ms, |_| false)?;
-    (cause == Cause::IdleNodes).then_some(shard)
+    let (map, history) = (catalog.map.as_ref()?, queue::History::of(catalog, now_ms));
+    let mut wanted = queue::wanted(catalog, map, observed, settings, &history).into_iter();
+    wanted.find(|(info, _)| !skipped(info.id) && !history.is_resting(info.id))
 }
 
 /// Whether a local split for new nodes is running or about to. A move that went first would copy more than their share.
@@ -285,19 +239,19 @@ pub fn precedes_moves(
     let Some(map) = catalog.map.as_ref().filter(|map| is_automatic(map, settings.auto_split)) else {
         return false;
     };
-    let rules = rules(map, settings);
-    let is_too_wide = |info: &wire::ShardInfo| rules.is_too_wide(info.first, info.last);
-    if map.shards.len() >= rules.shards_needed() && !map.shards.iter().any(is_too_wide) {
+    if !lacks_shards(map, &rules(map, observed, settings)) {
         return false;
     }
     let is_running =
         |id| catalog.operations.iter().any(|it| it.id == id && it.state() == OperationState::Running);
-    match map.running_reshard() {
-        Some(running) => running.local && is_running(running.operation),
-        None => due_for_nodes(catalog, observed, settings, now_ms).is_some_and(|shard| {
-            start(map, observed, shard, false).is_ok_and(|start| start.local_targets > 0)
-        }),
-    }
+    let is_next = |due: &queue::Due| {
+        due.cause == Some(Cause::IdleNodes)
+            && matches!(&due.turn, Turn::Now(start) if start.local_targets > 0)
+    };
+    map.running_reshards().any(|running| running.local && is_running(running.operation))
+        || queue::of(catalog, observed, settings, now_ms, |_, cause| cause != Cause::IdleNodes)
+            .iter()
+            .any(is_next)
 }
 
 /// Whether the shards that a finished split or merge has replaced may be deleted: each shard that serves their hashes
@@ -328,7 +282,9 @@ pub(crate) fn describe(operation: &wire::Operation, observed: &Observed, status:
     status.bytes_total = total;
     status.bytes_done = if done { total } else { size(&operation.targets).min(total) };
     if operation.state() == OperationState::Running {
-        status.waits = observed.waiting(operation.id, 0).map(str::to_owned);
+        let lag = observed.copy_lag(operation.id).filter(|lag| lag.stalled >= LAG_SHOWN_AFTER);
+        let lag = lag.map(|_| "writes arrive as fast as they are copied".to_owned());
+        status.waits = observed.waiting(operation.id, 0).map(str::to_owned).or(lag);
     }
     let bytes = total / status.moves_total.max(1);
     let target =

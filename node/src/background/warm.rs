@@ -39,7 +39,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 /// The replicas that are read or will be, which those of replaced shards are not.
 fn in_use(node: &Node) -> HashMap<Instance, ShardId> {
     let (map, shards) = (node.map.get(), node.shards.load());
-    let is_target = |id: ShardId| map.wire().targets().iter().any(|target| target.id == id.get());
+    let is_target = |id: ShardId| map.is_target(id);
     let listed = shards.iter().filter(|&(&id, _)| map.shard(id).is_some() || is_target(id));
     listed.map(|(&id, shard)| (shard.group.state.space().space.instance(), id)).collect()
 }

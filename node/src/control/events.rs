@@ -7,7 +7,7 @@ use borough_proto::exchange::fence::Run;
 use borough_proto::http_api::{ClusterEvent, OperationStatus};
 use borough_proto::wire;
 
-use super::conditions::{self, tokens::TokenLog};
+use super::conditions::{self, Definitions, tokens::TokenLog};
 use crate::clock::now_ms;
 use crate::health;
 use crate::node::Node;
@@ -20,6 +20,7 @@ pub(crate) struct Recorder {
     nodes: Option<Vec<wire::NodeInfo>>,
     led_term: u64,
     tokens: TokenLog,
+    definitions: Definitions,
 }
 
 impl Recorder {
@@ -55,8 +56,9 @@ impl Recorder {
             observed.lead(view.term).tick(map.wire());
             observed.knows_all(map.wire())
         };
-        let catalog = node.catalog.catalog();
-        let (status, names) = (conditions::status(node, &catalog), builds::recorded_names(&catalog));
+        let catalog = node.catalog.shared();
+        let status = conditions::repeated_status(node, &catalog, &mut self.definitions);
+        let names = builds::recorded_names(&catalog);
         events.extend(status.base.operations.iter().flat_map(|one| operation(one, &names)));
         let mut raised = status.conditions.unwrap_or_default();
         // Events and logs would keep an id after its erasure.
@@ -64,6 +66,7 @@ impl Recorder {
             condition.message.truncate(without_ids(&condition.message).len());
         }
         self.tokens.write(&raised, now_ms);
+        node.observed.lock().stalls.note_operations(&status.base.operations);
         let log = &mut node.observed.lock().events;
         log.extend(events);
         if knows_all && !raised.iter().any(|found| found.is(Kind::NO_QUORUM)) {

@@ -120,7 +120,7 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
             let hint = "`borough cluster status --shards` lists the current ones";
             return refused(Kind::NotFound, format!("there is no shard {}; {hint}", wanted.shard));
         }
-        Call::Reshard(wanted) => match map.running_reshard().filter(|running| is_same(running, wanted)) {
+        Call::Reshard(wanted) => match map.running_reshards().find(|running| is_same(running, wanted)) {
             Some(running) => return show(node, &catalog, running.operation),
             None => match plan_reshard(wanted).await {
                 Ok(start) => start,
@@ -221,7 +221,7 @@ pub async fn hear_all(node: &Node, term: u64, patience: Duration) {
 
 /// Whether the call may be a resend of the one that started `running`.
 fn is_same(running: &wire::Reshard, wanted: wire::StartReshard) -> bool {
-    (running.sources.len() > 1) == wanted.merge && running.sources.iter().any(|info| info.id == wanted.shard)
+    (running.sources.len() > 1) == wanted.merge && running.has_source(wanted.shard)
 }
 
 fn show(node: &Node, catalog: &wire::Catalog, id: u64) -> wire::OperateReply {

@@ -49,7 +49,8 @@ pub(super) fn choose(
         let replaced = map.wire().finished_reshards().iter().flat_map(|reshard| &reshard.sources);
         map.shards().iter().chain(replaced)
     });
-    let targets = map.wire().targets().iter().filter(|_| !is_abandoned(map, &groups));
+    let targets = map.wire().running_reshards().filter(|reshard| !is_abandoned(reshard, &groups));
+    let targets = targets.flat_map(|reshard| &reshard.targets);
     let ranges = BTreeMap::from_iter(served.chain(targets).map(|info| (info.id, HashRange::of_shard(info))));
     let (mut shards, mut covered) = (Vec::new(), Positions::default());
     let uncovered = |covered: &Positions, range| {
@@ -91,9 +92,8 @@ pub(super) fn choose(
     shards
 }
 
-/// Whether a source of the running split or merge serves again, although the map has not heard of that.
-fn is_abandoned(map: &ClusterMap, groups: &BTreeMap<GroupId, Vec<Replica>>) -> bool {
-    let Some(reshard) = map.wire().running_reshard() else { return false };
+/// Whether a source of a running split or merge serves again, although the map has not heard of that.
+fn is_abandoned(reshard: &wire::Reshard, groups: &BTreeMap<GroupId, Vec<Replica>>) -> bool {
     let sources = reshard.sources.iter().filter_map(|info| groups.get(&GroupId::from(ShardId(info.id))));
     sources.flatten().filter_map(header_of).any(|header| {
         header.reshard > reshard.id || (header.reshard == reshard.id && header.phase() == Phase::Idle)

@@ -40,7 +40,7 @@ fn began_ms(txn: Txn) -> u64 {
 
 /// What one shard knows of transactions.
 #[derive(Default)]
-pub(super) struct History {
+pub(crate) struct History {
     pub complete: bool,
     pub time_ms: u64,
     /// The log has the entries from this index on.
@@ -124,7 +124,7 @@ impl History {
 }
 
 /// Compares the shards' logs.
-pub(super) struct Comparison<'a> {
+pub(crate) struct Comparison<'a> {
     pub map: &'a ClusterMap,
     pub definitions: &'a wire::ClusterMap,
     pub shards: BTreeMap<u32, History>,
@@ -149,7 +149,7 @@ impl Comparison<'_> {
 
     /// Whether a shard that is not in the backup was replaced. Its transactions had ended by then (I16).
     fn was_replaced(&self, shard: u32) -> bool {
-        let mut sources = self.map.wire().running_reshard().into_iter().flat_map(|reshard| &reshard.sources);
+        let mut sources = self.map.wire().running_reshards().flat_map(|reshard| &reshard.sources);
         self.map.is_gone(ShardId(shard)) || sources.any(|info| info.id == shard)
     }
 

@@ -4,15 +4,17 @@
 //! If the meta group loses its quorum during the switch, the sources' hash range is unavailable until the
 //! quorum returns.
 
+mod indexes;
 mod local;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::wire::reshard_change::Action;
 use borough_proto::wire::reshard_request::Call;
 use borough_proto::wire::reshard_task::Task;
-use borough_proto::wire::{self, FaultCode, HashRange, IndexState, OperationKind, OperationState};
+use borough_proto::wire::{self, FaultCode, HashRange, OperationKind, OperationState};
 use borough_proto::{ShardId, units};
 use bytes::Bytes;
 use futures::future::{try_join, try_join_all};
@@ -27,10 +29,9 @@ use crate::fault::{crash, planted};
 use crate::node::Node;
 use crate::pace::{Allowance, StepSize};
 use crate::placement::catalog::operations::is_open;
-use crate::placement::catalog::reshard::unconfirmed_deletion;
 use crate::placement::reshard::journal::Journal;
 use crate::placement::reshard::{check_replicas, is_lost, room, seeds};
-use crate::state::reshard::source::is_in_journal;
+use crate::state::reshard::source::{is_in_journal, journal_index};
 
 const RETRY: Duration = Duration::from_millis(20);
 /// A call to a target may fail for this long before that is reported. The targets begin by electing their leaders.
@@ -39,6 +40,8 @@ const PAUSED_POLL: Duration = Duration::from_millis(200);
 const PAGE_BYTES_MIN: usize = 64 << 10;
 /// The sources are sealed once a round of copying finds one page for each target, or takes less than this.
 const LAST_ROUND_MAX: Duration = Duration::from_millis(100);
+/// Rounds stop getting shorter if the same documents change in each. The last round may then take up to this much longer.
+const STALLED_ROUND_MAX: Duration = Duration::from_secs(2);
 /// If the switch takes longer, a shard has lost its quorum. Giving up lets the other sources serve again.
 const SWITCH_MAX: Duration = Duration::from_secs(8);
 /// Added to the pause between attempts to quiesce the sources, each of which holds their transactions up.
@@ -57,6 +60,9 @@ struct Stream {
     hashes: HashRange,
     /// A guess at first. The target corrects it.
     cursor: Bytes,
+    /// The source's log index at which this round ends, or 0 until the round has reached the journal. Without an end, a
+    /// round would last for as long as writes keep changing more than one page.
+    through: u64,
 }
 
 /// The sources, once their journals have started.
@@ -74,10 +80,11 @@ pub(super) struct Driver<'a> {
 impl Driver<'_> {
     pub async fn run(&self) {
         let operation = self.reshard.operation;
+        self.node.observed.lock().forget_waits(operation);
         let action = match self.next_action().await {
             Ok(action) => action,
             // It was cancelled, and its sources have noticed first.
-            Err(_) if self.node.map.get().wire().running_reshard() != Some(self.reshard) => return,
+            Err(_) if self.node.map.get().wire().reshard(self.reshard.id) != Some(self.reshard) => return,
             Err(reason) => {
                 tracing::warn!(operation, reason, "split or merge failed; the shards stay as they are");
                 Action::Fail(reason)
@@ -98,15 +105,6 @@ impl Driver<'_> {
         Ok(Action::Commit(true))
     }
 
-    fn ready_indexes(&self) -> Result<wire::CreateTarget> {
-        let map = self.node.map.get();
-        unconfirmed_deletion(map.wire()).map_or(Ok(()), Err)?;
-        // No index becomes ready meanwhile. The targets build the others once they serve.
-        let ready = map.wire().indexes.iter().filter(|index| index.state() == IndexState::Ready);
-        let indexes = ready.filter(|index| index.is_in_shards()).cloned().collect();
-        Ok(wire::CreateTarget { indexes })
-    }
-
     /// Starts the sources' journals, unless they have started.
     async fn begin(&self, map: &wire::ClusterMap) -> Result<Begun<'_>> {
         let sources = &self.reshard.sources;
@@ -123,9 +121,6 @@ impl Driver<'_> {
     /// Makes the targets complete. Returns when the sealing of the sources began.
     async fn prepare(&self) -> Result<Instant> {
         let (map, wire::Reshard { sources, targets, .. }) = (self.node.map.get(), self.reshard);
-        // A seeded target ignores the entry, which then only waits for its first leader.
-        let create = if self.reshard.local { wire::CreateTarget::default() } else { self.ready_indexes()? };
-        self.propose_to(targets, Task::Create(create)).await?;
         let Begun { journal, is_sealed } = self.begin(map.wire()).await?;
         let pairs = sources.iter().flat_map(|source| targets.iter().map(move |target| (source.id, target)));
         let mut streams: Vec<_> = pairs
@@ -134,14 +129,21 @@ impl Driver<'_> {
                 target: to.id,
                 hashes: HashRange::of_shard(to),
                 cursor: Bytes::new(),
+                through: 0,
             })
             .collect();
+        // The indexes whose rows this driver knows the targets to have.
+        let mut indexed = BTreeSet::new();
         if !is_sealed {
+            // A seeded target ignores the entry, which then only waits for its first leader.
+            let create =
+                if self.reshard.local { wire::CreateTarget::default() } else { self.ready_indexes().await? };
+            self.propose_to(targets, Task::Create(create)).await?;
             self.await_snapshots().await?;
-            self.copy_and_quiesce(&mut streams, &journal).await?;
+            self.copy_and_quiesce(&mut streams, &journal, &mut indexed).await?;
         }
         let (since, switch_max) = (Instant::now(), self.node.peers.round_trips.extend(SWITCH_MAX, 20));
-        timeout(switch_max, self.switch(&mut streams)).await.map_err(|_| {
+        timeout(switch_max, self.switch(&mut streams, &mut indexed)).await.map_err(|_| {
             let cause = self
                 .node
                 .observed
@@ -159,21 +161,25 @@ impl Driver<'_> {
 
     /// Copies until little is left. Stored records are paced, but the journal has to outrun the writes.
     async fn catch_up(&self, streams: &mut [Stream], journal: &Journal<'_>) -> Result<()> {
+        let operation = self.reshard.operation;
+        self.node.observed.lock().forget_copy_lag(operation);
         loop {
             let round = Instant::now();
             let follows: Vec<_> = streams.iter_mut().map(|stream| self.follow(stream, journal)).collect();
             let short = try_join_all(follows).await?.into_iter().all(|short| short);
             // A page is read and proposed by two calls, each of which needs a quorum. A stream may need two pages.
             let trips = u32::try_from(streams.len() * 8).unwrap_or(u32::MAX);
-            if (short || round.elapsed() < self.node.peers.round_trips.extend(LAST_ROUND_MAX, trips))
-                && !self.is_paused()
-            {
+            let lag = self.node.observed.lock().copy_lag(operation);
+            let extra = lag.map_or(Duration::ZERO, |lag| (lag.stalled / 2).min(STALLED_ROUND_MAX));
+            let round_max = self.node.peers.round_trips.extend(LAST_ROUND_MAX, trips) + extra;
+            if (short || round.elapsed() < round_max) && !self.is_paused() {
+                self.node.observed.lock().forget_copy_lag(operation);
                 return Ok(());
             }
         }
     }
 
-    /// Copies until the target has caught up with the source. Returns whether one page was enough.
+    /// Copies until the target has what the source had when this round reached the journal. Returns whether one page was enough.
     ///
     /// The next page of stored records is read while the target installs this one. If its records change meanwhile, the
     /// journal names them at a later position than the page's cursor.
@@ -185,6 +191,7 @@ impl Driver<'_> {
         loop {
             while self.is_paused() {
                 ahead = None;
+                self.node.observed.lock().forget_copy_lag(self.reshard.operation);
                 self.check_disks()?;
                 sleep(PAUSED_POLL).await;
             }
@@ -201,7 +208,9 @@ impl Driver<'_> {
             let (cursor, following) = try_join(installing, reading).await?;
             stream.cursor = cursor;
             if stream.cursor == next {
+                self.note_page(stream, &read);
                 if read.caught_up {
+                    stream.through = 0;
                     return Ok(is_first_page);
                 }
                 ahead = following;
@@ -212,6 +221,16 @@ impl Driver<'_> {
                 step = self.pace(started, bytes, &read, journal).await.step();
             }
         }
+    }
+
+    /// Fixes the end of the round at its first page of the journal, and reports how much the installed page has left.
+    fn note_page(&self, stream: &mut Stream, read: &wire::ReshardReply) {
+        let Some(reached) = journal_index(&stream.cursor).filter(|_| read.index != 0) else { return };
+        if stream.through == 0 {
+            stream.through = read.index;
+        }
+        let left = read.index.saturating_sub(if read.caught_up { stream.through } else { reached });
+        self.node.observed.lock().note_copy_lag(self.reshard.operation, (stream.source, stream.target), left);
     }
 
     /// Waits after a page of stored records. The copy gives way to the requests of this node and of the one that has
@@ -240,11 +259,17 @@ impl Driver<'_> {
     }
 
     /// Returns when all sources can be sealed. Sealing one while another cannot follow would stop it in vain.
-    async fn copy_and_quiesce(&self, streams: &mut [Stream], journal: &Journal<'_>) -> Result<()> {
+    async fn copy_and_quiesce(
+        &self,
+        streams: &mut [Stream],
+        journal: &Journal<'_>,
+        indexed: &mut BTreeSet<u32>,
+    ) -> Result<()> {
         let (mut wait, mut attempts) =
             (self.node.peers.round_trips.extend(QUIESCE_MIN, 6).min(QUIESCE_MAX), 0);
         loop {
             self.catch_up(streams, journal).await?;
+            Box::pin(self.index_ahead(streams, journal, indexed)).await?;
             // Transactions run for at least as long as they were held up.
             let next_attempt = Instant::now() + wait * 2 + QUIESCE_PAUSE;
             let quiesce_ms = units::millis_u32(wait);
@@ -270,10 +295,11 @@ impl Driver<'_> {
         }
     }
 
-    async fn switch(&self, streams: &mut [Stream]) -> Result<()> {
+    async fn switch(&self, streams: &mut [Stream], indexed: &mut BTreeSet<u32>) -> Result<()> {
         self.propose_to(&self.reshard.sources, Task::Seal(true)).await?;
         crash::reached("released");
         let sealed = try_join_all(streams.iter_mut().map(|stream| self.copy_rest(stream))).await?;
+        Box::pin(self.index_rest(&sealed, indexed)).await?;
         let finishes = self.reshard.targets.iter().map(|target| {
             let own = streams.iter().zip(&sealed).filter(|(stream, _)| stream.target == target.id);
             let sources = own.map(|(_, source)| source.clone()).collect();
@@ -300,7 +326,8 @@ impl Driver<'_> {
 
     async fn read_page(&self, stream: &Stream, after: Bytes, bytes: usize) -> Result<wire::ReshardReply> {
         let page_bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let read = wire::ReadSource { id: self.reshard.id, hashes: Some(stream.hashes), after, page_bytes };
+        let (id, hashes, through) = (self.reshard.id, Some(stream.hashes), stream.through);
+        let read = wire::ReadSource { id, hashes, after, page_bytes, through };
         self.call(stream.source, Call::Read(read)).await
     }
 

@@ -50,7 +50,7 @@ fn quiesce_wait(request: &wire::ReshardRequest) -> Duration {
 /// Tries each replica of a shard once, until its leader replies.
 async fn call(node: &Arc<Node>, request: wire::ReshardRequest) -> Result<wire::ReshardReply, Fault> {
     let (map, shard) = (node.map.get(), ShardId(request.shard));
-    let info = map.shard(shard).or_else(|| map.wire().targets().iter().find(|info| info.id == shard.get()));
+    let info = map.shard(shard).or_else(|| map.wire().all_targets().find(|info| info.id == shard.get()));
     let local = node.shard(shard).and_then(|local| local.group.leader_node());
     let leader = local.or_else(|| node.observed.lock().leader(shard));
     let reply =

@@ -45,6 +45,11 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
+/// The split or merge that has its targets on this node. The catalog allows only one.
+fn own_reshard<'a>(node: &Node, map: &'a ClusterMap) -> Option<&'a wire::Reshard> {
+    map.wire().running_reshards().find(|running| running.nodes().any(|id| id == node.node_id().get()))
+}
+
 async fn watch_sources(node: &Node) {
     loop {
         sleep(CLEAN_EVERY).await;
@@ -68,7 +73,7 @@ fn give_up_useless(node: &Node) {
 /// until then, however much of it has been read.
 fn urgent_targets(node: &Node) -> Vec<GroupId> {
     let map = node.map.get();
-    let Some(running) = map.wire().running_reshard().filter(|running| running.local) else {
+    let Some(running) = own_reshard(node, &map).filter(|running| running.local) else {
         return Vec::new();
     };
     let source = running.sources.first().and_then(|info| node.shard(ShardId(info.id)));
@@ -87,7 +92,7 @@ fn is_journal_filling(source: &Shard) -> bool {
 /// Whether the `own` seeds of `node` for the split `id` are chosen, or still may be.
 fn is_useful(map: &ClusterMap, node: NodeId, id: u64, own: &wire::Seeds, is_journaling: bool) -> bool {
     // The id of a split is the epoch of its first map.
-    let Some(running) = map.wire().running_reshard().filter(|running| running.id == id) else {
+    let Some(running) = map.wire().reshard(id) else {
         return id > map.epoch();
     };
     let has_targets = running.targets.iter().all(|target| replica_on(target, node).is_some());
@@ -102,7 +107,7 @@ async fn take_checkpoints(node: &Node) {
     let mut maps = node.map.watch();
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
-        let Some(reshard) = map.wire().running_reshard().filter(|running| running.awaits_seeds()) else {
+        let Some(reshard) = own_reshard(node, &map).filter(|running| running.awaits_seeds()) else {
             let _ = maps.changed().await;
             continue;
         };
@@ -290,7 +295,7 @@ impl<'a> Pass<'a> {
     /// Whether the split is running, and `holds` for it in the newest map.
     fn running_is(&self, holds: impl FnOnce(&wire::Reshard) -> bool) -> bool {
         let map = self.node.map.get();
-        map.wire().running_reshard().is_some_and(|running| running.id == self.reshard.id && holds(running))
+        map.wire().reshard(self.reshard.id).is_some_and(holds)
     }
 
     /// Fails once the checkpoint is given up, which comes before the source's space is dropped.

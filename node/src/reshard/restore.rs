@@ -11,6 +11,7 @@ use super::schedule::plan;
 use crate::control::meta_leader::leading;
 use crate::control::operate::{hear_all, operate};
 use crate::node::Node;
+use crate::placement::catalog::reshard::wait_for;
 use crate::placement::reshard::restore::{Split, due};
 
 /// Starts the next split that `incoming_bytes` of documents need, if this node leads the meta group. The reply has its
@@ -43,11 +44,15 @@ async fn plan_into(
     wanted: wire::StartReshard,
     local_targets: u32,
 ) -> Result<Change, String> {
+    // The shards that a running split makes would change what is due, and the restore would cancel it.
+    node.map.get().wire().running_reshard().map(wait_for).map_or(Ok(()), Err)?;
     let mut change = plan(node, wanted, None).await?;
-    if let Change::Reshard(wire::ReshardChange { action: Some(Action::Start(start)), .. }) = &mut change
-        && start.local_targets > 0
-    {
-        start.local_targets = local_targets;
+    if let Change::Reshard(wire::ReshardChange { action: Some(Action::Start(start)), .. }) = &mut change {
+        // The restore goes on without it if it fails.
+        start.asked = false;
+        if start.local_targets > 0 {
+            start.local_targets = local_targets;
+        }
     }
     Ok(change)
 }

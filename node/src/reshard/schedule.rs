@@ -1,6 +1,6 @@
-//! The meta leader's loop: drives the running split or merge, removes replaced shards, and starts automatic splits.
+//! The meta leader's loop: drives the running splits and merges, removes replaced shards, and starts those that are due.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,12 +8,15 @@ use borough_proto::ShardId;
 use borough_proto::format::Feature;
 use borough_proto::wire::reshard_change::Action;
 use borough_proto::wire::{self, catalog_command::Change, reshard_request::Call};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::driver::{Driver, SWITCH_SECONDS};
 use super::{call, catalog_change, record, request};
 use crate::clock::now_ms;
 use crate::node::Node;
+use crate::placement::reshard::queue::{self, Due, Held, Turn};
 use crate::placement::reshard::{self, Cause};
 
 const POLL: Duration = Duration::from_millis(200);
@@ -23,9 +26,7 @@ const HOT_FOR: Duration = Duration::from_secs(600);
 /// How long it must be hot before that is logged.
 const LOGGED_AFTER: Duration = Duration::from_secs(10);
 /// How long a shard is left alone after an automatic split was refused.
-const REFUSED_FOR: Duration = Duration::from_secs(600);
-/// The same while new nodes wait for the split. Such a refusal is found without reading the shard.
-const REFUSED_FOR_NODES: Duration = Duration::from_secs(30);
+const REFUSED_FOR: Duration = Duration::from_secs(60);
 
 /// Runs until the node stops.
 pub async fn run(node: Arc<Node>) {
@@ -33,7 +34,7 @@ pub async fn run(node: Arc<Node>) {
     tokio::select! {
         () = Box::pin(drive(&node)) => {}
         () = Box::pin(forget_replaced(&node)) => {}
-        () = Box::pin(split_automatically(&node)) => {}
+        () = Box::pin(start_due(&node)) => {}
         () = node.stop.cancelled() => {}
     }
 }
@@ -43,24 +44,41 @@ fn leads(node: &Node) -> bool {
 }
 
 async fn drive(node: &Arc<Node>) {
-    let mut maps = node.map.watch();
+    let (mut maps, mut drivers, mut driven) = (node.map.watch(), FuturesUnordered::new(), BTreeSet::new());
     loop {
-        let map = node.map.get();
-        if let Some(reshard) = map.wire().running_reshard().filter(|_| leads(node)) {
-            let over = async {
-                while leads(node) && node.map.get().wire().running_reshard() == Some(reshard) {
-                    sleep(POLL).await;
+        if leads(node) {
+            for reshard in node.map.get().wire().running_reshards() {
+                if driven.insert(reshard.id) {
+                    drivers.push(Box::pin(drive_one(node, reshard.clone())));
                 }
-            };
-            let driver = Driver { node, reshard };
-            tokio::select! {
-                () = Box::pin(driver.run()) => {}
-                () = over => {}
             }
         }
-        // A new leadership does not change the map.
-        let _ = timeout(POLL, maps.changed()).await;
+        tokio::select! {
+            Some(id) = drivers.next() => { driven.remove(&id); }
+            // A new leadership does not change the map.
+            _ = timeout(POLL, maps.changed()) => {}
+        }
     }
+}
+
+/// Drives `reshard` until the map has its next step, or that should have happened. Returns its id.
+async fn drive_one(node: &Arc<Node>, reshard: wire::Reshard) -> u64 {
+    let over = async {
+        let mut maps = node.map.watch();
+        while leads(node) && node.map.get().wire().reshard(reshard.id) == Some(&reshard) {
+            let _ = timeout(POLL, maps.changed()).await;
+        }
+    };
+    let driver = Driver { node, reshard: &reshard };
+    let driving = async {
+        driver.run().await;
+        sleep(POLL).await;
+    };
+    tokio::select! {
+        () = Box::pin(driving) => {}
+        () = over => {}
+    }
+    reshard.id
 }
 
 async fn forget_replaced(node: &Arc<Node>) {
@@ -86,44 +104,89 @@ fn is_superseded(node: &Node, map: &wire::ClusterMap, done: &wire::Reshard) -> b
     reshard::is_superseded(map, &node.observed.lock(), done)
 }
 
-async fn split_automatically(node: &Arc<Node>) {
-    let (settings, mut refused) = (&node.config.placement, BTreeMap::<u32, Instant>::new());
-    let (mut watched, mut is_logged) = ((None, Instant::now()), false);
+/// A split that has been due without a break.
+struct Watched {
+    since: Instant,
+    is_logged: bool,
+    /// When and why it was last refused.
+    refused: Option<(Instant, Held)>,
+}
+
+async fn start_due(node: &Arc<Node>) {
+    // By shard, and by the number of the cause.
+    let mut watched = BTreeMap::<(u32, u8), Watched>::new();
     loop {
         sleep(CHECK_EVERY).await;
-        refused.retain(|_, until| Instant::now() < *until);
-        let is_automatic = reshard::is_automatic(node.map.get().wire(), settings.auto_split);
-        let due = (leads(node) && is_automatic).then(|| {
-            let (catalog, skipped) = (node.catalog.catalog(), |shard| refused.contains_key(&shard));
-            let due = reshard::due_under(&catalog, &node.observed.lock(), settings, now_ms(), skipped);
-            due.map(|(info, cause)| (info.id, cause))
-        });
-        if watched.0 != due.flatten() {
-            (watched, is_logged) = ((due.flatten(), Instant::now()), false);
-        }
-        let (Some((shard, cause)), since) = watched else { continue };
-        if cause == Cause::Load && !is_logged && since.elapsed() >= LOGGED_AFTER {
-            is_logged = true;
-            tracing::info!(
-                shard,
-                "a shard is hot or its leader saturated; it splits if that lasts 10 minutes"
-            );
-        }
-        if since.elapsed() < if cause == Cause::Load { HOT_FOR } else { settings.settle } {
+        let mut before = std::mem::take(&mut watched);
+        if !leads(node) {
             continue;
         }
-        let _one_at_a_time = node.operating.lock().await;
-        match plan(node, wire::StartReshard { shard, ..Default::default() }, Some(cause)).await {
-            Ok(start) => {
-                tracing::info!(shard, ?cause, "splitting a shard automatically");
-                record(node, start).await;
-                watched.0 = None;
+        let is_refused = |shard: u32, cause: Cause| {
+            let refused = before.get(&(shard, cause as u8)).and_then(|own| own.refused.as_ref());
+            refused.is_some_and(|(at, _)| at.elapsed() < REFUSED_FOR)
+        };
+        let catalog = node.catalog.catalog();
+        let all = queue::of(&catalog, &node.observed.lock(), &node.config.placement, now_ms(), is_refused);
+        let mut held = BTreeMap::new();
+        for Due { shard, cause, turn } in all {
+            let Some(cause) = cause else {
+                match turn {
+                    Turn::Now(start) => {
+                        tracing::info!(shards = ?start.sources, "starting a split or merge again");
+                        let _one_at_a_time = node.operating.lock().await;
+                        record(node, catalog_change(0, Action::Start(start))).await;
+                    }
+                    Turn::Held(why) => drop(held.insert(shard, why)),
+                    Turn::Later => {}
+                }
+                continue;
+            };
+            let new = || Watched { since: Instant::now(), is_logged: false, refused: None };
+            let mut own = before.remove(&(shard, cause as u8)).unwrap_or_else(new);
+            if has_lasted(node, shard, cause, &mut own) {
+                if matches!(turn, Turn::Now(_)) {
+                    Box::pin(split(node, shard, cause, &mut own)).await;
+                }
+                let why = match turn {
+                    Turn::Held(why) => Some(why),
+                    Turn::Now(_) | Turn::Later => own.refused.as_ref().map(|(_, why)| why.clone()),
+                };
+                held.extend(why.map(|why| (shard, why)));
             }
-            Err(reason) => {
+            watched.insert((shard, cause as u8), own);
+        }
+        node.observed.lock().stalls.note_held(held);
+    }
+}
+
+/// Whether the cause has lasted long enough for a split.
+fn has_lasted(node: &Node, shard: u32, cause: Cause, watched: &mut Watched) -> bool {
+    let lasted = watched.since.elapsed();
+    if cause == Cause::Load && !watched.is_logged && lasted >= LOGGED_AFTER {
+        watched.is_logged = true;
+        tracing::info!(shard, "a shard is hot or its leader saturated; it splits if that lasts 10 minutes");
+    }
+    lasted >= if cause == Cause::Load { HOT_FOR } else { node.config.placement.settle }
+}
+
+async fn split(node: &Arc<Node>, shard: u32, cause: Cause, watched: &mut Watched) {
+    let _one_at_a_time = node.operating.lock().await;
+    match plan(node, wire::StartReshard { shard, ..Default::default() }, Some(cause)).await {
+        Ok(start) => {
+            tracing::info!(shard, ?cause, "splitting a shard automatically");
+            record(node, start).await;
+            watched.refused = None;
+        }
+        // It was possible a moment ago, so the queue will say what has changed.
+        Err(_) if cause == Cause::IdleNodes => {}
+        Err(reason) => {
+            if watched.refused.as_ref().is_none_or(|(_, last)| last.reason != reason) {
                 tracing::warn!(shard, ?cause, reason, "a shard should be split, but cannot be");
-                let pause = if cause == Cause::IdleNodes { REFUSED_FOR_NODES } else { REFUSED_FOR };
-                refused.insert(shard, Instant::now() + pause);
             }
+            let remedy = format!(
+                "run `borough cluster split {shard}` for the details; if one id is at fault, spread its documents over more ids"
+            );
+            watched.refused = Some((Instant::now(), Held { reason, remedy, failed: None }));
         }
     }
 }
@@ -141,6 +204,7 @@ pub async fn plan(
     let shard = map.shard(ShardId(id)).ok_or_else(|| format!("there is no shard {id}"))?;
     Feature::Resharding.check_nodes(map.wire())?;
     let mut start = reshard::start(map.wire(), &node.observed.lock(), shard, wanted.merge)?;
+    start.asked = cause.is_none();
     // An operator who asks for a split gets two halves.
     if start.local_targets > 0 && cause.is_some() {
         start.local_targets =

@@ -18,6 +18,7 @@ use crate::fault::defect::{self, Defect};
 use crate::node::Node;
 use crate::raft::proposal;
 use crate::state::Header;
+use crate::state::index::next_backfill;
 use crate::state::reshard::{Phase, source, target};
 use crate::transactions::{Host, Leader, recovery, unreadable};
 
@@ -28,6 +29,8 @@ const QUIESCE_POLL: Duration = Duration::from_millis(2);
 const INSPECT_MAX: Duration = Duration::from_secs(1);
 /// A smaller shard may be split in advance, whatever it holds.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
+/// No request waits for a target, so its steps can be longer than those of a build.
+const INDEX_STEP_DOCUMENTS: usize = 1000;
 const REOPEN_POLL: Duration = Duration::from_millis(200);
 
 /// Answers a call of the meta leader.
@@ -46,6 +49,9 @@ async fn answer(
     let shard = node.shard(ShardId(request.shard)).ok_or_else(|| Fault::not_leader(None))?;
     let (leader, wait) = (&Leader::new(node, shard)?, quiesce_wait(&request).max(QUIESCE_MIN));
     match request.call {
+        Some(Call::Propose(wire::ReshardTask { id, task: Some(Task::Index(wanted)) })) => {
+            Box::pin(index_step(leader, id, wanted, deadline)).await
+        }
         Some(Call::Propose(task)) => {
             check_backlogs(node, leader, &task)?;
             propose(leader, task, deadline).await
@@ -138,12 +144,35 @@ async fn propose(
     Ok(wire::ReshardReply { page, sealed: sealed.then(Default::default), index, ..Default::default() })
 }
 
+/// Defines the `wanted` indexes in a target, and writes the next rows of one that is not built.
+async fn index_step(
+    leader: &Leader,
+    id: u64,
+    mut wanted: wire::IndexTarget,
+    deadline: Instant,
+) -> Result<wire::ReshardReply, Fault> {
+    // After its finish, a target builds the rest like any other shard.
+    let unbuilt = || {
+        let is_filling = leader.machine().header().phase() == Phase::Filling;
+        leader.machine().indexes.load().all().find(|index| is_filling && !index.built).cloned()
+    };
+    if let Some(index) = unbuilt() {
+        let reading =
+            read(leader, move |storage| next_backfill(&storage.space, &index, INDEX_STEP_DOCUMENTS));
+        let ((step, _), _) = reading.await?;
+        wanted.step = Some(step);
+    }
+    let reply = propose(leader, wire::ReshardTask { id, task: Some(Task::Index(wanted)) }, deadline).await?;
+    Ok(wire::ReshardReply { caught_up: unbuilt().is_none(), ..reply })
+}
+
 async fn read_page(leader: &Leader, wanted: wire::ReadSource) -> Result<wire::ReshardReply, Fault> {
     let (own, group) = (own_hashes(leader)?, &leader.shard.group);
     let applied = group.read_index().await.map_err(|_| Fault::not_leader(group.leader_node()))?;
     let header = leader.machine().header();
     check(&header, wanted.id)?;
-    let reader = source::Reader { own, wanted: wanted.hashes.unwrap_or_default(), header, applied };
+    let through = if wanted.through == 0 { applied } else { wanted.through.min(applied) };
+    let reader = source::Reader { own, wanted: wanted.hashes.unwrap_or_default(), header, applied: through };
     let bytes = (wanted.page_bytes as usize).min(PAGE_BYTES_MAX);
     let reading = read(leader, move |storage| {
         let (page, caught_up) = reader.page_of(&storage.space, wanted.after, bytes)?;
@@ -158,6 +187,7 @@ async fn read_page(leader: &Leader, wanted: wire::ReadSource) -> Result<wire::Re
     Ok(wire::ReshardReply {
         share_percent: allowance.percent(),
         has_requests: allowance.has_requests,
+        index: applied,
         ..reply
     })
 }
@@ -203,16 +233,16 @@ pub async fn reopen_sources(node: Arc<Node>) {
     let rounds = async {
         loop {
             let map = node.map.get();
-            let running = map.wire().running_reshard().map(|running| running.id);
             let shards = node.shards.load_full();
             let aborts = map.shards().iter().filter_map(|info| {
                 let shard = shards.get(&ShardId(info.id))?;
                 let header = shard.machine.header();
                 // A commit would have taken the shard out of this map.
-                let abandoned = header.reshard <= map.epoch() && running != Some(header.reshard);
+                let is_abandoned =
+                    || header.reshard <= map.epoch() && map.wire().reshard(header.reshard).is_none();
                 let has_work =
                     !matches!(header.phase(), Phase::Idle | Phase::Filling) || header.journal_bytes > 0;
-                (has_work && abandoned && shard.group.is_leader()).then(|| {
+                (has_work && is_abandoned() && shard.group.is_leader()).then(|| {
                     let task = wire::ReshardTask { id: header.reshard, task: Some(Task::Abort(true)) };
                     let abort = wire::Command {
                         stamp_ms: now_ms(),

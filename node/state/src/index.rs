@@ -1,6 +1,7 @@
 //! A shard's indexes and document counts. Definitions are part of its state, so that apply never reads the map (I5).
 
 pub mod audit;
+mod inherit;
 mod misfits;
 mod query;
 mod references;
@@ -28,6 +29,8 @@ pub(crate) use rows::owner_of_row;
 pub use select::{Merge, Selector};
 #[doc(hidden)]
 pub use tally::Tallies;
+#[doc(hidden)]
+pub use tasks::with_released_claims;
 pub use tasks::{next_backfill, progress, released_claims, violations};
 
 use crate::maintenance::closed::Closed;

@@ -4,6 +4,7 @@
 //! **sealed**, after which nothing changes. A **target** is a new shard that installs the records of its hashes, and
 //! at last inherits the time, positions and rules of its sources. In a local split it starts from a [`seed`].
 
+mod lookahead;
 #[doc(hidden)]
 pub mod seed;
 pub mod source;
@@ -40,6 +41,14 @@ impl Header {
     /// Whether the replica of a target has all of its data.
     pub fn is_filled(&self) -> bool {
         self.reshard != 0 && self.phase() != Phase::Filling
+    }
+
+    /// [`owner_of`], and the owners of reserved change records if this source copies them.
+    fn owner_of(&self, key: &[u8]) -> Option<Owner> {
+        if self.copies_reserves && key.first() == Some(&keys::RESERVED_CHANGE) {
+            return changes::hash_of(keys::unscoped(key)).map(Owner::Hash);
+        }
+        owner_of(key)
     }
 }
 
@@ -80,6 +89,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 self.create_target(task.id, create)
             }
             (Some(Task::Copy(page)), Some(Phase::Filling)) => self.install_page(page)?,
+            (Some(Task::Index(index)), Some(Phase::Filling)) => self.index_target(index)?,
             (Some(Task::Finish(finish)), Some(Phase::Filling)) => self.finish_target(finish)?,
             _ => {}
         }

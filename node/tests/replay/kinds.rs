@@ -11,10 +11,12 @@ use borough_proto::wire::{self, OpStatus};
 use crate::log::Outcome;
 
 /// The kinds that format 5 lacks. Only the logs of a format with their feature can have them.
-const LATER_KINDS: [(&str, Feature); 3] = [
+const LATER_KINDS: [(&str, Feature); 5] = [
+    ("catalog_command Revival", Feature::Revival),
     ("refused by a reference", Feature::References),
     ("reshard_task Checkpoint", Feature::LocalSplits),
     ("reshard_change ChooseSeeds", Feature::LocalSplits),
+    ("reshard_task Index", Feature::InheritedIndexes),
 ];
 
 #[derive(Default)]
@@ -95,7 +97,7 @@ impl Kinds {
         variant!(self, subscription_task.as_ref().and_then(|task| task.task.as_ref()), subscription_task::Task:
             Define Remove Seek Drop Pull Update DeadLetters ResumeExpiry Release Redrive);
         variant!(self, reshard_task.as_ref().and_then(|task| task.task.as_ref()), reshard_task::Task:
-            Begin Seal Abort Create Copy Finish Checkpoint);
+            Begin Seal Abort Create Copy Finish Checkpoint Index);
         for unit in units {
             variant!(self, unit.step.as_ref().and_then(|step| step.kind.as_ref()), step::Kind:
                 Prepare Commit Resolve Inquire Reject Rehearse CloseIndex CloseDeleted Erase RepairTime);
@@ -125,7 +127,7 @@ impl Kinds {
         variant!(self, command.change, catalog_command::Change:
             Init Join PutCollection DeleteCollection StartOperation BeginMove FinishMove UndoMove ControlOperation
             IndexRound EndOperation Undrain RemoveNode Backup RaiseFormat Index Subscription Security SetChanges Reshard
-            SetReplicas Confirmed SetEngine ConvertNode StartPurge NodePurged PurgeSettled StartTimeRepair);
+            SetReplicas Confirmed SetEngine ConvertNode StartPurge NodePurged PurgeSettled StartTimeRepair Revival);
         if let Some(Change::Backup(change)) = &command.change {
             variant!(self, change.action, backup_change::Action:
                 Lease StartChain RenewChain BeginRestore FinishRestore BeginRound AdvanceStandby ForcePromotion

@@ -4,6 +4,7 @@
 
 mod forwarding;
 mod growing;
+mod hot;
 mod large;
 mod local;
 mod long;
@@ -20,7 +21,7 @@ use borough_proto::exchange::{ForwardSettings, Forwarder};
 use borough_proto::wire;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{self, Cluster, HEAL_LIMIT, Node, Options, Router};
-use jepsen_tests::cluster::{replicas, reshard};
+use jepsen_tests::cluster::{indexes, replicas, reshard};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
 use serde_json::json;
@@ -153,15 +154,23 @@ async fn pause(cluster: &mut Cluster) -> Result<()> {
     node.launch().await?;
     cluster.wait_whole(HEAL_LIMIT).await?;
     http.create_collection("meanwhile", &json!({})).await?;
+    indexes::create(http, "meanwhile", "email", &json!({"fields": [{"field": "email"}], "unique": true}))
+        .await?;
     for round in 0..10 {
         crate::events::watch::write_round(http, "meanwhile", 20, round).await?;
     }
+    let ada = json!({"email": "ada"});
+    http.put("/v1/meanwhile/0", &ada).expect(200).await?;
+    indexes::create(http, "meanwhile", "round", &json!({"fields": [{"field": "round", "type": "number"}]}))
+        .await?;
     check_eq!(reshard::operation(http, &id).await?.state, "paused");
     reshard::control(http, &id, "resume").await?;
     let targets = reshard::wait_for(http, &id, "done").await?;
     check_eq!((targets.len(), count(http, "meanwhile", "").await?), (2, 20));
     check_eq!(shards(http).await?, targets);
-    Ok(())
+    check_eq!(count(http, "meanwhile", "email=ada").await?, 1);
+    http.put("/v1/meanwhile/1", &ada).expect(409).await?;
+    indexes::verify(cluster).await
 }
 
 /// Waits until the only node holds nothing but the replicas in service.

@@ -4,8 +4,12 @@
 //! In PENDING nothing has. In COPYING there is a learner, and the voters may have changed. In UNDOING that is being
 //! reverted. MOVED and DROPPED are final.
 
+use std::collections::BTreeSet;
+
+use borough_proto::format::Feature;
 use borough_proto::wire::{self, MoveStep, NodeState, OperationKind, OperationState, ReplicaRole};
 
+use super::reshard::{awaits_retry, puts_off_splits};
 use super::{changed, group_mut, refuse};
 
 /// How many ended operations are kept for inspection.
@@ -31,7 +35,7 @@ pub fn is_unfinished(step: &wire::Move) -> bool {
 
 /// Whether the node has a replica of any group.
 pub fn holds_replicas(map: &wire::ClusterMap, node: u64) -> bool {
-    let groups = map.shards.iter().chain(map.targets()).chain(&map.meta);
+    let groups = map.shards.iter().chain(map.all_targets()).chain(map.successors()).chain(&map.meta);
     groups.flat_map(|group| &group.replicas).any(|replica| replica.node == node)
 }
 
@@ -60,23 +64,20 @@ pub(super) fn start(catalog: &mut wire::Catalog, start: wire::StartOperation) ->
     if start.asked || kind == OperationKind::Drain {
         catalog.balance_held = false;
     }
-    let moving: Vec<u32> = catalog
+    let mut moving: BTreeSet<u32> = catalog
         .operations
         .iter()
         .flat_map(|operation| &operation.moves)
         .filter(|step| is_unfinished(step))
         .map(|step| step.group)
         .collect();
-    let is_member = |id: u64| map.nodes.iter().any(|node| node.id == id && node.state() == NodeState::Member);
-    let mut seen = Vec::new();
+    let members = map.nodes.iter().filter(|node| node.state() == NodeState::Member);
+    let members: BTreeSet<u64> = members.map(|node| node.id).collect();
     let mut moves = start.moves;
     moves.retain(|step| {
-        let fits = !moving.contains(&step.group)
-            && !seen.contains(&step.group)
-            && (step.to == 0 || is_member(step.to))
-            && (step.from != 0 || step.to != 0);
-        seen.push(step.group);
-        fits
+        moving.insert(step.group)
+            && (step.to == 0 || members.contains(&step.to))
+            && (step.from != 0 || step.to != 0)
     });
     for step in &mut moves {
         step.step = MoveStep::Pending.into();
@@ -109,13 +110,19 @@ pub(super) fn add(catalog: &mut wire::Catalog, operation: wire::Operation) -> wi
     let id = catalog.next_operation.max(1);
     catalog.next_operation = id + 1;
     catalog.operations.push(wire::Operation { id, state: OperationState::Running.into(), ..operation });
-    let ended = catalog.operations.iter().filter(|operation| !is_open(operation)).count();
-    let mut forget = ended.saturating_sub(ENDED_MAX);
-    catalog.operations.retain(|operation| {
-        let forgotten = forget > 0 && !is_open(operation);
-        forget -= usize::from(forgotten);
-        !forgotten
-    });
+    // Many splits can come and go during one long operation, which must not be forgotten as soon as it ends.
+    let by_end = catalog.map.as_ref().is_some_and(|map| map.has(Feature::ConcurrentSplits));
+    let ended = catalog.operations.iter().filter(|operation| !is_open(operation) && !awaits_retry(operation));
+    // Those that put off a shard's next split have their own room, so that others do not push them out.
+    let (setbacks, others) = ended.partition(|it| by_end && puts_off_splits(it));
+    let oldest = |all: Vec<&wire::Operation>| {
+        let mut all = Vec::from_iter(all.iter().map(|it| (if by_end { it.ended_ms } else { 0 }, it.id)));
+        all.sort_unstable();
+        all.truncate(all.len().saturating_sub(ENDED_MAX));
+        all
+    };
+    let forgotten = [oldest(setbacks), oldest(others)].concat();
+    catalog.operations.retain(|operation| !forgotten.iter().any(|&(_, id)| id == operation.id));
     wire::CatalogReply { operation: id, ..changed() }
 }
 
@@ -239,6 +246,10 @@ pub(super) fn control(catalog: &mut wire::Catalog, control: &wire::ControlOperat
     let id = operation.id;
     let done = |changed| wire::CatalogReply { operation: id, changed, ..Default::default() };
     match (control.control(), operation.state()) {
+        (Cancel, _) if awaits_retry(operation) => {
+            operation.asked = false;
+            done(true)
+        }
         (_, OperationState::Done | OperationState::Failed | OperationState::Cancelled) => {
             refuse(format!("operation {id} has ended"))
         }
@@ -282,6 +293,7 @@ pub(super) fn control(catalog: &mut wire::Catalog, control: &wire::ControlOperat
 
 fn cancel(operation: &mut wire::Operation) {
     operation.state = OperationState::Cancelling.into();
+    operation.asked = false;
     for step in &mut operation.moves {
         cancel_move(step);
     }
@@ -331,7 +343,7 @@ pub(super) fn remove_node(catalog: &mut wire::Catalog, node: u64) -> wire::Catal
 }
 
 pub(super) fn end(catalog: &mut wire::Catalog, end: &wire::EndOperation) -> wire::CatalogReply {
-    let resharding = catalog.map.as_ref().is_some_and(|map| map.running_reshard().is_some());
+    let resharding = catalog.map.as_ref().is_some_and(|map| map.reshard_holding_builds().is_some());
     let is_outdated = catalog.map.as_ref().is_some_and(|map| super::indexes::is_outdated(map, end));
     // A node may have joined since the end was proposed.
     let is_converting = super::engines::has_unconverted_nodes(catalog, end.operation);

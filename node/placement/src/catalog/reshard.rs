@@ -1,5 +1,11 @@
-//! Splits and merges in the catalog. One runs at a time, and the entry that commits it is the only decision (I16).
+//! Splits and merges in the catalog. The entry that commits one is the only decision (I16).
+//!
+//! A node writes the targets of one at a time, so its free disk space is promised only once. Below data format 7, only one
+//! runs in the whole cluster.
 
+use std::collections::BTreeMap;
+
+use borough_proto::format::Feature;
 use borough_proto::limits::SHARDS_MAX;
 use borough_proto::wire::reshard_change::{Action, Start};
 use borough_proto::wire::{self, MoveStep, NodeState, OperationKind, OperationState, ReplicaRole};
@@ -16,6 +22,16 @@ pub fn is_reshard(operation: &wire::Operation) -> bool {
     matches!(operation.kind(), OperationKind::Split | OperationKind::Merge)
 }
 
+/// Whether it is a split or merge that an operator has asked for, and that has to start again.
+pub(crate) fn awaits_retry(operation: &wire::Operation) -> bool {
+    operation.asked && matches!(operation.state(), OperationState::Failed | OperationState::Cancelled)
+}
+
+/// Whether it is a merge, or a split that has not ended well. The planner leaves their shards alone for a while.
+pub(super) fn puts_off_splits(ended: &wire::Operation) -> bool {
+    is_reshard(ended) && (ended.sources.len() > 1 || ended.state() != OperationState::Done)
+}
+
 pub(super) fn change(catalog: &mut wire::Catalog, change: wire::ReshardChange) -> wire::CatalogReply {
     let wire::ReshardChange { stamp_ms, id, action } = change;
     let (state, reason) = match action {
@@ -29,7 +45,7 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::ReshardChange) -
     let wire::Catalog { map: Some(map), operations, .. } = catalog else {
         return wire::CatalogReply::default();
     };
-    let Some(reshard) = take_running(map, |running| running.id == id) else {
+    let Some(reshard) = take_running(map, id) else {
         return wire::CatalogReply::default();
     };
     for operation in operations.iter_mut().filter(|operation| operation.id == reshard.operation) {
@@ -44,29 +60,36 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::ReshardChange) -
 /// A second choice could give a target's replicas different contents at the same log position (I5).
 fn choose_seeds(catalog: &mut wire::Catalog, id: u64, seeds: wire::Seeds) -> Option<wire::CatalogReply> {
     let map = catalog.map.as_mut()?;
-    let running = map.resharding.as_mut()?.running.as_mut();
-    let running = running.filter(|running| running.id == id && running.awaits_seeds())?;
+    let running = running_mut(map, id).filter(|running| running.awaits_seeds())?;
     running.seeds = Some(Box::new(seeds));
     map.epoch += 1;
     Some(changed())
 }
 
-fn take_running(
-    map: &mut wire::ClusterMap,
-    wanted: impl Fn(&wire::Reshard) -> bool,
-) -> Option<wire::Reshard> {
-    let reshard = map.resharding.as_mut()?.running.take_if(|running| wanted(running))?;
+fn running_mut(map: &mut wire::ClusterMap, id: u64) -> Option<&mut wire::Reshard> {
+    let all = map.resharding.as_mut()?;
+    all.running.iter_mut().chain(&mut all.also_running).find(|running| running.id == id)
+}
+
+fn take_running(map: &mut wire::ClusterMap, id: u64) -> Option<wire::Reshard> {
+    let all = map.resharding.as_mut()?;
+    let taken = all.running.take_if(|running| running.id == id);
+    let taken = taken.or_else(|| all.also_running.extract_if(.., |running| running.id == id).next())?;
+    // Released routers and clients know only `running`.
+    if all.running.is_none() && !all.also_running.is_empty() {
+        all.running = Some(all.also_running.remove(0));
+    }
     map.epoch += 1;
-    Some(reshard)
+    Some(taken)
 }
 
 /// Why no split or merge can start now.
 pub fn obstacle(map: &wire::ClusterMap) -> Option<String> {
-    if let Some(running) = map.running_reshard() {
-        return Some(format!(
-            "operation {} is splitting or merging shards; wait for it or cancel it",
-            running.operation
-        ));
+    if let Some(running) = map.running_reshard().filter(|_| !map.has(Feature::ConcurrentSplits)) {
+        return Some(wait_for(running));
+    }
+    if map.lost_shards().next().is_some() {
+        return Some("shards are being revived; wait until they serve".to_owned());
     }
     let restore = map.restores.first().map(|restore| match restore.standby {
         Some(_) => {
@@ -75,6 +98,29 @@ pub fn obstacle(map: &wire::ClusterMap) -> Option<String> {
         None => "a restore is unfinished; finish it first".to_owned(),
     });
     restore.or_else(|| unconfirmed_deletion(map))
+}
+
+/// The running split or merge that has one of these sources, or its targets on one of these nodes.
+pub(crate) fn rival<'a>(
+    map: &'a wire::ClusterMap,
+    sources: &[u32],
+    nodes: &[u64],
+) -> Option<&'a wire::Reshard> {
+    map.running_reshards().find(|running| {
+        sources.iter().any(|&id| running.has_source(id)) || running.nodes().any(|node| nodes.contains(&node))
+    })
+}
+
+/// The refusal of a split or merge that `running` is in the way of.
+#[doc(hidden)]
+pub fn wait_for(running: &wire::Reshard) -> String {
+    format!("operation {} is splitting or merging shards; wait for it or cancel it", running.operation)
+}
+
+/// How many shards there will be once the running splits have ended. A merge may fail, so it frees no place yet.
+pub(crate) fn shards_ahead(map: &wire::ClusterMap) -> usize {
+    let added = |running: &wire::Reshard| running.targets.len().saturating_sub(running.sources.len());
+    map.shards.len() + map.running_reshards().map(added).sum::<usize>()
 }
 
 /// New shards get only the map's indexes. They would take no claims for a deleted one, from which a shard that has not
@@ -93,7 +139,7 @@ fn start(catalog: &mut wire::Catalog, start: &Start, started_ms: u64) -> Result<
         return Err(format!("operation {} is repairing the shards' time; wait for it", repair.id));
     }
     let map = catalog.map.as_mut().ok_or("the cluster is not initialised")?;
-    obstacle(map).map_or(Ok(()), Err)?;
+    obstacle(map).or_else(|| rival(map, &start.sources, &start.nodes).map(wait_for)).map_or(Ok(()), Err)?;
     let find = |&id: &u32| {
         map.shards.iter().find(|info| info.id == id).cloned().ok_or(format!("there is no shard {id}"))
     };
@@ -105,7 +151,7 @@ fn start(catalog: &mut wire::Catalog, start: &Start, started_ms: u64) -> Result<
         [one] if !(2..=TARGETS_MAX).contains(&count) || one.last - one.first < u64::from(count - 1) => {
             return Err(format!("shard {} cannot be split into {count}", one.id));
         }
-        [_] if map.shards.len() + count as usize - 1 > SHARDS_MAX as usize => {
+        [_] if shards_ahead(map) + count as usize - 1 > SHARDS_MAX as usize => {
             return Err(format!("the cluster has reached its limit of {SHARDS_MAX} shards"));
         }
         [one] => (OperationKind::Split, divide(one, count)),
@@ -120,6 +166,8 @@ fn start(catalog: &mut wire::Catalog, start: &Start, started_ms: u64) -> Result<
         return Err("a node of the shard is being drained; wait until its replicas have moved".to_owned());
     }
     let unused = map.shards.iter().map(|info| info.id.saturating_add(1)).max().unwrap_or(0);
+    let (asked, inherits_indexes) =
+        (start.asked && map.has(Feature::ConcurrentSplits), map.has(Feature::InheritedIndexes));
     let resharding = map.resharding.get_or_insert_default();
     if resharding.next_shard == 0 {
         (resharding.first_target, resharding.next_shard) = (unused, unused);
@@ -139,17 +187,26 @@ fn start(catalog: &mut wire::Catalog, start: &Start, started_ms: u64) -> Result<
         targets: targets.iter().map(|info| info.id).collect(),
         bytes: start.bytes,
         started_ms,
+        asked,
         ..Default::default()
     };
     map.epoch += 1;
-    resharding.running = Some(wire::Reshard {
+    let started = wire::Reshard {
         id: map.epoch,
         operation: catalog.next_operation.max(1),
         sources,
         targets,
         local,
+        inherits_indexes,
         ..Default::default()
-    });
+    };
+    match resharding.running {
+        Some(_) => resharding.also_running.push(started),
+        None => resharding.running = Some(started),
+    }
+    for earlier in &mut catalog.operations {
+        earlier.asked &= !earlier.sources.iter().any(|id| start.sources.contains(id));
+    }
     Ok(operations::add(catalog, operation))
 }
 
@@ -203,19 +260,21 @@ fn forget(catalog: &mut wire::Catalog, id: u64) -> Option<wire::CatalogReply> {
 /// kept by shard.
 pub(super) fn reconcile(catalog: &mut wire::Catalog) {
     let wire::Catalog { map: Some(map), operations, .. } = catalog else { return };
-    let Some(id) = map.running_reshard().map(|running| running.operation) else { return };
-    let Some(operation) = operations.iter_mut().find(|operation| operation.id == id && is_open(operation))
-    else {
-        return;
-    };
-    if !map.restores.is_empty() {
-        operation.set_state(OperationState::Cancelling);
-        operation.add_hint(wire::Hint::restore_began(), map.format);
-    }
-    take_running(map, |_| operation.state() == OperationState::Cancelling);
-    // The nodes that write seeds have only the map.
-    if let Some(running) = map.resharding.as_mut().and_then(|all| all.running.as_mut()) {
-        let paused = running.awaits_seeds() && operation.state() == OperationState::Paused;
-        map.epoch += u64::from(std::mem::replace(&mut running.paused, paused) != paused);
+    let ids: BTreeMap<u64, u64> =
+        map.running_reshards().map(|running| (running.operation, running.id)).collect();
+    for operation in operations.iter_mut().filter(|operation| is_open(operation)) {
+        let Some(&id) = ids.get(&operation.id) else { continue };
+        if !map.restores.is_empty() {
+            operation.set_state(OperationState::Cancelling);
+            operation.add_hint(wire::Hint::restore_began(), map.format);
+        }
+        if operation.state() == OperationState::Cancelling {
+            take_running(map, id);
+        }
+        // The nodes that write seeds have only the map.
+        if let Some(running) = running_mut(map, id) {
+            let paused = running.awaits_seeds() && operation.state() == OperationState::Paused;
+            map.epoch += u64::from(std::mem::replace(&mut running.paused, paused) != paused);
+        }
     }
 }

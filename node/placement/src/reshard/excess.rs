@@ -1,12 +1,14 @@
 //! Whether a cluster that started small has more shards than it needs.
 
+use std::collections::BTreeMap;
+
 use borough_proto::http_api::ShardStatus;
 use borough_proto::limits::LIMIT_FACTOR_MAX;
 use borough_proto::wire::{self, NodeState};
 use borough_proto::{NodeId, ShardId, shard_count};
 
 use super::saturation::{APPLYING_MIN, BUSY_MIN};
-use super::{Observed, hot_rate, is_steady, obstacle, room, rules};
+use super::{Observed, hot_rate, is_open, obstacle, room, rules};
 use crate::PlacementConfig;
 
 /// Merged shards must have room to grow by this factor, or a cluster would be told to undo its latest split.
@@ -21,15 +23,24 @@ pub fn enough_shards(
 ) -> Option<usize> {
     let map = catalog.map.as_ref().filter(|map| map.started_small())?;
     // A drained node may return.
-    let is_draining = map.nodes.iter().any(|node| node.state() == NodeState::Draining);
-    if is_draining || !is_steady(catalog, map, observed) || obstacle(map).is_some() {
+    let is_away = |node: &wire::NodeInfo| {
+        node.state() == NodeState::Draining
+            || (node.state() == NodeState::Member && !observed.is_up(NodeId(node.id)))
+    };
+    let changes_shards =
+        |it: &wire::Operation| is_open(it) && (!it.moves.is_empty() || !it.sources.is_empty());
+    if map.nodes.iter().any(is_away)
+        || catalog.operations.iter().any(changes_shards)
+        || obstacle(map).is_some()
+    {
         return None;
     }
-    let mut rules = rules(map, settings);
+    let mut rules = rules(map, observed, settings);
     rules.split_bytes /= GROWTH_FACTOR;
     rules.first_split_bytes = rules.first_split_bytes.map(|bytes| bytes / GROWTH_FACTOR);
+    let by_id: BTreeMap<u32, &wire::ShardInfo> = map.shards.iter().map(|info| (info.id, info)).collect();
     let has_room = |group: &[ShardStatus]| {
-        let merged = map.shards.iter().filter(|info| group.iter().any(|shard| shard.id == info.id));
+        let merged = group.iter().filter_map(|shard| by_id.get(&shard.id).copied());
         room::least(map, observed, &merged.collect::<Vec<_>>()).is_some_and(|room| room.allows(GROWTH_FACTOR))
     };
     let members = map.nodes.iter().filter(|node| node.state() == NodeState::Member);

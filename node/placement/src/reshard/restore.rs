@@ -29,7 +29,7 @@ pub fn due(
     if !is_automatic(map, settings.auto_split) {
         return None;
     }
-    let rules = rules(map, settings);
+    let rules = rules(map, observed, settings);
     let widest = map.shards.iter().max_by_key(|info| info.last - info.first)?;
     let part = |of: u128, all: u128| u64::try_from(u128::from(incoming_bytes) * of / all).unwrap_or(u64::MAX);
     let span = widest.last - widest.first;

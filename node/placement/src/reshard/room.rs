@@ -1,10 +1,12 @@
 //! Whether the disks can still hold the copy that the split of a large shard needs.
 
+use std::collections::BTreeSet;
+
 use borough_proto::shard_count::room_to_grow;
 use borough_proto::{NodeId, ShardId, wire};
 
 use super::{
-    Observed, bytes_of, copy_bytes, disk_per_byte, due_for_nodes, is_on_fjall, is_open, is_reshard, rules,
+    Cause, Observed, bytes_of, copy_bytes, disk_per_byte, due_under, is_on_fjall, lacks_shards, rules,
 };
 use crate::PlacementConfig;
 use crate::observe::size_of_replica;
@@ -63,14 +65,18 @@ fn is_rewriting(map: &wire::ClusterMap, report: &wire::NodeReport) -> bool {
     has_task && report.purge.as_ref().is_some_and(|purge| purge.waits.is_empty())
 }
 
-/// Whether the disks hold copies that will be gone soon. Their free space is then no reason to split.
-pub(super) fn is_borrowed(catalog: &wire::Catalog, map: &wire::ClusterMap) -> bool {
-    let mut open = catalog.operations.iter().filter(|operation| is_open(operation));
-    let is_converting = |operation: &wire::Operation| {
+/// Tells whether a disk of a shard holds a copy that will be gone soon. Its free space is then no reason to split.
+pub(super) fn borrowed(
+    catalog: &wire::Catalog,
+    map: &wire::ClusterMap,
+) -> impl Fn(&wire::ShardInfo) -> bool + use<> {
+    let is_converting = catalog.operations.iter().any(|operation| {
         operation.conversion.is_some() && operation.state() == wire::OperationState::Running
-    };
-    !map.finished_reshards().is_empty()
-        || open.any(|operation| is_reshard(operation) || is_converting(operation))
+    });
+    let replaced = map.finished_reshards().iter().flat_map(|finished| &finished.sources);
+    let copies = map.all_targets().chain(replaced).flat_map(|info| &info.replicas);
+    let nodes: BTreeSet<u64> = copies.map(|replica| replica.node).collect();
+    move |shard| is_converting || shard.replicas.iter().any(|replica| nodes.contains(&replica.node))
 }
 
 /// Fails if the copy in `targets` has to be given up: it has filled a disk, or a target has no quorum without a full one.
@@ -121,11 +127,14 @@ pub fn shortage(
     observed: &Observed,
     settings: &PlacementConfig,
 ) -> Option<Shortage> {
-    let map = catalog.map.as_ref().filter(|map| !is_borrowed(catalog, map))?;
-    let rules = rules(map, settings);
+    let map = catalog.map.as_ref()?;
+    let (rules, is_borrowed) = (rules(map, observed, settings), borrowed(catalog, map));
     let [usual, bytes_max] = [false, true].map(|has_room| rules.bytes_max(map.shards.len(), has_room));
-    let for_nodes = due_for_nodes(catalog, observed, settings, u64::MAX).map(|info| info.id);
-    let shortages = map.shards.iter().filter_map(|info| {
+    let due = lacks_shards(map, &rules)
+        .then(|| due_under(catalog, observed, settings, u64::MAX, |_| false))
+        .flatten();
+    let for_nodes = due.filter(|&(_, cause)| cause == Cause::IdleNodes).map(|(info, _)| info.id);
+    let shortages = map.shards.iter().filter(|info| !is_borrowed(info)).filter_map(|info| {
         let (bytes, is_for_nodes) = (bytes_of(ShardId(info.id), observed), for_nodes == Some(info.id));
         let room = (bytes > usual || is_for_nodes).then(|| least(map, observed, &[info]))??;
         // Only the documents are expected to grow.

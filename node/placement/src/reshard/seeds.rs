@@ -10,7 +10,7 @@ use borough_proto::{NodeId, ShardId, wire};
 
 use super::{Observed, bytes_of, is_lost, is_on_fjall, rules};
 use crate::PlacementConfig;
-use crate::catalog::reshard::TARGETS_MAX;
+use crate::catalog::reshard::{TARGETS_MAX, shards_ahead};
 
 /// With several replicas, one node's seeds are never chosen unchecked: snapshots would spread its damage to the others.
 const EQUAL_PASSES_MIN: usize = 2;
@@ -31,8 +31,8 @@ pub fn targets_needed(
     settings: &PlacementConfig,
     shard: &wire::ShardInfo,
 ) -> u32 {
-    let rules = rules(map, settings);
-    let shards = map.shards.len();
+    let rules = rules(map, observed, settings);
+    let shards = shards_ahead(map);
     let span = shard.last - shard.first;
     let lacks_shards = shards < rules.shards_needed() || rules.is_too_wide(shard.first, shard.last);
     let width_max = u128::from(u64::MAX / rules.shards_needed() as u64) + 1;

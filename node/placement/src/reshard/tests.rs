@@ -1,5 +1,7 @@
 mod local;
+mod queue;
 mod small;
+mod waits;
 
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::reshard_change::Action;
@@ -83,7 +85,7 @@ impl Cluster {
         let wanted =
             start(map.wire(), &self.observed(|_| (1, 0.0)), map.shard(ShardId(shard)).unwrap(), merge)?;
         assert_eq!(self.change(0, Action::Start(wanted)).refused, "");
-        Ok(self.map().wire().running_reshard().unwrap().clone())
+        Ok(self.map().wire().running_reshards().last().unwrap().clone())
     }
 
     fn state(&self, operation: u64) -> OperationState {
@@ -259,13 +261,17 @@ fn a_cancelled_split_cannot_commit_and_its_ids_are_not_reused() {
 }
 
 #[test]
-fn an_index_becomes_ready_only_after_a_split() {
+fn an_index_becomes_ready_only_after_a_split_that_began_below_format_7() {
     let mut cluster = Cluster::new(1, 1);
     let split = cluster.start(0, false).unwrap();
+    cluster.0.map.as_mut().unwrap().format = format::V7;
     let fields = vec![wire::IndexField { path: "a".to_owned(), ..Default::default() }];
     let index = Some(wire::IndexInfo { collection: 1, name: "a".to_owned(), fields, ..Default::default() });
     let operation = cluster.apply(Change::Index(wire::IndexChange { index, ..Default::default() })).operation;
-    let end = || Change::EndOperation(wire::EndOperation { operation, ..Default::default() });
+    let end = || Change::EndOperation(wire::EndOperation { operation, round: 1, ..Default::default() });
+    let build = cluster.0.operations.last().unwrap();
+    let waits = crate::progress::status(&cluster.0, build, &cluster.observed(|_| (0, 0.0)), false).waits;
+    assert!(waits.unwrap().starts_with("it ends after operation 1, a split or merge"));
     assert!(!cluster.apply(end()).changed);
     cluster.change(split.id, Action::Commit(true));
     cluster.apply(end());
@@ -282,40 +288,6 @@ fn shards_are_due_by_size_by_load_and_for_idle_nodes() {
     let cause = |nodes, shards| Cluster::new(nodes, shards).due(0, |_| (0, 0.0)).map(|(_, cause)| cause);
     assert_eq!([cause(2, 1), cause(2, 3)], [Some(Cause::IdleNodes); 2]);
     assert_eq!([cause(2, 4), cause(1, 1)], [None; 2]);
-}
-
-#[test]
-fn a_conversion_holds_up_no_split() {
-    let mut cluster = Cluster::new(1, 1);
-    let (state, conversion) = (wire::OperationState::Running.into(), Some(wire::Conversion::default()));
-    cluster.0.operations.push(wire::Operation { state, conversion, ..Default::default() });
-    assert_eq!(cluster.due(0, |_| (2 * SPLIT_BYTES, 0.0)), Some((0, Cause::Size)));
-}
-
-#[test]
-fn a_blocked_or_paused_index_build_holds_up_no_split() {
-    let mut cluster = Cluster::new(1, 1);
-    let (kind, state) = (wire::OperationKind::Index.into(), OperationState::Running.into());
-    cluster.0.operations.push(wire::Operation { kind, state, index: 9, ..Default::default() });
-    let splits = |cluster: &Cluster, violations| {
-        let indexes = vec![wire::IndexProgress { index: 9, violations, ..Default::default() }];
-        let replicas = vec![wire::ReplicaReport { bytes: 2 * SPLIT_BYTES, indexes, ..Default::default() }];
-        let observed = observing(wire::NodeReport { node: 1, replicas, ..Default::default() });
-        due(&cluster.0, &observed, SPLIT_BYTES, 0, |_| false).is_some()
-    };
-    assert_eq!([0, 1].map(|violations| splits(&cluster, violations)), [false, true]);
-    cluster.0.operations.last_mut().unwrap().set_state(OperationState::Paused);
-    assert!(splits(&cluster, 0));
-}
-
-#[test]
-fn a_failed_split_is_not_repeated_at_once() {
-    let (mut cluster, large) = (Cluster::new(1, 1), |_| (2 * SPLIT_BYTES, 0.0));
-    let split = cluster.start(0, false).unwrap();
-    assert_eq!(cluster.due(1, large), None);
-    cluster.change(split.id, Action::Fail("reason".to_owned()));
-    assert_eq!(cluster.due(2, large), None);
-    assert_eq!(cluster.due(RETRY_AFTER.as_secs() * 1000 + 1, large), Some((0, Cause::Size)));
 }
 
 #[test]

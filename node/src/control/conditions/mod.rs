@@ -16,7 +16,7 @@ use crate::clock::now_ms;
 use crate::config::Config;
 use crate::node::Node;
 use crate::placement::observe::Observed;
-use crate::placement::{builds, conversion, purge, reshard, status};
+use crate::placement::{builds, conversion, purge, reshard, stalls, status};
 
 mod backups;
 mod certificates;
@@ -27,8 +27,11 @@ mod erasure;
 mod followers;
 mod indexes;
 mod jobs;
+#[cfg(test)]
+mod large_tests;
 mod nodes;
 mod quotas;
+mod revival;
 mod shards;
 mod standby;
 mod survival;
@@ -36,13 +39,16 @@ mod time;
 pub(super) mod tokens;
 mod zones;
 
+pub(super) use indexes::Definitions;
+
 /// More would not be read, and the event log must have room for all of them (I8).
 const CONDITIONS_MAX: usize = 200;
 
 const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     |facts| {
         let names = builds::names(facts.catalog);
-        conditions::of_status_with_builds(facts.status, &names, facts.map.meta.as_ref(), facts.now_ms)
+        let found = conditions::of_status_with_builds(facts.status, &names, facts.map.meta.as_ref(), facts.now_ms);
+        revival::name_in(facts, found)
     },
     certificates::conditions,
     copies::conditions,
@@ -58,6 +64,7 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     nodes::conditions,
     nodes::starting,
     nodes::unreachable,
+    |facts| stalls::conditions(facts.catalog, facts.observed, &facts.status.operations),
     quotas::conditions,
     shards::conditions,
     shards::lacks_room,
@@ -72,6 +79,7 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
 struct Facts<'a> {
     catalog: &'a wire::Catalog,
     map: &'a wire::ClusterMap,
+    definitions: &'a Definitions,
     observed: &'a Observed,
     status: &'a ClusterStatus,
     /// The meta leader's settings.
@@ -102,7 +110,34 @@ pub(crate) fn status(node: &Node, catalog: &wire::Catalog) -> ClusterDetails {
     document(catalog, &node.observed.lock(), &node.config, now_ms())
 }
 
-fn document(catalog: &wire::Catalog, observed: &Observed, config: &Config, now_ms: u64) -> ClusterDetails {
+/// [`status`] for a periodic caller, which keeps `definitions`. It lacks `format4_definitions`.
+pub(super) fn repeated_status(
+    node: &Node,
+    catalog: &wire::Catalog,
+    definitions: &mut Definitions,
+) -> ClusterDetails {
+    assemble(catalog, definitions, &node.observed.lock(), &node.config, now_ms())
+}
+
+/// The status document with its conditions, as a pure function.
+pub fn document(
+    catalog: &wire::Catalog,
+    observed: &Observed,
+    config: &Config,
+    now_ms: u64,
+) -> ClusterDetails {
+    let mut details = assemble(catalog, &mut Definitions::default(), observed, config, now_ms);
+    details.format4_definitions = catalog.map.iter().flat_map(|map| map.format4_definitions()).collect();
+    details
+}
+
+fn assemble(
+    catalog: &wire::Catalog,
+    definitions: &mut Definitions,
+    observed: &Observed,
+    config: &Config,
+    now_ms: u64,
+) -> ClusterDetails {
     let mut details = ClusterDetails::default();
     details.base = status::document(catalog, observed);
     details.index_builds = builds::names(catalog);
@@ -120,8 +155,8 @@ fn document(catalog: &wire::Catalog, observed: &Observed, config: &Config, now_m
         let other_bytes =
             |info: &wire::ShardInfo| (info.id.to_string(), observed.other_bytes(ShardId(info.id)));
         details.other_bytes = map.shards.iter().map(other_bytes).filter(|(_, bytes)| *bytes > 0).collect();
-        details.format4_definitions = map.format4_definitions();
-        let facts = Facts { catalog, map, observed, status: &details.base, config, now_ms };
+        definitions.follow(map);
+        let facts = Facts { catalog, map, definitions, observed, status: &details.base, config, now_ms };
         details.engine = facts.engine().map(|engine| engine.name().to_owned());
         let reported =
             facts.reports().map(|report| serde_json::from_str::<NodeDiagnostics>(&report.diagnostics));

@@ -52,7 +52,7 @@ impl Driver<'_> {
                     }
                     Verdict::TooFew => {
                         // This fails if the passes have ended because the journal has.
-                        let task = Task::Checkpoint(self.ready_indexes()?);
+                        let task = Task::Checkpoint(self.ready_indexes().await?);
                         let replies = self.propose_to(&self.reshard.sources, task).await?;
                         checkpoint = replies.first().map_or(0, |reply| reply.index);
                         checkpoint_at = Instant::now();

@@ -13,9 +13,8 @@ use crate::reshard::forward::Forward;
 
 /// Whether `shard` is part of a running split or merge, or was replaced by one.
 pub(super) fn involves(map: &ClusterMap, shard: u32) -> bool {
-    let Some(all) = &map.wire().resharding else { return false };
-    let sources = all.running.iter().chain(&all.finished).flat_map(|reshard| &reshard.sources);
-    sources.chain(map.wire().targets()).any(|info| info.id == shard)
+    let mut all = map.wire().running_reshards().chain(map.wire().finished_reshards());
+    all.any(|reshard| reshard.has_source(shard)) || map.is_target(ShardId(shard))
 }
 
 pub(super) async fn serve(

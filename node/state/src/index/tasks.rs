@@ -16,6 +16,7 @@ use super::{Index, number};
 use crate::apply::bytes_u64;
 use crate::documents::read;
 use crate::documents::record::Record;
+use crate::reshard::Phase;
 use crate::store::{KeyRange, StoreError};
 use crate::{Apply, View, keys};
 
@@ -90,6 +91,25 @@ pub fn released_claims<V: View + ?Sized>(
 ) -> Result<Vec<Bytes>, StoreError> {
     let entries = view.scan(keys::prefixed(&keys::released(&keys::collection(index))), false);
     entries.take(limit).map(|entry| Ok(entry?.0.slice(1..))).collect()
+}
+
+/// The indexes that have any [`released_claims`]. It takes one scan for each of them, and one more.
+///
+/// # Errors
+/// [`StoreError`] of the engine, or `Damaged`.
+pub fn with_released_claims<V: View + ?Sized>(view: &V) -> Result<BTreeSet<u32>, StoreError> {
+    let (mut found, mut next) = (BTreeSet::new(), Some(0));
+    while let Some(first) = next {
+        let start = Bound::Included(keys::released(&keys::collection(first)));
+        let Some(entry) = view.scan((start, keys::after_prefix(&[keys::RELEASED])), false).next() else {
+            break;
+        };
+        let index = keys::parse_collection(&entry?.0.slice(1..))
+            .ok_or_else(|| crate::damaged("released claim", &"its key names no index"))?;
+        found.insert(index);
+        next = index.checked_add(1);
+    }
+    Ok(found)
 }
 
 /// The report on `index` in `shard`.
@@ -190,10 +210,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if index.built || index.dropped || index.cursor != step.after || !within || read::is_empty(&range) {
             return Ok(());
         }
+        // A target's documents may be outdated, and only its sources can tell whether they fit.
+        let lists = self.header.phase() != Phase::Filling;
         let (mut finder, mut orphans) = (Finder::for_listing(), BTreeSet::new());
         let rows = self.overlay.first(range, usize::MAX, |key, record| {
             let (subject, record) = (ParsedKey::parse(&key)?, Record::decode(&record)?);
-            if self.is_orphan(&index.info, &key, &record, &mut finder)? {
+            if lists && self.is_orphan(&index.info, &key, &record, &mut finder)? {
                 orphans.insert(key.clone());
             }
             index.bytes += bytes_u64(record.body.len());
@@ -208,7 +230,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         let duplicates: BTreeSet<_> = step.duplicates.iter().collect();
         for (document, entry) in rows {
-            let is_misfit = entry.is_err() || orphans.contains(&document);
+            let is_misfit = (lists && entry.is_err()) || orphans.contains(&document);
             if is_misfit || duplicates.contains(&document) {
                 let key = keys::scoped(keys::VIOLATION, index.info.id, &document);
                 // A reference lists orphans on both sides of its backfill.

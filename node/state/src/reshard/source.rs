@@ -2,7 +2,7 @@
 //!
 //! One cursor runs through the stored records and then through the journal, whose keys sort after theirs. A journal
 //! entry only names a key, and a page carries that key's current value. So once the cursor has reached the seal, the
-//! target has read every record after its last change.
+//! target has read every record after its last change. A key that changes often is copied only for its last entry.
 //!
 //! The copy follows a journal instead of the change records, so that one mechanism carries documents,
 //! claims, idempotency records and backlogs.
@@ -10,15 +10,18 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use borough_proto::format::Feature;
 use borough_proto::wire::{self, HashRange};
 use bytes::Bytes;
 use prost::Message;
 
-use super::{Owner, Phase, owner_of};
+use super::lookahead::Lookahead;
+use super::{Owner, Phase};
 use crate::apply::bytes_u64;
 use crate::changes::{Rules, holds};
 use crate::documents::record::Record;
 use crate::fault::defect::{self, Defect};
+use crate::index::Indexes;
 use crate::maintenance::closed::Closed;
 use crate::store::StoreError;
 use crate::subscriptions::Queues;
@@ -37,8 +40,15 @@ const SKIPPED_PER_PAGE_BYTE: usize = 8;
 const CLEARED_MAX: usize = 2000;
 /// The search for a large id reads at most this much of each id.
 const LARGE_BYTES_MAX: u64 = 32 << 20;
-/// The kinds of records that [`owner_of`] knows, in key order.
-const COPIED: [u8; 5] = [keys::CHANGE, keys::DOCUMENT, keys::RELEASED, keys::IDEMPOTENCY, keys::SUBSCRIPTION];
+/// The kinds of records that [`Header::owner_of`] knows, in key order.
+const COPIED: [u8; 6] = [
+    keys::RESERVED_CHANGE,
+    keys::CHANGE,
+    keys::DOCUMENT,
+    keys::RELEASED,
+    keys::IDEMPOTENCY,
+    keys::SUBSCRIPTION,
+];
 
 pub(super) fn journal_key(entry: u64, number: u32) -> Bytes {
     [&[keys::JOURNAL][..], &entry.to_be_bytes(), &number.to_be_bytes()].concat().into()
@@ -49,12 +59,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn begin_journal(&mut self, id: u64, bytes_max: u64) {
         (self.header.reshard, self.header.journal_from) = (id, self.entry.index);
         self.header.journal_bytes_max = self.header.journal_bytes.saturating_add(bytes_max);
+        self.header.copies_reserves = self.header.has(Feature::InheritedReserves);
         self.header.set_phase(Phase::Journaling);
     }
 
     /// Journals the keys that the current entry has changed.
     pub(crate) fn journal(&mut self, mut changed: Vec<Bytes>) {
-        changed.retain(|key| owner_of(key).is_some());
+        changed.retain(|key| self.header.owner_of(key).is_some());
         changed.sort_unstable();
         changed.dedup();
         for (number, key) in (0..).zip(changed) {
@@ -101,7 +112,7 @@ pub struct Reader {
     pub own: HashRange,
     pub wanted: HashRange,
     pub header: Header,
-    /// A log index that the view includes.
+    /// A log index that the view includes. Until the seal, the journal is read up to there.
     pub applied: u64,
 }
 
@@ -146,7 +157,7 @@ impl Reader {
     }
 
     fn wants(&self, key: &[u8]) -> bool {
-        match owner_of(key) {
+        match self.header.owner_of(key) {
             Some(Owner::Hash(hash)) => self.wanted.contains(hash),
             Some(Owner::All) => !defect::has(Defect::ForgetKeys),
             Some(Owner::First) => self.wanted.contains(self.own.first),
@@ -210,15 +221,25 @@ impl Page<'_> {
         self.copy.next = self.copy.next.clone().max(journal_key(header.journal_from, 0));
         let end = journal_key(through, u32::MAX).max(self.copy.next.clone());
         let mut read = BTreeSet::new();
-        for stored in view.scan((Bound::Excluded(self.copy.next.clone()), Bound::Included(end)), false) {
+        let range = (Bound::Excluded(self.copy.next.clone()), Bound::Included(end));
+        let mut journal = Lookahead::new(view.scan(range, false));
+        while let Some(stored) = journal.next() {
             if self.bytes >= JOURNAL_PAGE_BYTES {
                 return Ok(false);
             }
             let key;
             (self.copy.next, key) = stored?;
             self.bytes += key.len() / SKIPPED_PER_PAGE_BYTE;
-            if self.reader.wants(&key) && read.insert(key.clone()) {
-                let value = view.get(&key)?;
+            if !self.reader.wants(&key) || read.contains(&key) || journal.names(&key) {
+                continue;
+            }
+            let value = view.get(&key)?;
+            let value_bytes = value.as_ref().map_or(0, Bytes::len);
+            journal.extend_for(value_bytes)?;
+            if journal.names(&key) {
+                self.bytes += value_bytes / SKIPPED_PER_PAGE_BYTE;
+            } else {
+                read.insert(key.clone());
                 self.add(key, value)?;
             }
         }
@@ -231,6 +252,10 @@ impl Page<'_> {
             && dedup::hash_of(value).is_some_and(|hash| !self.reader.wanted.contains(hash))
         {
             self.bytes += (key.len() + value.len()) / SKIPPED_PER_PAGE_BYTE;
+            // This target may have the response to an earlier use of the key, which the source has removed since.
+            if is_in_journal(&self.copy.next) && self.reader.header.has(Feature::DroppedResponses) {
+                return self.add(key, None);
+            }
             return Ok(());
         }
         let value = value.map(|value| self.queues.for_copy(&key, value)).transpose()?;
@@ -261,6 +286,8 @@ pub fn sealed<V: View + ?Sized>(
         format: header.format,
         keys_evicted_ms: header.keys_evicted_ms,
         closed: Closed::load(view)?.ranges,
+        indexes: Indexes::load(view)?.inheritable(),
+        reserves_copied: header.copies_reserves,
     })
 }
 
@@ -300,6 +327,12 @@ pub fn large_id<V: View + ?Sized>(
         }
     }
     Ok(large.filter(|_| others + own < shard_bytes / 2))
+}
+
+/// The log index that a cursor has reached, if it is in the journal.
+#[doc(hidden)]
+pub fn journal_index(cursor: &[u8]) -> Option<u64> {
+    cursor.strip_prefix(&[keys::JOURNAL]).and_then(keys::parse_number)
 }
 
 /// Whether a cursor has passed all stored records.

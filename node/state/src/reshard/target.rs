@@ -61,9 +61,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 }
             }
             (Some(keys::CHANGE), _) => self.install_change(key, value)?,
+            (Some(keys::RESERVED_CHANGE), _) => self.install_reserved(key, value)?,
             (Some(keys::SUBSCRIPTION), _) => self.install_event(key, value)?,
             // The target removes these two kinds by itself.
             (Some(keys::IDEMPOTENCY), Some(value)) => self.install_key(number, key, value.clone(), true)?,
+            (Some(keys::IDEMPOTENCY), None) => self.drop_copied_body(key)?,
             (Some(keys::RELEASED), Some(_)) => self.overlay.put(key, self.entry.index.encode_to_vec().into()),
             _ => {}
         }
@@ -87,6 +89,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let hashes = finish.hashes.unwrap_or_default();
         self.inherit_changes(hashes, &finish.sources)?;
         self.inherit_queues(hashes, &finish.sources)?;
+        self.inherit_builds(&finish.sources);
         self.header.set_phase(Phase::Idle);
         finish.sources.iter().for_each(|source| self.assert_starts_above(source));
         Ok(())

@@ -1,6 +1,10 @@
 //! Splits and merges over random logs: the targets end up equal to their sources, whatever is written meanwhile.
 
 mod backlogs;
+mod erasure;
+mod indexes;
+mod journal;
+mod reserves;
 mod seeds;
 mod tokens;
 
@@ -18,7 +22,7 @@ use super::*;
 use crate::changes::{Query, Rules, Unreadable, read_page, read_reserve};
 use crate::fault::defect::{Defect, PLANTED};
 use crate::subscriptions::Queues;
-use crate::tests::{Shard, command, dump, log_strategy, put, unit};
+use crate::tests::{Shard, command, delete, dump, log_strategy, put, unit};
 use crate::txn::step_unit;
 
 const LOW: HashRange = HashRange { first: 0, last: u64::MAX / 2 };
@@ -75,10 +79,32 @@ fn target() -> Shard {
     shard
 }
 
+fn in_format(format: u32, mut shard: Shard) -> Shard {
+    shard.apply(wire::Command { format, ..Default::default() });
+    shard
+}
+
+fn owner<'a>(shards: &'a mut [(HashRange, Shard)], id: &str) -> &'a mut Shard {
+    &mut shards.iter_mut().find(|(hashes, _)| hashes.contains(hash_id(id))).unwrap().1
+}
+
+fn rules(shard: &Shard) -> std::sync::Arc<Rules> {
+    Rules::load(&shard.view, &shard.header()).unwrap()
+}
+
 /// Copies one page. Returns it, and whether it was the last for now.
 fn copy(from: &(HashRange, Shard), to: &mut (HashRange, Shard)) -> (wire::CopyPage, bool) {
+    copy_through(from, to, from.1.index)
+}
+
+/// [`copy`] in a round that ends at the log index `applied`.
+fn copy_through(
+    from: &(HashRange, Shard),
+    to: &mut (HashRange, Shard),
+    applied: u64,
+) -> (wire::CopyPage, bool) {
     let (id, header) = ((from.0.first >> 63) as u32, from.1.header());
-    let reader = source::Reader { own: from.0, wanted: to.0, header, applied: from.1.index };
+    let reader = source::Reader { own: from.0, wanted: to.0, header, applied };
     let (page, caught_up) = reader.page(&from.1.view, target::cursor(&to.1.view, id).unwrap()).unwrap();
     let page = wire::CopyPage { source: id, ..page };
     to.1.apply(task(RESHARD, Task::Copy(page.clone())));
@@ -290,6 +316,13 @@ fn write_one(shard: &mut Shard, id: &str, body: &str) -> wire::CommandReply {
 
 fn id_in(hashes: HashRange) -> String {
     (0..).map(|number: u32| number.to_string()).find(|id| hashes.contains(hash_id(id))).unwrap()
+}
+
+fn two_ids_in_each_half() -> Vec<String> {
+    let two_ids = |hashes: HashRange| {
+        (0..100_u32).map(|number| number.to_string()).filter(move |id| hashes.contains(hash_id(id))).take(2)
+    };
+    two_ids(LOW).chain(two_ids(HIGH)).collect()
 }
 
 #[test]

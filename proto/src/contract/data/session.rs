@@ -93,8 +93,18 @@ impl Session {
     /// and would hide what the session has seen in the successors.
     pub fn min_index_in(&self, map: &ClusterMap, shard: ShardId) -> Option<u64> {
         let newest = self.seen.range(..CLUSTER).next_back();
-        let map_is_behind = newest.is_some_and(|(&seen, _)| seen > map.newest_shard());
-        self.min_index(shard).filter(|_| !map_is_behind && !map.is_gone(shard))
+        // Splits may end in any order, so a shard that the map is still filling need not be the newest.
+        let mut filling = map.wire().all_targets().chain(map.wire().successors());
+        let map_is_behind = newest.is_some_and(|(&seen, _)| seen > map.newest_shard())
+            || filling.any(|info| self.seen.contains_key(&ShardId(info.id)));
+        self.min_index(shard).filter(|_| !map_is_behind && !map.is_gone(shard) && !self.predates(map, shard))
+    }
+
+    /// Whether all that it has seen of the hashes of `shard` is from before a revival, and may be lost.
+    fn predates(&self, map: &ClusterMap, shard: ShardId) -> bool {
+        let mut seen = map.wire().revived().iter().filter(|old| self.seen.contains_key(&ShardId(old.id)));
+        seen.any(|old| map.shard(shard).is_some_and(|new| old.first <= new.last && new.first <= old.last))
+            && !self.seen.contains_key(&shard)
     }
 
     /// The shards of `map` that may hold what was seen. A token does not say where the documents of a split or merged
@@ -230,6 +240,22 @@ mod tests {
         }
         assert_eq!(session.min_index(ShardId(0)), Some(3));
         assert_eq!(Session::decode(&session.encode()), Ok(session));
+    }
+
+    #[test]
+    fn a_token_from_before_a_revival_needs_the_leader_until_it_has_seen_the_successor() {
+        let shard = |id, first, last| crate::wire::ShardInfo { id, first, last, ..Default::default() };
+        let map = ClusterMap::try_from(crate::wire::ClusterMap {
+            shards: vec![shard(2, 0, 9), shard(1, 10, u64::MAX)],
+            resharding: Some(crate::wire::Resharding { revived: vec![shard(0, 0, 9)], ..Default::default() }),
+            ..Default::default()
+        })
+        .unwrap();
+        let mut session = Session::default();
+        session.observe(ShardId(0), 900);
+        assert_eq!([2, 1].map(|id| session.min_index_in(&map, ShardId(id))), [None, Some(0)]);
+        session.observe(ShardId(2), 7);
+        assert_eq!(session.min_index_in(&map, ShardId(2)), Some(7));
     }
 
     #[test]

@@ -19,6 +19,8 @@ pub use cluster::{of_status, of_status_with_builds};
 #[doc(hidden)]
 pub use impact::Impact;
 pub use node::{of_node, slow_link_flags};
+#[doc(hidden)]
+pub use quorum::LOST_SHARD_REMEDY;
 pub use quorum::{LOST_QUORUM_REMEDY, lost_quorum};
 pub use token::{first_token_expiry_ms, of_tokens};
 
@@ -88,6 +90,7 @@ kinds! {
     SHARED_ZONE "shared_zone" "zones";
     LEADER_ZONE_UNKNOWN "leader_zone_unknown" "zones";
     OPERATION_STUCK "operation_stuck" "operations";
+    OPERATION_WAITING "operation_waiting" "operations";
     INDEX_BLOCKED "index_blocked" "operations";
     PATH_SUSPECT "path_suspect" "operations";
     ERASURE_OVERDUE "erasure_overdue" "operations";

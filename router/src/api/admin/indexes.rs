@@ -238,13 +238,13 @@ async fn is_empty(call: &Call<'_>, map: &ClusterMap, info: &CollectionInfo, unti
     true
 }
 
-/// Waits until the build has ended or cannot end soon, because it is paused or a split or merge runs.
+/// Waits until the build has ended or cannot end soon, because it is paused or a split or merge holds it.
 async fn wait_for_build(call: &Call<'_>, named: Named<'_>, until: Instant) {
     let watch = call.app.forwarder.watch();
     loop {
         let epoch = watch.map().epoch();
         let is_building = known(call, named).is_some_and(|index| index.state() == wire::IndexState::Building);
-        let is_held = watch.map().wire().running_reshard().is_some();
+        let is_held = watch.map().wire().reshard_holding_builds().is_some();
         if !is_building || is_held || !watch.reached(epoch + 1, until).await {
             return;
         }

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::reshard;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
+use jepsen_tests::wait::until;
 use serde_json::json;
 
 use super::{COPY_RATE, env};
@@ -30,8 +31,12 @@ async fn a_split_never_leaves_documents_with_fewer_replicas() -> Result<()> {
     let failed = http.get(&format!("/admin/v1/operations/{split}")).expect(200).await?;
     ensure!(failed.to_string().contains("would have only 1"), "{failed}");
 
-    reshard::run(http, 0, false).await?;
-    let shards = cluster.status().await?.shards;
+    let shards = until(HEAL_LIMIT, "the split to start again by itself, and end", || async {
+        let shards = cluster.status().await?.shards;
+        ensure!(shards.len() == 2, "{shards:?}");
+        Ok(shards)
+    })
+    .await?;
     ensure!(shards.iter().all(|shard| shard.replicas.len() == 3), "{shards:?}");
     check_eq!(http.get("/v1/users:count").expect(200).await?.json()?["count"], DOCUMENTS);
     Ok(())

@@ -16,8 +16,10 @@ fn cluster(nodes: u64, shards: u32, start_small: bool) -> Cluster {
 }
 
 fn start_local(cluster: &mut Cluster, local_targets: u32) -> wire::CatalogReply {
-    cluster
-        .change(0, Action::Start(Start { sources: vec![0], nodes: vec![1, 2, 3], bytes: 0, local_targets }))
+    cluster.change(
+        0,
+        Action::Start(Start { sources: vec![0], nodes: vec![1, 2, 3], local_targets, ..Default::default() }),
+    )
 }
 
 fn running(cluster: &Cluster) -> wire::Reshard {

@@ -95,6 +95,8 @@ pub enum Feature {
     ChangeShares,
     /// Trimming notes which collections and ids lose change records, so that others' positions stay valid.
     SeparateExpiry,
+    /// Splits and merges copy each collection's share of change records, and merged records get extra room.
+    InheritedReserves,
     /// Subscriptions and their backlogs.
     Subscriptions,
     /// A subscription lists its consumers.
@@ -121,6 +123,8 @@ pub enum Feature {
     Erasure,
     /// Purges, which remove deleted data from files.
     Purge,
+    /// A split or merge drops the documents of a stored response once its source has dropped them.
+    DroppedResponses,
 
     // Backups and standbys
     /// Backups and restores.
@@ -155,12 +159,18 @@ pub enum Feature {
     Resharding,
     /// On fjall, each node writes the targets of a split from its own replica, and there may be more than two.
     LocalSplits,
+    /// Splits and merges on different nodes run at once, and one that an operator asked for starts again after a failure.
+    ConcurrentSplits,
+    /// The targets of a split or merge get the indexes that their sources have completed meanwhile.
+    InheritedIndexes,
     /// The cluster map records that the cluster was created with `--start-small`.
     StartSmall,
     /// The number of replicas can be changed, and the meta group grows with it.
     SetReplicas,
     /// A node can be removed although its shards are left with fewer replicas.
     ForcedRemoval,
+    /// A shard that has lost its quorum for good can be revived in the running cluster.
+    Revival,
     /// The cluster has one storage engine, which new nodes adopt and a conversion changes.
     ClusterEngine,
     /// On fjall, each replica has files of its own.
@@ -259,6 +269,11 @@ impl Feature {
             | Self::DeletionInSteps
             | Self::NamedCulprits
             | Self::ChainGaps
+            | Self::ConcurrentSplits
+            | Self::InheritedIndexes
+            | Self::Revival
+            | Self::InheritedReserves
+            | Self::DroppedResponses
             | Self::PartitionRestore => V7,
         }
     }
@@ -348,6 +363,10 @@ pub(crate) const GAINS: [(u32, &[&str]); 5] = [
         &[
             "backup chains that outlive a restore",
             "`borough restore --partition`",
+            "splitting several shards at once, and ending index builds meanwhile",
+            "`borough cluster revive`",
+            "erasing all stored responses during a split or merge",
+            "keeping the unread changes of quiet collections through a split or merge",
             "word search that finds integers and equivalent spellings",
             "references that stay enforced through a restore or a change of `onDelete`",
             "refusing the keys that an array hides from a reference",

@@ -69,6 +69,7 @@ fn of(id: Id, severity: Severity) -> Impact {
         | Id::SPLIT_LACKS_ROOM
         | Id::SHARDS_EXCESS
         | Id::OPERATION_STUCK
+        | Id::OPERATION_WAITING
         | Id::SCRUB_OVERDUE
         | Id::ERASURE_OVERDUE
         | Id::ENGINE_CACHE_SMALL

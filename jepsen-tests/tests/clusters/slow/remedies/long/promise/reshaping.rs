@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{FULL_DISK_FREE_BYTES, Trial, admin, preloaded, restart};
 
-pub const SPLITS: &[Kind] = &[Kind::SPLIT_LACKS_ROOM, Kind::SHARDS_EXCESS];
+pub const SPLITS: &[Kind] = &[Kind::SPLIT_LACKS_ROOM, Kind::OPERATION_WAITING, Kind::SHARDS_EXCESS];
 pub const CONVERSION: &[Kind] = &[Kind::CONVERSION_UNFINISHED];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -33,6 +33,9 @@ async fn no_room_for_a_split_and_a_needless_split() -> Result<()> {
     // A copy needs 10 MB, and the warning begins once two do not fit.
     trial.first()?.shim()?.set(Word::FreeBytes, 18_000_000)?;
     trial.holds(&[Kind::SPLIT_LACKS_ROOM], 1..=1).await?;
+    // The split is due now, but not even one copy fits above the reserve.
+    trial.first()?.shim()?.set(Word::FreeBytes, 10_500_000)?;
+    trial.holds(&[Kind::OPERATION_WAITING], 1..=1).await?;
     trial.first()?.shim()?.set(Word::FreeBytes, 0)?;
     trial.promised(&[], 1..=1).await?;
     let operator = trial.operator();
