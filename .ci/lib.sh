@@ -121,7 +121,7 @@ deferred=(
   slow::load::{costly::,embedded::flood::,tenants::tenants_cannot}
   slow::outages::{lost_quorum,relay,slow_links}::
   slow::placement::{growth,locality,moves::settings,replica_count}:: slow::placement::moves::moves_survive
-  slow::resharding::{large::a_follower,shrinking::a_cluster_replaces,shrinking::an_interrupted}
+  slow::resharding::{hot::,large::a_follower,shrinking::a_cluster_replaces,shrinking::an_interrupted}
   slow::storage::{bounded_disk,damage,erasure::logs,full_disks,full_follower}::
   slow::time::{clocks,future_cuts,time_repair}::
   slow::chaos::{a_run_goes_on,backups_are_consistent_while_,documents_go_when,increments_cut}

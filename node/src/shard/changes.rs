@@ -129,10 +129,11 @@ impl Shard {
             crate::blocking::run(move || changes::read_page(&storage.space, &applying, &scanned, end)).await;
         let mut header = self.header_after_scan(generation).await?;
         let mut page = page.map_err(|error| ReadError::NotFresh(error.to_string()))??;
-        if header.changes_trimmed > query.after.lowest(query.range) {
+        if rules.trimmed_through(&header) > query.after.lowest(query.range) {
             let (storage, scanned) = (self.group.state.space(), query.clone());
             let reading = crate::blocking::run(move || {
-                let rules = Rules::load(&storage.space, &header)?;
+                let after = scanned.after.lowest(scanned.range);
+                let (_, rules) = Rules::load(&storage.space, &header)?.for_read(scanned.range, after);
                 changes::read_reserve(&storage.space, &header, &rules, &scanned, end)
             });
             page = reading.await.map_err(|error| ReadError::NotFresh(error.to_string()))??.unwrap_or(page);

@@ -22,6 +22,7 @@ use prost::Message;
 
 use super::apply::{Apply, bytes_u64, subtract};
 use super::{UNITS_MAX, View, damaged, keys, status};
+use crate::revive::Shift;
 use crate::store::StoreError;
 
 /// The value stored under an idempotency key.
@@ -190,10 +191,27 @@ impl<V: View + ?Sized> Apply<'_, V> {
         // With the same stamp, an earlier restore below format 3 may have left the record without its incarnations.
         let rank = |record: &KeyRecord| (record.stamp_ms, record.incarnations != 0, record.erasures);
         match self.overlay.get(&key)?.map(KeyRecord::read).transpose()? {
-            Some(old) if rank(&old) >= rank(&record) => return Ok(()),
+            Some(old) if rank(&old) >= rank(&record) => {
+                // A source's record can change without rising in rank, as when it loses its documents to a sweep.
+                let is_outdated = same_cluster && old.reply != record.reply;
+                return if is_outdated { self.drop_copied_body(key) } else { Ok(()) };
+            }
             Some(old) => drop(self.remove_key(old.age(), key.clone())?),
             None => {}
         }
+        self.store_key(key, &record)
+    }
+
+    /// Drops the documents of a copied record that its source may have lost, because no erasure there can find them
+    /// any more (I20). The record stays, as the other source of a merge may still have it.
+    pub(super) fn drop_copied_body(&mut self, key: Bytes) -> Result<(), StoreError> {
+        if !self.header.has(Feature::DroppedResponses) {
+            return Ok(());
+        }
+        let old = self.overlay.get(&key)?.map(KeyRecord::read).transpose()?;
+        let Some(old) = old.filter(|old| old.body_bytes() > 0) else { return Ok(()) };
+        let mut record = self.remove_key(old.age(), key.clone())?;
+        record.drop_body();
         self.store_key(key, &record)
     }
 
@@ -201,6 +219,23 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn restamp_key(&mut self, age: Bytes, key: Bytes) -> Result<usize, StoreError> {
         let record = KeyRecord { stamp_ms: self.header.time_ms, ..self.remove_key(age, key.clone())? };
         self.store_key(key, &record).map(|()| record.encoded_len())
+    }
+
+    /// Shifts the versions in a stored response, except those of the operations that were `elsewhere`.
+    pub(super) fn shift_response(
+        &mut self,
+        key: Bytes,
+        value: Bytes,
+        elsewhere: &[bool],
+        shift: Shift,
+    ) -> Result<(), StoreError> {
+        let mut record = self.remove_key(KeyRecord::read(value)?.age(), key.clone())?;
+        for (number, op) in record.reply.iter_mut().flat_map(|reply| &mut reply.ops).enumerate() {
+            if elsewhere.get(number) != Some(&true) {
+                op.version = shift.of(op.version);
+            }
+        }
+        self.store_key(key, &record)
     }
 
     fn store_key(&mut self, key: Bytes, record: &KeyRecord) -> Result<(), StoreError> {

@@ -48,6 +48,8 @@ mod keys;
 mod maintenance;
 mod planted;
 pub mod reshard;
+#[doc(hidden)]
+pub mod revive;
 pub mod subscriptions;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
@@ -184,6 +186,9 @@ pub struct Header {
     /// No journal entry is left below this log index.
     #[prost(uint64, tag = "86")]
     pub journal_cleared: u64,
+    /// Its journal began in format 7, so the copy has included the reserves of change records from the start.
+    #[prost(bool, tag = "2400")]
+    pub copies_reserves: bool,
     /// The sizes of the collections include all documents. Format 3.
     #[prost(bool, tag = "240")]
     pub measured: bool,

@@ -65,6 +65,10 @@ impl History {
         self.parts.iter_mut().find(|part| part.hashes.contains(hash))?.lost.as_mut()
     }
 
+    pub(super) fn part_count(&self) -> u64 {
+        bytes_u64(self.parts.len())
+    }
+
     /// Whether the history is of use once the log is gone up to the position `trimmed`.
     pub(super) fn is_needed(&self, trimmed: u64) -> bool {
         self.position > trimmed || self.parts.iter().any(|part| part.lost.is_some())
@@ -193,8 +197,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         hashes: HashRange,
         sources: &[wire::SealedSource],
     ) -> Result<(), StoreError> {
-        let inherited = sources.iter().map(|source| decode::<Rules>(source.rules.clone()).map(Arc::new));
-        let inherited = inherited.collect::<Result<Vec<_>, _>>()?;
+        let inherited = sources.iter().map(rules_of).collect::<Result<Vec<_>, _>>()?;
         if inherited.iter().all(|rules| **rules == Rules::default()) {
             return Ok(());
         }
@@ -222,6 +225,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         {
             joined.reserves = split.reserves.as_ref().map(|reserves| reserves.emptied(self.trimmed()));
         }
+        joined.inherit_reserves(&self.shard.rules);
         self.edit_rules(|rules| *rules = joined);
         let mut holds = BTreeMap::<&str, Hold>::new();
         for (name, hold) in sources.iter().flat_map(|source| &source.holds) {
@@ -232,6 +236,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
         holds.into_iter().for_each(|(name, hold)| self.put_hold(name, hold));
         Ok(())
     }
+}
+
+/// The rules of a source. Their reserves count only the records that were not copied, which are lost.
+fn rules_of(source: &wire::SealedSource) -> Result<Arc<Rules>, StoreError> {
+    let mut rules: Rules = decode(source.rules.clone())?;
+    if source.reserves_copied {
+        rules.reserves.iter_mut().for_each(Reserves::hand_over);
+    }
+    Ok(Arc::new(rules))
 }
 
 /// The oldest version is kept, so that the leader brings the result up to date.

@@ -2,13 +2,16 @@
 //!
 //! The log is trimmed from its oldest end, whoever filled it. But a record whose collection is within an equal share of
 //! the limit moves to that collection's **reserve**, where reads of the one collection still find it. Reserves count
-//! towards the limit. Splits and merges do not copy them.
+//! towards the limit.
 //!
 //! Records move to a reserve because holds, backups and merges rely on one position below which the log is
 //! gone. Trimming each collection separately would need such a position for each.
 //!
 //! From format 6, even an empty reserve notes the last record that its collection has lost, and splits and merges pass
 //! that on. A watcher of a quiet collection can therefore resume however far the log has been trimmed.
+//!
+//! From format 7, splits and merges copy the records too. Those get extra room, because a merge joins two shares, and a
+//! split may lower the limit. A reserve then mixes the parts of the [`History`], so each part notes its own losses.
 
 use std::collections::BTreeMap;
 
@@ -17,10 +20,11 @@ use borough_proto::wire::{self, ChangeFilter};
 use bytes::Bytes;
 use prost::Message;
 
+use super::history::History;
 use super::lost_ids::LostIds;
 use super::read::page_of;
 use super::retention::Outline;
-use super::{Query, Rules, decode, hash_of, record_range};
+use super::{Query, Rules, decode, hash_of, position_of, record_range};
 use crate::apply::bytes_u64;
 use crate::store::{KeyRange, StoreError};
 use crate::{Apply, Header, View, keys};
@@ -60,9 +64,33 @@ struct Reserve {
     /// The newest record that the reserve has taken. Format 6.
     #[prost(message, optional, tag = "1711")]
     newest: Option<Mark>,
+    /// How many of its bytes are inherited, and count towards no limit. They are the oldest. Format 7.
+    #[prost(uint64, tag = "2400")]
+    inherited: u64,
+}
+
+impl Reserve {
+    fn counted_bytes(&self) -> u64 {
+        self.bytes.saturating_sub(self.inherited)
+    }
 }
 
 impl Reserves {
+    /// The reserves of a shard that has lost nothing since the merge at `merge`.
+    fn after_merge(merge: Mark) -> Self {
+        Self { floor: merge, ids: Some(LostIds::unknown_through(merge.position)), ..Self::default() }
+    }
+
+    /// Leaves only the losses, because the records have been copied.
+    pub(super) fn hand_over(&mut self) {
+        self.collections.values_mut().for_each(|own| own.bytes = 0);
+    }
+
+    /// The newest record of `collection` that counts as lost.
+    fn lost_through(&self, collection: u32) -> Mark {
+        self.collections.get(&collection).map(|own| own.dropped).unwrap_or_default().max(self.floor)
+    }
+
     /// These reserves without their records, which all lie at or before `trimmed` and now count as lost.
     pub(super) fn emptied(&self, trimmed: Mark) -> Self {
         let emptied = |own: &Reserve| Reserve {
@@ -120,6 +148,34 @@ impl Rules {
         self.reserves.iter().flat_map(|reserves| reserves.collections.values()).map(|own| own.bytes).sum()
     }
 
+    /// The bytes of reserves that count towards the size limit.
+    pub(super) fn counted_reserved_bytes(&self) -> u64 {
+        self.reserves.iter().flat_map(|all| all.collections.values()).map(Reserve::counted_bytes).sum()
+    }
+
+    /// Takes over the records that a target has counted in `copied`.
+    pub(super) fn inherit_reserves(&mut self, copied: &Self) {
+        let merge = self.newest_merge();
+        let copied = copied.reserves.iter().flat_map(|reserves| &reserves.collections);
+        for (&id, &Reserve { bytes, .. }) in copied.filter(|(_, own)| own.bytes > 0) {
+            let reserves = self.reserves.get_or_insert_with(|| Reserves::after_merge(merge));
+            let own = reserves.collections.entry(id).or_default();
+            (own.bytes, own.inherited) = (bytes, bytes);
+        }
+    }
+
+    /// The newest merge, if the shard has its history.
+    pub(super) fn newest_merge(&self) -> Mark {
+        let mark = |merge: &History| Mark { position: merge.position, time_ms: merge.time_ms };
+        self.history.as_ref().map(mark).unwrap_or_default()
+    }
+
+    /// The position up to which the records of one read have left the log. These rules come from [`Self::for_read`].
+    #[doc(hidden)]
+    pub fn trimmed_through(&self, header: &Header) -> u64 {
+        header.changes_trimmed.max(self.trimmed.map_or(0, |part| part.since))
+    }
+
     /// These rules with the state that reserves have in `newer`.
     #[doc(hidden)]
     pub fn with_reserves_of(&self, newer: &Self) -> Self {
@@ -134,8 +190,7 @@ impl Rules {
     /// If a read with `filter` can use a reserve: the position after which nothing is missing, and its time.
     pub(super) fn reserve_start(&self, filter: &ChangeFilter) -> Option<(u64, u64)> {
         let (reserves, collection) = self.reserves.as_ref().zip(filter.collection.filter(|_| !filter.all))?;
-        let dropped = reserves.collections.get(&collection).map(|own| own.dropped).unwrap_or_default();
-        let start = dropped.max(reserves.floor);
+        let start = reserves.lost_through(collection);
         Some((start.position, start.time_ms))
     }
 
@@ -170,7 +225,7 @@ pub fn read_reserve<V: View + ?Sized>(
     let scan = |after, through| {
         view.scan(reserved_range(collection, after, through), false).map(|entry| decode(entry?.1))
     };
-    let page = page_of(rules, query, end.min(header.changes_trimmed), scan)?;
+    let page = page_of(rules, query, end.min(rules.trimmed_through(header)), scan)?;
     Ok((page.more || !page.records.is_empty()).then_some(wire::ChangesPage { more: true, ..page }))
 }
 
@@ -199,21 +254,64 @@ impl<V: View + ?Sized> Apply<'_, V> {
             if let Some(own) = reserves.and_then(|reserves| reserves.collections.get_mut(&record.collection))
             {
                 own.bytes = (own.bytes + bytes_u64(value.len())).saturating_sub(bytes_u64(old_bytes));
+                own.inherited = own.inherited.min(own.bytes);
             }
         });
         self.overlay.put(key, value.into());
     }
 
-    /// Whether records that the size limit removes go to reserves. Those from before a merge are in no common order.
+    /// Installs or removes a source's reserved record. Until the end, a target's reserves have only their sizes.
+    pub(crate) fn install_reserved(&mut self, key: Bytes, value: Option<&Bytes>) -> Result<(), StoreError> {
+        let Some(collection) = key.get(1..).and_then(<[u8]>::first_chunk).copied().map(u32::from_be_bytes)
+        else {
+            return Ok(());
+        };
+        let logged = keys::unscoped(&key);
+        let bytes = |value: Option<&Bytes>| value.map_or(0, |value| bytes_u64(logged.len() + value.len()));
+        let (old, new) = (bytes(self.overlay.get(&key)?.as_ref()), bytes(value));
+        self.edit_rules(|rules| {
+            let own = rules.reserves.get_or_insert_default().collections.entry(collection).or_default();
+            own.bytes = (own.bytes + new).saturating_sub(old);
+        });
+        // Reads look for no record after this position.
+        self.header.changes_last = self.header.changes_last.max(position_of(logged));
+        match value {
+            Some(value) => self.overlay.put(key, Bytes::copy_from_slice(value)),
+            None => self.overlay.remove(key),
+        }
+        Ok(())
+    }
+
+    /// Whether records that the size limit removes go to reserves. Below format 7, those from before a merge do not.
     pub(super) fn shares_limit(&self) -> bool {
         self.header.has(Feature::ChangeShares)
             && self.shard.rules.collections.len() > 1
-            && self
-                .shard
-                .rules
-                .history
-                .as_ref()
-                .is_none_or(|merge| merge.position <= self.header.changes_trimmed)
+            && (self.header.has(Feature::InheritedReserves)
+                || self.shard.rules.newest_merge().position <= self.header.changes_trimmed)
+    }
+
+    /// [`Self::offer`] for a record from before the merge, whose loss is left to its part of the history to note.
+    pub(super) fn offer_merged(
+        &mut self,
+        reserves: &mut Option<Reserves>,
+        (key, value): (&Bytes, &Bytes),
+        record: &Outline,
+    ) -> bool {
+        let (rules, bytes) = (&self.shard.rules, bytes_u64(key.len() + value.len()));
+        // Each source had a share to itself.
+        let shares = rules.share().saturating_mul(rules.history.as_ref().map_or(1, History::part_count));
+        let fits = rules.collections.contains_key(&record.collection)
+            && self.shard.sizes.of(record.collection).changes_bytes + bytes <= shares;
+        if fits {
+            let reserves = reserves.get_or_insert_with(|| Reserves::after_merge(rules.newest_merge()));
+            let own = reserves.collections.entry(record.collection).or_default();
+            own.bytes += bytes;
+            own.inherited += bytes;
+            // Another part's records may have left from higher positions.
+            own.cleared = own.cleared.min(record.mark().position.saturating_sub(1));
+            self.overlay.put(reserved_key(record.collection, key), Bytes::copy_from_slice(value));
+        }
+        fits
     }
 
     /// Takes the oldest record of the log as it is trimmed. Returns whether it is kept.
@@ -223,7 +321,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         (key, value): (&Bytes, &Bytes),
         record: &Outline,
     ) -> bool {
-        let floor = self.trimmed();
+        let floor = self.trimmed().max(self.shard.rules.newest_merge());
         let reserves = reserves.get_or_insert_with(|| Reserves { floor, ..Reserves::default() });
         if !self.shard.rules.collections.contains_key(&record.collection) {
             return false;
@@ -244,20 +342,14 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Notes that the oldest record of the log is trimmed without being offered to a reserve.
     pub(super) fn note_lost(&self, reserves: &mut Option<Reserves>, record: &Outline) {
         // Positions from before a merge are in no common order, so only the parts of its history can note them.
-        let merged = self
-            .shard
-            .rules
-            .history
-            .as_ref()
-            .map(|merge| Mark { position: merge.position, time_ms: merge.time_ms });
-        if self.header.has(Feature::SeparateExpiry)
-            && merged.is_none_or(|merged| record.mark().position > merged.position)
-        {
-            let floor = self.trimmed().max(merged.unwrap_or_default());
+        let merge = self.shard.rules.newest_merge();
+        if self.header.has(Feature::SeparateExpiry) && record.mark().position > merge.position {
+            let floor = self.trimmed().max(merge);
             let reserves = reserves.get_or_insert_with(|| Reserves { floor, ..Reserves::default() });
             self.note_collection(reserves, record);
         } else if let Some(reserves) = reserves {
-            reserves.floor = record.mark();
+            let least = if self.header.has(Feature::InheritedReserves) { merge } else { Mark::default() };
+            reserves.floor = record.mark().max(least);
         }
     }
 
@@ -272,7 +364,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if !self.header.has(Feature::SeparateExpiry) {
             return;
         }
-        let merge = self.shard.rules.history.as_ref().map_or(0, |merge| merge.position);
+        let merge = self.shard.rules.newest_merge().position;
         let ids = reserves
             .ids
             .get_or_insert_with(|| LostIds::unknown_through(self.header.changes_trimmed.max(merge)));
@@ -293,34 +385,44 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn trim_reserves(
         &mut self,
         reserves: &mut Reserves,
+        history: &mut Option<History>,
         before_ms: u64,
         mut budget: u64,
     ) -> Result<(), StoreError> {
-        let mut removed = Vec::new();
+        let (mut removed, merge) = (Vec::new(), self.shard.rules.newest_merge());
         for (&id, own) in reserves.collections.iter_mut().filter(|(_, own)| own.bytes > 0) {
-            let share =
-                if self.shard.rules.collections.contains_key(&id) { self.shard.rules.share() } else { 0 };
+            let is_recorded = self.shard.rules.collections.contains_key(&id);
+            let share = if is_recorded { self.shard.rules.share() } else { 0 };
             let room = share.saturating_sub(self.shard.sizes.of(id).changes_bytes);
             for entry in self.overlay.scan(reserved_range(id, own.cleared, u64::MAX)) {
                 let (key, value) = entry?;
                 let (bytes, mark) =
                     (bytes_u64(keys::unscoped(&key).len() + value.len()), decode::<Outline>(value)?.mark());
+                let part = history.as_mut().and_then(|history| history.notes_for(keys::unscoped(&key)));
+                let floor = match &part {
+                    // A floor at the merge only stands for the losses before it.
+                    Some(part) if reserves.floor.position <= merge.position => part.lost_through(id),
+                    _ => reserves.floor,
+                };
                 let counter = match mark {
                     _ if budget == 0 => break,
-                    _ if mark.time_ms < before_ms || mark <= reserves.floor => {
-                        &mut self.batch.swept.changes_aged
+                    _ if mark.time_ms < before_ms || mark <= floor => &mut self.batch.swept.changes_aged,
+                    _ if !is_recorded || own.counted_bytes() > room || mark <= own.dropped => {
+                        &mut self.batch.swept.changes_evicted
                     }
-                    _ if own.bytes > room || mark <= own.dropped => &mut self.batch.swept.changes_evicted,
                     _ => break,
                 };
                 *counter += 1;
                 budget = budget.saturating_sub(bytes);
-                *own = Reserve {
-                    bytes: own.bytes.saturating_sub(bytes),
-                    dropped: own.dropped.max(mark),
-                    cleared: mark.position,
-                    newest: own.newest,
-                };
+                own.bytes = own.bytes.saturating_sub(bytes);
+                own.inherited = own.inherited.saturating_sub(bytes);
+                if let Some(part) = part {
+                    part.note(id, mark);
+                    // Another part may have a record at the same position.
+                    own.cleared = mark.position.saturating_sub(1);
+                } else {
+                    (own.dropped, own.cleared) = (own.dropped.max(mark), mark.position);
+                }
                 removed.push(key);
             }
         }

@@ -3,18 +3,20 @@
 //! Writes trim as they add, so the size limits hold at any write rate. The leader proposes only what time makes due.
 //! Scans start at `Header::changes_trimmed` and never visit the tombstones before it.
 
+use borough_proto::format::Feature;
 use borough_proto::wire::hold_change::Action;
 use borough_proto::wire::{self, Hold};
 use bytes::Bytes;
 use prost::Message;
 
+use super::history::History;
 use super::lost_ids::{IDS_AS_WRITTEN_MAX, IDS_MAX};
 use super::reserve::{Mark, Reserves};
 use super::{Rules, decode, record_range};
 use crate::apply::overlay::Overlay;
 use crate::apply::{Apply, begin_trial, bytes_u64};
 use crate::store::StoreError;
-use crate::{Header, View, keys};
+use crate::{Header, SLOT_MAX, View, keys};
 
 // All replicas must agree on these two limits: they are part of the log's meaning.
 /// Writes trim whenever they have added this much, or a sixteenth of the limit if that is less.
@@ -86,8 +88,22 @@ pub fn holds<V: View + ?Sized>(view: &V) -> Result<Vec<(String, Hold)>, StoreErr
 /// # Errors
 /// [`StoreError`] of the engine, or `Damaged`.
 pub fn is_trim_due<V: View + ?Sized>(view: &V, header: Header, before_ms: u64) -> Result<bool, StoreError> {
+    is_trim_due_under(view, header, Rules::load(view, &header)?, before_ms)
+}
+
+/// [`is_trim_due`] for a caller that has the shard's rules, which grow with the recorded collections.
+///
+/// # Errors
+/// [`StoreError`] of the engine, or `Damaged`.
+#[doc(hidden)]
+pub fn is_trim_due_under<V: View + ?Sized>(
+    view: &V,
+    header: Header,
+    rules: std::sync::Arc<Rules>,
+    before_ms: u64,
+) -> Result<bool, StoreError> {
     let mut trial = begin_trial(view, header);
-    trial.shard.rules = Rules::load(view, &header)?;
+    trial.shard.rules = rules;
     let reserved = trial.shard.rules.reserved_bytes();
     trial.trim(before_ms, 1, IDS_MAX)?;
     Ok(trial.header != header
@@ -147,7 +163,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(crate) fn trim_as_written(&mut self, bytes_before: u64) -> Result<(), StoreError> {
         let bytes = self.header.changes_bytes;
         let exceeded = |limits: &wire::ChangeLimits| {
-            bytes > bytes_before && bytes + self.shard.rules.reserved_bytes() > limits.bytes_max
+            bytes > bytes_before && bytes + self.shard.rules.counted_reserved_bytes() > limits.bytes_max
         };
         let Some(limits) = self.shard.rules.limits.filter(exceeded) else {
             return Ok(());
@@ -163,8 +179,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Removes the oldest records that are due, until `budget` bytes are gone. Keeps notes of `ids_max` ids.
     fn trim(&mut self, before_ms: u64, budget: u64, ids_max: usize) -> Result<(), StoreError> {
         if let Some(mut reserves) = self.shard.rules.reserves.clone() {
-            self.trim_reserves(&mut reserves, before_ms, budget)?;
+            let mut history = self.shard.rules.history.clone();
+            self.trim_reserves(&mut reserves, &mut history, before_ms, budget)?;
             self.store_reserves(Some(reserves));
+            self.store_history(history);
         }
         let header = self.header;
         let Some(limits) = self.shard.rules.limits.filter(|_| header.changes_last > header.changes_trimmed)
@@ -179,12 +197,15 @@ impl<V: View + ?Sized> Apply<'_, V> {
             if record.images.is_some() {
                 self.count_change(record.collection, -bytes.cast_signed());
             }
-            let mut kept = false;
+            let (mut kept, is_offered) = (false, shares_limit && *why != Why::Age);
             let inherited = history.as_mut().and_then(|history| history.notes_for(key));
             let notes = if let Some(notes) = inherited {
-                self.note_collection(notes, record);
+                kept = is_offered && self.offer_merged(&mut reserves, (key, value), record);
+                if !kept {
+                    self.note_collection(notes, record);
+                }
                 Some(notes)
-            } else if shares_limit && *why != Why::Age {
+            } else if is_offered && record.position > self.shard.rules.newest_merge().position {
                 kept = self.offer(&mut reserves, (key, value), record);
                 reserves.as_mut()
             } else {
@@ -213,10 +234,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             }
         }
         self.store_reserves(reserves);
-        let history = history.filter(|history| history.is_needed(self.header.changes_trimmed));
-        if history != self.shard.rules.history {
-            self.edit_rules(|rules| rules.history = history);
-        }
+        self.store_history(history.filter(|history| history.is_needed(self.header.changes_trimmed)));
         for Due { key, value, .. } in due {
             self.overlay.remove(key);
             self.keep_unacknowledged(&value)?;
@@ -230,6 +248,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
     }
 
+    fn store_history(&mut self, history: Option<History>) {
+        if history != self.shard.rules.history {
+            self.edit_rules(|rules| rules.history = history);
+        }
+    }
+
     fn due_records(
         &self,
         limits: wire::ChangeLimits,
@@ -240,7 +264,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             holds_in(&self.overlay)?.iter().map(|(_, hold)| hold.position).min().unwrap_or(u64::MAX);
         // Without a recorded collection, only holders can read.
         let bytes_max = if self.shard.rules.collections.is_empty() { 0 } else { limits.bytes_max };
-        let (reserved, shares_limit) = (self.shard.rules.reserved_bytes(), self.shares_limit());
+        let (reserved, shares_limit) = (self.shard.rules.counted_reserved_bytes(), self.shares_limit());
         let (mut due, mut left) = (Vec::<Due>::new(), self.header.changes_bytes);
         for entry in self.overlay.scan(record_range(self.header.changes_trimmed, u64::MAX)) {
             let (key, value) = entry?;
@@ -250,19 +274,23 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 self.shard.rules.history.as_ref().filter(|history| record.position <= history.position);
             let too_old = history.map_or(record.stamp_ms, |history| history.time_ms) < before_ms;
             let inherited_bytes = history.map_or(0, |history| history.bytes);
+            // Each source of a merge had the limit for held records to itself too.
+            let extra_bytes = if self.header.has(Feature::InheritedReserves) { inherited_bytes } else { 0 };
+            let held_bytes_max = limits.held_bytes_max.saturating_add(extra_bytes);
             let (is_due, why) = if record.position > held_after {
-                (left > limits.held_bytes_max, Why::Held)
+                (left > held_bytes_max, Why::Held)
             } else if too_old || bytes_max == 0 {
                 (true, Why::Age)
             } else {
-                let limit =
-                    bytes_max.saturating_add(inherited_bytes).min(limits.held_bytes_max).max(bytes_max);
+                let limit = bytes_max.saturating_add(inherited_bytes).min(held_bytes_max).max(bytes_max);
                 (left + reserved > limit, Why::Size)
             };
             // Records with the same position are removed together, and so are those of a unit that a reserve may keep.
+            // The units of merged sources are interleaved, but each lies within one log entry.
+            let unit = |record: &Outline| history.map_or(record.unit, |_| record.position | SLOT_MAX as u64);
             let belongs = due.last().is_some_and(|Due { record: last, .. }| {
                 last.position == record.position
-                    || (shares_limit && why == Why::Size && last.unit == record.unit)
+                    || (shares_limit && why == Why::Size && unit(last) == unit(&record))
             });
             if !belongs && (!is_due || self.header.changes_bytes - left >= budget) {
                 break;

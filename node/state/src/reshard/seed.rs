@@ -85,6 +85,7 @@ pub struct Seeder {
 struct Origin {
     shard: u32,
     checkpoint: Checkpoint,
+    header: Header,
 }
 
 struct Seed {
@@ -138,7 +139,7 @@ impl Seeder {
             ..Header::default()
         };
         Ok(Self {
-            origin: Origin { shard, checkpoint },
+            origin: Origin { shard, checkpoint, header: source },
             indexes,
             queues: Queues::default(),
             seeds: targets.into_iter().map(|target| Seed::new(target, header)).collect(),
@@ -181,7 +182,7 @@ impl Seeder {
         Ok(())
     }
 
-    /// [`owner_of`], but also for the records that a copy through the log derives from the documents.
+    /// [`Header::owner_of`], but also for the records that a copy through the log derives from the documents.
     fn owner(&self, kind: u8, key: &Bytes, value: &Bytes) -> Result<Option<Owner>, StoreError> {
         Ok(match kind {
             keys::ROW => {
@@ -196,7 +197,7 @@ impl Seeder {
             keys::DOCUMENT if defect::has(Defect::SeedLosesDocuments) => {
                 owner_of(key).filter(|owner| matches!(owner, Owner::Hash(hash) if hash.is_multiple_of(2)))
             }
-            _ => owner_of(key),
+            _ => self.origin.header.owner_of(key),
         })
     }
 
@@ -303,7 +304,7 @@ impl Seed {
         if !self.table.is_empty() {
             self.write_table()?;
         }
-        let Origin { shard, checkpoint } = origin;
+        let Origin { shard, checkpoint, .. } = origin;
         let page = wire::CopyPage {
             source: *shard,
             after: Bytes::new(),

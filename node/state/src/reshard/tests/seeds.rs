@@ -15,9 +15,8 @@ const THIRDS: [HashRange; 3] = [
 
 type Shards = Vec<(HashRange, Shard)>;
 
-fn at_format_6(mut shard: Shard) -> Shard {
-    shard.apply(wire::Command { format: format::V6, ..Default::default() });
-    shard
+fn at_format_6(shard: Shard) -> Shard {
+    in_format(format::V6, shard)
 }
 
 /// A source whose index is built.
@@ -65,11 +64,17 @@ fn compare(sources: &mut [(HashRange, Shard)], mut seeded: Shards) -> Result<(),
     let mut copied: Shards = THIRDS.map(|hashes| (hashes, at_format_6(target()))).into();
     switch(sources, &mut seeded);
     switch(sources, &mut copied);
+    let mut reserved = records(sources, &[keys::RESERVED_CHANGE]);
+    reserved.retain(|_, _| sources[0].1.header().copies_reserves);
+    for targets in [&seeded, &copied] {
+        prop_assert_eq!(&records(targets, &[keys::RESERVED_CHANGE]), &reserved);
+    }
     let kinds =
         [keys::DOCUMENT, keys::EXPIRY, keys::ROW, keys::CHANGE, keys::SUBSCRIPTION, keys::COLLECTION_SIZE];
     for (seeded, copied) in seeded.chunks(1).zip(copied.chunks(1)) {
         prop_assert_eq!(records(seeded, &kinds), records(copied, &kinds));
         prop_assert_eq!(counters(seeded), counters(copied));
+        prop_assert_eq!(rules(&seeded[0].1).reserved_bytes(), rules(&copied[0].1).reserved_bytes());
         // A target removes old idempotency records by itself.
         let remembered = records(seeded, &[keys::IDEMPOTENCY]);
         prop_assert!(records(copied, &[keys::IDEMPOTENCY]).keys().all(|key| remembered.contains_key(key)));
@@ -81,8 +86,9 @@ fn compare(sources: &mut [(HashRange, Shard)], mut seeded: Shards) -> Result<(),
     Ok(())
 }
 
-fn check_seeds(case: Case) -> Result<(), TestCaseError> {
+fn check_seeds(case: Case, format: u32) -> Result<(), TestCaseError> {
     let mut sources = built(case.changes_bytes_max);
+    sources[0].1.apply(wire::Command { format, ..Default::default() });
     let (before, after) = case.log.split_at(case.begins_at.min(case.log.len()));
     before.iter().for_each(|command| write(&mut sources, command));
     let (mut targets, _) = seed(&mut sources[0].1).unwrap();
@@ -97,8 +103,8 @@ fn check_seeds(case: Case) -> Result<(), TestCaseError> {
 
 proptest! {
     #[test]
-    fn seeded_targets_equal_copied_ones(case in cases()) {
-        check_seeds(case)?;
+    fn seeded_targets_equal_copied_ones(case in cases(), format in prop_oneof![Just(format::V6), Just(format::V7)]) {
+        check_seeds(case, format)?;
     }
 }
 

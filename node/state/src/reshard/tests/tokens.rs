@@ -4,19 +4,16 @@ use borough_proto::format;
 
 use super::*;
 use crate::changes::record_key;
-use crate::tests::delete;
 
 type Shards = Vec<(HashRange, Shard)>;
 
 /// A source whose log is `ahead` of others' logs.
 fn upgraded(ahead: u64) -> Shard {
-    let mut shard = source(ahead, 300);
-    shard.apply(wire::Command { format: format::V6, ..Default::default() });
-    shard
+    in_format(format::V6, source(ahead, 300))
 }
 
 /// Replaces `sources`, which may have been targets, with shards for these `ranges`.
-fn reshard(mut sources: Shards, ranges: &[HashRange]) -> Shards {
+pub(super) fn reshard(mut sources: Shards, ranges: &[HashRange]) -> Shards {
     for (_, shard) in &mut sources {
         shard.apply(task(RESHARD + 1, Task::Begin(u64::MAX)));
         shard.apply(task(RESHARD + 1, Task::Seal(true)));
@@ -27,16 +24,24 @@ fn reshard(mut sources: Shards, ranges: &[HashRange]) -> Shards {
 }
 
 fn trim_all(shard: &mut Shard) {
-    let task = wire::ChangeTask { trim_before_ms: Some(u64::MAX), ..Default::default() };
+    trim(shard, u64::MAX);
+}
+
+pub(super) fn trim(shard: &mut Shard, before_ms: u64) {
+    let task = wire::ChangeTask { trim_before_ms: Some(before_ms), ..Default::default() };
     shard.apply(wire::Command { change_task: Some(Box::new(task)), ..Default::default() });
 }
 
-fn token(shards: &[(HashRange, Shard)]) -> Positions {
+pub(super) fn token(shards: &[(HashRange, Shard)]) -> Positions {
     shards.iter().map(|(hashes, shard)| (*hashes, shard.header().end_of(shard.index))).collect()
 }
 
 /// The keys of the records that a watcher gets, in their order as keys, or `None` if its token has expired.
-fn watch(shards: &[(HashRange, Shard)], filter: &ChangeFilter, after: &Positions) -> Option<Vec<Bytes>> {
+pub(super) fn watch(
+    shards: &[(HashRange, Shard)],
+    filter: &ChangeFilter,
+    after: &Positions,
+) -> Option<Vec<Bytes>> {
     let wanted = filter.partition.as_deref().map_or(HashRange::ALL, HashRange::of_id);
     let mut found = Vec::new();
     for (hashes, shard) in shards {
@@ -48,7 +53,7 @@ fn watch(shards: &[(HashRange, Shard)], filter: &ChangeFilter, after: &Positions
     Some(found)
 }
 
-fn of_collection(collection: u32) -> ChangeFilter {
+pub(super) fn of_collection(collection: u32) -> ChangeFilter {
     ChangeFilter { collection: Some(collection), ..Default::default() }
 }
 
@@ -78,18 +83,17 @@ struct Written {
     position: u64,
 }
 
-fn check_tokens(actions: Vec<Action>) -> Result<(), TestCaseError> {
-    let two_ids = |hashes: HashRange| {
-        (0..100_u32).map(|number| number.to_string()).filter(move |id| hashes.contains(hash_id(id))).take(2)
-    };
-    let ids: Vec<String> = two_ids(LOW).chain(two_ids(HIGH)).collect();
-    let mut shards = vec![(LOW, upgraded(0)), (HIGH, upgraded(1000))];
+/// The second shard's log is `ahead` of the first one's.
+fn check_tokens(format: u32, ahead: u64, actions: Vec<Action>) -> Result<(), TestCaseError> {
+    let ids = two_ids_in_each_half();
+    let filters: Vec<_> = ids.iter().map(|id| of_id(id)).chain([1, 2].map(of_collection)).collect();
+    let mut shards = vec![(LOW, in_format(format, upgraded(0))), (HIGH, in_format(format, upgraded(ahead)))];
     let (mut tokens, mut written) = (vec![token(&shards)], Vec::<Written>::new());
     for action in actions {
         match action {
             Action::Write { collection, id, deletes } => {
                 let id = &ids[id];
-                let (_, shard) = shards.iter_mut().find(|(hashes, _)| hashes.contains(hash_id(id))).unwrap();
+                let shard = owner(&mut shards, id);
                 let (op, before) =
                     (if deletes { delete(id) } else { put(id, "{}") }, shard.header().changes_last);
                 shard.op(1, wire::Op { collection, ..op });
@@ -97,13 +101,34 @@ fn check_tokens(actions: Vec<Action>) -> Result<(), TestCaseError> {
                 written.extend((position > before).then(|| Written { collection, id: id.clone(), position }));
             }
             Action::Trim { shard } => shards.iter_mut().skip(shard).for_each(|(_, shard)| trim_all(shard)),
-            Action::Reshard if shards.len() == 1 => shards = reshard(shards, &[LOW, HIGH]),
-            Action::Reshard => shards = reshard(shards, &[HashRange::ALL]),
+            Action::Reshard => {
+                let watches =
+                    || filters.iter().flat_map(|filter| tokens.iter().map(move |after| (filter, after)));
+                let before: Vec<_> = watches().map(|(filter, after)| watch(&shards, filter, after)).collect();
+                let ranges = if shards.len() == 1 { &[LOW, HIGH][..] } else { &[HashRange::ALL] };
+                shards = reshard(shards, ranges);
+                for ((filter, after), found) in watches().zip(before) {
+                    if format == format::V7 && found.is_some() {
+                        prop_assert_eq!(
+                            watch(&shards, filter, after),
+                            found,
+                            "{:?} after {:?}",
+                            filter,
+                            after
+                        );
+                    }
+                }
+            }
+        }
+        for own in shards.chunks(1) {
+            let reserved = records(own, &[keys::RESERVED_CHANGE]);
+            let bytes = reserved.iter().map(|(key, value)| (keys::unscoped(key).len() + value.len()) as u64);
+            prop_assert_eq!(bytes.sum::<u64>(), rules(&own[0].1).reserved_bytes());
         }
         tokens.push(token(&shards));
     }
     let log = records(&shards, &[keys::CHANGE]);
-    for filter in ids.iter().map(|id| of_id(id)).chain([1, 2].map(of_collection)) {
+    for filter in filters {
         for after in &tokens {
             let mut unread: Vec<Bytes> = written
                 .iter()
@@ -126,15 +151,21 @@ fn check_tokens(actions: Vec<Action>) -> Result<(), TestCaseError> {
             }
         }
     }
+    shards.iter_mut().for_each(|(_, shard)| trim_all(shard));
+    prop_assert!(records(&shards, &[keys::RESERVED_CHANGE]).is_empty());
     Ok(())
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn a_token_expires_only_with_a_change_that_its_watcher_has_missed(actions in actions()) {
-        check_tokens(actions)?;
+    fn a_token_expires_only_with_a_change_that_its_watcher_has_missed(
+        format in prop_oneof![Just(format::V6), Just(format::V7)],
+        ahead in prop_oneof![Just(0_u64), Just(1000)],
+        actions in actions(),
+    ) {
+        check_tokens(format, ahead, actions)?;
     }
 }
 
