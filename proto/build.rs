@@ -12,6 +12,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "events",
         "raft",
         "reshard_service",
+        "revival",
         "security",
         "starts",
         "subscription_service",
@@ -34,6 +35,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".borough.v1.CopyRecord.origin")
         .boxed(".borough.v1.Command.reshard_task")
         .boxed(".borough.v1.Reshard.seeds")
+        .boxed(".borough.v1.Resharding.reviving")
         .boxed(".borough.v1.Op.action.update")
         .boxed(".borough.v1.Op.action.delete_all")
         .boxed(".borough.v1.Op.options")

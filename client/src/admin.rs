@@ -5,7 +5,7 @@ use std::time::Duration;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{
     ClusterStatus, Collection, CollectionOptions, FormatUpgrade, OperationList, OperationStatus,
-    RebalancePlan, RepairTime, StorageEngine, TimeRepairPlan,
+    RebalancePlan, RepairTime, Revival, Revive, StorageEngine, TimeRepairPlan,
 };
 use bytes::Bytes;
 use http::Method;
@@ -174,6 +174,28 @@ impl Admin {
     pub async fn repair_time(&self, repair: &RepairTime) -> Result<OperationStatus> {
         let (path, operation) = ("/admin/v1/cluster:repairTime".to_owned(), "repair the time".to_owned());
         let out = Outgoing::write(Method::POST, path).json(encode(&operation, repair)?);
+        self.typed(operation, out.repeatable(), Outcome::Applied).await
+    }
+
+    /// What reviving the shards of these lost nodes may lose. Once that has started, its progress or its report.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] when one of the nodes responds, or no shard needs a revival.
+    pub async fn revival(&self, request: &Revive) -> Result<Revival> {
+        let path = "/admin/v1/cluster:revive?validateOnly=true".to_owned();
+        let operation = "show a revival".to_owned();
+        let out = Outgoing::write(Method::POST, path).json(encode(&operation, request)?);
+        self.typed(operation, out.repeatable(), Outcome::NotApplied).await
+    }
+
+    /// Removes lost nodes for good, and starts to revive the shards that have no quorum without them. Acknowledged writes
+    /// may be lost. It raises the data format to 7.
+    ///
+    /// # Errors
+    /// As [`Self::revival`], and when a shard would start empty without `allow_empty`.
+    pub async fn revive(&self, request: &Revive) -> Result<Revival> {
+        let (path, operation) = ("/admin/v1/cluster:revive".to_owned(), "revive shards".to_owned());
+        let out = Outgoing::write(Method::POST, path).json(encode(&operation, request)?);
         self.typed(operation, out.repeatable(), Outcome::Applied).await
     }
 

@@ -269,6 +269,15 @@ pub enum ClusterCommand {
     /// This raises the data format to at least 5, after which nodes cannot be rolled back to 0.4.
     #[command(after_help = "Example:\n  borough cluster repair-time --wait")]
     RepairTime(RepairTimeArgs),
+    /// Remove lost nodes, and revive the shards that have no quorum without them
+    ///
+    /// Each shard continues from its best surviving replica, so acknowledged writes may be lost. The command shows what is
+    /// at risk, asks, waits, and reports partial transactions and duplicate unique values. The other shards keep serving.
+    /// The lost nodes must never run again. Run it again to see the progress or the report.
+    ///
+    /// This raises the data format to at least 7, after which nodes cannot be rolled back to 0.6.
+    #[command(after_help = "Example:\n  borough cluster revive 4 6")]
+    Revive(ReviveArgs),
     /// Pause an operation. Moves in progress finish; no new ones start
     #[command(after_help = "Example:\n  borough cluster pause 7")]
     Pause(OperationArgs),
@@ -416,6 +425,25 @@ pub struct RepairTimeArgs {
     pub wait: bool,
 }
 
+#[derive(Debug, Args)]
+#[non_exhaustive]
+pub struct ReviveArgs {
+    #[command(flatten)]
+    pub target: Target,
+    /// The ids of the lost nodes
+    #[arg(value_name = "NODE", required = true)]
+    pub nodes: Vec<u64>,
+    /// Start a shard empty if it has no intact replica left
+    #[arg(long)]
+    pub allow_empty: bool,
+    /// Do not ask for confirmation that the lost nodes stay off
+    #[arg(long)]
+    pub yes: bool,
+    /// Print the report as JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
 fn duration_or_zero(text: &str) -> Result<std::time::Duration, &'static str> {
     if text == "0s" { Ok(std::time::Duration::ZERO) } else { time::duration(text) }
 }
@@ -521,7 +549,7 @@ mod tests {
                 assert_eq!(last[1], "Example:", "{name}: {help}");
             }
         });
-        assert_eq!(count, 108, "a command was added or lost");
+        assert_eq!(count, 109, "a command was added or lost");
     }
 
     #[test]

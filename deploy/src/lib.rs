@@ -29,7 +29,7 @@ mod text;
 use borough_launch::plain_http;
 pub use borough_launch::{local_cluster, process};
 use cli::{Cli, ClusterCommand, Command};
-use commands::cluster::{check, events, hot_keys, operations, repair_time, status};
+use commands::cluster::{check, events, hot_keys, operations, repair_time, revive, status};
 use commands::data::{aggregate, documents, import, query, watch};
 use commands::schema::{apply, collections, indexes, references, subscriptions};
 use commands::{backup, bench, cert, cluster, dev, doctor, generate, pid1, rollback, sink, tokens};
@@ -183,6 +183,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Cluster(ClusterCommand::SetEngine(args)) => failing(operations::set_engine(args)),
         Command::Cluster(ClusterCommand::Purge(args)) => failing(operations::purge(args)),
         Command::Cluster(ClusterCommand::RepairTime(args)) => failing(repair_time::run(args)),
+        Command::Cluster(ClusterCommand::Revive(args)) => failing(revive::run(args)),
         Command::Cluster(ClusterCommand::Undrain(args)) => failing(operations::undrain(args)),
         Command::Cluster(ClusterCommand::Remove(args)) => failing(operations::remove(args)),
         Command::Cluster(ClusterCommand::Split(args)) => failing(operations::split(args)),

@@ -499,6 +499,8 @@ class Table:
             "POST /admin/v1/cluster:setEngine": post("cluster:setEngine", padded({"engine": engine})),
             # The clocks are right, so there is only a plan to ask for.
             "POST /admin/v1/cluster:repairTime": post("cluster:repairTime?validateOnly=true", padded({})),
+            # The node responds, so it is not lost.
+            "POST /admin/v1/cluster:revive": post("cluster:revive?validateOnly=true", padded({"nodes": [node]}), "conflict"),
             # No other node could take the replicas.
             "POST /admin/v1/nodes/{id}:drain": post(f"nodes/{node}:drain", self.ignored, "conflict"),
             "POST /admin/v1/nodes/{id}:remove": post(f"nodes/{node}:remove", self.ignored, "conflict"),

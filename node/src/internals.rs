@@ -13,6 +13,7 @@ use borough_proto::http_api::EmbeddedRouter;
 use borough_proto::wire;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 use crate::blocking::Scans;
 use crate::certificates::Register;
@@ -55,6 +56,8 @@ impl Internals {
 pub(crate) struct Reports {
     /// The sizes of collections in the shards that have no replica here, once the meta leader has told them.
     pub remote_sizes: ArcSwapOption<wire::RemoteSizes>,
+    /// When the meta leader last replied that it has no newer map.
+    pub map_confirmed: Mutex<Option<tokio::time::Instant>>,
     /// By address, why a seed did not admit this node at the last attempt.
     pub not_admitted: Mutex<BTreeMap<String, String>>,
     /// Sends the next report now.
@@ -65,6 +68,11 @@ pub(crate) struct Reports {
     pub conversion: Mutex<Option<wire::ConversionReport>>,
     /// The progress of this node's part in a purge.
     pub purge: Mutex<Option<wire::PurgeReport>>,
+    /// What the revival that this node directs waits for, and why its last attempt at a successor's seed has failed.
+    pub revival_waits: Mutex<Option<String>>,
+    pub seed_failure: Mutex<Option<String>>,
+    /// Cancelled when a member says that a revival has removed this node. The node then exits.
+    pub given_up: CancellationToken,
     /// The number of open files, while it is near its limit.
     pub open_files: Mutex<Option<OpenFiles>>,
     /// The scrub's age, while it is overdue.

@@ -34,6 +34,7 @@ pub mod readiness;
 pub mod recover;
 pub mod registry;
 pub mod reshard;
+mod revive;
 pub mod rpc;
 pub mod shard;
 mod subscriptions;

@@ -16,6 +16,7 @@ use crate::http::refusal::Refusal;
 pub mod batch;
 pub mod cursor;
 pub mod feed;
+pub mod slices;
 mod snapshot;
 pub mod tail;
 
@@ -85,8 +86,10 @@ pub fn refusal(error: ChangesError, name: &str) -> Refusal {
     match error {
         ChangesError::Expired { oldest_ms } => {
             let cause = "changes after this position were trimmed (limits.changes-retention, \
-                         limits.changes-bytes-max), or recording was turned off meanwhile; a watch of one id \
-                         also expires once too many other ids' changes were trimmed to rule out its own";
+                         limits.changes-bytes-max), recording was turned off meanwhile, or a shard was revived \
+                         and may have lost changes, in which case you must clear your copy; \
+                         a watch of one id also expires once too many other ids' \
+                         changes were trimmed to rule out its own";
             let mut problem = expired(cause).into_problem();
             problem.oldest = (oldest_ms > 0).then(|| format_time(oldest_ms));
             problem.into()

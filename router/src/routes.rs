@@ -209,6 +209,7 @@ table! { |method|
     Target::SetEngine => "/admin/v1/cluster:setEngine", admin(Post);
     Target::Purge => "/admin/v1/cluster:purge", admin(Post);
     Target::RepairTime => "/admin/v1/cluster:repairTime", admin(Post);
+    Target::Revive => "/admin/v1/cluster:revive", admin(Post);
     Target::HotKeys => "/admin/v1/hot-keys", admin(Get);
     Target::QueryShapes => "/admin/v1/query-shapes", admin(Get).or(&[Monitor]);
     Target::Diagnostics => "/admin/v1/diagnostics", admin(Get).or(&[Monitor]);

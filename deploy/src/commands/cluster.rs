@@ -5,6 +5,7 @@ pub mod events;
 pub mod hot_keys;
 pub mod operations;
 pub(crate) mod repair_time;
+pub(crate) mod revive;
 pub mod status;
 
 use std::error::Error as _;

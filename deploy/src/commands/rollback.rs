@@ -66,6 +66,7 @@ impl Cluster {
             Command::Cluster(ClusterCommand::SetEngine(args)) => &args.target,
             Command::Cluster(ClusterCommand::Purge(args)) => &args.target,
             Command::Cluster(ClusterCommand::RepairTime(args)) => &args.target,
+            Command::Cluster(ClusterCommand::Revive(args)) => &args.target,
             Command::Cluster(ClusterCommand::Split(args)) => &args.common.target,
             Command::Cluster(ClusterCommand::Merge(args)) => &args.target,
             Command::Migrate(MigrateCommand::Run(migration) | MigrateCommand::Cutover { migration, .. }) => {

@@ -27,6 +27,7 @@ mod references;
 #[doc(hidden)]
 pub mod replicas;
 pub mod reshard;
+pub(crate) mod revival;
 mod security;
 #[doc(hidden)]
 pub mod standby;
@@ -81,6 +82,7 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
         Some(Change::EndOperation(end)) => operations::end(catalog, &end),
         Some(Change::Backup(change)) => backups::apply(catalog, change),
         Some(Change::Reshard(change)) => reshard::change(catalog, change),
+        Some(Change::Revival(change)) => revival::change(catalog, change),
         Some(Change::SetReplicas(set)) => replicas::set(catalog, set),
         Some(Change::SetEngine(set)) => engines::start_conversion(catalog, set),
         Some(Change::ConvertNode(step)) => engines::convert_node(catalog, step),
@@ -173,6 +175,7 @@ fn node_info(id: u64, join: &wire::JoinRequest) -> wire::NodeInfo {
         zone: join.zone.clone(),
         version: join.version.clone(),
         state: wire::NodeState::Member.into(),
+        lost: false,
     }
 }
 

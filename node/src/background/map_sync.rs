@@ -19,6 +19,8 @@ const CALL_MAX: Duration = Duration::from_secs(5);
 const WATCH_SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Another node is asked for the map after this long: what one follows may itself follow one that hears nothing new.
 const FOLLOW_MAX: Duration = Duration::from_secs(5);
+/// How long the meta leader's reply to a report shows that the map is current. Reports come several times as often.
+const CONFIRMED_FOR: Duration = Duration::from_secs(2);
 
 /// Opens and removes replicas whenever the map changes, and keeps the map for the next start.
 pub async fn apply(node: Arc<Node>) {
@@ -60,7 +62,8 @@ fn store_if_changed(node: &Node, map: &ClusterMap, kept: &mut u64) -> Result<(),
 pub async fn removed(node: &Node) {
     let mut maps = node.map.watch();
     let gone = |map: &Arc<ClusterMap>| {
-        map.node(node.node_id()).is_some_and(|info| info.state() == wire::NodeState::Removed)
+        // A lost node does not stop gracefully, and its directory is worth keeping.
+        map.node(node.node_id()).is_some_and(|info| info.state() == wire::NodeState::Removed && !info.lost)
     };
     if maps.wait_for(gone).await.is_err() {
         std::future::pending().await
@@ -73,7 +76,8 @@ pub async fn removed(node: &Node) {
 
 /// Keeps the map current from other nodes. Members of the meta group have it first hand, but one that was taken out of the group
 /// hears nothing more there, not even that. Two such nodes may have chosen each other, and would tell each other for ever
-/// that nothing has changed: nobody is followed for long, and whoever is known to have a newer map comes first.
+/// that nothing has changed: a node is followed for long only while the meta leader confirms the map, and whoever is known
+/// to have a newer map comes first.
 pub async fn watch(node: Arc<Node>) {
     let mut told = node.newer_map.subscribe();
     loop {
@@ -84,14 +88,11 @@ pub async fn watch(node: Arc<Node>) {
         if node.identity.get().is_none() {
             continue;
         }
-        let map = node.map.get();
         let newer = node.newer_map.send_replace(None);
         // The meta group's members know first; any other node will do.
-        let mut members: Vec<u64> =
-            map.meta().iter().flat_map(|meta| &meta.replicas).map(|replica| replica.node).collect();
-        members.retain(|&member| member != node.node_id().get());
+        let mut members = other_members(&node);
         members.shuffle(&mut rand::rng());
-        let members = newer.into_iter().chain(members.into_iter().map(NodeId));
+        let members = newer.into_iter().chain(members);
         let addresses = members.filter_map(|member| node.peers.address(member).ok());
         let addresses = addresses.chain(node.config.join.iter().cloned());
         // The seeds may name this node too.
@@ -104,9 +105,30 @@ pub async fn watch(node: Arc<Node>) {
             tokio::select! {
                 () = node.stop.cancelled() => return,
                 () = follow(&node, &address) => {}
-                () = tokio::time::sleep(FOLLOW_MAX) => {}
+                () = time_to_leave(&node, &address) => {}
                 () = async { drop(told.wait_for(is_another).await) } => break,
             }
+        }
+    }
+}
+
+/// The other nodes of the meta group.
+fn other_members(node: &Node) -> Vec<NodeId> {
+    let map = node.map.get();
+    let members = map.meta().into_iter().flat_map(|meta| &meta.replicas).map(|replica| NodeId(replica.node));
+    members.filter(|&member| member != node.node_id()).collect()
+}
+
+/// Returns once another node may be a better source than `address`. Leaving has a price: a new stream sends its first
+/// change as a whole map, and release 0.6 even starts with one.
+async fn time_to_leave(node: &Node, address: &str) {
+    loop {
+        tokio::time::sleep(FOLLOW_MAX).await;
+        let is_confirmed = node.reports().map_confirmed.lock().is_some_and(|at| at.elapsed() < CONFIRMED_FOR);
+        let members = other_members(node);
+        let is_source = |&member: &NodeId| node.peers.address(member).is_ok_and(|own| own == address);
+        if !(is_confirmed && (members.is_empty() || members.iter().any(is_source))) {
+            return;
         }
     }
 }
@@ -114,22 +136,22 @@ pub async fn watch(node: Arc<Node>) {
 async fn follow(node: &Arc<Node>, address: &str) {
     let Ok(mut client) = node.peers.cluster_client(address) else { return };
     let Some(identity) = node.identity.get() else { return };
-    let held = node.map.get();
     let request = wire::WatchRequest {
-        epoch: held.epoch(),
+        epoch: node.map.get().epoch(),
         cluster_id: identity.cluster_id.clone(),
         format: borough_proto::format::CURRENT,
     };
     let request = node.addresses.signed(Headers::to_cluster(&identity.cluster_id)).request(request);
     let Ok(Ok(updates)) = tokio::time::timeout(CALL_MAX, client.watch(request)).await else { return };
-    if let Err(status) = check_sender(updates.metadata(), &held) {
-        tracing::debug!(%address, reason = status.message(), "ignoring the cluster map of this address");
-        return;
-    }
-    let mut updates = updates.into_inner();
+    let (sender, mut updates, _) = updates.into_parts();
     // What the sender of this stream holds; the node's own map may be newer from elsewhere.
     let mut theirs = ClusterMap::default();
     while let Ok(Ok(Some(update))) = tokio::time::timeout(WATCH_SILENCE_MAX, updates.message()).await {
+        // A later map may record another process in the sender's place.
+        if let Err(status) = check_sender(&sender, &node.map.get()) {
+            tracing::debug!(%address, reason = status.message(), "ignoring the cluster map of this address");
+            return;
+        }
         if update.full.is_none() && update.epoch == theirs.epoch() {
             continue;
         }
@@ -141,5 +163,48 @@ async fn follow(node: &Arc<Node>, address: &str) {
             }
         }
         node.map.offer(Arc::new(theirs.clone()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use borough_proto::{GroupId, ReplicaId};
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+    use crate::background::report;
+    use crate::identity::Identity;
+    use crate::shard::tests::Alone;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_is_followed_for_as_long_as_the_meta_leader_confirms_the_map() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let node = &alone.node;
+        node.open(GroupId::META, ReplicaId(2), Some(NodeId(1)), 1).await.unwrap();
+        node.identity.set(Identity { cluster_id: "c".to_owned(), node: NodeId(1) }).unwrap();
+        while !node.meta().unwrap().view().is_leader {
+            sleep(Duration::from_millis(10)).await;
+        }
+        let address = |id: u64| format!("127.0.0.1:{id}");
+        let info = |id| wire::NodeInfo { id, addr: address(id), ..Default::default() };
+        let voter = |id| wire::ReplicaInfo { id, node: id, role: wire::ReplicaRole::Voter.into() };
+        let meta = Some(wire::ShardInfo { replicas: (1..=2).map(voter).collect(), ..Default::default() });
+        let nodes = (1..=3).map(info).collect();
+        let map =
+            wire::ClusterMap { cluster_id: "c".to_owned(), epoch: 1, nodes, meta, ..Default::default() };
+        assert!(node.map.offer(Arc::new(ClusterMap::try_from(map).unwrap())));
+
+        let is_left = async |source: u64, time: Duration| {
+            timeout(time, time_to_leave(node, &address(source))).await.is_ok()
+        };
+        tokio::select! {
+            () = Box::pin(report::run(Arc::clone(node))) => unreachable!(),
+            () = async {
+                assert!(!is_left(2, FOLLOW_MAX * 10).await);
+                assert!(is_left(3, FOLLOW_MAX + RETRY).await, "it is not in the meta group");
+            } => {}
+        }
+        assert!(is_left(2, FOLLOW_MAX + RETRY).await, "no report has been answered");
+        alone.end().await;
     }
 }

@@ -48,6 +48,9 @@ pub async fn run(node: Arc<Node>) -> Refusal {
         let probe = wire::Probe { addr, ..identity.probe() };
         let answers = probe::ask_all(&node.peers, addresses, &probe).await;
         let survey = Survey::new(identity, &node.lineage, &map, &answers);
+        if survey.is_lost || map.is_lost(identity.node) {
+            node.reports().given_up.cancel();
+        }
         let refusal = if admitted || node.is_admitted() {
             survey.refusal_once_admitted()
         } else {

@@ -54,17 +54,34 @@ pub async fn ask<T, F>(
 where
     F: Future<Output = Option<Asked<T>>>,
 {
+    let attempt = |member| {
+        let target = if member == node.node_id() {
+            Some(Target::Local)
+        } else {
+            node.peers.client(member).ok().map(|client| Target::Remote(Box::new(client)))
+        };
+        let asking = target.map(|target| Box::pin(call(target)));
+        async move { asking?.await }
+    };
+    ask_nodes(node, deadline, attempt).await
+}
+
+/// [`ask`], for a call of another service than `Cluster`.
+pub(crate) async fn ask_nodes<T, F>(
+    node: &Arc<Node>,
+    deadline: Instant,
+    call: impl Fn(NodeId) -> F,
+) -> Result<T, MetaError>
+where
+    F: Future<Output = Option<Asked<T>>>,
+{
     node.map.get().meta().ok_or(MetaError::NoCluster)?;
     let members = |_| candidates(node.map.get().meta(), node.meta().and_then(|group| group.leader_node()));
     let attempt = |member| {
-        let asking = if member == node.node_id() {
-            Some(Box::pin(call(Target::Local)))
-        } else {
-            node.peers.client(member).ok().map(|client| Box::pin(call(Target::Remote(Box::new(client)))))
-        };
+        let asking = call(member);
         let until = deadline.min(Instant::now() + node.peers.round_trips.extend(CALL_MAX, 3));
         async move {
-            match tokio::time::timeout_at(until, async { asking?.await }).await? {
+            match tokio::time::timeout_at(until, asking).await? {
                 Some(Asked::Done(answer)) => Ok(answer),
                 Some(Asked::Elsewhere(leader)) => Err(Failure::Refused(wire::Fault::not_leader(leader))),
                 None => Err(Failure::NoReply("the call failed".to_owned())),
@@ -196,7 +213,7 @@ fn refusal_by_nodes(
     format::refusal(map, command).or_else(|| format::refusal(&reported, command)).or_else(|| {
         let is_up = |id| observed.is_up(id) && observed.latest(id).is_some_and(|report| !report.leaving);
         let mut members = map.nodes.iter().filter(|info| info.state() != wire::NodeState::Removed);
-        let down = members.find(|info| !is_up(NodeId(info.id)))?;
+        let down = members.find(|info| !is_up(NodeId(info.id)) && !format::gives_up(map, command, info.id))?;
         let refused = format!(
             "node {} ({}) is down, so its version cannot be confirmed; start or remove it before the data format can rise",
             down.id, down.addr

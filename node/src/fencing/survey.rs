@@ -22,6 +22,8 @@ pub struct Survey {
     pub foreign: BTreeMap<String, String>,
     /// Nodes whose map records a run of this node that this directory does not descend from.
     rejecting: BTreeSet<NodeId>,
+    /// A member says that a revival has removed this node.
+    pub(crate) is_lost: bool,
     /// Where another process answered as this node.
     twin: Option<String>,
     node: u64,
@@ -54,6 +56,7 @@ impl Survey {
             if theirs.current() == lineage.current() || !theirs.descends_from(Run::recorded(map, node)) {
                 continue;
             }
+            survey.is_lost |= reply.lost;
             if node == own {
                 // A twin anywhere else has no better claim than this process; the meta leader picks one.
                 if recorded == Some(own) || Some(theirs.current()) == Run::recorded(map, own) {

@@ -24,7 +24,7 @@ use crate::fencing::survey::Survey;
 use crate::fencing::{self, Refusal, runs, seeds};
 use crate::identity::{DataDir, DataDirError, ENGINE_DIR, Identity, LOG_DIR, REPLACE_NODE};
 use crate::map::{self, MapCell};
-use crate::node::{Node, damage};
+use crate::node::{Node, damage, given_up};
 use crate::opening::Progress;
 use crate::placement::catalog_machine::CatalogMachine;
 use crate::placement::observe::Observed;
@@ -89,6 +89,9 @@ pub(super) async fn check(
     }
     let survey = preflight::check(config, dir, channel, identity.as_ref(), &lineage, &stored).await;
     let survey = survey.map_err(|refusal| dir.error(refusal.to_string()))?;
+    if survey.is_lost {
+        return Err(dir.error(fencing::GIVEN_UP.to_owned()).into());
+    }
     runs::store(dir, &lineage)?;
     Ok(Checked { identity, lineage, stored, channel, tls, survey })
 }
@@ -390,6 +393,12 @@ pub(crate) async fn open_stored(node: &Arc<Node>, progress: &Progress) -> Result
         }
     }
     let stored = node.groups.stored().map_err(|error| fail(error.to_string()))?;
+    let map = node.map.get();
+    let (left, stored): (Vec<_>, Vec<_>) =
+        stored.into_iter().partition(|&(_, group)| given_up::is_given_up(&map, group));
+    for (replica, _) in left {
+        node.groups.set_aside(replica).await;
+    }
     progress.begin("opening replicas", stored.len() as u64);
     let groups = Arc::clone(&node.groups);
     blocking(move || groups.sweep_spaces()).await?.map_err(|error| fail(error.to_string()))?;

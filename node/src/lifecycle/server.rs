@@ -19,6 +19,7 @@ use borough_proto::wire::markers_server::MarkersServer;
 use borough_proto::wire::raft_server::RaftServer;
 use borough_proto::wire::renewals_server::RenewalsServer;
 use borough_proto::wire::resharder_server::ResharderServer;
+use borough_proto::wire::revivals_server::RevivalsServer;
 use borough_proto::wire::starts_server::StartsServer;
 use borough_proto::wire::subscriptions_server::SubscriptionsServer;
 use borough_proto::wire::traffic_server::TrafficServer;
@@ -50,6 +51,7 @@ use crate::rpc::fence::Fence;
 use crate::rpc::markers::MarkersService;
 use crate::rpc::raft::RaftService;
 use crate::rpc::reshard::ReshardService;
+use crate::rpc::revival::RevivalsService;
 use crate::rpc::starts::StartsService;
 use crate::rpc::subscriptions::SubscriptionService;
 use crate::rpc::traffic::TrafficService;
@@ -209,6 +211,7 @@ where
         .add_service(SubscriptionsServer::new(SubscriptionService(Arc::clone(node))))
         .add_service(EventsServer::new(EventsService(Arc::clone(node))))
         .add_service(MarkersServer::new(MarkersService(Arc::clone(node))))
+        .add_service(RevivalsServer::new(RevivalsService(Arc::clone(node))))
         .add_service(StartsServer::new(StartsService(Arc::clone(node))))
         .add_service(CertificatesServer::new(CertificatesService(Arc::clone(node))))
         .add_service(

@@ -59,6 +59,8 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         ("split and merge", crate::reshard::schedule::run(shared()).map(Ok).boxed()),
         ("local split", crate::reshard::pass::run(shared()).map(Ok).boxed()),
         ("split cleanup", crate::reshard::serve::reopen_sources(shared()).map(Ok).boxed()),
+        ("revival", crate::revive::driver::run(shared()).map(Ok).boxed()),
+        ("revival seeds", crate::revive::seed::run(shared()).map(Ok).boxed()),
         ("transaction recovery", recovery::run(shared()).map(Ok).boxed()),
         ("index maintenance", indexes::run(shared()).map(Ok).boxed()),
         ("change feed", changes::run(shared()).map(Ok).boxed()),
@@ -95,6 +97,9 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         },
         error = super::security::watch(node) => return error,
         refusal = peer_watch::run(shared()) => refusal,
+        () = node.reports().given_up.cancelled() => {
+            return node.dir.error(crate::fencing::GIVEN_UP.to_owned()).into();
+        }
         () = node.lost_writes.cancelled() => crate::fencing::Refusal::LostWrites,
     };
     node.dir.error(refusal.to_string()).into()

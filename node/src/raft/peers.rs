@@ -185,6 +185,16 @@ impl Peers {
         Ok(wire::events_client::EventsClient::new(self.book.headers(node).on(channel)))
     }
 
+    /// [`Self::client`] for the `Revivals` service.
+    pub(crate) fn revivals_client(
+        &self,
+        node: NodeId,
+    ) -> Result<wire::revivals_client::RevivalsClient<FencedChannel>, PeerError> {
+        let channel = self.book.headers(node).on(self.shared_channel(&self.address(node)?)?);
+        let client = wire::revivals_client::RevivalsClient::new(channel);
+        Ok(client.max_decoding_message_size(borough_proto::limits::MESSAGE_BYTES_MAX))
+    }
+
     /// [`Self::client`] for the `Certificates` service.
     pub(crate) fn certificates_client(
         &self,

@@ -16,7 +16,7 @@ mod shards;
 mod standby;
 #[cfg(test)]
 mod tests;
-mod transactions;
+pub(crate) mod transactions;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -93,6 +93,7 @@ fn may_call(role: Role, path: &str) -> bool {
         | "Cluster/RecordChanges"
         | "Cluster/PutCollection"
         | "Cluster/DeleteCollection"
+        | "Revivals/Revive"
         | "Access/Change" => &[Role::Router, Role::Admin],
         "Subscriptions/Change" | "Subscriptions/Wait" => &[Role::Router],
         "Cluster/Init" | "Backup/Call" | "Certificates/Renew" => &[Role::Admin],

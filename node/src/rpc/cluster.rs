@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use borough_proto::exchange::fence::Headers;
+use borough_proto::exchange::fence::{Headers, is_from_node};
 use borough_proto::{ClusterMap, NodeId, wire};
 use futures::Stream;
 use tokio::time::Instant;
@@ -28,7 +28,7 @@ const WATCH_KEEPALIVE: Duration = Duration::from_secs(5);
 /// Serves `borough.v1.Cluster`.
 pub struct ClusterService(pub Arc<Node>);
 
-fn meta_status(error: &MetaError) -> Status {
+pub(super) fn meta_status(error: &MetaError) -> Status {
     match error {
         MetaError::NoCluster => Status::failed_precondition(error.to_string()),
         MetaError::NoLeader => Status::unavailable(error.to_string()),
@@ -99,15 +99,20 @@ impl wire::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<wire::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let request = request.into_inner();
+        let (is_node, request) = (is_from_node(request.metadata()), request.into_inner());
         let held = self.0.map.get();
         if !request.cluster_id.is_empty() && held.epoch() > 0 && request.cluster_id != held.cluster_id() {
             return Err(Status::failed_precondition(format!("this is cluster {}", held.cluster_id())));
         }
+        let known_epoch = if request.cluster_id.is_empty() { 0 } else { request.epoch };
+        // A node of release 0.1 does not sign its requests, and like its routers it names no format.
+        let takes_changes = !is_node && request.format != 0 && known_epoch == held.epoch();
         let watching = Watching {
             node: Arc::clone(&self.0),
             map: self.0.map.watch(),
-            sent: Arc::default(),
+            sent: if takes_changes { held.readable_in(request.format) } else { Arc::default() },
+            empty_through: is_node.then_some(known_epoch),
+            unchanged: None,
             first: true,
             format: request.format,
         };
@@ -252,6 +257,11 @@ struct Watching {
     node: Arc<Node>,
     map: tokio::sync::watch::Receiver<Arc<ClusterMap>>,
     sent: Arc<ClusterMap>,
+    /// The epoch that a watching node has. Nodes of every release apply changes only to a whole map from the same
+    /// stream, and ignore empty updates before that.
+    empty_through: Option<u64>,
+    /// The update from `sent` to itself, which takes a comparison of all definitions.
+    unchanged: Option<wire::MapUpdate>,
     first: bool,
     /// The newest data format that it knows.
     format: u32,
@@ -272,8 +282,16 @@ impl Watching {
             }
         }
         let now = Arc::clone(&self.map.borrow_and_update());
-        let now = now.readable_in(self.format);
-        let mut update = now.update_since(&self.sent);
+        if self.empty_through.is_some_and(|known| now.epoch() <= known) {
+            return Some(wire::MapUpdate::default());
+        }
+        let mut update = if now.epoch() == self.sent.epoch() {
+            self.unchanged.get_or_insert_with(|| self.sent.update_since(&self.sent)).clone()
+        } else {
+            let before = std::mem::replace(&mut self.sent, Arc::clone(&now).readable_in(self.format));
+            self.unchanged = None;
+            self.sent.update_since(&before)
+        };
         if now.epoch() == 0 {
             update.full = None;
         }
@@ -287,7 +305,58 @@ impl Watching {
         // One node's clock is no better than the watcher's own.
         let members = now.nodes().iter().filter(|info| info.state() != wire::NodeState::Removed).count();
         update.time_ms = self.node.clock().confirmed_ms().filter(|_| members > 1);
-        self.sent = now;
         Some(update)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use borough_proto::exchange::fence::Lineage;
+    use futures::StreamExt as _;
+    use wire::cluster_server::Cluster as _;
+
+    use super::*;
+    use crate::shard::tests::Alone;
+
+    fn map(epoch: u64) -> Arc<ClusterMap> {
+        let collections =
+            vec![wire::CollectionInfo { id: 1, name: "users".to_owned(), ..Default::default() }];
+        let map = wire::ClusterMap { cluster_id: "c".to_owned(), epoch, collections, ..Default::default() };
+        Arc::new(ClusterMap::try_from(map).unwrap())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watcher_is_not_sent_the_map_that_it_has() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        assert!(alone.node.map.offer(map(5)));
+        let service = ClusterService(Arc::clone(&alone.node));
+        let watch = async |headers: Headers, epoch: u64| {
+            let (cluster_id, format) = ("c".to_owned(), borough_proto::format::V7);
+            let request = wire::WatchRequest { epoch, cluster_id, format };
+            service.watch(headers.request(request)).await.unwrap().into_inner().map(Result::unwrap)
+        };
+        let lineage: &Lineage = &alone.node.lineage;
+        let signed = || Headers::default().sent_by(NodeId(2), lineage);
+        for headers in [Headers::default(), signed()] {
+            assert_eq!(watch(headers, 4).await.next().await.unwrap().full.as_ref(), Some(map(5).wire()));
+        }
+
+        let mut router = watch(Headers::default(), 5).await;
+        let (mut node, mut ahead) = (watch(signed(), 5).await, watch(signed(), 6).await);
+        for _ in 0..3 {
+            let update = router.next().await.unwrap();
+            assert!(update.full.is_none() && update.collections.is_empty(), "{update:?}");
+            assert_eq!(map(5).updated(update).unwrap().wire(), map(5).wire());
+            assert_eq!(node.next().await, Some(wire::MapUpdate::default()));
+        }
+
+        assert!(alone.node.map.offer(map(6)));
+        assert_eq!(ahead.next().await, Some(wire::MapUpdate::default()));
+        assert_eq!(node.next().await.unwrap().full.as_ref(), Some(map(6).wire()));
+        for since in [5, 6] {
+            let update = router.next().await.unwrap();
+            assert_eq!((update.since, update.epoch, update.full), (since, 6, None));
+        }
+        alone.end().await;
     }
 }

@@ -49,6 +49,7 @@ pub(super) fn answer_probe(node: &Node, probe: &wire::Probe) -> wire::ProbeReply
     let asking = NodeId(probe.node);
     reply.recorded_run =
         Run::recorded(&node.map.get(), asking).map(|run| run.to_string()).unwrap_or_default();
+    reply.lost = node.map.get().is_lost(asking);
     reply.hints = node.addresses.hints();
     if probe.addr.is_empty() {
         reply.acknowledged =

@@ -15,6 +15,7 @@ pub(crate) mod markers;
 pub mod raft;
 mod replicas;
 pub mod reshard;
+pub(crate) mod revival;
 pub(crate) mod starts;
 pub mod subscriptions;
 pub mod traffic;

@@ -29,18 +29,9 @@ pub async fn sync_definitions(host: &impl Host) -> Result<(), Fault> {
     if !map.has(Feature::Indexes) {
         return Ok(());
     }
-    let counters: Vec<_> =
-        std::mem::take(&mut *host.machine().counted.lock()).into_iter().map(Index::counter).collect();
-    let missing = map
-        .wire()
-        .indexes
-        .iter()
-        .filter(|info| info.reference.is_none() || info.enforced().is_some())
-        // Every shard has had a global index that is ready. One that lacks it has dropped it, and this map is old.
-        .filter(|info| !info.global || info.state() != IndexState::Ready)
-        .chain(&counters)
-        .filter(|info| indexes.lacks(info));
-    let mut missing: Vec<_> = missing.cloned().collect();
+    let counted = std::mem::take(&mut *host.machine().counted.lock());
+    let mut missing = host.machine().index_work(&map).missing.clone();
+    missing.extend(counted.into_iter().map(Index::counter).filter(|info| indexes.lacks(info)));
     // Writes wait for revisions, so those must not queue behind a definition that a full disk refuses.
     missing.sort_by_key(|info| info.revision == 0);
     for info in missing {
@@ -65,8 +56,10 @@ pub(crate) async fn drop_unused(host: &impl Host) -> Result<(), Fault> {
             && !info.global
             && (!info.unique || (map.has(Feature::ConfirmedChanges) && !map.is_closing(info.id)))
     };
-    let deleted = indexes
-        .all()
+    let work = host.machine().index_work(&map);
+    let deleted = work
+        .unfinished
+        .iter()
         .filter(|index| !index.dropped && map.is_deleted(index.info.id) && is_unused(&index.info));
     let ids: Vec<u32> = deleted.map(|index| index.info.id).collect();
     for id in ids {
@@ -80,7 +73,8 @@ pub(crate) async fn drop_unused(host: &impl Host) -> Result<(), Fault> {
 /// # Errors
 /// When this replica no longer leads.
 pub(crate) async fn sync_rounds(host: &impl Host) -> Result<bool, Fault> {
-    let (map, indexes) = (host.map(), host.machine().indexes.load_full());
+    let map = host.map();
+    let work = host.machine().index_work(&map);
     let next = |index: &Arc<Index>| {
         let info = map.index(index.info.id).filter(|info| info.round > 0)?;
         let ready = info.state() == IndexState::Ready;
@@ -88,7 +82,8 @@ pub(crate) async fn sync_rounds(host: &impl Host) -> Result<bool, Fault> {
         let next = wire::IndexRound { index: info.id, round: info.round.max(index.info.round), ready };
         (ready || has_settled || info.round > index.info.round).then_some(next)
     };
-    let open = indexes.all().filter(|index| !index.dropped && index.info.state() != IndexState::Ready);
+    let open =
+        work.unfinished.iter().filter(|index| !index.dropped && index.info.state() != IndexState::Ready);
     let rounds: Vec<_> = open.filter_map(next).collect();
     for &round in &rounds {
         propose_task(host, Task::Round(round)).await?;
@@ -176,10 +171,10 @@ pub(crate) async fn steps(
 /// # Errors
 /// When this replica no longer leads.
 pub(crate) async fn build_empty(host: &impl Host) -> Result<bool, Fault> {
-    let (indexes, mut built) = (host.machine().indexes.load_full(), false);
+    let (work, mut built) = (host.machine().index_work(&host.map()), false);
     let is_new =
         |index: &Index| !index.built && !index.dropped && !index.is_counter() && index.cursor.is_empty();
-    let new: Vec<_> = indexes.all().filter(|index| is_new(index)).cloned().collect();
+    let new: Vec<_> = work.unfinished.iter().filter(|index| is_new(index)).cloned().collect();
     for index in new {
         if is_paused(host, &index) || has_older_prepares(host, &index) {
             continue;
@@ -227,7 +222,7 @@ pub async fn recheck(host: &impl Host, index: &Index, after: Bytes) -> Result<(B
 }
 
 /// Validates and claims the documents' current values. Returns the documents whose result is `wanted`.
-async fn reindex(
+pub(crate) async fn reindex(
     host: &impl Host,
     index: &Index,
     documents: Vec<Bytes>,

@@ -58,7 +58,7 @@ pub(super) async fn are_held(
 }
 
 /// The claim under `key`, with its version in `replaces`.
-pub(super) async fn read(host: &impl Host, key: wire::DocumentKey) -> Result<Option<Claim>, Fault> {
+pub(crate) async fn read(host: &impl Host, key: wire::DocumentKey) -> Result<Option<Claim>, Fault> {
     let stored = host.read(key.clone(), background_deadline()).await?;
     Ok(stored.map(|stored| Claim {
         key: Some(key),
@@ -67,18 +67,8 @@ pub(super) async fn read(host: &impl Host, key: wire::DocumentKey) -> Result<Opt
     }))
 }
 
-/// Deletes some claims on values that documents of this shard have released. Returns whether there are more.
-///
-/// # Errors
-/// When a shard does not answer. The claims stay queued.
-pub async fn clean(host: &impl Host, index: u32, applied: u64) -> Result<bool, Fault> {
-    let released =
-        scan(host, move |storage| state::index::released_claims(&storage.space, index, CLEANED_MAX)).await?;
-    if released.is_empty() {
-        return Ok(false);
-    }
-    let reads: Vec<_> = released.iter().filter_map(|key| Some(read(host, state::parse_key(key)?))).collect();
-    let claims: Vec<Claim> = try_join_all(reads).await?.into_iter().flatten().collect();
+/// Deletes those of `claims` whose owners do not have their values. Each has its version in `replaces`.
+pub(crate) async fn delete_stale(host: &impl Host, claims: Vec<Claim>) -> Result<(), Fault> {
     let held = are_held(host, &claims, background_deadline()).await?;
     let (map, mut deletes) = (host.map(), BTreeMap::<ShardId, Vec<wire::Unit>>::new());
     for (claim, held) in claims.into_iter().zip(held) {
@@ -97,6 +87,22 @@ pub async fn clean(host: &impl Host, index: u32, applied: u64) -> Result<bool, F
     if try_join_all(writes).await?.iter().flat_map(|reply| &reply.units).any(wire::UnitReply::is_blocked) {
         return Err(contended());
     }
+    Ok(())
+}
+
+/// Deletes some claims on values that documents of this shard have released. Returns whether there are more.
+///
+/// # Errors
+/// When a shard does not answer. The claims stay queued.
+pub async fn clean(host: &impl Host, index: u32, applied: u64) -> Result<bool, Fault> {
+    let released =
+        scan(host, move |storage| state::index::released_claims(&storage.space, index, CLEANED_MAX)).await?;
+    if released.is_empty() {
+        return Ok(false);
+    }
+    let reads: Vec<_> = released.iter().filter_map(|key| Some(read(host, state::parse_key(key)?))).collect();
+    let claims: Vec<Claim> = try_join_all(reads).await?.into_iter().flatten().collect();
+    delete_stale(host, claims).await?;
     let more = released.len() == CLEANED_MAX;
     propose_task(host, Task::ClaimsCleaned(wire::ClaimsCleaned { claims: released, checked_at: applied }))
         .await?;

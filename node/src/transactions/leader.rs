@@ -50,10 +50,9 @@ pub struct Leader {
 }
 
 /// The latest epoch whose references the shard is known to have.
-fn epoch_of_references(map: &ClusterMap, machine: &ShardMachine) -> u64 {
-    let indexes = machine.indexes.load();
-    let is_behind = map.revised_references().any(|info| indexes.lacks(info));
-    indexes.revision().max(if is_behind { 0 } else { map.epoch() })
+fn epoch_of_references(map: &Arc<ClusterMap>, machine: &ShardMachine) -> u64 {
+    let is_behind = map.revised_references().next().is_some() && machine.index_work(map).lacks_revision;
+    machine.indexes.load().revision().max(if is_behind { 0 } else { map.epoch() })
 }
 
 impl Leader {
@@ -368,7 +367,18 @@ impl Host for Leader {
         if self.map().is_gone(shard) {
             return Ok((participant::answer_for_gone(&steps), 0));
         }
-        let steps = wire::Steps { checked_epoch: self.checked_epoch, ..steps };
+        // Lost nodes that have returned could still answer for it.
+        let check_given_up = || {
+            if !self.map().is_given_up(shard) {
+                return Ok(());
+            }
+            let fault =
+                Fault::new(FaultCode::DeadlineExceeded, format!("shard {} is being revived", shard.get()));
+            Err(Fault { leader_node: self.node.node_id().get(), ..fault }.with_outcome(Outcome::NotApplied))
+        };
+        check_given_up()?;
+        let steps =
+            wire::Steps { checked_epoch: self.checked_epoch, node: self.node.node_id().get(), ..steps };
         if let Some(local) = self.node.shard(shard).and_then(|shard| Self::new(&self.node, shard).ok()) {
             let local = local.on_behalf_of(self.caller).serving(&steps);
             match participant::serve(&local, steps.clone(), deadline).await {
@@ -381,6 +391,7 @@ impl Host for Leader {
             }
         }
         let answer = caller::scope(self.caller, self.node.forwarder().steps(shard, steps, deadline)).await;
+        check_given_up()?;
         answer.map(|answer| (answer.body, answer.index)).map_err(|error| self.remote_fault(error))
     }
 

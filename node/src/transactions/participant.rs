@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use borough_proto::NodeId;
 use borough_proto::exchange::costly::in_place;
 use borough_proto::format::Feature;
 use borough_proto::http_api::TIME_AHEAD_MS_MAX;
@@ -95,6 +96,9 @@ pub(super) async fn acquire(
 /// # Errors
 /// Why they were not applied in time.
 pub async fn serve(host: &impl Host, steps: wire::Steps, deadline: Instant) -> Result<Entry, Fault> {
+    if host.map().is_lost(NodeId(steps.node)) {
+        return Err(Fault::new(FaultCode::Invalid, format!("node {} was removed by a revival", steps.node)));
+    }
     let mut replies =
         steps.units.iter().map(|unit| answer_from_memory(host, unit)).collect::<Result<Vec<_>, _>>()?;
     let mut tickets = Vec::new();

@@ -121,6 +121,7 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
         Target::SetEngine => Box::pin(operations::set_engine(call, body)).await,
         Target::Purge => Box::pin(operations::purge(call)).await,
         Target::RepairTime => Box::pin(operations::repair_time(call, body)).await,
+        Target::Revive => Box::pin(operations::revive(call, body)).await,
         Target::SetReplicas => Box::pin(operations::set_replicas(call, body)).await,
         Target::Upgrade => Box::pin(operations::upgrade(call)).await,
         Target::HotKeys => Box::pin(diagnostics::hot_keys(call)).await,

@@ -12,6 +12,7 @@ use borough_proto::exchange::channel::{ChannelSettings, cluster_client, met_expi
 use borough_proto::exchange::fence::{FencedChannel, Headers};
 use borough_proto::exchange::local::OWN_ADDRESS;
 use borough_proto::problem::ProblemKind;
+use borough_proto::wire::revivals_client::RevivalsClient;
 use borough_proto::wire::subscriptions_client::SubscriptionsClient;
 use borough_proto::wire::{self, access_client::AccessClient, cluster_client::ClusterClient};
 use tokio::time::Instant;
@@ -142,6 +143,23 @@ impl ClusterCalls {
             return Err(Refusal::new(ProblemType::DeadlineExceeded, detail).outcome(Outcome::Unknown));
         }
         Err(Refusal::new(kind, reply.refused).outcome(Outcome::NotApplied))
+    }
+
+    /// Previews, starts or shows a revival. Asking again is harmless.
+    ///
+    /// # Errors
+    /// 409, 503, or 504 when the outcome is not known.
+    pub(crate) async fn revive(
+        &self,
+        request: wire::ReviveRequest,
+        deadline: Instant,
+    ) -> Result<wire::OperateReply, Refusal> {
+        let call = async |channel: FencedChannel| RevivalsClient::new(channel).revive(request.clone()).await;
+        let reply = self.call_on(!request.validate_only, deadline, call).await?;
+        if reply.result() == OperateResult::Refused {
+            return Err(Refusal::new(ProblemType::Conflict, reply.refused).outcome(Outcome::NotApplied));
+        }
+        Ok(reply)
     }
 
     /// Creates, changes, seeks or deletes a subscription.

@@ -151,6 +151,8 @@ pub enum Target<'a> {
     Purge,
     /// `/admin/v1/cluster:repairTime`
     RepairTime,
+    /// `/admin/v1/cluster:revive`
+    Revive,
     /// `/admin/v1/cluster:setEngine`
     SetEngine,
     /// `/admin/v1/cluster:setReplicas`
@@ -263,6 +265,7 @@ impl<'a> Target<'a> {
             "/admin/v1/cluster" => return Ok(Self::Cluster),
             "/admin/v1/cluster:purge" => return Ok(Self::Purge),
             "/admin/v1/cluster:repairTime" => return Ok(Self::RepairTime),
+            "/admin/v1/cluster:revive" => return Ok(Self::Revive),
             "/admin/v1/cluster:setEngine" => return Ok(Self::SetEngine),
             "/admin/v1/cluster:setReplicas" => return Ok(Self::SetReplicas),
             "/admin/v1/cluster:upgrade" => return Ok(Self::Upgrade),

@@ -6,8 +6,8 @@ use borough_proto::diagnostics::{Diagnostics, HotKeys, QueryShapes};
 use borough_proto::doctor::Report;
 use borough_proto::http_api::{
     ClusterEventList, ClusterStatus, Collection, CollectionList, CollectionOptions, CollectionPatch,
-    FormatUpgrade, OperationList, OperationStatus, RebalancePlan, RepairTime, SetEngine, SetReplicas,
-    TimeRepairPlan,
+    FormatUpgrade, OperationList, OperationStatus, RebalancePlan, RepairTime, Revival, Revive, SetEngine,
+    SetReplicas, TimeRepairPlan,
 };
 use borough_proto::replicas::Marker;
 
@@ -23,6 +23,7 @@ use super::problems::{BodyProblems, CallProblems, Problem};
     mark_replicas,
     purge,
     repair_time,
+    revive,
     hot_keys,
     query_shapes,
     diagnostics,
@@ -115,6 +116,17 @@ fn purge() {}
         (status = 202, description = "Started; `Location` is the operation.", body = OperationStatus),
         (status = 409, response = Problem), BodyProblems, CallProblems))]
 fn repair_time() {}
+
+/// Remove lost nodes, and revive the shards that have no quorum without them
+///
+/// Acknowledged writes may be lost, and the nodes must never run again. With `validateOnly=true` it changes nothing.
+/// Sending it again returns the progress, and at last the report. It raises the data format to 7. 409 means that one of
+/// the nodes responds, that no shard needs it, or that a shard would start empty without `allowEmpty`.
+#[utoipa::path(post, path = "/admin/v1/cluster:revive", operation_id = "revive", tag = "admin", params(ValidateOnly, Timeout),
+    request_body(content = Revive, example = json!({"nodes": [4, 6]})),
+    responses((status = 200, description = "The preview, the progress or the report.", body = Revival),
+        (status = 409, response = Problem), BodyProblems, CallProblems))]
+fn revive() {}
 
 /// List the most used keys
 #[utoipa::path(get, path = "/admin/v1/hot-keys", operation_id = "hotKeys", tag = "admin", params(Timeout),

@@ -30,7 +30,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// For a call that changes an operation: it may have to wait for another leader of the catalog.
 const CALL_LIMIT: Duration = Duration::from_secs(30);
 /// Without an answer for this long, watching ends; the operation goes on.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 pub fn admin(target: &Target) -> Result<Admin> {
     Ok(client(target)?.admin().deadline(CALL_LIMIT))

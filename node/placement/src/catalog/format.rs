@@ -50,6 +50,7 @@ fn features_of(change: &Change) -> Vec<Feature> {
         },
         Change::SetReplicas(_) => vec![Feature::SetReplicas],
         Change::SetEngine(_) => vec![Feature::ClusterEngine],
+        Change::Revival(_) => vec![Feature::Revival],
         Change::StartPurge(_) => vec![Feature::Purge],
         Change::StartTimeRepair(_) => vec![Feature::TimeRepair],
         _ => Vec::new(),
@@ -120,8 +121,22 @@ pub fn is_raised_by(map: &wire::ClusterMap, command: &wire::CatalogCommand) -> b
 
 /// The reply to `command` if a node is too old for it.
 pub fn refusal(map: &wire::ClusterMap, command: &wire::CatalogCommand) -> Option<wire::CatalogReply> {
-    let reason = format::check_nodes_for(map, needed_by(command)).err()?;
+    let needed = needed_by(command);
+    if map.format >= needed {
+        return None;
+    }
+    let nodes = map.nodes.iter().filter(|info| !gives_up(map, command, info.id)).cloned().collect();
+    let staying = wire::ClusterMap { format: map.format, nodes, ..Default::default() };
+    let reason = format::check_nodes_for(&staying, needed).err()?;
     Some(wire::CatalogReply { outdated_node: true, ..refuse(reason) })
+}
+
+/// Whether `command` starts a revival that removes `node`, which then never runs again in any version.
+#[doc(hidden)]
+pub fn gives_up(map: &wire::ClusterMap, command: &wire::CatalogCommand, node: u64) -> bool {
+    let Some(Change::Revival(change)) = &command.change else { return false };
+    let Some(wire::revival_change::Action::Start(start)) = &change.action else { return false };
+    start.nodes.contains(&node) && super::revival::obstacle(map, &start.nodes).is_none()
 }
 
 /// Raises the format if `command` needs that, or returns its refusal.

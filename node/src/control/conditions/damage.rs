@@ -56,6 +56,12 @@ fn blocked(facts: &Facts<'_>, group: GroupId, info: &wire::ShardInfo) -> Option<
             format!("it needs that replica's vote while node {id} is down"),
             format!("restart node {id}, or add a new node and run `borough cluster remove {id}`"),
         ),
+        Some(id) if group != GroupId::META => (
+            format!("it has no leader while node {id} is down"),
+            format!(
+                "start node {id} with its own data directory; if that is lost, run `borough cluster revive {id}`"
+            ),
+        ),
         Some(id) => (
             format!("it has no leader while node {id} is down"),
             format!("start node {id} with its own data directory; if that is lost, {RECOVER}"),

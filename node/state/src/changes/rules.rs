@@ -101,6 +101,18 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
     }
 
+    /// Expires every earlier position, so that readers learn that the history has changed (I14).
+    pub(crate) fn restart_changes(&mut self) {
+        let now = self.rule_from_now();
+        if !self.shard.rules.is_empty() {
+            self.edit_rules(|rules| {
+                for rule in rules.collections.values_mut().chain(&mut rules.all) {
+                    *rule = Rule { images: rule.images, ..now };
+                }
+            });
+        }
+    }
+
     pub(super) fn rule_from_now(&self) -> Rule {
         Rule {
             images: Images::After.into(),

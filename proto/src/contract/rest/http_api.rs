@@ -21,6 +21,7 @@ mod query;
 mod record;
 mod reference;
 mod replicas;
+mod revival;
 mod size;
 mod start;
 mod subscription;
@@ -47,6 +48,7 @@ pub use query::{BatchGetKeysRequest, QueryItem, QueryPage, QueryPlan, QueryReque
 pub use record::{BatchRestore, Record, parse_time};
 pub use reference::{OnDelete, REFERENCE_INFIX, Reference, ReferenceDefinition, ReferenceList};
 pub use replicas::SetReplicas;
+pub use revival::{DoubtfulTransaction, Revival, RevivalDocument, Revive, RevivedShard, UniqueConflict};
 pub use size::Size;
 pub use start::StartProgress;
 pub use subscription::{

@@ -220,7 +220,13 @@ pub fn check_recipient(
     Ok(())
 }
 
-/// Checks that the node that sent a call or a response descends from the run that `map` records for it.
+/// Whether a node sent the call. Routers and clients do not name themselves.
+#[doc(hidden)]
+pub fn is_from_node(metadata: &MetadataMap) -> bool {
+    metadata.contains_key(FROM)
+}
+
+/// Checks that the node that sent a call or a response descends from the run that `map` records for it, and is not lost.
 ///
 /// # Errors
 /// As [`check_recipient`].
@@ -231,6 +237,9 @@ pub fn check_sender(metadata: &MetadataMap, map: &ClusterMap) -> Result<(), Stat
         Some((NodeId(node.parse().ok()?), lineage.parse::<Lineage>().ok()?))
     };
     let (node, lineage) = parse().ok_or_else(|| Status::unavailable(format!("malformed {FROM} header")))?;
+    if map.is_lost(node) {
+        return Err(Status::unavailable(format!("node {} was removed by a revival", node.get())));
+    }
     if lineage.descends_from(Run::recorded(map, node)) { Ok(()) } else { Err(copy_of(node)) }
 }
 

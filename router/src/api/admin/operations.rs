@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::format::{self, Feature};
-use borough_proto::http_api::{FormatUpgrade, RepairTime, SetEngine, SetReplicas};
+use borough_proto::http_api::{FormatUpgrade, RepairTime, Revive, SetEngine, SetReplicas};
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, REPLICAS_MAX};
 use borough_proto::problem::ProblemKind;
 use borough_proto::wire::{self, Control, operate_request::Call as Request};
@@ -18,6 +18,9 @@ use crate::http::answer::{empty, json, json_value};
 use crate::http::path::NodeChange;
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
+
+/// Every member probes each node that a revival names (I8).
+const LOST_NODES_MAX: usize = 1000;
 
 /// `POST /admin/v1/rebalances`: the plan, or the operation that was started.
 ///
@@ -154,6 +157,25 @@ pub async fn repair_time(call: &Call<'_>, body: &mut Body) -> Result<Response, R
     started(reply)
 }
 
+/// `POST /admin/v1/cluster:revive`: the preview, the progress or the report.
+///
+/// # Errors
+/// 400; 409 when the cluster refuses; 503, 504.
+pub async fn revive(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
+    check_post(&call.head.headers)?;
+    let validate_only = Query::parse(call.head.uri.query(), &[Param::ValidateOnly])?.validate_only;
+    let Revive { nodes, allow_empty, .. } = call.json(body, DOCUMENT_BYTES_MAX).await?;
+    if !(1..=LOST_NODES_MAX).contains(&nodes.len()) {
+        let detail = format!("nodes: must have 1 to {LOST_NODES_MAX} ids");
+        return Err(Refusal::new(ProblemType::BadRequest, detail).field("nodes"));
+    }
+    check_nodes_except(call, Feature::Revival.format(), &nodes).await?;
+    let request = wire::ReviveRequest { nodes, allow_empty, validate_only, forwarded: false };
+    let reply = call.app.cluster.revive(request, call.deadline).await?;
+    reached(call, reply.epoch).await?;
+    Ok(json(StatusCode::OK, reply.json))
+}
+
 /// `POST /admin/v1/cluster:upgrade`.
 ///
 /// # Errors
@@ -179,12 +201,20 @@ pub async fn raise_format(call: &Call<'_>, wanted: u32) -> Result<u32, Refusal> 
 /// Checks that every node supports the format `wanted`, and returns the cluster's format. An old node does not know
 /// the calls that need it, so it could not say why it refuses them.
 async fn check_nodes(call: &Call<'_>, wanted: u32) -> Result<u32, Refusal> {
+    check_nodes_except(call, wanted, &[]).await
+}
+
+async fn check_nodes_except(call: &Call<'_>, wanted: u32, lost: &[u64]) -> Result<u32, Refusal> {
     if format::of(&*call.map().await?) < wanted {
         call.app.catalog.catch_up(call.arrived, call.deadline).await?;
     }
     let map = call.map().await?;
-    format::check_nodes_for(map.wire(), wanted)
-        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+    let nodes = map.nodes().iter().filter(|info| !lost.contains(&info.id)).cloned().collect();
+    format::check_nodes_for(
+        &wire::ClusterMap { format: map.wire().format, nodes, ..Default::default() },
+        wanted,
+    )
+    .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
     Ok(format::of(&map))
 }
 

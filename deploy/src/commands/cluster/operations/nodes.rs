@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use borough_client::Admin;
-use borough_proto::conditions::LOST_QUORUM_REMEDY;
+use borough_proto::conditions::LOST_SHARD_REMEDY;
 use borough_proto::diagnostics::Diagnostics;
 use borough_proto::format::Feature;
 use borough_proto::http_api::NodeStatus;
@@ -56,7 +56,7 @@ pub(super) async fn wait_for_replacement(admin: &Admin, old: u64) -> Result<bool
         return Ok(false);
     }
     if before.shards.iter().any(|shard| shard.state == "unavailable") {
-        warn(&format!("no node can be replaced while a shard has no quorum; {LOST_QUORUM_REMEDY}"));
+        warn(&format!("no node can be replaced while a shard has no quorum; {LOST_SHARD_REMEDY}"));
     }
     let members =
         || before.nodes.iter().filter(|node| !matches!(node.state.as_str(), "draining" | "removed"));

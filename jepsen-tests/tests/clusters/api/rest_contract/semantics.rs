@@ -174,6 +174,11 @@ async fn examples(http: &Http) -> anyhow::Result<()> {
                 }
                 let reply =
                     http.call(method.clone(), &path).body(kind, body["example"].to_string()).send().await?;
+                // Nor has it lost a node.
+                if path.ends_with(":revive") {
+                    ensure!(reply.status == 409, "{reply}");
+                    continue;
+                }
                 ensure!(matches!(reply.status, 200..=202), "{reply}");
                 let failed_item = reply.json()?.to_string().contains("\"problem\"");
                 ensure!(!failed_item || path.ends_with(":batchGet"), "{reply}");

@@ -1,8 +1,9 @@
-//! Getting the data out of a cluster that has lost its quorum for good: stale reads and `borough recover`.
+//! Getting the data out of a cluster that has lost its quorum for good: stale reads, `borough recover` and revivals.
 
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
 mod directories;
+mod revival;
 mod survivor;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Condition, Kind, LOST_QUORUM_REMEDY, lost_quorum, without_ids};
+use super::{Condition, Kind, LOST_QUORUM_REMEDY, LOST_SHARD_REMEDY, lost_quorum, without_ids};
 use crate::http_api::{ClusterStatus, NodeStatus, OperationStatus, ShardStatus};
 use crate::wire;
 
@@ -24,13 +24,15 @@ pub fn of_status_with_builds(
 ) -> Vec<Condition> {
     let members: Vec<&NodeStatus> = status.nodes.iter().filter(|node| node.state != "removed").collect();
     let mut found = Vec::from_iter(lost_quorum(meta, status));
+    // A revival needs the meta group.
+    let lost_shard = if meta.is_some() && found.is_empty() { LOST_SHARD_REMEDY } else { LOST_QUORUM_REMEDY };
     // A group without a quorum cannot replace a replica, so removing its node would never finish.
     let can_repair = found.is_empty() && status.shards.iter().all(|shard| shard.state != "unavailable");
     // The meta leader raises `node_starting`, with progress that `status` lacks.
     let (starting, failed): (Vec<&NodeStatus>, Vec<&NodeStatus>) =
         members.iter().copied().filter(|node| is_silent(node)).partition(|node| node.state == "starting");
     found.extend(failed.iter().map(|node| silent_node(node, can_repair)));
-    found.extend(shards(&status.shards, !failed.is_empty(), !starting.is_empty()));
+    found.extend(shards(&status.shards, lost_shard, !failed.is_empty(), !starting.is_empty()));
     found.extend(redundancy(status.replication_factor, members.len()));
     found.extend(zones(&status.shards, &members));
     found.extend(status.operations.iter().filter_map(|operation| stuck(operation, index_builds, now_ms)));
@@ -54,12 +56,13 @@ fn silent_node(NodeStatus { id, addr, state, .. }: &NodeStatus, can_repair: bool
 
 fn shards(
     shards: &[ShardStatus],
+    lost_shard: &'static str,
     has_failed_nodes: bool,
     has_starting_nodes: bool,
 ) -> impl Iterator<Item = Condition> {
     let wait = "wait for the nodes that are starting; `borough cluster status` shows their progress";
     let (restore, complete) = if has_failed_nodes {
-        (LOST_QUORUM_REMEDY, "bring back their nodes; `borough cluster status` lists them")
+        (lost_shard, "bring back their nodes; `borough cluster status` lists them")
     } else if has_starting_nodes {
         (wait, wait)
     } else {

@@ -4,7 +4,12 @@ use super::cluster::is_silent;
 use super::{Condition, Kind};
 use crate::http_api::ClusterStatus;
 
-/// What to do when the meta group or a shard has lost the majority of its replicas.
+/// What to do when only shards have lost the majority of their replicas.
+pub const LOST_SHARD_REMEDY: &str = "start the stopped nodes with their own data directories, and wait for those \
+     whose /readyz says that they are starting. If the directories are lost, run `borough cluster revive NODE...` \
+     with their ids, which shows what may be lost and asks first";
+
+/// What to do when the meta group has lost the majority of its replicas.
 pub const LOST_QUORUM_REMEDY: &str = "start the stopped nodes with their own data directories, and wait for those \
      whose /readyz says that they are starting. If the directories are lost, stop the others, run \
      `borough recover --data-dir DIR... --to BACKUP`, and `borough restore --from BACKUP` into a new cluster";

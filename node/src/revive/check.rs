@@ -1,0 +1,156 @@
+//! Makes the claims of unique values and global rows follow the documents again (I13), while the indexes serve.
+//!
+//! A revived range may lack the claims of other shards' documents, and may have documents whose claims were given up
+//! since. Claims may also name documents that are lost.
+
+use std::sync::Arc;
+
+use borough_proto::http_api::{RevivalDocument, UniqueConflict};
+use borough_proto::key::hash_id;
+use borough_proto::positions::{HashRange, Positions};
+use borough_proto::query::row::{claim_owner, claims_of};
+use borough_proto::wire::revival_step::{self, Call};
+use borough_proto::wire::revival_step_reply::{Check, Duplicate};
+use borough_proto::wire::{self, Claim, DocumentKey, Fault, IndexState, OpStatus};
+use borough_proto::{ClusterMap, CollectionId, ShardId};
+use bytes::Bytes;
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::{RETRY, call};
+use crate::node::Node;
+use crate::placement::catalog::indexes::name;
+use crate::state::index::{Index, next_backfill};
+use crate::state::{self, parse_key};
+use crate::transactions::backfill::{STEP_DOCUMENTS, reindex};
+use crate::transactions::{Host, Leader, claims, scan};
+
+/// How many shards are checked at the same time.
+const SHARDS_AT_ONCE: usize = 16;
+
+/// The meta leader's pass over all shards. The next meta leader would start it again.
+pub(super) async fn run(node: &Arc<Node>) -> Vec<UniqueConflict> {
+    // 1 for the hashes that are done, which stays true through splits and merges.
+    let (mut done, mut conflicts) = (Positions::default(), Vec::new());
+    loop {
+        let map = node.map.get();
+        let left = map.shards().iter().filter(|info| done.lowest(HashRange::of_shard(info)) == 0);
+        let next: Vec<_> = left.take(SHARDS_AT_ONCE).collect();
+        if next.is_empty() {
+            return conflicts;
+        }
+        let checks: Vec<_> = next.iter().map(|info| check_shard(node, &map, info.id)).collect();
+        let results = join_all(checks).await;
+        for (info, found) in next.into_iter().zip(results) {
+            if let Some(found) = found {
+                conflicts.extend(found);
+                done.advance(HashRange::of_shard(info), 1);
+            }
+        }
+    }
+}
+
+/// `None` if the shard is split or merged meanwhile.
+async fn check_shard(node: &Arc<Node>, map: &ClusterMap, shard: u32) -> Option<Vec<UniqueConflict>> {
+    let mut found = Vec::new();
+    for index in &map.wire().indexes {
+        // One that is not ready is built again.
+        if !index.has_claims() || index.state() != IndexState::Ready {
+            continue;
+        }
+        for claims in [false, true] {
+            let mut cursor = Some(Bytes::new());
+            while let Some(after) = cursor {
+                let checked =
+                    persist(node, shard, revival_step::Check { index: index.id, claims, after }).await?;
+                found.extend(checked.duplicates.into_iter().map(|duplicate| conflict(map, index, duplicate)));
+                cursor = checked.next;
+            }
+        }
+    }
+    Some(found)
+}
+
+/// Repeats a step until it succeeds or the shard is gone. A locked document must not cost a large shard its progress.
+async fn persist(node: &Arc<Node>, shard: u32, wanted: revival_step::Check) -> Option<Check> {
+    let mut has_failed = false;
+    loop {
+        let map = node.map.get();
+        map.shard(ShardId(shard))?;
+        match call(node, &map, shard, Call::Check(wanted.clone())).await {
+            Ok(reply) => {
+                node.reports().revival_waits.lock().take_if(|_| has_failed);
+                return Some(reply.check.unwrap_or_default());
+            }
+            Err(cause) => *node.reports().revival_waits.lock() = Some(cause),
+        }
+        has_failed = true;
+        sleep(RETRY).await;
+    }
+}
+
+fn conflict(map: &ClusterMap, index: &wire::IndexInfo, duplicate: Duplicate) -> UniqueConflict {
+    let collection = map.collection_by_id(CollectionId(index.collection)).map(|info| info.name.clone());
+    let shown = |key: DocumentKey| {
+        let mut shown = RevivalDocument::default();
+        (shown.collection, shown.id, shown.sort) = (collection.clone().unwrap_or_default(), key.id, key.sort);
+        shown
+    };
+    let mut conflict = UniqueConflict::default();
+    conflict.index = name(map.wire(), index).unwrap_or_default();
+    conflict.documents = duplicate.documents.into_iter().map(shown).collect();
+    conflict
+}
+
+/// A leader's step: the next documents of an index, or its next claims.
+pub(super) async fn step(leader: &Leader, wanted: revival_step::Check) -> Result<Check, Fault> {
+    let (map, started) = (leader.map(), Instant::now());
+    let Some(info) = map.index(wanted.index).cloned() else { return Ok(Check::default()) };
+    let lost = map.wire().reviving().into_iter().flat_map(|reviving| &reviving.shards);
+    let revived: Positions = lost.filter_map(|lost| Some((lost.hashes?, 1))).collect();
+    let is_revived = |key: &DocumentKey| revived.at(hash_id(&key.id)) > 0;
+    // Claims are the documents of a hidden collection with the index's id.
+    let collection = if wanted.claims { info.id } else { info.collection };
+    let scanned = wire::IndexInfo { collection, ..info.clone() };
+    let (scanned, now_ms) =
+        (Index { info: scanned, cursor: wanted.after, ..Index::default() }, leader.now_ms());
+    let (next, records) = scan(leader, move |storage| {
+        let (step, keys) = next_backfill(&storage.space, &scanned, STEP_DOCUMENTS)?;
+        let mut records = Vec::new();
+        for key in keys.iter().filter_map(|key| parse_key(key)) {
+            records.extend(state::read(&storage.space, &key, now_ms)?.map(|document| (key, document)));
+        }
+        Ok((step.through, records))
+    })
+    .await?;
+    let mut duplicates = Vec::new();
+    if wanted.claims {
+        let claim = |(key, stored): (DocumentKey, wire::Document)| Claim {
+            key: Some(key),
+            owner: claim_owner(&stored.body),
+            replaces: stored.version,
+        };
+        let mut suspects: Vec<_> = records.into_iter().map(claim).collect();
+        suspects.retain(|claim| claim.key.iter().chain(&claim.owner).any(is_revived));
+        claims::delete_stale(leader, suspects).await?;
+    } else {
+        let needs =
+            |(key, document): (DocumentKey, wire::Document)| (key, claims_of(&info, (&document).into()));
+        let mut suspects: Vec<_> = records.into_iter().map(needs).collect();
+        suspects.retain(|(key, claims)| !claims.is_empty() && claims.iter().chain([key]).any(is_revived));
+        let keys = suspects.iter().map(|(key, _)| state::stored_key(key)).collect();
+        let index = Index { info: info.clone(), ..Index::default() };
+        let taken = Box::pin(reindex(leader, &index, keys, OpStatus::Taken)).await?;
+        suspects.retain(|(key, _)| taken.contains(&state::stored_key(key)));
+        for (key, needed) in suspects {
+            let mut holder = None;
+            for claim in needed {
+                let owner = claims::read(leader, claim).await?.and_then(|claim| claim.owner);
+                holder = holder.or(owner.filter(|owner| *owner != key));
+            }
+            duplicates.push(Duplicate { documents: [key].into_iter().chain(holder).collect() });
+        }
+    }
+    leader.node().pacer().idle_after(started).await;
+    Ok(Check { next, duplicates })
+}

@@ -1,0 +1,106 @@
+//! The meta leader's loop: takes the running revival from one entry of the catalog to the next.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use borough_proto::ClusterMap;
+use borough_proto::wire::revival_change::{Action, Switch};
+use borough_proto::wire::{self, catalog_command::Change};
+use tokio::time::{sleep, timeout};
+
+use super::{RETRY, Result, check, report, settle, survey};
+use crate::clock::now_ms;
+use crate::control::meta_leader::propose_local;
+use crate::fault::crash;
+use crate::node::Node;
+use crate::placement::revival::next_choice;
+
+const POLL: Duration = Duration::from_millis(200);
+const RECORD_MAX: Duration = Duration::from_secs(5);
+
+/// Runs until the node stops.
+pub(crate) async fn run(node: Arc<Node>) {
+    let mut maps = node.map.watch();
+    let leads = || node.meta().is_some_and(|meta| meta.is_leader());
+    let rounds = async {
+        loop {
+            let map = Arc::clone(&maps.borrow_and_update());
+            let Some(reviving) = map.wire().reviving() else {
+                let _ = maps.changed().await;
+                continue;
+            };
+            if !leads() {
+                sleep(POLL).await;
+                continue;
+            }
+            let outdated = async {
+                while leads() && node.map.get().wire().reviving() == Some(reviving) {
+                    sleep(POLL).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = outdated => {}
+                () = Box::pin(advance(&node, reviving)) => {}
+            }
+            *node.reports().revival_waits.lock() = None;
+        }
+    };
+    node.stop.run_until_cancelled(Box::pin(rounds)).await;
+}
+
+/// Works until the catalog has something to record, and records that.
+async fn advance(node: &Arc<Node>, reviving: &wire::Reviving) {
+    let action = loop {
+        // Other shards' replicas move meanwhile.
+        let map = node.map.get();
+        if map.wire().reviving() != Some(reviving) {
+            return;
+        }
+        if map.wire().lost_shards().next().is_none() {
+            break Box::pin(end(node)).await;
+        }
+        match Box::pin(revive(node, &map)).await {
+            Ok(action) => break action,
+            Err(cause) => *node.reports().revival_waits.lock() = Some(cause),
+        }
+        sleep(RETRY).await;
+    };
+    let change = wire::RevivalChange { stamp_ms: now_ms(), id: reviving.id, action: Some(action) };
+    let command = wire::CatalogCommand { change: Some(Change::Revival(change)) };
+    let proposed = timeout(RECORD_MAX, propose_local(node, &command)).await;
+    if !proposed.is_ok_and(|proposed| proposed.reply.is_some_and(|reply| reply.changed)) {
+        sleep(RETRY).await;
+    }
+}
+
+async fn revive(node: &Arc<Node>, map: &ClusterMap) -> Result<Action> {
+    let shards: Vec<u32> = map.wire().lost_shards().map(|lost| lost.id).collect();
+    let found = survey::take(node, map, &shards, &[]).await?;
+    let choice = next_choice(map.wire(), &node.observed.lock(), &found.survivors, found.highest_position)?;
+    if let Some(choice) = choice {
+        return Ok(Action::Choose(choice));
+    }
+    if !found.waits.is_empty() {
+        return Err(found.waits);
+    }
+    let mut report = report::current(&node.catalog.catalog());
+    settle::run(node, map, &mut report).await?;
+    crash::reached("revival-settled");
+    tracing::info!(
+        ?shards,
+        transactions_in_doubt = report.transactions.len(),
+        "switching to the revived shards"
+    );
+    let successors = map.wire().successors().map(|info| info.id).collect();
+    Ok(Action::Switch(Switch { successors, report: report::stored(report) }))
+}
+
+async fn end(node: &Arc<Node>) -> Action {
+    let conflicts = check::run(node).await;
+    tracing::info!(conflicts = conflicts.len(), "the revival has checked the indexes, and ends");
+    let mut report = report::current(&node.catalog.catalog());
+    "done".clone_into(&mut report.state);
+    report.conflicts = conflicts;
+    Action::End(report::stored(report))
+}
