@@ -22,6 +22,7 @@ mod index_scan;
 pub(crate) mod limits;
 pub mod locks;
 mod machine;
+mod outstanding;
 mod peek;
 mod row_cache;
 pub mod sweep;

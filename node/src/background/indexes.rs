@@ -1,7 +1,7 @@
 //! Schedules index work in the shards that this node leads: definitions, backfills, rechecks and claim cleanup.
 //! Documents from before format 3 are measured at the same pace.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use tokio::time::{Instant, sleep};
 use crate::node::Node;
 use crate::pace::StepSize;
 use crate::pause::Pause;
-use crate::state::index::{HiddenSearch, Index};
+use crate::state::index::{HiddenSearch, Index, with_released_claims};
+use crate::store::snapshot::Instance;
 use crate::transactions::{Host, Leader, backfill, background_deadline, claims, scan};
 
 const POLL: Duration = Duration::from_millis(200);
@@ -49,13 +50,13 @@ fn logged<T: Default>(result: Result<T, Fault>) -> T {
         .unwrap_or_default()
 }
 
+/// The `wanted` ones among the unfinished indexes of the shards that this node leads.
 fn led_indexes(node: &Arc<Node>, wanted: fn(&Index) -> bool) -> Vec<(Leader, Arc<Index>)> {
-    let mut found = Vec::new();
+    let (map, mut found) = (node.map.get(), Vec::new());
     for leader in Leader::all(node, |machine| !machine.indexes.load().is_empty()) {
-        let indexes = leader.machine().indexes.load();
-        found.extend(
-            indexes.all().filter(|index| wanted(index)).map(|index| (leader.clone(), Arc::clone(index))),
-        );
+        let work = leader.machine().index_work(&map);
+        let indexes = work.unfinished.iter().filter(|index| wanted(index));
+        found.extend(indexes.map(|index| (leader.clone(), Arc::clone(index))));
     }
     found
 }
@@ -211,22 +212,58 @@ async fn search_shard(node: &Node, leader: &Leader, index: &Arc<Index>) -> Resul
 }
 
 async fn clean(node: &Arc<Node>) {
+    let mut cleaned = HashSet::new();
     loop {
-        let mut more = false;
-        for (leader, index) in led_indexes(node, |index| index.info.has_claims() && !index.dropped) {
+        for (leader, index) in led_indexes(node, |index| index.info.global && !index.dropped) {
             if leader.map().is_deleted(index.info.id) {
-                if index.info.global {
-                    logged(backfill::drop_global(&leader, index.info.id).await);
-                }
-                continue;
+                logged(backfill::drop_global(&leader, index.info.id).await);
             }
-            more |= logged(claims::clean(&leader, index.info.id, leader.shard.group.state.applied()).await);
+        }
+        let mut more = false;
+        for (leader, index) in to_clean(node, &mut cleaned).await {
+            more |= logged(claims::clean(&leader, index, leader.shard.group.state.applied()).await);
         }
         if !more {
             sleep(MAINTAIN_EVERY).await;
         }
     }
 }
+
+/// The indexes with released claims in the shards that this node leads. `cleaned` has the spaces that had none, each
+/// with its applied index at that time. Only a later entry can release one, so they are not read again until then.
+async fn to_clean(node: &Arc<Node>, cleaned: &mut HashSet<(Instance, u64)>) -> Vec<(Leader, u32)> {
+    let (before, mut found) = (std::mem::take(cleaned), Vec::new());
+    for leader in Leader::all(node, |machine| !machine.indexes.load().is_empty()) {
+        if !leader.machine().index_work(&leader.map()).has_claims {
+            continue;
+        }
+        let state = (leader.storage().space.instance(), leader.shard.group.state.applied());
+        let ids = if before.contains(&state) {
+            Some(Vec::new())
+        } else {
+            logged(with_claims_to_clean(&leader).await.map(Some))
+        };
+        if ids.as_ref().is_some_and(Vec::is_empty) {
+            cleaned.insert(state);
+        }
+        found.extend(ids.into_iter().flatten().map(|id| (leader.clone(), id)));
+    }
+    found
+}
+
+/// Dropping a deleted index removes its list of released claims.
+async fn with_claims_to_clean(leader: &Leader) -> Result<Vec<u32>, Fault> {
+    let released = scan(leader, |storage| with_released_claims(&storage.space)).await?;
+    if released.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (map, indexes) = (leader.map(), leader.machine().indexes.load());
+    let ids = indexes.all().filter(|index| !index.dropped).map(|index| index.info.id);
+    Ok(ids.filter(|id| released.contains(id) && !map.is_deleted(*id)).collect())
+}
+
+#[cfg(test)]
+mod idle_tests;
 
 #[cfg(test)]
 mod tests {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use borough_proto::diagnostics::{NodeDiagnostics, RoundTrip};
 use borough_proto::exchange::leader::{Failure, call_leader, candidates};
 use borough_proto::units::millis;
-use borough_proto::{NodeId, ReplicaId, wire};
+use borough_proto::{ClusterMap, NodeId, ReplicaId, wire};
 use tokio::time::Instant;
 
 use super::housekeeping::check_disk;
@@ -96,6 +96,9 @@ async fn send_report(node: &Arc<Node>, report: wire::NodeReport, heard: &mut Hea
     if reply.remote_sizes.is_some() || quotas::limited(&node.map.get()).is_empty() {
         node.reports().remote_sizes.store(reply.remote_sizes.map(Arc::new));
     }
+    if node.map.get().epoch() >= reply.map_epoch && reply.term >= node.meta_term.load(Ordering::SeqCst) {
+        *node.reports().map_confirmed.lock() = Some(Instant::now());
+    }
     // The map that the leader had at the last report should have arrived by now.
     if node.map.get().epoch() < heard.map_epoch {
         node.newer_map.send_replace(Some(leader));
@@ -156,7 +159,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
                 .is_some_and(|shard| map.shards().iter().any(|info| info.id == shard.get()));
         wire::ReplicaReport {
             sizes: machine.filter(|_| tells_sizes).map(|machine| quotas::sizes(machine, &limited)),
-            unreadable_times: machine.map(|machine| unreadable_times(machine)).unwrap_or_default(),
+            unreadable_times: machine.map(|machine| unreadable_times(&map, machine)).unwrap_or_default(),
             held_back_jobs: machine
                 .filter(|_| view.is_leader)
                 .map(|machine| machine.held_back_jobs())
@@ -296,11 +299,14 @@ fn slowest_links(node: &Node) -> Vec<RoundTrip> {
 }
 
 fn index_progress(node: &Node, group: &Group, machine: &ShardMachine) -> Vec<wire::IndexProgress> {
-    let (map, indexes, storage) = (node.map.get(), machine.indexes.load(), group.state.space());
+    let map = node.map.get();
+    let (work, storage) = (machine.index_work(&map), group.state.space());
     let Some(shard) = group.group.shard().and_then(|shard| map.shard(shard)) else { return Vec::new() };
     let is_ready = |id| map.index(id).is_some_and(|info| info.state() == wire::IndexState::Ready);
-    let open =
-        indexes.all().filter(|index| !index.is_counter() && !index.dropped && !is_ready(index.info.id));
+    let open = work
+        .unfinished
+        .iter()
+        .filter(|index| !index.is_counter() && !index.dropped && !is_ready(index.info.id));
     let mut all: Vec<_> =
         open.filter_map(|index| state::index::progress(&storage.space, index, shard).ok()).collect();
     all.extend(
@@ -314,9 +320,10 @@ fn index_progress(node: &Node, group: &Group, machine: &ShardMachine) -> Vec<wir
     all
 }
 
-fn unreadable_times(machine: &ShardMachine) -> BTreeMap<u64, u64> {
+fn unreadable_times(map: &Arc<ClusterMap>, machine: &ShardMachine) -> BTreeMap<u64, u64> {
+    let ids = machine.active_subscriptions(map);
     let (queues, now_ms) = (machine.queues.borrow(), clock::now_ms());
-    let counts = queues.all().map(|queue| (queue.info.id, queue.unreadable_times(now_ms)));
+    let counts = ids.iter().filter_map(|&id| Some((id, queues.get(id)?.unreadable_times(now_ms))));
     counts.filter(|&(_, count)| count > 0).collect()
 }
 

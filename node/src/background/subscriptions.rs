@@ -48,10 +48,8 @@ async fn maintain(node: &Arc<Node>, leader: Leader) -> Leader {
     let mut more = true;
     while std::mem::take(&mut more) {
         let map = node.map.get();
-        let mut ids: BTreeSet<_> =
-            leader.machine().queues.borrow().all().map(|queue| queue.info.id).collect();
-        ids.extend(map.wire().subscriptions.iter().map(|info| info.id));
-        for id in ids {
+        let ids = leader.machine().active_subscriptions(&map);
+        for &id in ids.iter() {
             let subscription =
                 Subscription { node, leader: &leader, id, deadline: Instant::now() + STEP_TIMEOUT };
             match subscription.maintain(&map).await {
@@ -68,8 +66,8 @@ async fn maintain(node: &Arc<Node>, leader: Leader) -> Leader {
 /// After a leader whose clock was ahead, the shard's time would stand still, and no lease would end for that long.
 async fn keep_time_running(leader: &Leader) {
     let crate::state::Header { time_ms, repair, .. } = leader.machine().header();
-    let has_leases = leader.machine().queues.borrow().all().any(|queue| queue.delivered > 0);
-    if has_leases && time_ms > now_ms().saturating_add(AHEAD_MS_MAX) {
+    let has_leases = || leader.machine().queues.borrow().all().any(|queue| queue.delivered > 0);
+    if time_ms > now_ms().saturating_add(AHEAD_MS_MAX) && has_leases() {
         let tick = wire::Command {
             stamp_ms: time_ms.saturating_add(ADVANCE_MS),
             known_repair: Some(repair),

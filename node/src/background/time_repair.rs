@@ -41,7 +41,7 @@ fn leads(node: &Node) -> bool {
 }
 
 async fn advance(node: &Arc<Node>) {
-    let catalog = node.catalog.catalog();
+    let catalog = node.catalog.shared();
     let Some((operation, map)) = current(&catalog).zip(catalog.map.as_ref()) else { return };
     let is_running = || node.catalog.operation_state(operation.id) == Some(OperationState::Running);
     let shards = left(map, &node.observed.lock(), operation.id);

@@ -88,7 +88,7 @@ async fn expire(node: &Arc<Node>) {
     if node.map.get().wire().backup_chains.is_empty() || !node.meta().is_some_and(|meta| meta.is_leader()) {
         return;
     }
-    let (stamp_ms, chains) = (now_ms(), node.catalog.catalog().chain_expires_ms);
+    let (stamp_ms, chains) = (now_ms(), node.catalog.shared().chain_expires_ms.clone());
     if let Some((chain, _)) = chains.into_iter().find(|&(_, expires_ms)| expires_ms <= stamp_ms) {
         tracing::info!(chain, "backup chain expired; the next backup will be a full one");
         let change = Some(Change::Backup(wire::BackupChange { stamp_ms, ..Default::default() }));

@@ -20,7 +20,7 @@ const DELETED_MAX: usize = 1024;
 
 /// Applies catalog commands and publishes each new cluster map to the node.
 pub struct CatalogMachine {
-    catalog: Mutex<wire::Catalog>,
+    catalog: Mutex<Arc<wire::Catalog>>,
     map: MapCell,
     /// The latest deletions that this process has applied. Below data format 4 the catalog keeps none.
     deleted: Mutex<VecDeque<String>>,
@@ -38,7 +38,12 @@ impl CatalogMachine {
 
     /// All of the catalog as applied here.
     pub fn catalog(&self) -> wire::Catalog {
-        self.catalog.lock().clone()
+        Arc::unwrap_or_clone(self.shared())
+    }
+
+    /// [`Self::catalog`] without a copy. It is the same allocation until the catalog changes.
+    pub(crate) fn shared(&self) -> Arc<wire::Catalog> {
+        Arc::clone(&self.catalog.lock())
     }
 
     pub fn operation_state(&self, id: u64) -> Option<wire::OperationState> {
@@ -87,7 +92,7 @@ impl Machine for CatalogMachine {
             })?,
             None => wire::Catalog::default(),
         };
-        *self.catalog.lock() = catalog;
+        *self.catalog.lock() = Arc::new(catalog);
         self.publish();
         Ok(())
     }
@@ -98,7 +103,7 @@ impl Machine for CatalogMachine {
         commands: &[(u64, Bytes)],
         position: (Bytes, Bytes),
     ) -> Result<Vec<Reply>, StoreError> {
-        let mut next = self.catalog.lock().clone();
+        let mut next = self.catalog();
         let replies = commands
             .iter()
             .map(|(index, bytes)| match wire::CatalogCommand::decode(bytes.clone()) {
@@ -114,7 +119,9 @@ impl Machine for CatalogMachine {
             changes.push((Bytes::from_static(CATALOG_KEY), Some(next.encode_to_vec().into())));
         }
         space.apply(Batch { changes })?;
-        *self.catalog.lock() = next;
+        if next != *self.shared() {
+            *self.catalog.lock() = Arc::new(next);
+        }
         self.publish();
         Ok(replies)
     }

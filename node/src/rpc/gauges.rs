@@ -47,7 +47,7 @@ fn start(progress: Option<&StartProgress>) {
 fn cluster(node: &Node) {
     let leads = health::leads_meta(node);
     gauge!("borough_meta_leader").set(u8::from(leads));
-    let catalog = node.catalog.catalog();
+    let catalog = node.catalog.shared();
     let details = if leads { conditions::status(node, &catalog) } else { Default::default() };
     let (status, raised) = (details.base, details.conditions.unwrap_or_default());
     for &kind in Kind::ALL {
@@ -135,7 +135,9 @@ fn subscriptions(node: &Node) {
         for queue in queues.all().filter(|queue| !queue.removed) {
             (events, missing) = (events + queue.events, missing + queue.missing);
             waiting += queue.waiting;
-            if let Ok(Some(oldest_ms)) = oldest_ms(&shard.group.state.space().space, queue) {
+            if queue.events > 0
+                && let Ok(Some(oldest_ms)) = oldest_ms(&shard.group.state.space().space, queue)
+            {
                 age_ms = age_ms.max(clock::now_ms().saturating_sub(oldest_ms));
             }
         }

@@ -31,10 +31,10 @@ impl BacklogRisks {
         found_idle.map_or(Duration::ZERO, |found| found.elapsed())
     }
 
-    /// Also forgets the subscriptions that are gone.
+    /// Also forgets the backlogs that are gone or empty.
     pub(crate) fn report(&self, queues: &Queues) -> BTreeMap<u64, BacklogRisk> {
         let mut all = self.0.lock();
-        all.retain(|&subscription, _| queues.get(subscription).is_some());
+        all.retain(|&subscription, _| queues.get(subscription).is_some_and(|queue| queue.events > 0));
         all.iter().map(|(&subscription, noted)| (subscription, noted.risk)).collect()
     }
 }

@@ -20,6 +20,7 @@ use super::backpressure::Backpressure;
 use super::checkpoints::Checkpoints;
 use super::cost::Estimator;
 use super::locks::Locks;
+use super::outstanding::Outstanding;
 use super::row_cache::RowCache;
 use super::throttle::Throttle;
 use super::unapplied::Unapplied;
@@ -60,6 +61,7 @@ pub struct ShardMachine {
     pub(super) stalls: Mutex<BTreeMap<u64, tokio::time::Instant>>,
     pub(crate) backlog_risks: BacklogRisks,
     pub indexes: ArcSwap<Indexes>,
+    pub(super) outstanding: Outstanding,
     /// Read-locked by each step of an index build, which reads documents' keys and then logs them.
     pub(crate) index_steps: tokio::sync::RwLock<()>,
     /// Held during the read-only pass of a deletion in steps, so that a shard has the keys of only one in memory (I8).
@@ -131,6 +133,7 @@ impl ShardMachine {
             stalls: Mutex::default(),
             backlog_risks: BacklogRisks::default(),
             indexes: ArcSwap::default(),
+            outstanding: Outstanding::default(),
             rows: RwLock::default(),
             row_cache: RowCache::default(),
             emptied: Emptied::default(),
@@ -181,6 +184,18 @@ impl ShardMachine {
     /// The bytes that a collection has here, as far as it is measured.
     pub(crate) fn size(&self, collection: u32) -> u64 {
         self.sizes.lock().get(&collection).copied().unwrap_or(0)
+    }
+
+    /// [`Self::size`] of those of the ascending `collections` that have any bytes here.
+    pub(crate) fn sizes_of(&self, collections: &[u32]) -> BTreeMap<u32, u64> {
+        let sizes = self.sizes.lock();
+        let mut found = if sizes.len() < collections.len() {
+            sizes.clone()
+        } else {
+            collections.iter().filter_map(|id| Some((*id, *sizes.get(id)?))).collect()
+        };
+        found.retain(|id, bytes| *bytes > 0 && collections.binary_search(id).is_ok());
+        found
     }
 
     /// About what the shard stores besides its documents.

@@ -23,12 +23,15 @@ pub(crate) use history::count_seeded;
 pub use read::{Query, Unreadable, oldest, read_page, scan};
 #[doc(hidden)]
 pub use reserve::read_reserve;
+#[doc(hidden)]
+pub use retention::is_trim_due_under;
 pub use retention::{holds, is_trim_due};
 pub use rules::{Rule, Rules};
 
 use crate::apply::{Apply, bytes_u64};
 use crate::documents::record::{CLAIM, Record};
 use crate::fault::defect::{self, Defect};
+use crate::revive::Shift;
 use crate::store::{KeyRange, StoreError};
 use crate::{View, damaged, keys};
 
@@ -174,6 +177,20 @@ impl<V: View + ?Sized> Apply<'_, V> {
             ..Default::default()
         };
         self.store_change(&record);
+        Ok(())
+    }
+
+    /// Shifts the versions in a record, whose events may still be queued. It keeps its position.
+    pub(super) fn shift_change(&mut self, key: Bytes, value: Bytes, shift: Shift) -> Result<(), StoreError> {
+        let old_bytes = value.len();
+        let mut record: ChangeRecord = decode(value)?;
+        (record.version, record.before_version) = (shift.of(record.version), shift.of(record.before_version));
+        let grown = bytes_u64(record.encoded_len().saturating_sub(old_bytes));
+        self.header.changes_bytes = self.header.changes_bytes.saturating_add(grown);
+        if record.images.is_some() {
+            self.count_change(record.collection, grown.cast_signed());
+        }
+        self.overlay.put(key, record.encode_to_vec().into());
         Ok(())
     }
 

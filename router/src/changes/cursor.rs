@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use borough_proto::positions::Positions;
+use borough_proto::positions::{HashRange, Positions};
 use prost::Message;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -80,6 +80,17 @@ impl Cursor {
             || self.followed.contains(&(xxh3_64(collection.as_bytes()) as u32))
     }
 
+    /// Keeps only the progress in `range`, which is a part of what was watched so far.
+    pub fn narrow(&mut self, range: HashRange) {
+        self.positions = self.positions.restricted(range);
+        let Some(place) = &mut self.snapshot else { return };
+        if place.hash > range.last {
+            *place = Snapshot { collection: place.collection.saturating_add(1), ..Snapshot::default() };
+        } else if place.hash < range.first {
+            *place = Snapshot { collection: place.collection, ..Snapshot::default() };
+        }
+    }
+
     /// The token. `query` is the fingerprint of what is watched.
     pub fn encode(&self, query: u64) -> String {
         let steps = self.positions.steps().iter();
@@ -99,16 +110,21 @@ impl Cursor {
     }
 
     /// `None` if the token is damaged or belongs to another query.
+    #[cfg(feature = "fuzzing")]
     pub fn decode(token: &str, query: u64) -> Option<Self> {
+        Self::decode_any(token, [query]).map(|(cursor, _)| cursor)
+    }
+
+    /// Also returns the one of `queries` that the token belongs to. `None` if it is damaged or belongs to none.
+    pub fn decode_any(token: &str, queries: impl IntoIterator<Item = u64>) -> Option<(Self, u64)> {
         let bytes = URL_SAFE_NO_PAD.decode((token.len() <= TOKEN_BYTES_MAX).then_some(token)?).ok()?;
         let (payload, checksum) = bytes.split_last_chunk()?;
-        if xxh3_64_with_seed(payload, query) != u64::from_be_bytes(*checksum) {
-            return None;
-        }
+        let checksum = u64::from_be_bytes(*checksum);
+        let query = queries.into_iter().find(|&query| xxh3_64_with_seed(payload, query) == checksum)?;
         let Encoded { cluster, collection, lasts, positions, snapshot, followed, began } =
             Encoded::decode(payload.strip_prefix(&[VERSION])?).ok()?;
         let steps: Vec<_> = lasts.into_iter().map(|last| !last.reverse_bits()).zip(positions).collect();
         let (positions, followed) = (steps.try_into().ok()?, followed.into_iter().collect());
-        Some(Self { cluster, collection, positions, snapshot, followed, began })
+        Some((Self { cluster, collection, positions, snapshot, followed, began }, query))
     }
 }

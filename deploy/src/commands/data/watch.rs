@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use borough_client::{Error, Json, ProblemType, Watch};
+use borough_client::{Error, Json, ProblemKind, ProblemType, Watch};
 use borough_proto::limits::PAGE_SIZE_MAX;
 
 use crate::cli::{WatchArgs, WatchStart};
@@ -83,6 +83,13 @@ fn save(path: &Path, token: &str) -> std::io::Result<()> {
 }
 
 fn explain(error: Error, token_file: Option<&Path>) -> anyhow::Error {
+    if error.problem().and_then(ProblemKind::of) == Some(ProblemKind::TOO_MANY_SHARDS) {
+        let copy = token_file.map(|path| format!(", each with its own copy of {}", path.display()));
+        return anyhow::anyhow!(
+            "{error}\nhint: run this command once for each of these slices, with --slice K/N{}",
+            copy.unwrap_or_default()
+        );
+    }
     let is_unusable = matches!(error, Error::PositionExpired(_))
         || error.problem().is_some_and(|problem| problem.problem_type() == Some(ProblemType::BadPageToken));
     match token_file.filter(|_| is_unusable) {

@@ -1,13 +1,37 @@
 //! Index builds and checks of references that wait for documents to be repaired, and definitions whose paths look mistaken. Neither ends by itself.
 
+use std::collections::BTreeMap;
+
 use borough_proto::conditions::{Condition, DOCUMENT_NEEDS_REPAIR, DOCUMENTS_NEED_REPAIR, Kind};
 use borough_proto::query::rules;
-use borough_proto::wire::{IndexInfo, IndexState};
+use borough_proto::wire::{self, IndexInfo, IndexState};
 
-use super::Facts;
+use super::{CONDITIONS_MAX, Facts};
 use crate::placement::builds;
 
 const NAMED_MAX: usize = 10;
+
+/// What these conditions need of all definitions. It is worked out once for each map.
+#[derive(Default)]
+pub(crate) struct Definitions {
+    epoch: Option<u64>,
+    mistaken_paths: Vec<Condition>,
+    /// The indexes and references that some documents may not fit.
+    unchecked: Vec<IndexInfo>,
+}
+
+impl Definitions {
+    pub(super) fn follow(&mut self, map: &wire::ClusterMap) {
+        if self.epoch.replace(map.epoch) == Some(map.epoch) {
+            return;
+        }
+        let is_unchecked = |index: &&IndexInfo| {
+            index.state() != IndexState::Ready || (index.has_nested_reference() && !index.checks_arrays)
+        };
+        self.unchecked = map.indexes.iter().filter(is_unchecked).cloned().collect();
+        self.mistaken_paths = mistaken_paths(map);
+    }
+}
 
 /// Names the documents at fault for a reference with a nested path. `conditions::without_ids` can hide them.
 fn named_misfits(facts: &Facts<'_>, index: &IndexInfo) -> Option<String> {
@@ -67,15 +91,26 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
         );
         Some(Kind::INDEX_BLOCKED.warning(subject, message, remedy))
     };
-    facts.map.indexes.iter().filter(|index| index.state() != IndexState::Ready).filter_map(blocked).collect()
+    let building = facts.definitions.unchecked.iter().filter(|index| index.state() != IndexState::Ready);
+    building.filter_map(blocked).collect()
 }
 
 pub(super) fn suspect_paths(facts: &Facts<'_>) -> Vec<Condition> {
-    let mut doubts = Vec::new();
-    for info in &facts.map.collections {
-        for index in facts.map.indexes.iter().filter(|index| index.collection == info.id) {
-            doubts.extend(index.doubt().map(|doubt| (index.label(facts.map), doubt)));
+    let Definitions { mistaken_paths, unchecked, .. } = facts.definitions;
+    let hidden = unchecked.iter().filter_map(|index| hidden_keys(facts, index));
+    mistaken_paths.iter().cloned().chain(hidden).collect()
+}
+
+fn mistaken_paths(map: &wire::ClusterMap) -> Vec<Condition> {
+    let mut of_indexes = BTreeMap::<u32, Vec<(String, String)>>::new();
+    for index in &map.indexes {
+        if let Some(doubt) = index.doubt() {
+            of_indexes.entry(index.collection).or_default().push((index.label(map), doubt));
         }
+    }
+    let mut doubts = Vec::new();
+    for info in &map.collections {
+        doubts.extend(of_indexes.remove(&info.id).unwrap_or_default());
         for (name, condition) in info.rules_by_name() {
             doubts
                 .extend(rules::doubt(&condition).map(|doubt| (format!("rule {}/{name}", info.name), doubt)));
@@ -85,6 +120,36 @@ pub(super) fn suspect_paths(facts: &Facts<'_>) -> Vec<Condition> {
         let message = format!("{subject} may have no effect, because a path looks mistaken: {doubt}");
         Kind::PATH_SUSPECT.warning(subject, message, "replace it with one that has the path that you mean")
     };
-    let hidden = facts.map.indexes.iter().filter_map(|index| hidden_keys(facts, index));
-    doubts.into_iter().map(warning).chain(hidden).collect()
+    doubts.into_iter().take(CONDITIONS_MAX).map(warning).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn definitions_are_examined_once_for_each_map() {
+        let index = |id, path: &str, state: IndexState| IndexInfo {
+            id,
+            collection: 1,
+            fields: vec![wire::IndexField { path: path.to_owned(), ..Default::default() }],
+            state: state.into(),
+            ..Default::default()
+        };
+        let mut map = wire::ClusterMap {
+            collections: vec![wire::CollectionInfo { id: 1, ..Default::default() }],
+            indexes: (2..500).map(|id| index(id, "email", IndexState::Ready)).collect(),
+            ..Default::default()
+        };
+        let mut definitions = Definitions::default();
+        let mut counts = |map: &wire::ClusterMap| {
+            definitions.follow(map);
+            (definitions.mistaken_paths.len(), definitions.unchecked.len())
+        };
+        assert_eq!(counts(&map), (0, 0));
+        map.indexes.push(index(500, "tags[0]", IndexState::Building));
+        assert_eq!(counts(&map), (0, 0));
+        map.epoch += 1;
+        assert_eq!(counts(&map), (1, 1));
+    }
 }

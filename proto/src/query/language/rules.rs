@@ -135,11 +135,13 @@ impl wire::IndexInfo {
 impl wire::ClusterMap {
     /// By collection, the number of rules and indexes that need data format 4, if there are any.
     pub fn format4_definitions(&self) -> BTreeMap<String, u64> {
-        let indexes: Vec<_> =
-            self.indexes.iter().filter(|index| index.is_extended() && index.reference.is_none()).collect();
+        let mut indexes = BTreeMap::<u32, usize>::new();
+        for index in self.indexes.iter().filter(|index| index.is_extended() && index.reference.is_none()) {
+            *indexes.entry(index.collection).or_default() += 1;
+        }
         let count = |info: &wire::CollectionInfo| {
             let rules = info.rules.as_ref().map_or(0, |rules| rules.conditions.len());
-            (rules + indexes.iter().filter(|index| index.collection == info.id).count()) as u64
+            (rules + indexes.get(&info.id).copied().unwrap_or(0)) as u64
         };
         let counted = self.collections.iter().map(|info| (info.name.clone(), count(info)));
         counted.filter(|(_, count)| *count > 0).collect()

@@ -79,6 +79,24 @@ pub async fn slices(http: &Http) -> Result<()> {
         all.extend(listed);
     }
     check_eq!(ids(&all), Vec::from_iter(0..60));
+
+    // A watch of all ids continues in slices, in the middle of its listing and in the middle of the changes.
+    let mut token = String::new();
+    for (round, kind) in [(None, "current"), (Some(4), "replaced")] {
+        if let Some(round) = round {
+            write_round(http, "sliced", 60, round).await?;
+        }
+        let whole = "/v1/sliced:watch?from=documents&pageSize=25";
+        let page = http.get(&format!("{whole}&pageToken={token}")).expect(200).await?.json()?;
+        let (mut events, middle) =
+            (page["items"].as_array().cloned().unwrap_or_default(), text(&page["nextPageToken"]));
+        for number in 1..=5 {
+            events.extend(drain(http, &format!("{whole}&slice={number}/5"), middle).await?.0);
+        }
+        check_eq!(ids(&events), Vec::from_iter(0..60));
+        check_eq!(kinds(&events).iter().filter(|found| **found == kind).count(), 60);
+        token = drain(http, whole, middle).await?.1;
+    }
     Ok(())
 }
 
@@ -134,13 +152,13 @@ pub async fn refusals(http: &Http) -> Result<()> {
         let problem = http.get(&format!("/v1/gaps:watch?{query}")).refused(ProblemType::BadParameter).await?;
         check_eq!(problem.field.as_deref(), query.split('=').next());
     }
-    for path in [
-        "users:watch?pageToken=",
-        "gaps:watch?slice=1/2&pageToken=",
-        "gaps:watch?pageToken=A",
-        "gaps?pageToken=",
-    ] {
+    for path in ["users:watch?pageToken=", "gaps:watch?pageToken=A", "gaps?pageToken="] {
         http.get(&format!("/v1/{path}{token}")).refused(ProblemType::BadPageToken).await?;
+    }
+    let half = drain(http, "/v1/gaps:watch?slice=1/2", &token).await?.1;
+    for slice in ["", "slice=2/2&", "slice=2/3&"] {
+        let path = format!("/v1/gaps:watch?{slice}pageToken={half}");
+        http.get(&path).refused(ProblemType::BadPageToken).await?;
     }
     configure(http, "gaps", json!({"changes": null})).await?;
     let later = record(http, "gaps").await?;

@@ -14,7 +14,7 @@ use super::Watcher;
 use crate::api::call::{Call, collection};
 use crate::changes::cursor::{Cursor, SHARDS_MAX, Snapshot};
 use crate::changes::feed::{Feed, Scope};
-use crate::changes::{expired, not_recorded, refusal};
+use crate::changes::{expired, not_recorded, refusal, slices};
 use crate::http::path::Target;
 use crate::http::refusal::Refusal;
 use crate::http::watch_query::{Start, WatchQuery};
@@ -64,7 +64,7 @@ impl Watcher {
         let (map, fingerprint) = (call.map().await?, subject.fingerprint(range));
         let cluster = xxh3_64(map.cluster_id().as_bytes());
         let cursor = match token {
-            Some(token) => resume(token, fingerprint, cluster, collection.is_some())?,
+            Some(token) => resume(token, &subject, range, cluster)?,
             None => Cursor { cluster, collection, ..Cursor::default() },
         };
         let filter = ChangeFilter { collection: cursor.collection, partition, all: false };
@@ -172,29 +172,78 @@ impl Watcher {
     }
 }
 
-fn resume(token: &str, fingerprint: u64, cluster: u64, of_collection: bool) -> Result<Cursor, Refusal> {
-    match Cursor::decode(token, fingerprint).filter(|cursor| cursor.collection.is_some() == of_collection) {
-        Some(cursor) if cursor.cluster == cluster => Ok(cursor),
+/// A collection's token also continues any part of its range. No release's token names that range, so it is searched for.
+fn resume(token: &str, subject: &Subject, range: HashRange, cluster: u64) -> Result<Cursor, Refusal> {
+    let (own, of_collection) = (subject.fingerprint(range), matches!(subject, Subject::Collection(_)));
+    let wider = slices::around(range).take_while(|_| of_collection).map(|wider| subject.fingerprint(wider));
+    let decoded = Cursor::decode_any(token, std::iter::once(own).chain(wider));
+    match decoded.filter(|(cursor, _)| cursor.collection.is_some() == of_collection) {
+        Some((mut cursor, query)) if cursor.cluster == cluster => {
+            if query != own {
+                cursor.narrow(range);
+            }
+            Ok(cursor)
+        }
         Some(_) => Err(expired(
             "the token is from another cluster; if that is unexpected, check the router's address",
         )),
         None => {
-            let detail = "the token is damaged or belongs to another feed; use it with the same collection, partition and slice";
+            let detail = "the token is damaged or belongs to another feed; use it with the same collection or partition, and with its slice or a part of that slice";
             Err(Refusal::new(ProblemType::BadPageToken, detail).field("pageToken"))
         }
     }
 }
 
 fn check_width(map: &ClusterMap, range: HashRange) -> Result<(), Refusal> {
-    let index = |hash| map.position_of_hash(hash).unwrap_or(0);
-    let fits = |range: HashRange| index(range.last) - index(range.first) < SHARDS_MAX;
-    if fits(range) {
+    if slices::fits(map, range) {
         return Ok(());
     }
-    let all_fit = |&count: &u32| (0..count).filter_map(|index| HashRange::slice(index, count)).all(fits);
-    let count = (2..1024).find(all_fit).unwrap_or(1024);
+    let parts = match slices::divide(map, range) {
+        Some((numbers, count)) => {
+            format!("slice={}/{count} to slice={}/{count}", numbers.start(), numbers.end())
+        }
+        None => "narrower slices".to_owned(),
+    };
     let detail = format!(
-        "one watch covers at most {SHARDS_MAX} shards; watch slice=1/{count} to slice={count}/{count}"
+        "one watch covers at most {SHARDS_MAX} shards; watch {parts}, and resume each from your last token, if you have one"
     );
     Err(Refusal::new(ProblemKind::TOO_MANY_SHARDS, detail).field("slice").limit(SHARDS_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use borough_proto::positions::Positions;
+
+    use super::*;
+
+    #[test]
+    fn a_token_continues_any_part_of_its_slice_and_nothing_else() {
+        let slice = |number: u32, count| HashRange::slice(number - 1, count).unwrap();
+        let users = Subject::Collection("users".to_owned());
+        let (third, hash) = (slice(2, 3), slice(5, 9).first + 1);
+        let snapshot = Some(Snapshot { collection: 4, hash, id: Some("a".to_owned()), sort: None });
+        let positions = Positions::uniform(7).restricted(third);
+        let cursor = Cursor { cluster: 1, collection: Some(4), positions, snapshot, ..Cursor::default() };
+        // The fingerprint of every release.
+        let token = cursor.encode(xxh3_64(b"collection users 6148914691236517205 12297829382473034409"));
+        assert_eq!(resume(&token, &users, third, 1).ok().as_ref(), Some(&cursor));
+
+        let from_start = |collection| Some(Snapshot { collection, ..Snapshot::default() });
+        for (range, snapshot) in [
+            (slice(4, 9), from_start(5)),
+            (slice(5, 9), cursor.snapshot.clone()),
+            (slice(6, 9), from_start(4)),
+            (slice(3, 5), cursor.snapshot.clone()),
+        ] {
+            let positions = Positions::uniform(7).restricted(range);
+            assert_eq!(
+                resume(&token, &users, range, 1).ok(),
+                Some(Cursor { positions, snapshot, ..cursor.clone() })
+            );
+        }
+        for range in [HashRange::ALL, slice(1, 2), slice(3, 9), slice(2, 4)] {
+            assert!(resume(&token, &users, range, 1).is_err(), "{range:?}");
+        }
+        assert!(resume(&token, &Subject::Collection("posts".to_owned()), slice(5, 9), 1).is_err());
+    }
 }

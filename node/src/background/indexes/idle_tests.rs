@@ -1,0 +1,177 @@
+//! Unused definitions cause no work, and no work is missed for that.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use borough_proto::{ClusterMap, format};
+use bytes::Bytes;
+use prost::Message as _;
+
+use super::*;
+use crate::background::subscriptions;
+use crate::shard::tests::Alone;
+use crate::state::document_key;
+use crate::state::tests::put;
+use crate::store::{Batch, Engine, KeyRange, MemoryEngine, Scan, Space, SpaceId, StoreError};
+
+const INDEXES: u32 = 40;
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// An engine or one of its spaces, and the number of scans in all of them.
+#[derive(Debug)]
+struct Counting<T>(T, Arc<AtomicUsize>);
+
+impl Engine for Counting<MemoryEngine> {
+    fn open_space(&self, id: SpaceId) -> Result<Arc<dyn Space>, StoreError> {
+        Ok(Arc::new(Counting(self.0.open_space(id)?, Arc::clone(&self.1))))
+    }
+
+    fn spaces(&self) -> Result<Vec<SpaceId>, StoreError> {
+        self.0.spaces()
+    }
+
+    fn drop_space(&self, id: SpaceId) -> Result<(), StoreError> {
+        self.0.drop_space(id)
+    }
+
+    fn disk_bytes(&self) -> Result<u64, StoreError> {
+        self.0.disk_bytes()
+    }
+}
+
+impl Space for Counting<Arc<dyn Space>> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.0.get(key)
+    }
+
+    fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
+        self.1.fetch_add(1, Relaxed);
+        self.0.scan(range, reverse)
+    }
+
+    fn apply(&self, batch: Batch) -> Result<(), StoreError> {
+        self.0.apply(batch)
+    }
+
+    fn flush(&self) -> Result<(), StoreError> {
+        self.0.flush()
+    }
+}
+
+/// Collection 2 has a subscription, and these indexes. Those with even ids are unique.
+fn map(epoch: u64, indexes: std::ops::Range<u32>) -> Arc<ClusterMap> {
+    let collection = |id| wire::CollectionInfo { id, name: format!("c{id}"), ..Default::default() };
+    let index = |id: u32| wire::IndexInfo {
+        id,
+        collection: 2,
+        fields: vec![wire::IndexField { path: format!("f{id}"), ..Default::default() }],
+        unique: id.is_multiple_of(2),
+        state: wire::IndexState::Ready.into(),
+        ..Default::default()
+    };
+    let map = wire::ClusterMap {
+        epoch,
+        format: format::CURRENT,
+        shards: vec![wire::ShardInfo { last: u64::MAX, ..Default::default() }],
+        collections: (1..=2).map(collection).collect(),
+        indexes: indexes.map(index).collect(),
+        subscriptions: vec![wire::SubscriptionInfo {
+            id: 1,
+            revision: 1,
+            collection: 2,
+            ..Default::default()
+        }],
+        next_collection: INDEXES,
+        ..Default::default()
+    };
+    Arc::new(ClusterMap::try_from(map).unwrap())
+}
+
+/// Runs the tasks of indexes and subscriptions until `test` ends.
+async fn beside_tasks(node: &Arc<Node>, test: impl Future<Output = ()>) {
+    tokio::select! {
+        () = Box::pin(run(Arc::clone(node))) => unreachable!(),
+        () = Box::pin(subscriptions::run(Arc::clone(node))) => unreachable!(),
+        () = test => {}
+    }
+}
+
+/// Waits until the shard has `count` indexes, and nothing is left to do.
+async fn settle(alone: &Alone, count: usize) {
+    let (machine, map) = (&alone.shard.machine, alone.node.map.get());
+    let is_settled = || {
+        let work = machine.index_work(&map);
+        work.missing.is_empty() && work.unfinished.is_empty() && machine.active_subscriptions(&map).is_empty()
+    };
+    let waiting = async {
+        while !is_settled() {
+            sleep(POLL).await;
+        }
+    };
+    tokio::time::timeout(MINUTE * 10, waiting).await.unwrap();
+    assert_eq!(machine.indexes.load().all().filter(|index| index.built).count(), count);
+    assert!(machine.queues.borrow().get(1).is_some());
+    sleep(MAINTAIN_EVERY * 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn unused_definitions_cause_no_scans() {
+    let scans = Arc::new(AtomicUsize::new(0));
+    let engine = Arc::new(Counting(MemoryEngine::new(), Arc::clone(&scans)));
+    let alone = Alone::on(engine, Duration::from_millis(1), |_| {}).await;
+    let (node, machine) = (&alone.node, &alone.shard.machine);
+    let test = async {
+        assert!(node.map.offer(map(1, 10..INDEXES)));
+        settle(&alone, 30).await;
+        let work = machine.index_work(&node.map.get());
+        scans.store(0, Relaxed);
+        sleep(MINUTE).await;
+        assert_eq!(scans.load(Relaxed), 0);
+        assert!(
+            Arc::ptr_eq(&work, &machine.index_work(&node.map.get())),
+            "the definitions were walked again"
+        );
+
+        // Only the map tells of these two deletions and this new index.
+        assert!(node.map.offer(map(2, 9..INDEXES - 2)));
+        settle(&alone, 29).await;
+    };
+    beside_tasks(node, Box::pin(test)).await;
+
+    let mut cleaned = HashSet::new();
+    for (writes, expected) in [(false, 1), (false, 0), (true, 1), (false, 0)] {
+        if writes {
+            alone.write(1, vec![put("a", "{}")]).await;
+        }
+        scans.store(0, Relaxed);
+        assert!(to_clean(node, &mut cleaned).await.is_empty());
+        assert_eq!(scans.load(Relaxed), expected, "one scan serves all unique indexes");
+    }
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn released_claims_are_found_until_they_are_cleaned() {
+    let alone = Alone::start(Duration::from_millis(1)).await;
+    let node = &alone.node;
+    assert!(node.map.offer(map(1, 10..20)));
+    beside_tasks(node, Box::pin(settle(&alone, 10))).await;
+    let mut cleaned = HashSet::new();
+    assert!(to_clean(node, &mut cleaned).await.is_empty());
+
+    // As a split or a restore installs them, without a write to the collection. Index 8 was deleted.
+    let release = |(index, value): (u32, &str)| {
+        let key = [b"g", &document_key(index, value, None)[..]].concat();
+        (Bytes::from(key), Some(Bytes::from(1_u64.encode_to_vec())))
+    };
+    let changes = [(8, "a"), (10, "a"), (10, "b"), (18, "a")].map(release).to_vec();
+    alone.shard.group.state.space().space.apply(Batch { changes }).unwrap();
+    alone.write(1, vec![put("a", "{}")]).await;
+    for restarts in [false, false, true] {
+        if restarts {
+            cleaned.clear();
+        }
+        let ids: Vec<u32> = to_clean(node, &mut cleaned).await.into_iter().map(|(_, id)| id).collect();
+        assert_eq!(ids, [10, 18]);
+    }
+    alone.end().await;
+}
