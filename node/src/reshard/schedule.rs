@@ -125,7 +125,7 @@ async fn start_due(node: &Arc<Node>) {
             let refused = before.get(&(shard, cause as u8)).and_then(|own| own.refused.as_ref());
             refused.is_some_and(|(at, _)| at.elapsed() < REFUSED_FOR)
         };
-        let catalog = node.catalog.catalog();
+        let catalog = node.catalog.shared();
         let all = queue::of(&catalog, &node.observed.lock(), &node.config.placement, now_ms(), is_refused);
         let mut held = BTreeMap::new();
         for Due { shard, cause, turn } in all {
