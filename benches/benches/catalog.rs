@@ -1,13 +1,18 @@
 //! What the meta group has to do as the cluster grows: the size of the catalog, of the map and of its changes, and how long
 //! its leader takes for a step of a move, a node's report, a look for the next steps and the status document.
+//! Other tables have the meta leader's CPU time for its periodic work, with indexes and quotas, and the rounds and bytes
+//! that it takes to repair, drain and double.
 
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a benchmark may end with a panic")]
 
 use std::time::{Duration, Instant};
 
+use borough_node::Config;
+use borough_node::control::status_document;
 use borough_node::placement::observe::Observed;
 use borough_node::placement::plan::{self, Allowed};
 use borough_node::placement::{catalog, status};
+use borough_placement::model::Model;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::{ClusterMap, wire};
 use prost::Message as _;
@@ -16,6 +21,21 @@ use prost::Message as _;
 const SIZES: [(u64, u32); 4] = [(10, 320), (100, 3_200), (300, 9_600), (1_000, 16_384)];
 const REPLICAS: u32 = 3;
 const TIMES: usize = 15;
+/// Nodes, shards and collections with a quota.
+const LEADER_SIZES: [(u64, u32, u32); 6] = [
+    (50, 1_024, 0),
+    (50, 1_024, 200),
+    (500, 4_096, 0),
+    (500, 4_096, 200),
+    (500, 16_384, 0),
+    (500, 16_384, 200),
+];
+/// Each has two indexes.
+const COLLECTIONS: u32 = 250;
+/// How often a small cluster's meta leader plans and raises conditions, and how often each node reports.
+const PLANS_PER_SECOND: f64 = 5.0;
+const CONDITIONS_PER_SECOND: f64 = 2.0;
+const REPORTS_PER_SECOND: f64 = 2.0;
 
 /// A cluster in which each node has what is even.
 fn cluster(nodes: u64, shards: u32) -> wire::Catalog {
@@ -97,7 +117,86 @@ fn median<T>(mut work: impl FnMut() -> T) -> f64 {
     times.get(TIMES / 2).copied().unwrap_or_default()
 }
 
+fn add_definitions(map: &mut wire::ClusterMap, quotas: u32) {
+    for number in 0..COLLECTIONS {
+        let (id, max_bytes) = (map.next_collection, (number < quotas).then_some(1 << 60));
+        let name = format!("collection-{number}");
+        map.collections.push(wire::CollectionInfo { id, name, max_bytes, ..Default::default() });
+        map.indexes.extend([(1, "email"), (2, "city")].map(|(offset, path)| wire::IndexInfo {
+            id: id + offset,
+            collection: id,
+            name: path.to_owned(),
+            fields: vec![wire::IndexField { path: path.to_owned(), ..Default::default() }],
+            unique: offset == 1,
+            state: wire::IndexState::Ready.into(),
+            ..Default::default()
+        }));
+        map.next_collection += 3;
+    }
+    map.epoch += 1;
+}
+
+/// The meta leader's work for an idle cluster in which every collection has documents in every shard, and its plan
+/// once a node has died. The network's share is not included.
+fn meta_leader(nodes: u64, shards: u32, quotas: u32) {
+    let mut model = Model::new(nodes, shards, 3);
+    add_definitions(model.catalog.map.as_mut().expect("it was initialised"), quotas);
+    let map = model.catalog.map.clone().unwrap_or_default();
+    let limited = map.collections.iter().filter(|info| info.max_bytes.is_some());
+    let sizes = wire::CollectionSizes { bytes: limited.map(|info| (info.id, 16_000_000)).collect() };
+    let encode = |mut report: wire::NodeReport| {
+        let of_shards = report.replicas.iter_mut().filter(|replica| !replica.meta && quotas > 0);
+        of_shards.for_each(|replica| replica.sizes = Some(sizes.clone()));
+        report.encode_to_vec()
+    };
+    let sent: Vec<Vec<u8>> = model.reports().into_iter().map(encode).collect();
+    let reports = median(|| {
+        for bytes in &sent {
+            let report = wire::NodeReport::decode(bytes.as_slice()).expect("a report");
+            std::hint::black_box(model.observed.remote_sizes(&map, &report));
+            model.observed.report(report);
+            std::hint::black_box(model.observed.full_groups(&map));
+        }
+    });
+    let round = median(|| model.plan());
+    let config = Config::default();
+    let conditions = median(|| {
+        model.observed.tick(&map);
+        status_document(&model.catalog, &model.observed, &config, 0)
+    });
+    let periodic =
+        (round * PLANS_PER_SECOND + conditions * CONDITIONS_PER_SECOND) / f64::from(plan::slowdown(&map));
+    let cores = (reports * REPORTS_PER_SECOND + periodic) / 1e3;
+    model.kill(2);
+    let repair = median(|| model.plan());
+    println!(
+        "{nodes:>5} {shards:>6} {quotas:>6} | {reports:>8.1} {round:>7.1} {conditions:>7.1} {repair:>7.1} | {cores:.2}"
+    );
+}
+
+/// Unlike the times, these are the same on every machine.
+fn rounds(nodes: u64, shards: u32) {
+    let work = |change: &dyn Fn(&mut Model)| {
+        let mut model = Model::new(nodes, shards, 1);
+        change(&mut model);
+        let work = model.run(|_| {});
+        format!("{:>4} {:>7}", work.rounds, work.bytes / 1_000_000_000)
+    };
+    let (repair, drain) = (work(&|model| model.kill(2)), work(&|model| model.drain(2)));
+    println!("{nodes:>5} {shards:>6} | {repair} | {drain} | {}", work(&|model| model.join(nodes)));
+}
+
 fn main() {
+    println!("nodes shards | rounds and GB: repair one node | drain one | double");
+    for (nodes, shards) in [(5, 400), (50, 4_000), (500, 16_384)] {
+        rounds(nodes, shards);
+    }
+    println!(
+        "nodes shards quotas | ms: all nodes' reports, a round, the conditions, a repair's plan | idle cores"
+    );
+    for (nodes, shards, quotas) in LEADER_SIZES {
+        meta_leader(nodes, shards, quotas);
+    }
     println!(
         "nodes shards | bytes: catalog, map, one change of it, a report, status | ms: a step, a report, a look, status"
     );

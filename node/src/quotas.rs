@@ -11,8 +11,6 @@
 //! Shards do not get fixed parts of a quota, because a busy partition would then be refused while its
 //! collection still has room.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use borough_proto::wire::subscription_task::Task;
 use borough_proto::{ClusterMap, CollectionId, ShardId, wire};
 
@@ -59,31 +57,17 @@ fn other_bytes(node: &Node, map: &ClusterMap, own: ShardId, collection: u32) -> 
     if remote.local_shards.contains(&own.get()) { total } else { total.saturating_sub(size(own.get())) }
 }
 
-/// The collections that have `maxBytes`.
+/// The collections that have `maxBytes`, in ascending order.
 pub(crate) fn limited(map: &ClusterMap) -> Vec<u32> {
-    map.wire().collections.iter().filter(|info| info.max_bytes.is_some()).map(|info| info.id).collect()
+    let limited = map.wire().collections.iter().filter(|info| info.max_bytes.is_some());
+    let mut ids: Vec<u32> = limited.map(|info| info.id).collect();
+    ids.sort_unstable();
+    ids
 }
 
 /// What a replica reports of the [`limited`] collections.
 pub(crate) fn sizes(machine: &ShardMachine, limited: &[u32]) -> wire::CollectionSizes {
-    let sizes = limited.iter().map(|&id| (id, machine.size(id)));
-    wire::CollectionSizes { bytes: sizes.filter(|&(_, bytes)| bytes > 0).collect() }
-}
-
-/// The meta leader's reply to `report`. `None` while it lacks a shard, or the reporting node has other shards in its map.
-pub(crate) fn remote_sizes(
-    map: &wire::ClusterMap,
-    observed: &Observed,
-    report: &wire::NodeReport,
-) -> Option<wire::RemoteSizes> {
-    let local = report.replicas.iter().filter(|replica| replica.sizes.is_some());
-    let local_shards: BTreeSet<u32> = local.map(|replica| replica.shard).collect();
-    let remote: Vec<_> = map.shards.iter().filter(|shard| !local_shards.contains(&shard.id)).collect();
-    if remote.len() + local_shards.len() != map.shards.len() {
-        return None;
-    }
-    let sizes = remote.into_iter().map(|shard| reported(observed, shard)).collect::<Option<Vec<_>>>()?;
-    Some(wire::RemoteSizes { local_shards: local_shards.into_iter().collect(), bytes: sum(sizes) })
+    wire::CollectionSizes { bytes: machine.sizes_of(limited) }
 }
 
 /// Each collection that has `maxBytes`, with that quota and its size in the shards that have reported.
@@ -91,65 +75,8 @@ pub(crate) fn usage<'m>(
     map: &'m wire::ClusterMap,
     observed: &Observed,
 ) -> impl Iterator<Item = (&'m wire::CollectionInfo, u64, u64)> + use<'m> {
-    let sizes = sum(map.shards.iter().filter_map(|shard| reported(observed, shard)));
+    let sizes = observed.collection_sizes(map);
     map.collections
         .iter()
         .filter_map(move |info| Some((info, info.max_bytes?, sizes.get(&info.id).copied().unwrap_or(0))))
-}
-
-/// According to the shard's most advanced replica.
-fn reported<'o>(observed: &'o Observed, shard: &wire::ShardInfo) -> Option<&'o wire::CollectionSizes> {
-    let replicas = observed.replicas(ShardId(shard.id)).map(|(_, replica)| replica);
-    replicas
-        .filter(|replica| replica.sizes.is_some())
-        .max_by_key(|replica| replica.applied_index)?
-        .sizes
-        .as_ref()
-}
-
-fn sum<'a>(shards: impl IntoIterator<Item = &'a wire::CollectionSizes>) -> BTreeMap<u32, u64> {
-    let mut sums = BTreeMap::<u32, u64>::new();
-    for (&id, &bytes) in shards.into_iter().flat_map(|sizes| &sizes.bytes) {
-        let sum = sums.entry(id).or_default();
-        *sum = sum.saturating_add(bytes);
-    }
-    sums
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-
-    /// A node's report of (shard, applied index, bytes of collection 1).
-    fn report(node: u64, replicas: &[(u32, u64, u64)]) -> wire::NodeReport {
-        let replica = |&(shard, applied_index, bytes): &(u32, u64, u64)| wire::ReplicaReport {
-            shard,
-            applied_index,
-            sizes: Some(wire::CollectionSizes { bytes: [(1, bytes)].into() }),
-            ..Default::default()
-        };
-        wire::NodeReport { node, replicas: replicas.iter().map(replica).collect(), ..Default::default() }
-    }
-
-    #[tokio::test]
-    async fn a_node_is_told_each_shard_that_it_lacks_once() {
-        let shards = (0..3).map(|id| wire::ShardInfo { id, ..Default::default() }).collect();
-        let collections = vec![wire::CollectionInfo { id: 1, max_bytes: Some(9), ..Default::default() }];
-        let map = wire::ClusterMap { shards, collections, ..Default::default() };
-        let mut observed = Observed::new(Duration::from_secs(600), Duration::from_secs(900));
-        let own = report(1, &[(0, 5, 1)]);
-        observed.report(own.clone());
-        observed.report(report(2, &[(0, 5, 1), (1, 7, 20)]));
-        assert_eq!(remote_sizes(&map, &observed, &own), None, "shard 2 is unknown");
-        observed.report(report(3, &[(1, 6, 10), (2, 1, 300)]));
-        let remote = remote_sizes(&map, &observed, &own).unwrap();
-        assert_eq!((remote.local_shards, remote.bytes), (vec![0], [(1, 320)].into()));
-        assert_eq!(
-            usage(&map, &observed).map(|(_, max, bytes)| (max, bytes)).collect::<Vec<_>>(),
-            [(9, 321)]
-        );
-        assert_eq!(remote_sizes(&map, &observed, &report(1, &[(7, 5, 1)])), None, "shard 7 was split");
-    }
 }

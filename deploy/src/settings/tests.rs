@@ -286,6 +286,21 @@ fn an_optional_setting_can_be_set_and_unset_again() {
 }
 
 #[test]
+fn moves_have_a_limit_in_the_cluster_only_if_it_is_set() {
+    let with = |text| Sources {
+        flags: vec![flag("data-dir", "/d"), flag("placement.moves-max", text)],
+        ..Sources::default()
+    };
+    for (text, expected) in [("4", 4), ("auto", usize::MAX)] {
+        assert_eq!(load::<Config>(&with(text)).unwrap().placement.moves_max, expected);
+    }
+    assert_eq!(Config::default().placement.moves_max, usize::MAX);
+    for text in ["0", "65"] {
+        assert!(faults(&with(text))[0].starts_with("placement.moves-max: must be 1 to 64"), "{text}");
+    }
+}
+
+#[test]
 fn explicit_cache_sizes_have_a_minimum() {
     for key in ["cache-bytes", "engine-cache-bytes"] {
         let with =

@@ -17,14 +17,19 @@ use super::observe::{Health, Observed};
 
 mod full_disks;
 mod leader_zones;
+mod lookup;
 mod members;
 mod outlook;
+mod rounds;
 mod steps;
 mod together;
 
 #[doc(hidden)]
 pub use leader_zones::unfit;
+use lookup::Lookup;
 pub use outlook::{Outlook, listed, total};
+#[doc(hidden)]
+pub use rounds::{Planner, slowdown};
 pub use steps::MOVES_PER_NODE_MAX;
 #[doc(hidden)]
 pub use together::Gathering;
@@ -90,7 +95,11 @@ pub fn next(catalog: &wire::Catalog, observed: &Observed, allowed: Allowed) -> (
     // moves.
     let all_have_space = full_members(map, observed).is_empty();
     let replan = look && known && all_have_space && replanning_saves_moves(catalog, observed, &missing.moves);
-    let mut moves = steps::moves(catalog, map, observed, replan, allowed.moves_max);
+    let lookup = Lookup::new(map);
+    let unrecorded = missing.moves.iter().chain(&missing.later);
+    let repairs = unrecorded.filter(|step| is_due_repair(step, catalog, &lookup, observed));
+    let repairs = repairs.map(|step| step.group).collect();
+    let mut moves = steps::moves(catalog, &lookup, observed, replan, &repairs, allowed.moves_max);
     if !allowed.judge {
         moves.retain(|step| !matches!(step, Step::Move { act: Act::TakeBack, .. }));
     }
@@ -102,7 +111,7 @@ pub fn next(catalog: &wire::Catalog, observed: &Observed, allowed: Allowed) -> (
     let (mut steps, outlook) = if look && !cancelling {
         let outlook =
             if known { Outlook::new(catalog, map, observed, &missing) } else { outlook(catalog, observed) };
-        (start(catalog, map, observed, missing.moves, allowed, known), Some(outlook))
+        (start(catalog, &lookup, observed, missing.moves, allowed, known), Some(outlook))
     } else {
         (Vec::new(), None)
     };
@@ -126,18 +135,28 @@ pub fn next(catalog: &wire::Catalog, observed: &Observed, allowed: Allowed) -> (
     (steps, outlook)
 }
 
-/// The operation that a move belongs to. A paused drain claims no moves, so its node can be repaired like any
-/// other.
-fn owner_of(
+/// Whether a move that is not recorded yet gives a shard a missing copy, and no paused operation holds it back.
+fn is_due_repair(
     step: &wire::Move,
     catalog: &wire::Catalog,
-    map: &wire::ClusterMap,
+    lookup: &Lookup<'_>,
     observed: &Observed,
-) -> Owner {
+) -> bool {
+    let Some(info) = lookup.shard(GroupId(step.group)) else { return false };
+    let owner = owner_of(step, catalog, lookup, observed);
+    // Other operations may have such moves too, but they may not start for long.
+    matches!(owner.0, OperationKind::Repair | OperationKind::Drain)
+        && steps::is_repair(owner.0, step, info, observed)
+        && !is_paused(catalog, owner)
+}
+
+/// The operation that a move belongs to. A paused drain claims no moves, so its node can be repaired like any
+/// other.
+fn owner_of(step: &wire::Move, catalog: &wire::Catalog, lookup: &Lookup<'_>, observed: &Observed) -> Owner {
     let drain = (OperationKind::Drain, step.from);
-    match map.nodes.iter().find(|node| node.id == step.from) {
+    match lookup.node(step.from) {
         Some(node) if node.state() == NodeState::Draining && !is_paused(catalog, drain) => drain,
-        _ if changes_count(step, catalog, map, observed) => (OperationKind::Replicas, 0),
+        _ if changes_count(step, catalog, lookup, observed) => (OperationKind::Replicas, 0),
         Some(node) if step.to != 0 && observed.health(NodeId(node.id)) != Health::Down => {
             (OperationKind::Rebalance, 0)
         }
@@ -150,18 +169,17 @@ fn owner_of(
 fn changes_count(
     step: &wire::Move,
     catalog: &wire::Catalog,
-    map: &wire::ClusterMap,
+    lookup: &Lookup<'_>,
     observed: &Observed,
 ) -> bool {
-    let (Some(operation), Some(shard)) = (replicas::current(catalog), GroupId(step.group).shard()) else {
-        return false;
-    };
-    let Some(info) = map.shards.iter().find(|info| info.id == shard.get()) else { return false };
+    let Some(operation) = replicas::current(catalog) else { return false };
+    let Some(info) = lookup.shard(GroupId(step.group)) else { return false };
     if step.from == 0 {
         // A damaged replica is removed only after its group has grown.
         let intact = !info.replicas.iter().any(|replica| observed.has_lost(NodeId(replica.node), replica.id));
         return intact
-            && info.replicas.len() >= operation.previous_replicas.min(map.replication_factor) as usize;
+            && info.replicas.len()
+                >= operation.previous_replicas.min(lookup.map.replication_factor) as usize;
     }
     observed.health(NodeId(step.from)) != Health::Down
         && !info.replicas.iter().any(|replica| replica.node == step.from && steps::is_gone(replica, observed))
@@ -176,7 +194,7 @@ fn is_paused(catalog: &wire::Catalog, owner: Owner) -> bool {
 /// Builds the steps that record the missing moves in their operations.
 fn start(
     catalog: &wire::Catalog,
-    map: &wire::ClusterMap,
+    lookup: &Lookup<'_>,
     observed: &Observed,
     missing: Vec<wire::Move>,
     allowed: Allowed,
@@ -185,10 +203,12 @@ fn start(
     let mut wanted: BTreeMap<Owner, Vec<wire::Move>> = BTreeMap::new();
     let mut seen: BTreeSet<u32> = moving_groups(catalog).into_iter().map(GroupId::get).collect();
     for step in missing {
-        let owner = owner_of(&step, catalog, map, observed);
+        let owner = owner_of(&step, catalog, lookup, observed);
         // A paused operation gets its missing moves when it resumes. A group has one move at a time, the most
         // urgent first.
-        if !is_paused(catalog, owner) && !steps::is_premature(&step, map, observed) && seen.insert(step.group)
+        if !is_paused(catalog, owner)
+            && !steps::is_premature(&step, lookup, observed)
+            && seen.insert(step.group)
         {
             wanted.entry(owner).or_default().push(step);
         }
@@ -246,6 +266,8 @@ struct Missing {
     moves: Vec<wire::Move>,
     /// Moves that must wait until nodes have disk space.
     blocked: Vec<wire::Move>,
+    /// Removals of lost replicas from groups that have a recorded move.
+    later: Vec<wire::Move>,
 }
 
 fn all_missing(catalog: &wire::Catalog, observed: &Observed, silent: Silent) -> Missing {
@@ -268,16 +290,20 @@ fn all_missing(catalog: &wire::Catalog, observed: &Observed, silent: Silent) -> 
         learner: 0,
     };
     let (plan, blocked) = within_room(&mut cluster, observed);
-    let shards = plan.moves.into_iter().map(of_shard);
+    let mut shards: Vec<wire::Move> = plan.moves.into_iter().map(of_shard).collect();
+    // The balancer cannot tell a dead node from one that drains.
+    shards.sort_by_key(|step| step.from != 0 && observed.health(NodeId(step.from)) != Health::Down);
     // Skip groups that are being moved, because the move may remove the lost replica anyway.
     let moving = moving_groups(catalog);
-    let lost = lost_replicas(map, observed).filter(|step| !moving.contains(&GroupId(step.group)));
+    let (later, mut lost): (Vec<_>, Vec<_>) =
+        lost_replicas(map, observed).partition(|step| moving.contains(&GroupId(step.group)));
     let mut others = members::moves(map, &cluster, unfinished(catalog).get(&GroupId::META.get()));
     others.extend(shards);
     // A group that is short of replicas grows first, or two damaged ones would leave a single voter.
-    let grows = |group: u32| others.iter().any(|step| step.group == group && step.from == 0);
-    let lost: Vec<_> = lost.filter(|step| !grows(step.group)).collect();
-    Missing { moves: [lost, others].concat(), blocked: blocked.into_iter().map(of_shard).collect() }
+    let growing: BTreeSet<u32> = others.iter().filter(|step| step.from == 0).map(|step| step.group).collect();
+    lost.retain(|step| !growing.contains(&step.group));
+    let blocked = blocked.into_iter().map(of_shard).collect();
+    Missing { moves: [lost, others].concat(), blocked, later }
 }
 
 /// Plans so that nodes without disk space get no replicas, although they may give some up. Also returns the
@@ -494,7 +520,7 @@ fn ended(catalog: &wire::Catalog, map: &wire::ClusterMap, outlook: &Outlook) -> 
 /// Why a change of the replica count is not complete, although it has no moves left.
 pub(crate) fn count_obstacle(map: &wire::ClusterMap) -> Option<String> {
     let wanted = map.replication_factor as usize;
-    if let Some(running) = map.running_reshard() {
+    if let Some(running) = map.running_reshards().find(|running| running.nodes().count() != wanted) {
         return Some(format!(
             "operation {} is making new shards, which are changed afterwards",
             running.operation
@@ -510,11 +536,12 @@ pub(crate) fn count_obstacle(map: &wire::ClusterMap) -> Option<String> {
 /// leader zones allow, or that gather them on one node. The meta group moves last, because its leader requests the
 /// other transfers.
 fn leaders(map: &wire::ClusterMap, observed: &Observed) -> Vec<Step> {
+    let lookup = Lookup::new(map);
     let mut cluster = cluster(&wire::Catalog::default(), map, observed);
     // Nodes that were full keep only the groups that no other node can lead.
     close_full(&mut cluster, observed, |node| observed.was_full(node));
     let replica_of = |group: GroupId, node: NodeId| {
-        let info = group.shard().and_then(|shard| map.shards.iter().find(|info| info.id == shard.get()))?;
+        let info = lookup.shard(group)?;
         // Skip a group that is being moved, because its membership is about to change.
         info.replicas.iter().all(|replica| replica.role() == ReplicaRole::Voter).then_some(())?;
         let replica = info.replicas.iter().find(|replica| replica.node == node.get())?;

@@ -65,7 +65,8 @@ fn leader(info: &wire::ShardInfo, observed: &Observed) -> Option<NodeId> {
 
 fn node_status(info: &wire::NodeInfo, observed: &Observed, replicas: u32, leaders: u32) -> NodeStatus {
     let id = NodeId(info.id);
-    let report = observed.latest(id).cloned().unwrap_or_default();
+    let none = wire::NodeReport::default();
+    let report = observed.latest(id).unwrap_or(&none);
     let state = match (info.state(), observed.health(id)) {
         (wire::NodeState::Removed, _) => "removed",
         _ if observed.starting(id).is_some() => "starting",
@@ -122,11 +123,11 @@ fn shard_status(info: &wire::ShardInfo, target: usize, observed: &Observed) -> S
         "healthy"
     };
     // Use the leader's figures or, without a leader, those of the most advanced replica.
+    let none = wire::ReplicaReport::default();
     let report = observed
         .replicas(shard)
         .max_by_key(|(node, replica)| (Some(*node) == leader, replica.applied_index))
-        .map(|(_, replica)| replica.clone())
-        .unwrap_or_default();
+        .map_or(&none, |(_, replica)| replica);
     ShardStatus {
         id: info.id,
         range: [format!("{:#018x}", info.first), format!("{:#018x}", info.last)],

@@ -11,6 +11,7 @@ use borough_proto::wire;
 use super::ticker;
 use crate::control::events::Recorder;
 use crate::node::Node;
+use crate::placement::plan::slowdown;
 
 const RECORD_EVERY: Duration = Duration::from_millis(500);
 const EXCHANGE_MAX: Duration = Duration::from_secs(2);
@@ -26,6 +27,9 @@ pub(crate) async fn run(node: Arc<Node>) {
                 continue;
             }
             recorder.record(&node);
+            if let slowdown @ 2.. = slowdown(node.map.get().wire()) {
+                ticks.reset_after(RECORD_EVERY * slowdown);
+            }
             drop(tokio::time::timeout(EXCHANGE_MAX, exchange(&node)).await);
         }
     };

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::{GroupId, NodeId, ReplicaId, ShardId, wire};
+use borough_proto::{GroupId, NodeId, ReplicaId, wire};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use wire::catalog_command::Change;
@@ -16,9 +16,8 @@ use super::reconfigure::{reconfigure, wait_of};
 use crate::clock::now_ms;
 use crate::fault::crash;
 use crate::node::Node;
-use crate::placement::observe::{Observed, Standing};
-use crate::placement::plan::{self, Act, Allowed, Gathering, Step};
-use crate::placement::{builds, conversion, purge, reshard};
+use crate::placement::plan::{self, Act, Planner, Step};
+use crate::placement::{builds, conversion, purge};
 use crate::raft::Wait;
 
 const TICK: Duration = Duration::from_millis(200);
@@ -30,9 +29,6 @@ const FAST_TICK_STALL: Duration = Duration::from_secs(2);
 const STEP_MAX: Duration = Duration::from_secs(30);
 /// A record's time in the catalog.
 const RECORD_MAX: Duration = Duration::from_secs(5);
-/// Leaders are moved only when no leader and no node has changed for this long: right after a failure the elections
-/// sort themselves out, and a node that comes back must first be heard again.
-const LEADERS_SETTLE: Duration = Duration::from_secs(5);
 /// After a transfer a group's leader is left alone for this long, so that reports can follow.
 const TRANSFER_REST: Duration = Duration::from_secs(3);
 
@@ -43,33 +39,12 @@ struct Busy {
     rested: Mutex<HashMap<GroupId, Instant>>,
 }
 
-/// Something watched, and since when it has been the same.
-struct Since<T>(T, Instant);
-
-impl<T: PartialEq> Since<T> {
-    fn new(value: T) -> Self {
-        Self(value, Instant::now())
-    }
-
-    fn settled(&mut self, now: T, time: Duration) -> bool {
-        if self.0 != now {
-            *self = Self::new(now);
-        }
-        self.1.elapsed() >= time
-    }
-}
-
 /// Runs until the node stops; acts only while this node leads the meta group.
 pub async fn run(node: Arc<Node>) {
     let busy = Arc::new(Busy::default());
-    let mut led_term = None;
-    // What was asked last when nothing was missing, and who led what when that was even: planning is not for nothing.
-    let mut complete = None;
-    let mut even = None;
-    let mut gathering = Gathering::default();
-    let mut leaders = Since::new(Vec::new());
-    let mut members = Since::new(Vec::new());
-    let mut progress = Since::new(None);
+    let mut planner = Planner::default();
+    // The map's epoch while empty replicas are added, and since when it has been the same.
+    let mut progress = (None, Instant::now());
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -79,72 +54,28 @@ pub async fn run(node: Arc<Node>) {
             () = node.stop.cancelled() => return,
         };
         let view = node.meta().map(|meta| meta.view()).filter(|view| view.is_leader);
-        let Some(view) = view else {
-            led_term = None;
-            continue;
-        };
-        if led_term != Some(view.term) {
-            led_term = Some(view.term);
-            complete = None;
-            even = None;
-            gathering = Gathering::default();
-        }
+        let Some(view) = view else { continue };
         if node.leaving.load(std::sync::atomic::Ordering::Relaxed) {
             continue;
         }
         let started = Instant::now();
-        let catalog = node.catalog.catalog();
+        let catalog = node.catalog.shared();
         let Some(map) = &catalog.map else { continue };
         if only_builds {
             advance_index_builds(&node, &catalog, map).await;
             continue;
         }
-        let (steps, asked, judge) = {
-            let mut observed = node.observed.lock();
-            observed.lead(view.term).tick(map);
-            let judge = observed.knows_all(map);
-            let placement = &node.config.placement;
-            if judge && placement.spread_leaders == Some(false) {
-                observed.keeps_leaders_together = gathering.is_wanted(map, &observed, started);
-            }
-            let standings = observed.standings(map);
-            let settled = members.settled(standings.clone(), placement.settle);
-            let rebalance = settled
-                && placement.rebalance
-                && !reshard::precedes_moves(&catalog, &observed, placement, now_ms());
-            let asked = Asked { catalog: catalog.clone(), standings, rebalance };
-            let led = picture(map, &observed);
-            let leaders_settled = leaders.settled(led.clone(), LEADERS_SETTLE);
-            // Who may lead depends on where replicas are and whether they have caught up, too.
-            let rules = (plan::unfit(map, &observed), observed.keeps_leaders_together);
-            let led = (map.epoch, asked.standings.clone(), led, rules);
-            let allowed = Allowed {
-                judge,
-                plan: complete.as_ref() != Some(&asked),
-                rebalance: asked.rebalance,
-                leaders: leaders_settled && even.as_ref() != Some(&led),
-                moves_max: placement.moves_max,
-            };
-            let (steps, outlook) = plan::next(&catalog, &observed, allowed);
-            if let Some(outlook) = outlook {
-                observed.expects(outlook);
-            }
-            if allowed.leaders
-                && !steps.iter().any(|step| matches!(step, Step::Start(_) | Step::Transfer { .. }))
-            {
-                even = Some(led);
-            }
-            (steps, asked, judge)
-        };
-        let changes = |step: &Step| matches!(step, Step::Start(_) | Step::Move { act: Act::TakeBack, .. });
-        if judge && !steps.iter().any(changes) {
-            complete = Some(asked);
+        let (settings, now) = (&node.config.placement, (started, now_ms()));
+        let steps = planner.round(view.term, &catalog, &mut node.observed.lock(), settings, now);
+        let adding = plan::adds_empty_replicas(&catalog, &steps).then_some(map.epoch);
+        if progress.0 != adding {
+            progress = (adding, Instant::now());
         }
-        let adding = plan::adds_empty_replicas(&catalog, &steps);
-        let stalled = progress.settled(adding.then_some(map.epoch), FAST_TICK_STALL);
-        if adding && !stalled {
+        if adding.is_some() && progress.1.elapsed() < FAST_TICK_STALL {
             // Planning a large cluster takes at most half of a core.
             ticks.reset_after(started.elapsed().clamp(FAST_TICK, TICK));
+        } else if plan::slowdown(map) > 1 {
+            ticks.reset_after(TICK * plan::slowdown(map));
         }
         // Proposed together, the records of one round share a log flush.
         let steps = steps.into_iter().map(|step| carry_out(&node, &busy, view.term, step));
@@ -169,21 +100,6 @@ async fn advance_index_builds(node: &Arc<Node>, catalog: &wire::Catalog, map: &w
     for change in rounds.into_iter().chain(builds::rebuild(map, now_ms())) {
         record(node, change).await;
     }
-}
-
-/// Who leads what, and who is up.
-fn picture(map: &wire::ClusterMap, observed: &Observed) -> Vec<Option<NodeId>> {
-    let leaders = map.shards.iter().map(|info| observed.leader(ShardId(info.id)));
-    let up = map.nodes.iter().map(|info| Some(NodeId(info.id)).filter(|&node| observed.is_up(node)));
-    leaders.chain(up).collect()
-}
-
-/// What a plan for moves is made from, figures apart.
-#[derive(PartialEq)]
-struct Asked {
-    catalog: wire::Catalog,
-    standings: Vec<Standing>,
-    rebalance: bool,
 }
 
 async fn carry_out(node: &Arc<Node>, busy: &Arc<Busy>, term: u64, step: Step) {
@@ -328,10 +244,10 @@ fn ask(node: &Arc<Node>, busy: &Arc<Busy>, request: wire::ReconfigureRequest) {
 
 /// The nodes of all replicas of the group, whatever their role.
 fn replica_nodes(node: &Node, group: GroupId) -> Vec<NodeId> {
-    let map = node.catalog.map();
+    let map = node.map.get();
     let info = match group.shard() {
-        Some(shard) => map.shards.into_iter().find(|info| info.id == shard.get()),
-        None => map.meta,
+        Some(shard) => map.shard(shard),
+        None => map.meta(),
     };
     info.iter().flat_map(|info| &info.replicas).map(|replica| NodeId(replica.node)).collect()
 }

@@ -11,3 +11,6 @@ pub mod operate;
 pub(crate) mod reach;
 pub mod reconfigure;
 pub mod reports;
+
+#[doc(hidden)]
+pub use conditions::document as status_document;

@@ -17,7 +17,7 @@ pub fn take_report(node: &Node, report: wire::NodeReport) -> wire::ReportReply {
     let meta = node.meta();
     if let Some(view) = meta.as_ref().map(|meta| meta.view()).filter(|view| view.is_leader) {
         let mut observed = node.observed.lock();
-        let remote_sizes = crate::quotas::remote_sizes(map.wire(), observed.lead(view.term), &report);
+        let remote_sizes = observed.lead(view.term).remote_sizes(map.wire(), &report);
         let has_built = report.replicas.iter().flat_map(|replica| &replica.indexes).any(|index| index.built);
         observed.report(report);
         if has_built {
@@ -25,12 +25,7 @@ pub fn take_report(node: &Node, report: wire::NodeReport) -> wire::ReportReply {
         }
         let silences = observed.silences().to_vec();
         let leader_node = node.node_id().get();
-        // Without a node's first report, one full disk would look like the lack of a quorum with room.
-        let full = if observed.awaits_report(map.wire()) {
-            node.reserve().heard()
-        } else {
-            crate::placement::disks::full_groups(map.wire(), &observed)
-        };
+        let full = observed.full_groups(map.wire()).unwrap_or_else(|| node.reserve().heard());
         let full_groups = full.into_iter().map(|(group, level)| (group.get(), level.into())).collect();
         return wire::ReportReply {
             map_epoch,
@@ -60,7 +55,7 @@ pub async fn status_local(node: &Node) -> Result<wire::StatusReply, Status> {
         });
     };
     hear_all(node, meta.view().term, REPORTS_DUE).await;
-    let catalog = node.catalog.catalog();
+    let catalog = node.catalog.shared();
     let mut document = conditions::status(node, &catalog);
     // It takes a plan, which the events and metrics need not pay for.
     document.growth = growth::describe(&catalog, &node.observed.lock(), &node.config.placement, now_ms());

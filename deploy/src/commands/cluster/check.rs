@@ -2,7 +2,7 @@
 //!
 //! Hashes are comparable only at the same applied index. Every shard is hashed as it stands. If that is inconclusive,
 //! as under writes, it is hashed again at a marker in its log. Shards that still could not be compared are then retried in
-//! turn until one shared deadline.
+//! turn until one shared deadline. Their replicas may be replaced meanwhile, so those are looked up again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use borough_client::Admin;
 use borough_proto::http_api::{ClusterStatus, NodeStatus};
 use borough_proto::replicas::{ContentHash, ReplicaList, Role};
 use futures::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::cli::CheckArgs;
 use crate::commands::client;
@@ -28,7 +28,7 @@ const LIST_LIMIT: Duration = Duration::from_secs(5);
 const HASH_LIMIT: Duration = Duration::from_secs(3600);
 /// Between two questions about a replica that stood elsewhere than its peers, or a node that was busy.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
-/// Interval between liveness probes while a node is hashing.
+/// Interval between liveness probes while a node is hashing, and between searches for replicas that have moved.
 const PROBE_EVERY: Duration = Duration::from_secs(1);
 
 const REACH_ADMIN_PORTS: &str = "this command must reach the admin port of every node; start stopped nodes, \
@@ -89,8 +89,14 @@ async fn survey(args: &CheckArgs) -> Result<(Vec<Found>, Vec<String>)> {
         found.push(hasher.compare(shard, replicas).await);
     }
     // At the deadline, each shard keeps its last verdict.
-    let _expired = timeout(Duration::from_secs(args.wait_seconds), hasher.retry(&shards, &mut found)).await;
+    let _expired = timeout(Duration::from_secs(args.wait_seconds), hasher.retry(shards, &mut found)).await;
     Ok((found, silent))
+}
+
+impl Found {
+    fn is_pending(&self) -> bool {
+        matches!(self.verdict, Verdict::NotCompared(_))
+    }
 }
 
 /// The voters of each shard, and what was said of nodes that did not answer.
@@ -167,21 +173,53 @@ struct Unresponsive(String);
 
 impl Hasher {
     /// Repeats inconclusive comparisons until none is left.
-    async fn retry(&mut self, shards: &Shards, found: &mut [Found]) {
-        loop {
-            let mut pending: Vec<_> = found.iter_mut().zip(shards.values()).collect();
-            pending.retain(|(one, replicas)| {
-                matches!(one.verdict, Verdict::NotCompared(_)) && !replicas.is_empty()
-            });
-            if pending.is_empty() {
-                return;
-            }
+    async fn retry(&mut self, mut shards: Shards, found: &mut Vec<Found>) {
+        let mut followed: Option<Instant> = None;
+        while found
+            .iter()
+            .any(|one| one.is_pending() && shards.get(&one.shard).is_some_and(|all| !all.is_empty()))
+        {
             sleep(ASK_AGAIN).await;
+            if followed.is_none_or(|at| at.elapsed() >= PROBE_EVERY) {
+                // Without a meta leader, the replicas that are known may still do.
+                let _failed = Box::pin(self.follow(&mut shards, found)).await;
+                followed = Some(Instant::now());
+            }
             self.unresponsive.clear();
-            for (one, replicas) in pending {
-                *one = self.compare(one.shard, replicas).await;
+            for one in found.iter_mut().filter(|one| one.is_pending()) {
+                *one = self.compare(one.shard, shards.get(&one.shard).map_or(&[], Vec::as_slice)).await;
             }
         }
+    }
+
+    /// Gives the shards that are not compared yet their present voters, or replaces them with the shards that they have
+    /// become. A replica is given up only for its replacement, so that a lost one does not make the check easier.
+    async fn follow(&self, shards: &mut Shards, found: &mut Vec<Found>) -> Result<()> {
+        let status = timeout(LIST_LIMIT, self.router.status()).await??;
+        let (now, silent) = replicas(&self.http, &status).await?;
+        let factor = status.replication_factor as usize;
+        let is_whole =
+            |new: &[Replica], had: usize| new.len() >= had || (silent.is_empty() && new.len() >= factor);
+        let mut replaced_voters = None;
+        for one in found.iter().filter(|one| one.is_pending()) {
+            let Some(voters) = shards.get_mut(&one.shard) else { continue };
+            match now.get(&one.shard) {
+                Some(new) if is_whole(new, voters.len()) => voters.clone_from(new),
+                None if one.shard.is_some() => replaced_voters = replaced_voters.max(Some(voters.len())),
+                _ => {}
+            }
+        }
+        let new: Shards = now.clone().into_iter().filter(|(shard, _)| !shards.contains_key(shard)).collect();
+        if replaced_voters.is_some_and(|had| !new.is_empty() && new.values().all(|new| is_whole(new, had))) {
+            found.retain(|one| !one.is_pending() || one.shard.is_none() || now.contains_key(&one.shard));
+            found.extend(new.keys().map(|&shard| Found {
+                shard,
+                verdict: Verdict::NotCompared("it was made during the check".to_owned()),
+                hashes: BTreeMap::new(),
+            }));
+            shards.extend(new);
+        }
+        Ok(())
     }
 
     async fn compare(&mut self, shard: Option<u32>, replicas: &[Replica]) -> Found {

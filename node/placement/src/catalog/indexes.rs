@@ -1,5 +1,7 @@
 //! Indexes and references in the catalog, kept in step with the operations that build them.
 
+use std::collections::BTreeSet;
+
 use borough_proto::format::Feature;
 use borough_proto::http_api::REFERENCE_INFIX;
 use borough_proto::query::{definition, rules};
@@ -137,10 +139,11 @@ pub(super) fn is_outdated(map: &wire::ClusterMap, end: &wire::EndOperation) -> b
 pub(super) fn reconcile(catalog: &mut wire::Catalog) {
     let wire::Catalog { map: Some(map), operations, .. } = catalog else { return };
     let mut touched = false;
+    let collections: BTreeSet<u32> = map.collections.iter().map(|info| info.id).collect();
     map.indexes.retain_mut(|index| {
         let build = operations.iter().find(|operation| operation.id == index.operation);
         let state = match build.map(wire::Operation::state) {
-            _ if !map.collections.iter().any(|info| info.id == index.collection) => None,
+            _ if !collections.contains(&index.collection) => None,
             Some(OperationState::Running) => Some(IndexState::Building),
             Some(OperationState::Paused) => Some(IndexState::Paused),
             Some(OperationState::Done) | None => Some(IndexState::Ready),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use borough_proto::wire::{self, MoveStep, OperationKind, OperationState, ReplicaRole};
 use borough_proto::{GroupId, ShardId};
 
-use super::{Missing, Owner, bytes_of, owner_of};
+use super::{Lookup, Missing, Owner, bytes_of, owner_of};
 use crate::catalog::operations::is_unfinished;
 use crate::observe::Observed;
 
@@ -22,8 +22,9 @@ impl Outlook {
         missing: &Missing,
     ) -> Self {
         let mut totals: BTreeMap<Owner, (u64, u64)> = BTreeMap::new();
+        let lookup = Lookup::new(map);
         let missing = missing.moves.iter().chain(&missing.blocked);
-        let missing = missing.map(|step| (owner_of(step, catalog, map, observed), count(step)));
+        let missing = missing.map(|step| (owner_of(step, catalog, &lookup, observed), count(step)));
         let recorded = catalog
             .operations
             .iter()
@@ -71,10 +72,11 @@ pub fn total(map: &wire::ClusterMap, observed: &Observed, operation: &wire::Oper
         replica.node == operation.node && replica.role() != ReplicaRole::Learner
     };
     let here = |info: &wire::ShardInfo| info.replicas.iter().any(leaves);
+    let unfinished = operation.moves.iter().filter(|step| is_unfinished(step));
+    let unfinished: BTreeMap<u32, u64> = unfinished.map(|step| (step.group, step.bytes)).collect();
     let recorded = |info: &wire::ShardInfo| {
-        let group = GroupId::from(ShardId(info.id)).get();
-        let step = operation.moves.iter().find(|step| step.group == group && is_unfinished(step));
-        step.map_or_else(|| bytes_of(ShardId(info.id), observed), |step| step.bytes)
+        let bytes = unfinished.get(&GroupId::from(ShardId(info.id)).get()).copied();
+        bytes.unwrap_or_else(|| bytes_of(ShardId(info.id), observed))
     };
     let held = map.shards.iter().filter(|info| here(info)).map(|info| (1, recorded(info)));
     let catalog = map.meta.iter().filter(|info| here(info)).map(|_| (1, 0));

@@ -1,11 +1,13 @@
-//! Decides the next step of each move, within the concurrency limits.
+//! Decides the next step of each move, within the concurrency limits. Repairs begin before all other moves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use borough_proto::wire::{self, MoveStep, NodeState, OperationKind, OperationState, ReplicaRole};
 use borough_proto::{GroupId, NodeId, ReplicaId};
 
-use super::{Act, Step, factor, groups_of, has_quorum_without, is_paused, owner_of, relocates, unfinished};
+use super::{
+    Act, Lookup, Step, factor, groups_of, has_quorum_without, is_paused, owner_of, relocates, unfinished,
+};
 use crate::catalog::operations::{is_open, is_unfinished};
 use crate::observe::{Health, Observed};
 
@@ -17,7 +19,8 @@ const EMPTY_ADDITIONS_MAX: usize = 64;
 const UNWRITTEN_ENTRIES_MAX: u64 = 32;
 
 /// Counts running moves, in total and per node, ignoring nodes that are down. Meta group moves are exempt
-/// from the limits and not counted, because the catalog is small and everything else depends on it.
+/// from the limits and not counted, because the catalog is small and everything else depends on it. Nor are
+/// those of shards that have long had no leader: they copy nothing, and would block other repairs for ever.
 struct MoveLimiter<'a> {
     observed: &'a Observed,
     empty_additions: usize,
@@ -33,6 +36,7 @@ impl<'a> MoveLimiter<'a> {
         unfinished(catalog)
             .values()
             .filter(|step| step.step() != MoveStep::Pending)
+            .filter(|step| !GroupId(step.group).shard().is_some_and(|shard| observed.is_leaderless(shard)))
             .for_each(|step| limiter.add(step));
         limiter
     }
@@ -68,24 +72,32 @@ impl<'a> MoveLimiter<'a> {
     }
 }
 
-/// The next step of every move that is not finished.
+/// A move that only the limits and more urgent moves can hold back.
+struct Ready<'a> {
+    /// The position of its step.
+    at: usize,
+    step: &'a wire::Move,
+    /// For a repair, the shard's copies that are left, and how many of those work now.
+    copies: Option<(usize, usize)>,
+}
+
+/// The next step of every move that is not finished. `repairs` are the groups with a repair that is not recorded yet.
 pub(super) fn moves(
     catalog: &wire::Catalog,
-    map: &wire::ClusterMap,
+    lookup: &Lookup<'_>,
     observed: &Observed,
     replan: bool,
+    repairs: &BTreeSet<u32>,
     moves_max: usize,
 ) -> Vec<Step> {
-    let mut limiter = MoveLimiter::new(catalog, observed, moves_max);
-    let mut steps = Vec::new();
+    let factor = factor(catalog, lookup.map);
+    let (mut steps, mut ready) = (Vec::new(), Vec::new());
+    // Those that have no move to wait for, and so are about to be recorded.
+    let mut due = repairs.clone();
     for operation in catalog.operations.iter().filter(|operation| is_open(operation)) {
         for (position, step) in (0_u32..).zip(&operation.moves).filter(|(_, step)| is_unfinished(step)) {
             let group = GroupId(step.group);
-            let info = match group.shard() {
-                Some(shard) => map.shards.iter().find(|info| info.id == shard.get()),
-                None => map.meta.as_ref(),
-            };
-            let Some(info) = info else {
+            let Some(info) = lookup.group(group) else {
                 // The move was planned just before its shard was split or merged, and recorded just after.
                 steps.push(Step::Move {
                     operation: operation.id,
@@ -98,8 +110,8 @@ pub(super) fn moves(
             };
             let act = match step.step() {
                 MoveStep::Pending
-                    if is_obsolete(operation, step, map, observed)
-                        || is_outdated(step, info, factor(catalog, map), observed)
+                    if is_obsolete(operation, step, lookup, observed)
+                        || is_outdated(step, info, factor, observed)
                         || (replan && relocates(step)) =>
                 {
                     Act::TakeBack
@@ -117,11 +129,15 @@ pub(super) fn moves(
                 // replanned when it does.
                 MoveStep::Pending
                     if operation.state() == OperationState::Paused
-                        && needs_repair(info, catalog, map, observed) =>
+                        && needs_repair(info, catalog, lookup, observed) =>
                 {
                     Act::TakeBack
                 }
-                MoveStep::Pending if is_premature(step, map, observed) => Act::TakeBack,
+                MoveStep::Pending if is_premature(step, lookup, observed) => Act::TakeBack,
+                // A group has one move at a time, so this one makes way for the repair.
+                MoveStep::Pending if repairs.contains(&step.group) && moves_live(step, info, observed) => {
+                    Act::TakeBack
+                }
                 MoveStep::Pending
                     if removes_live(step, info, observed) && !keeps_quorum(step, info, observed) =>
                 {
@@ -133,27 +149,82 @@ pub(super) fn moves(
                 {
                     Act::TakeBack
                 }
-                MoveStep::Pending => match wait_reason(operation, step, &limiter, observed) {
+                MoveStep::Pending => match wait_reason(operation, step, observed) {
                     Some(why) => Act::Wait(why),
                     None => {
-                        limiter.add(step);
+                        let copies =
+                            is_repair(operation.kind(), step, info, observed).then(|| copies(info, observed));
+                        ready.push(Ready { at: steps.len(), step, copies });
                         Act::Begin
                     }
                 },
                 // Do not cancel if the old replica is gone and already out of the group, because it could not
                 // rejoin.
                 MoveStep::Copying
-                    if has_failed(step, map, observed) && removed_voter(group, info, observed).is_none() =>
+                    if has_failed(step, lookup, observed)
+                        && removed_voter(group, info, observed).is_none() =>
                 {
                     Act::TakeBack
                 }
                 MoveStep::Copying => Act::Switch { voters: voters(info, ReplicaRole::Leaving) },
                 _ => Act::Undo { voters: voters_before(group, info, observed) },
             };
+            if act != Act::TakeBack {
+                due.remove(&step.group);
+            }
             steps.push(Step::Move { operation: operation.id, position, group, epoch: info.epoch, act });
         }
     }
+    hold_back(&mut steps, ready, MoveLimiter::new(catalog, observed, moves_max), !due.is_empty());
     steps
+}
+
+/// Makes those of the `ready` moves wait that may not begin yet. The shard with the fewest copies goes first. While a
+/// repair waits, no other move begins even on other nodes, because it would share the senders' bandwidth.
+fn hold_back(
+    steps: &mut [Step],
+    mut ready: Vec<Ready<'_>>,
+    mut limiter: MoveLimiter<'_>,
+    mut repair_waits: bool,
+) {
+    ready.sort_by_key(|ready| (ready.copies.is_none(), ready.copies));
+    for Ready { at, step, copies } in ready {
+        let is_optional = copies.is_none() && step.group != GroupId::META.get();
+        let why = if is_optional && repair_waits {
+            "missing replicas are made anew first"
+        } else if limiter.allows(step) {
+            limiter.add(step);
+            continue;
+        } else {
+            repair_waits |= !is_optional;
+            "other moves are under way"
+        };
+        if let Some(Step::Move { act, .. }) = steps.get_mut(at) {
+            *act = Act::Wait(why.to_owned());
+        }
+    }
+}
+
+/// Whether a move of an operation of this kind makes up for a copy that is missing or gone.
+pub(super) fn is_repair(
+    kind: OperationKind,
+    step: &wire::Move,
+    info: &wire::ShardInfo,
+    observed: &Observed,
+) -> bool {
+    !moves_live(step, info, observed)
+        && (kind == OperationKind::Repair || info.replicas.iter().any(|replica| is_gone(replica, observed)))
+}
+
+/// Whether the move takes away a replica that is not gone.
+fn moves_live(step: &wire::Move, info: &wire::ShardInfo, observed: &Observed) -> bool {
+    info.replicas.iter().any(|replica| replica.node == step.from && !is_gone(replica, observed))
+}
+
+/// The group's replicas that are not gone, and those that are intact.
+fn copies(info: &wire::ShardInfo, observed: &Observed) -> (usize, usize) {
+    let left = info.replicas.iter().filter(|replica| !is_gone(replica, observed));
+    (left.clone().count(), left.filter(|replica| observed.is_intact(replica)).count())
 }
 
 /// Whether the move removes a working replica of a shard without replacing it.
@@ -164,9 +235,8 @@ fn removes_live(step: &wire::Move, info: &wire::ShardInfo, observed: &Observed) 
 }
 
 /// Whether the move removes a working replica of a shard that has one that is gone, which must go first.
-pub(super) fn is_premature(step: &wire::Move, map: &wire::ClusterMap, observed: &Observed) -> bool {
-    let shard = GroupId(step.group).shard().filter(|_| step.to == 0);
-    shard.and_then(|shard| map.shards.iter().find(|info| info.id == shard.get())).is_some_and(|info| {
+pub(super) fn is_premature(step: &wire::Move, lookup: &Lookup<'_>, observed: &Observed) -> bool {
+    lookup.shard(GroupId(step.group)).is_some_and(|info| {
         removes_live(step, info, observed) && info.replicas.iter().any(|replica| is_gone(replica, observed))
     })
 }
@@ -177,18 +247,11 @@ fn keeps_quorum(step: &wire::Move, info: &wire::ShardInfo, observed: &Observed) 
     stay.clone().filter(|replica| observed.can_take_over(replica)).count() * 2 > stay.count()
 }
 
-/// Why a move cannot begin now.
-fn wait_reason(
-    operation: &wire::Operation,
-    step: &wire::Move,
-    limiter: &MoveLimiter<'_>,
-    observed: &Observed,
-) -> Option<String> {
+/// Why a move cannot begin now, whatever the limits.
+fn wait_reason(operation: &wire::Operation, step: &wire::Move, observed: &Observed) -> Option<String> {
     let group = GroupId(step.group);
     if operation.state() == OperationState::Paused {
         Some("the operation is paused".to_owned())
-    } else if !limiter.allows(step) {
-        Some("other moves are under way".to_owned())
     } else if step.to != 0 && !observed.is_up(NodeId(step.to)) {
         Some(format!("node {} is not up", step.to))
     } else if group.shard().is_some_and(|shard| observed.leader(shard).is_none()) {
@@ -205,9 +268,9 @@ fn voters(info: &wire::ShardInfo, without: ReplicaRole) -> BTreeMap<ReplicaId, N
 }
 
 /// Whether a running move can no longer be expected to finish.
-fn has_failed(step: &wire::Move, map: &wire::ClusterMap, observed: &Observed) -> bool {
+fn has_failed(step: &wire::Move, lookup: &Lookup<'_>, observed: &Observed) -> bool {
     let to = NodeId(step.to);
-    lost(step.to, map, observed)
+    lost(step.to, lookup, observed)
         || observed.has_lost(to, step.learner)
         || observed.is_damaged(to, step.learner)
         || observed.has_filled_disk(to, step.learner)
@@ -257,8 +320,8 @@ pub(super) fn misaligned(catalog: &wire::Catalog, map: &wire::ClusterMap, observ
 }
 
 /// Whether a move's target node is down, cannot be reached or is no longer a member.
-fn lost(node: u64, map: &wire::ClusterMap, observed: &Observed) -> bool {
-    let member = map.nodes.iter().any(|info| info.id == node && info.state() == NodeState::Member);
+fn lost(node: u64, lookup: &Lookup<'_>, observed: &Observed) -> bool {
+    let member = lookup.node(node).is_some_and(|info| info.state() == NodeState::Member);
     node != 0
         && (!member || observed.health(NodeId(node)) == Health::Down || observed.is_unreachable(NodeId(node)))
 }
@@ -268,14 +331,14 @@ fn lost(node: u64, map: &wire::ClusterMap, observed: &Observed) -> bool {
 fn is_obsolete(
     operation: &wire::Operation,
     step: &wire::Move,
-    map: &wire::ClusterMap,
+    lookup: &Lookup<'_>,
     observed: &Observed,
 ) -> bool {
     let back = operation.kind() == OperationKind::Repair
         && step.from != 0
         && step.to != 0
         && observed.is_up(NodeId(step.from));
-    lost(step.to, map, observed) || !observed.has_room(NodeId(step.to)) || back
+    lost(step.to, lookup, observed) || !observed.has_room(NodeId(step.to)) || back
 }
 
 /// Whether the move only removes a damaged replica, which the group's quorum has come to need.
@@ -305,11 +368,11 @@ pub(super) fn is_gone(replica: &wire::ReplicaInfo, observed: &Observed) -> bool 
 fn needs_repair(
     info: &wire::ShardInfo,
     catalog: &wire::Catalog,
-    map: &wire::ClusterMap,
+    lookup: &Lookup<'_>,
     observed: &Observed,
 ) -> bool {
     info.replicas.iter().filter(|replica| is_gone(replica, observed)).any(|replica| {
         let leaves = wire::Move { from: replica.node, ..Default::default() };
-        !is_paused(catalog, owner_of(&leaves, catalog, map, observed))
+        !is_paused(catalog, owner_of(&leaves, catalog, lookup, observed))
     })
 }

@@ -4,9 +4,11 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::catalog;
+use crate::model::recorded;
 use wire::catalog_command::Change;
 
 mod growth;
+mod large;
 mod members;
 mod repairs;
 mod replicas;
@@ -74,28 +76,6 @@ impl Told {
             self.totals.entry(operation.id).or_insert((total, total)).1 = total;
         }
     }
-}
-
-/// What the driver records once the step is made; `None` when there is nothing to record.
-fn recorded(step: Step) -> Option<Change> {
-    Some(match step {
-        Step::Start(start) => Change::StartOperation(start),
-        Step::End { operation } => {
-            Change::EndOperation(wire::EndOperation { operation, stamp_ms: 1, ..Default::default() })
-        }
-        Step::Move { operation, position, epoch, act, .. } => match act {
-            Act::Begin => Change::BeginMove(wire::BeginMove { operation, r#move: position, epoch }),
-            Act::Switch { .. } => Change::FinishMove(wire::FinishMove { operation, r#move: position, epoch }),
-            Act::TakeBack => {
-                Change::UndoMove(wire::UndoMove { operation, r#move: position, undone: false, epoch: 0 })
-            }
-            Act::Undo { .. } => {
-                Change::UndoMove(wire::UndoMove { operation, r#move: position, undone: true, epoch })
-            }
-            Act::Wait(_) => return None,
-        },
-        Step::Transfer { .. } | Step::Align { .. } => return None,
-    })
 }
 
 /// All groups led by their first replica of `nodes`.

@@ -72,15 +72,18 @@ impl SplitRules {
             return Some(format!("its {nodes} nodes need {needed} shards"));
         }
         let merged = || groups.iter().filter(|group| group.len() > 1);
-        let mut ends = merged().filter_map(|group| group.first().zip(group.last()));
-        if ends.any(|(low, high)| self.is_too_wide(range(low).first, range(high).last)) {
+        let ends = merged().filter_map(|group| group.first().zip(group.last()));
+        let widest = ends.map(|(low, high)| range(high).last.saturating_sub(range(low).first)).max();
+        if widest.is_some_and(|span| self.is_too_wide(0, span)) {
             return Some(format!(
                 "a shard would have more than 1/{needed} of the hashes, which is too much for its {nodes} nodes"
             ));
         }
         merged().find_map(|group| {
             let bytes = group.iter().map(|shard| shard.bytes).sum::<u64>();
-            let bytes_max = self.bytes_max(groups.len(), has_room(group));
+            // Finding the room is costly, and matters only above the lower limit.
+            let has_room = bytes > self.bytes_max(groups.len(), false) && has_room(group);
+            let bytes_max = self.bytes_max(groups.len(), has_room);
             (bytes > bytes_max).then(|| {
                 let why = if bytes > self.bytes_max(groups.len(), true) { "" } else { " on disks this full" };
                 let [bytes, bytes_max] = [bytes, bytes_max].map(text::bytes);
@@ -124,7 +127,10 @@ pub fn groups(shards: &[ShardStatus], count: usize) -> Vec<&[ShardStatus]> {
         let ideal_end = ((number as u128) << u64::BITS) / count as u128;
         // Each of the later runs needs a shard.
         let length_max = rest.len() - (count - number);
-        let ends = (1_usize..).zip(rest).take(length_max);
+        let early = rest.partition_point(|shard| u128::from(range(shard).last) + 1 < ideal_end);
+        // The nearest end is the last one before the ideal, or the next.
+        let first = early.min(length_max).saturating_sub(1);
+        let ends = (first..length_max).take(2).filter_map(|at| Some((at + 1, rest.get(at)?)));
         let nearest = ends.min_by_key(|(_, shard)| (u128::from(range(shard).last) + 1).abs_diff(ideal_end));
         let length = nearest.map_or(0, |(length, _)| length);
         assert!(length > 0, "run {number} of {count} got none of {} shards", shards.len());

@@ -1,15 +1,15 @@
 //! `borough cluster check --indexes`: each shard's leader compares its index rows, claims and counts with its documents.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use borough_proto::http_api::NodeStatus;
+use borough_proto::http_api::{NodeStatus, ShardStatus};
 use borough_proto::replicas::{IndexCheck, ShardIndexCheck};
 use futures::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::{HASH_LIMIT, PROBE_EVERY, list, unresponsive};
+use super::{HASH_LIMIT, LIST_LIMIT, PROBE_EVERY, list, unresponsive};
 use crate::cli::CheckArgs;
 use crate::commands::client;
 use crate::exit::print;
@@ -20,7 +20,8 @@ use crate::terminal::{self, new_table};
 type Results = BTreeMap<u32, Option<ShardIndexCheck>>;
 
 pub async fn check(args: &CheckArgs) -> Result<()> {
-    let status = client(&args.target)?.admin().status().await?;
+    let router = client(&args.target)?.admin();
+    let mut status = router.status().await?;
     let http = Http::new();
     let mut results: Results = status.shards.iter().map(|shard| (shard.id, None)).collect();
     let mut errors = ask_all(&http, &status.nodes, &mut results).await;
@@ -28,10 +29,26 @@ pub async fn check(args: &CheckArgs) -> Result<()> {
     while results.values().any(Option::is_none) && retrying.elapsed() < Duration::from_secs(args.wait_seconds)
     {
         sleep(PROBE_EVERY).await;
+        // Without a meta leader, the nodes that are known may still do.
+        if let Ok(Ok(now)) = timeout(LIST_LIMIT, router.status()).await {
+            status = now;
+            follow(&status.shards, &mut results);
+        }
         errors = ask_all(&http, &status.nodes, &mut results).await;
     }
     print(&table(&results))?;
     conclude(&results, &errors)
+}
+
+/// Awaits the successors of the unchecked shards that were split or merged.
+fn follow(shards: &[ShardStatus], results: &mut Results) {
+    let (ids, before) = (shards.iter().map(|shard| shard.id).collect::<BTreeSet<_>>(), results.len());
+    results.retain(|shard, result| result.is_some() || ids.contains(shard));
+    if results.len() < before {
+        for id in ids {
+            results.entry(id).or_default();
+        }
+    }
 }
 
 /// Returns the errors of nodes that did not report.
@@ -116,6 +133,13 @@ mod tests {
         let admin_addr = serve(pages, &TaskTracker::new()).await;
         let node = NodeStatus { id: 1, admin_addr, ..NodeStatus::default() };
         ask(&Http::new(), &node, REPLICA_LIMIT).await.unwrap();
+    }
+
+    #[test]
+    fn a_shard_that_was_split_is_checked_in_its_parts() {
+        let mut results = Results::from([(0, Some(ShardIndexCheck::default())), (1, None)]);
+        follow(&[0, 2, 3].map(|id| ShardStatus { id, ..ShardStatus::default() }), &mut results);
+        assert_eq!(conclude(&results, &[]).unwrap_err().to_string(), "shards not checked: 2, 3");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use axum::extract::State;
+use axum::extract::{RawQuery, State};
 use axum::routing::get;
 use axum::{Json, Router};
 use borough_proto::http_api::ShardStatus;
@@ -94,9 +94,15 @@ async fn checked(scripts: Vec<Vec<ContentHash>>, wait_seconds: u64) -> Result<()
 }
 
 async fn check_cluster(status: ClusterStatus, wait_seconds: u64) -> Result<()> {
-    let tasks = TaskTracker::new();
+    check_changing(status.clone(), status, wait_seconds).await
+}
+
+/// The router tells the status `first` once, and `later` from then on.
+async fn check_changing(first: ClusterStatus, later: ClusterStatus, wait_seconds: u64) -> Result<()> {
+    let (tasks, first) = (TaskTracker::new(), Arc::new(Mutex::new(Some(first))));
+    let status = move || async move { Json(first.lock().unwrap().take().unwrap_or(later)) };
     let router = Router::new()
-        .route("/admin/v1/cluster", get(move || async move { Json(status) }))
+        .route("/admin/v1/cluster", get(status))
         .layer(axum::middleware::map_response(crate::testing::as_router));
     let target = Target { router: format!("http://{}", serve(router, &tasks).await), token: None, ca: None };
     let (found, silent) = survey(&CheckArgs { target, wait_seconds, indexes: false }).await?;
@@ -141,7 +147,8 @@ async fn a_lagging_or_hung_node_is_not_awaited_once_per_shard() {
     for responses in [usize::MAX, 1] {
         let nodes =
             vec![node_with_many_shards(1, usize::MAX).await, node_with_many_shards(2, responses).await];
-        let check = check_cluster(ClusterStatus { nodes, ..ClusterStatus::default() }, 1);
+        let check =
+            check_cluster(ClusterStatus { nodes, replication_factor: 2, ..ClusterStatus::default() }, 1);
         // One second for each shard would exceed this.
         let error = timeout(Duration::from_secs(99), check).await.unwrap().unwrap_err();
         assert!(error.to_string().contains("not compared: 0, 1, 2"), "{error}");
@@ -164,4 +171,46 @@ async fn admin_ports_that_cannot_be_reached_are_named() {
     let error = check_cluster(status, 0).await.unwrap_err().to_string();
     assert!(error.contains(&format!("node 1: cannot reach its admin port {}", port.addr())), "{error}");
     assert!(error.contains("shards not compared: 0") && error.contains("hint: "), "{error}");
+}
+
+/// A node that lists the voters `first` once, and from then on has only `later`. Each is a shard and a replica.
+async fn changing_node(id: u64, first: &'static [(u32, u64)], later: &'static [(u32, u64)]) -> NodeStatus {
+    let requests = Arc::new(AtomicUsize::new(0));
+    let page = move |RawQuery(query): RawQuery| async move {
+        let held = if requests.fetch_add(1, Ordering::Relaxed) == 0 { first } else { later };
+        let is_wanted =
+            |replica: u64| query.as_ref().is_none_or(|query| query.ends_with(&format!("replica={replica}")));
+        let voter = |&(shard, replica): &(u32, u64)| ReplicaReport {
+            shard: Some(shard),
+            replica,
+            role: Role::Voter,
+            content: Some(hash(5, "a")),
+            ..ReplicaReport::default()
+        };
+        Json(ReplicaList {
+            node: id,
+            replicas: held.iter().filter(|it| is_wanted(it.1)).map(voter).collect(),
+        })
+    };
+    let admin_addr = serve(Router::new().route("/debug/replicas", get(page)), &TaskTracker::new()).await;
+    NodeStatus { id, admin_addr, ..NodeStatus::default() }
+}
+
+#[tokio::test]
+async fn replicas_and_shards_that_are_replaced_meanwhile_are_followed() {
+    let check = async |later: [&'static [(u32, u64)]; 2], shards: &[u32], wait_seconds| {
+        let nodes =
+            vec![changing_node(1, &[(4, 11)], later[0]).await, changing_node(2, &[(4, 57)], later[1]).await];
+        let status = |shards: &[u32]| ClusterStatus {
+            nodes: nodes.clone(),
+            shards: shards.iter().map(|&id| ShardStatus { id, ..ShardStatus::default() }).collect(),
+            replication_factor: 2,
+            ..ClusterStatus::default()
+        };
+        check_changing(status(&[4]), status(shards), wait_seconds).await
+    };
+    check([&[(4, 11)], &[(4, 58)]], &[4], 60).await.unwrap();
+    check([&[(5, 60), (6, 61)], &[(5, 62), (6, 63)]], &[5, 6], 60).await.unwrap();
+    let error = check([&[(4, 11)], &[]], &[4], 1).await.unwrap_err();
+    assert!(error.to_string().contains("not compared: 4"), "it has no replacement yet: {error}");
 }

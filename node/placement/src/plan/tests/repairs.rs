@@ -187,3 +187,48 @@ fn only_unwritten_shards_get_replicas_beyond_the_move_limits() {
         assert_eq!(decided(&catalog, &observed, ALL).iter().filter(begins).count(), expected);
     }
 }
+
+#[test]
+fn a_planned_move_makes_way_for_the_replacement_of_a_lost_replica() {
+    let (mut catalog, up) = (cluster(4, 8), [1, 2, 3, 4]);
+    run(&mut catalog, &up);
+    drain(&mut catalog, 4, false);
+    run_allowed(&mut catalog, &up, Allowed { moves_max: 0, ..ALL });
+    let group = GroupId(unfinished(&catalog).into_values().rfind(|step| relocates(step)).unwrap().group);
+    let shard = group.shard().unwrap();
+    let replicas = &catalog.map.as_ref().unwrap().shards[shard.get() as usize].replicas;
+    let lost = replicas.iter().find(|replica| replica.node != 4).unwrap();
+    let mut observed = seen(&catalog, &up);
+    let report = observed.latest(NodeId(lost.node)).unwrap().clone();
+    observed.report(wire::NodeReport { lost: vec![lost.id], ..report });
+    let step = act(&catalog, &observed, shard);
+    assert!(matches!(step, Some(Step::Move { act: Act::TakeBack, .. })), "{step:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_moves_of_shards_without_a_leader_block_no_other_repair() {
+    let (mut catalog, up) = (cluster(4, 12), [1, 3, 4]);
+    run(&mut catalog, &[1, 2, 3, 4]);
+    let one = Allowed { moves_max: 1, ..ALL };
+    for _ in 0..2 {
+        for change in decided(&catalog, &seen(&catalog, &up), one).into_iter().filter_map(recorded) {
+            commit(&mut catalog, change);
+        }
+    }
+    let is_copying = |step: &&wire::Move| step.step() == MoveStep::Copying && relocates(step);
+    let stuck = GroupId(unfinished(&catalog).into_values().find(is_copying).unwrap().group).shard().unwrap();
+    let mut observed = seen(&catalog, &up);
+    let begins = |observed: &Observed| {
+        decided(&catalog, observed, one).iter().any(|step| matches!(step, Step::Move { act: Act::Begin, .. }))
+    };
+    assert!(!begins(&observed));
+    while !observed.is_leaderless(stuck) {
+        tokio::time::advance(Duration::from_secs(20)).await;
+        for node in up {
+            let mut report = observed.latest(NodeId(node)).unwrap().clone();
+            report.replicas.iter_mut().for_each(|replica| replica.leader &= replica.shard != stuck.get());
+            observed.report(report);
+        }
+    }
+    assert!(begins(&observed));
+}
