@@ -116,7 +116,7 @@ fn disk_per_byte(map: &wire::ClusterMap, report: &wire::NodeReport) -> u64 {
 }
 
 /// The disk space that the node of `report` needs for a copy of `sources`.
-fn copy_bytes<'a>(
+pub(crate) fn copy_bytes<'a>(
     map: &wire::ClusterMap,
     observed: &Observed,
     report: &wire::NodeReport,

@@ -308,6 +308,11 @@ impl<'h, H: Host> Coordinator<'h, H> {
         if distributed && claims {
             crash::reached("claimed");
         }
+        // A revival may have compared the logs already, and would not report a prepare that only lost nodes have.
+        let is_given_up = |&shard: &ShardId| self.host.map().is_given_up(shard);
+        if self.attempts().flat_map(|attempt| attempt.participants.keys()).any(is_given_up) {
+            return Err(contended().with_outcome(Outcome::NotApplied));
+        }
         let proposals: Vec<_> = self.transactions.iter_mut().map(Transaction::proposal).collect();
         if proposals.iter().all(Option::is_none) {
             return Ok(());

@@ -17,7 +17,8 @@ use super::documents::sinks_table;
 use super::rows::{KEEP, SAVE, UNDO};
 
 // The reasons to load a table again.
-pub const NEW_GENERATION: &str = "the subscription was restored, created again or moved by a seek";
+pub const NEW_GENERATION: &str =
+    "the subscription was restored, created again or moved by a seek, or a shard was revived";
 const UNKNOWN: &str = "an earlier release made the table";
 const REPLACED: &str = "the table was replaced";
 const LOST: &str = "PostgreSQL has lost commits";

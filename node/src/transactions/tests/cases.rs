@@ -16,7 +16,7 @@ use crate::shard::locks::Purpose;
 use crate::state::UNITS_MAX;
 use crate::state::tests::{check, command, put, statuses, ttl, unit};
 use crate::state::txn::{locks_of, step_unit};
-use crate::transactions::{Host, backfill, recovery};
+use crate::transactions::{Host, backfill, coordinator, recovery};
 
 const ADA: &str = r#"{"email":"ada"}"#;
 
@@ -80,6 +80,29 @@ fn a_coordinator_that_leads_again_cannot_commit_what_was_aborted() {
         };
         before_commit(cluster, put(&cluster.id_in(0, "a"), "{}"), abort).await
     });
+}
+
+#[test]
+fn a_transaction_aborts_if_a_participant_was_given_up_after_its_prepare() {
+    simulate(0, async |cluster| {
+        let (leader, own) = (cluster.leader(1), put(&cluster.id_in(1, "own"), "{}"));
+        let ahead = leader.machine().locks.request(Purpose::Prepare, locks_of(&unit(vec![own.clone()])));
+        let give_up = async {
+            sleep_ms(20).await;
+            assert_eq!(cluster.leader(0).machine().locks.table().prepared.len(), 1);
+            let mut map = cluster.map.load().wire().clone();
+            map.resharding.get_or_insert_default().revived.push(wire::ShardInfo::default());
+            cluster.map.store(Arc::new(map.try_into().unwrap()));
+            drop(ahead);
+        };
+        let both = command(0, vec![unit(vec![own, put(&cluster.id_in(0, "a"), "{}")])]);
+        let (written, ()) = futures::join!(coordinator::write(&leader, both, in_ms(1000)), give_up);
+        ensure!(written.is_err_and(|fault| fault.outcome() == Outcome::NotApplied));
+        sleep_ms(50).await;
+        ensure!(cluster.leader(0).machine().locks.table().prepared.is_empty());
+        Ok(())
+    })
+    .unwrap();
 }
 
 #[test]

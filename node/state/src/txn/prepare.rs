@@ -18,6 +18,7 @@ use crate::documents::size::size_of_record;
 use crate::fault::defect::{self, Defect};
 use crate::index::Cascaded;
 use crate::maintenance::time_repair::Repair;
+use crate::revive::Shift;
 use crate::store::StoreError;
 use crate::{Apply, View, damaged, keys};
 
@@ -140,6 +141,16 @@ impl<V: View + ?Sized> Apply<'_, V> {
             }
         }
         Ok(growth)
+    }
+
+    /// Shifts the versions that a prepare will write.
+    pub(crate) fn shift_prepare(&mut self, key: Bytes, value: Bytes, shift: Shift) -> Result<(), StoreError> {
+        let mut prepare = PrepareRecord::decode(value).map_err(|error| damaged("prepare record", &error))?;
+        for record in prepare.intents.iter_mut().flat_map(|intent| &mut intent.record) {
+            *record = shift.of_record(record)?;
+        }
+        self.overlay.put(key, prepare.encode_to_vec().into());
+        Ok(())
     }
 
     fn prepare_record(&self, txn: Txn) -> Result<PrepareRecord, StoreError> {

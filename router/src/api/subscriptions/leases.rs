@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use axum::response::Response;
-use borough_proto::ShardId;
 use borough_proto::error::Problem;
 use borough_proto::format::Feature;
 use borough_proto::http_api::{
@@ -13,6 +12,7 @@ use borough_proto::limits::{LEASE_MAX, PULL_EVENTS_MAX};
 use borough_proto::problem::{FullProblem, ProblemKind};
 use borough_proto::subscription::AckIds;
 use borough_proto::wire::{self, SubscriptionInfo, subscription_call};
+use borough_proto::{ClusterMap, ShardId};
 use futures::future::join_all;
 use http::StatusCode;
 
@@ -103,9 +103,15 @@ async fn update(
     let statuses: BTreeMap<_, _> = join_all(updates).await.into_iter().flatten().collect();
     let mut list = LeaseStatusList::default();
     list.items.extend(statuses.into_values());
-    list.generation =
-        ack_ids.is_empty().then(|| format!("{}-{}-{}", map.cluster_id(), info.id, info.resume_revision));
+    list.generation = ack_ids.is_empty().then(|| generation(&map, info));
     Ok(json_value(StatusCode::OK, &list))
+}
+
+/// It also changes whenever a revived shard begins to serve, because a copy may have writes that the shard has lost.
+fn generation(map: &ClusterMap, info: &SubscriptionInfo) -> String {
+    let revived = map.wire().revived().iter().rfind(|lost| map.is_gone(ShardId(lost.id)));
+    let revival = revived.map(|lost| format!("-{}", lost.id)).unwrap_or_default();
+    format!("{}-{}-{}{revival}", map.cluster_id(), info.id, info.resume_revision)
 }
 
 /// Leases and their statuses come with their positions in the request.
