@@ -7,12 +7,15 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use borough_node::config::EngineKind;
+use borough_node::store::Engine;
 use borough_node::{Config, blocking};
 use borough_proto::ShardId;
+use borough_proto::http_api::ClusterDetails;
 use futures::FutureExt as _;
 use jepsen_tests::record::Kind;
 use serde::{Deserialize, Serialize};
 
+use self::loss::LossOutcome;
 use self::takeover::TakeoverOutcome;
 use crate::host::{End, Host, Process, Steps};
 use crate::load::{self, NodeOrder, Shared};
@@ -20,6 +23,7 @@ use crate::network::{self, HostId, TICK_NS, Weather};
 use crate::schedule::{Fault, Schedule, calm};
 use crate::{disk, system, trace, verdict};
 
+mod loss;
 mod scenes;
 mod takeover;
 
@@ -52,6 +56,7 @@ pub struct Outcome {
     /// How long the cluster took to serve the callers with one host out.
     pub outage_ms: u64,
     pub takeovers: Vec<TakeoverOutcome>,
+    pub loss: Option<LossOutcome>,
     /// Takes of a scene that came to the situation which it is about.
     pub shown: usize,
     /// A key was too hard to decide.
@@ -67,6 +72,9 @@ struct Cluster {
     paused: BTreeMap<HostId, ()>,
     /// Somebody has asked for this one to be removed for good.
     removing: Option<HostId>,
+    /// These are lost for good, as far as the operator knows.
+    lost: Vec<HostId>,
+    loss: Option<LossOutcome>,
     violations: Vec<String>,
     faults: usize,
     /// When a fault last began or ended, or a process ended by itself.
@@ -87,14 +95,16 @@ pub fn run(schedule: Schedule, lies: bool) -> anyhow::Result<Outcome> {
     disk::begin(seed ^ 2, lies)?;
     let mut cluster = Cluster::new(schedule)?;
     cluster.live()?;
-    let Cluster { shared, mut violations, faults, outage_ns, takeovers, shown, hosts, clients, .. } = cluster;
+    let Cluster { shared, mut violations, faults, outage_ns, takeovers, loss, shown, hosts, clients, .. } =
+        cluster;
     let calls = std::mem::take(&mut *shared.calls.lock());
     let (hash, events) = trace::digest();
     let counts = jepsen_tests::checker::counts(&calls);
     let transfers = calls.iter().filter(|call| call.f == "transfer" && call.end == Kind::Ok).count();
     let map = shared.finished.lock().clone().unwrap_or_default();
     let new_shards = map.shards().iter().filter(|shard| map.was_target(ShardId(shard.id))).count();
-    let (broken, undecided) = if is_scene { (Vec::new(), false) } else { verdict::of_history(calls) };
+    let has_history = !is_scene && !shared.holding.load(Ordering::Relaxed);
+    let (broken, undecided) = if has_history { verdict::of_history(calls) } else { (Vec::new(), false) };
     violations.extend(broken);
     drop((hosts, clients));
     Ok(Outcome {
@@ -109,6 +119,7 @@ pub fn run(schedule: Schedule, lies: bool) -> anyhow::Result<Outcome> {
         faults,
         outage_ms: outage_ns / 1_000_000,
         takeovers,
+        loss,
         shown,
         undecided,
         violations,
@@ -129,7 +140,7 @@ impl Cluster {
         }
         let _ = network::start(0);
         let clients = Steps::new()?;
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(Shared { holding: schedule.loss.is_some().into(), ..Shared::default() });
         clients.spawn(load::run(schedule.load, Arc::clone(&shared)));
         Ok(Self {
             schedule,
@@ -138,6 +149,8 @@ impl Cluster {
             shared,
             paused: BTreeMap::new(),
             removing: None,
+            lost: Vec::new(),
+            loss: None,
             violations: Vec::new(),
             faults: 0,
             last_fault_ns: 0,
@@ -155,7 +168,16 @@ impl Cluster {
             return Ok(());
         }
         if let Some(scene) = self.schedule.scene {
-            return self.play(scene);
+            self.play(scene)?;
+            self.repair(None)?;
+            return self.await_explanations().map(drop);
+        }
+        if let Some(loss) = self.schedule.loss {
+            self.lose_and_revive(loss)?;
+            if !self.violations.is_empty() {
+                return Ok(());
+            }
+            self.shared.holding.store(false, Ordering::Relaxed);
         }
         let mut faults: VecDeque<_> = std::mem::take(&mut self.schedule.faults).into();
         let (mut begin, end) = (system::now_ns(), self.schedule.end_ns);
@@ -179,6 +201,25 @@ impl Cluster {
             return Ok(());
         }
         self.compare()
+    }
+
+    /// Checks that every operation ends or has a condition that explains it. Returns the status if so.
+    fn await_explanations(&mut self) -> anyhow::Result<Option<ClusterDetails>> {
+        let (load, shared) = (self.schedule.load, Arc::clone(&self.shared));
+        self.await_or("operations are stuck", async move { load::explained(load, &shared).await })
+    }
+
+    /// Like [`Self::wait`], but it is a violation if `work` does not end.
+    fn await_or<T: Send + 'static>(
+        &mut self,
+        violation: &str,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> anyhow::Result<Option<T>> {
+        let task = self.clients.spawn(work);
+        if !self.tick_until(WHOLE_MAX_NS, |_| task.is_finished())? {
+            self.violations.push(format!("{violation}: {}", self.shared.waits_for.lock()));
+        }
+        Ok(task.now_or_never().transpose()?)
     }
 
     /// Checks that the cluster recovers and serves with one host out. The random faults cannot show that, because they
@@ -209,10 +250,14 @@ impl Cluster {
         }
     }
 
+    fn engines(&self) -> BTreeMap<HostId, Arc<dyn Engine>> {
+        let held = |(&id, host): (&HostId, &Host)| host.held.lock().clone().map(|engine| (id, engine));
+        self.hosts.iter().filter_map(held).collect()
+    }
+
     /// Waits until the replicas are the same.
     fn compare(&mut self) -> anyhow::Result<()> {
-        let held = |(&id, host): (&HostId, &Host)| host.held.lock().clone().map(|engine| (id, engine));
-        let engines: BTreeMap<_, _> = self.hosts.iter().filter_map(held).collect();
+        let engines = self.engines();
         let end = system::now_ns() + EQUAL_MAX_NS;
         loop {
             self.tick_until(CHECK_EVERY_NS, |_| false)?;
@@ -283,7 +328,10 @@ impl Cluster {
                 host.cut_power(0)?;
             }
             // Started once more after it was removed.
-            End::Failed(why) if why.contains("was removed from the cluster") && self.removing == Some(id) => {
+            End::Failed(why)
+                if why.contains("was removed from the cluster")
+                    && (self.removing == Some(id) || self.lost.contains(&id)) =>
+            {
                 host.ended(true);
             }
             End::Failed(why) => {

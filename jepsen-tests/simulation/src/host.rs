@@ -252,6 +252,12 @@ impl Host {
         std::fs::remove_dir_all(old).context("remove the files from before a power loss")
     }
 
+    /// Ends its process, and never starts another.
+    pub fn retire(&mut self) {
+        self.kill(0);
+        self.removed = true;
+    }
+
     pub fn is_removed(&self) -> bool {
         self.removed
     }

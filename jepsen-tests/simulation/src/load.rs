@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use borough_client::Client;
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
 use borough_proto::exchange::local;
-use borough_proto::http_api::{ClusterDetails, ClusterStatus};
+use borough_proto::http_api::ClusterDetails;
 use borough_proto::wire::operate_request::Call as Order;
 use borough_proto::{ClusterMap, wire};
 use jepsen_tests::record::Call;
@@ -20,6 +20,7 @@ use tokio_util::task::TaskTracker;
 use crate::bulk;
 use crate::caller::{Caller, transactions};
 use crate::network::{self, HostId, SimulatedNetwork};
+use crate::operations;
 use crate::vouchers::AnyNode;
 
 pub const COLLECTION: &str = "users";
@@ -34,9 +35,9 @@ const CALL_MAX: Duration = Duration::from_secs(3);
 /// An order that is refused for so long is given up: it may have become senseless.
 const ORDER_MAX: Duration = Duration::from_secs(10);
 /// What those wait who wait.
-const DEADLINE: Duration = Duration::from_secs(8);
+pub const DEADLINE: Duration = Duration::from_secs(8);
 /// What those wait who do not: their calls are cut in the middle.
-const IMPATIENT: Duration = Duration::from_millis(400);
+pub const IMPATIENT: Duration = Duration::from_millis(400);
 
 /// What the clients' host and the schedule say to each other.
 #[derive(Debug, Default)]
@@ -45,6 +46,8 @@ pub struct Shared {
     pub ready: AtomicBool,
     /// That of the patient callers.
     pub client: OnceLock<Client>,
+    /// The callers do not begin yet, because their checks allow for no lost write.
+    pub holding: AtomicBool,
     /// No new calls.
     pub stopping: AtomicBool,
     /// The latest map in which everything was whole, once everything has been read again.
@@ -73,7 +76,8 @@ pub enum NodeOrder {
 #[derive(Debug, Clone, Copy)]
 pub struct Load {
     pub seed: u64,
-    pub shards: u32,
+    /// `None` starts small, with automatic splits.
+    pub shards: Option<u32>,
     pub replicas: u32,
     pub callers: u64,
     pub hosts: usize,
@@ -93,7 +97,7 @@ pub fn channel() -> ChannelSettings {
 }
 
 /// A client that goes straight to the nodes.
-fn client(load: Load, deadline: Duration) -> anyhow::Result<Client> {
+pub fn client(load: Load, deadline: Duration) -> anyhow::Result<Client> {
     let nodes = (1..=load.hosts).map(network::address);
     let mut channel = channel();
     if load.vouches {
@@ -119,12 +123,15 @@ pub async fn run(load: Load, shared: Arc<Shared>) -> anyhow::Result<()> {
     }
     shared.client.get_or_init(|| clients[0].clone());
     shared.ready.store(true, Ordering::Relaxed);
+    tasks.spawn(give_orders(load, Arc::clone(&shared), tasks.clone()));
+    while shared.holding.load(Ordering::Relaxed) {
+        tokio::time::sleep(PAUSE).await;
+    }
     for number in 0..load.callers {
         let client = clients.get(usize::from(is_impatient(number))).or(clients.first()).cloned();
         let Some(client) = client else { continue };
         tasks.spawn(Caller::new(number, load, client, Arc::clone(&shared)).run());
     }
-    tasks.spawn(give_orders(load, Arc::clone(&shared), tasks.clone()));
     tasks.close();
     tasks.wait().await;
     let mut map = whole(load, &shared).await;
@@ -141,8 +148,13 @@ pub async fn run(load: Load, shared: Arc<Shared>) -> anyhow::Result<()> {
 /// Makes the cluster with its collections and the index, trying until all are there.
 async fn create(load: Load) {
     loop {
-        let request =
-            wire::InitRequest { shards: load.shards, replicas: load.replicas, ..Default::default() };
+        let request = wire::InitRequest {
+            shards: load.shards.unwrap_or(0),
+            replicas: load.replicas,
+            auto_split: load.shards.is_none(),
+            start_small: load.shards.is_none(),
+            ..Default::default()
+        };
         match asked(1, async |mut client| client.init(request.clone()).await).await {
             Ok(_) => break,
             Err(error) if error.contains("already belongs") || error.contains("already being created") => {
@@ -153,10 +165,15 @@ async fn create(load: Load) {
     }
     create_collection(COLLECTION).await;
     create_collection(BULK).await;
+    create_unique(MEMBERS, "byEmail", "email").await;
+}
+
+/// Creates a collection with a unique index.
+pub async fn create_unique(collection: &str, index: &str, path: &str) {
     let index = wire::IndexInfo {
-        collection: create_collection(MEMBERS).await,
-        name: "byEmail".to_owned(),
-        fields: vec![wire::IndexField { path: "email".to_owned(), ..Default::default() }],
+        collection: create_collection(collection).await,
+        name: index.to_owned(),
+        fields: vec![wire::IndexField { path: path.to_owned(), ..Default::default() }],
         unique: true,
         ..Default::default()
     };
@@ -283,6 +300,19 @@ pub async fn whole(load: Load, shared: &Shared) -> Arc<ClusterMap> {
     }
 }
 
+/// Waits until every operation has ended or has a condition that explains it.
+pub async fn explained(load: Load, shared: &Shared) -> ClusterDetails {
+    let mut host = 0;
+    loop {
+        host = host % load.hosts + 1;
+        if let Some(status) = details_from(host).await {
+            let Some(reason) = operations::unexplained(&status) else { return status };
+            *shared.waits_for.lock() = reason;
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
 /// The status from which `doctor` takes its promise.
 pub async fn details_from(host: HostId) -> Option<ClusterDetails> {
     let reply = asked(host, async |mut client| client.status(wire::StatusRequest::default()).await).await;
@@ -293,13 +323,13 @@ pub async fn details_from(host: HostId) -> Option<ClusterDetails> {
 async fn look(host: HostId) -> Result<Arc<ClusterMap>, String> {
     let request = wire::StatusRequest::default();
     let reply = asked(host, async |mut client| client.status(request).await).await?;
-    let status: ClusterStatus = serde_json::from_str(&reply.json).map_err(|error| error.to_string())?;
-    if let Some(shard) = status.shards.iter().find(|shard| shard.state != "healthy") {
+    let status: ClusterDetails = serde_json::from_str(&reply.json).map_err(|error| error.to_string())?;
+    if let Some(shard) = status.base.shards.iter().find(|shard| shard.state != "healthy") {
         return Err(format!("shard {} is {}: {}", shard.id, shard.state, reply.json));
     }
-    if let Some(operation) = status.operations.iter().find(|operation| operation.ended_ms.is_none()) {
-        return Err(format!("operation {} is under way: {}", operation.id, reply.json));
+    if let Some(reason) = operations::unfinished(&status) {
+        return Err(format!("{reason}: {}", reply.json));
     }
     let map = map_from(host).await?;
-    if map.epoch() == status.epoch { Ok(map) } else { Err("its map is not the newest".to_owned()) }
+    if map.epoch() == status.base.epoch { Ok(map) } else { Err("its map is not the newest".to_owned()) }
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::cluster::{self, Outcome};
-use crate::schedule::{Scene, Schedule};
+use crate::schedule::{Scene, Schedule, Size};
 use crate::{CHILD, system, trace};
 
 /// Where temporary files cost no disk.
@@ -47,6 +47,16 @@ pub struct Options {
     /// Lets replicas fall behind, and kills nodes when `doctor` allows it, instead of causing random faults.
     #[arg(long, conflicts_with_all = ["lease_reads", "vouch", "scene", "blackouts"])]
     takeovers: bool,
+    /// Loses two of seven nodes for good under transactions, and revives their shards.
+    #[arg(long, conflicts_with_all = ["lease_reads", "vouch", "scene", "blackouts", "takeovers", "nodes"])]
+    revivals: bool,
+    /// Runs so many nodes, with about as many shards, instead of three to five.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(5..=100))]
+    #[arg(conflicts_with_all = ["scene", "blackouts", "takeovers"])]
+    nodes: Option<u16>,
+    /// Starts with three nodes and one shard, which splits by itself when the other nodes join.
+    #[arg(long, requires = "nodes")]
+    growth: bool,
     /// Tells the outcome of each seed as a line of JSON.
     #[arg(long)]
     json: bool,
@@ -61,10 +71,13 @@ impl Options {
             (self.vouch, "--vouch"),
             (self.blackouts, "--blackouts"),
             (self.takeovers, "--takeovers"),
+            (self.revivals, "--revivals"),
+            (self.growth, "--growth"),
         ];
         let switches = switches.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned());
         let scene = self.scene.and_then(|scene| scene.to_possible_value());
-        switches.chain(scene.map(|scene| format!("--scene={}", scene.get_name()))).collect()
+        let scene = scene.map(|scene| format!("--scene={}", scene.get_name()));
+        switches.chain(scene).chain(self.nodes.map(|nodes| format!("--nodes={nodes}"))).collect()
     }
 
     fn schedule(&self, seed: u64) -> Schedule {
@@ -72,7 +85,12 @@ impl Options {
             Some(scene) => Schedule::of_scene(seed, scene),
             None if self.blackouts => Schedule::of_blackouts(seed),
             None if self.takeovers => Schedule::of_takeovers(seed),
-            None => Schedule::of(seed).with_reads(self.lease_reads, self.vouch),
+            None if self.revivals => Schedule::of_loss(seed),
+            None => {
+                let size = self.nodes.map(usize::from);
+                let size = size.map_or(Size::Small, if self.growth { Size::GrowingTo } else { Size::Nodes });
+                Schedule::of_size(seed, size).with_reads(self.lease_reads, self.vouch)
+            }
         }
     }
 }

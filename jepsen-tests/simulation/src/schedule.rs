@@ -14,6 +14,10 @@ use crate::engine::SlowReads;
 use crate::load::{Load, NodeOrder};
 use crate::network::{HostId, TICK_NS, Weather};
 
+mod loss;
+
+pub use loss::Loss;
+
 const SECOND_NS: u64 = 1_000_000_000;
 /// In thousandths. The slowest and the fastest clock then differ by nearly the 10 % that leases allow.
 pub const DRIFT_MAX: i64 = 45;
@@ -41,6 +45,17 @@ impl Scene {
     pub fn hosts(self) -> usize {
         if matches!(self, Self::Members | Self::Minority) { 5 } else { 3 }
     }
+}
+
+/// The cluster of a random schedule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Size {
+    /// Three to five hosts.
+    Small,
+    /// So many hosts, a few of which join later.
+    Nodes(usize),
+    /// Three hosts that start small. The cluster decides on its splits as the others join.
+    GrowingTo(usize),
 }
 
 /// Something done to the cluster.
@@ -140,6 +155,8 @@ pub struct Schedule {
     pub lease_reads: bool,
     /// Played instead of the faults.
     pub scene: Option<Scene>,
+    /// Played before the faults.
+    pub loss: Option<Loss>,
 }
 
 /// Chunks arrive soon, some a little later.
@@ -164,12 +181,25 @@ fn outage(seed: u64, hosts: usize) -> (HostId, Fault) {
 impl Schedule {
     /// The schedule of this seed.
     pub fn of(seed: u64) -> Self {
+        Self::of_size(seed, Size::Small)
+    }
+
+    pub fn of_size(seed: u64, size: Size) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let first_hosts = rng.random_range(3..=4);
-        let hosts = first_hosts + rng.random_range(0..=1);
+        let (first_hosts, hosts, shards) = match size {
+            Size::Small => {
+                let first_hosts = rng.random_range(3..=4);
+                (first_hosts, first_hosts + rng.random_range(0..=1), Some(rng.random_range(2..=4)))
+            }
+            Size::Nodes(hosts) => {
+                let most = hosts as u32;
+                (hosts - rng.random_range(1..=hosts / 5), hosts, Some(rng.random_range(most / 2..=most)))
+            }
+            Size::GrowingTo(hosts) => (3, hosts, None),
+        };
         let load = Load {
             seed,
-            shards: rng.random_range(2..=4),
+            shards,
             replicas: 3,
             callers: rng.random_range(4..=8),
             hosts,
@@ -191,6 +221,7 @@ impl Schedule {
             outage: outage(seed, hosts),
             lease_reads: false,
             scene: None,
+            loss: None,
         };
         schedule.membership(&mut rng);
         let mut at = SECOND_NS / 2;
@@ -213,7 +244,20 @@ impl Schedule {
         }
         schedule.faults.sort_by_key(|(at, _)| *at);
         schedule.takeover(&mut rng);
+        if shards.is_none() {
+            schedule.leave_splits_to_the_cluster();
+        }
         schedule
+    }
+
+    /// A cancelled split would rightly hold the growth back.
+    fn leave_splits_to_the_cluster(&mut self) {
+        self.faults.retain_mut(|(_, fault)| {
+            if let Fault::Takeover(takeover) = fault {
+                takeover.order = None;
+            }
+            !matches!(fault, Fault::Order(NodeOrder::Reshard { .. } | NodeOrder::Cancel))
+        });
     }
 
     /// The same faults, with leases and drifting clocks or with vouches.
@@ -237,7 +281,7 @@ impl Schedule {
         Self {
             load: Load {
                 seed,
-                shards: 1,
+                shards: Some(1),
                 replicas: hosts as u32,
                 callers: 0,
                 hosts,
@@ -263,7 +307,15 @@ impl Schedule {
             faults.extend((1..=hosts).map(|host| (at + TICK_NS, Fault::Start(host))));
         }
         Self {
-            load: Load { seed, shards: 2, replicas: 3, callers: 4, hosts, vouches: false, has_bulk: false },
+            load: Load {
+                seed,
+                shards: Some(2),
+                replicas: 3,
+                callers: 4,
+                hosts,
+                vouches: false,
+                has_bulk: false,
+            },
             first_hosts: hosts,
             // An engine that was flushed just before a blackout would be ahead of its log, and its node would not start.
             purge_after_bytes: 16 << 20,
@@ -308,7 +360,7 @@ impl Schedule {
         faults.push((at, Fault::Copies(joining, Duration::from_millis(rng.random_range(0..8000)))));
         faults.push((at, Fault::Start(joining)));
         faults.push((at, Fault::Takeover(Takeover { order: Some(NodeOrder::Rebalance), ..moving })));
-        let shards = rng.random_range(1..=3);
+        let shards = Some(rng.random_range(1..=3));
         Self {
             load: Load { seed, shards, replicas: 3, callers: 2, hosts: joining, vouches: false, has_bulk },
             first_hosts,

@@ -42,6 +42,11 @@ pub fn now_ns() -> u64 {
     NOW_NS.load(Ordering::Relaxed)
 }
 
+/// What the wall clock shows at a simulated time, in milliseconds since the Unix epoch.
+pub fn wall_ms(at_ns: u64) -> u64 {
+    WALL_SECONDS * 1000 + at_ns / 1_000_000
+}
+
 /// Sets the simulated time.
 pub fn set_now_ns(now: u64) {
     NOW_NS.store(now, Ordering::Relaxed);

@@ -77,19 +77,28 @@ pub fn of_replicas(map: &ClusterMap, engines: &BTreeMap<HostId, Arc<dyn Engine>>
     unlike
 }
 
-/// What a replica holds, in the newest of its spaces.
-fn held(
+/// A replica's host, and the newest of its spaces.
+pub fn space_of(
     map: &ClusterMap,
     replica: &wire::ReplicaInfo,
     engines: &BTreeMap<HostId, Arc<dyn Engine>>,
-) -> Result<(HostId, Pairs), String> {
+) -> Result<(HostId, Arc<dyn Space>), String> {
     let node = map.nodes().iter().find(|node| node.id == replica.node);
     let host = node.and_then(|node| network::host_at(&node.addr)).ok_or("a node without a host")?;
     let engine = engines.get(&host).ok_or("a host without an engine")?;
     let spaces = engine.spaces().map_err(|error| error.to_string())?;
     let newest = spaces.into_iter().filter(|space| space.replica.get() == replica.id).max();
     let newest = newest.ok_or_else(|| format!("h{host} has no space of replica {}", replica.id))?;
-    let space = engine.open_space(newest).map_err(|error| error.to_string())?;
+    Ok((host, engine.open_space(newest).map_err(|error| error.to_string())?))
+}
+
+/// What a replica holds.
+fn held(
+    map: &ClusterMap,
+    replica: &wire::ReplicaInfo,
+    engines: &BTreeMap<HostId, Arc<dyn Engine>>,
+) -> Result<(HostId, Pairs), String> {
+    let (host, space) = space_of(map, replica, engines)?;
     let pairs: Result<Pairs, _> = space.scan((Bound::Unbounded, Bound::Unbounded), false).collect();
     let pairs = pairs.map_err(|error| error.to_string())?;
     audit(&*space, &pairs).map_err(|error| format!("h{host}: {error}"))?;

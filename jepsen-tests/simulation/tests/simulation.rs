@@ -69,6 +69,23 @@ fn shards_are_taken_over_whenever_doctor_promises_it() {
 }
 
 #[test]
+#[ignore = "slow: eight long schedules"]
+fn a_revival_loses_only_what_it_reports() {
+    let outcomes = run("1..8", &["--revivals"]);
+    assert!(outcomes.values().all(|outcome| outcome["violations"] == json!([])), "{outcomes:#?}");
+    for count in
+        ["lost_inside", "lost_outside", "partial", "coordinated", "taken_part", "duplicates", "returned"]
+    {
+        let has_some = |outcome: &Value| outcome["loss"][count].as_u64().unwrap() > 0;
+        assert!(outcomes.values().any(has_some), "no schedule has {count}: {outcomes:#?}");
+    }
+    assert!(outcomes.values().all(|outcome| outcome["loss"]["served_meanwhile"] != 0), "{outcomes:#?}");
+    // A quarter of the schedules have short logs.
+    let excused = outcomes.values().filter(|outcome| outcome["loss"]["unlisted"] != 0).count();
+    assert!(excused * 4 <= outcomes.len(), "{excused} reports omit partial transactions: {outcomes:#?}");
+}
+
+#[test]
 fn a_deposed_leader_serves_no_stale_read() {
     for scene in ["isolation", "restart", "transfer", "freeze", "members", "vouch", "minority"] {
         let outcome = &run("1", &["--scene", scene])[&1];

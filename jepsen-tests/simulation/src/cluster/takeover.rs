@@ -113,7 +113,7 @@ impl Cluster {
         self.suffer(Fault::Start(host))
     }
 
-    fn is_running(&self, host: HostId) -> bool {
+    pub(super) fn is_running(&self, host: HostId) -> bool {
         self.hosts.get(&host).is_some_and(|host| host.is_running())
     }
 }
