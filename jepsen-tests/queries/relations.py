@@ -221,7 +221,9 @@ class Schema:
         ]
         columns = {it.field: literal(body.get(it.field)) for it in written if not it.is_array}
         if write.action == "delete":
-            made = [f"DELETE FROM {table} {where}"]
+            # Deleting a version that the transaction has read always cascades, even if an earlier cascade has taken it.
+            back = f"INSERT INTO {table} (id, sort, body) VALUES ({own}, '{{}}') ON CONFLICT DO NOTHING"
+            made = [back] * write.needs_document + [f"DELETE FROM {table} {where}"]
         elif write.action == "put":
             columns["body"] = jsonb(body)
             row = f"(id, sort, {', '.join(columns)}) VALUES ({own}, {', '.join(columns.values())})"
@@ -235,7 +237,7 @@ class Schema:
             made.append(f"DELETE FROM {reference.relation}_links {where}")
             for position, value in enumerate(body.get(reference.field) or []):
                 made.append(f"INSERT INTO {reference.relation}_links VALUES ({own}, {position}, {literal(value)})")
-        creates = write.action == "put" and not write.needs_document
+        creates = write.action == ("delete" if write.needs_document else "put")
         guard = "SELECT true" if creates else f"SELECT EXISTS (SELECT FROM {table} {where})"
         return {"guard": guard, "required": not write.if_exists, "sql": "; ".join(made)}
 

@@ -237,7 +237,9 @@ impl<'a> Round<'a> {
         let moves = running.flat_map(|operation| &operation.moves).filter(|step| is_unfinished(step));
         let members = map.nodes.iter().filter(|node| node.state() == NodeState::Member);
         let obstacle = match (Feature::Resharding.check_nodes(map), obstacle(map)) {
-            _ if time_repairs::current(catalog).is_some() || map.lost_shards().next().is_some() => Some(Turn::Later),
+            _ if time_repairs::current(catalog).is_some() || map.lost_shards().next().is_some() => {
+                Some(Turn::Later)
+            }
             (Err(reason), _) => Some(held(reason, "upgrade all nodes")),
             (_, Some(reason)) if map.restores.is_empty() => {
                 Some(held(reason, "bring back the shards that are unavailable"))

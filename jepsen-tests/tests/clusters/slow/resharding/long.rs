@@ -72,7 +72,12 @@ async fn seeds_that_all_nodes_have_lost_are_written_again_unless_they_were_chose
             let splits = operations.into_iter().filter(|operation| operation.kind == "split");
             splits.max_by_key(|operation| operation.started_ms).context("no split")
         });
-        reshard::wait_for(http, &split.await?.id, end).await.context(point)?;
+        let id = split.await?.id;
+        reshard::wait_for(http, &id, end).await.context(point)?;
+        if end == "failed" {
+            // Otherwise it would start again.
+            reshard::control(http, &id, "cancel").await?;
+        }
         check_eq!(until(HEAL_LIMIT, "the count", || count(http, "users", "")).await?, 20);
     }
     Ok(())

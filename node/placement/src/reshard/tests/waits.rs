@@ -110,7 +110,8 @@ async fn a_purge_may_wait_until_a_replaced_shard_is_deleted() {
     let (cluster, mut observed) = splitting();
     raised(&cluster, &mut observed);
     let waits = Some("it was replaced".to_owned());
-    let purge = [OperationStatus { id: "2".to_owned(), kind: "purge".to_owned(), waits, ..Default::default() }];
+    let purge =
+        [OperationStatus { id: "2".to_owned(), kind: "purge".to_owned(), waits, ..Default::default() }];
     for expected in [0, 0, 1] {
         observed.stalls.note_operations(&purge);
         assert_eq!(stalls::conditions(&cluster.0, &observed, &purge).len(), expected);
