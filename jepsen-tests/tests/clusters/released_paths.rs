@@ -106,6 +106,7 @@ use borough_node::placement::reshard::start as _;
 use borough_node::placement::status as _;
 use borough_node::placement::status::document as _;
 use borough_node::raft::CAUGHT_UP_LAG_MAX as _;
+use borough_node::raft::group::CAUGHT_UP_LAG_MAX as _;
 use borough_node::state as _;
 use borough_node::state::Applied as _;
 use borough_node::state::Apply as _;
