@@ -81,7 +81,7 @@ impl Cursor {
     }
 
     /// Keeps only the progress in `range`, which is a part of what was watched so far.
-    pub fn narrow(&mut self, range: HashRange) {
+    pub(crate) fn narrow(&mut self, range: HashRange) {
         self.positions = self.positions.restricted(range);
         let Some(place) = &mut self.snapshot else { return };
         if place.hash > range.last {
@@ -116,7 +116,7 @@ impl Cursor {
     }
 
     /// Also returns the one of `queries` that the token belongs to. `None` if it is damaged or belongs to none.
-    pub fn decode_any(token: &str, queries: impl IntoIterator<Item = u64>) -> Option<(Self, u64)> {
+    pub(crate) fn decode_any(token: &str, queries: impl IntoIterator<Item = u64>) -> Option<(Self, u64)> {
         let bytes = URL_SAFE_NO_PAD.decode((token.len() <= TOKEN_BYTES_MAX).then_some(token)?).ok()?;
         let (payload, checksum) = bytes.split_last_chunk()?;
         let checksum = u64::from_be_bytes(*checksum);
