@@ -16,8 +16,10 @@ use tokio::task::{JoinError, JoinHandle};
 pub use self::adaptive::Adaptive;
 pub(crate) use self::scans::Scans;
 
-/// Loads that take longer on average are worth a hand-off: a few times its cost, and less than a read from an SSD.
+/// Loads that take longer than this on average move to a blocking thread. It is a few times the cost of that hand-off,
+/// and less than a read from an SSD.
 pub(crate) const SLOW_LOAD: Duration = Duration::from_micros(75);
+/// The most threads that load documents at once, for cache misses and for read-ahead together.
 pub(crate) const LOAD_THREADS: usize = 32;
 
 thread_local! {

@@ -1,6 +1,9 @@
-//! The node's state that has no field in `Node`. That struct is released with only public fields, so it cannot gain one.
+//! The node's private state.
 //!
-//! Add new state here, with an accessor on `Node`. Nothing else may reach it.
+//! It cannot be in `Node`, because that struct was released with only public fields, and a new field would break
+//! programs that construct it.
+//!
+//! Add new state here, and reach it only through an accessor on `Node`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;

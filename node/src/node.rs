@@ -43,7 +43,8 @@ use crate::shard::{Shard, ShardMachine};
 use crate::store::{BufferedEngine, Engine as _};
 use crate::traffic::{Traffic, warm};
 
-/// The state that all tasks of the node share. New state goes into `internals.rs`, because a new field is a break.
+/// The state that all tasks of the node share. New state goes into `internals.rs`, because a new field here would break
+/// the public API.
 pub struct Node {
     pub config: Config,
     /// `None` while TLS is off.

@@ -16,11 +16,11 @@ use crate::fault::defect::{self, Defect};
 use crate::node::Node;
 use crate::raft::CATCH_UP_WINDOW;
 
-/// The pause between two looks at a replica.
+/// The pause between two checks of a replica.
 const RETRY: Duration = Duration::from_millis(200);
 /// Shards can serve while the meta group is down, so readiness waits only this long for registration.
 const REGISTRATION_WAIT: Duration = Duration::from_secs(10);
-/// How the reason for a node's not being ready begins while its replicas catch up.
+/// The start of the reason that a node gives for not being ready while its replicas catch up.
 #[doc(hidden)]
 pub const CATCHING_UP: &str = "the node is catching up";
 
@@ -108,7 +108,7 @@ pub(crate) fn obstacle(node: &Node) -> Option<String> {
 async fn wait_for(node: &Node, replica: ReplicaId) {
     let (mut leaderless, mut checked_epoch) = (Duration::ZERO, 0);
     while leaderless < node.config.raft.down_after {
-        let (asked, mut look_max, mut has_leader) = (Instant::now(), RETRY, false);
+        let (asked, mut counted_max, mut has_leader) = (Instant::now(), RETRY, false);
         if let Some(group) = node.groups.replica(replica) {
             let lag_max = group.extend_wait(CATCH_UP_WINDOW, 3);
             // This proves that the commit index which the replica has heard is a current leader's.
@@ -119,7 +119,7 @@ async fn wait_for(node: &Node, replica: ReplicaId) {
             has_leader = in_step.is_some();
             // An empty replica cannot ask its leader. But a leader without a quorum is also heard now and then, so
             // hearing one only pauses the count.
-            look_max = if group.is_led() { Duration::ZERO } else { lag_max + RETRY };
+            counted_max = if group.is_led() { Duration::ZERO } else { lag_max + RETRY };
         }
         tokio::time::sleep(RETRY).await;
         let epoch = node.map.get().epoch();
@@ -127,8 +127,8 @@ async fn wait_for(node: &Node, replica: ReplicaId) {
         if node.has_lost(replica) || (is_new_map && !needed(node).contains(&replica)) {
             return;
         }
-        // A time in which this process was stopped counts only as one look.
-        leaderless = if has_leader { Duration::ZERO } else { leaderless + asked.elapsed().min(look_max) };
+        // Each check counts for a bounded time, so that a pause of this process is not taken for a lost quorum.
+        leaderless = if has_leader { Duration::ZERO } else { leaderless + asked.elapsed().min(counted_max) };
     }
     tracing::warn!(%replica, "replica has no leader to catch up with; the node is ready without it");
 }

@@ -1,4 +1,4 @@
-//! The modules' paths. They have been released without the names of the layers' folders, and all code uses them so.
+//! Re-exports the modules at their released paths, which do not name the layers' folders. All code uses these paths.
 
 pub use crate::contract::cluster::{cluster_map, format, id, key, replicas, standby};
 #[doc(hidden)]

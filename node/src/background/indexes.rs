@@ -178,8 +178,8 @@ async fn recheck(node: &Arc<Node>) {
     }
 }
 
-/// Searches the documents of references from before data format 7 for hidden keys, until a pass finds none. No write
-/// can add any.
+/// Looks for hidden keys, which a reference's path misses because they are inside an array. Only documents from before
+/// data format 7 can have any, so the search of a reference ends once a pass finds none.
 async fn search_hidden(node: &Arc<Node>) {
     loop {
         let started = Instant::now();
@@ -200,6 +200,7 @@ async fn search_hidden(node: &Arc<Node>) {
     }
 }
 
+/// Makes one paced pass over the reference's documents, and keeps the result for the node's reports.
 async fn search_shard(node: &Node, leader: &Leader, index: &Arc<Index>) -> Result<(), Fault> {
     let mut search = HiddenSearch::default();
     while !search.is_done {
@@ -251,7 +252,8 @@ async fn to_clean(node: &Arc<Node>, cleaned: &mut HashSet<(Instance, u64)>) -> V
     found
 }
 
-/// Dropping a deleted index removes its list of released claims.
+/// The shard's indexes that have released claims. Deleted ones are left out, because dropping an index removes its
+/// list.
 async fn with_claims_to_clean(leader: &Leader) -> Result<Vec<u32>, Fault> {
     let released = scan(leader, |storage| with_released_claims(&storage.space)).await?;
     if released.is_empty() {

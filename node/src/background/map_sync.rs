@@ -74,10 +74,11 @@ pub async fn removed(node: &Node) {
     }
 }
 
-/// Keeps the map current from other nodes. Members of the meta group have it first hand, but one that was taken out of the group
-/// hears nothing more there, not even that. Two such nodes may have chosen each other, and would tell each other for ever
-/// that nothing has changed: a node is followed for long only while the meta leader confirms the map, and whoever is known
-/// to have a newer map comes first.
+/// Keeps the map current by following another node.
+///
+/// Members of the meta group have the map first hand, but a node that was removed from that group is never told so. Two
+/// such nodes could follow each other and never see a change. A node therefore stays with its source only while the
+/// meta leader confirms the map, and prefers any node that is known to have a newer one.
 pub async fn watch(node: Arc<Node>) {
     let mut told = node.newer_map.subscribe();
     loop {
@@ -119,8 +120,8 @@ fn other_members(node: &Node) -> Vec<NodeId> {
     members.filter(|&member| member != node.node_id()).collect()
 }
 
-/// Returns once another node may be a better source than `address`. Leaving has a price: a new stream sends its first
-/// change as a whole map, and release 0.6 even starts with one.
+/// Returns once another node may be a better source than `address`. Switching is costly, because a new stream sends its
+/// first change as a whole map, and release 0.6 even starts with one.
 async fn time_to_leave(node: &Node, address: &str) {
     loop {
         tokio::time::sleep(FOLLOW_MAX).await;
@@ -147,7 +148,7 @@ async fn follow(node: &Arc<Node>, address: &str) {
     // What the sender of this stream holds; the node's own map may be newer from elsewhere.
     let mut theirs = ClusterMap::default();
     while let Ok(Ok(Some(update))) = tokio::time::timeout(WATCH_SILENCE_MAX, updates.message()).await {
-        // A later map may record another process in the sender's place.
+        // Check at every update, because a later map may record another process in the sender's place.
         if let Err(status) = check_sender(&sender, &node.map.get()) {
             tracing::debug!(%address, reason = status.message(), "ignoring the cluster map of this address");
             return;

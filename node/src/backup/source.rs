@@ -20,7 +20,7 @@ use crate::transactions::{Host, Leader, scan, unreadable};
 
 /// A reply ends with the record that passes this.
 const PAGE_BYTES: u32 = 1 << 20;
-/// The size of a reply for a full backup while requests suffer.
+/// The size of a reply for a full backup while callers' requests are slowed down.
 const SHORT_PAGE_BYTES: usize = 256 << 10;
 
 /// Reads linearizably. Also returns the position that was applied before the read.
@@ -152,6 +152,7 @@ pub async fn changes(
     })
 }
 
+/// When and in which transaction `change` was made. A restore to a point in time needs both.
 fn origin_of(change: &wire::ChangeRecord, shard: wire::HashRange) -> wire::ChangeOrigin {
     // A write keeps the position of its prepare as its version. A removal does not, but it follows what it removes.
     let version = if change.kind().is_removal() { change.before_version } else { change.version };

@@ -30,7 +30,8 @@ pub(super) fn server() -> Server {
     server
 }
 
-/// Serves until `stop` or the last connection, and then finishes the calls in flight. Those also finish if this is dropped.
+/// Serves connections until `stop` is cancelled or `incoming` ends, and then waits for the calls in flight. Those calls
+/// also finish if this future is dropped.
 pub(super) async fn serve<S>(
     server: Server,
     incoming: impl Stream<Item = std::io::Result<S>>,
@@ -52,7 +53,7 @@ pub(super) async fn serve<S>(
             });
             let mut served = Box::pin(server.serve_connection(TokioIo::new(socket), service));
             connections.spawn(async move {
-                // An error is the peer's doing.
+                // Errors are ignored, because the peer causes them.
                 if stop.run_until_cancelled(served.as_mut()).await.is_none() {
                     served.as_mut().graceful_shutdown();
                     let _ended = served.await;

@@ -26,9 +26,9 @@ use crate::rpc::authorize::{Peer, REVOKED_ENDING, Trust};
 
 /// A refused connection stays open briefly, so that its caller learns the reason or fetches a renewal.
 const REFUSED_LIFETIME: Duration = Duration::from_secs(2);
-/// The calls in flight on a refused connection.
+/// The most calls in flight on a refused connection.
 pub(super) const REFUSED_CALLS_MAX: u32 = 8;
-/// The state of HTTP/2 and of those calls, besides the bytes that the connection receives.
+/// The memory of a refused connection's HTTP/2 state and calls, besides the bytes that it receives.
 const REFUSED_BYTES: usize = (32 << 10) + REFUSED_CALLS_MAX as usize * (16 << 10);
 
 pub(super) type Accepted = Stream<Arc<Peer>>;
@@ -109,12 +109,13 @@ struct Acceptor {
 }
 
 impl Acceptor {
+    /// Completes the handshake, and hands the connection to the server for trusted or for refused peers.
     async fn pass_on(self: Arc<Self>, tcp: TcpStream, addr: SocketAddr, seat: Seat) {
         let handshake = tokio::time::timeout(HANDSHAKE_MAX, Box::pin(self.accept(tcp, addr, &seat)));
         let Some(Ok(Some(accepted))) = seat.unless_evicted(handshake).await else { return };
         let server = if seat.is_admitted() { &self.servers.trusted } else { &self.servers.refused };
         let Some(Ok(turn)) = seat.unless_evicted(server.reserve()).await else { return };
-        // Only now, or a connection would be closed for the time that it has waited behind a crowd.
+        // This restarts the connection's idle time, so that it is not evicted for having waited behind others.
         seat.hold(REFUSED_BYTES);
         turn.send(accepted);
     }

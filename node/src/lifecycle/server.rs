@@ -165,7 +165,8 @@ pub(super) fn for_trusted(node: &Node) -> Server {
     server
 }
 
-/// HTTP/2's initial windows, a few calls, and small headers, which take far more memory than bytes on the wire.
+/// A server that gives refused peers little memory: HTTP/2's initial windows, a few calls and small headers. Parsed
+/// headers take far more memory than their bytes on the wire.
 fn for_refused() -> Server {
     let mut server = http2::server();
     server

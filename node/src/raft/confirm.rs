@@ -232,7 +232,7 @@ pub struct Confirmer {
     /// Ordered by node id, for determinism.
     queues: Mutex<BTreeMap<NodeId, Arc<PeerQueue>>>,
     tasks: TaskTracker,
-    /// The node's.
+    /// The node's runtime, as opposed to [`ROUTER_RUNTIME`].
     runtime: Handle,
     leases: AtomicBool,
     /// Reads served, in the order of [`Proof`].
@@ -327,7 +327,8 @@ impl Confirmer {
         }
     }
 
-    /// A second stream does not pay on a slow link, or to a node that may be dead.
+    /// Whether the router's runtime should send to `peer`. That takes a second stream, which is worthwhile only for
+    /// lone reads, and not on a slow link or to a node that may be dead.
     fn suits_router(&self, peer: &PeerQueue) -> bool {
         let Queue { batching, avoided_until, .. } = *peer.state.lock();
         batching.is_lone() && avoided_until.is_none() && self.peers.round_trips.spacing(peer.node).is_none()

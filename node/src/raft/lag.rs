@@ -22,6 +22,7 @@ const AGE_MIN: Duration = Duration::from_millis(250);
 /// A follower that has not replied for this long counts as dead.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
+/// The commit index and the applied index at one moment.
 #[derive(Debug, Clone, Copy)]
 struct Sample {
     at: Instant,
@@ -49,12 +50,12 @@ impl Meter {
         self.observe(committed, applied, now)
     }
 
-    /// The lag by the last known commit index.
+    /// The lag, measured against the last known commit index.
     pub fn lag(&mut self, applied: u64, now: Instant) -> Duration {
         self.latest.map_or(Duration::ZERO, |latest| self.observe(latest.committed, applied, now))
     }
 
-    /// As of the last measurement.
+    /// Whether the replica could take over, as of the last measurement.
     pub fn has_caught_up(&self) -> bool {
         self.has_caught_up
     }
@@ -64,6 +65,7 @@ impl Meter {
         self.leader_heard.is_some_and(|at| now.saturating_duration_since(at) < SILENCE_MAX)
     }
 
+    /// Records a sample, updates `has_caught_up`, and returns the lag: the backlog divided by the recent speed.
     fn observe(&mut self, committed: u64, applied: u64, now: Instant) -> Duration {
         let age = |sample: &Sample| now.saturating_duration_since(sample.at);
         let committed = self.latest.map_or(committed, |latest| latest.committed.max(committed));
@@ -81,7 +83,7 @@ impl Meter {
             self.samples.pop_front();
         }
         let first = self.samples.front().unwrap_or(&latest);
-        // From the end, because a replica that keeps up has applied all but the last samples.
+        // Search from the end, because a replica that keeps up has applied all but the last samples.
         let waiting = self.samples.iter().rev().take_while(|sample| sample.committed > applied);
         let waited = waiting.last().map_or(Duration::ZERO, age);
         let lag = match applied.saturating_sub(first.applied) {
@@ -92,6 +94,7 @@ impl Meter {
                 estimate.unwrap_or(Duration::MAX).max(age(&latest))
             }
         };
+        // The two thresholds differ, so that a replica near one of them does not flap.
         if waited >= WINDOW && lag > LAG_MAX {
             self.has_caught_up = false;
         } else if applied > 0 && applied >= first.committed && lag <= WINDOW {
@@ -101,7 +104,7 @@ impl Meter {
     }
 }
 
-/// On a leader: the lag that each follower has told last, and when.
+/// The lag that each follower last reported to this leader, and when.
 #[derive(Debug, Default)]
 pub(super) struct Followers(Mutex<BTreeMap<ReplicaId, (Instant, Duration)>>);
 

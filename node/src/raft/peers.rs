@@ -84,7 +84,7 @@ pub trait AddressBook: Send + Sync + 'static {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Driver {
     Node,
-    /// The embedded router's. Its stream only confirms lone reads.
+    /// The embedded router's runtime, whose stream only confirms lone reads.
     Router,
 }
 
@@ -275,7 +275,7 @@ impl Peers {
         self.call_within(Driver::Node, node, frame, deadline).await
     }
 
-    /// [`Self::call`] for a task of that runtime.
+    /// Like [`Self::call`], on the stream that `driver` runs.
     pub(super) async fn call_within(
         &self,
         driver: Driver,

@@ -25,7 +25,7 @@ use crate::transactions::{Host as _, Leader};
 const MAP_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Pages that are read at once (I8).
 const READS_MAX: usize = 4;
-/// For a scan or a write of a partition, which must end before its call does.
+/// The timeout of a partition's scan or write, which must end before its call does.
 const DATA_TIMEOUT_MS: u32 = 8000;
 const OVERTAKEN: &str = "an erasure has changed this cut; run the backup again, or upgrade borough";
 
@@ -276,7 +276,7 @@ fn audit(actor: &str, request: &Request<wire::BackupRequest>) {
     let peer = peer.map(tracing::field::display);
     let change = match &request.get_ref().call {
         Some(Call::Catalog(change)) => change,
-        // Without the id, which an erasure could not remove from the log.
+        // The id is left out, because an erasure could not remove it from the log.
         Some(Call::Write(_)) => {
             return tracing::info!(target: "audit", actor, action = "restore", object = "partition", peer, "backup or restore requested");
         }

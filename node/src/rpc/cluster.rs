@@ -260,7 +260,7 @@ struct Watching {
     /// The epoch that a watching node has. Nodes of every release apply changes only to a whole map from the same
     /// stream, and ignore empty updates before that.
     empty_through: Option<u64>,
-    /// The update from `sent` to itself, which takes a comparison of all definitions.
+    /// The update that reports no change. It is cached, because making it compares all definitions.
     unchanged: Option<wire::MapUpdate>,
     first: bool,
     /// The newest data format that it knows.

@@ -1,9 +1,9 @@
 //! What apply reads: documents from the cache if it has them, and everything else from the engine.
 //!
-//! A wrong entry would make replicas differ (I5). There is none between two batches, because apply is the only writer of
-//! a space and updates the cache before it starts the next batch (I7). A snapshot or a restart opens a new instance of
-//! the space, which has no entries. A restore writes through apply. That leaves a batch that fails halfway, after which
-//! apply no longer uses the cache.
+//! A stale cache entry would make replicas differ (I5). None exists between two batches, because apply is the only
+//! writer of a space and updates the cache before it starts the next batch (I7). A snapshot or a restart opens a new
+//! instance of the space, which has no entries, and a restore writes through apply. Only a batch that fails halfway
+//! could leave a stale entry, so apply stops using the cache after that.
 
 #[cfg(test)]
 mod tests;

@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
 
-/// The floor: what a shard still accepts in a second. A follower that is slower than that, or stuck, must not stop a
-/// leader that works.
+/// The **floor** is the operations and bytes that a shard always accepts per second. A follower that is slower than
+/// that, or stuck, must not stop a leader that works.
 const FLOOR_OPS: u32 = 100;
 const FLOOR_BYTES: u32 = 1 << 20;
 const POLL: Duration = Duration::from_millis(10);
@@ -26,7 +26,7 @@ pub(crate) struct Backpressure {
 }
 
 impl Backpressure {
-    /// Waits until a follower keeps up, or the floor admits `command`. Returns false if neither happens `until` then.
+    /// Waits until a follower keeps up, or the floor admits `command`. Returns false if neither happens before `until`.
     pub(crate) async fn admit(
         &self,
         command: &wire::Command,
@@ -42,6 +42,7 @@ impl Backpressure {
         true
     }
 
+    /// Returns whether the floor admits `command` now. If so, the next write has to wait in proportion to its size.
     fn take(&self, command: &wire::Command) -> bool {
         let ops = command.units.iter().map(|unit| unit.ops.len()).sum::<usize>().max(1);
         let seconds =
@@ -51,7 +52,7 @@ impl Backpressure {
         if next.is_some_and(|next| now < next) {
             return false;
         }
-        // The time that has passed since it was due counts, or polling would lower the floor.
+        // Count from when the write was due, or the delay of polling would lower the floor.
         let due = next.filter(|&next| now <= next + POLL).unwrap_or(now);
         *next = Some(due + Duration::from_secs_f64(seconds));
         true

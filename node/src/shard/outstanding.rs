@@ -52,6 +52,7 @@ impl IndexWork {
     }
 }
 
+/// Whether `index` needs no background work, so that only writes maintain it.
 fn is_finished(map: &ClusterMap, index: &Index) -> bool {
     let own = &index.info;
     let is_ready = match map.index(own.id) {
@@ -92,7 +93,7 @@ impl ShardMachine {
 /// The last result of a function of a map and an `S`.
 struct Cached<S, T>(ArcSwapOption<Entry<S, T>>);
 
-/// A weak pointer keeps its address from being used for another value.
+/// The inputs are compared by address. Holding weak pointers keeps those addresses from being reused.
 struct Entry<S, T> {
     map: Weak<ClusterMap>,
     source: Weak<S>,

@@ -45,7 +45,7 @@ pub struct Leader {
     pub shard: Shard,
     /// Who is charged for its entries.
     caller: u64,
-    /// The caller's right to cascade is checked for the references of this epoch, so no other revision may act.
+    /// The epoch whose references the caller's right to cascade was checked against. No other revision may cascade.
     checked_epoch: u64,
 }
 
@@ -76,7 +76,8 @@ impl Leader {
         Self { caller, ..self }
     }
 
-    /// Makes it a participant. Only the coordinator has checked the caller's rights.
+    /// Makes this leader a participant in `steps`. It takes the coordinator's epoch, because only the coordinator has
+    /// checked the caller's rights.
     pub(crate) fn serving(self, steps: &wire::Steps) -> Self {
         Self { checked_epoch: steps.checked_epoch, ..self }
     }

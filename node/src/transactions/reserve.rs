@@ -12,7 +12,8 @@ pub(super) fn allowed_until(command: &wire::Command) -> DiskLevel {
     }
     if let Some(task) = &command.index_task {
         return match task.task {
-            // A close waits for it.
+            // A reference's revision is accepted even on a full disk, because closing a deleted collection or index
+            // waits for it.
             Some(index_task::Task::Define(wire::IndexInfo { revision: 1.., .. })) => DiskLevel::Exhausted,
             Some(index_task::Task::Drop(_)) => DiskLevel::Low,
             Some(index_task::Task::Backfill(_)) => DiskLevel::Free,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// A pause that is `times` as long as the work before it, but from `min` to `max`.
+/// A pause that is `times` as long as the work before it, clamped between `min` and `max`.
 pub struct Pause {
     pub times: u32,
     pub min: Duration,
@@ -10,6 +10,7 @@ pub struct Pause {
 }
 
 impl Pause {
+    /// The length of the pause after work that `took` this long.
     pub fn after(&self, took: Duration) -> Duration {
         took.saturating_mul(self.times).clamp(self.min, self.max)
     }

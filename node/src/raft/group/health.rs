@@ -55,6 +55,7 @@ impl Group {
     /// Whether this replica cannot take over, because it lacks its data or its lag is too long. Readiness, the status,
     /// the metrics and the planner all rest on this.
     pub(crate) fn is_behind(&self) -> bool {
+        // Measuring the lag also updates `has_caught_up`.
         self.lag();
         let is_copied = self.state.copy_restarts().is_some() && self.state.is_voter(self.replica);
         if defect::has(Defect::CountEmptyReplica) && (is_copied || self.state.applied() == 0) {

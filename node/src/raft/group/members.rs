@@ -106,7 +106,7 @@ impl Group {
                 self.change(ChangeMembers::ReplaceAllVoters(both)).await?;
                 return Err("the new replica votes, the old one is still to go".into());
             };
-            // It would hand the leadership back.
+            // A successor that lags would hand the leadership back.
             if self.state.followers.keeps_up(successor) == Some(false) {
                 return Err(Wait { reason: unapplied(successor), catching_up: true });
             }

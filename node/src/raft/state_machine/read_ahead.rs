@@ -20,7 +20,7 @@ use crate::fault::defect::{self, Defect};
 use crate::raft::types::{decode_payload, proposal_message};
 use crate::store::Space as _;
 
-/// So many batches are loaded, including the one that is being applied. More would push the first keys out of a small
+/// How many batches are loaded, including the one that is being applied. More would push the first keys out of a small
 /// cache before apply reads them.
 const BATCHES_AHEAD: usize = 3;
 /// While loads are quick, this many are timed in each period, to notice when they become slow.
@@ -86,6 +86,7 @@ impl ReplicaState {
                 || self.log.bytes_behind(applied) >= PROBE_BYTES_MIN)
     }
 
+    /// Forgets the applied entries, and returns whether there is both another entry and room to load it.
     fn has_entry_to_load(&self, progress: &mut Progress) -> bool {
         let applied = self.applied();
         progress.next = progress.next.max(applied + 1);
@@ -98,6 +99,7 @@ impl ReplicaState {
             && self.log.last().is_some_and(|(_, last)| last >= progress.next)
     }
 
+    /// Loads the keys of one batch after another, until it is far enough ahead of apply or loads are quick again.
     async fn load_pages(self: Arc<Self>, threads: Arc<Adaptive>) {
         loop {
             let state = Arc::clone(&self);
@@ -110,7 +112,7 @@ impl ReplicaState {
             let has_keys = keys.is_some();
             let loads = futures::stream::iter(keys.unwrap_or_default()).map(load);
             loads.buffer_unordered(LOAD_THREADS).count().await;
-            // Under the lock, so that an append in between is not missed.
+            // Decide under the lock, so that an append in between is not missed.
             let mut progress = self.read_ahead.progress.lock();
             if !has_keys || !self.read_ahead.speed.is_slow() || !self.has_entry_to_load(&mut progress) {
                 progress.is_running = false;
@@ -129,7 +131,7 @@ impl ReplicaState {
             Ok(EntryPayload::Normal(proposal)) => self.machine.keys_read_by(proposal_message(&proposal)),
             Ok(EntryPayload::Blank | EntryPayload::Membership(_)) | Err(_) => Vec::new(),
         });
-        // From the end, because apply may have read the first keys already.
+        // Probe from the end, because apply may have read the first keys already.
         for _ in (0..PROBE_KEYS).take_while(|_| !speed.is_slow()) {
             let key = keys.next_back()?;
             drop(speed.inline(|| self.space().space.get(&key)));

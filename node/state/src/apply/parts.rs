@@ -60,7 +60,7 @@ pub(crate) struct BatchState {
     pub events: Vec<Event>,
     /// The batch is never written: see [`begin_trial`](super::begin_trial).
     pub is_trial: bool,
-    /// An empty buffer for [`UnitState::changes`], so that not every unit allocates one.
+    /// An empty buffer for [`UnitState::changes`], which units reuse to save an allocation.
     pub spare_changes: Vec<wire::ValueChange>,
 }
 

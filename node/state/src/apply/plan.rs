@@ -1,4 +1,6 @@
-//! Reads a [`wire::Command`] as the steps that apply takes. A new field of the command does not compile until it is read here.
+//! Turns a [`wire::Command`] into the steps that apply takes.
+//!
+//! The command is destructured in full, so that a new field does not compile until it is handled here.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +24,7 @@ pub(super) enum Step<'c> {
     Changes(&'c wire::ChangeTask),
 }
 
+/// The settings of one log entry, and its steps in order.
 pub(super) struct Plan<'c> {
     pub format: u32,
     pub stamp_ms: u64,

@@ -7,8 +7,8 @@ use crate::documents::operation::is_well_formed;
 use crate::index::Indexes;
 use crate::{CLAIM, keys};
 
-/// The documents, idempotency records, claims and targets that `command` names. What apply finds only through stored
-/// data, such as the documents of a cascade, is missing.
+/// The keys of the documents, idempotency records, claims and targets that `command` names. Keys that apply finds only
+/// through stored data, such as those of a cascade, are not included.
 #[doc(hidden)]
 pub fn keys_read_by(command: &wire::Command, indexes: &Indexes) -> Vec<Bytes> {
     let document = |collection: u32, id: &str, sort: Option<&str>| {

@@ -1,8 +1,9 @@
 //! How the targets of a split or merge get the indexes that were built after their start. Data format 7.
 //!
-//! A target gets the rows of every index before its sources are sealed, whether or not the build has ended. Its copies of
-//! the documents may be outdated until then, so it lists no misfits, and takes the sources' word at the end. A sealed
-//! source confirms no round, so an index that becomes ready before the commit was complete in it (I13).
+//! A target gets the rows of every index before its sources are sealed, whether or not the build has ended. Its copies
+//! of the documents may be outdated until then, so it lists no misfits itself, and relies on what the sources report
+//! when they are sealed. A sealed source confirms no round, so an index that becomes ready before the commit was
+//! complete in that source (I13).
 
 use borough_proto::wire::{self, IndexState};
 
@@ -23,6 +24,7 @@ impl Indexes {
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
+    /// Defines the indexes that this target lacks, and applies one step of their backfill.
     pub(crate) fn index_target(&mut self, task: &wire::IndexTarget) -> Result<(), StoreError> {
         for info in &task.indexes {
             if self.shard.indexes.get(info.collection, info.id).is_none() {

@@ -1,4 +1,4 @@
-//! Enforces references within a partition. All of this is part of data format 6.
+//! Enforces references within a partition. All of this is part of the data format, from format 6 on.
 //!
 //! A reference is an index with one row for each key that a document names, so a target's **referrers** are one range
 //! of rows. An **orphan** is a referrer whose target is missing or has a TTL. While a new reference is

@@ -61,7 +61,7 @@ struct Run {
     range: KeyRange,
     /// Its rows are global, so what follows the prefix is a sort key.
     is_global: bool,
-    /// Set if it has the documents of this partition, and a shortcut may take its place.
+    /// The partition whose documents the run covers, if a shortcut may replace the run.
     partition: Option<Bytes>,
 }
 
@@ -274,7 +274,7 @@ struct Candidate {
     rank: Bytes,
     key: Bytes,
     record: Bytes,
-    /// It was found by the overflow row of a word index, and so has most likely none of the words.
+    /// The document was found by the overflow row of a word index, so it most likely has none of the words.
     overflows: bool,
 }
 

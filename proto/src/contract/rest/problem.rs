@@ -111,12 +111,12 @@ pub struct FullProblem {
     pub(crate) mention: Option<Box<Mention>>,
 }
 
-/// The start of a detail that names collections which the request has not.
+/// The start of a detail that names collections which the request did not name. The caller may not know of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Mention {
     collections: Vec<String>,
     text: String,
-    /// Takes its place for a caller who has no access to one of them.
+    /// Replaces `text` for a caller who has no access to one of the collections.
     instead: String,
     citation: Option<Citation>,
 }

@@ -4,12 +4,13 @@
 
 use std::borrow::Cow;
 
-/// `text` as one line.
+/// Escapes every control character, so that `text` is one line.
 pub fn line(text: &str) -> Cow<'_, str> {
     except(text, &[])
 }
 
-/// `text` with its line breaks and tabs. Whatever a user has written in it should have passed through [`line()`].
+/// Escapes control characters except line breaks and tabs. Any user input in `text` should have passed through
+/// [`line()`].
 pub fn lines(text: &str) -> Cow<'_, str> {
     except(text, &['\n', '\t'])
 }

@@ -49,7 +49,7 @@ pub(crate) struct Field {
     has_new_time: bool,
     /// Only a query has one.
     id_order: Option<IdOrder>,
-    /// Likewise. Otherwise the data format decides.
+    /// Only a query sets this. Otherwise the data format chooses the tokenizer.
     tokenizer: Option<Tokenizer>,
 }
 

@@ -50,7 +50,7 @@ use crate::query::case_folding;
 use crate::wire::Tokenizer;
 
 impl Tokenizer {
-    /// The one that conditions and new indexes have in this data format.
+    /// The tokenizer that conditions and new indexes use in this data format.
     #[doc(hidden)]
     pub fn of_format(format: u32) -> Self {
         if Feature::NormalizedWords.is_in(format) { Self::Format7 } else { Self::Format6 }
@@ -95,7 +95,7 @@ impl Tokenizer {
     }
 }
 
-/// A word ends where this changes.
+/// How the text of a script is split. A word ends where the script changes.
 #[derive(PartialEq, Eq)]
 enum Script {
     Spaced,

@@ -1,10 +1,11 @@
-//! The one bound on what a port's connections hold before they have shown credentials (I8).
+//! Bounds the memory that a port's connections hold before they have shown credentials (I8).
 //!
-//! Each such connection has a [`Seat`] in its port's [`Lobby`], and is charged for the buffers that its traffic can fill.
-//! When the lobby is full, the connection that has held the most memory for the longest without progress is closed.
+//! Each such connection has a [`Seat`] in its port's [`Lobby`], and is charged for the buffers that its traffic can
+//! fill. Usually it soon shows credentials and is **admitted**, which frees its seat. When the lobby is full, the
+//! connection that has held the most memory for the longest without progress is **evicted**, which closes it.
 //!
-//! A new connection closes only one whose grace period is over, and otherwise waits. A burst of callers with credentials
-//! therefore queues in the kernel's backlog. Nothing prolongs a grace period, so the backlog always moves.
+//! A new connection evicts only one whose grace period is over, and otherwise waits. A burst of callers with
+//! credentials therefore queues in the kernel's backlog. Nothing prolongs a grace period, so the backlog always moves.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -89,6 +90,7 @@ struct State {
     log: LogThrottle,
 }
 
+/// The lobby's record of one connection.
 struct Guest {
     arrived: Instant,
     /// When the peer last took something, or a response became ready.
@@ -100,10 +102,10 @@ struct Guest {
 /// What a connection holds, in bytes. Buffers do not shrink, so their peaks count.
 #[derive(Default)]
 struct Usage {
-    /// Since the last response.
+    /// The bytes received since the last response.
     input: usize,
     input_peak: usize,
-    /// Of the responses since the last flush.
+    /// The status lines and headers of the responses since the last flush.
     heads: usize,
     heads_peak: usize,
     bodies: usize,
@@ -188,7 +190,7 @@ impl Lobby {
     /// A seat for a new connection, once there is room.
     pub async fn enter(&self) -> Seat {
         let Shared { bound, state, left, .. } = &*self.0;
-        // The rest lets the connections of a burst send their requests without evicting each other.
+        // An eighth stays free, so that the connections of a burst can send their requests without evicting each other.
         let bytes_max = bound.bytes - bound.bytes / 8;
         loop {
             let wait = {
@@ -302,7 +304,7 @@ impl Seat {
         self.update(|guest| guest.usage.streams_peak = guest.usage.streams_peak.max(bytes));
     }
 
-    /// The largest page must still fit.
+    /// Caps a charge at half of the lobby, so that even the largest response can be sent.
     fn fitting(&self, bytes: usize) -> usize {
         bytes.min(self.0.lobby.bound.bytes / 2)
     }

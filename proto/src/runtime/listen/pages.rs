@@ -17,7 +17,7 @@ use super::lobby::{Bound, HTTP_BYTES, Lobby, Metered, body_bytes, limit_unsent};
 
 /// The requests in flight on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 4;
-/// A stream's task and its parsed headers.
+/// The memory of a stream's task and its parsed headers.
 const STREAM_BYTES: usize = 32 << 10;
 
 /// Serves `pages` until `stop`, and then finishes the requests in flight. `port` names the port in the log.
@@ -53,7 +53,7 @@ where
         let mut served = Box::pin(http.serve_connection(socket, service).into_owned());
         connections.spawn(async move {
             let serving = async {
-                // An error is the peer's doing.
+                // Errors are ignored, because the peer causes them.
                 if stop.run_until_cancelled(served.as_mut()).await.is_none() {
                     served.as_mut().graceful_shutdown();
                     let _ended = served.await;

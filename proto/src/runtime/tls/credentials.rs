@@ -73,7 +73,7 @@ pub struct Loaded {
     cas: Vec<Certificate>,
     /// The first expiry in the chain and its CA.
     pub(crate) expires_ms: u64,
-    /// Of the certificate that expires then.
+    /// The whole lifetime of the certificate that expires then.
     pub(crate) lifetime_ms: Option<u64>,
     roots: Arc<RootCertStore>,
     /// Cancelled when a later set lacks one of `roots`.

@@ -22,7 +22,7 @@ pub(super) fn hides_keys(info: &IndexInfo, record: &Record) -> bool {
 /// One pass over a reference's documents in a shard. It changes nothing.
 #[derive(Debug, Default)]
 pub struct HiddenSearch {
-    /// The documents so far, as violations.
+    /// The documents with hidden keys that were found so far, counted as violations.
     pub found: IndexProgress,
     pub is_done: bool,
     after: Option<Bytes>,

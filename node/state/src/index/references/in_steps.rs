@@ -1,8 +1,12 @@
 //! One step of deleting a single document, the **root**, with a cascade of any size. Format 7.
 //!
-//! It is the walk of [`super::partition`]. Nothing is stored between steps: each starts at the root, which goes last.
-//! So a link may be cut only if the cascades still reach its document without it. A chain of cascades cannot be cut,
-//! and each step has to descend it, which limits its length.
+//! A step walks depth first from the root to its referrers, as in [`super::partition`], and deletes referrers before
+//! their targets, so that no reference dangles. Nothing is stored between steps: each starts again at the root, which
+//! is deleted last.
+//!
+//! A long chain or a large cycle may have to be **cut**, by unsetting one of its links. Since the next step starts at
+//! the root, a link may be cut only if the cascades still reach its document without it. A plain chain of cascades
+//! therefore cannot be cut. Each step has to descend all of it, which limits its length.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,6 +37,7 @@ struct Descent {
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
+    /// Applies one step. The reply counts its changes, and says whether another step is needed.
     pub(crate) fn delete_in_steps(
         &mut self,
         root: Bytes,
@@ -85,6 +90,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
+    /// What the deletion does to the document under `key`. Blocks the unit if that depends on a locked document.
     fn fate(&self, reach: &mut Reach, key: &Bytes) -> Result<Fate, Stop> {
         match reach.fate(&self.overlay, key, |key| self.is_held(key, false))? {
             Fate::Locked => Err(Refusal::Blocked.into()),

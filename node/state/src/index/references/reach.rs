@@ -1,4 +1,7 @@
-//! Decides whether the cascades of one document reach another, by following that one's targets. It changes nothing.
+//! Decides whether deleting one document, the root, cascades to another. It changes nothing.
+//!
+//! The root may have any number of referrers, so the search runs the other way: from the other document through its
+//! targets, until it meets one that is known to be deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,6 +33,7 @@ pub(super) enum Fate {
     Unknown,
 }
 
+/// What is known so far about the cascades of one root, and how much was read to learn it.
 #[derive(Debug)]
 pub(super) struct Reach {
     indexes: Arc<Indexes>,
@@ -57,7 +61,7 @@ impl Reach {
         Self { indexes: Arc::clone(indexes), collections, known, read_bytes: 0 }
     }
 
-    /// Notes that a cascade reaches the document, and returns whether that is news.
+    /// Notes that a cascade reaches the document. Returns false if its fate was already known.
     pub fn add(&mut self, key: Bytes) -> bool {
         self.known.insert(key, Fate::Deleted).is_none()
     }
@@ -92,6 +96,8 @@ impl Reach {
             .collect()
     }
 
+    /// What the deletion does to the document under `key`. Searches its ancestors breadth first, and remembers the
+    /// result.
     pub fn fate<V: View + ?Sized>(
         &mut self,
         overlay: &Overlay<'_, V>,

@@ -16,14 +16,15 @@ use crate::index::{Index, Indexes};
 use crate::store::StoreError;
 use crate::{View, keys};
 
-/// The documents whose referrers it checks, and the bytes of their keys.
+/// The most documents whose referrers a pass checks, and the most bytes of their keys.
 const DOCUMENTS_MAX: usize = 50_000;
 const KEY_BYTES_MAX: usize = 4 << 20;
 /// The rows and lookups of one page.
 const PAGE_ROWS: usize = 1000;
-/// More than one, because a finding can be out of date by the time it is applied.
+/// A pass reports several obstacles, because a finding can be out of date by the time it is applied.
 const OBSTACLES_MAX: usize = 16;
 
+/// The state of one pass, between its pages.
 #[derive(Debug)]
 pub struct Survey {
     indexes: Arc<Indexes>,
@@ -32,12 +33,13 @@ pub struct Survey {
     /// The documents that the cascades reach, each with its distance from the first.
     found: Vec<(Bytes, usize)>,
     key_bytes: usize,
-    /// The references that it is reading: first cascades, then restricts.
+    /// The kind of references being read: first cascades, then restricts.
     phase: OnDelete,
     cursor: Cursor,
     pub obstacles: Vec<wire::Obstacle>,
 }
 
+/// Where the next page starts: a document in `found`, one of the references to it, and the last referrer read.
 #[derive(Debug, Default)]
 struct Cursor {
     document: usize,
@@ -86,7 +88,7 @@ impl Survey {
                 continue;
             };
             let after = self.cursor.after.take();
-            // It could no longer tell whether these referrers stay, so it would read all of them for nothing.
+            // Skip these referrers, because `reach` may read no more and so cannot tell whether they stay.
             if self.reach.is_exhausted() && self.reach.collections.contains(&reference.info.collection) {
                 self.cursor.reference += 1;
                 continue;

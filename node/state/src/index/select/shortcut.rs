@@ -32,6 +32,7 @@ pub(super) fn divide(runs: &[Run], collection: u32, shortcut: &Shortcut) -> Resu
 }
 
 impl Run {
+    /// The part of this run that lies in `partition`, if there is one.
     fn within(&self, collection: u32, partition: &Bytes) -> Option<Self> {
         let first = keys::scoped(keys::DOCUMENT, collection, partition);
         let ((Bound::Included(start), Bound::Excluded(end)), Bound::Excluded(after)) =
@@ -47,7 +48,7 @@ impl Run {
         })
     }
 
-    /// The rows of its documents among those whose keys start with `head`.
+    /// The run of the index rows that start with `head` and belong to this run's documents.
     fn of_rows(&self, head: &[u8]) -> Self {
         let moved = |key: &[u8]| [head, keys::unscoped(key)].concat();
         let bound = |own: &Bound<Bytes>| own.as_ref().map(|key| Bytes::from(moved(key)));

@@ -1,4 +1,6 @@
-//! The keys inside arrays of objects, as in `.lines[].product`. Apply uses this, so it is part of data format 7.
+//! Finds and unsets a reference's keys inside arrays of objects, as in `.lines[].product`.
+//!
+//! Apply uses this, so it is part of data format 7.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +9,8 @@ use crate::query::path::{self, Found, Lookup, Outline, Step};
 use crate::wire;
 use crate::work::{STEP, Work};
 
-/// A final `[]` adds nothing, because a reference's field can always be an array of keys.
+/// The steps of `path` without a final `[]`. That adds nothing, because a reference's field can always be an array of
+/// keys.
 fn steps_of(path: &str) -> Vec<Step<'_>> {
     let mut steps = path::steps(path);
     steps.pop_if(|step| *step == Step::Each);
@@ -98,7 +101,7 @@ pub fn hidden_keys<'a>(info: &wire::IndexInfo, lookup: &Lookup<'a, '_>) -> BTree
         && (info.refers_through_array() || lookup.find_all(&[path]).first() == Some(&Found::NoObject));
     let Some(outline) = may_hide.then(|| lookup.outline_for(path)).flatten() else { return hidden };
     let steps = steps_of(path);
-    // Each has a value, the number of steps to it, and whether the way there has left the path.
+    // Each entry has a value, the number of steps taken to it, and whether the way there has left the path.
     let mut open = vec![(0, 0, false)];
     while let Some((value, taken, has_left)) = open.pop().filter(|_| work.charge(STEP, 1)) {
         let json = outline.json(value);

@@ -1,4 +1,5 @@
-//! What data format 7 adds to the steps in `words.rs`. Like them, it must never change (I5).
+//! The normalisation that data format 7 adds to the steps in `words.rs`, so that equivalent spellings match. Like those
+//! steps, it must never change (I5).
 //!
 //! - **A.** Before step 1, a character is replaced by its NFD. One in U+FB1D-FDFF or U+FE70-FEFF (presentation forms of
 //!   Hebrew and Arabic) is replaced by its NFKD, unless that has a space.
@@ -170,6 +171,7 @@ impl Reading<'_> {
     }
 }
 
+/// Whether rule C drops `mark` after `base`.
 fn drops(base: char, mark: char) -> bool {
     matches!(u32::from(base), 0x590..=0x6ff | 0x750..=0x77f | 0x870..=0x8ff)
         || (base, mark) == ('\u{435}', '\u{308}')
@@ -180,6 +182,7 @@ fn decomposed(character: char) -> Option<&'static str> {
     DECOMPOSED.get(place).map(|&(_, parts)| parts)
 }
 
+/// The canonical combining class of `mark`.
 fn class_of(mark: char) -> u8 {
     let after = CLASSES.partition_point(|&(first, _)| first <= u32::from(mark));
     after.checked_sub(1).and_then(|place| CLASSES.get(place)).map_or(0, |&(_, class)| class)

@@ -58,7 +58,7 @@ impl Query {
         }
     }
 
-    /// Whether both tokenizers find the same words in it.
+    /// Whether both tokenizers find the same words in the text.
     pub fn is_split_alike(&self) -> bool {
         let [old, new] = [&self.format_6, &self.format_7]
             .map(|words| words.iter().map(|word| &word.needle).collect::<BTreeSet<_>>());

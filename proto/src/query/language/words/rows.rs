@@ -29,11 +29,11 @@ const KEYS_BYTES_MAX: usize = 100 * INDEXED_WORDS_MAX;
 
 pub(crate) struct WordRow {
     pub values: Vec<u8>,
-    /// How many bytes its term starts with that the document's previous term starts with too.
+    /// The length of the prefix that this row's term shares with the document's previous term.
     pub shared_bytes: u32,
 }
 
-/// In the order of their values.
+/// The document's rows in `index`, in the order of their values.
 pub(crate) fn rows<'a>(
     index: &wire::IndexInfo,
     document: Source<'a>,
@@ -60,7 +60,7 @@ impl wire::IndexInfo {
     }
 }
 
-/// The value of such a row. Its tag puts it between the overflow rows and the terms.
+/// The value of the row for an item that stores this `id`. Its tag puts it between the overflow rows and the terms.
 pub(crate) fn own_id_row(id: &str) -> Vec<u8> {
     [&[2][..], &hash_id(id).to_be_bytes(), &[0]].concat()
 }
@@ -137,7 +137,7 @@ pub(crate) fn wanted(tokenizer: Tokenizer, queries: &[&Query]) -> wire::WordRows
 }
 
 impl wire::WordRows {
-    /// Narrows it to the documents that have every word whole. Returns whether that changed anything.
+    /// Narrows the lookup to the documents that have every word whole. Returns whether that changed anything.
     #[cfg_attr(not(feature = "exchange"), allow(dead_code))]
     pub(crate) fn require_whole_words(&mut self) -> bool {
         // A single character of a run is whole wherever it occurs.
@@ -151,6 +151,7 @@ impl wire::WordRows {
     }
 }
 
+/// The terms of one word: a single one, or one for each character of a run.
 pub(super) fn terms(tokenizer: Tokenizer, word: &str) -> impl Iterator<Item = &[u8]> {
     let is_pairs = tokenizer.is_run(word);
     word.char_indices().take(if is_pairs { word.len() } else { 1 }).filter_map(move |(start, _)| {

@@ -1,9 +1,9 @@
-//! Remembers how the words of overflowing documents begin, so that a search can pass them without splitting their text.
+//! Lets a search skip documents that are too large for a word index, without splitting their text each time.
 //!
 //! Every search reads each document that has the overflow row, and any user can store such documents. A **summary** is
-//! a Bloom filter of the first bytes of a document's terms. It covers all of its strings and integers, and so suits any
-//! index with its tokenizer.
-//! Summaries are only in memory, and each holds for exactly the bytes that it was made of.
+//! a Bloom filter of the first bytes of a document's terms. It covers all of the document's strings and integers, and
+//! so suits any index with the same tokenizer. Summaries are cached in memory under a hash of the document's body, so a
+//! write need not invalidate them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,14 +15,15 @@ use super::rows::{OVERFLOW, decoded, terms};
 use crate::query::row::Source;
 use crate::wire::{self, Tokenizer};
 
-/// A summary has the starts of each term that have these lengths.
+/// A summary holds each term's prefixes of these lengths.
 const LENGTHS: [usize; 10] = [1, 2, 3, 4, 6, 9, 12, 16, 24, 32];
 /// A document is this many times as large as its summary.
 const SIZE_RATIO: usize = 4;
 const CACHE_BYTES_MAX: usize = 16 << 20;
 /// What an entry takes besides its key and its summary.
 const ENTRY_BYTES: usize = 160;
-/// A full cache is emptied after this many misses. Making a summary costs more than a test, so it replaces none sooner.
+/// A full cache is emptied after this many misses. It evicts nothing sooner, because making a summary costs more than
+/// testing the document.
 const MISSES_MAX: usize = 10_000;
 
 static CACHE: Mutex<Cache> = Mutex::new(Cache::EMPTY);
@@ -131,7 +132,7 @@ impl wire::WordRows {
     }
 }
 
-/// `None` if the cache has no room for it.
+/// The document's summary, which is made on first use. `None` if the cache has no room for it.
 fn summary(tokenizer: Tokenizer, key: &[u8], document: Source<'_>) -> Option<Arc<Summary>> {
     let name = (key.to_vec(), xxh3_128(document.body), tokenizer);
     {

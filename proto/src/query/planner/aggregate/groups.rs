@@ -131,7 +131,7 @@ impl Groups {
         self.note(Some(wire::DocumentCount { document: document.label(), count: 1 }), None);
     }
 
-    /// Adds these members of a node's reply.
+    /// Merges in a count of documents that were left out, and a document that is in many groups.
     pub(crate) fn note(
         &mut self,
         left_out: Option<wire::DocumentCount>,

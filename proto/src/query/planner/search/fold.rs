@@ -53,7 +53,7 @@ impl Fold {
         }
     }
 
-    /// Whether the same holds for all lower positions too.
+    /// Whether the fold skips this position and all lower ones, so that a descending scan can stop.
     pub fn ends_at(&self, position: &[u8]) -> bool {
         matches!(self, Self::Sort(sorter) if sorter.is_outranked(position))
     }

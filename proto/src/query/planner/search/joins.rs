@@ -35,7 +35,7 @@ fn names(path: &str) -> Vec<Cow<'_, str>> {
 }
 
 impl Join {
-    /// For a path that the request has in `member`.
+    /// The join that `path` seems to be, if any. `member` names the part of the request that has the path.
     pub fn of(map: &ClusterMap, collection: u32, path: &str, member: &str) -> Option<Self> {
         let continues = |start: &str| {
             let (own, start) = (names(path), names(start));
@@ -80,6 +80,7 @@ impl Search {
         joins.chain(self.own_unset(map, collection)).collect()
     }
 
+    /// The warning for a deletion whose filter tests a reference that the deletion itself unsets.
     fn own_unset(&self, map: &ClusterMap, collection: u32) -> Option<Join> {
         let filter = self.filter.as_ref().filter(|_| self.request.deletes)?;
         let terms = Terms::new(Some(filter), &[]);

@@ -13,7 +13,7 @@ use crate::query::{reference, row, words};
 use crate::wire::{IndexInfo, IndexState, Shortcut};
 
 impl<'a> Scope<'a> {
-    /// `selection` reads documents by key.
+    /// Adds a shortcut to `selection`, which reads documents by key, if a word index or a reference offers one.
     pub(super) fn add_shortcut(&self, selection: &mut Selection) {
         let search = self.search;
         if search.filter.is_none()
@@ -46,6 +46,7 @@ impl<'a> Scope<'a> {
         }));
     }
 
+    /// A shortcut through a ready word index that `suits`, preferably one with partition scope.
     fn through_words(
         &self,
         terms: &Terms<'_>,
@@ -60,7 +61,7 @@ impl<'a> Scope<'a> {
         Some((fit.index, Shortcut { values, words: Some(*fit.words?), ..Shortcut::default() }))
     }
 
-    /// By the enforced reference for which the filter leaves the fewest targets.
+    /// A shortcut through the enforced reference for which the filter leaves the fewest targets.
     fn through_reference(&self, terms: &Terms<'_>) -> Option<(&'a IndexInfo, Shortcut)> {
         let row_value = |value: &&Value<'_>| match value {
             Value::Text(key) => Some(reference::row_value(key).into()),

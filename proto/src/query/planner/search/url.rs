@@ -243,8 +243,8 @@ impl Url<'_> {
         Err(FullProblem { needs_query: problem.needs_query, ..retyped })
     }
 
-    /// Refuses what would otherwise match nothing without a word: a parameter that is no indexed field, such as `page=2`,
-    /// or a value of another type than its field's indexes have.
+    /// Refuses what would otherwise silently match nothing: a parameter that is not an indexed field, such as `page=2`,
+    /// or a value whose type differs from that of its field's indexes.
     fn mistake(&self, refusal: &FullProblem) -> Option<FullProblem> {
         let is_unknown =
             |term: &Comparison<'_>| term.field != "id" && self.indexed(&term.field).next().is_none();

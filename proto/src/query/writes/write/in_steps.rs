@@ -34,7 +34,7 @@ pub fn unit(
 /// What the step did. A missing document is no error, because another caller may have finished its deletion.
 ///
 /// # Errors
-/// Why it did nothing.
+/// The refusal, if the step did nothing.
 pub fn conclude(
     map: &ClusterMap,
     named: Named<'_>,

@@ -180,7 +180,7 @@ impl BackupClient {
         self.finish_restore_as(restore, false).await
     }
 
-    /// A copy under another name closes no backup chain.
+    /// Like [`Self::finish_restore`]. `is_copy` marks a restore under another name, which closes no backup chain.
     #[doc(hidden)]
     pub async fn finish_restore_as(&self, restore: u64, is_copy: bool) -> Result<(), BackupError> {
         let change = wire::BackupChange {

@@ -32,7 +32,7 @@ pub const DOCUMENT_REPLY_BYTES: usize = DOCUMENT_BYTES_MAX + (2 << 10);
 /// What a page may have beyond its limit: the keys and ranks of its rows, and the last document or change.
 pub const PAGE_EXCESS_BYTES: usize = 2 * DOCUMENT_REPLY_BYTES;
 
-/// A string, and its smallest allocation.
+/// The overhead of one decoded value in an update's list: a `String` and its smallest allocation.
 const LISTED_VALUE_BYTES: usize = size_of::<String>() + 8;
 
 /// The bytes of documents after which a page with this `limit_bytes` ends.

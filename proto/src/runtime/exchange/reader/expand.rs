@@ -137,9 +137,9 @@ impl Targets<'_> {
 #[derive(Clone, Copy)]
 struct Extent {
     keys_max: usize,
-    /// Of the targets.
+    /// The most bytes of targets.
     bytes_max: usize,
-    /// Of the items and their targets. The item that passes it is the last one.
+    /// The most bytes of items and targets together. The item that passes this limit is the last one.
     page_bytes_max: usize,
 }
 
@@ -166,7 +166,7 @@ struct Excess {
     culprit: Option<usize>,
     /// The position of the first item that does not fit.
     next: usize,
-    /// A retry would end there too. Only a rate limit can pass with time.
+    /// Whether a retry would stop at the same item. Only a rate limit can pass with time.
     is_lasting: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Judges a query that has read the partition `acme` for the filter `id = "acme"`.
+//! Warns about or refuses a query whose filter `id = "acme"` was served by reading only the partition `acme`.
 //!
 //! A scan would also find the items elsewhere that store `"id": "acme"` as a field. Where items usually have ids of
 //! their own, an empty result is therefore likely wrong, and the query is refused. But any user can store such a field,

@@ -16,7 +16,7 @@ use crate::query::plan::after;
 use crate::query::row::partition_prefix;
 use crate::{ClusterMap, CollectionId, NodeId, ShardId, wire};
 
-/// Even the largest documents then fit into one message.
+/// The most keys in one read, so that even the largest documents fit into one message.
 pub(super) const READ_KEYS_MAX: usize = 32;
 
 type Answers<T> = Vec<Result<Answer<T>, ForwardError>>;
@@ -51,7 +51,7 @@ impl<C: ReadContext> Reader<'_, C> {
         self.context.readable_ids(collection).is_none_or(|ids| ids.contains(&id))
     }
 
-    /// `shards` has the shard and the freshness of each scan, and `nodes` may name the first node to ask.
+    /// Sends index scans. `shards` has the shard and the freshness of each, and `nodes` may name the first node to ask.
     pub(super) async fn send_scans(
         &self,
         scans: &[(ShardId, wire::IndexScan)],
@@ -96,7 +96,7 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(answers)
     }
 
-    /// The same, but it ends at the first reply that `came` refuses.
+    /// Like [`Self::send_keys`], but ends at the first reply that `came` refuses.
     pub(super) async fn send_keys_while<E>(
         &self,
         parts: &[Keys],
@@ -161,7 +161,8 @@ fn deleted(shard: ShardId) -> ForwardError {
     failure(shard, Why::UnknownCollection, "the collection or its index was deleted during the request")
 }
 
-/// In an index of the whole collection, the cost of a prefix would tell how many words of other partitions have it.
+/// Drops the prefix lookup from a shortcut through an index of the whole collection. Its cost would reveal how many
+/// words in other partitions have that prefix.
 fn hide_other_words(scan: &mut wire::IndexScan) {
     let shortcut = scan.select.as_mut().and_then(|select| select.shortcut.as_deref_mut());
     if let Some(wire::Shortcut { partition_scope: false, words: Some(words), .. }) = shortcut {

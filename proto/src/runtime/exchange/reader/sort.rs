@@ -132,7 +132,7 @@ fn too_many_rows(selection: &Selection) -> FullProblem {
     FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, invalid)
 }
 
-/// `document` has one of the values.
+/// The refusal of a page that would end between two long values that start alike. `document` has one of them.
 fn too_long(document: Option<&wire::Document>) -> FullProblem {
     let example = document.map(|one| format!(", as in {}", Source::from(one).label())).unwrap_or_default();
     let detail = format!(

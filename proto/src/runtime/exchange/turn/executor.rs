@@ -1,4 +1,7 @@
 //! Runs hyper's tasks so that one which wakes itself is polled again at once, and no idle worker is woken for it.
+//!
+//! Each task is polled with a [`Relay`] in place of tokio's waker, so tokio does not see a wake-up during that poll. A
+//! task that wants to yield sets [`IS_YIELDING`] first.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -12,6 +15,7 @@ thread_local! {
     pub(super) static IS_YIELDING: Cell<bool> = const { Cell::new(false) };
 }
 
+// The states of a `Relay`.
 const IDLE: u8 = 0;
 const POLLING: u8 = 1;
 const WOKEN: u8 = 2;
@@ -46,7 +50,7 @@ impl Wake for Relay {
     }
 }
 
-/// Must be a task of its own, so that its first waker stays valid.
+/// Polls `work` through a [`Relay`]. This must be a task of its own, so that its first waker stays valid.
 async fn run(work: impl Future<Output = ()>) {
     let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
     let relay = Arc::new(Relay { state: AtomicU8::new(IDLE), task });
@@ -64,7 +68,8 @@ async fn run(work: impl Future<Output = ()>) {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        // Only once, and with the state idle, so that a busy task still lets others run.
+        // Poll again only once. The state is now idle, so a further wake-up reaches tokio, and a busy task lets others
+        // run.
         work.as_mut().poll(&mut Context::from_waker(&waker))
     })
     .await;

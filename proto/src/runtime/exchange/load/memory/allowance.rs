@@ -45,7 +45,7 @@ struct Uses {
     body: Amount,
     /// What was made of the body.
     parsed: usize,
-    /// The same, before the request's turn.
+    /// What was made of the body before the request's turn. It counts as early memory.
     parsed_early: usize,
     /// Replies that have arrived.
     kept: usize,

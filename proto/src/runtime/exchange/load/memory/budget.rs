@@ -20,7 +20,8 @@
 //! body that is still arriving, is **early** memory: a further eighth, which the levels do not count.
 //!
 //! Anybody can have many accounts, so **end users** also have a joint limit, which leaves a quarter to the tokens of
-//! applications. Those wait behind one end user at most, and meanwhile end users leave the room that is waited for.
+//! applications. An application waits behind at most one end user. While it waits, end users leave free the room that
+//! it needs.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -101,7 +102,7 @@ struct State {
     turns: VecDeque<u64>,
     /// The caller whose turn it is waits for others to release memory.
     is_blocked: bool,
-    /// The memory that it waits for, if that holds up an application's request. Otherwise 0.
+    /// The memory that the blocked caller waits for, if that holds up an application's request. Otherwise 0.
     kept_for_application: usize,
     /// The last refusal for lack of room for anybody.
     refused_at: Option<Instant>,
