@@ -55,7 +55,7 @@ pub struct Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Problem { title, status, detail, .. } = &self.problem;
-        // Both can have a user's key.
+        // The operation and the detail are escaped, because both can quote a user's key.
         write!(f, "{}: {title} ({status}): {}", escape::line(&self.operation), escape::line(detail))?;
         if let Some(key) = &self.stopped_at {
             write!(f, "; stopped at {} after changing 0 documents", escape::line(&key.to_string()))?;

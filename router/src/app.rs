@@ -213,7 +213,8 @@ impl App {
         }
     }
 
-    /// Anybody may ask for this page, so its requests take turns, and other work runs between them.
+    /// Renders `/metrics`. Anybody may ask for this page, so it is rendered for one request at a time, and other work
+    /// runs between them.
     pub async fn metrics_page(&self) -> String {
         let _turn = {
             let _waiting = self.waiting();

@@ -50,11 +50,11 @@ pub struct CutSummary {
     /// Any moment since the previous cut can be restored.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub continuous: bool,
-    /// With `continuous`, only the moments before this time, at which a restore replaced collections.
+    /// If it is set, a restore replaced collections at this time, and `continuous` holds only for earlier moments.
     #[serde(rename = "continuousUntilMs", skip_serializing_if = "Option::is_none")]
     pub continuous_until_ms: Option<u64>,
     pub collections: Vec<String>,
-    /// The collections that it lacks because of a restore.
+    /// The collections that the cut lacks because of a restore.
     #[serde(rename = "leftOut", skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<String>,
     pub subscriptions: Vec<String>,

@@ -19,7 +19,8 @@
 //! | `CHAIN/restores/`, `standbys/` | Marks that protect chains from `--keep` for a day |
 //! | `recovery.json` | The report of `borough recover`, which names its pages `all.N.SUM.gz` |
 //!
-//! A full data file has `LOW_HIGH.` before its `SUM`: the leading digits of its documents' lowest and highest hash.
+//! A data file that has reached its target size has `LOW_HIGH.` before its `SUM`. These are the leading digits of the
+//! lowest and highest hash of its documents, so that restoring one partition can skip most files.
 //!
 //! A cut's file is written last, once its data files are durable. Readers ignore data files that no cut
 //! lists, and the next worker deletes them.
@@ -127,7 +128,7 @@ pub(crate) struct Head {
     pub subscriptions: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bridge: Option<Bridge>,
-    /// Only until the first cut.
+    /// What restores have done to the previous chain. The first cut takes this over, and removes it from the head.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gap: Option<Gap>,
     /// Whether all changes of the bridge have their times. It only serves listings.
@@ -167,13 +168,14 @@ pub(crate) struct Bridge {
 }
 
 impl Bridge {
-    /// Its files without the pages.
+    /// The files that hold changes. The list may also have pages of restored copies, which only standbys need.
     pub fn history(&self) -> impl Iterator<Item = &DataFile> {
         self.changes.iter().filter(|file| file.name.contains("/bridge/changes."))
     }
 }
 
-/// What restores have installed since the previous chain began. No change record has those documents.
+/// What restores have installed since the previous chain began. Installed documents leave no change records, so the
+/// bridge's changes lack them.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Gap {
@@ -187,9 +189,9 @@ pub(crate) struct Gap {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Restores {
-    /// A restore took this cut, so it probably has the mistake that was being undone.
+    /// A restore took this cut, so it probably contains the mistake that was being undone.
     pub took_it: bool,
-    /// The collections that the changes since the previous cut do not lead to.
+    /// The collections that a restore has installed. The changes since the previous cut lack their documents.
     pub installed: Vec<u32>,
     /// A restore replaced collections at this time, so the changes lead to no later moment.
     pub closed_ms: Option<u64>,
@@ -264,7 +266,8 @@ impl Cut {
         Ok(())
     }
 
-    /// It follows a restore whose collections it lacks, so it only serves the moments before that restore.
+    /// Whether this increment was taken after a restore had replaced collections. It lacks the new ones, so it only
+    /// serves to restore the moments before that restore.
     pub(crate) fn is_only_history(&self) -> bool {
         self.previous.is_some() && self.restores.closed_ms.is_some()
     }

@@ -1,11 +1,17 @@
 //! Chooses the changes of an increment that lead to a moment between its two cuts.
 //!
-//! A shard's stamps never fall, so its changes up to a time are a prefix of its history. A transaction across shards is
-//! recorded in each of them at another time: in its coordinator when it commits, and in the others later. Its documents are
-//! locked meanwhile, so it counts as a whole at its first stamp.
+//! The increment is read twice. A [`Survey`] first sees every record, and yields a [`Moment`]. That then filters the
+//! records as they are restored.
 //!
-//! If clocks differ, a part that is included for that reason may build on changes with later stamps. They have really
-//! happened before, so they are included too, and in turn their transactions.
+//! Most changes are included if their timestamp is not after the moment. A shard's timestamps never decrease, so those
+//! changes are a prefix of its history.
+//!
+//! A transaction across shards has one *part* in each of them, and each part has its own timestamp: the coordinator
+//! records its part when it commits, and the other shards later. The documents are locked meanwhile, so the whole
+//! transaction is included if its earliest part is.
+//!
+//! If clocks differ, a part that is included for that reason may depend on changes with later timestamps. Those really
+//! happened before it, so they are included too, and in turn their transactions.
 
 #[cfg(test)]
 mod tests;
@@ -18,18 +24,19 @@ use borough_proto::wire::{ChangeOrigin, CopyRecord, TransactionPart};
 
 use crate::format::Cut;
 
-/// The changes of one increment that count at a time.
+/// Decides which changes of one increment are included at `time_ms`.
 #[derive(Default)]
 pub(crate) struct Moment {
     pub time_ms: u64,
-    /// Changes up to here count, whatever their stamps.
+    /// Changes up to these positions are included whatever their timestamps, because an included part depends on them.
     positions: Positions,
+    /// The transactions across shards that are included with all their parts.
     transactions: HashSet<u64>,
-    /// Those that the changes are in.
+    /// The collections that the included changes belong to.
     pub collections: HashSet<u32>,
     /// By collection, the time of the increment's last change, even if that is after the moment.
     pub last_changes: HashMap<u32, u64>,
-    /// How many of the changes have been erased since.
+    /// How many of the writes up to the moment an erasure has since turned into removals.
     pub erased_writes: u64,
     /// The times of the increment's erasures after the moment, by the hash of their ids.
     pub later_erasures: HashMap<u64, u64>,
@@ -45,6 +52,7 @@ impl Moment {
     }
 }
 
+/// Where the change is in its shard's history. The origin omits a position that equals the record's version.
 fn position(record: &CopyRecord, origin: &ChangeOrigin) -> u64 {
     if origin.position == 0 { record.version } else { origin.position }
 }
@@ -57,7 +65,7 @@ struct LatePart {
     collection: u32,
 }
 
-/// What is known of an increment once all its records have been added.
+/// Collects what a [`Moment`] needs to know from the records of an increment, which may be added in any order.
 #[derive(Default)]
 pub(crate) struct Survey {
     moment: Moment,
@@ -95,12 +103,14 @@ impl Survey {
         }
     }
 
-    /// Whether a change may count because of records that are not added.
+    /// Whether a transaction has a part after the moment. An earlier part in another shard would include it, so a
+    /// survey of one id is then not enough.
     pub fn has_late_parts(&self) -> bool {
         !self.late_parts.is_empty()
     }
 
-    /// `cut` ends the increment.
+    /// Includes the late parts that belong to included transactions, and all that they depend on. `cut` is the one that
+    /// ends the increment. Fails if the timestamps are missing or cannot be trusted.
     pub fn finish(self, cut: &Cut) -> Result<Moment> {
         let Self { mut moment, late_parts: mut left, latest_ms, lacks_times, .. } = self;
         let (last, first) = (cut.number, cut.number - 1);
@@ -114,7 +124,9 @@ impl Survey {
             latest_ms <= cut.time_ms,
             "a shard's time was in the future between cuts {first} and {last}; {remedy}"
         );
-        // The write that a removal builds on may itself be a part, which is recorded after the entry that prepared it.
+        // Including one part can require others, so this repeats until nothing is added. A removal may depend on a
+        // write that is itself a part. Such a write is recorded after the entry that prepared it, so positions do not
+        // cover it, and `needed` names it instead.
         let mut needed = HashSet::new();
         loop {
             let before = left.len();

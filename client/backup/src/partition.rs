@@ -1,5 +1,12 @@
 //! Puts one partition back in place: compares its documents in a backup with the live ones, and writes the differences.
 //!
+//! The command calls these functions in order:
+//!
+//! 1. [`preview`] finds the differences, which the operator then confirms.
+//! 2. [`save`] backs up the present state, so that the restore can itself be undone.
+//! 3. [`check_erasure_again`] refuses an id that has been erased since the preview.
+//! 4. [`apply`] writes the differences.
+//!
 //! The writes are ordinary ones, so watchers, indexes and later backups need nothing special. Each is conditional on the
 //! version that the preview saw, and no deletion cascades. No progress is stored, because a second run finds only what
 //! still differs.
@@ -26,17 +33,21 @@ use crate::plan::Plan;
 use crate::restore::point::{self, Scope};
 use crate::{Event, Observer, Point, Storage, cluster_time_ms};
 
-/// The log holds a time to live, so a write in a busy shard can expire a little later than it has asked to.
+/// Expiry times that differ by less than this count as equal. The log stores a time to live instead of a time, so a
+/// write in a busy shard can expire a little later than it asked to.
 const EXPIRY_TOLERANCE_MS: u64 = 1000;
 
+/// Which partition to restore, and to which point.
 pub struct Options<'a> {
     pub id: &'a str,
     pub point: Point,
-    /// All, if it is empty.
+    /// The collections to restore. An empty list means all of them.
     pub collections: Vec<&'a str>,
-    /// As in [`RestoreOptions`](crate::RestoreOptions), like the next.
+    /// Give documents the time to live that they had left at that point.
     pub remaining_expiry: bool,
+    /// Refuse unless the cut's file has this SHA-256.
     pub pin: Option<&'a str>,
+    /// Only warn if the id was erased after that point, instead of refusing.
     pub even_if_erased: bool,
 }
 
@@ -46,6 +57,7 @@ pub struct Difference {
     pub collection: String,
     pub key: wire::DocumentKey,
     pub live: Option<Document>,
+    /// The document in the backup. `None` if the restore deletes it.
     pub wanted: Option<Document>,
 }
 
@@ -73,11 +85,11 @@ pub struct Preview {
     #[serde(rename = "time", serialize_with = "crate::event::rfc3339")]
     pub time_ms: u64,
     pub collections: BTreeMap<String, Counts>,
-    /// How many events each would get.
+    /// How many events each subscription would get, by its name.
     pub subscriptions: BTreeMap<String, u64>,
     #[serde(skip)]
     pub differences: Vec<Difference>,
-    /// The first cut that was not searched for an erasure. `None` if one would not matter.
+    /// The first cut that was not searched for an erasure. `None` with `even_if_erased`, which needs no second search.
     #[serde(skip)]
     unsearched_cut: Option<u64>,
 }
@@ -108,7 +120,8 @@ impl Preview {
     }
 }
 
-/// Changes no document, but may take an incremental backup to reach the moment.
+/// Compares the partition with its backup. This changes no document, but may take an incremental backup to reach the
+/// moment.
 pub async fn preview(
     client: &BackupClient,
     storage: &Storage,

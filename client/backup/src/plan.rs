@@ -46,7 +46,8 @@ pub(crate) struct Plan {
     pub changes: Vec<DataFile>,
     /// How many of the `changes` belong to the last cut.
     pub last_changes: usize,
-    /// If it is set, `cut` has the time and the definitions of that moment.
+    /// Set for a moment between two cuts. `cut` is then the later one, but has the time and the definitions of that
+    /// moment.
     pub between: Option<Arc<Between>>,
     /// The rest is incomplete unless this is empty.
     pub damage: Vec<Damage>,
@@ -106,7 +107,7 @@ impl Plan {
         Self::at_for(storage, point, now_ms, None).await
     }
 
-    /// With an `id`, it is exact only for that one, and reads less.
+    /// Like [`Self::at`]. With an `id`, it may read fewer files, and the plan is then exact only for that id.
     pub async fn at_for(storage: &Storage, point: Point, now_ms: u64, id: Option<&str>) -> Result<Self> {
         let chains = Chain::list(storage).await?;
         let timed = match point {
@@ -170,7 +171,7 @@ impl Plan {
         self.pages.iter().chain(&self.changes)
     }
 
-    /// The records of one of its files that count.
+    /// Reads one of the plan's files, without the changes that come after its moment.
     pub async fn read(&self, storage: &Storage, file: &DataFile) -> Result<Vec<CopyRecord>> {
         let mut records = storage.read_records(file).await?;
         if let Some(between) = self.between.as_ref().filter(|between| between.files.contains(&file.name)) {

@@ -57,6 +57,7 @@ impl RestoreOptions {
         if self.collection.is_some() { Scope::Collection } else { Scope::Everything }
     }
 
+    /// Whether one collection is restored under another name, which must leave the live collections unaffected.
     fn is_copy(&self) -> bool {
         self.collection.is_some() && self.rename.is_some() && self.rename != self.collection
     }
@@ -139,7 +140,7 @@ pub async fn restore(
     result.map(|()| restored)
 }
 
-/// They can hold the other halves of transactions that the restore undoes.
+/// Warns of the live collections that the backup lacks. They can hold parts of transactions that the restore undoes.
 fn warn_of_newer_collections(map: &ClusterMap, cut: &Cut, observer: Observer<'_>) {
     let live = map.wire().collections.iter().map(|info| info.name.as_str());
     let newer = Vec::from_iter(live.filter(|&name| cut.collections.iter().all(|own| own.name != name)));
@@ -204,7 +205,7 @@ fn select(cut: &Cut, options: &RestoreOptions) -> Result<Vec<Collection>> {
             cut.number
         )
     })?;
-    // It would refuse the application's deletions of whole partitions.
+    // A copy that requires preconditions would refuse the application's deletions of whole partitions.
     found.require_preconditions &= !options.is_copy() || options.enforce_references;
     found.name = options.rename.clone().unwrap_or(found.name);
     Ok(vec![found])
@@ -384,9 +385,10 @@ impl Job<'_> {
         Ok(self.client.finish_restore_as(restore.id, self.options.is_copy()).await?)
     }
 
-    /// Called as late as a cut still has all collections: before any is replaced, or once a copy is complete.
+    /// Backs up the changes that the cluster holds, so that the restore discards no history. It is called at the last
+    /// point at which a cut has all collections: before any is replaced, or once a copy is complete.
     async fn save_changes(&self, replaced: &[u32]) -> Result<()> {
-        // Scripts read a restore's output, which has never had a cut.
+        // The cut is reported as a notice, because scripts that read a restore's output expect no cut event.
         let observer = |event| match event {
             Event::Cut(cut) => {
                 (self.observer)(Event::Notice(format!("saved the latest changes as cut {}", cut.cut)))
@@ -399,13 +401,14 @@ impl Job<'_> {
             return Box::pin(worker.save_changes()).await;
         }
         if self.options.replace && !replaced.is_empty() {
-            // This location need not have a chain of this cluster, or be writable.
+            // A failure is ignored, because this location need not have a chain of this cluster, or be writable.
             drop(Box::pin(worker.cover(replaced)).await);
         }
         Ok(())
     }
 
-    /// Between two cuts, an index may have been deleted or not yet built, so documents may violate it.
+    /// Waits for an index, but only warns if documents violate it. At a moment between two cuts, the index may have
+    /// been deleted or not yet built, so such documents do not mean that the backup is damaged.
     async fn check_again(&self, index: &wire::IndexInfo) -> Result<()> {
         wait_unless_blocked(self.client, index).await?;
         let map = self.client.map().await?;

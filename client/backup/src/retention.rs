@@ -34,7 +34,7 @@ pub fn is_valid_mark(mark: &Entry, now_ms: u64) -> bool {
 /// whether it has deleted any. `now_ms` must be the earliest time that any clock tells.
 pub async fn prune(storage: &Storage, keep: Duration, now_ms: u64, observer: Observer<'_>) -> Result<bool> {
     let mut chains = Chain::all(storage).await?;
-    // A full backup that is under way can still be resumed.
+    // An unfinished full backup can still be resumed, so it is neither deleted nor counted as the newest chain.
     while chains.pop_if(|chain| chain.cuts.is_empty()).is_some() {}
     let Some(newest) = chains.last().cloned() else { return Ok(false) };
     let (mut verified, mut has_deleted) = (false, false);
@@ -115,7 +115,7 @@ async fn expired<'a>(
 /// The time of the last cut before a long pause that has just ended, or else `now_ms`. A worker on the machine of the
 /// only node shares its clock.
 async fn before_pause(storage: &Storage, chains: &[&Chain], keep: Duration, now_ms: u64) -> Result<u64> {
-    // No cut ends the pause if the storage is full.
+    // The pause may not have ended yet, because full storage has no room for the cut that would end it.
     if let Some(newest) = chains.last()
         && let Some(paused_ms) = newest.time_ms(storage, newest.cuts.end - 1).await?
         && between(paused_ms, now_ms) > keep.max(PAUSE_MAX)

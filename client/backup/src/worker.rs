@@ -160,7 +160,8 @@ impl<'a> Worker<'a> {
         (self.observer)(Event::Notice(text));
     }
 
-    /// Old chains are usually deleted only after a cut is stored, which a full disk would prevent for ever.
+    /// Backs up, and if the storage is full, deletes expired chains and tries once more. Old chains are usually deleted
+    /// only after a cut is stored, which a full disk would prevent for ever.
     async fn back_up_making_room(&self) -> Result<CutSummary> {
         let (error, keep) = match (Box::pin(self.back_up()).await, self.options.keep) {
             (Err(error), Some(keep)) if is_full(&error) => (error, keep),

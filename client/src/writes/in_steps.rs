@@ -1,4 +1,4 @@
-//! Deletes one document with a cascade of any size.
+//! Deletes one document with a cascade of any size, by repeating `:deleteInSteps` until the cluster reports `done`.
 
 use std::future::IntoFuture;
 
@@ -42,9 +42,11 @@ impl IntoFuture for DeleteInSteps {
             let mut request = DeleteInStepsRequest::default();
             let mut total = core.data().delete_in_steps(&call, &key, &rule, request).await?;
             request.skip_check = true;
-            // A step that cuts a cycle can change the document's version.
+            // Later steps do not compare the ETag, because a step that breaks a cycle can change the document's
+            // version.
             rule.condition = Condition::Present;
-            // A repeat of the call must use the same keys, and they must fit however long the first is.
+            // Each step has its own idempotency key, derived from the first so that a repeated call uses the same ones.
+            // The first key is shortened and hashed, so that the derived keys stay within the length limit.
             let prefix =
                 call.idempotency_key.take().map(|first| format!("{first:.50}-{:x}", position_of(&[&first])));
             let mut number = 0_u64;

@@ -123,6 +123,7 @@ struct Progress {
     done: HashSet<ItemKey>,
     /// The documents that others changed first, and that have not been written since.
     outdated: HashSet<ItemKey>,
+    /// The documents whose deletion is tried again after the others, because their referrers prevented it.
     postponed: Vec<Doc<Value>>,
     /// Why the first of them could not be deleted.
     refusal: Option<Error>,
@@ -157,7 +158,7 @@ impl Progress {
                 return Err(refusal);
             }
             count_before = self.count;
-            // Backwards, one round is enough if parents came before their children.
+            // In reverse order, one round is enough if parents were found before their children.
             let mut left = std::mem::take(&mut self.postponed).into_iter().rev();
             while left.len() > 0 {
                 let items = left.by_ref().take(PAGE_SIZE as usize).collect();
@@ -166,6 +167,7 @@ impl Progress {
         }
     }
 
+    /// Goes through the pages of the search. With `only_outdated`, it stops once no outdated document is left.
     async fn pass(&mut self, only_outdated: bool) -> Result<()> {
         let mut next = Some(self.search.clone());
         while let Some(search) = next.filter(|_| !only_outdated || !self.outdated.is_empty()) {

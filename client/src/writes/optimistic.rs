@@ -43,8 +43,9 @@ type Entries = HashMap<Key, Entry>;
 struct Entry {
     /// Checks are sent in the order in which their documents were first named.
     position: usize,
-    /// The number of its write, from 1. Writes keep their order, because a deletion cascades at once.
-    turn: usize,
+    /// The number of its write, from 1, or 0 if it was only read. Writes are sent in the caller's order, because a
+    /// deletion cascades at once.
+    write_number: usize,
     /// `Some(None)` if a read found no document.
     read: Option<Option<RawDoc>>,
     write: Option<TransactionOp>,
@@ -139,7 +140,7 @@ impl Transaction {
                 return Err("the document has been written already; make all changes in one update");
             }
             entry.write = Some(op);
-            entry.turn = self.writes.fetch_add(1, Ordering::Relaxed) + 1;
+            entry.write_number = self.writes.fetch_add(1, Ordering::Relaxed) + 1;
             Ok(())
         })
     }
@@ -198,11 +199,12 @@ impl Transaction {
     /// Ends this run. Each operation comes with whether its failed precondition means that a read is outdated.
     fn finish(&self) -> (Vec<TransactionOp>, Vec<bool>) {
         let mut entries = Vec::from_iter(self.lock().take().unwrap_or_default());
-        entries.sort_by_key(|(_, entry)| (entry.turn, entry.position));
+        entries.sort_by_key(|(_, entry)| (entry.write_number, entry.position));
         let mut ops = Vec::from_iter(entries.into_iter().filter_map(|(key, entry)| operation(key, entry)));
         let mut deleted = HashSet::new();
         for (op, can_conflict) in &mut ops {
-            // A write also fails if the transaction's own cascade has deleted its document.
+            // After a deletion under the same id, a failed precondition need not mean a conflict: the transaction's own
+            // cascade may have deleted the document, and would do so in every retry.
             *can_conflict &= op.if_absent || !deleted.contains(&op.id);
             deleted.extend(op.delete.then(|| op.id.clone()));
         }

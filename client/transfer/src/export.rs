@@ -57,14 +57,16 @@ fn pages(client: &Client, collection: &str, args: &ExportArgs) -> Listing<Json> 
     if args.stale { pages.max_stale(Duration::MAX) } else { pages }
 }
 
-/// With `--partition` on an unsorted collection, its document with that id, if there is one. Otherwise `None`.
+/// Reads the document that `--partition` names in an unsorted collection. The list is empty if it does not exist.
+/// Returns `None` for any other export, which reads pages instead.
 async fn single_document(
     client: &Client,
     collection: &str,
     args: &ExportArgs,
 ) -> Result<Option<Vec<Record>>> {
     let Some(id) = &args.partition else { return Ok(None) };
-    // A token may be unable to read the collection's options, so the router's refusal tells its kind.
+    // A token may be unable to read the collection's options. The router refuses to list a partition of an unsorted
+    // collection, so a listing shows which kind it is.
     let probe = pages(client, collection, args).page_size(1).page().await;
     if !matches!(probe, Err(Error::NotFound(_) | Error::Invalid(_))) {
         return Ok(None);

@@ -1,7 +1,7 @@
 //! Results go to stdout and remarks to stderr. Unlike `println!`, a closed stream causes no panic.
 //!
-//! Any message may quote a user's key or value, so control characters are escaped, also in a pipe. Only [`print_data`]
-//! leaves them to a program.
+//! Any message may quote a user's key or value, so its control characters are escaped, even in a pipe. Only
+//! [`print_data`] passes them on to a pipe, because a program needs its input unchanged.
 
 use std::io::{self, IsTerminal as _, Write};
 

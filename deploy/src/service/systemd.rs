@@ -41,7 +41,7 @@ async fn report_ready(ready: impl AsyncFn() -> Result<()>) {
         let status = error.root_cause().to_string().replace('\n', " ");
         if status != reported {
             send(&format!("STATUS={status}\n"));
-            // That status changes with each progress.
+            // This status changes whenever the node makes progress, so systemd keeps waiting only while it does.
             if status.contains(borough_node::readiness::CATCHING_UP) {
                 send(&format!("EXTEND_TIMEOUT_USEC={EXTEND_USEC}\n"));
             }

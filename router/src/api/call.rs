@@ -33,7 +33,8 @@ use crate::http::headers::{self, CacheControl};
 use crate::http::refusal::Refusal;
 use crate::http::{body, json};
 
-/// A body that ran out of room while it was parsed waits for this many times as much. Its full size is not known yet.
+/// A body that ran out of memory while it was parsed waits for this many times what it had needed so far, because its
+/// full size is not known yet.
 const PARSE_AGAIN_FACTOR: usize = 8;
 
 /// A request whose common headers were read.
@@ -236,7 +237,8 @@ impl<'a> Call<'a> {
         self.idle(body::read(&self.head.headers, body, bytes_max, &self.memory, self.deadline)).await
     }
 
-    /// Reads the envelope in `body`. Its lists and maps stop at their limits, and keep their room until the call ends.
+    /// Parses the envelope in `body`. Its lists and maps stop at their limits, and their memory stays reserved until
+    /// the call ends. If that memory is not free, the call waits for it and parses the body again.
     ///
     /// # Errors
     /// 400 with the place of the mistake; 503.
@@ -252,7 +254,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Reserves what a filter in the URL takes once it is parsed.
+    /// Reserves the memory that a filter in the URL will take once it is parsed.
     ///
     /// # Errors
     /// 503.

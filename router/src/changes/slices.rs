@@ -1,4 +1,7 @@
 //! How the slices of the hash space nest, so that a watch that has grown too wide can continue in narrower ones.
+//!
+//! `slice=K/N` is the Kth of N equal ranges of hashes. Splits can leave a slice with more shards than one watch may
+//! cover. [`divide`] then names the slices that replace it, and [`around`] lets each of them accept the old token.
 
 use std::ops::RangeInclusive;
 

@@ -170,7 +170,7 @@ async fn collect(
         whole.extend_from_slice(&std::mem::take(&mut first));
         whole.extend_from_slice(&data);
     }
-    // Only now is the size of a body known that has not announced it.
+    // A body without a `Content-Length` was expected to reach the limit. Its real size is known only now.
     if count < expected {
         memory.receive_body(count, count, deadline).await.map_err(Unread::NoRoom)?;
     }

@@ -45,7 +45,7 @@ fn explain<'a, T: Deserialize<'a>>(body: &'a [u8], error: &serde_json::Error) ->
     if let Some(error) = encoding_error(body) {
         return error.into();
     }
-    // It ends where the first reading did, whose memory is still reserved.
+    // This pass reserves nothing, because it ends where the first one did, whose memory is still reserved.
     let meter = Meter::new(body.len(), &|_| Ok(()));
     let (mut json, mut track) = (serde_json::Deserializer::from_slice(body), Track::new());
     let tracked = serde_path_to_error::Deserializer::new(&mut json, &mut track);

@@ -1,7 +1,8 @@
-//! A TCP stream whose peer must take what is sent to it: one that takes nothing for too long loses the connection, and with it
-//! the answer that waits (I8). While other requests lack the memory of that answer, a few seconds are too long.
-//! They are also too long for a peer that reads slowly, if its caller keeps more than its share from others, or
-//! is an end user whose memory an application waits for.
+//! A TCP stream that closes the connection if its peer stops reading, which frees the response that waits (I8).
+//!
+//! A peer may normally read nothing for the configured time. While other requests need the memory of its response, it
+//! gets only a few seconds. Even a peer that reads slowly is disconnected if its caller keeps more than its share from
+//! others, or is an end user whose memory an application waits for.
 
 use std::future::Future as _;
 use std::io;

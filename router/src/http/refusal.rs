@@ -16,7 +16,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 /// When to try again after a refusal that names no time.
 const RETRY_AFTER_DEFAULT: Duration = Duration::from_secs(1);
-/// A refusal reserves no memory, so of a longer text it keeps only this many bytes at each end.
+/// A refusal reserves no memory, so it keeps only this many bytes at each end of a long text.
 const TEXT_END_BYTES: usize = 4 << 10;
 
 /// A problem and the headers that go with it.

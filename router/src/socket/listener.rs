@@ -1,8 +1,8 @@
 //! A TCP listener with a connection limit (I8). Beyond the limit, a few overflow connections are accepted briefly, to answer
 //! probes and send 503s. Further connections wait in the kernel's backlog.
 //!
-//! A connection starts in a [`Lobby`], which bounds its memory until it shows a token. It also gives its place to a new
-//! connection before that has to overflow.
+//! A connection starts in a [`Lobby`], which bounds its memory until it shows a token. At the limit, such a connection
+//! can be closed so that a new one gets its place instead of overflowing.
 //!
 //! A connection that is closed while its peer still sends is not cut: what arrives is read and forgotten for a bounded
 //! time, because the reset that answers unread bytes would take the answer with it (RFC 9112 §9.6).
@@ -38,7 +38,8 @@ pub const OVERFLOW_TIME: Duration = Duration::from_secs(2);
 
 /// See [`Bound::turn`]. It gives a burst of handshakes several seconds.
 const LOBBY_TURN: Duration = Duration::from_millis(1);
-/// While the lobby has this many connections, or half of all places, a new connection waits for one of their places.
+/// While the lobby has this many connections, or half of all places, a new connection waits for one of their places
+/// instead of overflowing.
 const CROWD_MIN: usize = 128;
 /// For all overflow connections together.
 const OVERFLOW_BYTES: usize = 16 << 20;
@@ -64,7 +65,7 @@ pub struct BoundedListener {
     places: Arc<Semaphore>,
     overflow: Arc<Semaphore>,
     lobby: Lobby,
-    /// Closing one of its connections would free no place.
+    /// Overflow connections have their own lobby, because closing one of them would free no regular place.
     overflow_lobby: Lobby,
     stall_max: Duration,
     /// Cancelled when the listener is dropped: the router stops.

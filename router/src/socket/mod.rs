@@ -1,4 +1,4 @@
-//! Accepts TCP connections within the limits, below any request.
+//! Accepts TCP connections within the limits, before any request is read.
 
 mod bare;
 pub mod capacity;

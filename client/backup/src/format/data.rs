@@ -40,7 +40,8 @@ pub struct DataFile {
 }
 
 impl DataFile {
-    /// `false` if its name shows that it has no document with this hash.
+    /// Whether the file may hold a document with this hash. Its name can rule that out in two ways: by the `FIRST-LAST`
+    /// range of a page, and by the `LOW_HIGH` digits of a file that has reached its target size.
     pub(crate) fn may_hold(&self, hash: u64) -> bool {
         let excludes = |part: &str, separator: char, value: u64| {
             let (low, high) = part.split_once(separator)?;

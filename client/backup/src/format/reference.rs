@@ -15,7 +15,8 @@ pub(crate) struct Reference {
     is_target_sorted: bool,
     /// The cut has no orphans, or it is not enforced.
     pub ready: bool,
-    /// It was enforced during its check. Older readers would refuse this inside `definition`, and can do without it.
+    /// Whether it is enforced while its check runs. This is kept outside `definition`, where older readers would refuse
+    /// it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub enforce_at_once: bool,
 }

@@ -34,7 +34,7 @@ struct Sealed {
     subscriptions: Option<Vec<Subscription>>,
     /// It is here because release 0.4 would compute the readable part's checksum without it.
     times_ahead: Option<Positions>,
-    /// Likewise for release 0.6. Listings use a readable copy.
+    /// It is here for the same reason, with release 0.6. The cut keeps a readable copy for listings.
     #[serde(default)]
     restores: Restores,
 }

@@ -1,4 +1,7 @@
-//! Looks for an erasure of the id after the restored moment, in the later backups and in the changes that the cluster holds.
+//! Keeps a partition restore from bringing back data that was erased on purpose.
+//!
+//! It looks for an erasure of the id after the restored moment, first in the later backups and then in the changes that
+//! the cluster holds. If some of those cannot be read, the preview warns instead of failing.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use borough_proto::exchange::backup::BackupClient;
@@ -11,11 +14,12 @@ use crate::plan::Plan;
 use crate::verify::visit_files;
 use crate::{Chain, Event, Observer, Storage};
 
-/// A running backup job can move the held changes into a cut while they are being looked for.
+/// A search is retried, because a running backup job can move the held changes into a cut while they are being read.
 const ATTEMPTS: usize = 3;
 const REFUSAL: &str = "nothing was changed\nhint: to bring its data back all the same, add --even-if-erased";
 
-/// Returns the first cut that it has not searched.
+/// Fails if the id was erased after the plan's time, unless the options allow that. Returns the first cut that it has
+/// not searched, where [`check_erasure_again`] continues.
 pub async fn check(
     client: &BackupClient,
     storage: &Storage,
@@ -54,6 +58,7 @@ struct Search<'a> {
     after_ms: u64,
     next_cut: u64,
     erased_ms: Option<u64>,
+    /// Whether no history was missing, damaged, or written by a release that records no erasures.
     is_complete: bool,
 }
 
@@ -66,7 +71,7 @@ impl<'a> Search<'a> {
         self.erased_ms.map(|erased_ms| format!("this id was erased at {}", format_time(erased_ms)))
     }
 
-    /// Returns whether it has also seen the changes that the cluster holds.
+    /// Searches from `next_cut` up to the present. Returns whether it got as far as the changes that the cluster holds.
     async fn reach_now(&mut self, client: &BackupClient) -> bool {
         for _ in 0..ATTEMPTS {
             if Box::pin(self.run(client)).await.is_ok() {

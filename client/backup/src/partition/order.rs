@@ -1,4 +1,8 @@
 //! Orders a partition's writes so that references and unique indexes allow each of them.
+//!
+//! A target is added before the documents that refer to it, and is deleted after they have changed or gone. A unique
+//! value is released before another document takes it. These rules form a graph of the writes. Each strongly connected
+//! component is a [`Group`], and the groups are sorted topologically into rounds.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +19,11 @@ use super::Difference;
 /// Writes that wait for each other, and so have to be one transaction. Most groups have one write.
 pub type Group<'d> = Vec<&'d Difference>;
 
-/// The groups of one round depend only on earlier rounds.
+/// Sorts the writes into rounds. The groups of one round depend only on earlier rounds, so they can share a batch.
 pub fn rounds<'d>(indexes: &[IndexInfo], differences: &[&'d Difference]) -> Vec<Vec<Group<'d>>> {
     let graph = dependencies(indexes, differences);
     let (mut rounds, mut round_of) = (BTreeMap::<usize, Vec<_>>::new(), BTreeMap::new());
-    // A group comes after all that it has edges to.
+    // The components come in reverse topological order, so those that a group waits for have their rounds already.
     for nodes in kosaraju_scc(&graph) {
         let awaited = nodes.iter().flat_map(|&node| graph.neighbors(node));
         let round = awaited.filter_map(|node| round_of.get(&node)).max().map_or(0, |latest| latest + 1);
@@ -29,7 +33,7 @@ pub fn rounds<'d>(indexes: &[IndexInfo], differences: &[&'d Difference]) -> Vec<
     rounds.into_values().collect()
 }
 
-/// An edge leads from a write to one that it must not precede.
+/// The graph of the writes, with an edge from each write to those that it must not precede.
 fn dependencies<'d>(indexes: &[IndexInfo], differences: &[&'d Difference]) -> DiGraph<&'d Difference, ()> {
     let (mut graph, mut edges) = (DiGraph::new(), Vec::new());
     let nodes: BTreeMap<_, _> =
@@ -56,6 +60,7 @@ fn dependencies<'d>(indexes: &[IndexInfo], differences: &[&'d Difference]) -> Di
     graph
 }
 
+/// The values that `document` holds in `index`, if that is unique.
 fn claims(index: &IndexInfo, document: Option<&Document>) -> impl Iterator<Item = DocumentKey> {
     document
         .filter(|_| index.unique)
@@ -63,6 +68,7 @@ fn claims(index: &IndexInfo, document: Option<&Document>) -> impl Iterator<Item 
         .flat_map(|document| claims_of(index, Source::from(document)))
 }
 
+/// The documents that `document` refers to through `index`, if that is an enforced reference.
 fn targets(index: &IndexInfo, document: Option<&Document>) -> Vec<DocumentKey> {
     let Some((reference, document)) = index.enforced().zip(document) else { return Vec::new() };
     let work = Work::unlimited();

@@ -14,18 +14,18 @@ use crate::verify::visit_files;
 use crate::{Event, Observer, Storage};
 
 const MEMORY_MAX: usize = 2 << 30;
-/// What a document takes besides its key and body, until it is written.
+/// The memory that a document takes besides its key and body, until it is written.
 const OVERHEAD_BYTES: usize = 512;
 
-/// By sort key.
+/// The partition's documents in one collection, by sort key.
 pub type Items = BTreeMap<Option<String>, Document>;
 
-/// Counts the documents that are kept for a comparison (I8).
+/// Bounds the memory of the documents that are kept for a comparison (I8).
 #[derive(Default)]
 pub struct Memory(usize);
 
 impl Memory {
-    /// Copies the body, which would otherwise keep its whole file or page in memory.
+    /// Counts `document` against the limit. Its body is copied, or it would keep its whole file or page in memory.
     pub fn keep(&mut self, document: Document) -> Result<Document> {
         self.0 += size(&document);
         ensure!(
@@ -46,7 +46,8 @@ fn size(document: &Document) -> usize {
     OVERHEAD_BYTES + document.id.len() + document.sort.as_ref().map_or(0, String::len) + document.body.len()
 }
 
-/// The documents to restore, by the name of each chosen collection whose state the plan knows.
+/// Reads the partition from the backup, without the documents that have expired. The result has an entry for each
+/// chosen collection whose state the plan knows, even if the partition was empty there.
 pub async fn saved(
     storage: &Storage,
     plan: &Plan,
@@ -93,7 +94,7 @@ pub async fn saved(
     Ok(empty.chain(found.into_values()).collect())
 }
 
-/// A page can be newer than the changes that follow it.
+/// Applies one record. The higher version wins, because a page can be newer than the changes that follow it.
 fn replay(items: &mut Items, record: &CopyRecord, memory: &mut Memory) -> Result<()> {
     let CopyRecord { id, sort, version, expires_ms, flags, body, removed, .. } = record.clone();
     if items.get(&sort).is_none_or(|held| held.version < version) {
@@ -105,6 +106,7 @@ fn replay(items: &mut Items, record: &CopyRecord, memory: &mut Memory) -> Result
     Ok(())
 }
 
+/// Visits the partition's present documents in one collection.
 pub async fn live(
     client: &BackupClient,
     collection: u32,

@@ -1,4 +1,7 @@
 //! Writes the differences of a preview, and finds out which of them were refused.
+//!
+//! The writes are sent in batches, in the order that `order` chooses. A refusal does not stop the others. Refused
+//! writes are tried again for as long as some of them succeed, and the rest are reported as [`Skipped`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +23,7 @@ const GROUP_BYTES_MAX: usize = 4 << 20;
 const GROUP_TOO_LARGE: &str =
     "it is in a cycle of references or unique values that is too large for one transaction";
 
-/// A document that stays as it is.
+/// A document that was not restored, because its write was refused.
 #[derive(Debug, Serialize)]
 pub struct Skipped {
     pub collection: String,
@@ -29,8 +32,8 @@ pub struct Skipped {
     pub reason: String,
 }
 
-/// Takes a cut of the documents that the preview overwrites. Returns the time that restores them, unless these backups
-/// cannot.
+/// Takes a cut before the preview's documents are overwritten. Returns the time to restore in order to undo that, or
+/// `None` if these backups cannot undo it.
 pub async fn save(
     client: &BackupClient,
     storage: &Storage,
@@ -42,10 +45,11 @@ pub async fn save(
     Box::pin(Worker::new(client, storage, BackupOptions::default(), observer).cover(&collections)).await.ok()
 }
 
+/// Writes the differences, and returns the documents that were not restored.
 pub async fn apply(client: &BackupClient, preview: &Preview, observer: Observer<'_>) -> Result<Vec<Skipped>> {
     let (map, id) = (client.map().await?, preview.partition.as_str());
     let mut left = Vec::from_iter(&preview.differences);
-    // A write that has met a quota may fit after the others.
+    // Refused writes are tried again, because one that exceeded a quota may fit after the others.
     loop {
         let batches = Vec::from_iter(order::rounds(&map.wire().indexes, &left).into_iter().flat_map(batches));
         observer(Event::Phase(Phase::Restore, batches.len()));
@@ -65,7 +69,7 @@ fn bytes(group: &Group<'_>) -> usize {
     group.iter().flat_map(|one| &one.wanted).map(|document| document.body.len()).sum()
 }
 
-/// A transaction travels alone.
+/// Divides a round into batches. A group of several writes is a transaction, and gets a batch of its own.
 fn batches(round: Vec<Group<'_>>) -> Vec<Vec<Group<'_>>> {
     let (mut batches, mut total) = (Vec::<Vec<_>>::new(), 0);
     for group in round {
@@ -109,6 +113,7 @@ async fn write<'d>(
     }
 }
 
+/// The write that restores a document, on condition that it is still as the preview saw it.
 fn op(difference: &Difference) -> wire::Op {
     let wire::DocumentKey { collection, id, sort } = difference.key.clone();
     let if_match = Vec::from_iter(difference.live.as_ref().map(|live| live.version));
@@ -141,7 +146,8 @@ fn reason(reply: &wire::OpReply, map: &ClusterMap) -> String {
     FullProblem::of_reply(reply, map, &[]).map_or_else(|| text.to_owned(), |problem| problem.detail.clone())
 }
 
-/// A write that was repeated after a lost reply is refused because of its own first attempt.
+/// Drops the refusals whose documents already match the backup. A write that was repeated after a lost reply is refused
+/// because of its own first attempt.
 async fn still_different(client: &BackupClient, id: &str, refused: Vec<Refusal<'_>>) -> Result<Vec<Skipped>> {
     let by_key: BTreeMap<_, _> = refused.into_iter().map(|(one, reason)| (&one.key, (one, reason))).collect();
     let mut is_right = BTreeMap::new();

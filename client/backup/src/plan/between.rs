@@ -1,7 +1,11 @@
-//! The plan for a moment between two cuts.
+//! Plans a restore to a moment between two cuts.
 //!
-//! No change of a definition is recorded, so they come from the cuts. Those of the earlier one win, because the mistake
-//! that is being undone may have changed them. The later cut adds the collections that had been created and written to.
+//! The plan has the files of the later cut, and a [`Moment`] that filters its last increment. If the later cut begins a
+//! new chain, the bridge between the chains and that cut's changes serve as the increment.
+//!
+//! Changes of definitions are not recorded, so the definitions come from the two cuts. Those of the earlier cut win,
+//! because the mistake that is being undone may have changed them. The later cut adds the collections that had been
+//! created and written to by that moment.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -18,10 +22,10 @@ use crate::moment::{Moment, Survey};
 use crate::verify::visit_files;
 use crate::{Chain, Event, Observer, Storage};
 
-/// What a [`Plan`] knows if it ends before its cut.
+/// The part of a [`Plan`] that is only needed for a moment between two cuts.
 pub(crate) struct Between {
     pub moment: Moment,
-    /// The names of the last increment's files, of which only a part counts.
+    /// The names of the last increment's files, whose records `moment` filters.
     pub files: HashSet<String>,
     /// The collections whose definitions come from the later cut.
     pub new_collections: Vec<String>,
@@ -29,7 +33,8 @@ pub(crate) struct Between {
     pub empty_collections: Vec<String>,
     /// The collections that had changes, but are in neither cut.
     pub unknown_collections: HashSet<u32>,
-    /// The earlier cut's collections whose names others have taken, before or after the moment.
+    /// The earlier cut's collections whose names belong to other collections in the later cut. They may have been
+    /// replaced before or after the moment.
     pub replaced_collections: Vec<String>,
 }
 
@@ -72,6 +77,7 @@ impl Between {
 }
 
 impl Plan {
+    /// The plan for the state at `time_ms`. If a cut has exactly that time, it is the ordinary plan of that cut.
     pub(super) async fn at_moment(
         storage: &Storage,
         chains: &[Chain],
@@ -115,7 +121,7 @@ impl Plan {
         let increment =
             Self { changes: plan.changes.iter().skip(first_file).cloned().collect(), ..Self::default() };
         let restored_ms = plan.cut.restores.closed_ms.filter(|&closed_ms| closed_ms <= time_ms);
-        // Other ids' writes can show when a collection was replaced.
+        // If a collection was replaced, all ids are surveyed, because the writes of others can show when that happened.
         let id = id.filter(|_| restored_ms.is_none() && replaced(&earlier, &plan.cut).is_empty());
         let mut moment = Box::pin(increment.survey(storage, last, time_ms, id)).await?.finish(&plan.cut)?;
         if let Some(restored_ms) = restored_ms.filter(|_| !earlier.is_only_history()) {
@@ -123,7 +129,8 @@ impl Plan {
         }
         let mut replaced_collections = replaced(&earlier, &plan.cut);
         let mut written = std::mem::take(&mut moment.collections);
-        let (new_collections, mut empty_collections) = define(&mut plan.cut, earlier, &mut written);
+        let (new_collections, mut empty_collections) =
+            merge_definitions(&mut plan.cut, earlier, &mut written);
         // Their names may have belonged to restored collections then.
         empty_collections.retain(|_| restored_ms.is_none());
         replaced_collections.retain(|name| !new_collections.contains(name));
@@ -140,8 +147,8 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Reads the increment of `cut`. An `id` needs the others' changes only if it has later transactions across shards,
-    /// because those may have begun to count in another shard.
+    /// Surveys the increment of `cut`. For one `id`, its own changes are usually enough. All changes are read only if
+    /// it has a part of a transaction after the moment, because another shard's part may be before the moment.
     async fn survey(&self, storage: &Storage, cut: u64, time_ms: u64, id: Option<&str>) -> Result<Survey> {
         if let Some(id) = id
             && let own = Self::narrowed(&self.changes, id)
@@ -179,7 +186,8 @@ impl Plan {
         plan.damage.extend(next.check_bridge(new).err().into_iter().chain(next.damage));
         plan.last_changes = bridge.history().count() + next.changes.len();
         plan.changes.extend(bridge.history().cloned().chain(next.changes));
-        // No pin covers both chains. The older one is the one that `--keep` must spare.
+        // The plan has no checksum, because no pin covers both chains. It names the older chain, because that is the
+        // one that `--keep` must spare during the restore.
         (plan.cut, plan.checksum) = (Cut { chain: old.name.clone(), ..next.cut }, None);
         Ok(Some(plan))
     }
@@ -215,9 +223,15 @@ fn replaced(earlier: &Cut, later: &Cut) -> Vec<String> {
     earlier.collections.iter().filter(is_taken).map(|old| old.name.clone()).collect()
 }
 
-/// Gives `cut` the definitions at the moment, and returns the collections that keep their own, and those that were
-/// still empty. Removes from `written` the collections that either cut knows.
-fn define(cut: &mut Cut, mut earlier: Cut, written: &mut HashSet<u32>) -> (Vec<String>, Vec<String>) {
+/// Gives the later `cut` the definitions that held at the moment. Returns the names of its new collections: first those
+/// that had been written to, which keep their definitions, and then those that were still empty.
+///
+/// `written` has the collections with changes up to the moment. Only those that neither cut knows remain in it.
+fn merge_definitions(
+    cut: &mut Cut,
+    mut earlier: Cut,
+    written: &mut HashSet<u32>,
+) -> (Vec<String>, Vec<String>) {
     for collection in &earlier.collections {
         written.remove(&collection.id);
     }

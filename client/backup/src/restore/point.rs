@@ -1,4 +1,7 @@
 //! Turns the point that an operator has named into a plan for one cluster.
+//!
+//! [`Plan`] only reads the storage. This module adds what needs the cluster: it takes an incremental backup for a
+//! moment after the last cut, and skips the cuts that were taken around an earlier restore.
 
 use std::time::Duration;
 
@@ -19,7 +22,7 @@ pub(crate) enum Scope<'a> {
     Partition(&'a str),
 }
 
-/// For a moment after the last cut, it first takes another.
+/// Plans the restore of `scope` to `point`. For a moment after the last cut, it first takes another cut.
 pub(crate) async fn plan(
     client: &BackupClient,
     storage: &Storage,
@@ -34,7 +37,8 @@ pub(crate) async fn plan(
             "{} is in the future; times without an offset are in UTC",
             format_time(time_ms)
         );
-        // The same relative time would name another moment by then.
+        // The notice gives the absolute time, because a relative one would name another moment when the command is
+        // repeated.
         let time = format_time(time_ms);
         observer(Event::Notice(format!(
             "restoring the state of {time}; to resume after an interruption, use --at {time}"
@@ -50,7 +54,7 @@ pub(crate) async fn plan(
     if matches!(scope, Scope::Everything) && plan.between.is_some() {
         refuse_closed(plan.cut.restores.closed_ms, plan.cut.time_ms)?;
     }
-    // Otherwise the second of two restores would bring back the mistake that the first one has saved.
+    // A restore first backs up the mistake that it undoes. A second restore must not choose that cut by default.
     while matches!(point, Point::Latest | Point::Time(_))
         && (plan.cut.is_only_history()
             || (plan.cut.restores.took_it && plan.cluster.as_deref() == Some(map.cluster_id())))

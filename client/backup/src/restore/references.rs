@@ -51,6 +51,7 @@ impl Job<'_> {
         Ok(without_orphans)
     }
 
+    /// The reference to create. That of a copy loses its enforcement if its target is a live collection.
     fn as_restored(&self, reference: &Reference, collection: &str, is_target_live: bool) -> Reference {
         let mut reference = reference.clone();
         if self.options.is_copy()

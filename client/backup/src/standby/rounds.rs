@@ -15,7 +15,8 @@ pub async fn chains(storage: &Storage, last: &StandbyRound) -> Result<Vec<Chain>
     chains.retain(|chain| !chain.is_deleted() && !chain.cuts.is_empty());
     for chain in &mut chains {
         let Some(number) = chain.last().filter(|&number| number > last.cut) else { continue };
-        // Installing it would delete the collections that the primary has restored.
+        // The standby stops before such a cut, because installing it would delete the collections that the primary has
+        // restored.
         if Damage::split(chain.cut(storage, number).await)?.is_ok_and(|(cut, _)| cut.is_only_history()) {
             chain.cuts.end = number;
         }

@@ -14,11 +14,11 @@ pub fn create(path: &Path) -> io::Result<bool> {
     Ok(missing > 0)
 }
 
-/// Keeps a new folder or file usable for the backup job when a restore runs as root, or as another user of the job's group.
-/// `access` is what that group may need.
+/// Keeps a new folder or file usable for the backup job when a restore runs as root, or as another user of the job's
+/// group. `access` has the permission bits that this group may need.
 fn share(new: &fs::File, parent: &fs::File, access: u32) -> io::Result<()> {
     let (own, parent) = (new.metadata()?, parent.metadata()?);
-    // Only root can give it away.
+    // Only root can change the owner. Another user grants access to the group instead.
     if own.uid() != parent.uid()
         && fchown(new, Some(parent.uid()), Some(parent.gid())).is_err()
         && own.gid() == parent.gid()
@@ -28,7 +28,7 @@ fn share(new: &fs::File, parent: &fs::File, access: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Refuses a symbolic link, whose target root must not give away.
+/// Opens a folder, but refuses a symbolic link, so that root never changes the owner of a link's target.
 fn open_folder(path: &Path) -> io::Result<fs::File> {
     let folder = fs::File::open(path)?;
     let [opened, named] = [folder.metadata()?, fs::symlink_metadata(path)?].map(|own| (own.dev(), own.ino()));

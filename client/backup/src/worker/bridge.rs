@@ -1,4 +1,8 @@
 //! Stores what lies between two chains, so that a new full backup discards no history and makes no standby reload.
+//!
+//! A *bridge* usually has only the changes from the last cut of the old chain to the start of the new one. Restored
+//! documents leave no change records, so after a restore the new head also notes a [`Gap`]. No standby crosses such a
+//! bridge until the restored copies are added to it, and none crosses it if live collections were replaced.
 
 use anyhow::{Result, ensure};
 use borough_proto::wire::CopyRecord;

@@ -21,13 +21,15 @@ const PARALLEL_RANGES: usize = 4;
 /// Cuts that one run takes at most, while erasures overtake them.
 const ROUNDS_MAX: usize = 100;
 
+/// What is known about the changes that [`Worker::copy_changes`] has stored.
 pub(super) struct Copied {
     /// The changes lead exactly to the cut.
     is_exact: bool,
+    /// Every change has its time, so a restore can stop between them.
     pub has_times: bool,
 }
 
-/// All but the last are full.
+/// Packs batches of records into files, of which all but the last are full.
 pub(super) fn fill_files(batches: BoxStream<'_, Result<Vec<CopyRecord>>>) -> BoxStream<'_, Result<Builder>> {
     let files = stream::try_unfold(batches.fuse(), |mut batches| async move {
         let mut records = Builder::default();
@@ -41,19 +43,20 @@ pub(super) fn fill_files(batches: BoxStream<'_, Result<Vec<CopyRecord>>>) -> Box
     files.boxed()
 }
 
-/// Passes full files on at once, and joins the others.
-fn join_rests(parts: BoxStream<'_, Result<Builder>>) -> BoxStream<'_, Result<Builder>> {
-    let files = stream::try_unfold((parts.fuse(), Builder::default()), |(mut parts, mut rests)| async move {
-        while !rests.is_full()
-            && let Some(part) = parts.try_next().await?
-        {
-            if part.is_full() {
-                return Ok(Some((part, (parts, rests))));
+/// Passes full files on at once, and merges the partly filled ones.
+fn merge_remainders(parts: BoxStream<'_, Result<Builder>>) -> BoxStream<'_, Result<Builder>> {
+    let files =
+        stream::try_unfold((parts.fuse(), Builder::default()), |(mut parts, mut merged)| async move {
+            while !merged.is_full()
+                && let Some(part) = parts.try_next().await?
+            {
+                if part.is_full() {
+                    return Ok(Some((part, (parts, merged))));
+                }
+                merged.append(part);
             }
-            rests.append(part);
-        }
-        anyhow::Ok((!rests.is_empty()).then_some((rests, (parts, Builder::default()))))
-    });
+            anyhow::Ok((!merged.is_empty()).then_some((merged, (parts, Builder::default()))))
+        });
     files.boxed()
 }
 
@@ -66,6 +69,7 @@ impl Worker<'_> {
         Ok(summary)
     }
 
+    /// Stores the chain's next cut, without telling the cluster to release the changes up to it.
     pub(super) async fn store_cut(&self, chain: &Chain, for_restore: bool) -> Result<(Cut, CutSummary)> {
         let mut head = chain.head.clone()?;
         let mut cut =
@@ -115,8 +119,11 @@ impl Worker<'_> {
         bail!("erasures have overtaken {ROUNDS_MAX} cuts in a row; pause them, and run the backup again")
     }
 
-    /// A full file has the changes of one range, so that restoring an id can skip it. What is left of the ranges shares
-    /// files, so that a small increment is one file. The changes of an id stay in order.
+    /// Stores the changes from `after` up to `cut`, and adds their files to `files`. The changes of an id stay in
+    /// order.
+    ///
+    /// A full file has the changes of only one range, so that restoring an id can skip the files of the others. The
+    /// remainders of the ranges share files, so that a small increment is one file.
     pub(super) async fn copy_changes(
         &self,
         cut: &Cut,
@@ -142,7 +149,7 @@ impl Worker<'_> {
             fill_files(batches.boxed())
         };
         let parts = stream::iter(ranges).flat_map_unordered(PARALLEL_RANGES, read).boxed();
-        self.store_files(join_rests(parts), stem, files).await?;
+        self.store_files(merge_remainders(parts), stem, files).await?;
         Ok(Copied { is_exact: !overtaken.load(Relaxed), has_times: !lacks_times.load(Relaxed) })
     }
 

@@ -1,7 +1,8 @@
 //! Stores the changes while a full backup copies the documents, so that the shards need not hold them all until its cut.
 //!
-//! The changes come first: no page is read meanwhile. If the worker is too slow even for them, the shards soon drop some,
-//! and the backup fails then instead of hours later.
+//! The worker stores the changes in rounds, and lets the shards release them after each. The changes have priority, so
+//! no new page is started during a round. If the worker is too slow even for the changes alone, the shards soon drop
+//! some, and the backup fails then instead of hours later.
 
 use std::time::Duration;
 
@@ -16,10 +17,11 @@ use crate::Chain;
 use crate::format::{Content, Cut, Damage, DataFile, Head};
 use crate::keys::Keys;
 
-/// The pause between two rounds grows with the backup's age, because each round leaves a file.
+/// The pause between two rounds is the time since draining began, divided by this. Each round leaves a file, so a long
+/// backup needs longer pauses.
 const PAUSES_PER_AGE: u32 = 16;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// No worker could keep up with a shard that fills its default limit in this time.
+/// This is short enough, because no worker could keep up with a shard that fills its default limit in this time.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// `CHAIN/progress/changes.json`. The files hold every change from the chain's start up to the positions.
@@ -66,7 +68,7 @@ impl Worker<'_> {
 
     async fn drain(&self, chain: &Chain, head: &Head, is_copied: &CancellationToken) -> Result<Drained> {
         let (file, keys) = (format!("{}/progress/changes.json", chain.name), &self.storage.keys);
-        // With the pages, because a resumed run deletes the files in `changes` that no cut lists.
+        // The files are stored with the pages, because a resumed run deletes the files in `changes` that no cut lists.
         let stem = format!("{}/pages/changes", chain.name);
         let saved = Damage::split(self.storage.read_json::<Drained>(&file).await)?.ok();
         let saved = saved.filter(|saved| saved.mac == saved.expected_mac(keys, &file, head));

@@ -21,7 +21,7 @@ pub struct Lease<'a> {
     client: &'a BackupClient,
     name: String,
     holder: String,
-    /// By default, it outwaits the lease of a worker that was killed.
+    /// How long to wait for another holder. The default is long enough for the lease of a killed worker to expire.
     patience: Duration,
 }
 
@@ -32,7 +32,7 @@ impl<'a> Lease<'a> {
         Self { client, name, holder, patience: TTL * 2 }
     }
 
-    /// The same lease, for which it waits only briefly.
+    /// A handle to the same lease that waits only briefly for another holder.
     pub fn impatient(&self) -> Self {
         Self { name: self.name.clone(), holder: self.holder.clone(), patience: RETRY_EVERY * 4, ..*self }
     }

@@ -138,6 +138,7 @@ impl Worker<'_> {
             if !self.options.part.is_first() && !self.needs_pages(chain).await? {
                 return Ok(None);
             }
+            // Wait until a round of draining has ended, because the changes have priority over the pages.
             drop(self.draining.lock().await);
             let filled = self.read_file(head, from, last).await?;
             let next = filled.next.clone();

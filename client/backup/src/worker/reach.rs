@@ -1,5 +1,8 @@
-//! The incremental backups that a restore takes. They never start a chain, and leave the recording as the backup job has
-//! set it.
+//! Takes the incremental backups that a restore needs.
+//!
+//! A restore needs one to reach a moment after the last cut ([`Worker::reach`]), or to save the state that it is about
+//! to overwrite ([`Worker::cover`]). These backups never start a chain, and leave the recording of changes as the
+//! backup job has set it.
 
 use std::time::Duration;
 
@@ -20,7 +23,8 @@ impl Worker<'_> {
     /// Returns once the backups have a cut at or after `time_ms`. With `needs_all`, it takes none that lacks the
     /// collections of an earlier restore.
     pub(crate) async fn reach(&self, time_ms: u64, needs_all: bool) -> Result<()> {
-        // Also before taking the lease, which a backup job may hold for hours.
+        // The last cut is checked before each wait for the lease. A backup job may hold that for hours, and may store
+        // the needed cut meanwhile.
         while let Some((chain, _)) = self.chain_short_of(time_ms).await? {
             if needs_all {
                 refuse_closed(self.closed_ms(&chain).await?, time_ms)?;
@@ -33,7 +37,8 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// For a cluster whose data format lets a restore end all chains. A restore is urgent, so a failure only warns.
+    /// Takes a last cut in a cluster below data format 7, where a restore ends all chains. A restore is urgent, so a
+    /// failure only warns.
     pub(crate) async fn save_changes(&self) -> Result<()> {
         let own = Chain::newest(self.storage).await?.map(|chain| chain.name);
         for name in self.client.map().await?.wire().backup_chains.keys() {
@@ -77,13 +82,15 @@ impl Worker<'_> {
         Ok(time_ms)
     }
 
+    /// Returns the present time, once every shard would give a new write a later one.
     async fn time_before_writes(&self) -> Result<u64> {
         let time_ms = cluster_time_ms(self.client).await?;
         tokio::time::sleep(CLOCK_MARGIN).await;
         Ok(time_ms)
     }
 
-    /// The newest chain, and the last cut if that is before `time_ms`. Fails if the cluster lacks the changes since.
+    /// Returns the newest chain and the last cut if that cut is before `time_ms`, and otherwise `None`. Fails if the
+    /// cluster lacks the changes since that cut.
     async fn chain_short_of(&self, time_ms: u64) -> Result<Option<(Chain, Cut)>> {
         let chains = Chain::list(self.storage).await?;
         let finished = chains.iter().rfind(|chain| !chain.cuts.is_empty());
@@ -97,7 +104,7 @@ impl Worker<'_> {
         Ok(Some((newest.clone(), self.storage.unseal(last).await?)))
     }
 
-    /// Returns the cut that it has taken, if it needed one.
+    /// Takes a cut and returns it, unless the backups already reach `time_ms`. The caller must hold the lease.
     async fn extend(&self, time_ms: u64) -> Result<Option<Cut>> {
         let Some((chain, last)) = self.chain_short_of(time_ms).await? else { return Ok(None) };
         ensure!(

@@ -148,7 +148,7 @@ async fn prepare_options(
     if args.if_absent {
         return Ok(Some(format!("warning: {name} keeps its options {old}; the export has {new}")));
     }
-    // An export of one partition looks like any other.
+    // This always warns, because the export of one partition cannot be told from that of a whole collection.
     report.note(&format!(
         "warning: the export's options will apply to all documents of {name}; to import only documents, use --keep-options"
     ));

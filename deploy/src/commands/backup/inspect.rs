@@ -18,7 +18,8 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
     let storage = open(&source.from, &source.bucket, false)?;
     let mut table = new_table(&["cut", "time", "kind", "collections", "records", "size"], 3..6);
     let mut problems = Vec::new();
-    // The times from and to which every moment can be restored.
+    // `periods` has the spans in which every moment can be restored. `previous` is the number and the time of the cut
+    // before this one.
     let (mut periods, mut previous) = (Vec::<(u64, u64)>::new(), (0, 0));
     for chain in Chain::list(&storage).await? {
         problems.extend(chain.damage().map(ToString::to_string));
@@ -36,7 +37,8 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
         } else if recent > first + 1 {
             say(&format!("cuts {} to {} are not shown; use --all", first + 1, recent - 1));
         }
-        // The first hidden cut stands for the others, because a job of an older release can only have come earlier.
+        // Only the first hidden cut is read. If it is continuous, the later ones are assumed to be, because a job of an
+        // older release can only have run earlier.
         let mut cuts =
             chain.read(&storage, (first..end).filter(move |&cut| cut <= first + 1 || cut >= recent));
         while let Some(read) = cuts.try_next().await? {

@@ -31,7 +31,7 @@ pub async fn restore(
         pin: args.pin.as_deref(),
         even_if_erased: args.even_if_erased,
     };
-    // Stdout then has nothing but JSON.
+    // With `--documents`, stdout must have nothing but JSON, so the text for people goes to stderr.
     let only_documents = args.documents && !args.source.json;
     let observer = |event| match event {
         Event::Cut(_) if only_documents => {}
@@ -107,7 +107,8 @@ fn print_difference(difference: &Difference) -> Result<()> {
         live: Option<Box<RawValue>>,
         restored: Option<Box<RawValue>>,
     }
-    // Parsing the body would round its long numbers. A line break in JSON can only be white space.
+    // The body is printed as it is, because parsing would round its long numbers. Line breaks in JSON can only be white
+    // space, so they are safe to replace.
     let shown = |Document { id, sort, flags, body, .. }: &Document| {
         let body = present(id, sort.as_deref(), *flags, body);
         RawValue::from_string(String::from_utf8_lossy(&body).replace(['\n', '\r'], " "))

@@ -181,7 +181,7 @@ impl Hasher {
         {
             sleep(ASK_AGAIN).await;
             if followed.is_none_or(|at| at.elapsed() >= PROBE_EVERY) {
-                // Without a meta leader, the replicas that are known may still do.
+                // A failure is ignored, because the known replicas may be enough even while there is no meta leader.
                 let _failed = Box::pin(self.follow(&mut shards, found)).await;
                 followed = Some(Instant::now());
             }
@@ -192,8 +192,9 @@ impl Hasher {
         }
     }
 
-    /// Gives the shards that are not compared yet their present voters, or replaces them with the shards that they have
-    /// become. A replica is given up only for its replacement, so that a lost one does not make the check easier.
+    /// Looks up the present voters of the shards that are not compared yet, and replaces a shard that was split or
+    /// merged with its successors. A replica is dropped only once it has a replacement, so that losing one does not
+    /// make the check easier to pass.
     async fn follow(&self, shards: &mut Shards, found: &mut Vec<Found>) -> Result<()> {
         let status = timeout(LIST_LIMIT, self.router.status()).await??;
         let (now, silent) = replicas(&self.http, &status).await?;

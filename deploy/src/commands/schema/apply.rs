@@ -160,7 +160,8 @@ async fn carry_out(
         }
         for name in definition.references.keys() {
             let reference = admin.reference(collection, name).await?;
-            // Also after a restore, whose orphans must not hold up every deployment.
+            // Its check is not awaited. A restore also leaves references in this state, and its orphans must not hold
+            // up every deployment.
             if reference.enforce_at_once {
                 say(&format!(
                     "reference {collection}/{name} is enforced; `borough cluster status` lists any older orphans"

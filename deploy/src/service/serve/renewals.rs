@@ -80,11 +80,12 @@ async fn wait_for_renewal(own: &Held, channel: ChannelSettings, peers: &[String]
 /// Runs beside the node. `channel` has no TLS.
 pub(super) async fn run(dir: &Directory, channel: ChannelSettings, local: &'static InProcess) -> Infallible {
     let mut logged = BTreeSet::new();
-    // At once, because after months without a start `borough cert renew` would take these keys for abandoned.
+    // The certificates are reported as soon as the node has a map. After months without a start, `borough cert renew`
+    // would otherwise treat their keys as abandoned.
     while local.map().is_none() {
         sleep(EVERY / 50).await;
     }
-    keep(&other_certificates(dir), local);
+    report_kept(&other_certificates(dir), local);
     loop {
         sleep(EVERY).await;
         let Some(map) = local.map() else { continue };
@@ -106,7 +107,8 @@ struct Round {
     expired: Option<Held>,
 }
 
-fn keep(certificates: &[Held], local: &InProcess) {
+/// Tells the cluster that this machine still has these certificates, except those that are not valid yet.
+fn report_kept(certificates: &[Held], local: &InProcess) {
     for held in certificates.iter().filter(|held| held.current().not_before_ms <= now_ms()) {
         local.keep_certificate(held.current());
     }
@@ -117,7 +119,7 @@ fn round(dir: &Directory, map: &ClusterMap, local: &InProcess) -> Round {
     let certs = dir.certs();
     let own = Held::read(&certs.0, Role::Node.name()).filter(|own| !is_excluded(dir, map, own));
     let others = other_certificates(dir);
-    keep(&others, local);
+    report_kept(&others, local);
     let mut outcomes = Vec::new();
     if let Some(own) = &own {
         outcomes.push(sign_own(dir, own));

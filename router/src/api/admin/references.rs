@@ -69,7 +69,8 @@ async fn put(call: &Call<'_>, body: &mut Body, named: Named<'_>) -> Result<Respo
     let (map, source) = (call.map().await?, named.info);
     let wanted = IndexInfo::of_reference(named.name, &written, source, &target);
     definition::check_reference(map.wire(), &wanted)?;
-    // An older meta leader would take it for an index, or drop what it does not know.
+    // All nodes must know the feature. An older meta leader would take a reference for an index, or drop the options
+    // that it does not know.
     let needed = if wanted.enforce_at_once {
         Feature::LastingReferences
     } else if wanted.refers_through_array() {

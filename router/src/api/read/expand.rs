@@ -99,7 +99,8 @@ pub async fn load(
     expanded?.map_err(|problem| refusal(call, problem, reader.context.batches_needed))
 }
 
-/// A retry that came before the rate limit admits all its batches would use them up again, and never succeed.
+/// The refusal of an `expand`. After a 429, it asks the caller to wait until the rate limit admits all its `batches`.
+/// An earlier retry would use up the allowance again, and never succeed.
 pub fn refusal(call: &Call<'_>, problem: FullProblem, batches: usize) -> Refusal {
     match call.app.limit.load_full().filter(|_| problem.status == 429) {
         Some(limit) => Refusal::from(problem).retry_after(limit.pause_for(batches)),

@@ -107,7 +107,8 @@ async fn update(
     Ok(json_value(StatusCode::OK, &list))
 }
 
-/// It also changes whenever a revived shard begins to serve, because a copy may have writes that the shard has lost.
+/// Identifies the history that a subscription's events belong to. It also changes whenever a revived shard begins to
+/// serve, because a consumer's copy may have writes that the shard has lost.
 fn generation(map: &ClusterMap, info: &SubscriptionInfo) -> String {
     let revived = map.wire().revived().iter().rfind(|lost| map.is_gone(ShardId(lost.id)));
     let revival = revived.map(|lost| format!("-{}", lost.id)).unwrap_or_default();

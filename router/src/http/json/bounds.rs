@@ -1,5 +1,8 @@
-//! Stops every list and map of a body at its limit, and reserves the memory of their elements (I8). An element of two
-//! bytes can take hundreds in memory.
+//! Stops every list and map of a body at its limit, and reserves the memory of their elements (I8).
+//!
+//! The limit on a body's bytes is not enough, because an element of two bytes can take hundreds in memory. A [`Meter`]
+//! therefore counts the elements while serde reads them. Most bodies are small, and never need a reservation. The name
+//! of a field decides the limit of its value, so a new list in the API needs a line in [`Shape::of_field`].
 
 use std::cell::Cell;
 use std::marker::PhantomData;
@@ -14,21 +17,22 @@ use super::hook::{Hook, Hooked};
 
 /// The most elements of a list or map that [`Shape::of_field`] does not know.
 const UNKNOWN_ELEMENTS_MAX: usize = 1000;
-/// What an element takes besides its own size: its allocation, and the copies on the way to every replica.
+/// The memory that an element takes besides its own size: its allocation, and the copies on the way to every replica.
 const ELEMENT_BYTES: usize = 80;
-/// What each step of a path in `fields` takes, once that is a tree.
+/// The memory that each step of a path in `fields` takes, once the paths are a tree.
 const PATH_STEP_BYTES: usize = 128;
 
-/// What each value of an `IN` takes, once the filter is parsed and planned.
+/// The memory that each value of an `IN` takes, once the filter is parsed and planned.
 const FILTER_VALUE_BYTES: usize = 96;
 
-/// What a filter may take in memory besides its text. One that is too long is refused before it is parsed.
+/// Estimates the memory of a parsed filter from its commas. The text past the length limit is ignored, because such a
+/// filter is refused before it is parsed.
 pub fn filter_bytes(filter: &str) -> usize {
     FILTER_VALUE_BYTES
         * filter.bytes().take(limits::EXPRESSION_BYTES_MAX).filter(|&byte| byte == b',').count()
 }
 
-/// What a value is, as far as its limit goes.
+/// The kind of a value, which decides its limit and its cost.
 #[derive(Clone, Copy)]
 enum Shape {
     Unknown,
@@ -44,8 +48,11 @@ enum Shape {
 }
 
 impl Shape {
-    /// A list or map that is named here is cut after the first element beyond its limit, so its handler must refuse it.
-    /// That can name the place, or fail only one write of a batch. Any other fails the whole body if it is too long.
+    /// The shape of the field with this name.
+    ///
+    /// A list or map that is named here is truncated after the first element beyond its limit, and its handler must
+    /// refuse it. The handler can then name the place, or fail only one write of a batch. Any other list or map fails
+    /// the whole body if it is too long.
     fn of_field(name: &str) -> Self {
         match name {
             "ops" => Self::Elements(limits::TRANSACTION_OPS_MAX),
@@ -130,7 +137,7 @@ impl<'a> Meter<'a> {
         self.cover().map_err(E::custom)
     }
 
-    /// Reserves all that has been counted.
+    /// Reserves the memory that has been counted, unless an earlier reservation covers it.
     pub fn cover(&self) -> Result<(), Limit> {
         if self.bytes.get() <= self.covered.get() { Ok(()) } else { self.reserve_more() }
     }
@@ -142,6 +149,7 @@ impl<'a> Meter<'a> {
     }
 }
 
+/// The hook for one value of the body.
 #[derive(Clone, Copy)]
 struct Place<'a> {
     meter: &'a Meter<'a>,
@@ -149,8 +157,9 @@ struct Place<'a> {
 }
 
 impl Place<'_> {
-    /// Whether a list or map of which `count` elements were read is cut there.
-    fn is_cut<E: Error>(self, count: usize) -> Result<bool, E> {
+    /// Whether a list or map is truncated after the `count` elements that were read. Fails if it has no known limit and
+    /// is too long.
+    fn is_truncated<E: Error>(self, count: usize) -> Result<bool, E> {
         match self.shape.limit() {
             None if count > UNKNOWN_ELEMENTS_MAX => {
                 Err(E::custom(format_args!("has too many elements; the limit is {UNKNOWN_ELEMENTS_MAX}")))
@@ -205,7 +214,7 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Items<'_, A> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        if self.place.is_cut::<A::Error>(self.count)? {
+        if self.place.is_truncated::<A::Error>(self.count)? {
             while self.items.next_element::<IgnoredAny>()?.is_some() {}
             return Ok(None);
         }
@@ -223,9 +232,9 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Items<'_, A> {
 #[derive(Clone, Copy)]
 enum Key {
     Unread,
-    /// Of a struct's field.
+    /// The name of a struct's field, which gives the shape of its value.
     Field(Shape),
-    /// Of a map's entry. The sender chooses it, so it says nothing about the value.
+    /// The key of a map's entry. The sender chooses it, so it says nothing about the value.
     Entry {
         hash: u64,
     },
@@ -248,9 +257,10 @@ struct Members<'a, A> {
     members: A,
     place: Place<'a>,
     key: Cell<Key>,
-    /// The entries of a map. A struct has a fixed size, so its fields do not count.
+    /// The number of a map's entries. A struct has a fixed size, so its fields do not count.
     count: usize,
-    /// Of their keys. A repeated key replaces its value, so a map that was cut for it would pass its handler's check.
+    /// The hashes of the distinct keys. A repeated key replaces its value, so it must count once. Otherwise a truncated
+    /// map could be within its limit, and pass its handler's check.
     hashes: Vec<u64>,
 }
 
@@ -258,7 +268,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Members<'_, A> {
     type Error = A::Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        if self.place.is_cut::<A::Error>(self.count)? {
+        if self.place.is_truncated::<A::Error>(self.count)? {
             while self.members.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
             return Ok(None);
         }

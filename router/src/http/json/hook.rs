@@ -1,4 +1,7 @@
-//! Wrappers that let code watch the reading of any type, at every depth.
+//! Lets code observe the deserialization of any type, at every depth, without changing that type.
+//!
+//! [`Hooked`] wraps a serde deserializer, visitor or seed, and calls a [`Hook`] for each list, map and string. `bounds`
+//! uses it to limit a body, and `missing` to find a missing field.
 
 use std::fmt;
 
@@ -6,7 +9,7 @@ use serde::de::{
     DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
 };
 
-/// What happens where a value is read. To go on watching inside a list or map, wrap the seeds of its elements.
+/// The callbacks for one value. To observe the values inside a list or map too, wrap the seeds of its elements.
 pub(super) trait Hook: Copy {
     fn visit_seq<'de, V: Visitor<'de>, A: SeqAccess<'de>>(
         self,

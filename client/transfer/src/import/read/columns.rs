@@ -242,7 +242,7 @@ impl Column {
                 self.readings(value)
             ));
         }
-        // `{}` is also PostgreSQL's empty array, whose other values are no JSON.
+        // `{}` is no sign of JSON, because PostgreSQL also writes an empty array that way.
         if self.role == Role::Data
             && self.source != Source::Flag
             && value.starts_with(['{', '['])

@@ -40,7 +40,7 @@ pub struct Sink {
     sorted_export: SortedExport,
     ids: Option<Ids>,
     wrappers: Wrappers,
-    /// The warning about the first row, in case no other follows.
+    /// A warning that the first row seems to wrap the documents. It is shown only if no other row follows.
     if_alone: Option<String>,
     pub(super) age_max: Duration,
     window: RowWindow,
@@ -109,7 +109,7 @@ impl Sink {
     /// Adds a row that is JSON in the input.
     pub fn json(&mut self, line: u64, json: &[u8]) -> Result<()> {
         let id = self.generate_id([json]);
-        // Otherwise a wrapper is rejected for lacking an id.
+        // This is only needed with generated ids. Without them, a wrapper is rejected for lacking an id.
         if id.is_some() && self.rows == 0 && json.len() <= DOCUMENT_BYTES_MAX {
             self.if_alone = std::str::from_utf8(json).ok().and_then(wrapped::warning);
         }

@@ -29,7 +29,7 @@ pub async fn check(args: &CheckArgs) -> Result<()> {
     while results.values().any(Option::is_none) && retrying.elapsed() < Duration::from_secs(args.wait_seconds)
     {
         sleep(PROBE_EVERY).await;
-        // Without a meta leader, the nodes that are known may still do.
+        // A failure is ignored, because the known nodes may be enough even while there is no meta leader.
         if let Ok(Ok(now)) = timeout(LIST_LIMIT, router.status()).await {
             status = now;
             follow(&status.shards, &mut results);
@@ -40,7 +40,7 @@ pub async fn check(args: &CheckArgs) -> Result<()> {
     conclude(&results, &errors)
 }
 
-/// Awaits the successors of the unchecked shards that were split or merged.
+/// Replaces the unchecked shards that were split or merged with their successors.
 fn follow(shards: &[ShardStatus], results: &mut Results) {
     let (ids, before) = (shards.iter().map(|shard| shard.id).collect::<BTreeSet<_>>(), results.len());
     results.retain(|shard, result| result.is_some() || ids.contains(shard));

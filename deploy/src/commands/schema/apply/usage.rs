@@ -16,7 +16,7 @@ const MIGRATIONS: &str = "borough-migrations";
 pub struct Usage {
     /// The collections and names of the indexes that are not ready.
     pub building: BTreeSet<(String, String)>,
-    /// Likewise for the references that are enforced only after their check.
+    /// The collections and names of the references that are not enforced until their running check ends.
     pub unenforced: BTreeSet<(String, String)>,
     /// Whether the data format lets a reference stay enforced while it changes.
     pub references_last: bool,

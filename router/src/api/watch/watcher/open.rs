@@ -172,7 +172,8 @@ impl Watcher {
     }
 }
 
-/// A collection's token also continues any part of its range. No release's token names that range, so it is searched for.
+/// The cursor that `token` stands for. The token of a collection's feed also continues any part of its slice. A token
+/// does not name its slice, so each slice that contains `range` is tried against its checksum.
 fn resume(token: &str, subject: &Subject, range: HashRange, cluster: u64) -> Result<Cursor, Refusal> {
     let (own, of_collection) = (subject.fingerprint(range), matches!(subject, Subject::Collection(_)));
     let wider = slices::around(range).take_while(|_| of_collection).map(|wider| subject.fingerprint(wider));
