@@ -2,7 +2,11 @@
 //!
 //! A revived range may lack the claims of other shards' documents, and may have documents whose claims were given up
 //! since. Claims may also name documents that are lost.
+//!
+//! Of two documents that share a value, only one can have the claim. If the operator corrects that one, the value of the
+//! other is unprotected. So repeating the command after the revival checks the reported documents again.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use borough_proto::http_api::{RevivalDocument, UniqueConflict};
@@ -14,7 +18,7 @@ use borough_proto::wire::revival_step_reply::{Check, Duplicate};
 use borough_proto::wire::{self, Claim, DocumentKey, Fault, IndexState, OpStatus};
 use borough_proto::{ClusterMap, CollectionId, ShardId};
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
 use super::{RETRY, call};
@@ -23,7 +27,7 @@ use crate::placement::catalog::indexes::name;
 use crate::state::index::{Index, next_backfill};
 use crate::state::{self, parse_key};
 use crate::transactions::backfill::{STEP_DOCUMENTS, reindex};
-use crate::transactions::{Host, Leader, claims, scan};
+use crate::transactions::{Host, Leader, background_deadline, claims, scan};
 
 /// How many shards are checked at the same time.
 const SHARDS_AT_ONCE: usize = 16;
@@ -50,19 +54,72 @@ pub(super) async fn run(node: &Arc<Node>) -> Vec<UniqueConflict> {
     }
 }
 
+/// Claims the values of the documents that had no claim when the revival ended. Returns the conflicts that remain.
+pub(super) async fn repeat(
+    node: &Arc<Node>,
+    reported: &[UniqueConflict],
+) -> super::Result<Vec<UniqueConflict>> {
+    let (map, mut conflicts) = (node.map.get(), Vec::new());
+    for index in &map.wire().indexes {
+        let steps = steps_to_repeat(&map, index, reported);
+        for steps in steps.chunks(SHARDS_AT_ONCE) {
+            let mut calls = Vec::new();
+            for (shard, step) in steps {
+                calls.push(call(node, &map, shard.get(), Call::Check(step.clone())));
+            }
+            for reply in try_join_all(calls).await? {
+                let duplicates = reply.check.unwrap_or_default().duplicates;
+                conflicts.extend(duplicates.into_iter().map(|duplicate| conflict(&map, index, duplicate)));
+            }
+        }
+    }
+    Ok(conflicts)
+}
+
+/// The steps that check the first document of each conflict in `index`, with their shards.
+fn steps_to_repeat(
+    map: &ClusterMap,
+    index: &wire::IndexInfo,
+    reported: &[UniqueConflict],
+) -> Vec<(ShardId, revival_step::Check)> {
+    let index_name = name(map.wire(), index).unwrap_or_default();
+    let own = reported.iter().filter(|found| needs_check(index) && found.index == index_name);
+    let mut by_shard = BTreeMap::<ShardId, Vec<DocumentKey>>::new();
+    for first in own.filter_map(|found| found.documents.first()) {
+        let key =
+            DocumentKey { collection: index.collection, id: first.id.clone(), sort: first.sort.clone() };
+        if let Some(shard) = map.shard_of_id(&first.id) {
+            by_shard.entry(ShardId(shard.id)).or_default().push(key);
+        }
+    }
+    let mut steps = Vec::new();
+    for (shard, keys) in by_shard {
+        for keys in keys.chunks(STEP_DOCUMENTS) {
+            let step =
+                revival_step::Check { index: index.id, documents: keys.to_vec(), ..Default::default() };
+            steps.push((shard, step));
+        }
+    }
+    steps
+}
+
+/// An index that is not ready needs no check, because the switch has restarted its build.
+fn needs_check(index: &wire::IndexInfo) -> bool {
+    index.has_claims() && index.state() == IndexState::Ready
+}
+
 /// `None` if the shard is split or merged meanwhile.
 async fn check_shard(node: &Arc<Node>, map: &ClusterMap, shard: u32) -> Option<Vec<UniqueConflict>> {
     let mut found = Vec::new();
     for index in &map.wire().indexes {
-        // One that is not ready is built again.
-        if !index.has_claims() || index.state() != IndexState::Ready {
+        if !needs_check(index) {
             continue;
         }
         for claims in [false, true] {
             let mut cursor = Some(Bytes::new());
             while let Some(after) = cursor {
-                let checked =
-                    persist(node, shard, revival_step::Check { index: index.id, claims, after }).await?;
+                let step = revival_step::Check { index: index.id, claims, after, documents: Vec::new() };
+                let checked = retry_step(node, shard, step).await?;
                 found.extend(checked.duplicates.into_iter().map(|duplicate| conflict(map, index, duplicate)));
                 cursor = checked.next;
             }
@@ -72,7 +129,7 @@ async fn check_shard(node: &Arc<Node>, map: &ClusterMap, shard: u32) -> Option<V
 }
 
 /// Repeats a step until it succeeds or the shard is gone. A locked document must not cost a large shard its progress.
-async fn persist(node: &Arc<Node>, shard: u32, wanted: revival_step::Check) -> Option<Check> {
+async fn retry_step(node: &Arc<Node>, shard: u32, wanted: revival_step::Check) -> Option<Check> {
     let mut has_failed = false;
     loop {
         let map = node.map.get();
@@ -102,10 +159,14 @@ fn conflict(map: &ClusterMap, index: &wire::IndexInfo, duplicate: Duplicate) -> 
     conflict
 }
 
-/// A leader's step: the next documents of an index, or its next claims.
+/// A leader's step: checks the given documents, the next documents of an index, or its next claims.
 pub(super) async fn step(leader: &Leader, wanted: revival_step::Check) -> Result<Check, Fault> {
     let (map, started) = (leader.map(), Instant::now());
     let Some(info) = map.index(wanted.index).cloned() else { return Ok(Check::default()) };
+    if !wanted.documents.is_empty() {
+        let duplicates = Box::pin(claim_values(leader, &info, &wanted.documents)).await?;
+        return Ok(Check { next: None, duplicates });
+    }
     let lost = map.wire().reviving().into_iter().flat_map(|reviving| &reviving.shards);
     let revived: Positions = lost.filter_map(|lost| Some((lost.hashes?, 1))).collect();
     let is_revived = |key: &DocumentKey| revived.at(hash_id(&key.id)) > 0;
@@ -138,19 +199,31 @@ pub(super) async fn step(leader: &Leader, wanted: revival_step::Check) -> Result
             |(key, document): (DocumentKey, wire::Document)| (key, claims_of(&info, (&document).into()));
         let mut suspects: Vec<_> = records.into_iter().map(needs).collect();
         suspects.retain(|(key, claims)| !claims.is_empty() && claims.iter().chain([key]).any(is_revived));
-        let keys = suspects.iter().map(|(key, _)| state::stored_key(key)).collect();
-        let index = Index { info: info.clone(), ..Index::default() };
-        let taken = Box::pin(reindex(leader, &index, keys, OpStatus::Taken)).await?;
-        suspects.retain(|(key, _)| taken.contains(&state::stored_key(key)));
-        for (key, needed) in suspects {
-            let mut holder = None;
-            for claim in needed {
-                let owner = claims::read(leader, claim).await?.and_then(|claim| claim.owner);
-                holder = holder.or(owner.filter(|owner| *owner != key));
-            }
-            duplicates.push(Duplicate { documents: [key].into_iter().chain(holder).collect() });
-        }
+        let keys: Vec<_> = suspects.into_iter().map(|(key, _)| key).collect();
+        duplicates = Box::pin(claim_values(leader, &info, &keys)).await?;
     }
     leader.node().pacer().idle_after(started).await;
     Ok(Check { next, duplicates })
+}
+
+/// Claims the documents' current values. Returns each document that was refused, followed by the holder of its value.
+async fn claim_values(
+    leader: &Leader,
+    info: &wire::IndexInfo,
+    documents: &[DocumentKey],
+) -> Result<Vec<Duplicate>, Fault> {
+    let index = Index { info: info.clone(), ..Index::default() };
+    let keys: Vec<_> = documents.iter().map(state::stored_key).collect();
+    let mut duplicates = Vec::new();
+    for refused in reindex(leader, &index, keys, OpStatus::Taken).await? {
+        let Some(key) = parse_key(&refused) else { continue };
+        let Some(document) = leader.read(key.clone(), background_deadline()).await? else { continue };
+        let (needed, mut holder) = (claims_of(info, (&document).into()), None);
+        for claim in needed {
+            let owner = claims::read(leader, claim).await?.and_then(|claim| claim.owner);
+            holder = holder.or(owner.filter(|owner| *owner != key));
+        }
+        duplicates.push(Duplicate { documents: [key].into_iter().chain(holder).collect() });
+    }
+    Ok(duplicates)
 }

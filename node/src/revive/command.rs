@@ -8,8 +8,9 @@ use borough_proto::wire::operate_reply::Result as Kind;
 use borough_proto::wire::revival_change::{Action, Start};
 use borough_proto::wire::{self, HashRange, catalog_command::Change};
 use borough_proto::{ClusterMap, NodeId, ShardId};
+use tokio::time::timeout;
 
-use super::{report, survey};
+use super::{check, report, survey};
 use crate::clock::now_ms;
 use crate::control::meta_leader::{leading, propose_local};
 use crate::control::operate::hear_all;
@@ -18,6 +19,9 @@ use crate::node::Node;
 use crate::placement::revival::{
     best, has_no_survivor, lack_of_room, lost_shards, may_start_empty, older_copy, responds,
 };
+
+/// How long the reported conflicts are checked again. It fits into one attempt to reach the meta leader.
+const REPEAT_MAX: Duration = Duration::from_millis(1500);
 
 /// Why there is no report to show.
 enum Stop {
@@ -81,6 +85,14 @@ async fn decide(node: &Arc<Node>, request: &wire::ReviveRequest) -> Result<Reviv
             "an earlier revival has removed these nodes; only the last report is kept".into(),
         ));
     }
+    if !request.validate_only && !report.conflicts.is_empty() {
+        let limit = node.peers.round_trips.extend(REPEAT_MAX, 2);
+        let checked = timeout(limit, Box::pin(check::repeat(node, &report.conflicts))).await;
+        // Otherwise all stay listed, so the operator repeats the command.
+        if let Ok(Ok(remaining)) = checked {
+            report.conflicts = remaining;
+        }
+    }
     report.waits = node.reports().revival_waits.lock().clone();
     Ok(report)
 }
@@ -103,7 +115,8 @@ fn to_empty(map: &ClusterMap, preview: &Revival) -> Vec<u32> {
     empty.map(|shard| shard.shard).filter(|id| !is_agreed(id)).collect()
 }
 
-/// It includes the shards of a running revival that do not serve yet, because one of the nodes may be their survivor.
+/// What giving up `nodes` would lose. Besides the `new` shards, it shows those of a running revival that do not serve yet,
+/// because one of the nodes may be their survivor.
 async fn preview(node: &Arc<Node>, map: &ClusterMap, nodes: &[u64], new: &[u32]) -> Result<Revival, Stop> {
     let shards: Vec<u32> = map.wire().lost_shards().map(|lost| lost.id).chain(new.iter().copied()).collect();
     let found = survey::take(node, map, &shards, nodes).await.map_err(Stop::Refused)?;

@@ -74,6 +74,7 @@ async fn advance(node: &Arc<Node>, reviving: &wire::Reviving) {
     }
 }
 
+/// Returns the next choice of a survivor or, once all successors have their data and are settled, the switch.
 async fn revive(node: &Arc<Node>, map: &ClusterMap) -> Result<Action> {
     let shards: Vec<u32> = map.wire().lost_shards().map(|lost| lost.id).collect();
     let found = survey::take(node, map, &shards, &[]).await?;
@@ -96,6 +97,7 @@ async fn revive(node: &Arc<Node>, map: &ClusterMap) -> Result<Action> {
     Ok(Action::Switch(Switch { successors, report: report::stored(report) }))
 }
 
+/// Checks the indexes, and returns the end of the revival with its final report.
 async fn end(node: &Arc<Node>) -> Action {
     let conflicts = check::run(node).await;
     tracing::info!(conflicts = conflicts.len(), "the revival has checked the indexes, and ends");

@@ -1,16 +1,19 @@
-//! A shard's part in settling: tells what it knows of the lost shards' transactions, and commits those that it is told to.
+//! A shard's part in settling: reports what it knows of the lost shards' transactions, and commits those that it is told to.
 //!
-//! A successor tells of all its transactions, from the survivor's log and then from its own. Any other shard tells only of
+//! A successor reports all its transactions, from the survivor's log and then from its own. Any other shard reports only
 //! those that a lost shard coordinates or takes part in.
 
 use std::collections::{BTreeSet, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use borough_proto::wire::revival_step_reply::{Decision, History, Prepare};
 use borough_proto::wire::{self, Fault, FaultCode, Txn, op::Action, reshard_task::Task, step::Kind};
 use borough_proto::{NodeId, ReplicaId};
+use parking_lot::Mutex;
 use prost::Message as _;
+use tokio::time::sleep;
 
 use super::replica::{Stored, read_commands};
 use crate::raft::{ProposeError, proposal};
@@ -20,8 +23,9 @@ use crate::transactions::{Host, Leader, scan};
 const PAGE_BYTES: usize = 1 << 20;
 /// How many entries are read before looking whether the page is full.
 const READ_ENTRIES: u64 = 1024;
+const RUNNING_POLL: Duration = Duration::from_millis(20);
 
-/// Without a stamp, so that a successor keeps the time at which its survivor's log ends.
+/// Proposes `units` without a stamp, so that a successor keeps the time at which its survivor's log ends.
 async fn propose(leader: &Leader, units: Vec<wire::Unit>) -> Result<u64, Fault> {
     let command = wire::Command { units, ..Default::default() };
     match leader.shard.group.propose_with(proposal(&command), true).await {
@@ -31,18 +35,31 @@ async fn propose(leader: &Leader, units: Vec<wire::Unit>) -> Result<u64, Fault> 
     }
 }
 
-/// Each gets an entry of its own, which has room for all its changes.
+/// Commits prepared transactions. Each gets an entry of its own, which has room for all its changes.
 pub(super) async fn resolve(leader: &Leader, steps: wire::Steps) -> Result<(), Fault> {
     let proposals: Vec<_> = steps.units.into_iter().map(|unit| propose(leader, vec![unit])).collect();
     futures::future::try_join_all(proposals).await.map(drop)
 }
 
+/// Waits for the transactions that this shard coordinates now.
+///
+/// Any of them may have found its participants in service, and may still commit a prepare that only lost nodes have.
+/// Later ones see the revival in the map and abort, so they are not waited for.
+async fn wait_for_running(running: &Mutex<BTreeSet<Txn>>) {
+    let mut earlier = running.lock().clone();
+    while !earlier.is_empty() {
+        sleep(RUNNING_POLL).await;
+        earlier.retain(|txn| running.lock().contains(txn));
+    }
+}
+
+/// One page of this shard's history. The first page also has the prepares and commit records that are still open.
 pub(super) async fn read(leader: &Leader, wanted: wire::revival_step::History) -> Result<History, Fault> {
     let (map, machine) = (leader.map(), leader.machine());
-    if wanted.from == 0 && wanted.awaited.iter().any(|txn| machine.locks.running.lock().contains(txn)) {
-        return Err(Fault::new(FaultCode::Contended, "a transaction with a lost shard is still running"));
+    if wanted.from == 0 {
+        wait_for_running(&machine.locks.running).await;
     }
-    // After this entry, none of those can commit any more.
+    // No transaction with a lost shard can commit after this entry.
     let barrier = propose(leader, Vec::new()).await?;
     let is_own =
         |lost: &&wire::LostShard| lost.successor.as_ref().is_some_and(|info| info.id == leader.id().get());
@@ -105,7 +122,7 @@ pub(super) async fn read(leader: &Leader, wanted: wire::revival_step::History) -
     .await
 }
 
-/// Divides the `entries` from `from` on.
+/// Divides the `entries` from `from` on into ranges of at most [`READ_ENTRIES`].
 fn parts(entries: &Range<u64>, from: u64) -> impl Iterator<Item = Range<u64>> + use<> {
     let end = entries.end;
     let starts = (entries.start.max(from)..end).step_by(READ_ENTRIES as usize);
@@ -200,6 +217,16 @@ impl Filter {
 mod tests {
     use super::*;
     use crate::state::tests::put;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_log_is_read_after_earlier_transactions_but_not_after_later_ones() {
+        let txn = |nonce| Txn { nonce, expires_ms: 1 };
+        let running = Mutex::new(BTreeSet::from([txn(1)]));
+        let mut waiting = std::pin::pin!(wait_for_running(&running));
+        assert!(tokio::time::timeout(RUNNING_POLL * 10, &mut waiting).await.is_err());
+        *running.lock() = BTreeSet::from([txn(2)]);
+        assert!(tokio::time::timeout(RUNNING_POLL * 10, &mut waiting).await.is_ok());
+    }
 
     #[test]
     fn a_page_reads_no_entry_before_its_start() {

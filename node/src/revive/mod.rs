@@ -62,6 +62,7 @@ async fn take_step(
     Ok(reply)
 }
 
+/// Has the node `to` take a step. That may be this node.
 async fn send(
     node: &Arc<Node>,
     to: NodeId,

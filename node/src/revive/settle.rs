@@ -24,7 +24,8 @@ const MARGIN_MS: u64 = 10_000;
 /// How many shards read their logs at once.
 const READS_MAX: usize = 16;
 
-type Told = (History, Vec<wire::Command>);
+/// A shard's history, and the outlines of its log entries that concern the lost shards.
+type ShardLog = (History, Vec<wire::Command>);
 
 /// Adds what it finds to `report`. The successors must have their data.
 pub(super) async fn run(node: &Arc<Node>, map: &ClusterMap, report: &mut Revival) -> Result<()> {
@@ -32,7 +33,7 @@ pub(super) async fn run(node: &Arc<Node>, map: &ClusterMap, report: &mut Revival
         map.wire().lost_shards().filter_map(|lost| Some((lost.id, lost.successor.as_ref()?.id))).collect();
     let times = map.wire().lost_shards().filter_map(|lost| Some(lost.survivor?.time_ms));
     let mut since_ms = times.min().unwrap_or(0).saturating_sub(MARGIN_MS);
-    let (mut told, mut awaited) = (BTreeMap::<u32, Told>::new(), BTreeMap::<u32, Vec<wire::Txn>>::new());
+    let (mut logs, mut awaited) = (BTreeMap::<u32, ShardLog>::new(), BTreeMap::<u32, Vec<wire::Txn>>::new());
     for &successor in successors.values() {
         let open = revival_step::History { since_ms: u64::MAX, ..Default::default() };
         let (History { prepared, decisions, .. }, _) = read(node, map, successor, open).await?;
@@ -47,12 +48,12 @@ pub(super) async fn run(node: &Arc<Node>, map: &ClusterMap, report: &mut Revival
         let wanted = revival_step::History { since_ms, from: 0, awaited };
         match successors.get(&info.id) {
             // It is not retried here, because its survivor may have to be chosen again.
-            Some(&successor) => drop(told.insert(info.id, read(node, map, successor, wanted).await?)),
+            Some(&successor) => drop(logs.insert(info.id, read(node, map, successor, wanted).await?)),
             None => reads.push(read_healthy(node, info.id, wanted)),
         }
     }
-    told.extend(futures::stream::iter(reads).buffer_unordered(READS_MAX).collect::<Vec<_>>().await);
-    for (shard, units) in compare(map, told, report) {
+    logs.extend(futures::stream::iter(reads).buffer_unordered(READS_MAX).collect::<Vec<_>>().await);
+    for (shard, units) in compare(map, logs, report) {
         for units in units.chunks(UNITS_MAX) {
             let steps = wire::Steps { units: units.to_vec(), ..Default::default() };
             call(node, map, asked(shard), Call::Resolve(steps)).await?;
@@ -62,7 +63,7 @@ pub(super) async fn run(node: &Arc<Node>, map: &ClusterMap, report: &mut Revival
 }
 
 /// Retries until it succeeds, so that one shard's failure does not waste the reads of the others.
-async fn read_healthy(node: &Arc<Node>, shard: u32, wanted: revival_step::History) -> (u32, Told) {
+async fn read_healthy(node: &Arc<Node>, shard: u32, wanted: revival_step::History) -> (u32, ShardLog) {
     loop {
         let map = node.map.get();
         match Box::pin(read(node, &map, shard, wanted.clone())).await {
@@ -90,12 +91,13 @@ fn follow(open: &mut BTreeSet<wire::Txn>, page: &[wire::Command]) {
     }
 }
 
+/// Reads all pages of a shard's history.
 async fn read(
     node: &Arc<Node>,
     map: &ClusterMap,
     shard: u32,
     mut wanted: revival_step::History,
-) -> Result<Told> {
+) -> Result<ShardLog> {
     let first = call(node, map, shard, Call::History(wanted.clone())).await?.history.unwrap_or_default();
     let wire::revival_step_reply::History { time_ms, first_index, purged_ms, mut commands, mut next, .. } =
         first;
@@ -127,14 +129,14 @@ async fn read(
     Ok((history, commands))
 }
 
-/// Returns the resolves that each shard needs.
+/// Adds the partial and doubtful transactions to `report`, and returns the resolves that each shard needs.
 fn compare(
     map: &ClusterMap,
-    told: BTreeMap<u32, Told>,
+    logs: BTreeMap<u32, ShardLog>,
     report: &mut Revival,
 ) -> BTreeMap<u32, Vec<wire::Unit>> {
     let (shards, logs): (BTreeMap<_, _>, Vec<_>) =
-        told.into_iter().map(|(shard, (history, commands))| ((shard, history), (shard, commands))).unzip();
+        logs.into_iter().map(|(shard, (history, commands))| ((shard, history), (shard, commands))).unzip();
     let mut comparison =
         Comparison { map, definitions: map.wire(), shards, commits: Vec::new(), found: BTreeMap::new() };
     for (shard, commands) in logs {

@@ -183,8 +183,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Shifts the versions in a record, whose events may still be queued. It keeps its position.
     pub(super) fn shift_change(&mut self, key: Bytes, value: Bytes, shift: Shift) -> Result<(), StoreError> {
         let old_bytes = value.len();
-        let mut record: ChangeRecord = decode(value)?;
-        (record.version, record.before_version) = (shift.of(record.version), shift.of(record.before_version));
+        let record = shift.of_change(value)?;
         let grown = bytes_u64(record.encoded_len().saturating_sub(old_bytes));
         self.header.changes_bytes = self.header.changes_bytes.saturating_add(grown);
         if record.images.is_some() {

@@ -42,14 +42,21 @@ impl Shift {
         let record = Record::decode(stored)?;
         Ok(Record { version: self.of(record.version), ..record }.encode())
     }
+
+    /// A change record, with its new versions.
+    pub fn of_change(self, stored: Bytes) -> Result<wire::ChangeRecord, StoreError> {
+        let mut record: wire::ChangeRecord = crate::changes::decode(stored)?;
+        (record.version, record.before_version) = (self.of(record.version), self.of(record.before_version));
+        Ok(record)
+    }
 }
 
-/// The copy of a replica, or an empty space. Its methods block.
+/// The first contents of a successor, made from the copy of a replica or from an empty space. Its methods block.
 pub struct Seed<'a> {
     space: &'a dyn Space,
     header: Header,
     memory: Memory,
-    /// The keys that the replay has written.
+    /// The keys that the replay has written, and whose records may have versions.
     replayed: BTreeSet<Bytes>,
     /// For the idempotency records among them, which operations were in other shards.
     elsewhere: BTreeMap<Bytes, Vec<bool>>,
@@ -72,8 +79,12 @@ impl<'a> Seed<'a> {
         let reply = apply.apply_entry(index, command)?;
         let Applied { batch, header, memory, .. } = apply.finish();
         (self.header, self.memory) = (header, memory);
-        let has_versions =
-            |key: &&Bytes| matches!(key.first(), Some(&(keys::DOCUMENT | keys::PREPARED | keys::CHANGE)));
+        let has_versions = |key: &&Bytes| {
+            matches!(
+                key.first(),
+                Some(&(keys::DOCUMENT | keys::PREPARED | keys::CHANGE | keys::SUBSCRIPTION))
+            )
+        };
         self.replayed.extend(batch.changes.iter().map(|(key, _)| key).filter(has_versions).cloned());
         for (unit, _) in command.units.iter().zip(&reply.units).filter(|(_, reply)| !reply.replayed) {
             let key = unit.idempotency.as_ref().map(|key| keys::idempotency(&key.key, key.position));
@@ -140,6 +151,7 @@ impl<'a> Seed<'a> {
                     (_, Some(elsewhere)) => apply.shift_response(key, value, elsewhere, shift)?,
                     (Some(&keys::PREPARED), _) => apply.shift_prepare(key, value, shift)?,
                     (Some(&keys::CHANGE), _) => apply.shift_change(key, value, shift)?,
+                    (Some(&keys::SUBSCRIPTION), _) => apply.shift_job(key, value, shift)?,
                     _ => apply.overlay.put(key, shift.of_record(&value)?),
                 }
             }

@@ -150,7 +150,7 @@ fn describe(report: &Revival) -> String {
         shards(report),
         section("Partial transactions; correct their documents", partial.into_iter().map(transaction)),
         section("Transactions in doubt; check their documents", in_doubt.into_iter().map(transaction)),
-        section("Duplicate unique values; change or delete the first document of each", conflicts),
+        section("Duplicate unique values; change or delete the first document of each, and run this command again", conflicts),
         section("Notes", notes.into_iter().flatten()),
         "\nRepairs now add replicas; `borough cluster status` shows them.\n".to_owned(),
         "Repeat recent erasures, reset external copies such as search indexes, and take a backup.\n"

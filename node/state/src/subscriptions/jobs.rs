@@ -23,6 +23,7 @@ use prost::Message;
 
 use super::{COPY, ENTRY, Entry, JOB, Queue, WAITING, WINDOW, key, parse_key};
 use crate::apply::{bytes_u64, subtract};
+use crate::revive::Shift;
 use crate::store::StoreError;
 use crate::{Apply, View, changes, keys};
 
@@ -351,6 +352,21 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if let Some(record) = record {
             self.add_waiting(queue, key, &record);
         }
+        Ok(())
+    }
+
+    /// Shifts the versions in a waiting job, or in a queued event's copy of its record. Other keys have no versions.
+    pub(crate) fn shift_job(&mut self, key: Bytes, value: Bytes, shift: Shift) -> Result<(), StoreError> {
+        let Some((kind @ (WAITING | COPY), id, ..)) = parse_key(&key) else { return Ok(()) };
+        let old_bytes = value.len();
+        let new = shift.of_change(value)?.encode_to_vec();
+        // A queued event counts with the size in its entry, but a waiting job with that of its record.
+        let queue = self.shard.queues.get(id).filter(|_| kind == WAITING).map(|queue| Queue::clone(queue));
+        if let Some(mut queue) = queue {
+            queue.bytes += bytes_u64(new.len().saturating_sub(old_bytes));
+            self.store_queue(queue);
+        }
+        self.overlay.put(key, new.into());
         Ok(())
     }
 

@@ -3,6 +3,8 @@
 use borough_proto::http_api::format_time;
 
 use super::*;
+use crate::revive::Seed;
+use crate::store::{Engine as _, MemoryEngine, SpaceId};
 use crate::tests::{check, merge};
 use crate::txn::step_unit;
 
@@ -173,6 +175,35 @@ const WRITES: &[wire::ChangeKind] =
     &[wire::ChangeKind::Created, wire::ChangeKind::Replaced, wire::ChangeKind::Merged];
 const NONE: [&str; 0] = [];
 const TXN: wire::Txn = wire::Txn { nonce: 1, expires_ms: u64::MAX };
+
+#[test]
+fn a_revival_gives_jobs_the_new_versions_of_their_documents() {
+    const FLOOR: u64 = 1 << 50;
+    let mut world = World::with_jobs(WRITES);
+    world.set(job("queued", 5));
+    world.set(job("waiting", 1000));
+    assert_eq!(world.take_at(10).len(), 1);
+
+    let engine = MemoryEngine::new();
+    let space = engine.open_space(SpaceId { replica: borough_proto::ReplicaId(1), generation: 0 }).unwrap();
+    let mut seed = Seed::new(&*space).unwrap();
+    for (index, command) in &world.log {
+        seed.replay(*index, command).unwrap();
+    }
+    seed.finish(&wire::ClusterMap::default(), world.shard.index + 1, 0, FLOOR).unwrap();
+
+    let [_, waiting_bytes] = [COPY, WAITING].map(|kind| {
+        let stored =
+            space.scan(keys::prefixed(&[keys::SUBSCRIPTION, kind]), false).next().unwrap().unwrap().1;
+        let record: wire::ChangeRecord = changes::decode(stored.clone()).unwrap();
+        let document = wire::DocumentKey { collection: 1, id: record.id.clone(), sort: None };
+        assert!(record.version > FLOOR, "{record:?}");
+        assert_eq!(record.version, crate::read(&*space, &document, 0).unwrap().unwrap().version);
+        stored.len()
+    });
+    let grown = (waiting_bytes - world.stored(WAITING)[0].1.len()) as u64;
+    assert_eq!(Queues::load(&*space).unwrap().get(ID).unwrap().bytes, world.queue().bytes + grown);
+}
 
 #[test]
 fn a_job_waits_without_ageing_and_keeps_its_event() {

@@ -39,6 +39,7 @@ pub struct Revival {
     /// Transactions across shards that a commit record has completed.
     pub transactions_completed: u64,
     pub transactions: Vec<DoubtfulTransaction>,
+    /// Repeat the request after correcting them, until none is left. Each request restores the protection of their values.
     pub conflicts: Vec<UniqueConflict>,
     /// Other shards' logs begin only then. If earlier writes are lost, their transactions are partial without being listed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -64,7 +65,7 @@ pub struct RevivedShard {
     /// The node of its best replica. Absent if it starts empty, or while that is being chosen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub survivor: Option<u64>,
-    /// Writes with a higher version are lost.
+    /// The survivor has the writes up to this version, except those of reported transactions. Later ones may be lost.
     pub position: u64,
     /// The survivor has the writes up to at least this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -260,7 +260,7 @@ pub struct ExtendLeaseRequest {
 pub struct LeaseStatusList {
     pub items: Vec<LeaseStatus>,
     /// Only in the response to no ack ids. It changes when the subscription is restored, created again or moved by a seek,
-    /// after which a copy that its workers keep may be wrong.
+    /// and when a shard is revived. A copy that its workers keep may then be wrong.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub generation: Option<String>,
 }

@@ -306,6 +306,27 @@ async fn a_wrong_epoch_waits_for_the_new_map() {
     assert!(answer.unwrap().attempts >= 2);
 }
 
+#[tokio::test]
+async fn a_request_for_a_lost_shard_ends_once_its_successor_serves() {
+    let cluster = Cluster::start(1, |_, _| fault(Fault::not_leader(None))).await;
+    let mut newer = cluster.map.borrow().clone();
+    let revived = vec![wire::ShardInfo { replicas: Vec::new(), ..newer.shards[0].clone() }];
+    newer.resharding =
+        Some(wire::Resharding { first_target: 1, next_shard: 2, revived, ..Default::default() });
+    newer.epoch = 2;
+    newer.shards[0].id = 1;
+    let reading = cluster.forwarder.read(SHARD, read(), within(60_000));
+    let (answer, ()) = tokio::join!(reading, async {
+        while cluster.seen.lock().is_empty() {
+            tokio::task::yield_now().await;
+        }
+        cluster.map.send_replace(newer);
+    });
+    let error = answer.unwrap_err();
+    assert_eq!((error.why, error.outcome), (Why::Unavailable, Outcome::NotApplied));
+    assert!(error.detail.contains("revived"), "{error:?}");
+}
+
 /// Cuts the node that is watched off from the others, which then have a newer map: with a third node.
 async fn cut_off_from_a_third(cluster: &Cluster) {
     let with = cluster.map.borrow().clone();

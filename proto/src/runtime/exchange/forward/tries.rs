@@ -266,7 +266,21 @@ impl<'a> Tries<'a> {
             // The replicas may be elsewhere by now, and the node we watch may be cut off itself.
             self.forwarder.watch.refresh();
         }
-        self.pause().await
+        self.pause().await?;
+        self.check_revived()
+    }
+
+    /// Ends a request whose shard a revival has replaced. Nobody forwards it, so the caller must send it again.
+    ///
+    /// A write that may have been applied waits out its deadline. The successor may lack its idempotency key, so a
+    /// client's automatic retry could apply it twice.
+    fn check_revived(&mut self) -> Result<(), ForwardError> {
+        let map = self.forwarder.watch.map();
+        if self.tainted || !map.is_given_up(self.shard) || !map.is_gone(self.shard) {
+            return Ok(());
+        }
+        "the shard was revived under a new id".clone_into(&mut self.last);
+        Err(self.expired())
     }
 
     fn begin_round(&mut self) {

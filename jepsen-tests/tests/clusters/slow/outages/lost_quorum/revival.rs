@@ -143,8 +143,17 @@ async fn from_a_survivor_that_lags() -> Result<()> {
         ensure!(!node.wait_end(HEAL_LIMIT).await?.success());
         ensure!(fs::read_to_string(log)?.contains("by `borough cluster revive`"));
     }
-    put(&kept, "corrected").await?;
-    put(&twin, "other").await?;
+    // Correcting the holder of the claim leaves the other document without one, until the command is repeated.
+    check_eq!(until(HEAL_LIMIT, "the report", || self::report(&shell, &command)).await?.conflicts.len(), 1);
+    put(&report.conflicts[0].documents[1].id, "corrected").await?;
+    until(HEAL_LIMIT, "no duplicates", || async {
+        let left = self::report(&shell, &command).await?.conflicts;
+        ensure!(left.is_empty(), "{left:?}");
+        Ok(())
+    })
+    .await?;
+    let (third, shared) = (path("third"), json!({"email": "shared"}));
+    until(HEAL_LIMIT, "a refusal", || http.put(&third, &shared).expect(409)).await?;
     cluster.wait_whole(HEAL_LIMIT).await?;
     indexes::verify(&cluster).await
 }
