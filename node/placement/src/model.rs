@@ -4,6 +4,7 @@
 //! has nothing to add before each round. The results are the same on every machine.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::wire::catalog_command::Change;
@@ -35,7 +36,7 @@ pub struct Work {
 }
 
 pub struct Model {
-    pub catalog: wire::Catalog,
+    pub catalog: Arc<wire::Catalog>,
     pub observed: Observed,
     pub settings: PlacementConfig,
     zones: u64,
@@ -50,7 +51,7 @@ impl Model {
     /// A cluster at rest, with three replicas of each shard where the planner wants them.
     pub fn new(nodes: u64, shards: u32, zones: u64) -> Self {
         let mut model = Self {
-            catalog: wire::Catalog::default(),
+            catalog: Arc::default(),
             observed: Observed::new(SUSPECT_AFTER, SUSPECT_AFTER * 2),
             settings: PlacementConfig::default(),
             zones,
@@ -82,7 +83,9 @@ impl Model {
         let Some(map) = &self.catalog.map else { return };
         let mut cluster = plan::cluster(&self.catalog, map, &self.observed);
         cluster.groups.iter_mut().for_each(|group| (group.replicas, group.leader) = (Vec::new(), None));
-        let wire::Catalog { map: Some(map), next_replica, .. } = &mut self.catalog else { return };
+        let wire::Catalog { map: Some(map), next_replica, .. } = Arc::make_mut(&mut self.catalog) else {
+            return;
+        };
         let mut replicas: BTreeMap<GroupId, Vec<wire::ReplicaInfo>> = BTreeMap::new();
         for step in balance::plan(&cluster).moves {
             let (node, role) = (step.to.map_or(0, NodeId::get), ReplicaRole::Voter.into());
@@ -107,7 +110,8 @@ impl Model {
 
     /// Applies a change, which must not be refused.
     pub fn commit(&mut self, change: Change) {
-        let reply = catalog::apply(&mut self.catalog, wire::CatalogCommand { change: Some(change) });
+        let reply =
+            catalog::apply(Arc::make_mut(&mut self.catalog), wire::CatalogCommand { change: Some(change) });
         assert_eq!(reply.refused, "");
     }
 

@@ -36,7 +36,7 @@ pub(crate) use saturation::{fits_one_node, needs_relief};
 /// A shard is hot from this many requests a second, if that is also this multiple of the average node's load.
 const HOT_RATE_MIN: f64 = 1000.0;
 const HOT_FACTOR: f64 = 1.5;
-/// The most splits and merges at once that are not local. The meta leader passes on all that they copy (I8).
+/// The most splits and merges that may copy through the meta leader at once (I8). Local splits do not.
 const RELAYED_MAX: usize = 4;
 /// The status mentions a copy that has come no closer to the writes for this long.
 const LAG_SHOWN_AFTER: Duration = Duration::from_secs(10);
@@ -197,7 +197,7 @@ fn hot_rate(total: f64, nodes: usize) -> f64 {
     HOT_RATE_MIN.max(HOT_FACTOR * total / nodes as f64)
 }
 
-/// The shard that most needs an automatic split, apart from those that are being split or have just failed to.
+/// The shard that most needs an automatic split, apart from those that are being split or pause after a failure.
 pub fn due<'a>(
     catalog: &'a wire::Catalog,
     observed: &Observed,
@@ -256,6 +256,8 @@ pub fn precedes_moves(
 
 /// Whether the shards that a finished split or merge has replaced may be deleted: each shard that serves their hashes
 /// now has an intact replica. Otherwise `borough recover` may need them (I17).
+///
+/// After a late commit, their nodes must also know that they are replaced. Until then, session tokens have to name them.
 #[doc(hidden)]
 pub fn is_superseded(map: &wire::ClusterMap, observed: &Observed, finished: &wire::Reshard) -> bool {
     let succeeds = |info: &&wire::ShardInfo| {
@@ -263,7 +265,13 @@ pub fn is_superseded(map: &wire::ClusterMap, observed: &Observed, finished: &wir
     };
     let is_copy =
         |replica: &wire::ReplicaInfo| replica.role() != ReplicaRole::Learner && observed.has_data(replica);
+    let knows = |replica: &wire::ReplicaInfo| {
+        let epoch = observed.latest(NodeId(replica.node)).map_or(0, |report| report.map_epoch);
+        epoch >= finished.late_commit_epoch
+            || !map.nodes.iter().any(|node| node.id == replica.node && node.state() != NodeState::Removed)
+    };
     map.shards.iter().filter(succeeds).all(|info| info.replicas.iter().any(is_copy))
+        && finished.sources.iter().flat_map(|source| &source.replicas).all(knows)
 }
 
 /// Fills in the progress of a split or merge, counting the new shards as its moves.

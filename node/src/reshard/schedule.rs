@@ -61,7 +61,7 @@ async fn drive(node: &Arc<Node>) {
     }
 }
 
-/// Drives `reshard` until the map has its next step, or that should have happened. Returns its id.
+/// Runs one driver for `reshard`, until it returns, the map changes `reshard`, or this node stops leading. Returns its id.
 async fn drive_one(node: &Arc<Node>, reshard: wire::Reshard) -> u64 {
     let over = async {
         let mut maps = node.map.watch();
@@ -113,7 +113,7 @@ struct Watched {
 }
 
 async fn start_due(node: &Arc<Node>) {
-    // By shard, and by the number of the cause.
+    // The key is the shard and the cause.
     let mut watched = BTreeMap::<(u32, u8), Watched>::new();
     loop {
         sleep(CHECK_EVERY).await;

@@ -400,11 +400,17 @@ fn knows_all(map: &ClusterMap, op: &wire::Op) -> bool {
 async fn serve(node: &Arc<Node>, request: wire::DataRequest, room: &mut RequestMemory<'_>) -> Served {
     let arrived = Instant::now();
     let deadline = deadline(&request, arrived);
-    let map = node.map.get();
-    if reshard::involves(&map, request.shard) {
-        return Box::pin(reshard::serve(node, request, room, arrived, deadline)).await;
+    let (map, shard) = (node.map.get(), request.shard);
+    let is_involved = reshard::involves(&map, shard);
+    let mut served = if is_involved {
+        Box::pin(reshard::serve(node, request, room, arrived, deadline)).await
+    } else {
+        serve_here(node, &map, request, room, arrived, deadline).await
+    };
+    if is_involved || reshard::participants(&served.answer).next().is_some() {
+        reshard::name_late_sources(node.map.get().wire(), shard, &mut served);
     }
-    serve_here(node, &map, request, room, arrived, deadline).await
+    served
 }
 
 async fn serve_here(

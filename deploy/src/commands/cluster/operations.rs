@@ -383,9 +383,13 @@ pub async fn follow(admin: &Admin, mut operation: OperationStatus) -> Result<Ope
 
 /// Follows an operation and prints how it ended.
 pub(in crate::commands) async fn watch(admin: &Admin, started: OperationStatus) -> Result<()> {
-    let operation = follow(admin, started).await?;
+    conclude(&follow(admin, started).await?)
+}
+
+/// Prints how an operation ended, and fails unless it is done.
+fn conclude(operation: &OperationStatus) -> Result<()> {
     let id = &operation.id;
-    told(&operation)?;
+    told(operation)?;
     if operation.state == "done" {
         Ok(())
     } else {

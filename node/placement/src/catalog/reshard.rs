@@ -9,7 +9,7 @@ use borough_proto::format::Feature;
 use borough_proto::limits::SHARDS_MAX;
 use borough_proto::wire::reshard_change::{Action, Start};
 use borough_proto::wire::{self, MoveStep, NodeState, OperationKind, OperationState, ReplicaRole};
-use borough_proto::{GroupId, ShardId};
+use borough_proto::{GroupId, ShardId, unconfirmed};
 
 use super::operations::{self, is_open, is_unfinished};
 use super::{changed, refuse};
@@ -22,7 +22,7 @@ pub fn is_reshard(operation: &wire::Operation) -> bool {
     matches!(operation.kind(), OperationKind::Split | OperationKind::Merge)
 }
 
-/// Whether it is a split or merge that an operator has asked for, and that has to start again.
+/// Whether an operator asked for this split or merge, and it has to start again.
 pub(crate) fn awaits_retry(operation: &wire::Operation) -> bool {
     operation.asked && matches!(operation.state(), OperationState::Failed | OperationState::Cancelled)
 }
@@ -84,6 +84,9 @@ fn take_running(map: &mut wire::ClusterMap, id: u64) -> Option<wire::Reshard> {
 }
 
 /// Why no split or merge can start now.
+///
+/// A revival finds partial transactions in the logs of all shards, and a split would discard its source's log. A restore
+/// keeps its progress by shard.
 pub fn obstacle(map: &wire::ClusterMap) -> Option<String> {
     if let Some(running) = map.running_reshard().filter(|_| !map.has(Feature::ConcurrentSplits)) {
         return Some(wait_for(running));
@@ -100,7 +103,7 @@ pub fn obstacle(map: &wire::ClusterMap) -> Option<String> {
     restore.or_else(|| unconfirmed_deletion(map))
 }
 
-/// The running split or merge that has one of these sources, or its targets on one of these nodes.
+/// A running split or merge that shares one of these sources, or writes its targets on one of these nodes.
 pub(crate) fn rival<'a>(
     map: &'a wire::ClusterMap,
     sources: &[u32],
@@ -111,7 +114,7 @@ pub(crate) fn rival<'a>(
     })
 }
 
-/// The refusal of a split or merge that `running` is in the way of.
+/// The refusal for a split or merge that must wait for `running`.
 #[doc(hidden)]
 pub fn wait_for(running: &wire::Reshard) -> String {
     format!("operation {} is splitting or merging shards; wait for it or cancel it", running.operation)
@@ -125,9 +128,14 @@ pub(crate) fn shards_ahead(map: &wire::ClusterMap) -> usize {
 
 /// New shards get only the map's indexes. They would take no claims for a deleted one, from which a shard that has not
 /// closed it yet still answers lookups (I18).
+///
+/// The deletion of a collection lists its indexes with claims separately, so from format 7 only those count.
 #[doc(hidden)]
 pub fn unconfirmed_deletion(map: &wire::ClusterMap) -> Option<String> {
-    let deletion = map.unconfirmed.iter().find(|change| change.deleted != 0)?;
+    let is_harmless = |change: &wire::Unconfirmed| {
+        map.has(Feature::ConcurrentSplits) && change.subject.starts_with(&unconfirmed::collection(""))
+    };
+    let deletion = map.unconfirmed.iter().find(|change| change.deleted != 0 && !is_harmless(change))?;
     Some(format!(
         "not every shard has confirmed the deletion of {}; try again once all are available",
         deletion.subject
@@ -221,6 +229,10 @@ fn divide(shard: &wire::ShardInfo, count: u32) -> Vec<(u64, u64)> {
 fn commit(map: &mut wire::ClusterMap, operations: &mut [wire::Operation], mut reshard: wire::Reshard) {
     let ids: Vec<_> = reshard.sources.iter().map(|info| info.id).collect();
     let was_partitioned = is_partition(&map.shards);
+    let newest = map.shards.iter().map(|info| info.id).max().unwrap_or(0);
+    if map.has(Feature::ConcurrentSplits) && reshard.targets.iter().any(|info| info.id < newest) {
+        reshard.late_commit_epoch = map.epoch;
+    }
     // Their replicas may have moved since the start.
     reshard.sources = map.shards.extract_if(.., |info| ids.contains(&info.id)).collect();
     map.shards

@@ -1,6 +1,7 @@
 //! What a meta leader remembers between its rounds, so that it waits for the cluster to settle and repeats no plan.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::{GroupId, NodeId, ShardId, wire};
@@ -21,7 +22,7 @@ pub fn slowdown(map: &wire::ClusterMap) -> u32 {
     u32::try_from(map.shards.len().div_ceil(SHARDS_PER_PERIOD).max(1)).unwrap_or(u32::MAX)
 }
 
-/// Something watched, and since when it has been the same.
+/// A value, and when it last changed.
 #[derive(Debug)]
 struct Since<T>(Option<(T, Instant)>);
 
@@ -38,7 +39,7 @@ impl<T: PartialEq> Since<T> {
     }
 }
 
-/// What a plan for leaders is made from.
+/// The inputs of a plan for leaders.
 #[derive(Debug, PartialEq)]
 struct Leading {
     epoch: u64,
@@ -52,9 +53,9 @@ struct Leading {
 #[derive(Debug, Default)]
 pub struct Planner {
     term: u64,
-    /// The catalog, the standings and whether to rebalance, when no move was last missing.
-    complete: Option<(wire::Catalog, Vec<Standing>, bool)>,
-    /// Who led what when that was last even.
+    /// The catalog, the standings and whether to rebalance, as of the last plan that found no move missing.
+    complete: Option<(Arc<wire::Catalog>, Vec<Standing>, bool)>,
+    /// The inputs of the last plan that found the leaders evenly spread.
     even: Option<Leading>,
     gathering: Gathering,
     leaders: Since<Vec<Option<NodeId>>>,
@@ -62,11 +63,11 @@ pub struct Planner {
 }
 
 impl Planner {
-    /// The steps of the next round of the meta leader of `term`.
+    /// The steps of the next round of the meta leader of `term`. A `catalog` in a new allocation counts as changed.
     pub fn round(
         &mut self,
         term: u64,
-        catalog: &wire::Catalog,
+        catalog: &Arc<wire::Catalog>,
         observed: &mut Observed,
         settings: &PlacementConfig,
         (now, now_ms): (Instant, u64),
@@ -93,10 +94,9 @@ impl Planner {
         };
         let leaders = self.leaders.age(leading.picture.clone(), now) >= LEADERS_SETTLE
             && self.even.as_ref() != Some(&leading);
-        let plan = self
-            .complete
-            .as_ref()
-            .is_none_or(|last| (&last.0, &last.1, last.2) != (catalog, &standings, rebalance));
+        let plan = self.complete.as_ref().is_none_or(|last| {
+            !Arc::ptr_eq(&last.0, catalog) || (&last.1, last.2) != (&standings, rebalance)
+        });
         let allowed = Allowed { judge, plan, rebalance, leaders, moves_max: settings.moves_max };
         let (steps, outlook) = next(catalog, observed, allowed);
         if let Some(outlook) = outlook {
@@ -107,7 +107,7 @@ impl Planner {
         }
         let changes = |step: &Step| matches!(step, Step::Start(_) | Step::Move { act: Act::TakeBack, .. });
         if plan && judge && !steps.iter().any(changes) {
-            self.complete = Some((catalog.clone(), standings, rebalance));
+            self.complete = Some((Arc::clone(catalog), standings, rebalance));
         }
         steps
     }

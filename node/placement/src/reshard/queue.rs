@@ -1,7 +1,7 @@
 //! The splits and merges that are due, and whether each can start.
 //!
-//! Only a shard's own nodes hold its split back, apart from the few reasons for which the catalog refuses all. The work
-//! is about linear in the number of shards.
+//! Only a shard's own nodes hold its split back, unless the catalog would refuse every start, as during a restore.
+//! Listing them takes time that is about linear in the number of shards.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,12 +38,14 @@ pub struct Due {
     pub turn: Turn,
 }
 
+/// Whether a split or merge can start.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Turn {
     /// It can start, along with the others whose turn it is.
     Now(Start),
     /// It follows another operation, or the caller has put it off.
     Later,
+    /// It may need an operator, so it becomes a health condition if it lasts.
     Held(Held),
 }
 
@@ -52,7 +54,7 @@ pub enum Turn {
 pub struct Held {
     pub reason: String,
     pub remedy: String,
-    /// What became of the last attempt, if that has failed.
+    /// Why the last attempt failed, if it did.
     pub failed: Option<String>,
 }
 
@@ -63,7 +65,7 @@ fn held(reason: impl Into<String>, remedy: impl Into<String>) -> Turn {
 /// What the recent operations say about the shards.
 pub(super) struct History<'a> {
     now_ms: u64,
-    /// By source, the last split or merge that has not ended well, and the number of those.
+    /// For each source, the last split or merge that failed or was cancelled, and how many did.
     setbacks: BTreeMap<u32, (&'a wire::Operation, u32)>,
     /// The shards that a merge has just made.
     merged: BTreeSet<u32>,
@@ -99,6 +101,7 @@ impl<'a> History<'a> {
         Duration::from_millis(self.now_ms.abs_diff(operation.ended_ms))
     }
 
+    /// Whether the pause after the shard's last setback is still running.
     pub(super) fn is_resting(&self, shard: u32) -> bool {
         self.setbacks.get(&shard).is_some_and(|&(last, count)| {
             let doubled = REST_MIN.saturating_mul(2_u32.saturating_pow(count - 1)).min(REST_MAX);
@@ -205,7 +208,26 @@ pub fn of(
     all
 }
 
-/// Hands out the nodes that are free.
+/// The turn of every split and merge, if the catalog would refuse to start any.
+fn cluster_obstacle(catalog: &wire::Catalog, map: &wire::ClusterMap) -> Option<Turn> {
+    if let Err(reason) = Feature::Resharding.check_nodes(map) {
+        return Some(held(reason, "upgrade all nodes"));
+    }
+    if let Some(repair) = time_repairs::current(catalog) {
+        let reason = format!("operation {} is repairing the shards' time", repair.id);
+        return Some(held(reason, "let it finish; `borough cluster status` shows what it waits for"));
+    }
+    let remedy = if map.lost_shards().next().is_some() {
+        "let the revival finish; start any node that it waits for"
+    } else if map.restores.is_empty() {
+        "bring back the shards that are unavailable"
+    } else {
+        "let the restore finish, or run it again"
+    };
+    obstacle(map).map(|reason| held(reason, remedy))
+}
+
+/// One pass over the due splits and merges, which gives each free node to at most one of them.
 struct Round<'a> {
     map: &'a wire::ClusterMap,
     observed: &'a Observed,
@@ -217,7 +239,7 @@ struct Round<'a> {
     members: BTreeSet<u64>,
     /// The groups that running operations are moving, or will move.
     moving: BTreeSet<u32>,
-    /// The following count the running splits and merges, and those whose turn it is.
+    // The remaining fields count the running splits and merges, and those whose turn it is.
     sources: BTreeSet<u32>,
     nodes: BTreeSet<u64>,
     relayed: usize,
@@ -236,23 +258,13 @@ impl<'a> Round<'a> {
             catalog.operations.iter().filter(|operation| operation.state() == OperationState::Running);
         let moves = running.flat_map(|operation| &operation.moves).filter(|step| is_unfinished(step));
         let members = map.nodes.iter().filter(|node| node.state() == NodeState::Member);
-        let obstacle = match (Feature::Resharding.check_nodes(map), obstacle(map)) {
-            _ if time_repairs::current(catalog).is_some() || map.lost_shards().next().is_some() => {
-                Some(Turn::Later)
-            }
-            (Err(reason), _) => Some(held(reason, "upgrade all nodes")),
-            (_, Some(reason)) if map.restores.is_empty() => {
-                Some(held(reason, "bring back the shards that are unavailable"))
-            }
-            (_, reason) => reason.map(|reason| held(reason, "let the restore finish, or run it again")),
-        };
         Self {
             map,
             observed,
             settings,
             rules: rules(map, observed, settings),
             history: History::of(catalog, now_ms),
-            obstacle,
+            obstacle: cluster_obstacle(catalog, map),
             members: members.map(|node| node.id).collect(),
             moving: moves.map(|step| step.group).collect(),
             sources: map.running_reshards().flat_map(|it| &it.sources).map(|info| info.id).collect(),
@@ -333,7 +345,7 @@ impl<'a> Round<'a> {
         (is_busy || (self.relayed >= RELAYED_MAX && is_relayed())).then_some(Turn::Later)
     }
 
-    /// Unless the shard has all its replicas, up and where they stay. Its successors would get the same ones.
+    /// `None` if all of the shard's replicas are intact, up and not moving. Its successors would get the same nodes.
     fn unsettled(&self, info: &wire::ShardInfo) -> Option<Turn> {
         let is_moving = self.moving.contains(&GroupId::from(ShardId(info.id)).get())
             || info.replicas.iter().any(|replica| replica.role() != ReplicaRole::Voter);

@@ -12,7 +12,8 @@ use super::{Driver, PAUSED_POLL, Result, Stream};
 use crate::placement::catalog::reshard::unconfirmed_deletion;
 use crate::placement::reshard::journal::Journal;
 
-/// An index that the sources build in less time than this is small enough to be written while they are sealed.
+/// After a pass this short, the sources have had time to complete only indexes that are small enough to be written while
+/// they are sealed.
 const QUICK_MAX: Duration = Duration::from_secs(1);
 
 impl Driver<'_> {
@@ -68,7 +69,7 @@ impl Driver<'_> {
         if lacking.is_empty() { Ok(()) } else { self.write_rows(lacking, None).await }
     }
 
-    /// Those of `indexes` that are not `indexed` yet, to which they are added.
+    /// Adds `indexes` to `indexed`, and returns those that are new.
     fn lacking<'i>(
         &self,
         indexes: impl Iterator<Item = &'i wire::IndexInfo>,
@@ -119,10 +120,10 @@ mod tests {
         };
         let reshard = wire::Reshard::default();
         let driver = Driver { node: &alone.node, reshard: &reshard };
-        offer(vec![wire::Unconfirmed { subject: "collection carts".to_owned(), deleted: 5, epoch: 1 }]);
+        offer(vec![wire::Unconfirmed { subject: "index id of carts".to_owned(), deleted: 5, epoch: 1 }]);
         let mut waiting = Box::pin(driver.ready_indexes());
         assert!(timeout(Duration::from_secs(5), waiting.as_mut()).await.is_err());
-        assert!(alone.node.observed.lock().waiting(0, 0).unwrap().contains("collection carts"));
+        assert!(alone.node.observed.lock().waiting(0, 0).unwrap().contains("index id of carts"));
         offer(Vec::new());
         assert!(waiting.await.is_ok());
         alone.end().await;

@@ -11,10 +11,35 @@ use super::{Answer, RequestMemory, Served, serve_here};
 use crate::node::Node;
 use crate::reshard::forward::Forward;
 
-/// Whether `shard` is part of a running split or merge, or was replaced by one.
+/// Whether `shard` is part of a running split or merge, was replaced by one, or was made by a late commit.
 pub(super) fn involves(map: &ClusterMap, shard: u32) -> bool {
     let mut all = map.wire().running_reshards().chain(map.wire().finished_reshards());
-    all.any(|reshard| reshard.has_source(shard)) || map.is_target(ShardId(shard))
+    all.any(|reshard| reshard.has_source(shard) || is_late_target(reshard, shard))
+        || map.is_target(ShardId(shard))
+}
+
+fn is_late_target(reshard: &wire::Reshard, shard: u32) -> bool {
+    reshard.late_commit_epoch != 0 && reshard.targets.iter().any(|info| info.id == shard)
+}
+
+/// The shards of the transactions in `answer`.
+pub(super) fn participants(answer: &Answer) -> impl Iterator<Item = u32> {
+    let units: &[wire::UnitReply] = if let Answer::Write(reply) = answer { &reply.units } else { &[] };
+    units.iter().flat_map(|unit| &unit.participants).map(|participant| participant.shard)
+}
+
+/// Keeps a session that has seen the target of a late commit from reading a replica of its source.
+///
+/// Released routers and clients notice that their map is outdated only if a token names a higher shard id than the map
+/// has. That fails when a split commits after one that began later. The token therefore also gets the source, at an
+/// index that no replica reaches, so that only a node that forwards the read can answer it.
+pub(super) fn name_late_sources(map: &wire::ClusterMap, shard: u32, served: &mut Served) {
+    for finished in map.finished_reshards() {
+        if participants(&served.answer).chain([shard]).any(|seen| is_late_target(finished, seen)) {
+            let unreachable = |info: &wire::ShardInfo| wire::Participant { shard: info.id, entry: u64::MAX };
+            served.successors.extend(finished.sources.iter().map(unreachable));
+        }
+    }
 }
 
 pub(super) async fn serve(
@@ -83,5 +108,35 @@ async fn forward(
             Served { answer, epoch: epoch.max(request.epoch), index, successors }
         }
         Err(fault) => Served { epoch, ..Served::fault(fault) },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_from_the_target_of_a_late_commit_names_its_source() {
+        let shard = |id| wire::ShardInfo { id, ..Default::default() };
+        let split = |source, target, late_commit_epoch| wire::Reshard {
+            sources: vec![shard(source)],
+            targets: vec![shard(target), shard(target + 1)],
+            late_commit_epoch,
+            ..Default::default()
+        };
+        let finished = vec![split(1, 12, 0), split(0, 10, 7)];
+        let resharding = Some(wire::Resharding { finished, ..Default::default() });
+        let map = wire::ClusterMap { resharding, ..Default::default() };
+        let named = |asked, participant| {
+            let participants = vec![wire::Participant { shard: participant, entry: 5 }];
+            let units = vec![wire::UnitReply { participants, ..Default::default() }];
+            let reply = wire::CommandReply { units, ..Default::default() };
+            let mut served = Served::new(Answer::Write(reply), 1, 5);
+            name_late_sources(&map, asked, &mut served);
+            served.successors.iter().map(|named| (named.shard, named.entry)).collect::<Vec<_>>()
+        };
+        assert_eq!(named(11, 2), [(0, u64::MAX)]);
+        assert_eq!(named(2, 10), [(0, u64::MAX)]);
+        assert!(named(12, 13).is_empty());
     }
 }

@@ -4,18 +4,46 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use borough_client::{Admin, Error};
-use borough_proto::http_api::{ClusterDetails, ShardStatus};
+use borough_proto::http_api::{ClusterDetails, OperationStatus, ShardStatus};
 use borough_proto::shard_count::{self, SplitRules};
 use indicatif::HumanBytes;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
-use super::{LOOK_EVERY, follow, is_reshard, unit, watch};
+use super::{LOOK_EVERY, conclude, follow, is_reshard, unit};
 use crate::exit::{print, say};
 use crate::shutdown;
 
 /// How long a refusal is waited out while no replica moves. By default, replaced shards free their disk space after 2 minutes.
 const REFUSED_MAX: Duration = Duration::from_secs(180);
+/// The command gives up when this many merges have failed in a row.
+const FAILURES_MAX: usize = 3;
+
+/// The ids of the merges that have failed since the last one that was done.
+#[derive(Default)]
+struct Failures(Vec<String>);
+
+impl Failures {
+    /// Records how a merge has ended. Returns whether it has failed and should be tried again.
+    fn note(&mut self, ended: &OperationStatus) -> bool {
+        if ended.state == "failed" {
+            self.0.push(ended.id.clone());
+        } else {
+            self.0.clear();
+        }
+        (1..FAILURES_MAX).contains(&self.0.len())
+    }
+
+    /// Tells an operator whose command has stopped that the cluster may not have.
+    fn advice(&self) -> String {
+        let advice = |id: &String| {
+            format!(
+                "; the failed merge may start again by itself, unless you run `borough cluster cancel {id}`"
+            )
+        };
+        self.0.last().map(advice).unwrap_or_default()
+    }
+}
 
 pub(super) async fn run(admin: &Admin, to: usize) -> Result<()> {
     let status = admin.describe_cluster().await?;
@@ -29,12 +57,17 @@ pub(super) async fn run(admin: &Admin, to: usize) -> Result<()> {
         check_disks(&status, to)?;
     }
     let interrupted = shutdown::on_signal(&TaskTracker::new())?;
+    let mut failures = Failures::default();
     let merged = tokio::select! {
-        merged = Box::pin(merge(admin, to, &mut left)) => merged,
+        merged = Box::pin(merge(admin, to, &mut left, &mut failures)) => merged,
         () = interrupted.cancelled() => Err(anyhow!("interrupted; a merge that has begun goes on")),
     };
     merged.with_context(|| {
-        format!("stopped at {}; `borough cluster merge --to {to}` continues", shards(left))
+        format!(
+            "stopped at {}; `borough cluster merge --to {to}` continues{}",
+            shards(left),
+            failures.advice()
+        )
     })?;
     print(&format!("the cluster has {}\n", shards(left)))
 }
@@ -44,7 +77,7 @@ fn shards(count: usize) -> String {
 }
 
 /// Keeps the number of shards in `left`.
-async fn merge(admin: &Admin, to: usize, left: &mut usize) -> Result<()> {
+async fn merge(admin: &Admin, to: usize, left: &mut usize, failures: &mut Failures) -> Result<()> {
     let (mut progressed, mut said) = (Instant::now(), String::new());
     loop {
         let error = match admin.describe_cluster().await {
@@ -52,7 +85,10 @@ async fn merge(admin: &Admin, to: usize, left: &mut usize) -> Result<()> {
                 *left = status.base.shards.len();
                 let open = || status.base.operations.iter().filter(|operation| operation.ended_ms.is_none());
                 if let Some(running) = open().find(|operation| is_reshard(operation)) {
-                    follow(admin, running.clone()).await?;
+                    let ended = follow(admin, running.clone()).await?;
+                    if ended.kind == "merge" {
+                        failures.note(&ended);
+                    }
                     sleep(LOOK_EVERY).await;
                     progressed = Instant::now();
                     continue;
@@ -73,7 +109,11 @@ async fn merge(admin: &Admin, to: usize, left: &mut usize) -> Result<()> {
                             "merging {} down to {to}: shard {shard} and its neighbour",
                             shards(*left)
                         ));
-                        watch(admin, started).await?;
+                        let ended = follow(admin, started).await?;
+                        match (conclude(&ended), failures.note(&ended)) {
+                            (Err(error), true) => say(&format!("{error}; trying again")),
+                            (result, _) => result?,
+                        }
                         progressed = Instant::now();
                         continue;
                     }
@@ -189,6 +229,22 @@ mod tests {
         assert!(refusal(Some(3000)).unwrap().contains("splits above 2.93 KiB; merge to 2 instead"));
         assert_eq!([refusal(Some(4000)), refusal(Some(0))], [None, None]);
         assert!(refusal(None).unwrap().contains("too old"));
+    }
+
+    #[test]
+    fn a_failed_merge_is_tried_again_a_few_times_and_a_cancelled_one_is_not() {
+        let mut failures = Failures::default();
+        let states = ["failed", "done", "failed", "cancelled", "failed", "failed", "failed"];
+        let again = states.map(|state| {
+            failures.note(&OperationStatus {
+                id: "7".to_owned(),
+                state: state.to_owned(),
+                ..Default::default()
+            })
+        });
+        assert_eq!(again, [true, false, true, false, true, true, false]);
+        assert!(failures.advice().ends_with("`borough cluster cancel 7`"));
+        assert_eq!(Failures::default().advice(), "");
     }
 
     #[test]

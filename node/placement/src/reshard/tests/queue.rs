@@ -162,6 +162,59 @@ fn splits_pause_and_end_in_any_order() {
 }
 
 #[test]
+fn the_sources_of_a_late_commit_stay_until_their_nodes_know_of_it() {
+    let mut cluster = spread(6, 12, format::V7);
+    let observed = reporting(&cluster, only(&[0, 1]));
+    start_all(&mut cluster, &observed, 2);
+    let [first, second] = running(&cluster).try_into().unwrap();
+    cluster.change(second.id, Action::Commit(true));
+    cluster.change(first.id, Action::Commit(true));
+    let (mut map, mut observed) = (cluster.map().wire().clone(), reporting(&cluster, |_| 0));
+    let [early, late] = map.finished_reshards().to_vec().try_into().unwrap();
+    assert_eq!([early.late_commit_epoch, late.late_commit_epoch], [0, map.epoch]);
+    assert!(is_superseded(&map, &observed, &early));
+
+    let nodes: Vec<u64> = late.nodes().collect();
+    for &node in &nodes[1..] {
+        let report = observed.latest(NodeId(node)).unwrap().clone();
+        observed.report(wire::NodeReport { map_epoch: map.epoch, ..report });
+    }
+    assert!(!is_superseded(&map, &observed, &late), "one node may still serve the source");
+    map.nodes.iter_mut().find(|info| info.id == nodes[0]).unwrap().set_state(NodeState::Removed);
+    assert!(is_superseded(&map, &observed, &late));
+}
+
+#[test]
+fn a_deleted_collection_holds_no_split_and_a_wait_for_the_whole_cluster_is_named() {
+    let deletion = |subject: &str| wire::Unconfirmed { subject: subject.to_owned(), deleted: 9, epoch: 1 };
+    let mut cluster = spread(6, 12, format::V7);
+    let observed = reporting(&cluster, only(&[0]));
+    let reason = |change: &dyn Fn(&mut wire::Catalog)| {
+        let mut changed = Cluster(cluster.0.clone());
+        change(&mut changed.0);
+        held(&listed(&changed, &observed, 2), 0).reason.clone()
+    };
+    let unique = reason(&|catalog| {
+        catalog.map.as_mut().unwrap().unconfirmed.push(deletion("index email of users"));
+    });
+    assert!(unique.contains("the deletion of index email of users"));
+    let time = reason(&|catalog| {
+        let (kind, state) = (wire::OperationKind::Time.into(), OperationState::Running.into());
+        catalog.operations.push(wire::Operation { id: 90, kind, state, ..Default::default() });
+    });
+    assert!(time.starts_with("operation 90 is repairing"));
+    let revival = reason(&|catalog| {
+        let resharding = catalog.map.as_mut().unwrap().resharding.as_mut().unwrap();
+        let lost = wire::LostShard { id: 1, ..Default::default() };
+        resharding.reviving.get_or_insert_default().shards.push(lost);
+    });
+    assert!(revival.contains("being revived"));
+
+    cluster.0.map.as_mut().unwrap().unconfirmed.push(deletion("collection carts"));
+    assert_eq!(start_all(&mut cluster, &observed, 2), [0]);
+}
+
+#[test]
 fn a_larger_cluster_doubles_its_shards_in_as_few_rounds() {
     let rounds = |nodes: u64| {
         let (mut cluster, mut rounds) = (spread(nodes, nodes as u32, format::V7), 0);
