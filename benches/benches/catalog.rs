@@ -5,6 +5,7 @@
 
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a benchmark may end with a panic")]
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use borough_node::Config;
@@ -140,7 +141,7 @@ fn add_definitions(map: &mut wire::ClusterMap, quotas: u32) {
 /// once a node has died. The network's share is not included.
 fn meta_leader(nodes: u64, shards: u32, quotas: u32) {
     let mut model = Model::new(nodes, shards, 3);
-    add_definitions(model.catalog.map.as_mut().expect("it was initialised"), quotas);
+    add_definitions(Arc::make_mut(&mut model.catalog).map.as_mut().expect("it was initialised"), quotas);
     let map = model.catalog.map.clone().unwrap_or_default();
     let limited = map.collections.iter().filter(|info| info.max_bytes.is_some());
     let sizes = wire::CollectionSizes { bytes: limited.map(|info| (info.id, 16_000_000)).collect() };

@@ -451,7 +451,7 @@ impl Observed {
         report.or_else(|| self.seen.get(&node).copied()).unwrap_or(self.since)
     }
 
-    fn silence(&self, node: NodeId) -> Duration {
+    pub(crate) fn silence(&self, node: NodeId) -> Duration {
         self.now.saturating_duration_since(self.heard(node))
     }
 

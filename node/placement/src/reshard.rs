@@ -38,6 +38,8 @@ const HOT_RATE_MIN: f64 = 1000.0;
 const HOT_FACTOR: f64 = 1.5;
 /// The most splits and merges that may copy through the meta leader at once (I8). Local splits do not.
 const RELAYED_MAX: usize = 4;
+/// How long the sources of a late commit wait for a silent node. They take disk space, and routers renew their maps far sooner.
+const SILENT_SOURCE_MAX: Duration = Duration::from_secs(600);
 /// The status mentions a copy that has come no closer to the writes for this long.
 const LAG_SHOWN_AFTER: Duration = Duration::from_secs(10);
 
@@ -268,6 +270,7 @@ pub fn is_superseded(map: &wire::ClusterMap, observed: &Observed, finished: &wir
     let knows = |replica: &wire::ReplicaInfo| {
         let epoch = observed.latest(NodeId(replica.node)).map_or(0, |report| report.map_epoch);
         epoch >= finished.late_commit_epoch
+            || observed.silence(NodeId(replica.node)) >= SILENT_SOURCE_MAX
             || !map.nodes.iter().any(|node| node.id == replica.node && node.state() != NodeState::Removed)
     };
     map.shards.iter().filter(succeeds).all(|info| info.replicas.iter().any(is_copy))

@@ -11,6 +11,9 @@ use super::{Answer, RequestMemory, Served, serve_here};
 use crate::node::Node;
 use crate::reshard::forward::Forward;
 
+/// A log index that no replica reaches. It is the largest that the TypeScript client accepts in a session token.
+const UNREACHABLE: u64 = (1 << 53) - 1;
+
 /// Whether `shard` is part of a running split or merge, was replaced by one, or was made by a late commit.
 pub(super) fn involves(map: &ClusterMap, shard: u32) -> bool {
     let mut all = map.wire().running_reshards().chain(map.wire().finished_reshards());
@@ -36,7 +39,8 @@ pub(super) fn participants(answer: &Answer) -> impl Iterator<Item = u32> {
 pub(super) fn name_late_sources(map: &wire::ClusterMap, shard: u32, served: &mut Served) {
     for finished in map.finished_reshards() {
         if participants(&served.answer).chain([shard]).any(|seen| is_late_target(finished, seen)) {
-            let unreachable = |info: &wire::ShardInfo| wire::Participant { shard: info.id, entry: u64::MAX };
+            let unreachable =
+                |info: &wire::ShardInfo| wire::Participant { shard: info.id, entry: UNREACHABLE };
             served.successors.extend(finished.sources.iter().map(unreachable));
         }
     }
@@ -135,8 +139,8 @@ mod tests {
             name_late_sources(&map, asked, &mut served);
             served.successors.iter().map(|named| (named.shard, named.entry)).collect::<Vec<_>>()
         };
-        assert_eq!(named(11, 2), [(0, u64::MAX)]);
-        assert_eq!(named(2, 10), [(0, u64::MAX)]);
+        assert_eq!(named(11, 2), [(0, (1 << 53) - 1)]);
+        assert_eq!(named(2, 10), [(0, (1 << 53) - 1)]);
         assert!(named(12, 13).is_empty());
     }
 }

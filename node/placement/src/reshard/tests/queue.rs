@@ -180,6 +180,11 @@ fn the_sources_of_a_late_commit_stay_until_their_nodes_know_of_it() {
         observed.report(wire::NodeReport { map_epoch: map.epoch, ..report });
     }
     assert!(!is_superseded(&map, &observed, &late), "one node may still serve the source");
+    let last_report = observed.latest(NodeId(nodes[0])).unwrap().clone();
+    observed.lose(NodeId(nodes[0]));
+    assert!(is_superseded(&map, &observed, &late), "a dead node does not keep the source for good");
+    observed.report(last_report);
+    assert!(!is_superseded(&map, &observed, &late));
     map.nodes.iter_mut().find(|info| info.id == nodes[0]).unwrap().set_state(NodeState::Removed);
     assert!(is_superseded(&map, &observed, &late));
 }
