@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use borough_proto::http_api::{RevivalDocument, UniqueConflict};
+use borough_proto::http_api::{Revival, RevivalDocument, UniqueConflict};
 use borough_proto::key::hash_id;
 use borough_proto::positions::{HashRange, Positions};
 use borough_proto::query::row::{claim_owner, claims_of};
@@ -18,8 +18,8 @@ use borough_proto::wire::revival_step_reply::{Check, Duplicate};
 use borough_proto::wire::{self, Claim, DocumentKey, Fault, IndexState, OpStatus};
 use borough_proto::{ClusterMap, CollectionId, ShardId};
 use bytes::Bytes;
-use futures::future::{join_all, try_join_all};
-use tokio::time::{Instant, sleep};
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{RETRY, call};
 use crate::node::Node;
@@ -31,6 +31,8 @@ use crate::transactions::{Host, Leader, background_deadline, claims, scan};
 
 /// How many shards are checked at the same time.
 const SHARDS_AT_ONCE: usize = 16;
+/// The documents in one call of a repeated check. A call reads its duplicates one by one, and has little time.
+const REPEAT_DOCUMENTS: usize = 32;
 
 /// The meta leader's pass over all shards. The next meta leader would start it again.
 pub(super) async fn run(node: &Arc<Node>) -> Vec<UniqueConflict> {
@@ -54,50 +56,55 @@ pub(super) async fn run(node: &Arc<Node>) -> Vec<UniqueConflict> {
     }
 }
 
-/// Claims the values of the documents that had no claim when the revival ended. Returns the conflicts that remain.
-pub(super) async fn repeat(
-    node: &Arc<Node>,
-    reported: &[UniqueConflict],
-) -> super::Result<Vec<UniqueConflict>> {
-    let (map, mut conflicts) = (node.map.get(), Vec::new());
-    for index in &map.wire().indexes {
-        let steps = steps_to_repeat(&map, index, reported);
-        for steps in steps.chunks(SHARDS_AT_ONCE) {
-            let mut calls = Vec::new();
-            for (shard, step) in steps {
-                calls.push(call(node, &map, shard.get(), Call::Check(step.clone())));
-            }
-            for reply in try_join_all(calls).await? {
-                let duplicates = reply.check.unwrap_or_default().duplicates;
-                conflicts.extend(duplicates.into_iter().map(|duplicate| conflict(&map, index, duplicate)));
-            }
+/// Claims the values of the documents that had no claim when the revival ended, and keeps the conflicts that remain.
+///
+/// Those that cannot be checked by `deadline` stay too, and `waits` says so. The claims that were made meanwhile last, so
+/// the next call has less to do.
+pub(super) async fn repeat(node: &Arc<Node>, report: &mut Revival, deadline: Instant) {
+    let (map, reported) = (node.map.get(), std::mem::take(&mut report.conflicts));
+    let steps = steps_to_repeat(&map, &reported);
+    let mut calls = Vec::new();
+    for &(index, shard, ref conflicts) in &steps {
+        let key = |first: &RevivalDocument| DocumentKey {
+            collection: index.collection,
+            id: first.id.clone(),
+            sort: first.sort.clone(),
+        };
+        let documents = conflicts.iter().filter_map(|found| found.documents.first()).map(key).collect();
+        let step = revival_step::Check { index: index.id, documents, ..Default::default() };
+        calls.push(timeout_at(deadline, call(node, &map, shard, Call::Check(step))));
+    }
+    let (replies, mut unchecked) = (join_all(calls).await, 0);
+    for ((index, _, conflicts), reply) in steps.into_iter().zip(replies) {
+        if let Ok(Ok(reply)) = reply {
+            let duplicates = reply.check.unwrap_or_default().duplicates;
+            report.conflicts.extend(duplicates.into_iter().map(|duplicate| conflict(&map, index, duplicate)));
+        } else {
+            unchecked += conflicts.len();
+            report.conflicts.extend(conflicts.into_iter().cloned());
         }
     }
-    Ok(conflicts)
+    if unchecked > 0 {
+        report.waits = Some(format!("{unchecked} of the duplicates could not be checked again in time"));
+    }
 }
 
-/// The steps that check the first document of each conflict in `index`, with their shards.
-fn steps_to_repeat(
-    map: &ClusterMap,
-    index: &wire::IndexInfo,
-    reported: &[UniqueConflict],
-) -> Vec<(ShardId, revival_step::Check)> {
-    let index_name = name(map.wire(), index).unwrap_or_default();
-    let own = reported.iter().filter(|found| needs_check(index) && found.index == index_name);
-    let mut by_shard = BTreeMap::<ShardId, Vec<DocumentKey>>::new();
-    for first in own.filter_map(|found| found.documents.first()) {
-        let key =
-            DocumentKey { collection: index.collection, id: first.id.clone(), sort: first.sort.clone() };
-        if let Some(shard) = map.shard_of_id(&first.id) {
-            by_shard.entry(ShardId(shard.id)).or_default().push(key);
-        }
-    }
+/// Groups the conflicts by their index and by the shard of their first document, in steps of a size that one call checks.
+fn steps_to_repeat<'a>(
+    map: &'a ClusterMap,
+    reported: &'a [UniqueConflict],
+) -> Vec<(&'a wire::IndexInfo, u32, Vec<&'a UniqueConflict>)> {
     let mut steps = Vec::new();
-    for (shard, keys) in by_shard {
-        for keys in keys.chunks(STEP_DOCUMENTS) {
-            let step =
-                revival_step::Check { index: index.id, documents: keys.to_vec(), ..Default::default() };
-            steps.push((shard, step));
+    for index in map.wire().indexes.iter().filter(|index| needs_check(index)) {
+        let index_name = name(map.wire(), index).unwrap_or_default();
+        let mut by_shard = BTreeMap::<u32, Vec<&UniqueConflict>>::new();
+        for found in reported.iter().filter(|found| found.index == index_name) {
+            if let Some(shard) = found.documents.first().and_then(|first| map.shard_of_id(&first.id)) {
+                by_shard.entry(shard.id).or_default().push(found);
+            }
+        }
+        for (shard, conflicts) in by_shard {
+            steps.extend(conflicts.chunks(REPEAT_DOCUMENTS).map(|chunk| (index, shard, chunk.to_vec())));
         }
     }
     steps

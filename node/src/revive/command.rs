@@ -8,7 +8,7 @@ use borough_proto::wire::operate_reply::Result as Kind;
 use borough_proto::wire::revival_change::{Action, Start};
 use borough_proto::wire::{self, HashRange, catalog_command::Change};
 use borough_proto::{ClusterMap, NodeId, ShardId};
-use tokio::time::timeout;
+use tokio::time::Instant;
 
 use super::{check, report, survey};
 use crate::clock::now_ms;
@@ -85,15 +85,11 @@ async fn decide(node: &Arc<Node>, request: &wire::ReviveRequest) -> Result<Reviv
             "an earlier revival has removed these nodes; only the last report is kept".into(),
         ));
     }
-    if !request.validate_only && !report.conflicts.is_empty() {
-        let limit = node.peers.round_trips.extend(REPEAT_MAX, 2);
-        let checked = timeout(limit, Box::pin(check::repeat(node, &report.conflicts))).await;
-        // Otherwise all stay listed, so the operator repeats the command.
-        if let Ok(Ok(remaining)) = checked {
-            report.conflicts = remaining;
-        }
-    }
     report.waits = node.reports().revival_waits.lock().clone();
+    if !request.validate_only && !report.conflicts.is_empty() {
+        let deadline = Instant::now() + node.peers.round_trips.extend(REPEAT_MAX, 2);
+        Box::pin(check::repeat(node, &mut report, deadline)).await;
+    }
     Ok(report)
 }
 

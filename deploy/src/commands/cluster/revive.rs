@@ -142,8 +142,13 @@ fn describe(report: &Revival) -> String {
         report.unchecked_until.as_ref().map(|time| {
             format!("more transactions from before {time} may be partial; the logs no longer tell")
         }),
-        (report.omitted > 0)
-            .then(|| format!("findings that did not fit into the report: {}", report.omitted)),
+        (report.omitted > 0).then(|| {
+            format!(
+                "findings that did not fit into the report: {}; to find all duplicates, create the unique indexes again",
+                report.omitted
+            )
+        }),
+        report.waits.as_ref().map(|why| format!("{why}; run this command again")),
     ];
     [
         format!("removed {}, and revived their shards\n", nodes(report)),
