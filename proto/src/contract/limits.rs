@@ -78,6 +78,9 @@ pub const COLLECTION_SUBSCRIPTIONS_MAX: usize = 16;
 pub const CONSUMERS_MAX: usize = 32;
 /// Longest name of a consumer, in bytes: `jwt:` and the 255 that OpenID Connect allows for `sub`.
 pub const CONSUMER_BYTES_MAX: usize = 259;
+/// Most nodes that a revival names. Every member probes each of them.
+#[doc(hidden)]
+pub const LOST_NODES_MAX: usize = 1000;
 /// Most events of a pull, and most ack ids of a request.
 pub const PULL_EVENTS_MAX: usize = 1000;
 /// Longest lease. Extensions can follow each other without limit.

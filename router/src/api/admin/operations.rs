@@ -5,7 +5,7 @@ use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::format::{self, Feature};
 use borough_proto::http_api::{FormatUpgrade, RepairTime, Revive, SetEngine, SetReplicas};
-use borough_proto::limits::{DOCUMENT_BYTES_MAX, REPLICAS_MAX};
+use borough_proto::limits::{DOCUMENT_BYTES_MAX, LOST_NODES_MAX, REPLICAS_MAX};
 use borough_proto::problem::ProblemKind;
 use borough_proto::wire::{self, Control, operate_request::Call as Request};
 use http::StatusCode;
@@ -18,9 +18,6 @@ use crate::http::answer::{empty, json, json_value};
 use crate::http::path::NodeChange;
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
-
-/// Every member probes each node that a revival names (I8).
-const LOST_NODES_MAX: usize = 1000;
 
 /// `POST /admin/v1/rebalances`: the plan, or the operation that was started.
 ///
