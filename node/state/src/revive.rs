@@ -210,7 +210,8 @@ mod tests {
     }
 
     fn subscribed() -> wire::ClusterMap {
-        let info = wire::SubscriptionInfo { id: 5, revision: 5, collection: 1, ..Default::default() };
+        let kinds = vec![wire::ChangeKind::Created.into()];
+        let info = wire::SubscriptionInfo { id: 5, revision: 5, collection: 1, kinds, ..Default::default() };
         let changes = Some(wire::ChangeSettings { version: 1, collections: [(1, 1)].into() });
         wire::ClusterMap { epoch: 9, changes, subscriptions: vec![info], ..Default::default() }
     }
