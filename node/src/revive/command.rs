@@ -86,7 +86,7 @@ async fn decide(node: &Arc<Node>, request: &wire::ReviveRequest) -> Result<Reviv
         ));
     }
     report.waits = node.reports().revival_waits.lock().clone();
-    if !request.validate_only && !report.conflicts.is_empty() {
+    if !request.validate_only && report.state == "done" && !report.conflicts.is_empty() {
         let deadline = Instant::now() + node.peers.round_trips.extend(REPEAT_MAX, 2);
         Box::pin(check::repeat(node, &mut report, deadline)).await;
     }

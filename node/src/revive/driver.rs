@@ -1,12 +1,13 @@
 //! The meta leader's loop: takes the running revival from one entry of the catalog to the next.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::ClusterMap;
 use borough_proto::wire::revival_change::{Action, Switch};
 use borough_proto::wire::{self, catalog_command::Change};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{RETRY, Result, check, report, settle, survey};
 use crate::clock::now_ms;
@@ -17,6 +18,8 @@ use crate::placement::revival::next_choice;
 
 const POLL: Duration = Duration::from_millis(200);
 const RECORD_MAX: Duration = Duration::from_secs(5);
+/// How long an earlier revival's conflicts are checked again. Those that take longer stay in the report.
+const REPEAT_MAX: Duration = Duration::from_secs(10);
 
 /// Runs until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
@@ -100,9 +103,13 @@ async fn revive(node: &Arc<Node>, map: &ClusterMap) -> Result<Action> {
 /// Checks the indexes, and returns the end of the revival with its final report.
 async fn end(node: &Arc<Node>) -> Action {
     let conflicts = check::run(node).await;
-    tracing::info!(conflicts = conflicts.len(), "the revival has checked the indexes, and ends");
     let mut report = report::current(&node.catalog.catalog());
+    // That pass has not seen an earlier revival's conflicts outside the revived ranges.
+    Box::pin(check::repeat(node, &mut report, Instant::now() + REPEAT_MAX)).await;
+    report.conflicts.extend(conflicts);
+    let mut listed = BTreeSet::new();
+    report.conflicts.retain(|found| listed.insert(report::json(found)));
+    tracing::info!(conflicts = report.conflicts.len(), "the revival has checked the indexes, and ends");
     "done".clone_into(&mut report.state);
-    report.conflicts = conflicts;
     Action::End(report::stored(report))
 }

@@ -1,4 +1,4 @@
-//! The report of a revival, which the catalog keeps as JSON until the next one starts.
+//! The report of a revival, which the catalog keeps as JSON until the next one replaces it.
 
 use borough_proto::http_api::{Revival, RevivedShard, format_time};
 use borough_proto::wire;
@@ -10,6 +10,12 @@ const BYTES_MAX: usize = 512 << 10;
 pub(super) fn current(catalog: &wire::Catalog) -> Revival {
     let mut report: Revival = serde_json::from_str(&catalog.revival_report).unwrap_or_default();
     let Some(reviving) = catalog.map.as_ref().and_then(wire::ClusterMap::reviving) else { return report };
+    if report.state == "done" {
+        // That is an earlier revival's report. Its duplicates stay unprotected until they are checked again.
+        let conflicts = std::mem::take(&mut report.conflicts);
+        report = Revival::default();
+        report.conflicts = conflicts;
+    }
     let serves = reviving.shards.iter().all(|lost| lost.serves);
     (if serves { "checking" } else { "reviving" }).clone_into(&mut report.state);
     report.nodes.clone_from(&reviving.nodes);
@@ -62,5 +68,18 @@ mod tests {
         let kept = current(&catalog);
         assert!(catalog.revival_report.len() < BYTES_MAX && kept.omitted > 0);
         assert_eq!((kept.transactions.len() as u64 + kept.omitted, kept.conflicts.len()), (20_000, 10));
+    }
+
+    #[test]
+    fn the_next_revival_takes_over_only_the_conflicts() {
+        let mut report = Revival::default();
+        "done".clone_into(&mut report.state);
+        report.transactions = vec![DoubtfulTransaction::default()];
+        report.conflicts = vec![UniqueConflict::default(); 2];
+        let mut catalog = wire::Catalog { revival_report: stored(report), ..Default::default() };
+        let resharding = catalog.map.get_or_insert_default().resharding.get_or_insert_default();
+        resharding.reviving.get_or_insert_default().nodes.push(7);
+        let next = current(&catalog);
+        assert_eq!((next.nodes, next.transactions.len(), next.conflicts.len()), (vec![7], 0, 2));
     }
 }

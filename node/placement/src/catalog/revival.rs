@@ -68,9 +68,6 @@ fn start(catalog: &mut wire::Catalog, start: &Start, stamp_ms: u64) -> Result<wi
     let map = catalog.map.as_mut().ok_or("the cluster is not initialised")?;
     map.epoch += 1;
     let resharding = map.resharding.get_or_insert_default();
-    if resharding.reviving.is_none() {
-        catalog.revival_report.clear();
-    }
     let reviving = resharding.reviving.get_or_insert_default();
     reviving.id = map.epoch;
     for info in map.nodes.iter_mut().filter(|info| is_new(info)) {
