@@ -43,10 +43,14 @@ impl Shift {
         Ok(Record { version: self.of(record.version), ..record }.encode())
     }
 
-    /// A change record, with its new versions.
+    /// A change record, with its new versions. Its events get new ids too, or a worker could take them for repeats.
     pub fn of_change(self, stored: Bytes) -> Result<wire::ChangeRecord, StoreError> {
         let mut record: wire::ChangeRecord = crate::changes::decode(stored)?;
         (record.version, record.before_version) = (self.of(record.version), self.of(record.before_version));
+        // The id of a restored event has another cluster's position.
+        if record.origin.is_none() && record.change_position() > self.committed {
+            record.written_position = self.of(record.change_position());
+        }
         Ok(record)
     }
 }
@@ -251,6 +255,7 @@ mod tests {
         assert!(repeated.replayed && repeated.ops[0].succeeded());
         assert_eq!([repeated.ops[0].version, records[2].version], [tail; 2]);
         assert_eq!(records[2].before_version, records[1].version);
+        assert!(records.iter().all(|record| record.change_position() == record.version));
     }
 
     #[test]
