@@ -164,7 +164,8 @@ impl Feed {
                 && (self.cursor.follows(name) || records.clone().any(is_before_gap))
             {
                 return Err(expired(&format!(
-                    "after this position, collection {name:?} was recreated, restored or not recorded for a while"
+                    "after this position, collection {name:?} was recreated, restored or not recorded for a while, \
+                     or the id's shard was revived and may have lost changes; clear your copy"
                 )));
             }
         }
