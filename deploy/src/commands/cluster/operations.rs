@@ -25,6 +25,8 @@ pub(in crate::commands) mod growth;
 mod merge_down;
 mod nodes;
 
+/// How long a router's map may lag behind the catalog.
+const MAP_LAG_MAX: Duration = Duration::from_secs(5);
 /// Between two looks at an operation.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// For a call that changes an operation: it may have to wait for another leader of the catalog.
@@ -379,6 +381,31 @@ pub async fn follow(admin: &Admin, mut operation: OperationStatus) -> Result<Ope
     }
     bar.finish_and_clear();
     Ok(operation)
+}
+
+/// Follows the build of an index or the check of a reference, and returns the state in which it ended. A revival or a
+/// restore may cancel it and start it again as another operation, which `current` looks up.
+pub(in crate::commands) async fn follow_restarts(
+    admin: &Admin,
+    mut id: String,
+    current: impl AsyncFn() -> Option<String>,
+) -> Result<String> {
+    loop {
+        let state = follow(admin, admin.operation(&id).await?).await?.state;
+        if state != "cancelled" {
+            return Ok(state);
+        }
+        // The router's map may still show the old operation.
+        let since = Instant::now();
+        id = loop {
+            match current().await {
+                Some(next) if next != id => break next,
+                Some(_) if since.elapsed() < MAP_LAG_MAX => tokio::time::sleep(LOOK_EVERY).await,
+                _ => return Ok(state),
+            }
+        };
+        say(&format!("it has started again as operation {id}"));
+    }
 }
 
 /// Follows an operation and prints how it ended.

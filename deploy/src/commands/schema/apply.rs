@@ -18,7 +18,8 @@ use self::plan::{Action, Plan};
 use self::usage::Usage;
 use crate::cli::ApplyArgs;
 use crate::commands::client;
-use crate::commands::cluster::operations::{admin, follow};
+use crate::commands::cluster::operations::admin;
+use crate::commands::schema::indexes::follow_build;
 use crate::commands::schema::references::follow_check;
 use crate::exit::{print, print_data, say, warn};
 use crate::text;
@@ -274,11 +275,7 @@ async fn wait_for(admin: &Admin, collection: &str, name: &str) -> Result<()> {
         return Ok(());
     }
     say(&format!("waiting for index {collection}/{name}"));
-    let build = follow(admin, admin.operation(&index.operation).await?).await?;
-    ensure!(
-        build.state == "done",
-        "the build of index {collection}/{name} did not complete: {}",
-        build.state
-    );
+    let state = follow_build(admin, collection, &index).await?;
+    ensure!(state == "done", "the build of index {collection}/{name} did not complete: {state}");
     Ok(admin.wait_for_index(collection, name).await?)
 }

@@ -1,11 +1,12 @@
 //! `borough index create|list|delete`.
 
 use anyhow::{Result, ensure};
-use borough_proto::http_api::{FieldType, IndexDefinition};
+use borough_client::Admin;
+use borough_proto::http_api::{FieldType, Index, IndexDefinition};
 
 use crate::cli::{CreateIndexArgs, IndexCommand};
 use crate::commands::client;
-use crate::commands::cluster::operations::{admin, follow};
+use crate::commands::cluster::operations::{admin, follow_restarts};
 use crate::commands::schema::collections::line;
 use crate::exit::warn;
 
@@ -39,11 +40,20 @@ async fn create(args: &CreateIndexArgs) -> Result<()> {
         warn(&warning);
     }
     if args.wait && !index.is_ready() {
-        let build = follow(&admin, admin.operation(&index.operation).await?).await?;
-        ensure!(build.state == "done", "the build of index {} did not complete: {}", args.name, build.state);
+        let state = follow_build(&admin, &args.collection, &index).await?;
+        ensure!(state == "done", "the build of index {} did not complete: {state}", args.name);
         index = admin.index(&args.collection, &args.name).await?;
     }
     line(&index)
+}
+
+/// Shows the progress of an index's build, and returns the state in which it ended.
+pub(super) async fn follow_build(admin: &Admin, collection: &str, index: &Index) -> Result<String> {
+    let current = async || {
+        let found = admin.index(collection, &index.name).await.ok()?;
+        (found.definition() == index.definition()).then_some(found.operation)
+    };
+    follow_restarts(admin, index.operation.clone(), current).await
 }
 
 fn definition(args: &CreateIndexArgs) -> Result<IndexDefinition> {

@@ -6,7 +6,7 @@ use borough_proto::http_api::{Reference, ReferenceDefinition};
 
 use crate::cli::{CreateReferenceArgs, ReferenceCommand};
 use crate::commands::client;
-use crate::commands::cluster::operations::{admin, follow};
+use crate::commands::cluster::operations::{admin, follow_restarts};
 use crate::commands::schema::collections::line;
 use crate::exit::warn;
 
@@ -54,7 +54,11 @@ async fn create(args: &CreateReferenceArgs) -> Result<()> {
 pub(super) async fn follow_check(admin: &Admin, collection: &str, reference: &Reference) -> Result<()> {
     let name = &reference.name;
     if let Some(operation) = &reference.operation {
-        let state = follow(admin, admin.operation(operation).await?).await?.state;
+        let current = async || {
+            let found = admin.reference(collection, name).await.ok()?;
+            (found.definition() == reference.definition()).then_some(found.operation?)
+        };
+        let state = follow_restarts(admin, operation.clone(), current).await?;
         ensure!(state == "done", "the check of reference {collection}/{name} did not complete: {state}");
     }
     Ok(admin.wait_for_reference(collection, name).await?)

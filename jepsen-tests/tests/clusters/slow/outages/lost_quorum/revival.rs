@@ -189,7 +189,13 @@ async fn without_a_survivor() -> Result<()> {
     http.post("/admin/v1/cluster:revive", &json!({"nodes": [3]})).expect(409).await?;
     let (leader, request) = (cluster.meta_leader().await?, json!({"nodes": [3], "allowEmpty": true}));
     let starting = async { http.post("/admin/v1/cluster:revive", &request).send().await.map(drop) };
-    crash(&mut cluster, leader, "revival-settled", starting).await?;
+    let reviving = async {
+        until(HEAL_LIMIT, "the build", || http.get("/admin/v1/collections/users/indexes/name").expect(200))
+            .await?;
+        crash(&mut cluster, leader, "revival-settled", starting).await
+    };
+    // The revival starts this build again, as another operation.
+    tokio::try_join!(shell.ok("index create users name --field name --unique --wait"), reviving)?;
     until(HEAL_LIMIT, "the report", || shell.says("cluster revive 3", "Lost: all documents")).await?;
 
     http.get(&watch).refused(ProblemKind::POSITION_EXPIRED).await?;
