@@ -186,7 +186,8 @@ pub async fn copies(cluster: &Cluster) -> Result<()> {
     let export = borough(http, "export source --full", "", 0).await?.out;
     borough(http, "import imported -", &export, 0).await?;
     borough(http, "import imported - --verify", &export, 0).await?;
-    borough(http, &format!("backup run --to {}", backup.display()), "", 0).await?;
+    // A chain would hold the changes that a later case expects to be trimmed.
+    borough(http, &format!("backup run --one-off --to {}", backup.display()), "", 0).await?;
     borough(http, &format!("restore --from {} --collection source --as restored", backup.display()), "", 0)
         .await?;
     for name in ["imported", "restored"] {
