@@ -410,13 +410,13 @@ impl ShardMachine {
         self.stalls.lock().retain(|&subscription, _| memory.is_stalled(subscription));
         drop(memory);
         self.writes.fetch_add(replies.len() as u64, Ordering::Relaxed);
-        for (key, record) in applied.touched {
-            if defect::has(Defect::StaleCache) {
-                continue;
+        // With this defect, apply stops using the cache, so that only reads are wrong.
+        if !defect::has(Defect::StaleCache) {
+            for (key, record) in applied.touched {
+                self.cache.update(space.instance(), key, record);
             }
-            self.cache.update(space.instance(), key, record);
+            *self.cached_as.lock() = cached_as;
         }
-        *self.cached_as.lock() = cached_as;
         self.locks.publish(&applied.events);
         // After the locks: a backfill that finds its index must also find the prepares before it.
         if let Some(indexes) = new_indexes {
