@@ -2,7 +2,7 @@
 
 use borough_proto::limits::SHARDS_MAX;
 use borough_proto::wire::revival_change::{Action, Choice, Start, Switch};
-use borough_proto::wire::{self, HashRange, IndexState, MoveStep, NodeState, ReplicaRole};
+use borough_proto::wire::{self, HashRange, IndexState, MoveStep, NodeState, OperationState, ReplicaRole};
 use borough_proto::{GroupId, ShardId};
 
 use super::operations::is_unfinished;
@@ -170,8 +170,13 @@ fn switch(catalog: &mut wire::Catalog, switch: Switch, stamp_ms: u64) -> Option<
     map.epoch += 1;
     // What their builds have claimed in the lost shards may be gone.
     let builds = map.indexes.iter().filter(|info| info.has_claims() && info.state() != IndexState::Ready);
-    let builds = builds.cloned().collect();
-    references::check_again(catalog, builds, stamp_ms);
+    for build in Vec::from_iter(builds.cloned()) {
+        let is_paused = build.state() == IndexState::Paused;
+        references::check_again(catalog, vec![build], stamp_ms);
+        if let Some(operation) = catalog.operations.last_mut().filter(|_| is_paused) {
+            operation.set_state(OperationState::Paused);
+        }
+    }
     // The backups may have writes that are lost, and no change record would take those back.
     catalog.chain_expires_ms.clear();
     catalog.revival_report = switch.report;

@@ -135,6 +135,30 @@ fn the_best_survivor_takes_the_place_of_its_shard() {
 }
 
 #[test]
+fn the_builds_of_unique_indexes_start_again_and_a_paused_one_stays_paused() {
+    let mut cluster = Cluster::new(&[[3, 6, 7]]);
+    let collection = Some(wire::CollectionInfo { name: "users".to_owned(), ..Default::default() });
+    cluster.change(Change::PutCollection(wire::PutCollectionRequest { collection, kept: None }));
+    let collection = cluster.map().wire().collections[0].id;
+    for name in ["running", "paused"] {
+        let fields = vec![wire::IndexField { path: name.to_owned(), ..Default::default() }];
+        let name = name.to_owned();
+        let index = Some(wire::IndexInfo { collection, name, fields, unique: true, ..Default::default() });
+        assert_eq!(
+            cluster.change(Change::Index(wire::IndexChange { index, ..Default::default() })).refused,
+            ""
+        );
+    }
+    cluster.0.operations[1].set_state(OperationState::Paused);
+    cluster.start(&[6, 7], false);
+    let choice = cluster.choice(&[survivor(3, 3, 800)]).unwrap().unwrap();
+    assert!(cluster.act(Action::Choose(choice)) && cluster.switch(&[1]));
+    let builds =
+        Vec::from_iter(cluster.map().wire().indexes.iter().map(|info| (info.operation, info.state())));
+    assert_eq!(builds, [(3, wire::IndexState::Building), (4, wire::IndexState::Paused)]);
+}
+
+#[test]
 fn a_survivor_that_is_lost_meanwhile_is_replaced_and_an_empty_start_must_be_allowed() {
     let mut cluster = Cluster::new(&[[3, 6, 7], [1, 2, 4]]);
     cluster.start(&[6, 7], false);
