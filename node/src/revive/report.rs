@@ -11,10 +11,9 @@ pub(super) fn current(catalog: &wire::Catalog) -> Revival {
     let mut report: Revival = serde_json::from_str(&catalog.revival_report).unwrap_or_default();
     let Some(reviving) = catalog.map.as_ref().and_then(wire::ClusterMap::reviving) else { return report };
     if report.state == "done" {
-        // That is an earlier revival's report. Its duplicates stay unprotected until they are checked again.
-        let conflicts = std::mem::take(&mut report.conflicts);
-        report = Revival::default();
-        report.conflicts = conflicts;
+        // That is an earlier revival's report. Its duplicates, listed or not, stay unprotected until they are checked again.
+        let earlier = std::mem::take(&mut report);
+        (report.conflicts, report.omitted) = (earlier.conflicts, earlier.omitted);
     }
     let serves = reviving.shards.iter().all(|lost| lost.serves);
     (if serves { "checking" } else { "reviving" }).clone_into(&mut report.state);
@@ -75,11 +74,12 @@ mod tests {
         let mut report = Revival::default();
         "done".clone_into(&mut report.state);
         report.transactions = vec![DoubtfulTransaction::default()];
-        report.conflicts = vec![UniqueConflict::default(); 2];
+        (report.conflicts, report.omitted) = (vec![UniqueConflict::default(); 2], 5);
         let mut catalog = wire::Catalog { revival_report: stored(report), ..Default::default() };
         let resharding = catalog.map.get_or_insert_default().resharding.get_or_insert_default();
         resharding.reviving.get_or_insert_default().nodes.push(7);
         let next = current(&catalog);
         assert_eq!((next.nodes, next.transactions.len(), next.conflicts.len()), (vec![7], 0, 2));
+        assert_eq!(next.omitted, 5);
     }
 }
