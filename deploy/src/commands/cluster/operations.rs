@@ -388,7 +388,7 @@ pub async fn follow(admin: &Admin, mut operation: OperationStatus) -> Result<Ope
 pub(in crate::commands) async fn follow_restarts(
     admin: &Admin,
     mut id: String,
-    current: impl AsyncFn() -> Option<String>,
+    current: impl AsyncFn() -> Result<Option<String>, Error>,
 ) -> Result<String> {
     loop {
         let state = follow(admin, admin.operation(&id).await?).await?.state;
@@ -399,9 +399,10 @@ pub(in crate::commands) async fn follow_restarts(
         let since = Instant::now();
         id = loop {
             match current().await {
-                Some(next) if next != id => break next,
-                Some(_) if since.elapsed() < MAP_LAG_MAX => tokio::time::sleep(LOOK_EVERY).await,
-                _ => return Ok(state),
+                Ok(Some(next)) if next != id => break next,
+                Ok(Some(_)) if since.elapsed() < MAP_LAG_MAX => tokio::time::sleep(LOOK_EVERY).await,
+                Ok(_) | Err(Error::NotFound(_)) => return Ok(state),
+                Err(error) => return Err(error.into()),
             }
         };
         say(&format!("it has started again as operation {id}"));

@@ -50,8 +50,8 @@ async fn create(args: &CreateIndexArgs) -> Result<()> {
 /// Shows the progress of an index's build, and returns the state in which it ended.
 pub(super) async fn follow_build(admin: &Admin, collection: &str, index: &Index) -> Result<String> {
     let current = async || {
-        let found = admin.index(collection, &index.name).await.ok()?;
-        (found.definition() == index.definition()).then_some(found.operation)
+        let found = admin.index(collection, &index.name).await?;
+        Ok((found.definition() == index.definition()).then_some(found.operation))
     };
     follow_restarts(admin, index.operation.clone(), current).await
 }

@@ -55,8 +55,9 @@ pub(super) async fn follow_check(admin: &Admin, collection: &str, reference: &Re
     let name = &reference.name;
     if let Some(operation) = &reference.operation {
         let current = async || {
-            let found = admin.reference(collection, name).await.ok()?;
-            (found.definition() == reference.definition()).then_some(found.operation?)
+            let found = admin.reference(collection, name).await?;
+            let is_same = found.definition() == reference.definition();
+            Ok(found.operation.filter(|_| is_same))
         };
         let state = follow_restarts(admin, operation.clone(), current).await?;
         ensure!(state == "done", "the check of reference {collection}/{name} did not complete: {state}");
