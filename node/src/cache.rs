@@ -4,7 +4,7 @@
 //! the placeholder of a key that it changes, so a fill that read before the change cannot be kept. A reader that
 //! joined such a fill had a read barrier from before the change, or it would have waited for apply to be done.
 //! Entries belong to one opening of a space, never to be had again: what is left of a replica that went away, or whose
-//! data a snapshot replaced, is never asked for, and a [`Sweep`] removes it.
+//! data a snapshot replaced, is never asked for, and a `Sweep` removes it.
 //!
 //! Queries keep their shard's apply out while they read, so they fill without a placeholder. They also keep index rows
 //! here (`shard/row_cache.rs`).

@@ -2,7 +2,7 @@
 //!
 //! A shard's time never goes back (I5) and expired documents are deleted, so trusting one wall clock would do permanent
 //! damage. Node time therefore advances with the boot clock, which includes suspends, and slews small errors away by at most
-//! 10 %. It steps only in [`follow`], to the time that the members' clocks [`vote`] for, once that has persisted.
+//! 10 %. It steps only in `follow`, to the time that the members' clocks `vote` for, once that has persisted.
 //!
 //! A node whose clock is outvoted keeps leading, because refusing to lead would turn a clock fault into an
 //! outage. If most clocks are wrong, they overrule a right one.

@@ -1,4 +1,4 @@
-//! `borough export`: documents as [`plain`] NDJSON, or in the lossless [`mod@format`].
+//! `borough export`: documents as `plain` NDJSON, or in the lossless `format`.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! `borough import`: loads a file in parallel requests, in bounded memory, and can resume.
 //!
-//! A blocking thread [`read`]s the input into windows of [`rows`]. The [`pump`] splits each window into [`requests`] and
-//! [`send`]s them, in the order that [`unique`] values need. Rows that come before their targets are [`deferred`].
-//! The [`report`] counts the results and saves the [`progress`].
+//! A blocking thread reads the input into windows of `rows`. The `pump` splits each window into `requests` and
+//! sends them, in the order that `unique` values need. Rows that come before their targets are `deferred`.
+//! The `report` counts the results and saves the `progress`.
 //!
 //! Every format is streamed, so an array or a gzip file of 1 GiB takes less than 400 MiB of memory.
 

@@ -1,7 +1,7 @@
 //! `borough migrate`: moves tables from a running PostgreSQL. `borough_postgres::migration` has that side.
 //!
-//! One [`worker`] at a time follows the slot, and in between continues a [`scan`] that copies or verifies a table.
-//! Changed rows go through [`sync`], and all writes through the [`lease`]. The [`state`] is saved before the slot advances,
+//! One `worker` at a time follows the slot, and in between continues a `scan` that copies or verifies a table.
+//! Changed rows go through `sync`, and all writes through the `lease`. The `state` is saved before the slot advances,
 //! so any step can be repeated.
 
 use std::time::{Duration, Instant};

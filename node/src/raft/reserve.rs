@@ -30,7 +30,7 @@ fn low_bytes(limit: u64) -> u64 {
     (limit / 2).min(LOW_BYTES_MAX)
 }
 
-/// Whether more than half of `limit`, or more than [`LOW_BYTES_MAX`], is free in `dir`. Asks the file system each time,
+/// Whether more than half of `limit`, or more than `LOW_BYTES_MAX`, is free in `dir`. Asks the file system each time,
 /// because catching up can use the reserve between two periodic checks.
 pub fn has_reserve(dir: &Path, limit: u64) -> bool {
     crate::disk::free_bytes(dir).is_ok_and(|free| free > low_bytes(limit))

@@ -1,6 +1,6 @@
 //! Splits and merges: copy the source shards into new ones, seal the sources, and swap them in the catalog (I16).
 //!
-//! The meta leader decides when ([`schedule`]) and takes every step ([`driver`]). It calls the leaders of the shards
+//! The meta leader decides when ([`schedule`]) and takes every step (`driver`). It calls the leaders of the shards
 //! ([`serve`]). A replaced shard passes late requests on to its successors ([`forward`]). In a local split,
 //! each node writes its own replicas of the targets (`pass`).
 

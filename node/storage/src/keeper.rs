@@ -1,7 +1,7 @@
 //! Notices files of a running node that were deleted or replaced, and restores them from its open descriptors (I17).
 //!
 //! A deleted file keeps its content for as long as it is open, so nothing is lost unless the process ends. The log and
-//! the engines know which files they need and how to write them again. They do that through [`Keeper::restore`], which
+//! the engines know which files they need and how to write them again. They do that through `Keeper::restore`, which
 //! first makes sure that the directory is still this process's, and records the loss for the node's report.
 //! The directory's small files are kept open and restored here.
 //!

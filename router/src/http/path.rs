@@ -541,7 +541,7 @@ pub fn document_path(collection: &str, id: &str, sort: Option<&str>) -> Option<S
     Some(path)
 }
 
-/// `text` as a path segment that [`Target::parse`] reads back.
+/// `text` as a path segment that `Target::parse` reads back.
 pub fn escape(text: &str) -> Cow<'_, str> {
     percent_encoding::utf8_percent_encode(text, SEGMENT).into()
 }

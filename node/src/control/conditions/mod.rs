@@ -111,7 +111,7 @@ pub(crate) fn status(node: &Node, catalog: &wire::Catalog) -> ClusterDetails {
     document(catalog, &node.observed.lock(), &node.config, now_ms())
 }
 
-/// [`status`] for a periodic caller, which keeps `definitions`. It lacks `format4_definitions`.
+/// [`status()`] for a periodic caller, which keeps `definitions`. It lacks `format4_definitions`.
 pub(super) fn repeated_status(
     node: &Node,
     catalog: &wire::Catalog,
