@@ -56,11 +56,29 @@ pub async fn run(nodes: Vec<String>, cert_dir: Option<&Path>) -> Result<()> {
     let admin = usable_admin(dir)?;
 
     let Listing { addr, time_ms, renewable } = list(&nodes, dir).await?;
-    let renewals = sign(dir, &renewable, time_ms);
     // `borough cert ca --renew` may have renewed the CA.
-    call(&addr, dir, &[&renewals[..], &admin.cas[..]].concat()).await?;
+    let mut reply = deliver(&addr, dir, &sign(dir, &renewable, time_ms), &admin.cas).await?;
+    // By now every member has told the node what it holds. A machine that has just started may keep a key that seemed
+    // abandoned, and another may only now have found the key that `borough serve --install` gave it.
+    let listed = reply.renewable.iter().filter_map(|der| Certificate::from_der(der));
+    let is_new = |found: &Certificate| renewable.iter().all(|old| old.key() != found.key());
+    let late: Vec<Certificate> = listed.filter(is_new).collect();
+    if !late.is_empty() {
+        reply = deliver(&addr, dir, &sign(dir, &late, time_ms), &[]).await?;
+    }
+    report(&reply.members, renewed_until_ms(time_ms))
+}
+
+/// Sends `renewals` and `cas` to the node, stores those that belong in `dir`, and waits for the members to take theirs.
+async fn deliver(
+    addr: &str,
+    dir: &Path,
+    renewals: &[Certificate],
+    cas: &[Certificate],
+) -> Result<wire::RenewReply> {
+    call(addr, dir, &[renewals, cas].concat()).await?;
     for held in [Role::Admin.name(), BACKUP_ROLE].into_iter().filter_map(|name| Held::read(dir, name)) {
-        for renewal in &renewals {
+        for renewal in renewals {
             held.adopt(renewal);
         }
         owner::act_as(dir, || held.store())?;
@@ -69,17 +87,7 @@ pub async fn run(nodes: Vec<String>, cert_dir: Option<&Path>) -> Result<()> {
         let until = format_time(renewal.not_after_ms);
         print(&format!("renewed the certificate {:?} until {until}\n", renewal.subject))?;
     }
-    let mut reply = wait_for_delivery(&addr, dir).await?;
-    // A machine may only now have found the key that `borough serve --install` gave it.
-    let listed = reply.renewable.iter().filter_map(|der| Certificate::from_der(der));
-    let is_new = |found: &Certificate| renewable.iter().all(|old| old.key() != found.key());
-    let installed: Vec<Certificate> =
-        listed.filter(|found| found.roles().contains(&Role::Node) && is_new(found)).collect();
-    if !installed.is_empty() {
-        call(&addr, dir, &sign(dir, &installed, time_ms)).await?;
-        reply = wait_for_delivery(&addr, dir).await?;
-    }
-    report(&reply.members, renewed_until_ms(time_ms))
+    wait_for_delivery(addr, dir).await
 }
 
 /// The admin certificate in `dir`. If it has expired, it is renewed in memory, because the nodes would refuse it.

@@ -117,6 +117,8 @@ pub fn update_backup(dir: &Directory, url: Option<&str>) -> Result<()> {
     if !folder.exists() || !certs.knows_cluster() {
         return Ok(());
     }
+    // Another caller that has read an older certificate must not write it last. Some file systems have no locks.
+    let _lock = std::fs::File::open(&folder).ok().filter(|folder| folder.lock().is_ok());
     for (name, mode) in [("ca.crt", ca::PUBLIC), ("backup.key", ca::PRIVATE), ("backup.crt", ca::PUBLIC)] {
         if certs.file(name).exists() {
             update_file(&folder.join(name), &text::read_file(&certs.file(name))?, mode)?;

@@ -14,31 +14,36 @@ struct Later {
 }
 
 impl Later {
-    /// Two machines that have been stopped. The first has the CA's key.
-    async fn new() -> Result<Self> {
+    /// The machine `a`, which has the CA's key, and `others`. All have been stopped.
+    async fn new(others: &[&str]) -> Result<Self> {
         let site = Site::new()?;
-        let mut first = site.serve("a", &format!("--address @1 --port {PORT} --name {NAME}")).await?;
-        site.invite(&format!("@2 --name {NAME} --out ~/2")).await?;
-        let mut second = site.serve("b", "--join ~/2").await?;
-        site.settled("@1", &[1, 2]).await?;
+        let mut machines = vec![site.serve("a", &format!("--address @1 --port {PORT} --name {NAME}")).await?];
+        let mut ids = vec![1];
+        for (name, id) in others.iter().zip(2..) {
+            site.invite(&format!("@{id} --name {NAME} --out ~/{id}")).await?;
+            machines.push(site.serve(name, &format!("--join ~/{id}")).await?);
+            ids.push(id);
+        }
+        site.settled("@1", &ids).await?;
         copy(&site.path("a/backup"), &site.path("worker"))?;
-        until(LIMIT, "the first machine to have stored the second's certificate", || async {
+        until(LIMIT, "the first machine to have stored the others' certificates", || async {
             let stored = std::fs::read(site.path("a/node/certificates.bin"))?;
-            let wanted = certificate(&site, "b/certs/node.crt")?.der;
-            ensure!(stored.windows(wanted.len()).any(|bytes| *bytes == *wanted));
+            for name in others {
+                let wanted = certificate(&site, &format!("{name}/certs/node.crt"))?.der;
+                ensure!(stored.windows(wanted.len()).any(|bytes| *bytes == *wanted));
+            }
             Ok(())
         })
         .await?;
-        first.kill()?;
-        second.kill()?;
+        machines.iter_mut().try_for_each(Process::kill)?;
         let clock = Shim::create(preload::library()?, &site.path("shim"), &site.path("none"), false)?;
         Ok(Self { site, clock })
     }
 
-    async fn start_on_day(&self, day: u64) -> Result<Vec<Process>> {
+    async fn start_on_day(&self, day: u64, names: &[&str]) -> Result<Vec<Process>> {
         self.clock.set(Word::WallOffsetNs, day * DAY_NS)?;
         let mut machines = Vec::new();
-        for name in ["a", "b"] {
+        for name in names {
             let line = format!("serve --data-dir ~/{name} --existing --set admin-listen=127.0.0.1:0");
             machines.push(Process::start(
                 name,
@@ -79,11 +84,11 @@ fn certificate(site: &Site, file: &str) -> Result<Certificate> {
 
 #[tokio::test]
 async fn a_cluster_that_was_off_past_its_expiry_renews_itself_and_its_backup_job() -> Result<()> {
-    let later = Later::new().await?;
+    let later = Later::new(&["b"]).await?;
     let files = ["a/certs/node.crt", "b/certs/node.crt", "a/certs/admin.crt", "a/backup/backup.crt"];
     let old = files.iter().map(|file| certificate(&later.site, file)).collect::<Result<Vec<_>>>()?;
     ensure!(old.iter().take(2).all(|machine| machine.names.iter().any(|name| name == NAME)));
-    let _machines = later.start_on_day(400).await?;
+    let _machines = later.start_on_day(400, &["a", "b"]).await?;
     for (file, old) in files.iter().zip(&old) {
         later.renewed(file, old).await?;
         until(LIMIT, "a quorum to renew for the full term", || async {
@@ -152,13 +157,13 @@ mod long {
     #[tokio::test]
     #[ignore = "slow: the machines reload their certificates only every ten seconds"]
     async fn one_command_renews_a_cluster_whose_ca_is_elsewhere() -> Result<()> {
-        let later = Later::new().await?;
+        let later = Later::new(&["b"]).await?;
         copy(&later.site.path("a/certs"), &later.site.path("laptop"))?;
         std::fs::remove_file(later.site.path("a/certs/ca.key"))?;
         let files = ["a/certs/node.crt", "b/certs/node.crt", "laptop/admin.crt", "a/backup/backup.crt"];
         let old = files.iter().map(|file| certificate(&later.site, file)).collect::<Result<Vec<_>>>()?;
         let ca_expiry = expiry(&later.site.path("b/certs/ca.crt"))?;
-        let machines = later.start_on_day(330).await?;
+        let machines = later.start_on_day(330, &["a", "b"]).await?;
         until(LIMIT, "the warnings", || async {
             ensure!(machines.iter().all(|machine| machine.stderr().contains("borough cert renew")));
             Ok(())
@@ -175,6 +180,24 @@ mod long {
             Ok(())
         })
         .await
+    }
+
+    #[tokio::test]
+    #[ignore = "slow: the machines reload their certificates only every ten seconds"]
+    async fn the_keys_of_a_machine_that_starts_during_the_command_are_renewed() -> Result<()> {
+        let later = Later::new(&["b", "c"]).await?;
+        copy(&later.site.path("a/certs"), &later.site.path("laptop"))?;
+        std::fs::remove_file(later.site.path("a/certs/ca.key"))?;
+        let admin = certificate(&later.site, "laptop/admin.crt")?;
+        let backup = certificate(&later.site, "a/backup/backup.crt")?;
+        let _others = later.start_on_day(330, &["b", "c"]).await?;
+        // Until then, the others take the backup key for abandoned.
+        let start_first = async {
+            later.renewed("laptop/admin.crt", &admin).await?;
+            later.start_on_day(330, &["a"]).await
+        };
+        let (_printed, _first) = tokio::try_join!(later.ok("cert renew --cert-dir ~/laptop"), start_first)?;
+        later.renewed("a/backup/backup.crt", &backup).await
     }
 
     #[tokio::test]
