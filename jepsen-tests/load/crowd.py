@@ -3,7 +3,9 @@
 import argparse
 import asyncio
 import contextlib
+import json
 import socket
+import subprocess
 import sys
 import time
 from collections.abc import Callable, Coroutine
@@ -11,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from cluster import call
+from cluster import call, environment
 from connection import RETRYABLE, Connection, Request
 from machines import MIB, NODE_PORT, WAIT_SECONDS, Cluster, Failure, repeating, serve
 
@@ -199,16 +201,34 @@ class Test:
             self.act_as_light_user()
             await self.be_served(idle, self.read)
 
+    def connect_at_once(self) -> None:
+        """Each caller sends one request. `borough bench` plays them, because one Python process would need longer for
+        all their handshakes than the router allows for each."""
+        callers, requests = self.form.tls_connections, self.cluster.directory / "requests.json"
+        requests.write_text(json.dumps({"get": {"method": "GET", "path": self.read.target, "expect": "light"}}))
+        command = [str(self.cluster.borough), "bench", "--json", f"--requests={requests}", "--mix=get=1", "--preloaded"]
+        command += [f"--router={self.machine.url}", f"--ca={self.cluster.founder / 'certs/ca.crt'}"]
+        command += [f"--connections={callers}", f"--rate={callers * 128}", f"--seconds={1 / 128}", "--warm-up=0"]
+        command += [f"--timeout={TIMEOUT_MS / 1000}"]
+        variables = environment() | {"BOROUGH_TOKEN": self.token}
+        done = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+        if not done.stdout:
+            raise Failure(f"the callers did not start: {done.stderr}")
+        report = json.loads(done.stdout)
+        # A busy router may ask for a retry, but must not close the connection.
+        served, retries = report["all"]["requests"], report["errors"].get("get answered 503", 0)
+        if served == 0 or served + retries != callers:
+            raise Failure(f"{served} of {callers} callers with a token were served: {report['errors']}")
+
     async def burst(self) -> None:
-        """All connect at once. A few have the largest head."""
+        """All connect at once. Then a few send the largest head."""
+        self.connect_at_once()
         large = Request("GET", self.read.target, f"{self.token}\r\nPadding: {'x' * HEAD_BYTES}")
-        callers = [Connection(self.machine, self.cluster.tls) for _ in range(self.form.tls_connections)]
-        try:
-            await asyncio.gather(*(self.be_served(caller, self.read) for caller in callers[10:]))
-            await asyncio.gather(*(self.be_served(caller, large) for caller in callers[:10]))
-        finally:
+        with contextlib.ExitStack() as stack:
+            callers = [Connection(self.machine, self.cluster.tls) for _ in range(10)]
             for caller in callers:
-                caller.close()
+                stack.callback(caller.close)
+            await asyncio.gather(*(self.be_served(caller, large) for caller in callers))
 
     def run(self, name: str, step: Callable[[], Coroutine[None, None, None]], growth_bytes_max: int) -> None:
         print(f"{name:40}", end=" ", flush=True)
