@@ -1,22 +1,26 @@
-"""Takes three machines with one large shard through a repair, a purge, a restart, a backup and a split, under load.
+"""Takes three machines with one large shard through a repair, a failover, a backup, a split and more, under load.
 
 Three `borough serve` run on this machine. The default size should fit into 64 GB of disk, and `--random-percent 100`
 needs about 150 GB. `--size 20MB --rate 50` tries the script.
 
-  load     fills the only shard
-  repair   destroys a machine, and replaces it with a new one
-  purge    deletes a document, and has every replica rewritten
-  restart  kills the leader, and starts it with a cold page cache
-  backup   takes a full backup, and verifies it
-  split    makes the first split. Automatic splits are off, because the machines share a disk
-  export   compares every byte of every document, and the replicas with each other
+  load      fills the only shard
+  repair    destroys a machine, and replaces it with a new one
+  purge     deletes a document, and has every replica rewritten
+  restart   kills the leader, and starts it with a cold page cache
+  failover  sends PATCHes for ten seconds while it evicts all files from the page cache, and then kills the leader
+  backup    takes a full backup, and verifies it
+  split     makes the first split. Automatic splits are off, because the machines share a disk
+  undo      takes a full backup, overwrites the 1,000 documents of one id, and restores that id to the time before
+  export    compares every byte of every document, and the replicas with each other
 
-The steps from the repair to the split run under steady PUTs, and print their time and the longest write. The figure
-`snapshots sent / data` should be about 1 for the repair, and 0 for the restart.
+The steps between the load and the export run under steady PUTs, and print their time and the longest write. The figure
+`snapshots sent / data` should be about 1 for the repair, and 0 for the restart. For a failover with data on disk, `--set`
+a small `cache-bytes` and `engine-cache-bytes`.
 """
 
 import argparse
 import contextlib
+import dataclasses
 import json
 import shutil
 import subprocess
@@ -37,11 +41,13 @@ from machines import Machines, number
 from nodes import Failure, Node, expect
 from steps import Data, Steps
 
-STEPS = ["load", "repair", "purge", "restart", "backup", "split", "export"]
+STEPS = ["load", "repair", "purge", "restart", "failover", "backup", "split", "undo", "export"]
 # One run of the load generator, after which it reports.
 SLICE_SECONDS = 5
 # The load writes to so many ids that it seldom repeats one, which is the worst case for a snapshot and a journal.
 LOAD_KEYS = 2_000_000
+PATCH_SECONDS = 10
+TENANT_DOCUMENTS = 1000
 # A step that is slower hangs.
 BYTES_PER_SECOND_MIN = 1e6
 
@@ -53,7 +59,7 @@ class ShardSteps(Steps):
 
     def run(self, step: str) -> None:
         self.cluster.allow(600)
-        self.victim = self.cluster.leader() if step == "restart" else self.cluster.nodes[-1]
+        self.victim = self.cluster.leader() if step in ("restart", "failover") else self.cluster.nodes[-1]
         self.cluster.avoid(self.victim)
         super().run(step)
 
@@ -142,6 +148,29 @@ class ShardSteps(Steps):
             cluster.wait("every machine has every shard", cluster.is_whole)
         self.report("snapshots sent / data", (self.snapshot_bytes(others) - before) / self.data.size())
 
+    def failover(self) -> None:
+        """A follower must apply the PATCHes before it can serve, and reads their documents from the disk for that."""
+        cluster, leader, requests = self.cluster, self.victim, self.directory / "requests.json"
+        # The documents keep their content.
+        patch = {"method": "PATCH", "path": "/v1/kept/{key}", "body": {"version": 0}}
+        patch["headers"] = {"content-type": "application/merge-patch+json"}
+        requests.write_text(json.dumps({"patch": patch}))
+        arguments = [f"--requests={requests}", "--mix=patch=1", f"--keys={self.data.kept.count}", "--preloaded", "--json"]
+        arguments += ["--warm-up=0", f"--seconds={PATCH_SECONDS}", f"--seed={time.time_ns() % 2**32}"]
+        memory.evict(cluster.directory, sync=True)
+        usual, cluster.evicts_every = cluster.evicts_every, 0.1
+        try:
+            self.report("PATCHes/s", json.loads(cluster.run("bench", *arguments))["perSecond"])
+        finally:
+            cluster.evicts_every = usual
+        leader.kill()
+        with self.timed("until a write succeeds, s"):
+            cluster.request("PUT", "/v1/probes/failover", {})
+        cluster.request("DELETE", "/v1/probes/failover")
+        leader.start()
+        cluster.wait_ready()
+        cluster.wait("every machine has every shard", cluster.is_whole)
+
     def backup(self) -> None:
         location = self.directory / "backup"
         shutil.rmtree(location, ignore_errors=True)
@@ -156,6 +185,28 @@ class ShardSteps(Steps):
         with self.timed("until done, s"):
             self.cluster.run("cluster", "split", str(shards[0]["id"]), "--wait")
         expect(len(self.cluster.status()["shards"]), 2, "the number of shards")
+
+    def undo(self) -> None:
+        """The tenant's documents are newer than the backup, so the command must first take an incremental one."""
+        cluster, location = self.cluster, self.directory / "chain"
+        right = Collection("tenants", self.data.kept.document_bytes, TENANT_DOCUMENTS)
+        wrong = dataclasses.replace(right, overwritten=[TENANT_DOCUMENTS])
+
+        def write(documents_of_tenant: Collection) -> list[str]:
+            lines = documents_of_tenant.lines(TENANT_DOCUMENTS, b'"tenant":"acme",')
+            cluster.run("import", "tenants", "-", "--format=ndjson", "--id=tenant", "--sort=id", lines=lines)
+            return cluster.run("export", "tenants").splitlines()
+
+        write(wrong)
+        cluster.run("backup", "run", f"--to={location}")
+        wanted = write(right)
+        # `--at` takes whole seconds.
+        before = int(time.time()) + 1
+        cluster.wait("that second has passed", lambda: time.time() > before + 1)
+        expect(write(wrong) == wanted, False, "the tenant's documents being right after the mistake")
+        with self.timed("until done, s"):
+            cluster.run("restore", f"--from={location}", "--partition=acme", f"--at={before}", "--yes")
+        expect(cluster.run("export", "tenants").splitlines(), wanted, "the tenant's documents")
 
     def export(self) -> None:
         """Compares every byte with the model, and the replicas with each other."""

@@ -20,7 +20,7 @@ from nodes import Cluster, Failure, disk_bytes, expect
 # In this order every step starts with the full data, and only the backup is a second copy of it.
 STEPS = ["load", "read", "overwrite", "expire", "index", "kill", "split"]
 STEPS += ["backup", "delete", "restore", "join", "export"]
-KILLING_STEPS = ("kill", "repair", "restart")
+KILLING_STEPS = ("kill", "repair", "restart", "failover")
 HALF_THE_RATE = Aim("ratio at least 0.5", lambda ratio: ratio >= 0.5, of_ratio=True)
 NO_STALL = Aim("below 1 s", lambda seconds: seconds < 1)
 SERVING = Aim("at most 10 s", lambda seconds: seconds <= 10)
