@@ -197,6 +197,7 @@ class ShardSteps(Steps):
             cluster.run("import", "tenants", "-", "--format=ndjson", "--id=tenant", "--sort=id", lines=lines)
             return cluster.run("export", "tenants").splitlines()
 
+        shutil.rmtree(location, ignore_errors=True)
         write(wrong)
         cluster.run("backup", "run", f"--to={location}")
         wanted = write(right)

@@ -205,7 +205,9 @@ class Test:
         """Each caller sends one request. `borough bench` plays them, because one Python process would need longer for
         all their handshakes than the router allows for each."""
         callers, requests = self.form.tls_connections, self.cluster.directory / "requests.json"
-        requests.write_text(json.dumps({"get": {"method": "GET", "path": self.read.target, "expect": "light"}}))
+        headers = {"Borough-Timeout-Ms": str(TIMEOUT_MS)}
+        read = {"method": "GET", "path": self.read.target, "headers": headers, "expect": "light"}
+        requests.write_text(json.dumps({"get": read}))
         command = [str(self.cluster.borough), "bench", "--json", f"--requests={requests}", "--mix=get=1", "--preloaded"]
         command += [f"--router={self.machine.url}", f"--ca={self.cluster.founder / 'certs/ca.crt'}"]
         command += [f"--connections={callers}", f"--rate={callers * 128}", f"--seconds={1 / 128}", "--warm-up=0"]
@@ -221,14 +223,23 @@ class Test:
             raise Failure(f"{served} of {callers} callers with a token were served: {report['errors']}")
 
     async def burst(self) -> None:
-        """All connect at once. Then a few send the largest head."""
+        """All connect at once. Then all are served on connections that stay open, and a few send the largest head."""
         self.connect_at_once()
         large = Request("GET", self.read.target, f"{self.token}\r\nPadding: {'x' * HEAD_BYTES}")
-        with contextlib.ExitStack() as stack:
-            callers = [Connection(self.machine, self.cluster.tls) for _ in range(10)]
+        callers = [Connection(self.machine, self.cluster.tls) for _ in range(self.form.tls_connections)]
+        waiting = iter(callers[10:])
+
+        async def keep_opening() -> None:
+            for caller in waiting:
+                await self.be_served(caller, self.read)
+
+        try:
+            await asyncio.gather(*(keep_opening() for _ in range(OPENING_MAX)))
+            await asyncio.gather(*(self.be_served(caller, self.read) for caller in callers[10:]))
+            await asyncio.gather(*(self.be_served(caller, large) for caller in callers[:10]))
+        finally:
             for caller in callers:
-                stack.callback(caller.close)
-            await asyncio.gather(*(self.be_served(caller, large) for caller in callers))
+                caller.close()
 
     def run(self, name: str, step: Callable[[], Coroutine[None, None, None]], growth_bytes_max: int) -> None:
         print(f"{name:40}", end=" ", flush=True)

@@ -58,8 +58,8 @@ pub async fn run(nodes: Vec<String>, cert_dir: Option<&Path>) -> Result<()> {
     let Listing { addr, time_ms, renewable } = list(&nodes, dir).await?;
     // `borough cert ca --renew` may have renewed the CA.
     let mut reply = deliver(&addr, dir, &sign(dir, &renewable, time_ms), &admin.cas).await?;
-    // By now every member has told the node what it holds. A machine that has just started may keep a key that seemed
-    // abandoned, and another may only now have found the key that `borough serve --install` gave it.
+    // A member that has taken its renewal has also told the node what else it holds. One that has just started may keep a
+    // key that seemed abandoned, and another may only now have found the key that `borough serve --install` gave it.
     let listed = reply.renewable.iter().filter_map(|der| Certificate::from_der(der));
     let is_new = |found: &Certificate| renewable.iter().all(|old| old.key() != found.key());
     let late: Vec<Certificate> = listed.filter(is_new).collect();
@@ -178,7 +178,8 @@ async fn wait_for_delivery(addr: &str, dir: &Path) -> Result<wire::RenewReply> {
         let reply = call(addr, dir, &[]).await?;
         let mut certificates = reply.members.iter().filter_map(|member| member.known.as_ref());
         let is_delivered = certificates.all(|known| known.used_until_ms >= newest_expiry_ms(known));
-        if is_delivered || Instant::now() >= deadline {
+        // Without an agreed time, the reply lists nothing as renewable.
+        if (is_delivered && reply.time_ms.is_some()) || Instant::now() >= deadline {
             return Ok(reply);
         }
         sleep(POLL).await;

@@ -35,7 +35,7 @@ impl Later {
             Ok(())
         })
         .await?;
-        machines.iter_mut().try_for_each(Process::kill)?;
+        machines.iter_mut().try_for_each(|machine| machine.kill())?;
         let clock = Shim::create(preload::library()?, &site.path("shim"), &site.path("none"), false)?;
         Ok(Self { site, clock })
     }
