@@ -95,6 +95,15 @@ impl Chain {
         self.head.as_ref().is_ok_and(|head| head.deleted)
     }
 
+    /// Whether a job has begun to delete it since it was listed. Its missing files are then no damage.
+    #[doc(hidden)]
+    pub async fn is_gone(&self, storage: &Storage) -> Result<bool> {
+        // A deletion removes the marked head last, so the head must be read first.
+        let head = Damage::split(storage.read_json::<Head>(&head_file(&self.name)).await)?;
+        Ok(head.is_ok_and(|head| head.deleted)
+            || names(storage).await?.iter().all(|(_, name)| *name != self.name))
+    }
+
     /// What is wrong with the file that records the chain's last cut.
     pub fn damage(&self) -> Option<&Damage> {
         self.head.as_ref().err()

@@ -103,6 +103,30 @@ async fn any_missing_truncated_or_altered_file_is_named_and_refused() {
 }
 
 #[tokio::test]
+async fn a_chain_that_is_deleted_during_a_verification_is_no_damage() {
+    for is_finished in [false, true] {
+        let backup = Backup::new();
+        let (old, new, root) = (backup.add_chain(1).await, backup.add_chain(4).await, backup.dir.path());
+        let deleting = std::sync::Once::new();
+        // The first event comes after the old chain's cuts are read, and before its data files are.
+        let delete = |_| {
+            deleting.call_once(|| {
+                let (head, mark) =
+                    (root.join(head_file(&old.name)), Head { deleted: true, ..Head::default() });
+                fs::write(&head, encode_json(&mark).unwrap()).unwrap();
+                fs::remove_dir_all(root.join(&old.name)).unwrap();
+                if is_finished {
+                    fs::remove_file(head).unwrap();
+                }
+            });
+        };
+        let report = verify(&backup.storage, false, &delete).await.unwrap();
+        assert!(deleting.is_completed() && report.problems.is_empty(), "{report:?}");
+        assert!(!new.is_gone(&backup.storage).await.unwrap());
+    }
+}
+
+#[tokio::test]
 async fn a_lost_folder_and_a_misplaced_cut_are_found_and_earlier_cuts_stay_usable() {
     let backup = Backup::new();
     let (old, new, root) = (backup.add_chain(1).await, backup.add_chain(4).await, backup.dir.path());

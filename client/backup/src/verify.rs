@@ -59,7 +59,12 @@ pub async fn verify(storage: &Storage, deep: bool, observer: Observer<'_>) -> Re
         let storage = if is_encrypted && !is_sealed { storage } else { &without_keys };
         let deep = deep && !is_sealed;
         let bridge = chain.head.as_ref().ok().and_then(|head| head.bridge.as_ref());
+        let earlier_problems = report.problems.len();
         report.add(storage, chain, bridge.map_or(&[], |bridge| &bridge.changes), deep, observer).await?;
+        if report.problems.len() > earlier_problems && chain.is_gone(storage).await? {
+            report.problems.truncate(earlier_problems);
+            observer(Event::Notice(format!("chain {name} was deleted during the verification")));
+        }
     }
     ensure!(
         report.cuts > 0 || !report.problems.is_empty(),

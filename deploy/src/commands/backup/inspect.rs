@@ -22,7 +22,7 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
     // before this one.
     let (mut periods, mut previous) = (Vec::<(u64, u64)>::new(), (0, 0));
     for chain in Chain::list(&storage).await? {
-        problems.extend(chain.damage().map(ToString::to_string));
+        let mut damaged = Vec::from_iter(chain.damage().map(ToString::to_string));
         let (first, end) = (chain.cuts.start, chain.cuts.end);
         let recent = if all || source.json { first } else { end.saturating_sub(RECENT_CUTS) };
         if chain.keys().is_empty() {
@@ -65,8 +65,13 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
             match read {
                 Ok(cut) if source.json => print_data(&(serde_json::to_string(&cut)? + "\n"))?,
                 Ok(cut) => _ = table.add_row(row(&cut)),
-                Err(damage) => problems.push(damage.to_string()),
+                Err(damage) => damaged.push(damage.to_string()),
             }
+        }
+        if !damaged.is_empty() && chain.is_gone(&storage).await? {
+            say(&format!("chain {} was deleted during the listing", chain.name));
+        } else {
+            problems.append(&mut damaged);
         }
     }
     for (from, to) in periods.into_iter().filter(|_| !source.json) {
