@@ -327,9 +327,8 @@ impl Machine for ShardMachine {
     }
 
     fn keys_read_by(&self, command: Bytes) -> Vec<Bytes> {
-        let keys = |command| state::keys_read_by(&command, &self.indexes.load());
-        let (mut keys, cached_as) =
-            (wire::Command::decode(command).map(keys).unwrap_or_default(), *self.loaded_space.lock());
+        let mut keys = state::keys_read_by(command, &self.indexes.load());
+        let cached_as = *self.loaded_space.lock();
         keys.retain(|key| cached(&self.cache, cached_as, key).is_none());
         keys
     }

@@ -1,16 +1,40 @@
 //! Tells which keys an entry will read, so that a replica can load them before it applies the entry.
 
+use std::collections::BTreeSet;
+
 use borough_proto::wire;
 use bytes::Bytes;
+use prost::Message;
 
 use crate::documents::operation::is_well_formed;
 use crate::index::Indexes;
 use crate::{CLAIM, keys};
 
-/// The keys of the documents, idempotency records, claims and targets that `command` names. Keys that apply finds only
-/// through stored data, such as those of a cascade, are not included.
+/// The fields of a [`wire::Command`] that name keys.
+#[derive(Message)]
+struct Outline {
+    #[prost(message, repeated, tag = "3")]
+    units: Vec<UnitOutline>,
+    #[prost(message, optional, tag = "70")]
+    install: Option<wire::Install>,
+}
+
+/// A [`wire::Unit`] whose operations stay encoded. Decoded together, their lists can take over 100 MiB (I8).
+#[derive(Message)]
+struct UnitOutline {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    ops: Vec<Bytes>,
+    #[prost(message, optional, tag = "2")]
+    idempotency: Option<wire::Idempotency>,
+    #[prost(message, optional, tag = "3")]
+    step: Option<wire::Step>,
+}
+
+/// The keys of the documents, idempotency records, claims and targets that an encoded `command` names. Keys that apply
+/// finds only through stored data, such as those of a cascade, are not included.
 #[doc(hidden)]
-pub fn keys_read_by(command: &wire::Command, indexes: &Indexes) -> Vec<Bytes> {
+pub fn keys_read_by(command: Bytes, indexes: &Indexes) -> Vec<Bytes> {
+    let command = Outline::decode(command).unwrap_or_default();
     let document = |collection: u32, id: &str, sort: Option<&str>| {
         is_well_formed(id, sort).then(|| keys::document_key(collection, id, sort))
     };
@@ -20,10 +44,14 @@ pub fn keys_read_by(command: &wire::Command, indexes: &Indexes) -> Vec<Bytes> {
             let positions = key.with_claim.then_some(CLAIM).into_iter().chain([key.position]);
             found.extend(positions.map(|position| keys::idempotency(&key.key, position)));
         }
-        found.extend(unit.ops.iter().filter_map(|op| document(op.collection, &op.id, op.sort.as_deref())));
+        let mut targets = BTreeSet::new();
+        for op in unit.ops.iter().filter_map(|op| wire::Op::decode(op.clone()).ok()) {
+            found.extend(document(op.collection, &op.id, op.sort.as_deref()));
+            targets.extend(indexes.targets_of(&[op]));
+        }
         let claims = unit.step.iter().flat_map(|step| &step.claims).filter_map(|claim| claim.key.as_ref());
         found.extend(claims.filter_map(|key| document(key.collection, &key.id, key.sort.as_deref())));
-        found.extend(indexes.targets_of(&unit.ops));
+        found.extend(targets);
     }
     for copy in command.install.iter().flat_map(|install| &install.records) {
         found.extend(match &copy.idempotency {
@@ -47,9 +75,19 @@ mod tests {
             wire::Step { claims: vec![wire::Claim { key, ..Default::default() }], ..Default::default() };
         let (idempotency, step) = (Some(idempotency), Some(Box::new(step)));
         let first = wire::Unit { idempotency, step, ..unit(vec![put("a", "{}")]) };
-        let found = keys_read_by(&command(0, vec![first, unit(vec![delete("b")])]), &Indexes::default());
+        let entry = command(0, vec![first, unit(vec![delete("b")])]);
+        let found = keys_read_by(entry.encode_to_vec().into(), &Indexes::default());
         let [a, value, b] =
             [(1, "a"), (9, "value"), (1, "b")].map(|(of, id)| keys::document_key(of, id, None));
         assert_eq!(found, [keys::idempotency("k", CLAIM), keys::idempotency("k", 0), a, value, b]);
+    }
+
+    #[test]
+    fn an_entry_reads_the_documents_that_it_installs() {
+        let copy = wire::CopyRecord { collection: 1, id: "a".to_owned(), ..Default::default() };
+        let install = wire::Install { records: vec![copy], ..Default::default() };
+        let entry = wire::Command { install: Some(Box::new(install)), ..Default::default() };
+        let found = keys_read_by(entry.encode_to_vec().into(), &Indexes::default());
+        assert_eq!(found, [keys::document_key(1, "a", None)]);
     }
 }
