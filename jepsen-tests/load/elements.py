@@ -149,5 +149,8 @@ class Elements:
             "POST /v1/partitions/{id}:transact (fullest)": heavy(
                 user("POST", f"/v1/partitions/{own}:transact", {"ops": ops})
             ),
-            "POST /v1:batchGet (fullest)": heavy(user("POST", "/v1:batchGet", {"keys": keys})),
+            # At full size, its documents name more targets than one request may expand.
+            "POST /v1:batchGet (fullest)": replace(
+                heavy(user("POST", "/v1:batchGet", {"keys": keys})), limits=frozenset({"query-too-costly"})
+            ),
         }
