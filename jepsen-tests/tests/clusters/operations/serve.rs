@@ -3,9 +3,9 @@
 // All of 127.0.0.0/8 is this machine's on Linux alone.
 #![cfg(target_os = "linux")]
 
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -25,14 +25,21 @@ const QUIET: &str = "--set admin-listen=127.0.0.1:0 --set router.drain-delay=0s"
 pub struct Site {
     root: tempfile::TempDir,
     network: String,
+    /// Keeps tests in this and other processes out of the range.
+    _claim: TcpListener,
 }
 
 impl Site {
     pub fn new() -> Result<Self> {
-        static NEXT: AtomicU8 = AtomicU8::new(0);
-        let network =
-            format!("127.{}.{}", 100 + std::process::id() % 100, NEXT.fetch_add(1, Ordering::Relaxed));
-        Ok(Self { root: tempfile::Builder::new().prefix("it's a site").tempdir()?, network })
+        // At random, so that a range is rarely used again while its last servers are still exiting.
+        let network = |_| format!("127.{}.{}", rand::random_range(100..200), rand::random::<u8>());
+        Self::on_first_free((0..100).map(network))
+    }
+
+    fn on_first_free(networks: impl IntoIterator<Item = String>) -> Result<Self> {
+        let claim = |network| Some((TcpListener::bind(format!("{network}.254:{PORT}")).ok()?, network));
+        let (claim, network) = networks.into_iter().find_map(claim).context("no free range of addresses")?;
+        Ok(Self { root: tempfile::Builder::new().prefix("it's a site").tempdir()?, network, _claim: claim })
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -132,6 +139,13 @@ impl Site {
 
 fn mode(path: &Path) -> Result<u32> {
     Ok(path.metadata()?.permissions().mode() & 0o777)
+}
+
+#[test]
+fn two_sites_never_share_their_addresses() -> Result<()> {
+    let site = Site::new()?;
+    ensure!(Site::on_first_free([site.network.clone()]).is_err());
+    Ok(())
 }
 
 #[tokio::test]
