@@ -48,10 +48,19 @@ impl Chain {
 
     /// The chain `oldest` and the later ones, or all if it does not exist.
     pub(crate) async fn since(storage: &Storage, oldest: &str) -> Result<Vec<Self>> {
-        let (names, mut chains) = (names(storage).await?, Vec::new());
+        let names = names(storage).await?;
         let earlier = names.iter().position(|(_, name)| name == oldest).unwrap_or(0);
-        for (first, name) in names.into_iter().skip(earlier) {
-            chains.push(Self::load(storage, first, name).await?);
+        Self::load_all(storage, names.into_iter().skip(earlier).collect()).await
+    }
+
+    /// Leaves out the chains that a job has deleted since their names were listed.
+    pub(crate) async fn load_all(storage: &Storage, names: Vec<(u64, String)>) -> Result<Vec<Self>> {
+        let mut chains = Vec::new();
+        for (first, name) in names {
+            let chain = Self::load(storage, first, name).await?;
+            if chain.head.is_ok() || !chain.is_gone(storage).await? {
+                chains.push(chain);
+            }
         }
         Ok(chains)
     }
@@ -100,8 +109,13 @@ impl Chain {
     pub async fn is_gone(&self, storage: &Storage) -> Result<bool> {
         // A deletion removes the marked head last, so the head must be read first.
         let head = Damage::split(storage.read_json::<Head>(&head_file(&self.name)).await)?;
-        Ok(head.is_ok_and(|head| head.deleted)
-            || names(storage).await?.iter().all(|(_, name)| *name != self.name))
+        if head.is_ok_and(|head| head.deleted) {
+            return Ok(true);
+        }
+        let names = names(storage).await?;
+        // A job deletes only a chain that has a successor. Any other was lost.
+        Ok(names.iter().all(|(_, name)| *name != self.name)
+            && names.iter().any(|(first, _)| *first >= self.cuts.start))
     }
 
     /// What is wrong with the file that records the chain's last cut.

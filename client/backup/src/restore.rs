@@ -24,7 +24,7 @@ use self::install::{Claims, Installer};
 use self::point::Scope;
 use crate::format::{Collection, Cut, Subscription, sha256};
 use crate::plan::{Plan, refuse_damage};
-use crate::retention::MARK_LIFETIME;
+use crate::retention::{self, MARK_LIFETIME};
 use crate::verify::visit_files;
 use crate::{BackupOptions, Event, Observer, Phase, Point, Storage, Worker, cluster_time_ms};
 
@@ -135,7 +135,7 @@ pub async fn restore(
     };
     // The mark stays if there may be something to resume.
     if result.is_ok() || client.map().await?.wire().restores.is_empty() {
-        drop(storage.delete(&mark).await);
+        drop(retention::release(storage, &cut.chain, &mark).await);
     }
     result.map(|()| restored)
 }

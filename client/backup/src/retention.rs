@@ -158,6 +158,16 @@ async fn is_held(
     Ok(true)
 }
 
+/// Deletes a restore's mark. If the chain was deleted just before the mark was written, the mark has created its folder
+/// again, which would look like a damaged chain.
+pub async fn release(storage: &Storage, chain: &str, mark: &str) -> Result<()> {
+    storage.delete(mark).await?;
+    if storage.size(&head_file(chain)).await?.is_none() && storage.list(chain).await?.is_empty() {
+        storage.delete_folder(chain).await?;
+    }
+    Ok(())
+}
+
 /// Marks the chain first, so that an interrupted deletion does not look like damage.
 pub async fn delete(storage: &Storage, chain: &str) -> Result<()> {
     let (file, head) = (head_file(chain), Head { deleted: true, ..Head::default() });

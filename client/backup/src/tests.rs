@@ -126,6 +126,54 @@ async fn a_chain_that_is_deleted_during_a_verification_is_no_damage() {
     }
 }
 
+/// Verifies, and removes the chain once its cuts are read. The files in `arriving` move to the location before that.
+async fn verify_while_removing(backup: &Backup, chain: &Chain, arriving: &Backup) -> crate::Report {
+    let (root, removing) = (backup.dir.path(), std::sync::Once::new());
+    let remove = |_| {
+        removing.call_once(|| {
+            for entry in fs::read_dir(arriving.dir.path()).unwrap().map(Result::unwrap) {
+                fs::rename(entry.path(), root.join(entry.file_name())).unwrap();
+            }
+            fs::remove_dir_all(root.join(&chain.name)).unwrap();
+            fs::remove_file(root.join(head_file(&chain.name))).unwrap();
+        });
+    };
+    verify(&backup.storage, false, &remove).await.unwrap()
+}
+
+#[tokio::test]
+async fn the_newest_chain_vanishing_during_a_verification_is_damage() {
+    let backup = Backup::new();
+    let only = backup.add_chain(1).await;
+    assert_eq!(verify_while_removing(&backup, &only, &Backup::new()).await.problems.len(), 3);
+}
+
+#[tokio::test]
+async fn a_chain_that_replaces_another_during_a_verification_is_verified() {
+    let (backup, arriving) = (Backup::new(), Backup::new());
+    let (old, new) = (backup.add_chain(1).await, arriving.add_chain(4).await);
+    fs::remove_file(arriving.dir.path().join(new.cut_file(6))).unwrap();
+    let report = verify_while_removing(&backup, &old, &arriving).await;
+    let damaged = Vec::from_iter(report.problems.into_iter().map(|damage| damage.file));
+    assert_eq!((report.cuts, damaged), (3, vec![new.cut_file(6)]));
+}
+
+#[tokio::test]
+async fn a_chain_that_is_deleted_as_a_restore_starts_leaves_no_damage() {
+    let backup = Backup::new();
+    let (old, new, storage) = (backup.add_chain(1).await, backup.add_chain(4).await, &backup.storage);
+    retention::delete(storage, &old.name).await.unwrap();
+    let listed = Chain::load_all(storage, vec![(1, old.name.clone()), (4, new.name.clone())]).await.unwrap();
+    assert_eq!(Vec::from_iter(listed.iter().map(|chain| &chain.name)), [&new.name]);
+    for chain in [&old.name, &new.name] {
+        let mark = format!("{chain}/restores/x");
+        storage.write(&mark, Vec::new()).await.unwrap();
+        retention::release(storage, chain, &mark).await.unwrap();
+    }
+    assert!(backup.damaged().await.is_empty());
+    assert_eq!(backup.version_at(Point::Latest).await, Ok(6));
+}
+
 #[tokio::test]
 async fn a_lost_folder_and_a_misplaced_cut_are_found_and_earlier_cuts_stay_usable() {
     let backup = Backup::new();

@@ -4,6 +4,8 @@
 //! unreadable cut. Without a private key it only compares checksums, which finds accidents but not a
 //! deliberate change.
 
+use std::collections::VecDeque;
+
 use anyhow::{Result, ensure};
 use borough_proto::wire::CopyRecord;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -16,7 +18,7 @@ use crate::{Chain, Event, Observer, Phase, Storage};
 const PARALLEL_FILES: usize = 4;
 
 /// What was checked. `files` and `bytes` count data files.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Clone, Default, Serialize)]
 #[non_exhaustive]
 pub struct Report {
     pub cuts: u64,
@@ -33,8 +35,9 @@ pub struct Report {
 /// With `deep`, an encrypted chain needs a private key. [`Report::sealed`] lists the chains that need another.
 pub async fn verify(storage: &Storage, deep: bool, observer: Observer<'_>) -> Result<Report> {
     let mut report = Report::default();
-    let (chains, without_keys) = (Chain::list(storage).await?, storage.without_keys());
-    for (chain, number) in chains.iter().zip(1_usize..) {
+    let (mut chains, without_keys) = (VecDeque::from(Chain::list(storage).await?), storage.without_keys());
+    while let Some(chain) = &chains.pop_front() {
+        let earlier = report.clone();
         let (name, is_encrypted) = (&chain.name, chain.is_encrypted(storage).await?);
         if is_encrypted && !deep && !storage.can_decrypt() {
             let text =
@@ -42,7 +45,7 @@ pub async fn verify(storage: &Storage, deep: bool, observer: Observer<'_>) -> Re
             observer(Event::Notice(text));
         } else if !is_encrypted && !storage.keys.is_empty() {
             // Chains from before the first encrypted one stay until `--keep` deletes them.
-            if number == chains.len() {
+            if chains.is_empty() {
                 report.problems.push(Damage::new(name, NOT_ENCRYPTED));
             } else {
                 observer(Event::Warning(format!("chain {name} is not encrypted")));
@@ -59,11 +62,13 @@ pub async fn verify(storage: &Storage, deep: bool, observer: Observer<'_>) -> Re
         let storage = if is_encrypted && !is_sealed { storage } else { &without_keys };
         let deep = deep && !is_sealed;
         let bridge = chain.head.as_ref().ok().and_then(|head| head.bridge.as_ref());
-        let earlier_problems = report.problems.len();
         report.add(storage, chain, bridge.map_or(&[], |bridge| &bridge.changes), deep, observer).await?;
-        if report.problems.len() > earlier_problems && chain.is_gone(storage).await? {
-            report.problems.truncate(earlier_problems);
+        if report.problems.len() > earlier.problems.len() && chain.is_gone(storage).await? {
             observer(Event::Notice(format!("chain {name} was deleted during the verification")));
+            report = earlier;
+            // Its successor may be newer than the first listing.
+            chains = Chain::list(storage).await?.into();
+            chains.retain(|later| later.cuts.start >= chain.cuts.start);
         }
     }
     ensure!(
