@@ -27,7 +27,7 @@ from typing import Any, Self
 
 import driver
 from check import HERE, commands
-from cluster import Response, dev, environment, server
+from cluster import Response, dev, environment, free_port, server
 from load import Write, audit
 from proxy import Fault, Message, Proxy
 from store import Store
@@ -38,11 +38,6 @@ BURST = 10
 WRITE_GUARD = "http-request disable-l7-retry unless { method GET HEAD }"
 IDLE_SECONDS = 1
 names = (f"n{number}" for number in itertools.count())
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
 
 
 async def until(what: str, holds: Callable[[], object]) -> None:

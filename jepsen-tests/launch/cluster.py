@@ -4,6 +4,8 @@ import contextlib
 import json
 import os
 import re
+import secrets
+import socket
 import subprocess
 import time
 import urllib.error
@@ -23,6 +25,23 @@ Spawn: TypeAlias = Callable[..., subprocess.Popen[Any]]
 
 # Every server is on loopback, so proxy variables do not apply.
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+# `borough dev` reserves its ports in the same way: it takes them from below the ephemeral range, and holds the UDP port
+# with the same number as a lock between processes.
+PORTS = range(20_000, 32_000)
+PORT_LOCKS: list[socket.socket] = []
+
+
+def free_port() -> int:
+    """A loopback port that stays reserved until this process ends, also while its server is down."""
+    for _ in range(1000):
+        port = secrets.choice(PORTS)
+        with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as lock:
+            lock.bind(("127.0.0.1", port))
+            socket.create_server(("127.0.0.1", port)).close()
+            PORT_LOCKS.append(lock.dup())
+            return port
+    raise RuntimeError("no port is free")
 
 
 @dataclass

@@ -9,9 +9,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import psycopg
 import pytest
 
-from cluster import call
+from cluster import call, free_port
 from migration import ITEMS, PARTITIONED, Migration
-from postgres import free_port
 from servers import Borough, Database, wait_until
 
 

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 import psycopg
 import pytest
 
+from cluster import free_port
 from migration import ITEMS, Migration
-from postgres import free_port
 from servers import PASSWORD, Borough, Database, Postgres, wait_until
 from sinks import drain, sink, start, subscribe, write
 

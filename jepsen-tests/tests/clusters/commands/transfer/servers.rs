@@ -3,12 +3,13 @@
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use borough::local_cluster::Port;
 use jepsen_tests::check_eq;
 use jepsen_tests::wait::until;
 use serde_json::json;
 
 use super::{LIMIT, borough, expires, single_node};
-use crate::external::{Postgres, Server, free_port, stdout};
+use crate::external::{Postgres, Server, stdout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs PostgreSQL"]
@@ -46,7 +47,8 @@ async fn postgresql() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Redis"]
 async fn redis() -> Result<()> {
-    let (dir, port) = (tempfile::tempdir()?, free_port()?);
+    let (dir, reserved) = (tempfile::tempdir()?, Port::pick()?);
+    let port = reserved.number().to_string();
     let mut server = Command::new("redis-server");
     server
         .args(["--bind", "127.0.0.1", "--port", &port, "--save", ""])

@@ -3,6 +3,7 @@
 use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
+use borough::local_cluster::Port;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::HEAL_LIMIT;
 use jepsen_tests::cluster::process::Process;
@@ -10,7 +11,7 @@ use jepsen_tests::wait::until;
 
 use super::round_trip::{change, populate, state};
 use super::{Shell, one_node, printed};
-use crate::external::{Server, free_port, stdout};
+use crate::external::{Server, stdout};
 
 const KEY: &str = "borough-test";
 const SECRET: &str = "borough-test-secret";
@@ -19,11 +20,13 @@ struct Minio {
     url: String,
     _server: Server,
     _dir: tempfile::TempDir,
+    _port: Port,
 }
 
 impl Minio {
     async fn start() -> Result<Self> {
-        let (dir, addr) = (tempfile::tempdir()?, format!("127.0.0.1:{}", free_port()?));
+        let (dir, port) = (tempfile::tempdir()?, Port::pick()?);
+        let addr = port.addr();
         let mut command = Command::new("minio");
         command
             .args(["server", "--quiet", "--address", &addr, "data"])
@@ -32,7 +35,8 @@ impl Minio {
         command.env_clear().env("PATH", std::env::var("PATH")?).env("HOME", dir.path());
         command.envs([("MINIO_ROOT_USER", KEY), ("MINIO_ROOT_PASSWORD", SECRET)]);
         command.envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
-        let minio = Self { url: format!("http://{addr}"), _server: Server(command.spawn()?), _dir: dir };
+        let minio =
+            Self { url: format!("http://{addr}"), _server: Server(command.spawn()?), _dir: dir, _port: port };
         until(HEAL_LIMIT, "MinIO", || async { minio.call("PUT", "/backups", "") }).await?;
         Ok(minio)
     }
