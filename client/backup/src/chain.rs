@@ -96,6 +96,11 @@ impl Chain {
         )
     }
 
+    /// The first cut of the chain that follows it.
+    pub(crate) fn next_first(&self) -> u64 {
+        self.cuts.end.max(self.cuts.start + 1)
+    }
+
     pub(crate) fn last(&self) -> Option<u64> {
         self.cuts.clone().next_back()
     }
@@ -115,7 +120,7 @@ impl Chain {
         let names = names(storage).await?;
         // A job deletes only a chain that has a successor. Any other was lost.
         Ok(names.iter().all(|(_, name)| *name != self.name)
-            && names.iter().any(|(first, _)| *first >= self.cuts.start))
+            && names.iter().any(|(first, _)| *first >= self.next_first()))
     }
 
     /// What is wrong with the file that records the chain's last cut.

@@ -143,9 +143,15 @@ async fn verify_while_removing(backup: &Backup, chain: &Chain, arriving: &Backup
 
 #[tokio::test]
 async fn the_newest_chain_vanishing_during_a_verification_is_damage() {
-    let backup = Backup::new();
-    let only = backup.add_chain(1).await;
-    assert_eq!(verify_while_removing(&backup, &only, &Backup::new()).await.problems.len(), 3);
+    // A job that finds the location empty begins again with cut 1.
+    for begins_again in [false, true] {
+        let (backup, arriving) = (Backup::new(), Backup::new());
+        let only = backup.add_chain(1).await;
+        if begins_again {
+            arriving.add_chain(1).await;
+        }
+        assert_eq!(verify_while_removing(&backup, &only, &arriving).await.problems.len(), 3);
+    }
 }
 
 #[tokio::test]

@@ -68,7 +68,7 @@ pub async fn verify(storage: &Storage, deep: bool, observer: Observer<'_>) -> Re
             report = earlier;
             // Its successor may be newer than the first listing.
             chains = Chain::list(storage).await?.into();
-            chains.retain(|later| later.cuts.start >= chain.cuts.start);
+            chains.retain(|later| later.cuts.start > chain.cuts.start);
         }
     }
     ensure!(

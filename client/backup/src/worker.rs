@@ -295,7 +295,7 @@ impl<'a> Worker<'a> {
             let keys = self.storage.keys.fingerprints().join(" and ");
             self.notice(format!("starting a new chain with a full backup, encrypted to key {keys}"));
         }
-        let first = old.as_ref().map_or(1, |old| old.cuts.end.max(old.cuts.start + 1));
+        let first = old.as_ref().map_or(1, Chain::next_first);
         let name = Chain::new_name(first);
         let head = self.start_recording(&name).await;
         if head.is_err() {
