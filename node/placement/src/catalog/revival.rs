@@ -61,9 +61,13 @@ fn start(catalog: &mut wire::Catalog, start: &Start, stamp_ms: u64) -> Result<wi
     if !map.nodes.iter().any(is_new) && !map.lost_shards().any(is_emptied) {
         return Ok(wire::CatalogReply::default());
     }
-    for id in Vec::from_iter(map.running_reshards().map(|running| running.id)) {
-        let action = Some(wire::reshard_change::Action::Fail("a revival has begun".to_owned()));
+    let format = map.format;
+    for (id, operation) in Vec::from_iter(map.running_reshards().map(|it| (it.id, it.operation))) {
+        let action = Some(wire::reshard_change::Action::Fail(String::new()));
         reshard::change(catalog, wire::ReshardChange { stamp_ms, id, action });
+        if let Some(failed) = catalog.operations.iter_mut().find(|it| it.id == operation) {
+            failed.add_hint(wire::Hint::revival_began(), format);
+        }
     }
     let map = catalog.map.as_mut().ok_or("the cluster is not initialised")?;
     map.epoch += 1;

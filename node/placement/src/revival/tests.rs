@@ -197,6 +197,7 @@ fn splits_and_moves_give_way() {
     assert_eq!(steps, [MoveStep::Dropped, MoveStep::Undoing, MoveStep::Copying]);
     assert_eq!([1, 2].map(|shard| cluster.nodes_of(shard)), [[3, 4, 5], [3, 4, 1]]);
     assert_eq!(cluster.0.operations[1].state(), OperationState::Failed);
+    assert_eq!(cluster.0.operations[1].explanation().unwrap(), "a revival has begun");
     assert!(cluster.change(split()).refused.contains("revived"));
 }
 

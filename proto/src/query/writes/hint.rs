@@ -26,6 +26,11 @@ impl Hint {
     }
 
     #[doc(hidden)]
+    pub fn revival_began() -> Self {
+        Self::new(Code::RevivalBegan, Vec::new())
+    }
+
+    #[doc(hidden)]
     pub fn node_not_purged(node: u64) -> Self {
         Self::new(Code::NodeNotPurged, vec![node.to_string()])
     }
@@ -35,6 +40,7 @@ impl Hint {
         match (self.code(), self.arguments.as_slice()) {
             (Code::MisreadPath, [path, meant]) => Some(Meant::Path(meant.clone()).explain(path)),
             (Code::RestoreBegan, _) => Some("a restore began; start it again afterwards".to_owned()),
+            (Code::RevivalBegan, _) => Some("a revival has begun".to_owned()),
             (Code::NodeNotPurged, [node]) => {
                 Some(format!("node {node} was removed before it had finished, so wipe its disk"))
             }
