@@ -155,6 +155,21 @@ async fn the_newest_chain_vanishing_during_a_verification_is_damage() {
 }
 
 #[tokio::test]
+async fn a_deletion_during_a_verification_hides_no_lost_chain() {
+    let backup = Backup::new();
+    let chains = [backup.add_chain(1).await, backup.add_chain(4).await, backup.add_chain(7).await];
+    let remove = |_| {
+        for Chain { name, .. } in [&chains[0], &chains[2]] {
+            drop(fs::remove_dir_all(backup.dir.path().join(name)));
+            drop(fs::remove_file(backup.dir.path().join(head_file(name))));
+        }
+    };
+    let report = verify(&backup.storage, false, &remove).await.unwrap();
+    let damaged = Vec::from_iter(report.problems.into_iter().map(|damage| damage.file));
+    assert_eq!(damaged, [7, 8, 9].map(|number| chains[2].cut_file(number)));
+}
+
+#[tokio::test]
 async fn a_chain_that_replaces_another_during_a_verification_is_verified() {
     let (backup, arriving) = (Backup::new(), Backup::new());
     let (old, new) = (backup.add_chain(1).await, arriving.add_chain(4).await);

@@ -67,8 +67,8 @@ pub async fn verify(storage: &Storage, deep: bool, observer: Observer<'_>) -> Re
             observer(Event::Notice(format!("chain {name} was deleted during the verification")));
             report = earlier;
             // Its successor may be newer than the first listing.
-            chains = Chain::list(storage).await?.into();
-            chains.retain(|later| later.cuts.start > chain.cuts.start);
+            let newest = chains.back().unwrap_or(chain).cuts.start;
+            chains.extend(Chain::list(storage).await?.into_iter().filter(|later| later.cuts.start > newest));
         }
     }
     ensure!(
