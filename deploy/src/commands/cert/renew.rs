@@ -66,7 +66,14 @@ pub async fn run(nodes: Vec<String>, cert_dir: Option<&Path>) -> Result<()> {
     if !late.is_empty() {
         reply = deliver(&addr, dir, &sign(dir, &late, time_ms), &[]).await?;
     }
-    report(&reply.members, renewed_until_ms(time_ms))
+    report(&reply.members, renewed_until_ms(time_ms))?;
+    // Such a reply lists no keys, so it cannot show that none was missed.
+    ensure!(
+        reply.time_ms.is_some(),
+        "{addr} lost its quorum or the agreed time meanwhile, so a certificate may have been missed; run this command \
+         again when the cluster has recovered"
+    );
+    Ok(())
 }
 
 /// Sends `renewals` and `cas` to the node, stores those that belong in `dir`, and waits for the members to take theirs.

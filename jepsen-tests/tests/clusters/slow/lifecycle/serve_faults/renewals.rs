@@ -201,6 +201,25 @@ mod long {
     }
 
     #[tokio::test]
+    #[ignore = "slow: the command waits 25 seconds for the machine that is off"]
+    async fn the_command_fails_if_the_quorum_is_lost_meanwhile() -> Result<()> {
+        let later = Later::new(&["b", "c"]).await?;
+        copy(&later.site.path("a/certs"), &later.site.path("laptop"))?;
+        let admin = certificate(&later.site, "laptop/admin.crt")?;
+        let mut others = later.start_on_day(330, &["b", "c"]).await?;
+        let stop_last = async {
+            later.renewed("laptop/admin.crt", &admin).await?;
+            others.last_mut().context("no machine")?.kill()
+        };
+        let (ended, stopped) =
+            tokio::join!(later.ok("cert renew --cert-dir ~/laptop --node @2:7070"), stop_last);
+        stopped?;
+        let error = ended.err().context("it reported success")?;
+        ensure!(error.to_string().contains("run this command again"), "{error}");
+        Ok(())
+    }
+
+    #[tokio::test]
     #[ignore = "slow: the machines reload their certificates only every ten seconds"]
     async fn a_key_that_was_just_installed_is_renewed() -> Result<()> {
         let site = Site::new()?;
