@@ -158,9 +158,10 @@ fn fingerprint(cut: &Cut, options: &RestoreOptions) -> String {
     let inputs =
         serde_json::json!([install::LAYOUT, cut.chain, cut.number, collection, rename, remaining_expiry]);
     let skipped = if options.skip_subscriptions { " without subscriptions" } else { "" };
+    let enforced = if options.enforce_references { " with enforced references" } else { "" };
     let moment =
         if let Point::Moment(time_ms) = options.point { format!(" at {time_ms}") } else { String::new() };
-    format!("{:.16}", sha256(format!("{inputs}{skipped}{moment}").as_bytes()))
+    format!("{:.16}", sha256(format!("{inputs}{skipped}{enforced}{moment}").as_bytes()))
 }
 
 fn parse_name(name: &str) -> Option<(u64, u64, &str)> {

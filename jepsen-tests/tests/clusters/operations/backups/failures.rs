@@ -180,7 +180,9 @@ pub async fn interrupted(cluster: &Cluster) -> Result<()> {
     let attempt = || Box::pin(restore(&nodes.client, &storage, &options, &observer));
     ensure!(stop.run_until_cancelled(attempt()).await.transpose()?.is_none());
     http.get("/v1/resumed/a/1").expect(503).await?;
-    shell.fails("restore --from @ --collection users --as resumed", "unfinished restore of cut 1").await?;
+    for other in ["--collection users", "--collection large --enforce-references"] {
+        shell.fails(&format!("restore --from @ {other} --as resumed"), "unfinished restore of cut 1").await?;
+    }
     shell.says("backup run --to @", "cut 2").await?;
     let elsewhere = Shell::new(cluster, "damage");
     elsewhere.says("backup run --to @ --full --keep 1ms", "lacks collection resumed").await?;
