@@ -171,12 +171,17 @@ async fn a_deletion_during_a_verification_hides_no_lost_chain() {
 
 #[tokio::test]
 async fn a_chain_that_replaces_another_during_a_verification_is_verified() {
-    let (backup, arriving) = (Backup::new(), Backup::new());
-    let (old, new) = (backup.add_chain(1).await, arriving.add_chain(4).await);
-    fs::remove_file(arriving.dir.path().join(new.cut_file(6))).unwrap();
-    let report = verify_while_removing(&backup, &old, &arriving).await;
-    let damaged = Vec::from_iter(report.problems.into_iter().map(|damage| damage.file));
-    assert_eq!((report.cuts, damaged), (3, vec![new.cut_file(6)]));
+    for has_begun in [false, true] {
+        let (backup, arriving) = (Backup::new(), Backup::new());
+        let (old, new) = (backup.add_chain(1).await, arriving.add_chain(4).await);
+        if has_begun {
+            backup.storage.write_json(&head_file(&new.name), &Head::default()).await.unwrap();
+        }
+        fs::remove_file(arriving.dir.path().join(new.cut_file(6))).unwrap();
+        let report = verify_while_removing(&backup, &old, &arriving).await;
+        let damaged = Vec::from_iter(report.problems.into_iter().map(|damage| damage.file));
+        assert_eq!((report.cuts, damaged), (3, vec![new.cut_file(6)]));
+    }
 }
 
 #[tokio::test]

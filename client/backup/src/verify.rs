@@ -66,9 +66,17 @@ pub async fn verify(storage: &Storage, deep: bool, observer: Observer<'_>) -> Re
         if report.problems.len() > earlier.problems.len() && chain.is_gone(storage).await? {
             observer(Event::Notice(format!("chain {name} was deleted during the verification")));
             report = earlier;
-            // Its successor may be newer than the first listing.
+            // Its successor may have been begun or finished since the first listing.
             let newest = chains.back().unwrap_or(chain).cuts.start;
-            chains.extend(Chain::list(storage).await?.into_iter().filter(|later| later.cuts.start > newest));
+            for current in Chain::list(storage).await? {
+                if let Some(listed) = chains.iter_mut().find(|listed| listed.name == current.name) {
+                    if listed.cuts.is_empty() {
+                        *listed = current;
+                    }
+                } else if current.cuts.start > newest {
+                    chains.push_back(current);
+                }
+            }
         }
     }
     ensure!(
