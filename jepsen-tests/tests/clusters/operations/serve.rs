@@ -373,6 +373,15 @@ async fn a_renewal_that_doctor_advises_is_taken_without_a_restart() -> Result<()
     })
     .await?;
     let own = borough_launch::ca::read_certificates(&site.path("a/certs/node.crt"))?.remove(0);
+    // Nodes record and exchange certificates once a second. Before that, neither would have one to offer.
+    until(LIMIT, "both nodes to know the first one's certificate", || async {
+        for name in ["a/node", "b/node"] {
+            let known = borough_node::stored_certificates(&site.path(name));
+            ensure!(known.iter().any(|known| known.key() == own.key()), "{name}");
+        }
+        Ok(())
+    })
+    .await?;
     for (node, is_offered) in [("@1:7070", true), ("@2:7070", false)] {
         use borough_proto::wire::{RenewalRequest, renewals_client::RenewalsClient};
         let channel =
