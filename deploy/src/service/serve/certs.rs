@@ -130,12 +130,17 @@ impl Certs {
     }
 
     /// Records the gRPC address `own` for later invitations. Until the machine is a member, the others are its seeds.
-    pub(super) fn remember(&self, own: &str, state: &State) -> Result<()> {
+    ///
+    /// It adds the `peers` in the stored map, which the last run may not have recorded. If such a machine then moved,
+    /// its old address would remain on the list, as that of an invitation that is still to be used.
+    pub(super) fn remember(&self, own: &str, state: &State, peers: Vec<String>) -> Result<()> {
         let others = match self.recorded() {
             Ok(old) if state.stage == Stage::Member => old.nodes.into_iter().skip(1).collect(),
             Ok(_) | Err(_) => state.seeds.clone(),
         };
-        let nodes = [own.to_owned()].into_iter().chain(others.into_iter().filter(|node| node != own));
+        let mut seen = BTreeSet::new();
+        let nodes =
+            [own.to_owned()].into_iter().chain(others).chain(peers).filter(|node| seen.insert(node.clone()));
         self.record(nodes.collect(), state.port, &[], |_| false)
     }
 

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use borough_launch::init::channel;
-use borough_node::InProcess;
+use borough_node::{InProcess, identity};
 use borough_proto::exchange::channel::cluster_client;
-use borough_proto::{ClusterMap, wire};
+use borough_proto::wire::{self, NodeInfo, NodeState};
+use borough_proto::{ClusterMap, NodeId};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
@@ -22,6 +23,17 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// Every invitation takes this long while a machine is silent.
 const ASK_MAX: Duration = Duration::from_secs(2);
+
+pub(super) fn own_id(dir: &Directory) -> Option<NodeId> {
+    identity::peek(&dir.node()).map(|identity| identity.node)
+}
+
+/// The gRPC addresses of the other members.
+pub(super) fn peers(dir: &Directory, map: &ClusterMap) -> Vec<String> {
+    let own = own_id(dir);
+    let is_peer = |info: &&NodeInfo| info.state() != NodeState::Removed && Some(NodeId(info.id)) != own;
+    map.nodes().iter().filter(is_peer).map(|info| info.addr.clone()).collect()
+}
 
 /// Follows the map of the node at the gRPC address `own`. It never returns.
 pub(super) async fn follow(local: &InProcess, dir: &Directory, own: &str) {

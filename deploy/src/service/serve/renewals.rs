@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use borough_launch::ca;
-use borough_node::{Config, InProcess, identity, map};
+use borough_node::{Config, InProcess, map};
+use borough_proto::ClusterMap;
 use borough_proto::conditions::certificate::DAY_MS;
 use borough_proto::exchange::channel::ChannelSettings;
 use borough_proto::http_api::format_time;
@@ -22,11 +23,11 @@ use borough_proto::metrics::recorder;
 use borough_proto::tls::renewal::RENEWAL_MS;
 use borough_proto::tls::{BACKUP_ROLE, Certificate, ClusterTls, ClusterTlsConfig, Role};
 use borough_proto::token::now_ms;
-use borough_proto::wire::{NodeInfo, NodeState};
-use borough_proto::{ClusterMap, NodeId};
+use borough_proto::wire::NodeState;
 use tokio::time::{Instant, sleep};
 
 use super::directory::Directory;
+use super::members::{own_id, peers};
 use super::variables;
 use crate::renewal::{Held, ask};
 
@@ -223,17 +224,6 @@ pub(super) fn is_revoked(dir: &Directory, certificate: &Certificate) -> Result<b
 fn is_revoked_in(map: &ClusterMap, certificate: &Certificate) -> bool {
     let key = certificate.key();
     map.security().revoked.iter().any(|revoked| *revoked.key_sha256 == key)
-}
-
-fn own_id(dir: &Directory) -> Option<NodeId> {
-    identity::peek(&dir.node()).map(|identity| identity.node)
-}
-
-/// The gRPC addresses of the other members.
-fn peers(dir: &Directory, map: &ClusterMap) -> Vec<String> {
-    let own = own_id(dir);
-    let is_peer = |info: &&NodeInfo| info.state() != NodeState::Removed && Some(NodeId(info.id)) != own;
-    map.nodes().iter().filter(is_peer).map(|info| info.addr.clone()).collect()
 }
 
 /// A start is prepared before the process has its runtime, whose threads depend on the settings.

@@ -82,6 +82,11 @@ async fn one_address_changes() -> Result<()> {
 async fn all_addresses_change() -> Result<()> {
     let site = Site::new()?;
     pair(&site).await?.iter_mut().try_for_each(|server| server.kill())?;
+    // As when the first machine is killed before it has recorded the second one.
+    fs::write(
+        site.path("a/certs/cluster.toml"),
+        site.expand(&format!("nodes = [\"@1:7070\"]\nport = {PORT}\n")),
+    )?;
     change_address(&site, "a", 3).await?;
     change_address(&site, "m2", 4).await?;
     let mut alone = site.spawn("m2", "")?;
