@@ -65,6 +65,8 @@ pub(crate) struct Reports {
     pub not_admitted: Mutex<BTreeMap<String, String>>,
     /// Sends the next report now.
     pub send_now: Notify,
+    /// Whether a report has been sent since the node caught up. It need not have arrived: the meta group may be down.
+    pub told_caught_up: AtomicBool,
     /// Tells the meta leader's loop that a report has a built index.
     pub index_built: Notify,
     /// The progress of this node's turn in a change of the engine.

@@ -24,7 +24,7 @@ const REGISTRATION_WAIT: Duration = Duration::from_secs(10);
 #[doc(hidden)]
 pub const CATCHING_UP: &str = "the node is catching up";
 
-/// Keeps the voters that have yet to catch up in `node.behind`, and returns when the node is ready.
+/// Keeps the voters that have yet to catch up in `node.behind`, and returns when none is left.
 pub async fn catch_up(node: Arc<Node>) {
     let (started, mut maps, mut awaited) = (Instant::now(), node.map.watch(), BTreeSet::new());
     let catching_up = async {
@@ -35,7 +35,8 @@ pub async fn catch_up(node: Arc<Node>) {
             let new: BTreeSet<ReplicaId> =
                 needed(&node).into_iter().filter(|&id| awaited.insert(id)).collect();
             if new.is_empty() && is_map_final {
-                return node.has_caught_up().store(true, Ordering::Relaxed);
+                node.has_caught_up().store(true, Ordering::Relaxed);
+                return node.reports().send_now.notify_one();
             }
             if new.is_empty() {
                 let _ = tokio::time::timeout(RETRY, maps.changed()).await;
@@ -85,7 +86,8 @@ pub(crate) fn voters_behind(node: &Node) -> Vec<ReplicaId> {
 
 /// Why the node has not been ready yet, with figures that change while it makes progress.
 pub(crate) fn obstacle(node: &Node) -> Option<String> {
-    if node.has_caught_up().load(Ordering::Relaxed) {
+    // Until the meta leader has been told, `borough doctor` would call the node's shards under-replicated.
+    if node.reports().told_caught_up.load(Ordering::Relaxed) {
         return None;
     }
     let behind = node.behind.lock().clone();

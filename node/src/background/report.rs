@@ -53,11 +53,13 @@ pub async fn run(node: Arc<Node>) {
         if node.identity.get().is_none() {
             continue;
         }
+        let has_caught_up = node.has_caught_up().load(Ordering::Relaxed);
         let mut report = make_report(&node, &mut counted);
         if node.map.get().wire().started_small() {
             meter.add_to(&node, &mut report);
         }
         send_report(&node, report, &mut heard).await;
+        node.reports().told_caught_up.store(has_caught_up, Ordering::Relaxed);
     }
 }
 

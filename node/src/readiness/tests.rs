@@ -3,6 +3,7 @@
 use borough_proto::{ClusterMap, GroupId, NodeId};
 
 use super::*;
+use crate::background::report;
 use crate::identity::Identity;
 use crate::shard::tests::Alone;
 
@@ -11,6 +12,7 @@ const LED: ReplicaId = ReplicaId(1);
 /// Nobody leads this replica's group, and it has no data.
 const EMPTY: ReplicaId = ReplicaId(2);
 const UNOPENED: ReplicaId = ReplicaId(3);
+const MOMENT: Duration = Duration::from_millis(1);
 
 async fn node() -> Alone {
     let alone = Alone::on(Arc::new(crate::store::MemoryEngine::new()), Duration::ZERO, |config| {
@@ -40,14 +42,48 @@ fn assign(node: &Node, replica: ReplicaId, role: ReplicaRole, is_admitted: bool)
     assert_eq!(node.is_admitted(), is_admitted);
 }
 
+/// Runs `work` while the node sends its reports.
+async fn reporting<T>(node: &Arc<Node>, work: impl Future<Output = T>) -> T {
+    tokio::select! {
+        () = Box::pin(report::run(Arc::clone(node))) => unreachable!(),
+        result = work => result,
+    }
+}
+
 /// The whole minutes until the node is ready, or 5 if it is not ready by then.
 async fn minutes(node: &Arc<Node>, meanwhile: impl Future<Output = ()>) -> u64 {
     let (began, limit) = (Instant::now(), Duration::from_secs(300));
     node.has_caught_up().store(false, Ordering::Relaxed);
-    let both = async { tokio::join!(catch_up(Arc::clone(node)), meanwhile) };
-    let is_ready = tokio::time::timeout(limit, both).await.is_ok();
+    node.reports().told_caught_up.store(false, Ordering::Relaxed);
+    let both = async {
+        tokio::join!(catch_up(Arc::clone(node)), meanwhile);
+        tokio::time::sleep(MOMENT).await;
+    };
+    let is_ready = reporting(node, tokio::time::timeout(limit, both)).await.is_ok();
     assert_eq!(obstacle(node).is_none(), is_ready);
     began.elapsed().as_secs() / 60
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_meta_leader_knows_that_a_ready_node_has_caught_up() {
+    let alone = node().await;
+    let node = &alone.node;
+    node.open(GroupId::META, ReplicaId(4), Some(NodeId(1)), 1).await.unwrap();
+    while !node.meta().unwrap().view().is_leader {
+        tokio::time::sleep(MOMENT).await;
+    }
+    assign(node, LED, ReplicaRole::Voter, true);
+    let seems_behind = || node.observed.lock().latest(NodeId(1)).unwrap().catching_up;
+    reporting(node, async {
+        tokio::time::sleep(MOMENT).await;
+        assert!(seems_behind());
+        catch_up(Arc::clone(node)).await;
+        assert!(obstacle(node).is_some() || !seems_behind(), "`borough doctor` would report an error");
+        tokio::time::sleep(MOMENT).await;
+        assert_eq!((obstacle(node), seems_behind()), (None, false));
+    })
+    .await;
+    alone.end().await;
 }
 
 #[tokio::test(start_paused = true)]
