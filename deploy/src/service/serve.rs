@@ -10,7 +10,6 @@ use std::sync::Arc;
 use anyhow::anyhow;
 use borough_launch::{ca, git};
 use borough_node::identity::{self, DataDir};
-use borough_node::map;
 use borough_proto::metrics::recorder;
 use borough_router::SettingsSource;
 
@@ -100,8 +99,8 @@ pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
     let mut token = None;
     if let Some((address, url)) = state.address.as_deref().zip(url.as_deref()) {
         install::own_certificate(&dir, &state, address, &args.names)?;
-        let peers = members::peers(&dir, &map::peek(&dir.node()).unwrap_or_default());
-        dir.certs().remember(&loaded.node.advertise, &state, peers)?;
+        dir.certs().remember(&loaded.node.advertise, &state)?;
+        members::add_stored(&dir);
         let router_cert = &loaded.router.as_ref().ok_or_else(|| anyhow!(NO_ROUTER))?.tls.cert;
         token = variables::update(&dir, url, address, router_cert, state.stage.is_founding())?;
     }

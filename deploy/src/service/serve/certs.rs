@@ -130,18 +130,20 @@ impl Certs {
     }
 
     /// Records the gRPC address `own` for later invitations. Until the machine is a member, the others are its seeds.
-    ///
-    /// It adds the `peers` in the stored map, which the last run may not have recorded. If such a machine then moved,
-    /// its old address would remain on the list, as that of an invitation that is still to be used.
-    pub(super) fn remember(&self, own: &str, state: &State, peers: Vec<String>) -> Result<()> {
+    pub(super) fn remember(&self, own: &str, state: &State) -> Result<()> {
         let others = match self.recorded() {
             Ok(old) if state.stage == Stage::Member => old.nodes.into_iter().skip(1).collect(),
             Ok(_) | Err(_) => state.seeds.clone(),
         };
-        let mut seen = BTreeSet::new();
-        let nodes =
-            [own.to_owned()].into_iter().chain(others).chain(peers).filter(|node| seen.insert(node.clone()));
+        let nodes = [own.to_owned()].into_iter().chain(others.into_iter().filter(|node| node != own));
         self.record(nodes.collect(), state.port, &[], |_| false)
+    }
+
+    /// Adds these gRPC addresses to the recorded members.
+    pub(super) fn add_members(&self, mut added: Vec<String>) -> Result<()> {
+        let Cluster { nodes, port, .. } = self.recorded()?;
+        added.retain(|node| !nodes.contains(node));
+        self.record([nodes, added].concat(), port, &[], |_| false)
     }
 
     /// Records the members in `map`, beginning with the one at the gRPC address `first`.

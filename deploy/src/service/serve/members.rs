@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use borough_launch::init::channel;
-use borough_node::{InProcess, identity};
+use borough_node::{InProcess, identity, map};
 use borough_proto::exchange::channel::cluster_client;
 use borough_proto::wire::{self, NodeInfo, NodeState};
 use borough_proto::{ClusterMap, NodeId};
@@ -33,6 +33,14 @@ pub(super) fn peers(dir: &Directory, map: &ClusterMap) -> Vec<String> {
     let own = own_id(dir);
     let is_peer = |info: &&NodeInfo| info.state() != NodeState::Removed && Some(NodeId(info.id)) != own;
     map.nodes().iter().filter(is_peer).map(|info| info.addr.clone()).collect()
+}
+
+/// Records the members in the stored map, which the last run may have missed. If such a machine then moved, its old
+/// address would stay on the list, like that of an unused invitation.
+pub(super) fn add_stored(dir: &Directory) {
+    let stored = map::peek(&dir.node()).unwrap_or_default();
+    // The server can run without the list, and `follow` warns if it cannot write it.
+    let _unwritable = dir.certs().add_members(peers(dir, &stored));
 }
 
 /// Follows the map of the node at the gRPC address `own`. It never returns.

@@ -1,6 +1,8 @@
 //! `borough serve` when addresses change, or keys and machines are lost. Each test takes the steps of the manual.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -62,6 +64,12 @@ fn replace_in(site: &Site, file: &str, old: &str, new: &str) -> Result<()> {
     Ok(fs::write(site.path(file), text.replace(old, new))?)
 }
 
+/// As when the first machine is killed before it has recorded the second one.
+fn forget_second(site: &Site) -> Result<()> {
+    let alone = site.expand(&format!("nodes = [\"@1:7070\"]\nport = {PORT}\n"));
+    Ok(fs::write(site.path("a/certs/cluster.toml"), alone)?)
+}
+
 #[tokio::test]
 async fn one_address_changes() -> Result<()> {
     let site = Site::new()?;
@@ -82,11 +90,7 @@ async fn one_address_changes() -> Result<()> {
 async fn all_addresses_change() -> Result<()> {
     let site = Site::new()?;
     pair(&site).await?.iter_mut().try_for_each(|server| server.kill())?;
-    // As when the first machine is killed before it has recorded the second one.
-    fs::write(
-        site.path("a/certs/cluster.toml"),
-        site.expand(&format!("nodes = [\"@1:7070\"]\nport = {PORT}\n")),
-    )?;
+    forget_second(&site)?;
     change_address(&site, "a", 3).await?;
     change_address(&site, "m2", 4).await?;
     let mut alone = site.spawn("m2", "")?;
@@ -96,6 +100,23 @@ async fn all_addresses_change() -> Result<()> {
     let tails = || servers.iter().map(|server| server.log_tail(10)).collect::<String>();
     succeeds(&site, "get users 1").await.with_context(tails)?;
     has_line(&site, "a/backup/cluster.conf", "BOROUGH_NODES=@3:7070,@4:7070").await
+}
+
+#[tokio::test]
+async fn a_machine_starts_although_it_cannot_record_a_new_member() -> Result<()> {
+    let site = Site::new()?;
+    let [mut first, _second] = pair(&site).await?;
+    first.kill()?;
+    forget_second(&site)?;
+    // Root can write anywhere, but a server runs as the owner of its directory.
+    if nix::unistd::geteuid().is_root() {
+        ensure!(Command::new("chown").args(site.args("-R 65534:65534 ~/")).status()?.success());
+    }
+    let set_mode = |mode| fs::set_permissions(site.path("a/certs"), fs::Permissions::from_mode(mode));
+    set_mode(0o500)?;
+    let server = site.serve("a", "").await?;
+    logs(&server, "failed to record the cluster's members", 1).await?;
+    Ok(set_mode(0o700)?)
 }
 
 #[tokio::test]
