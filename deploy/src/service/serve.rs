@@ -100,9 +100,9 @@ pub fn prepare(args: ServeArgs) -> Result<Option<Server>, Failure> {
     if let Some((address, url)) = state.address.as_deref().zip(url.as_deref()) {
         install::own_certificate(&dir, &state, address, &args.names)?;
         dir.certs().remember(&loaded.node.advertise, &state)?;
-        members::add_stored(&dir);
         let router_cert = &loaded.router.as_ref().ok_or_else(|| anyhow!(NO_ROUTER))?.tls.cert;
         token = variables::update(&dir, url, address, router_cert, state.stage.is_founding())?;
+        members::add_stored(&dir);
     }
     recorder::note_serve_address(state.address.as_deref().unwrap_or(settings::LOOPBACK));
     if args.prepare && !state.stage.is_founding() {

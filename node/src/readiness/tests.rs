@@ -59,7 +59,7 @@ async fn minutes(node: &Arc<Node>, meanwhile: impl Future<Output = ()>) -> u64 {
         tokio::join!(catch_up(Arc::clone(node)), meanwhile);
         tokio::time::sleep(MOMENT).await;
     };
-    let is_ready = reporting(node, tokio::time::timeout(limit, both)).await.is_ok();
+    let is_ready = reporting(node, tokio::time::timeout(limit, Box::pin(both))).await.is_ok();
     assert_eq!(obstacle(node).is_none(), is_ready);
     began.elapsed().as_secs() / 60
 }

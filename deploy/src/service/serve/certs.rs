@@ -140,10 +140,15 @@ impl Certs {
     }
 
     /// Adds these gRPC addresses to the recorded members.
-    pub(super) fn add_members(&self, mut added: Vec<String>) -> Result<()> {
-        let Cluster { nodes, port, .. } = self.recorded()?;
-        added.retain(|node| !nodes.contains(node));
-        self.record([nodes, added].concat(), port, &[], |_| false)
+    pub(super) fn add_members(&self, added: Vec<String>) -> Result<()> {
+        let Cluster { mut nodes, port, .. } = self.recorded()?;
+        // A machine and its replacement may have one address.
+        for node in added {
+            if !nodes.contains(&node) {
+                nodes.push(node);
+            }
+        }
+        self.record(nodes, port, &[], |_| false)
     }
 
     /// Records the members in `map`, beginning with the one at the gRPC address `first`.
