@@ -161,8 +161,10 @@ async fn every_remedy_works_on_sled() -> Result<()> {
     drill.put("/v1/brief/1", "expires").await?;
 
     drill.fill(EXHAUSTED, "its reserve is used up").await?;
+    // The catalog's leader hears of full disks a report later, and creating a collection again would be no change.
     until(HEAL_LIMIT, "the catalog to refuse changes", || async {
-        let told = bad(http, &["collection", "create", "more"], 1).await?;
+        let name = format!("more{}", rand::random::<u32>());
+        let told = bad(http, &["collection", "create", &name], 1).await?;
         ensure!(told.contains("disks that hold the catalog are full"), "{told}");
         Ok(())
     })
