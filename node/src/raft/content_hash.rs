@@ -21,6 +21,7 @@ use borough_proto::wire;
 use openraft::EntryPayload;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128_with_seed};
 
 use super::state_machine::{RAFT_PREFIX, ReplicaState};
@@ -148,6 +149,8 @@ type Outcome = (u64, Result<ContentHash, String>);
 pub(crate) struct Scrub {
     begun: Mutex<Option<Hashing>>,
     marked: AtomicU64,
+    /// When this replica proposed its last marker, and the index. Locked while it proposes the next.
+    pub(crate) appended: tokio::sync::Mutex<Option<(Instant, u64)>>,
     /// The index and hash of the last comparison that this replica finished.
     pub(crate) last: Mutex<(u64, String)>,
     /// How the last hash ended. A hash is not paced while this has a receiver.

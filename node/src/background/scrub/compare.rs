@@ -70,12 +70,23 @@ pub(super) async fn follow(node: &Node, schedule: &Schedule) {
 }
 
 /// Appends a marker to the log of a group that this node leads, and returns its index.
+///
+/// Concurrent callers share a marker that was proposed after they asked. Each marker is applied in a batch of its own
+/// and ends the hashes of the one before, so a queue of them would only delay the group's other entries.
 pub(crate) async fn mark(node: &Node, group: &Group) -> Result<u64, String> {
-    let marker = Scrub::marker(format::of(&node.map.get()));
-    match timeout(MARKER_TIMEOUT, group.propose(marker)).await {
-        Ok(proposed) => proposed.map(|(index, _)| index).map_err(|error| error.to_string()),
-        Err(_) => Err(format!("the marker was not committed within {MARKER_TIMEOUT:?}")),
-    }
+    let asked = Instant::now();
+    let appended = async {
+        let mut last = group.state.scrub.appended.lock().await;
+        if let Some((_, index)) = last.filter(|(proposed, _)| *proposed > asked) {
+            return Ok(index);
+        }
+        let (proposed, marker) = (Instant::now(), Scrub::marker(format::of(&node.map.get())));
+        let (index, _) = group.propose(marker).await.map_err(|error| error.to_string())?;
+        *last = Some((proposed, index));
+        Ok(index)
+    };
+    let in_time = timeout(MARKER_TIMEOUT, appended).await;
+    in_time.unwrap_or_else(|_| Err(format!("the marker was not committed within {MARKER_TIMEOUT:?}")))
 }
 
 /// Waits for the replica's hash at the marker with this index, or at a later one. Meanwhile it runs at full speed.

@@ -1,4 +1,6 @@
-//! What a pass reads after an interruption.
+//! What a pass reads after an interruption, and how many markers concurrent callers append.
+
+use std::collections::BTreeSet;
 
 use borough_proto::{GroupId, NodeId};
 use parking_lot::Mutex;
@@ -70,5 +72,19 @@ async fn an_interrupted_pass_continues_and_the_next_one_is_whole() {
     assert_eq!(verified(), [Some(2)]);
     after_a_start().await;
     assert_eq!(verified(), [None, Some(1), Some(2)]);
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_callers_share_a_marker_but_never_an_earlier_one() {
+    let alone = Alone::start(Duration::from_millis(1)).await;
+    let mark = || Box::pin(async { compare::mark(&alone.node, &alone.shard.group).await.unwrap() });
+    let earlier = mark().await;
+
+    let shared = BTreeSet::from_iter(futures::future::join_all((0..100).map(|_| mark())).await);
+    // The first caller's marker is under way before the others ask.
+    assert!(shared.len() <= 2, "{shared:?}");
+    assert!(shared.first() > Some(&earlier), "{shared:?} after {earlier}");
+    assert_eq!(shared.last(), Some(&alone.shard.group.state.scrub.marked()));
     alone.end().await;
 }
