@@ -71,8 +71,8 @@ pub(super) async fn follow(node: &Node, schedule: &Schedule) {
 
 /// Appends a marker to the log of a group that this node leads, and returns its index.
 ///
-/// Concurrent callers share a marker that was proposed after they asked. Each marker is applied in a batch of its own
-/// and ends the hashes of the one before, so a queue of them would only delay the group's other entries.
+/// Concurrent callers share a marker that was proposed after they asked, unless its proposer gives up first. Each marker
+/// ends a batch of apply and the hashes of the marker before, so a queue of them would only delay other entries.
 pub(crate) async fn mark(node: &Node, group: &Group) -> Result<u64, String> {
     let asked = Instant::now();
     let appended = async {
