@@ -149,7 +149,7 @@ type Outcome = (u64, Result<ContentHash, String>);
 pub(crate) struct Scrub {
     begun: Mutex<Option<Hashing>>,
     marked: AtomicU64,
-    /// When the last marker that a caller saw applied was proposed, and its index. Locked while a caller proposes one.
+    /// The marker that waiting callers may reuse: when it was proposed, and its index. Locked while one is proposed.
     pub(crate) appended: tokio::sync::Mutex<Option<(Instant, u64)>>,
     /// The index and hash of the last comparison that this replica finished.
     pub(crate) last: Mutex<(u64, String)>,

@@ -71,8 +71,9 @@ pub(super) async fn follow(node: &Node, schedule: &Schedule) {
 
 /// Appends a marker to the log of a group that this node leads, and returns its index.
 ///
-/// Concurrent callers share a marker that was proposed after they asked, unless its proposer gives up first. Each marker
-/// ends a batch of apply and the hashes of the marker before, so a queue of them would only delay other entries.
+/// Callers take turns, and one that has waited reuses a marker that was proposed after it asked. A queue of markers would
+/// only delay other entries, because each one ends the batch that is being applied and cancels the previous hash. If a
+/// caller gives up before its marker is applied, the next caller proposes another.
 pub(crate) async fn mark(node: &Node, group: &Group) -> Result<u64, String> {
     let asked = Instant::now();
     let appended = async {
