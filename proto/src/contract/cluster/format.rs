@@ -19,7 +19,7 @@ pub(crate) use feature::GAINS;
 pub use crate::write::rise::{guard, must_rise, rise_for, unguard}; // Released path
 
 /// The newest format that this build supports.
-pub const CURRENT: u32 = V7;
+pub const CURRENT: u32 = V8;
 /// The format of release 0.1, which is assumed wherever no format is recorded.
 pub const FIRST: u32 = 1;
 /// The format of release 0.2.
@@ -34,6 +34,8 @@ pub const V5: u32 = 5;
 pub const V6: u32 = 6;
 /// The format of release 0.7.
 pub const V7: u32 = 7;
+/// The format of release 0.8.
+pub const V8: u32 = 8;
 
 /// The format of the cluster with this map.
 pub fn of(map: &ClusterMap) -> u32 {

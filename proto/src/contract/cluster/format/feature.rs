@@ -1,6 +1,6 @@
 //! What each data format adds. Other code asks for a [`Feature`], so that only this module knows the numbers.
 
-use super::{V2, V3, V4, V5, V6, V7, check_nodes_for};
+use super::{V2, V3, V4, V5, V6, V7, V8, check_nodes_for};
 use crate::{ClusterMap, wire};
 
 /// A capability, or a change of behaviour, that starts with some data format.
@@ -314,7 +314,7 @@ impl ClusterMap {
 }
 
 /// The fixes that a cluster lacks below each format. Features that raise the format by themselves are not listed.
-pub(crate) const GAINS: [(u32, &[&str]); 5] = [
+pub(crate) const GAINS: [(u32, &[&str]); 6] = [
     (
         V3,
         &[
@@ -374,4 +374,5 @@ pub(crate) const GAINS: [(u32, &[&str]); 5] = [
             "naming the document at fault when a reference refuses a write",
         ],
     ),
+    (V8, &[]),
 ];
