@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{ArgAction, Args};
 
 use super::Target;
 
@@ -20,8 +20,10 @@ pub struct ApplyArgs {
     /// the subscriptions of a migration. Replace the references that it changes
     #[arg(long)]
     pub prune: bool,
-    /// With --prune: fail instead of deleting a subscription that has undelivered events or waiting jobs
-    #[arg(long, requires = "prune")]
+    /// With --prune: fail instead of deleting a subscription that has undelivered events or waiting jobs. Pass
+    /// --keep-backlogs=false to discard them
+    #[arg(long, requires = "prune", value_name = "BOOL", action = ArgAction::Set, default_value_t = true)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub keep_backlogs: bool,
     /// Put this before the names of all collections and subscriptions. With --dump, print only those, without it
     #[arg(long, value_name = "PREFIX")]

@@ -1,6 +1,6 @@
 //! The undelivered work that deleting subscriptions would discard.
 //!
-//! `--keep-backlogs` checks a backlog again just before the deletion, but writes do not stop for that check.
+//! `--prune` checks a backlog again just before the deletion, but writes do not stop for that check.
 //! An event from that last moment reaches only the subscriptions that remain.
 
 use borough_client::{Admin, Error};
@@ -10,7 +10,7 @@ use borough_transfer::import::counted;
 use super::plan::{Action, Step};
 
 pub const HINT: &str = "hint: apply the file without --prune, and prune once workers have emptied the backlog; \
-    to discard it, leave out --keep-backlogs";
+    to discard it, pass --keep-backlogs=false";
 
 /// A sentence for each subscription that `steps` delete, unless its backlog is known to be empty.
 pub async fn discarded(admin: &Admin, steps: &[Step]) -> Vec<String> {
