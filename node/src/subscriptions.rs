@@ -21,14 +21,14 @@ use crate::store::StoreError;
 use crate::store::snapshot::VersionedSpace;
 use crate::transactions::{Host, Leader, scan};
 
-/// How long a subscription without workers keeps events, unless it is set to keep them or to refuse writes.
+/// How long a subscription without workers keeps events, if it is set to drop them.
 const IDLE_RETENTION: Duration = Duration::from_secs(24 * 3600);
-/// A health condition warns from this age on.
+/// A health condition names the time of the oldest event from this age on.
 const IDLE_WARNING: Duration = Duration::from_secs(12 * 3600);
 /// How long that warning lasts at least. After a cluster was stopped, nobody has seen it and no worker could come.
 const WARNED_MIN: Duration = Duration::from_secs(3600);
-/// A health condition also warns of a backlog that is this full.
-const NEARLY_FULL_PERCENT: u64 = 80;
+/// A health condition warns of a backlog that is this full.
+const FILLING_PERCENT: u64 = 50;
 
 /// The time that is `age` ago, not counting jumps of the clock.
 fn ago_ms(age: Duration) -> u64 {
@@ -150,16 +150,21 @@ impl Subscription<'_> {
     /// Also notes the limits that it is about to exceed.
     async fn exceeded_limits(&self, queue: Arc<Queue>) -> Result<Option<wire::DropEvents>, Fault> {
         let risks = &self.leader.machine().backlog_risks;
-        if queue.refuses() || queue.info.restoring || queue.events == 0 {
+        if queue.info.restoring || queue.bytes == 0 {
             risks.note(self.id, wire::BacklogRisk::default());
             return Ok(None);
         }
         let total_max = self.leader.shard.backlogs_bytes_max(&self.node.config.limits);
         let bytes_max = self.leader.machine().queues.borrow().bytes_max(&queue, total_max);
-        let (is_full, nearly_full) =
-            (queue.bytes > bytes_max, queue.bytes > bytes_max / 100 * NEARLY_FULL_PERCENT);
+        let percent = queue.bytes.saturating_mul(100) / bytes_max.max(1);
+        let full_percent = if percent >= FILLING_PERCENT { percent } else { 0 };
+        if queue.refuses() {
+            risks.note(self.id, wire::BacklogRisk { idle_since_ms: None, full_percent });
+            return Ok(None);
+        }
+        let is_full = queue.bytes > bytes_max;
         let idle_since_ms = self.idle_since_ms(queue).await?;
-        let warned_for = risks.note(self.id, wire::BacklogRisk { idle_since_ms, nearly_full });
+        let warned_for = risks.note(self.id, wire::BacklogRisk { idle_since_ms, full_percent });
         let before_ms = if warned_for >= WARNED_MIN { ago_ms(IDLE_RETENTION) } else { 0 };
         let exceeded = is_full || idle_since_ms.is_some_and(|since_ms| since_ms < before_ms);
         Ok(exceeded.then_some(wire::DropEvents { bytes_max, before_ms }))

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_client::http_api::{CollectionOptions, SubscriptionOptions, WhenFull};
+use borough_client::http_api::{CollectionOptions, SubscriptionOptions};
 use borough_client::{Client, Job};
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +26,6 @@ pub async fn run(client: &Client) -> Result<()> {
     options.types = vec!["created".into()];
     options.max_attempts = Some(3);
     options.dead_letters = Some("emails-dead".into());
-    options.when_full = WhenFull::Refuse;
     admin.put_subscription("sender", &options).await?;
 
     for to in ["sales@example.com", "busy@example.com", "not an address"] {

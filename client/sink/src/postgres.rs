@@ -196,7 +196,10 @@ impl Worker<'_> {
             Ok(status) => {
                 let has = |kind: &&str| status.types.is_empty() || status.types.iter().any(|has| has == kind);
                 let is_complete = ["created", "replaced", "merged", "deleted", "expired"].iter().all(has);
-                ensure!(is_complete, "the subscription leaves out some changes; create it without `--type`");
+                ensure!(
+                    is_complete,
+                    "the subscription leaves out some changes; create it again with `--all-types`"
+                );
                 self.expect_collection(status.collection)?;
             }
             Err(Error::Forbidden(_)) => ensure!(

@@ -6,7 +6,7 @@ use super::Target;
 
 #[derive(Debug, Subcommand)]
 pub enum SubscriptionCommand {
-    /// Create a subscription to the changes from now on, or replace its options
+    /// Create a subscription to the changes from now on, or change the options that you name
     Create(CreateSubscriptionArgs),
     /// List subscriptions
     #[command(after_help = "Example:\n  borough subscription list")]
@@ -54,9 +54,7 @@ pub enum SubscriptionCommand {
 }
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Example:\n  borough subscription create mailer --collection jobs --type created --when-full refuse"
-)]
+#[command(after_help = "Example:\n  borough subscription create mailer --collection jobs --type created")]
 pub struct CreateSubscriptionArgs {
     /// Subscription name
     pub name: String,
@@ -66,21 +64,27 @@ pub struct CreateSubscriptionArgs {
     /// Deliver only these changes: created, replaced, merged, deleted, expired
     #[arg(long = "type", value_name = "TYPE", value_delimiter = ',')]
     pub types: Vec<String>,
+    /// Remove --type, so that all changes are delivered
+    #[arg(long, conflicts_with = "types")]
+    pub all_types: bool,
     /// A sorted collection for events that keep failing
     #[arg(long, value_name = "COLLECTION")]
     pub dead_letters: Option<String>,
+    /// Remove --dead-letters, so that failing events are retried for ever
+    #[arg(long, conflicts_with_all = ["dead_letters", "max_attempts"])]
+    pub no_dead_letters: bool,
     /// Failed deliveries before an event becomes a dead letter [default: 5]
-    #[arg(long, requires = "dead_letters", value_name = "N")]
+    #[arg(long, value_name = "N")]
     pub max_attempts: Option<u32>,
-    /// Pause after the first failed delivery, such as 10s; it doubles each time
+    /// Pause after the first failed delivery; it doubles each time, up to an hour [default: 1s]
     #[arg(long, value_name = "DURATION")]
     pub retry_delay: Option<String>,
-    /// Whether a full backlog drops its oldest events or refuses writes
-    #[arg(long, default_value = "drop", value_parser = ["drop", "refuse"])]
-    pub when_full: String,
-    /// Whether events are dropped after 24 hours without workers. Without it, the choice stays as it is, at first drop
+    /// Whether a full backlog refuses writes or drops its oldest events [default: refuse]
+    #[arg(long, value_parser = ["drop", "refuse"])]
+    pub when_full: Option<String>,
+    /// With --when-full drop: whether events are also dropped after 24 hours without workers [default: keep]
     ///
-    /// --when-full refuse also keeps them. keep raises the cluster to data format 6, like `borough cluster upgrade`.
+    /// keep raises the cluster to data format 6, like `borough cluster upgrade`.
     #[arg(long, value_parser = ["drop", "keep"])]
     pub when_idle: Option<String>,
     /// Let only these tokens pull and acknowledge: a token's name, or jwt:SUB. Without it, the list stays as it is
@@ -91,7 +95,7 @@ pub struct CreateSubscriptionArgs {
     /// Remove the list of consumers, so that every token that may read the collection can pull
     #[arg(long, conflicts_with = "consumers")]
     pub any_consumer: bool,
-    /// Delay each document's event until the time in this field: RFC 3339 or Unix time. Without it, the field stays as it is
+    /// Delay each document's event until the time in this field: RFC 3339 or Unix time.
     ///
     /// A later write replaces the job, and a delete cancels it. Implies --when-full refuse, and raises the cluster to
     /// data format 3.

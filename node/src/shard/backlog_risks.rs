@@ -1,4 +1,4 @@
-//! The backlogs that may soon drop events, as the leader last found them. Reports must not read the disk for this.
+//! The backlogs that are idle or filling up, as the leader last found them. Reports must not read the disk for this.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,7 +34,7 @@ impl BacklogRisks {
     /// Also forgets the backlogs that are gone or empty.
     pub(crate) fn report(&self, queues: &Queues) -> BTreeMap<u64, BacklogRisk> {
         let mut all = self.0.lock();
-        all.retain(|&subscription, _| queues.get(subscription).is_some_and(|queue| queue.events > 0));
+        all.retain(|&subscription, _| queues.get(subscription).is_some_and(|queue| queue.bytes > 0));
         all.iter().map(|(&subscription, noted)| (subscription, noted.risk)).collect()
     }
 }
@@ -46,8 +46,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_warning_counts_from_its_first_report_until_a_worker_comes() {
         let (risks, minute) = (BacklogRisks::default(), Duration::from_secs(60));
-        let idle = BacklogRisk { idle_since_ms: Some(1), nearly_full: false };
-        let full = BacklogRisk { idle_since_ms: None, nearly_full: true };
+        let idle = BacklogRisk { idle_since_ms: Some(1), full_percent: 0 };
+        let full = BacklogRisk { idle_since_ms: None, full_percent: 50 };
         for (risk, minutes) in [(full, 0), (idle, 0), (idle, 1), (idle, 2), (full, 0), (idle, 0)] {
             assert_eq!(risks.note(7, risk), minute * minutes);
             tokio::time::advance(minute).await;

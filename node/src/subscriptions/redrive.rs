@@ -36,8 +36,6 @@ impl Subscription<'_> {
         if map.restore_of(collection).is_some() {
             return Err(Fault::new(FaultCode::Restoring, "the collection of dead letters is being restored"));
         }
-        let action = Some(wire::op::Action::Delete(wire::Delete::default()));
-        self.leader.admit_events(std::iter::once(&wire::Op { collection, action, ..Default::default() }))?;
         let queue = self.queue().unwrap_or_default();
         let total_max = self.leader.shard.backlogs_bytes_max(&self.node.config.limits);
         let bytes_max = self.leader.machine().queues.borrow().bytes_max(&queue, total_max);

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use borough_proto::exchange::{ForwardError, Why, caller};
 use borough_proto::format::Feature;
+use borough_proto::query::row::Source;
+use borough_proto::subscription::unreadable_time;
 use borough_proto::wire::{self, Fault, FaultCode, Outcome, command_reply::Ignored, step::Kind};
 use borough_proto::{ClusterMap, CollectionId, ShardId};
 use tokio::time::{Instant, timeout_at};
@@ -158,7 +160,8 @@ impl Leader {
         };
         let has_waiting = queues.all().any(|queue| queue.info.name == name && queue.waiting > 0);
         let detail = format!(
-            "the backlog of subscription {name:?} is full; run more workers, or raise limits.changes-held-bytes-max{}",
+            "the backlog of subscription {name:?} is full; start or add workers, or raise limits.changes-held-bytes-max; \
+             if nobody needs its events, run `borough subscription delete {name}`{}",
             if has_waiting {
                 "; jobs that are not due yet count too, until their documents are deleted"
             } else {
@@ -166,6 +169,27 @@ impl Leader {
             }
         );
         Err(Fault::new(FaultCode::ChangesFull, detail))
+    }
+
+    /// Until the data format lets apply refuse a job's unreadable time, this finds those in puts and merge patches.
+    fn admit_job_times<'a>(&self, ops: impl Iterator<Item = &'a wire::Op>) -> Result<(), Fault> {
+        let queues = self.shard.machine.queues.borrow();
+        if queues.is_empty() || self.map().has(Feature::CheckedJobTimes) {
+            return Ok(());
+        }
+        let format = self.map().wire().format;
+        for op in ops {
+            let (flags, body) = match &op.action {
+                Some(wire::op::Action::Put(put)) => (put.flags, &put.document),
+                Some(wire::op::Action::Merge(merge)) => (0, &merge.patch),
+                Some(_) | None => continue,
+            };
+            let document = Source { id: &op.id, sort: op.sort.as_deref(), flags, body };
+            if let Some((info, path)) = queues.unable_to_schedule(op.collection, document, format).next() {
+                return Err(Fault::new(FaultCode::Invalid, unreadable_time(&info.name, path)));
+            }
+        }
+        Ok(())
     }
 
     fn admit(&self, command: &wire::Command, cascades: &[wire::Op]) -> Result<(), Fault> {
@@ -189,7 +213,9 @@ impl Leader {
         if cascades.iter().any(|op| op.stores() && op.collection >= self.map().wire().next_collection) {
             return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
         }
-        self.admit_events(command.units.iter().flat_map(|unit| &unit.ops).chain(cascades))?;
+        let ops = command.units.iter().flat_map(|unit| &unit.ops);
+        self.admit_events(ops.clone())?;
+        self.admit_job_times(ops)?;
         admit_session(&self.shard, command)?;
         admit_outcome(&self.shard, command)
     }

@@ -319,7 +319,9 @@ impl Queues {
         events
     }
 
-    /// The full subscription that refuses one of `ops`, if any. Writes that add no event to it pass.
+    /// The full subscription that refuses one of `ops`, if any. Writes that can add no event to it pass.
+    ///
+    /// Deletions always pass. Their events are bounded, because no document can be created meanwhile.
     pub fn refusing<'a>(
         &self,
         ops: impl Iterator<Item = &'a wire::Op> + Clone,
@@ -329,12 +331,17 @@ impl Queues {
         use wire::op::Action;
         let adds_event = |info: &wire::SubscriptionInfo, op: &wire::Op| {
             let kinds: &[_] = match &op.action {
-                Some(Action::Put(_)) => &[Created, Replaced],
-                Some(Action::Update(update)) if update.create_ttl_ms.is_some() => &[Created, Merged, Expired],
-                Some(Action::Update(update)) if update.create.is_some() => &[Created, Merged],
+                // A deletion can also unset a reference in the new document, which is a merge.
+                Some(Action::Put(_)) => &[Created, Replaced, Merged, Deleted],
+                Some(Action::Update(update)) if update.create_ttl_ms.is_some() => {
+                    &[Created, Merged, Deleted, Expired]
+                }
+                Some(Action::Update(update)) if update.create.is_some() => &[Created, Merged, Deleted],
                 Some(Action::Merge(_) | Action::Add(_) | Action::Update(_)) => &[Merged],
-                Some(Action::Delete(_) | Action::DeleteAll(_)) => &[Deleted],
-                Some(Action::Check(_) | Action::Reindex(_)) | None => &[],
+                Some(Action::Delete(_) | Action::DeleteAll(_) | Action::Check(_) | Action::Reindex(_))
+                | None => {
+                    return false;
+                }
             };
             op.collections().any(|collection| collection == info.collection)
                 && kinds.iter().copied().chain(op.ttl_ms.map(|_| Expired)).any(|kind| info.delivers(kind))

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use borough_client::http_api::{SubscriptionOptions, WhenFull};
+use borough_client::http_api::SubscriptionOptions;
 use borough_postgres::key::Key;
 use borough_postgres::migration::sequences::Sequence;
 use borough_postgres::migration::source::Source;
@@ -185,8 +185,7 @@ async fn drain(migration: &Migration, source: &Source, worker: &mut Worker<'_>) 
     }
     let collections = stream::iter(plan.collections.keys().filter(|_| plan.way_back).map(anyhow::Ok));
     let subscriptions = collections.try_for_each_concurrent(CONCURRENCY, |collection| async move {
-        let mut options = SubscriptionOptions::new(collection);
-        options.when_full = WhenFull::Refuse;
+        let options = SubscriptionOptions::new(collection);
         Ok(client.admin().put_subscription(&plan.subscription(collection), &options).await.map(drop)?)
     });
     subscriptions.await

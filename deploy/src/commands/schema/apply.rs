@@ -110,7 +110,7 @@ async fn load(
     let (mut found, mut usage) = (Definitions::default(), Usage::default());
     // Subscriptions come first, so that the collections of those that are being created now are listed too.
     for status in admin.subscriptions().await? {
-        found.subscriptions.insert(status.name.clone(), definitions::options_of(&status)?);
+        found.subscriptions.insert(status.name.clone(), definitions::subscription_options(&status)?);
     }
     for details in admin.describe_collections().await? {
         let name = &details.base.name;

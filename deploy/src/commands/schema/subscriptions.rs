@@ -6,7 +6,6 @@ use borough_proto::http_api::{Backlog, SubscriptionOptions, WhenFull, WhenIdle};
 use crate::cli::SubscriptionCommand;
 use crate::commands::client;
 use crate::commands::cluster::operations::admin;
-use crate::commands::schema::apply::definitions::{lost_guarantees, options_of};
 use crate::commands::schema::collections::line;
 use crate::exit::{say, warn};
 
@@ -17,28 +16,35 @@ use crate::exit::{say, warn};
 pub async fn run(command: SubscriptionCommand) -> Result<()> {
     match command {
         SubscriptionCommand::Create(args) => {
+            let admin = admin(&args.target)?;
             let mut options = SubscriptionOptions::new(args.collection);
-            options.types = args.types;
-            options.dead_letters = args.dead_letters;
-            options.max_attempts = args.max_attempts;
-            options.retry_delay = args.retry_delay;
-            options.when_full = if args.when_full == "refuse" { WhenFull::Refuse } else { WhenFull::Drop };
+            // A PUT resets these options unless it repeats them.
+            if let Some(stored) =
+                admin.subscriptions().await?.into_iter().find(|found| found.name == args.name)
+            {
+                options.types = stored.types;
+                options.retry_delay = Some(stored.retry_delay);
+                options.when_full = stored.when_full;
+                if !args.no_dead_letters {
+                    (options.dead_letters, options.max_attempts) = (stored.dead_letters, stored.max_attempts);
+                }
+            }
+            if args.all_types || !args.types.is_empty() {
+                options.types = args.types;
+            }
+            options.dead_letters = args.dead_letters.or(options.dead_letters);
+            options.max_attempts = args.max_attempts.or(options.max_attempts);
+            options.retry_delay = args.retry_delay.or(options.retry_delay);
+            if let Some(choice) = args.when_full {
+                options.when_full = if choice == "drop" { WhenFull::Drop } else { WhenFull::Refuse };
+            }
             options.when_idle = args
                 .when_idle
                 .map(|choice| Some(if choice == "keep" { WhenIdle::Keep } else { WhenIdle::Drop }));
             let named = Some(args.consumers).filter(|names| !names.is_empty());
             options.consumers = (named.is_some() || args.any_consumer).then_some(named);
             options.not_before = (args.not_before.is_some() || args.immediate).then_some(args.not_before);
-            let admin = admin(&args.target)?;
-            let before = admin.subscriptions().await?.into_iter().find(|found| found.name == args.name);
-            let mut shown = admin.put_subscription(&args.name, &options).await?;
-            std::mem::take(&mut shown.warnings).iter().for_each(|warning| warn(warning));
-            // `create` replaces the options, so leaving out a flag can take a guarantee away.
-            if let Some(before) = before {
-                for loss in lost_guarantees(&options_of(&before)?, &options_of(&shown)?) {
-                    warn(&format!("subscription {:?} {loss}", args.name));
-                }
-            }
+            let shown = admin.put_subscription(&args.name, &options).await?;
             if shown.consumers.is_some() && admin.whoami().await.is_ok_and(|caller| !caller.tokens_required) {
                 say("note: consumers are not checked until tokens are required; see `borough auth require`");
             }

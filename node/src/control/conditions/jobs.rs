@@ -1,5 +1,5 @@
 //! Subscriptions whose jobs were due at once, because their `notBefore` field held something other than a time, those
-//! whose oldest jobs hold back all others, and those that are about to drop jobs.
+//! whose oldest jobs hold back all others, those that are filling up, and those that can drop jobs.
 
 use std::collections::BTreeMap;
 
@@ -74,34 +74,47 @@ pub(super) fn at_risk(facts: &Facts<'_>) -> Vec<Condition> {
     for (&id, risk) in leaders(facts).into_iter().flat_map(|replica| &replica.backlog_risks) {
         let worst = risks.entry(id).or_default();
         worst.idle_since_ms = worst.idle_since_ms.into_iter().chain(risk.idle_since_ms).min();
-        worst.nearly_full |= risk.nearly_full;
+        worst.full_percent = worst.full_percent.max(risk.full_percent);
     }
-    facts
-        .map
-        .subscriptions
-        .iter()
-        .filter_map(|info| about_to_drop(&info.name, *risks.get(&info.id)?))
-        .collect()
+    let conditions = facts.map.subscriptions.iter().flat_map(|info| {
+        let risk = risks.get(&info.id).copied().unwrap_or_default();
+        [filling(info, risk.full_percent), dropping(info, risk.idle_since_ms)]
+    });
+    conditions.flatten().collect()
 }
 
-fn about_to_drop(name: &str, risk: wire::BacklogRisk) -> Option<Condition> {
-    let idle = risk.idle_since_ms.map(|since_ms| {
-        format!(
-            "drops jobs after 24 hours without workers, and some have waited since {}",
-            format_time(since_ms)
-        )
-    });
-    let full =
-        risk.nearly_full.then(|| "drops its oldest jobs when it is full, which it nearly is".to_owned());
-    let causes: Vec<String> = idle.into_iter().chain(full).collect();
-    let message = format!("subscription {name} {}", causes.join("; it also "));
-    let option = if risk.nearly_full {
-        "whenFull to \"refuse\" (--when-full refuse), which refuses writes instead"
-    } else {
-        "whenIdle to \"keep\" (--when-idle keep)"
+fn filling(info: &wire::SubscriptionInfo, percent: u64) -> Option<Condition> {
+    let name = &info.name;
+    let state = match (percent, info.refuse_when_full) {
+        (0, _) => return None,
+        (100.., true) => "full in a shard, which refuses writes".to_owned(),
+        (_, true) => format!("{percent}% full in a shard, which refuses writes once it is full"),
+        (_, false) => format!("{percent}% full in a shard, which drops the oldest jobs once it is full"),
     };
-    let remedy = format!("start or add workers, or set the subscription's {option}");
-    (!causes.is_empty()).then(|| Kind::JOBS_AT_RISK.warning(format!("subscription {name}"), message, remedy))
+    let message = format!("the backlog of subscription {name} is {state}");
+    let remedy = format!(
+        "start or add workers, or raise limits.changes-held-bytes-max; if nobody needs its events, run \
+         `borough subscription delete {name}`"
+    );
+    Some(Kind::BACKLOG_FILLING.warning(format!("subscription {name}"), message, remedy))
+}
+
+fn dropping(info: &wire::SubscriptionInfo, idle_since_ms: Option<u64>) -> Option<Condition> {
+    if info.refuse_when_full {
+        return None;
+    }
+    let name = &info.name;
+    let idle = if info.drops_when_idle() { ", and after 24 hours without workers" } else { "" };
+    let waited = idle_since_ms.map(|since_ms| format!("; some have waited since {}", format_time(since_ms)));
+    let message = format!(
+        "subscription {name} drops its oldest jobs when it is full{idle}{}",
+        waited.unwrap_or_default()
+    );
+    let remedy = format!(
+        "unless its jobs are disposable, set its whenFull to \"refuse\", as with \
+         `borough subscription create {name} --collection COLLECTION --when-full refuse`"
+    );
+    Some(Kind::JOBS_AT_RISK.warning(format!("subscription {name}"), message, remedy))
 }
 
 #[cfg(test)]
@@ -109,14 +122,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_remedy_for_jobs_at_risk_covers_every_cause() {
-        let raised = |idle_since_ms, nearly_full| {
-            about_to_drop("mail", wire::BacklogRisk { idle_since_ms, nearly_full })
-        };
-        assert_eq!(raised(None, false), None);
-        let idle = raised(Some(0), false).unwrap();
-        assert!(idle.message.contains("since 1970-") && idle.remedy.contains("--when-idle keep"), "{idle:?}");
-        let both = raised(Some(0), true).unwrap();
-        assert!(both.message.contains("it also") && both.remedy.contains("--when-full refuse"), "{both:?}");
+    fn a_subscription_that_drops_is_always_named_and_one_that_refuses_only_as_it_fills() {
+        let drops = wire::SubscriptionInfo { name: "mail".to_owned(), ..Default::default() };
+        let refuses = wire::SubscriptionInfo { refuse_when_full: true, ..drops.clone() };
+        assert_eq!([dropping(&refuses, None), filling(&refuses, 0)], [None, None]);
+        for (condition, text) in [
+            (dropping(&drops, None), "mail drops its oldest jobs when it is full, and after 24 hours"),
+            (dropping(&drops, Some(0)), "since 1970-"),
+            (filling(&drops, 50), "50% full in a shard, which drops"),
+            (filling(&refuses, 50), "50% full in a shard, which refuses"),
+            (filling(&refuses, 120), "mail is full"),
+        ] {
+            assert!(condition.as_ref().unwrap().message.contains(text), "{condition:?}");
+        }
     }
 }

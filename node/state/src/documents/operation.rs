@@ -173,6 +173,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 self.shard.indexes.check_ttl(op.collection)?;
             }
             self.check_rules(op, record)?;
+            if let Some(kind) = kind_of(done) {
+                self.check_job_time(op, kind, live, record)?;
+            }
         }
         debug_assert!(
             !self.shard.transactions.conflicts(&key, true),

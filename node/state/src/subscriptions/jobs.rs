@@ -21,11 +21,13 @@ use borough_proto::wire::{self, ChangeKind, ChangeRecord};
 use bytes::Bytes;
 use prost::Message;
 
-use super::{COPY, ENTRY, Entry, JOB, Queue, WAITING, WINDOW, key, parse_key};
+use super::{COPY, ENTRY, Entry, JOB, Queue, Queues, WAITING, WINDOW, key, parse_key};
+use crate::apply::refusal::Refusal;
 use crate::apply::{bytes_u64, subtract};
+use crate::documents::record::Record;
 use crate::revive::Shift;
 use crate::store::StoreError;
-use crate::{Apply, View, changes, keys};
+use crate::{Apply, View, changes, keys, status};
 
 /// One log entry moves jobs until it has reached this size.
 pub(super) const STEP_BYTES: u64 = 4 << 20;
@@ -109,7 +111,48 @@ impl Queue {
     }
 }
 
+impl Queues {
+    /// The subscriptions of `collection` that cannot read the time of the job in `document`, each with that field's path.
+    pub fn unable_to_schedule<'a>(
+        &'a self,
+        collection: u32,
+        document: Source<'a>,
+        format: u32,
+    ) -> impl Iterator<Item = (&'a wire::SubscriptionInfo, &'a str)> {
+        let own = self.all().filter(move |queue| queue.info.collection == collection && !queue.removed);
+        own.filter_map(move |queue| {
+            let path = queue.info.not_before.as_deref()?;
+            let time = Time::parse_or_unix_in_format(&job::field_text(document, path)?, format);
+            time.is_none().then_some((&queue.info, path))
+        })
+    }
+}
+
 impl<V: View + ?Sized> Apply<'_, V> {
+    /// Refuses `op` if it would store an unreadable time for a job. A write that starts no job may leave an old one as it is.
+    pub(crate) fn check_job_time(
+        &self,
+        op: &wire::Op,
+        kind: ChangeKind,
+        old: Option<&Record>,
+        new: &Record,
+    ) -> Result<(), Refusal> {
+        if self.shard.queues.is_empty() || !self.header.has(Feature::CheckedJobTimes) {
+            return Ok(());
+        }
+        let new = Source { id: &op.id, sort: op.sort.as_deref(), flags: new.flags, body: &new.body };
+        let old = old.map(|old| Source { flags: old.flags, body: &old.body, ..new });
+        for (info, path) in self.shard.queues.unable_to_schedule(op.collection, new, self.header.format) {
+            if info.delivers(kind)
+                || old.and_then(|old| job::field_text(old, path)) != job::field_text(new, path)
+            {
+                let hint = Some(Box::new(wire::Hint::unreadable_time(&info.name, path)));
+                return Err(wire::OpReply { hint, ..status(wire::OpStatus::BadValue) }.into());
+            }
+        }
+        Ok(())
+    }
+
     /// Starts, replaces or cancels the job of the record's document. Returns whether it did.
     ///
     /// The subscription's types say which writes start a job. Any other write still replaces one, unless a worker has

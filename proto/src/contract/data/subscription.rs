@@ -27,15 +27,21 @@ pub const TYPES: [(&str, ChangeKind); 5] = [
 /// `maxAttempts` of a subscription that has dead letters and does not set it.
 pub const MAX_ATTEMPTS_DEFAULT: u32 = 5;
 
+/// `retryDelay` of a subscription that does not set it.
+pub const RETRY_DELAY_DEFAULT: &str = "1s";
+
+/// Completes "whenIdle ...", for a subscription that refuses writes but is asked to drop idle events.
+pub const IDLE_DROP_RULE: &str = "can be \"drop\" only if whenFull is \"drop\" too (--when-full drop)";
+
 /// Completes "the name ...".
 pub const NAME_RULE: &str = "must be a letter, then up to 63 letters, digits, dots, _ or -";
 
-/// What to tell whoever gets a subscription that [drops idle events](SubscriptionInfo::drops_when_idle) by default.
+/// Why a write is refused that would give a job of subscription `name` an unreadable time.
 #[doc(hidden)]
-pub fn idle_warning(name: &str) -> String {
+pub fn unreadable_time(name: &str, path: &str) -> String {
     format!(
-        "subscription {name} drops its events after 24 hours without workers; to keep them, set whenIdle to \"keep\" \
-         (--when-idle keep), or to lose none even when it is full, set whenFull to \"refuse\" (--when-full refuse)"
+        "subscription {name:?} cannot read {path:?} as the job's time; write it in RFC 3339, such as \
+         \"2031-03-01T09:00:00+01:00\", or as Unix time, or leave it out to run the job now"
     )
 }
 
@@ -147,7 +153,6 @@ impl SubscriptionInfo {
             consumers: self.consumers.clone().map(|consumers| consumers.names),
             not_before: self.not_before.clone(),
             backlog: None,
-            warnings: Vec::new(),
         }
     }
 }

@@ -114,6 +114,7 @@ kinds! {
     JOB_TIMES_UNREADABLE "job_times_unreadable" "jobs";
     JOBS_HELD_BACK "jobs_held_back" "jobs";
     JOBS_AT_RISK "jobs_at_risk" "jobs";
+    BACKLOG_FILLING "backlog_filling" "jobs";
 
     TOKEN_EXPIRING "token_expiring" "tokens";
 

@@ -35,6 +35,12 @@ impl Hint {
         Self::new(Code::NodeNotPurged, vec![node.to_string()])
     }
 
+    /// The field at `path`, from which `subscription` takes the times of its jobs, holds something else.
+    #[doc(hidden)]
+    pub fn unreadable_time(subscription: &str, path: &str) -> Self {
+        Self::new(Code::UnreadableTime, vec![subscription.to_owned(), path.to_owned()])
+    }
+
     /// The message for people, which any release may reword. `None` for a hint of a newer release.
     pub(crate) fn words(&self) -> Option<String> {
         match (self.code(), self.arguments.as_slice()) {
@@ -44,7 +50,8 @@ impl Hint {
             (Code::NodeNotPurged, [node]) => {
                 Some(format!("node {node} was removed before it had finished, so wipe its disk"))
             }
-            (Code::Unspecified | Code::MisreadPath | Code::NodeNotPurged, _) => None,
+            (Code::UnreadableTime, [name, path]) => Some(crate::subscription::unreadable_time(name, path)),
+            (Code::Unspecified | Code::UnreadableTime | Code::MisreadPath | Code::NodeNotPurged, _) => None,
         }
     }
 }

@@ -14,7 +14,9 @@ use borough_proto::http_api::{
 use borough_proto::limits::{CONSUMER_BYTES_MAX, CONSUMERS_MAX, FIELD_PATH_BYTES_MAX, RETRY_DELAY_MAX};
 use borough_proto::problem::ProblemKind;
 use borough_proto::query::path;
-use borough_proto::subscription::{MAX_ATTEMPTS_DEFAULT, NAME_RULE, TYPES, idle_warning, valid_name};
+use borough_proto::subscription::{
+    IDLE_DROP_RULE, MAX_ATTEMPTS_DEFAULT, NAME_RULE, RETRY_DELAY_DEFAULT, TYPES, valid_name,
+};
 use borough_proto::wire::subscription_change::{Action, Seek};
 use borough_proto::wire::{self, SubscriptionInfo};
 use borough_proto::{ShardId, unconfirmed};
@@ -76,13 +78,20 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
         return Err(invalid("name", NAME_RULE));
     }
     let options: SubscriptionOptions = read_body(call, body).await?;
-    let wanted = definition(call, &options).await?;
-    let created = change(call, name, Action::Put(wanted)).await?;
-    let mut shown = status(call, name).await?;
-    let is_chosen = options.when_idle.flatten().or(shown.when_idle).is_some();
-    if shown.when_full == WhenFull::Drop && !is_chosen {
-        shown.warnings.push(idle_warning(name));
+    let mut wanted = definition(call, &options).await?;
+    if wanted.refuse_when_full && options.when_idle == Some(Some(WhenIdle::Drop)) {
+        return Err(invalid("whenIdle", IDLE_DROP_RULE));
     }
+    // Dropping events when full is no consent to dropping them when idle. A default must not raise the data format.
+    let map = call.map().await?;
+    if !wanted.refuse_when_full
+        && map.has(Feature::KeptWhenIdle)
+        && !map.subscription(name).is_some_and(SubscriptionInfo::drops_when_idle)
+    {
+        wanted.keep_when_idle.get_or_insert(true);
+    }
+    let created = change(call, name, Action::Put(wanted)).await?;
+    let shown = status(call, name).await?;
     Ok(json_value(if created { StatusCode::CREATED } else { StatusCode::OK }, &shown))
 }
 
@@ -133,8 +142,8 @@ async fn definition(call: &Call<'_>, options: &SubscriptionOptions) -> Result<Su
     }
     let wanted = |name| options.types.is_empty() || options.types.iter().any(|given| names(given, name));
     let kinds = TYPES.iter().filter(|(name, _)| wanted(name)).map(|&(_, kind)| kind.into()).collect();
-    let retry_delay_ms =
-        duration_ms("retryDelay", options.retry_delay.as_deref().unwrap_or("0s"), RETRY_DELAY_MAX)?;
+    let retry_delay = options.retry_delay.as_deref().unwrap_or(RETRY_DELAY_DEFAULT);
+    let retry_delay_ms = duration_ms("retryDelay", retry_delay, RETRY_DELAY_MAX)?;
     let (max_attempts, dead_letters) = match (options.max_attempts, &options.dead_letters) {
         (Some(0), _) => return Err(invalid("maxAttempts", "must be at least 1")),
         (Some(_), None) => {

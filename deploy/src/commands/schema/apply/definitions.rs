@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
-use borough_proto::http_api::{IndexDefinition, ReferenceDefinition};
-use borough_proto::subscription::{MAX_ATTEMPTS_DEFAULT, TYPES};
+use borough_proto::http_api::{IndexDefinition, ReferenceDefinition, SubscriptionStatus, WhenFull, WhenIdle};
+use borough_proto::subscription::{MAX_ATTEMPTS_DEFAULT, RETRY_DELAY_DEFAULT, TYPES};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -96,28 +96,21 @@ fn is_default(member: &str, value: &Value) -> bool {
             (member, text.as_str()),
             ("type", "string")
                 | ("scope", "collection")
-                | ("retryDelay", "0s")
-                | ("whenFull" | "whenIdle", "drop")
+                | ("retryDelay", RETRY_DELAY_DEFAULT)
+                | ("whenFull", "refuse")
+                | ("whenIdle", "keep")
         ),
         _ => false,
     }
 }
 
-/// Whether a subscription with these options drops the events that no worker comes for.
-pub fn drops_when_idle(options: &Members) -> bool {
-    set(options, "whenFull").is_none() && set(options, "whenIdle").is_none()
-}
-
-/// What a subscription no longer promises, given its options before and after a change.
-pub fn lost_guarantees(before: &Members, after: &Members) -> Vec<&'static str> {
-    let losses = [
-        ("whenFull", "now drops its oldest events when it is full, instead of refusing writes"),
-        ("deadLetters", "no longer has dead letters, so it retries failing events without end"),
-        ("consumers", "can now be consumed by every token that may read its collection"),
-        ("notBefore", "now delivers new events at once, whatever their time"),
-    ];
-    let is_lost = |option: &str| set(before, option).is_some() && set(after, option).is_none();
-    losses.into_iter().filter(|(option, _)| is_lost(option)).map(|(_, loss)| loss).collect()
+/// The options of a subscription, with the `whenIdle` that the admin API leaves out if it is `drop`.
+pub fn subscription_options(status: &SubscriptionStatus) -> Result<Members> {
+    let mut status = status.clone();
+    if status.when_full == WhenFull::Drop {
+        status.when_idle.get_or_insert(WhenIdle::Drop);
+    }
+    options_of(&status)
 }
 
 /// The members without those at their defaults, at any depth.

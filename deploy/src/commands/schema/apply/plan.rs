@@ -8,15 +8,12 @@ use std::fmt;
 use anyhow::{Result, ensure};
 use borough_proto::http_api::{IndexDefinition, ReferenceDefinition};
 use borough_proto::query::{conflict, path};
-use borough_proto::subscription::{TYPES, idle_warning};
+use borough_proto::subscription::{IDLE_DROP_RULE, TYPES};
 use borough_proto::wire::SubscriptionInfo;
 use serde_json::Value;
 
 use super::check;
-use super::definitions::{
-    Collection, Definitions, Members, drops_when_idle, lost_guarantees, rules, set, short, short_definition,
-    text,
-};
+use super::definitions::{Collection, Definitions, Members, rules, set, short, short_definition, text};
 use super::usage::Usage;
 use super::write::{assignments, inline};
 
@@ -114,11 +111,7 @@ pub fn make(wanted: &Definitions, current: &Definitions, usage: &Usage, prune: b
         merged.references.extend(collection.references.clone());
     }
     for (name, options) in &wanted.subscriptions {
-        let (found, is_chosen) = (current.subscriptions.get(name), text(options, "whenIdle").is_some());
-        let options = plan.subscription(name, options, found);
-        if drops_when_idle(&options) && !found.is_some_and(drops_when_idle) && !is_chosen {
-            plan.warnings.push(idle_warning(name));
-        }
+        let options = plan.subscription(name, options, current.subscriptions.get(name));
         merged.subscriptions.insert(name.clone(), options);
     }
     for (name, options) in &merged.subscriptions {
@@ -377,10 +370,18 @@ impl Plan {
     fn subscription(&mut self, name: &str, wanted: &Members, current: Option<&Members>) -> Members {
         let (subject, mut wanted) = (format!("subscription {name}"), wanted.clone());
         self.fit_to_jobs(&subject, &mut wanted, current);
+        let when_full = text(&wanted, "whenFull").or_else(|| text(current?, "whenFull"));
+        let refuses = when_full != Some("drop");
+        if refuses && text(&wanted, "whenIdle") == Some("drop") {
+            if !wanted.contains_key("whenFull") {
+                self.obstacles.push(format!("{subject}: whenIdle {IDLE_DROP_RULE}"));
+            }
+            wanted.shift_remove("whenIdle");
+        }
         let put =
             |options: &Members| Action::PutSubscription { name: name.to_owned(), options: options.clone() };
         let Some(current) = current else {
-            self.add(put(&short(&wanted)), format!("create {subject}"), assignments(&short(&wanted)));
+            self.add(put(&wanted), format!("create {subject}"), assignments(&short(&wanted)));
             return wanted;
         };
         if wanted.get("deadLetters").is_some_and(Value::is_null) {
@@ -395,7 +396,9 @@ impl Plan {
         }
         let mut all = current.clone();
         all.extend(wanted);
-        self.warnings.extend(lost_guarantees(current, &all).iter().map(|loss| format!("{subject} {loss}")));
+        if refuses && text(&all, "whenIdle") == Some("drop") {
+            all.shift_remove("whenIdle");
+        }
         if !changed.is_empty() {
             self.add(put(&all), format!("change {subject}"), transitions(&changed, current));
         }

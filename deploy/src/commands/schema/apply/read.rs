@@ -132,6 +132,12 @@ fn subscription(place: &str, members: Members) -> Result<Members> {
     if let Some(Value::Array(types)) = found.get_mut("types") {
         *types = event_types(types).with_context(|| join(place, "types"))?;
     }
+    // `false` turns these off, which is not their default.
+    for (member, off) in [("retryDelay", "0s"), ("whenIdle", "drop")] {
+        if let Some(value @ Value::Null) = found.get_mut(member) {
+            *value = off.into();
+        }
+    }
     if let Some(delay) = text(&found, "retryDelay") {
         let ms = retry_delay_ms(delay).with_context(|| join(place, "retryDelay"))?;
         found.insert("retryDelay".to_owned(), format_ttl(ms).into());

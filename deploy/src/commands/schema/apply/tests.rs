@@ -3,7 +3,7 @@
 use borough_proto::http_api::Backlog;
 
 use super::usage::Usage;
-use super::{backlogs, plan, read, write};
+use super::{backlogs, definitions, plan, read, write};
 
 const FILE: &str = r#"[collections.articles]
 defaultTtl = "3600s"
@@ -60,9 +60,9 @@ fn other_spellings_of_the_same_definitions_change_nothing() {
         (r#""created", "deleted""#, r#""Deleted", "borough.document.created""#),
         (r#"field = "slug""#, r#"field = "slug", type = "string", ignoreCase = false"#),
         ("sortKey = true", "sortKey = true\nmaxBytes = false\nrequirePreconditions = false"),
-        ("maxAttempts = 3", "maxAttempts = 3\nwhenFull = \"drop\"\nconsumers = false"),
-        ("maxAttempts = 3", "maxAttempts = 3\nwhenIdle = \"drop\""),
-        ("maxAttempts = 3", "maxAttempts = 3\nwhenIdle = false"),
+        ("maxAttempts = 3", "maxAttempts = 3\nwhenFull = \"refuse\"\nconsumers = false"),
+        ("maxAttempts = 3", "maxAttempts = 3\nwhenIdle = \"keep\""),
+        ("maxAttempts = 3", "maxAttempts = 3\nwhenFull = \"refuse\"\nwhenIdle = false"),
     ] {
         assert_eq!(planned(&FILE.replace(from, to), true), "", "{to}");
     }
@@ -137,8 +137,7 @@ fn false_removes_an_option() {
         "change collection articles: defaultTtl = false (was \"3600s\")\n\
          change subscription mail.v2: deadLetters = false (was \"failed\"), maxAttempts = false (was 3)\n\
          stop recording the changes of collection failed\n\
-         once failed stops recording changes, saved positions in its feed are unusable\n\
-         subscription mail.v2 no longer has dead letters, so it retries failing events without end"
+         once failed stops recording changes, saved positions in its feed are unusable"
     );
 }
 
@@ -180,6 +179,7 @@ fn mistakes_and_impossible_changes_are_explained() {
         ("= \"failed\"", "= \"faild\"", "faild is neither in the file nor in the cluster"),
         ("collections.failed", "collections.Failed", "the name must match"),
         ("maxAttempts", "notBefore = \"at\"\nmaxAttempts", "remove deleted and expired from types"),
+        ("maxAttempts", "whenIdle = 'drop'\nmaxAttempts", "only if whenFull is \"drop\" too"),
         ("mail.v2", "2mail", "the name must be a letter"),
         ("sortKey =", "sortKey\u{a0}=", "line 7 has the character U+00A0"),
         (FILE, "{\n// note\n}", "line 2 column 1: // note"),
@@ -209,26 +209,27 @@ fn the_defaults_that_delayed_jobs_imply_are_no_difference() {
 }
 
 #[test]
-fn a_subscription_that_starts_to_drop_idle_events_unasked_gets_a_warning() {
-    let file = |options: &str| {
-        let text = format!("[collections.c]\n[subscriptions.s]\ncollection = 'c'\n{options}");
-        read::parse(&text, false).unwrap()
-    };
-    for (before, after, warns) in [
-        (None, "", true),
-        (None, "whenIdle = 'keep'", false),
-        (None, "whenIdle = 'drop'", false),
-        (None, "whenFull = 'refuse'", false),
-        (None, "notBefore = 'at'", false),
-        (Some(""), "retryDelay = '1s'", false),
-        (Some("whenIdle = 'keep'"), "retryDelay = '1s'", false),
-        (Some("whenIdle = 'keep'"), "whenIdle = false", true),
-        (Some("whenFull = 'refuse'"), "whenFull = 'drop'", true),
+fn a_subscription_that_drops_events_stays_so_until_the_file_says_otherwise() {
+    let text = |options: &str| format!("[collections.c]\n\n[subscriptions.s]\ncollection = \"c\"\n{options}");
+    let dropping = "retryDelay = \"0s\"\nwhenFull = \"drop\"\nwhenIdle = \"drop\"\n";
+    let current = read::parse(&text(dropping), false).unwrap();
+    assert_eq!(write::toml(&current), text(dropping));
+    for (options, expected) in [
+        ("", None),
+        (dropping, None),
+        ("retryDelay = false\nwhenIdle = false", None),
+        ("retryDelay = '1s'", Some(["1s", "drop", "drop"])),
+        ("whenIdle = 'keep'", Some(["0s", "drop", "keep"])),
+        ("whenFull = 'refuse'", Some(["0s", "refuse", ""])),
     ] {
-        let current = before.map(file).unwrap_or_default();
-        let plan = plan::make(&file(after), &current, &Usage::default(), false).unwrap();
-        let warned = plan.warnings.iter().any(|warning| warning.contains("24 hours without workers"));
-        assert_eq!(warned, warns, "from {before:?} to {after:?}");
+        let wanted = read::parse(&text(options), false).unwrap();
+        let plan = plan::make(&wanted, &current, &Usage::default(), false).unwrap();
+        let sent = plan.steps.first().map(|step| {
+            let plan::Action::PutSubscription { options, .. } = &step.action else { panic!("{step:?}") };
+            ["retryDelay", "whenFull", "whenIdle"]
+                .map(|member| definitions::text(options, member).unwrap_or(""))
+        });
+        assert_eq!(sent, expected, "{options}");
     }
 }
 

@@ -465,6 +465,31 @@ fn values_that_are_no_times_are_counted_for_a_day() {
 }
 
 #[test]
+fn a_write_with_an_unreadable_time_is_refused_unless_it_leaves_an_old_one_and_starts_no_job() {
+    let mut world = World::with_jobs(&[wire::ChangeKind::Created]);
+    world.set(put("old", r#"{"runAt":"soon"}"#));
+    world.format = format::V8;
+    for (op, is_refused) in [
+        (put("a", r#"{"runAt":"2099-03-01 09:00 CET"}"#), true),
+        (put("a", r#"{"runAt":"2031-02-30T09:00:00Z"}"#), true),
+        (put("a", r#"{"runAt":60}"#), true),
+        (job("a", 50), false),
+        (merge("a", r#"{"runAt":"03/01/2031"}"#), true),
+        (put("b", r#"{"runAt":null}"#), false),
+        (put("c", "{}"), false),
+        (merge("old", r#"{"done":true}"#), false),
+        (merge("old", r#"{"runAt":"later"}"#), true),
+        (delete("old"), false),
+    ] {
+        let reply = world.apply(command(0, vec![unit(vec![op.clone()])])).units.remove(0).ops.remove(0);
+        let hint = is_refused.then(|| Box::new(wire::Hint::unreadable_time("", "runAt")));
+        assert_eq!((reply.succeeded(), reply.hint), (!is_refused, hint), "{op:?}");
+    }
+    assert_eq!(world.work_at(49).len(), 2);
+    assert_eq!(world.work_at(50), ["a"]);
+}
+
+#[test]
 fn an_unstarted_event_keeps_its_attempts_and_skips_the_retry_delay() {
     for mut world in [World::with_jobs(WRITES), World { format: format::V4, ..World::new() }] {
         world.seek_to(0);

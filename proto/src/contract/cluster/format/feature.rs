@@ -117,6 +117,8 @@ pub enum Feature {
     Redrive,
     /// A subscription can keep its events however long it has no workers.
     KeptWhenIdle,
+    /// Apply refuses a write that gives a delayed job an unreadable time.
+    CheckedJobTimes,
 
     // Erasure
     /// Erasure, which includes tracking the stored responses that have documents, and keeping no deleted key.
@@ -275,6 +277,7 @@ impl Feature {
             | Self::InheritedReserves
             | Self::DroppedResponses
             | Self::PartitionRestore => V7,
+            Self::CheckedJobTimes => V8,
         }
     }
 
@@ -374,5 +377,5 @@ pub(crate) const GAINS: [(u32, &[&str]); 6] = [
             "naming the document at fault when a reference refuses a write",
         ],
     ),
-    (V8, &[]),
+    (V8, &["refusing every write that gives a delayed job an unreadable time"]),
 ];

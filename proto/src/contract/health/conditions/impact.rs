@@ -61,6 +61,7 @@ fn of(id: Id, severity: Severity) -> Impact {
         | Id::JOB_TIMES_UNREADABLE
         | Id::JOBS_HELD_BACK
         | Id::JOBS_AT_RISK
+        | Id::BACKLOG_FILLING
         | Id::KEYS_EVICTED
         | Id::TIME_AHEAD => Impact::None,
         // These concern the future, the speed, or the loss of more than single nodes.

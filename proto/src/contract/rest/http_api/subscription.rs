@@ -21,13 +21,14 @@ pub struct SubscriptionOptions {
     /// A sorted collection without unique or global indexes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letters: Option<String>,
-    /// The pause after the first failed delivery. It doubles with each further one, up to an hour. Default: none.
+    /// The pause after the first failed delivery. It doubles with each further one, up to an hour. Default: `1s`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_delay: Option<String>,
+    /// Default: `refuse`.
     #[serde(default)]
     pub when_full: WhenFull,
-    /// What happens to events after 24 hours without workers, unless `whenFull` is `refuse`. Absent (`None`) keeps the
-    /// choice, and `null` (`Some(None)`) resets it to `drop`. `keep` raises the cluster to data format 6.
+    /// With a `whenFull` of `drop`: what happens to events after 24 hours without workers. Absent (`None`) keeps the
+    /// choice, which is `keep` at first. `null` (`Some(None)`) means `drop`. `keep` raises the cluster to data format 6.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<WhenIdle>))]
     pub when_idle: Option<Option<WhenIdle>>,
@@ -37,10 +38,10 @@ pub struct SubscriptionOptions {
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<String>>))]
     pub consumers: Option<Option<Vec<String>>>,
-    /// The field, such as `runAt`, with the time before which a document's event is not delivered: RFC 3339 or, from
-    /// data format 4, a common variant or Unix time. A later write replaces that job, and a delete or an expiry cancels
-    /// it. Removals are then not delivered, and `whenFull` is always `refuse`. Absent (`None`) keeps the field, and
-    /// `null` (`Some(None)`) removes it. Setting it raises the cluster to data format 3.
+    /// The field, such as `runAt`, with the time before which a document's event is not delivered: RFC 3339, a common
+    /// variant or Unix time. A write with any other value but `null` gets 400. A later write replaces that job, and a
+    /// delete or an expiry cancels it. Removals are then not delivered, and `whenFull` is always `refuse`. Absent (`None`)
+    /// keeps the field, and `null` (`Some(None)`) removes it. Setting it raises the cluster to data format 3.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub not_before: Option<Option<String>>,
@@ -67,9 +68,9 @@ impl SubscriptionOptions {
 #[non_exhaustive]
 pub enum WhenFull {
     /// The oldest events are dropped, and pulls fail with 410 until a seek.
-    #[default]
     Drop,
-    /// Writes that would add events fail with 503.
+    /// Writes that would add events fail with 503, except deletions.
+    #[default]
     Refuse,
 }
 
@@ -98,7 +99,7 @@ pub struct SubscriptionStatus {
     pub dead_letters: Option<String>,
     pub retry_delay: String,
     pub when_full: WhenFull,
-    /// Absent: `drop`.
+    /// Absent: `drop`, unless `whenFull` is `refuse`, which keeps all events.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub when_idle: Option<WhenIdle>,
     /// Absent: every token that may read the collection.
@@ -110,9 +111,6 @@ pub struct SubscriptionStatus {
     /// Absent in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backlog: Option<Backlog>,
-    /// Only in the response to a `PUT`: that it drops events without workers, unless the request asked for that.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
 }
 
 /// The unacknowledged events of a subscription.

@@ -14,9 +14,14 @@ pub(super) fn words(hint: &Hint) -> String {
         (Code::NodeNotPurged, [node]) => {
             format!("node {node} was removed before it had finished, so wipe its disk")
         }
-        (Code::Unspecified | Code::MisreadPath | Code::NodeNotPurged | Code::RevivalBegan, _) => {
-            String::new()
-        }
+        (
+            Code::Unspecified
+            | Code::MisreadPath
+            | Code::NodeNotPurged
+            | Code::RevivalBegan
+            | Code::UnreadableTime,
+            _,
+        ) => String::new(),
     }
 }
 

@@ -67,6 +67,12 @@ impl FullProblem {
                     ..Self::new(ProblemKind::RULE_VIOLATION, detail)
                 })
             }
+            OpStatus::BadValue
+                if let Some(hint) = reply.hint.as_deref()
+                    && hint.code() == wire::hint::Code::UnreadableTime =>
+            {
+                Some(Self::new(ProblemType::BadRequest, hint.words()?).at(hint.arguments.last()?))
+            }
             OpStatus::Taken | OpStatus::BadValue => {
                 Some(of_reference(reply, map).unwrap_or_else(|| of_index(reply, map)))
             }
