@@ -126,7 +126,9 @@ async fn find_obstacles(
     let machine = &leader.shard.machine;
     let _turn = tokio::time::timeout_at(deadline, machine.surveying.lock()).await.map_err(|_| late())?;
     super::barrier(map, &leader.shard, None, Shortcuts::NONE, deadline).await?;
-    let (mut more, mut survey) = (true, Survey::new(machine.indexes.load_full(), op, leader.now_ms()));
+    let spares_shared = map.has(format::Feature::SharedReferrers);
+    let (mut more, mut survey) =
+        (true, Survey::new(machine.indexes.load_full(), op, leader.now_ms(), spares_shared));
     if survey.must_wait() {
         return Err(Fault::new(FaultCode::NotFresh, "a new reference has not read all its documents yet"));
     }

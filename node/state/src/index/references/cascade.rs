@@ -1,6 +1,9 @@
 //! Deletes or unsets the referrers of a deleted target, in the unit that deletes it.
 //!
 //! Each change is an ordinary write with a slot of its own. A deleted document has no rows, so cycles end.
+//!
+//! From format 8, a cascade passes over a document that names another target too. If the unit deletes that one as well,
+//! its cascade takes the document. Otherwise the check at the end of the unit refuses the deletion.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +16,7 @@ use borough_proto::wire::{self, ChangeKind, OpStatus, op_reply::ReferenceRefusal
 use borough_proto::work::Work;
 use bytes::Bytes;
 
-use super::lookup::collection_of;
+use super::lookup::{Finder, collection_of, stored_targets};
 use super::refusal;
 use crate::apply::bytes_u64;
 use crate::apply::refusal::{Refusal, Stop, blocked_if};
@@ -123,7 +126,16 @@ impl<V: View + ?Sized> Apply<'_, V> {
                     indexes.guarding(collection_of(&target)).filter(|one| one.on_delete() == action)
                 {
                     let room = CASCADE_DOCUMENTS_MAX.saturating_sub(self.unit.cascaded.len());
-                    for key in self.live_referrers(reference, &target, room + 1)? {
+                    let referrers = self.live_referrers(reference, &target, room + 1)?;
+                    let has_more = referrers.len() > room;
+                    for key in referrers {
+                        if action == OnDelete::Cascade && self.has_other_target(reference, &key, &target)? {
+                            if has_more {
+                                let refusal = reference.refuse(ReferenceRefusal::StillReferenced);
+                                return Err(refusal.blaming(&key).into());
+                            }
+                            continue;
+                        }
                         let before = self.unit.cascaded_bytes;
                         let part = parts.entry(reference.info.id).or_default();
                         if action == OnDelete::Cascade {
@@ -141,6 +153,26 @@ impl<V: View + ?Sized> Apply<'_, V> {
             }
         }
         Ok(())
+    }
+
+    /// Whether the document under `key` names an existing target besides `deleted` and itself.
+    fn has_other_target(&mut self, reference: &Index, key: &Bytes, deleted: &Bytes) -> Result<bool, Stop> {
+        if !self.header.has(Feature::SharedReferrers) || reference.refers_by_key() {
+            return Ok(false);
+        }
+        let Some(record) = self.stored(key)? else { return Ok(false) };
+        let mut others = stored_targets(&reference.info, key, &record).unwrap_or_default();
+        others.retain(|other| other != key && other != deleted);
+        for other in others {
+            let mut finder = Finder::up_to(u64::MAX);
+            let exists = self.has_targets(&[other], &mut finder)?;
+            self.pay(finder.spent)?;
+            if exists {
+                self.pay(bytes_u64(record.body.len()))?;
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn refuse_if_too_large(&self, parts: &BTreeMap<u32, usize>) -> Result<(), Stop> {

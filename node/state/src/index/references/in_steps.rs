@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use borough_proto::format::Feature;
 use borough_proto::limits::{CASCADE_BYTES_MAX, CASCADE_DEPTH_MAX};
 use borough_proto::wire::{self, op_reply::ReferenceRefusal, reference::OnDelete};
 use bytes::Bytes;
@@ -32,7 +33,7 @@ const CYCLE_BYTES_MAX: usize = STEP_BYTES_MAX + CASCADE_BYTES_MAX;
 /// What a walk from one root knows besides its path.
 struct Descent {
     reach: Reach,
-    /// The documents that the walk has entered through cascades alone, with their places.
+    /// The documents that the walk has entered through cascades alone, with their places. None is shared.
     anchored: BTreeMap<Bytes, usize>,
 }
 
@@ -44,7 +45,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         steps: &wire::InSteps,
     ) -> Result<wire::OpReply, Stop> {
         self.confirm_obstacles(&root, &steps.obstacles)?;
-        let reach = Reach::new(&self.shard.indexes, &root);
+        let reach = Reach::new(&self.shard.indexes, &root, self.header.has(Feature::SharedReferrers));
         let mut descent = Descent { reach, anchored: [(root.clone(), 0)].into() };
         let mut walk = Walk::default();
         walk.enter(root, 0);
@@ -62,7 +63,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Refuses the step for the first of the leader's findings that still holds.
     fn confirm_obstacles(&self, root: &Bytes, obstacles: &[wire::Obstacle]) -> Result<(), Stop> {
         let indexes = Arc::clone(&self.shard.indexes);
-        let mut reach = Reach::new(&indexes, root);
+        let mut reach = Reach::new(&indexes, root, self.header.has(Feature::SharedReferrers));
         for obstacle in obstacles {
             let Some(referrer) = &obstacle.referrer else { continue };
             let Some(reference) = indexes.reference(referrer.collection, obstacle.reference) else {
@@ -72,11 +73,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
             blocked_if(self.is_held(&key, false))?;
             let record = reach.read(&self.overlay, &key)?.filter(|one| one.is_visible(self.header.time_ms));
             let Some(record) = record else { continue };
+            let may_refuse = reference.on_delete() == OnDelete::Restrict
+                || (reference.on_delete() == OnDelete::Cascade && reach.may_spare(reference));
             let why = if obstacle.too_deep {
                 ReferenceRefusal::CascadeTooDeep
-            } else if reference.on_delete() == OnDelete::Restrict
-                && self.fate(&mut reach, &key)? != Fate::Deleted
-            {
+            } else if may_refuse && self.fate(&mut reach, &key)? != Fate::Deleted {
                 ReferenceRefusal::StillReferenced
             } else {
                 continue;
@@ -91,7 +92,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// What the deletion does to the document under `key`. Blocks the unit if that depends on a locked document.
-    fn fate(&self, reach: &mut Reach, key: &Bytes) -> Result<Fate, Stop> {
+    pub(super) fn fate(&self, reach: &mut Reach, key: &Bytes) -> Result<Fate, Stop> {
         match reach.fate(&self.overlay, key, |key| self.is_held(key, false))? {
             Fate::Locked => Err(Refusal::Blocked.into()),
             fate => Ok(fate),
@@ -128,10 +129,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         let action = reference.on_delete();
         let cascades = action == OnDelete::Cascade;
-        // Descending through a cascade reads no document, so large ones do not shorten the longest chain.
         let mut bytes = 0;
-        if !cascades {
+        if !cascades || descent.reach.may_spare(reference) {
             match self.fate(&mut descent.reach, &key)? {
+                Fate::Deleted if cascades => {}
                 Fate::Deleted => bytes = weight(descent.reach.read(&self.overlay, &key)?.as_ref()),
                 Fate::Unknown if action != OnDelete::Unset || !self.unit.cascaded.is_empty() => {
                     return self.end_step(walk, reference, &key);
@@ -150,7 +151,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if is_too_deep {
             return self.end_step(walk, reference, &key);
         }
-        if cascades && descent.anchored.contains_key(target) {
+        if cascades && descent.anchored.contains_key(target) && !descent.reach.shared.contains(&key) {
             descent.anchored.insert(key.clone(), place);
         }
         descent.reach.add(key.clone());
@@ -159,7 +160,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// Ends a step that cannot go on at `key`. If it has changed nothing, the next one would get no further.
-    fn end_step(&self, walk: &mut Walk, reference: &Index, key: &[u8]) -> Result<(), Stop> {
+    pub(super) fn end_step(&self, walk: &mut Walk, reference: &Index, key: &[u8]) -> Result<(), Stop> {
         if self.unit.cascaded.is_empty() {
             return Err(reference.refuse(ReferenceRefusal::CascadeTooDeep).blaming(key).into());
         }
@@ -196,7 +197,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         key: &[u8],
         place: usize,
     ) -> Result<bool, StoreError> {
-        if matches!(reference.info.reference_path(), "id" | "sort") {
+        if reference.refers_by_key() {
             return Ok(false);
         }
         let Some(old) = descent.reach.read(&self.overlay, key)? else { return Ok(false) };

@@ -41,6 +41,11 @@ impl Index {
         let ready = self.info.reference.as_ref().filter(|_| self.rule() == Rule::Refuse);
         ready.map_or(OnDelete::Unenforced, |reference| reference.on_delete())
     }
+
+    /// Whether the reference's field is `id` or `sort`, which names one target and cannot be unset.
+    pub(super) fn refers_by_key(&self) -> bool {
+        matches!(self.info.reference_path(), "id" | "sort")
+    }
 }
 
 impl Indexes {

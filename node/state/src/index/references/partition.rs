@@ -11,12 +11,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use borough_proto::format::Feature;
 use borough_proto::limits::{CASCADE_BYTES_MAX, CASCADE_DOCUMENTS_MAX};
 use borough_proto::wire::{self, OpStatus, op_reply::ReferenceRefusal, reference::OnDelete};
 use bytes::Bytes;
 
 use super::cascade::{OldBody, OnConflict};
 use super::lookup::{collection_of, first_referrer, referrers, stored_targets};
+use super::reach::{Fate, Reach};
 use crate::apply::refusal::{Stop, blocked_if};
 use crate::documents::delete_all::{STEP_BYTES_MAX, STEP_DOCUMENTS_MAX};
 use crate::index::Index;
@@ -115,7 +117,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ) -> Result<wire::OpReply, Stop> {
         let walk = Walk { scope: scope.iter().copied().collect(), erases, ..Walk::default() };
         self.refuse_early(&walk.scope, id)?;
-        self.walk_step(walk, first, &mut Self::follow)
+        let spares_shared = self.header.has(Feature::SharedReferrers);
+        let mut reach = Reach::of_emptied(&self.shard.indexes, walk.scope.clone(), spares_shared);
+        self.walk_step(walk, first, &mut |apply, walk, reference, target, key| {
+            apply.follow(&mut reach, walk, reference, target, key)
+        })
     }
 
     /// Continues `walk`, and then walks from each of the `first` documents, until the step is full.
@@ -228,17 +234,33 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
-    fn follow(&mut self, walk: &mut Walk, reference: &Index, target: &Bytes, key: Bytes) -> Result<(), Stop> {
+    fn follow(
+        &mut self,
+        reach: &mut Reach,
+        walk: &mut Walk,
+        reference: &Index,
+        target: &Bytes,
+        key: Bytes,
+    ) -> Result<(), Stop> {
         let place = walk.place_of(&key);
         let is_named = walk.scope.contains(&reference.info.collection);
         if is_named {
-            let can_cut = !matches!(reference.info.reference_path(), "id" | "sort") && key != *target;
+            let can_cut = !reference.refers_by_key() && key != *target;
             if can_cut && (walk.exceeds_step(0, 0) || walk.cyclic_links >= CYCLIC_LINKS_MAX) {
                 return self.unset(reference, key, target, OnConflict::Empty);
             }
         } else if place.is_none() {
             let action = reference.on_delete();
-            if action != OnDelete::Cascade && !self.is_doomed(&walk.scope, &key)? {
+            let mut goes = action == OnDelete::Cascade || self.is_doomed(&walk.scope, &key)?;
+            let loses_all_targets = action == OnDelete::Cascade
+                && (reference.refers_by_key() || walk.scope.contains(&collection_of(target)));
+            if goes && reach.spares_shared && !loses_all_targets {
+                match self.fate(reach, &key)? {
+                    Fate::Unknown => return self.end_step(walk, reference, &key),
+                    fate => goes = fate == Fate::Deleted,
+                }
+            }
+            if !goes {
                 if action == OnDelete::Unset {
                     return self.unset(reference, key, target, OnConflict::Refuse);
                 }
@@ -248,6 +270,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             if walk.exceeds_step(CASCADE_DOCUMENTS_MAX, CASCADE_BYTES_MAX) {
                 return Err(reference.refuse(ReferenceRefusal::CascadeTooLarge).blaming(&key).into());
             }
+            reach.add(key.clone());
         }
         let Some(place) = place else { return Ok(self.enter(walk, key)?) };
         walk.close_cycle(place);

@@ -1,8 +1,10 @@
 //! The leader's read-only pass before a deletion in steps, which looks for what would stop it halfway.
 //!
-//! It first lists the documents that the cascades reach, nearest first, and then reads their `restrict` referrers.
+//! It first lists the documents that the cascades reach, nearest first, noting those that stay for another target.
+//! Then it reads their `restrict` referrers.
 //! Writes go on between its pages, so apply confirms each finding before it refuses the deletion.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use borough_proto::limits::CASCADE_DEPTH_MAX;
@@ -19,6 +21,8 @@ use crate::{View, keys};
 /// The most documents whose referrers a pass checks, and the most bytes of their keys.
 const DOCUMENTS_MAX: usize = 50_000;
 const KEY_BYTES_MAX: usize = 4 << 20;
+/// What a pass may read of documents. It is enough for the most documents, if they are small.
+const PASS_BYTES_MAX: usize = 320 << 20;
 /// The rows and lookups of one page.
 const PAGE_ROWS: usize = 1000;
 /// A pass reports several obstacles, because a finding can be out of date by the time it is applied.
@@ -32,6 +36,7 @@ pub struct Survey {
     now_ms: u64,
     /// The documents that the cascades reach, each with its distance from the first.
     found: Vec<(Bytes, usize)>,
+    seen: BTreeSet<Bytes>,
     key_bytes: usize,
     /// The kind of references being read: first cascades, then restricts.
     phase: OnDelete,
@@ -48,10 +53,13 @@ struct Cursor {
 }
 
 impl Survey {
-    pub fn new(indexes: Arc<Indexes>, op: &wire::Op, now_ms: u64) -> Self {
+    pub fn new(indexes: Arc<Indexes>, op: &wire::Op, now_ms: u64, spares_shared: bool) -> Self {
         let root = keys::document_key(op.collection, &op.id, op.sort.as_deref());
+        let mut reach = Reach::new(&indexes, &root, spares_shared);
+        reach.bytes_max = PASS_BYTES_MAX;
         Self {
-            reach: Reach::new(&indexes, &root),
+            reach,
+            seen: [root.clone()].into(),
             indexes,
             now_ms,
             found: vec![(root, 0)],
@@ -89,7 +97,10 @@ impl Survey {
             };
             let after = self.cursor.after.take();
             // Skip these referrers, because `reach` may read no more and so cannot tell whether they stay.
-            if self.reach.is_exhausted() && self.reach.collections.contains(&reference.info.collection) {
+            if phase == OnDelete::Restrict
+                && self.reach.is_exhausted()
+                && self.reach.collections.contains(&reference.info.collection)
+            {
                 self.cursor.reference += 1;
                 continue;
             }
@@ -105,10 +116,11 @@ impl Survey {
                 if !referrer.is_visible(self.now_ms) {
                     continue;
                 }
-                if phase == OnDelete::Cascade {
-                    self.add(reference, referrer.key, depth + 1);
-                } else if self.reach.fate(&overlay, &referrer.key, |_| false)? == Fate::Stays {
+                let may_stay = phase == OnDelete::Restrict || self.reach.may_spare(reference);
+                if may_stay && self.reach.fate(&overlay, &referrer.key, |_| false)? == Fate::Stays {
                     self.report(reference, &referrer.key, false);
+                } else if phase == OnDelete::Cascade {
+                    self.add(reference, referrer.key, depth + 1);
                 }
             }
         }
@@ -120,9 +132,10 @@ impl Survey {
     }
 
     fn add(&mut self, reference: &Index, key: Bytes, depth: usize) {
-        if self.is_full() || !self.reach.add(key.clone()) {
+        if self.is_full() || !self.seen.insert(key.clone()) {
             return;
         }
+        self.reach.add(key.clone());
         if depth > CASCADE_DEPTH_MAX {
             return self.report(reference, &key, true);
         }

@@ -2,11 +2,12 @@
 
 mod in_steps;
 mod lasting;
+mod shared;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use borough_proto::format::V6;
+use borough_proto::format::{V6, V8};
 use borough_proto::wire::op_reply::ReferenceRefusal as Why;
 use borough_proto::wire::reference::OnDelete;
 use borough_proto::wire::{self, ChangeKind, OpStatus, Txn, index_task::Task, op::Action, step::Kind};
@@ -63,6 +64,10 @@ fn enforced(collection: u32, action: OnDelete) -> Shard {
     shard
 }
 
+fn raise(shard: &mut Shard, format: u32) {
+    shard.apply(wire::Command { format, ..command(0, vec![unit(vec![remove(1, "nothing")])]) });
+}
+
 fn write(collection: u32, sort: &str, to: Value) -> wire::Op {
     wire::Op { collection, sort: Some(sort.into()), ..put("p", &json!({"to": to}).to_string()) }
 }
@@ -108,7 +113,12 @@ fn family(shard: &mut Shard, children: usize) {
 type Model = BTreeMap<String, Vec<String>>;
 
 /// `None` if the unit is refused. An operation without keys deletes.
-fn modelled(mut model: Model, action: OnDelete, ops: &[(String, Option<Vec<String>>)]) -> Option<Model> {
+fn modelled(
+    mut model: Model,
+    action: OnDelete,
+    format: u32,
+    ops: &[(String, Option<Vec<String>>)],
+) -> Option<Model> {
     for (sort, keys) in ops {
         if let Some(keys) = keys {
             model.insert(sort.clone(), keys.clone());
@@ -118,7 +128,14 @@ fn modelled(mut model: Model, action: OnDelete, ops: &[(String, Option<Vec<Strin
         let mut deleted = vec![sort.clone()];
         while let Some(target) = deleted.pop() {
             if action == OnDelete::Cascade {
-                deleted.extend(model.extract_if(.., |_, keys| keys.contains(&target)).map(|(sort, _)| sort));
+                let before = model.clone();
+                let is_shared = |own: &String, keys: &[String]| {
+                    keys.iter().any(|key| key != own && before.contains_key(key))
+                };
+                let gone = model.extract_if(.., |own, keys| {
+                    keys.contains(&target) && (format < V8 || !is_shared(own, keys))
+                });
+                deleted.extend(gone.map(|(sort, _)| sort));
             } else if action == OnDelete::Unset {
                 model.values_mut().for_each(|keys| keys.retain(|key| *key != target));
             }
@@ -131,14 +148,16 @@ proptest! {
     #[test]
     fn units_and_prepares_agree_with_deferred_foreign_keys(
         action in prop::sample::select(vec![OnDelete::Restrict, OnDelete::Cascade, OnDelete::Unset]),
+        format in prop::sample::select(vec![V6, V8]),
         units in prop::collection::vec((
             any::<bool>(),
             prop::collection::vec(("[a-d]", prop::option::weighted(0.7, prop::collection::vec("[a-d]", 0..3))), 1..4),
         ), 1..30),
     ) {
         let (mut shard, mut model) = (enforced(1, action), Model::new());
+        raise(&mut shard, format);
         for (prepares, ops) in units {
-            let expected = modelled(model.clone(), action, &ops);
+            let expected = modelled(model.clone(), action, format, &ops);
             let sent = ops.iter().map(|(sort, keys)| match keys {
                 Some(keys) => write(1, sort, json!(keys)),
                 None => remove(1, sort),

@@ -36,6 +36,8 @@ pub enum Feature {
     DeletionInSteps,
     /// A reference's refusal names the missing target or the document at fault.
     NamedCulprits,
+    /// A cascade deletes no document whose array also names a target that stays.
+    SharedReferrers,
 
     // Retries
     /// An idempotency key records its caller and its collections, and is kept for a guaranteed time.
@@ -59,6 +61,8 @@ pub enum Feature {
     Quotas,
     /// Conditions that every document of a collection must meet.
     Rules,
+    /// The catalog changes only the rules that a request names, so concurrent ones do not undo each other.
+    RuleChanges,
     /// References between collections, and their enforcement within a partition.
     References,
     /// A reference can be enforced while it is checked, and its action can change in place.
@@ -277,7 +281,7 @@ impl Feature {
             | Self::InheritedReserves
             | Self::DroppedResponses
             | Self::PartitionRestore => V7,
-            Self::CheckedJobTimes => V8,
+            Self::CheckedJobTimes | Self::SharedReferrers | Self::RuleChanges => V8,
         }
     }
 
@@ -377,5 +381,12 @@ pub(crate) const GAINS: [(u32, &[&str]); 6] = [
             "naming the document at fault when a reference refuses a write",
         ],
     ),
-    (V8, &["refusing every write that gives a delayed job an unreadable time"]),
+    (
+        V8,
+        &[
+            "cascades that delete no document with other targets",
+            "changing rules through several routers at once",
+            "refusing every write that gives a delayed job an unreadable time",
+        ],
+    ),
 ];

@@ -122,9 +122,15 @@ fn of_reference(reply: &wire::OpReply, map: &ClusterMap) -> Option<FullProblem> 
             (FullProblem::new(ProblemKind::MISSING_REFERENCE, detail), field, instead)
         }
         ReferenceRefusal::StillReferenced => {
+            let action = known.and_then(|info| info.reference).map(|reference| reference.on_delete());
+            let shared = if action == Some(wire::reference::OnDelete::Cascade) {
+                ". A cascade deletes no document that has other targets; to remove only the key, set onDelete to \"unset\""
+            } else {
+                ""
+            };
             let detail = format!(
                 "{subject}: documents still refer to a document in {target} that would be deleted; \
-                 change or delete them first"
+                 change or delete them first{shared}"
             );
             let instead = "documents in another collection still refer to a document that would be deleted";
             (FullProblem::new(ProblemKind::STILL_REFERENCED, detail), None, instead)

@@ -33,7 +33,8 @@ fn stored(at: usize, body: &Value) -> wire::Op {
 }
 
 fn survey(shard: &Shard) -> Vec<wire::Obstacle> {
-    let mut survey = Survey::new(Arc::new(Indexes::load(&shard.view).unwrap()), &remove(1, "0"), 0);
+    let indexes = Arc::new(Indexes::load(&shard.view).unwrap());
+    let mut survey = Survey::new(indexes, &remove(1, "0"), 0, shard.header().format >= V8);
     while survey.next_page(&shard.view).unwrap() {}
     survey.obstacles
 }
@@ -70,10 +71,12 @@ fn blame(reply: &wire::OpReply) -> (Why, &str) {
     (reply.reference_refusal(), reply.culprit.as_ref().map_or("", |key| key.sort()))
 }
 
-fn agrees_with_a_plain_deletion(links: &[[Option<usize>; 4]], bytes: usize) {
+fn agrees_with_a_plain_deletion(links: &[[Option<usize>; 4]], bytes: usize, format: u32) {
     let pad = "x".repeat(bytes);
     let document = |[a, b, restrict, unset]: &[Option<usize>; 4]| json!({"cascade": [a, b], "restrict": restrict, "unset": unset, "pad": pad});
     let [mut plain, mut stepwise] = [(); 2].map(|()| graph(links.iter().map(document)));
+    raise(&mut plain, format);
+    raise(&mut stepwise, format);
     let expected = plain.op(0, remove(1, "0")).reference_refusal();
     assert_eq!(survey(&stepwise).is_empty(), expected == Why::Unspecified);
     assert_eq!(finish(&mut stepwise).reference_refusal(), expected);
@@ -87,15 +90,16 @@ fn links() -> impl Strategy<Value = Vec<[Option<usize>; 4]>> {
 proptest! {
     #[test]
     fn one_step_agrees_with_a_plain_deletion(links in links()) {
-        agrees_with_a_plain_deletion(&links, 0);
+        agrees_with_a_plain_deletion(&links, 0, V7);
+        agrees_with_a_plain_deletion(&links, 0, V8);
     }
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
     #[test]
-    fn the_cuts_of_large_documents_save_none_of_them(links in links()) {
-        agrees_with_a_plain_deletion(&links, 900_000);
+    fn the_cuts_of_large_documents_save_none_of_them(links in links(), format in V7..=V8) {
+        agrees_with_a_plain_deletion(&links, 900_000, format);
     }
 }
 
@@ -109,9 +113,11 @@ fn shapes_that_exceed_a_step_are_deleted_whole() {
         |before, after| json!({"cascade": 0, "restrict": before, "unset": after}),
         |before, after| json!({"cascade": before, "restrict": after}),
     ];
-    for shape in shapes {
+    // From format 8, documents that name both neighbours keep each other.
+    for (shape, format) in shapes.into_iter().zip([V8, V8, V7, V8, V8]) {
         let ring = (0..COUNT).map(|at| shape((at + COUNT - 1) % COUNT, (at + 1) % COUNT));
         let mut shard = graph(ring.chain([json!({"unset": 7})]));
+        raise(&mut shard, format);
         assert!(finish(&mut shard).succeeded(), "{}", shape(1, 3));
         assert_eq!(bodies(&shard), [(Some(COUNT.to_string()), "{}".into())], "{}", shape(1, 3));
     }
@@ -140,6 +146,21 @@ fn a_restrict_stops_the_first_step_or_the_one_that_meets_it() {
     assert_eq!(step(&mut shard, Vec::new()).deleted, 1000);
     assert_eq!(blame(&step(&mut shard, Vec::new())), (Why::StillReferenced, "2500"));
     assert_eq!(audited(&shard).len(), 501);
+}
+
+#[test]
+fn a_shared_document_stops_the_first_step_or_the_one_that_meets_it() {
+    let own = (0..1500).map(|_| json!({"cascade": 0}));
+    let mut shard =
+        graph(own.chain([json!({}), json!({"cascade": [998, 999]}), json!({"cascade": [999, 1500]})]));
+    raise(&mut shard, V8);
+    let obstacles = survey(&shard);
+    assert_eq!(blame(&step(&mut shard, obstacles)), (Why::StillReferenced, "1502"));
+    assert_eq!(step(&mut shard, Vec::new()).deleted, 1000);
+    assert_eq!(blame(&step(&mut shard, Vec::new())), (Why::StillReferenced, "1502"));
+    assert!(run(&mut shard, vec![stored(1502, &json!({"cascade": [1500]}))]));
+    assert!(finish(&mut shard).succeeded());
+    assert_eq!(Vec::from_iter(audited(&shard).into_keys()), ["1500", "1502"]);
 }
 
 #[test]
