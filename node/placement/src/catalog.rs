@@ -275,6 +275,9 @@ fn put_or_patch_collection(
         if kept.require_preconditions {
             wanted.require_preconditions = current.require_preconditions;
         }
+        if !kept.changed_rules.is_empty() && map.has(Feature::RuleChanges) {
+            wanted.rules = wanted.rules.map(|rules| rules.over(current.rules.as_ref(), &kept.changed_rules));
+        }
     }
     put_collection(catalog, wanted)
 }

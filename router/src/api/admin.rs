@@ -73,6 +73,9 @@ pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Respons
     }
 }
 
+/// Enough to replace every rule by one with another name.
+const RULE_CHANGES_MAX: usize = 2 * RULES_MAX;
+
 /// Such a `PUT` keeps the other options, so that setting a feed, a quota or rules never drops a default time to live.
 fn has_only_extras(options: &CollectionPatch) -> bool {
     !has_basics(options) && has_extras(options)
@@ -138,6 +141,9 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
     let body = call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?;
     let options: CollectionPatch =
         if body.is_empty() { CollectionPatch::default() } else { call.parse(&body).await? };
+    if !options.rule_changes.is_empty() {
+        return Err(Refusal::new(ProblemType::BadRequest, "ruleChanges needs PATCH").field("ruleChanges"));
+    }
     let wanted =
         with_options(&wire::CollectionInfo { name: name.to_owned(), ..Default::default() }, &options)?;
     let warnings = Box::pin(doubt_rules(call, name, &options)).await;
@@ -158,14 +164,27 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
 }
 
 async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
-    let options: CollectionPatch =
+    let mut options: CollectionPatch =
         call.parse(&call.body(body, DOCUMENT_BYTES_MAX, &[MERGE_PATCH, "application/json"]).await?).await?;
+    if options.rule_changes.len() > RULE_CHANGES_MAX {
+        let detail = format!("a request can change at most {RULE_CHANGES_MAX} rules");
+        return Err(Refusal::new(ProblemType::BadRequest, detail)
+            .field("ruleChanges")
+            .limit(RULE_CHANGES_MAX));
+    }
+    if options.rules.is_some() && !options.rule_changes.is_empty() {
+        let detail = "send either rules or ruleChanges";
+        return Err(Refusal::new(ProblemType::BadRequest, detail).field("ruleChanges"));
+    }
     let conditions = Conditions::read(&call.head.headers)?;
     let warnings = Box::pin(doubt_rules(call, name, &options)).await;
-    // Below format 3 the catalog cannot merge options, so this router does, one request at a time.
+    // At older formats the catalog cannot merge options or rules, so this router does, one request at a time.
     let guard = call.app.catalog.begin_change(call.arrived, call.deadline).await?;
     let current = call.collection(name).await?;
     check_collection(&conditions, name, true)?;
+    if !options.rule_changes.is_empty() {
+        options.resolve_rules(current.rules_by_name());
+    }
     check_options(call, name, &options).await?;
     let map = call.map().await?;
     // The catalog would refuse this only after the other options had changed.
@@ -184,10 +203,13 @@ async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response,
 /// The likely mistakes in the new rules of an existing collection.
 async fn doubt_rules(call: &Call<'_>, name: &str, options: &CollectionPatch) -> Vec<String> {
     let (map, mut warnings) = (call.app.forwarder.watch().map(), Vec::new());
-    let (Some(Some(rules)), Some(info)) = (&options.rules, map.collection(name)) else { return warnings };
+    let changed =
+        options.rule_changes.iter().filter_map(|(rule, condition)| Some((rule, condition.as_ref()?)));
+    let rules: Vec<_> = options.rules.iter().flatten().flatten().chain(changed).take(RULES_MAX).collect();
+    let Some(info) = map.collection(name).filter(|_| !rules.is_empty()) else { return warnings };
     let Some(mut reader) = advising_reader(call, &map, info) else { return warnings };
     let before = info.rules_by_name();
-    for (rule, condition) in rules.iter().take(RULES_MAX) {
+    for (rule, condition) in rules {
         if before.get(rule) != Some(condition) {
             let found = reader.check_condition(info.id, condition).await;
             warnings.extend(found.into_iter().map(|advice| format!("rule {rule}: {advice}")));
@@ -236,11 +258,20 @@ async fn patch_info(
     if !has_basics(options) && !has_quotas(options) && options.rules.is_none() {
         return Ok((StatusCode::OK, current.clone()));
     }
+    // Only valid names enter the log: those of rules that exist, or will.
+    let exists = |name: &&String| current.rules.iter().any(|rules| rules.names.contains(name));
+    let changes = options.rule_changes.iter().filter(|(name, condition)| condition.is_some() || exists(name));
+    let changed_rules: Vec<_> = changes.map(|(name, _)| name.clone()).collect();
+    let mut info = with_options(current, options)?;
+    if changed_rules.is_empty() && !options.rule_changes.is_empty() {
+        info.rules = None;
+    }
     let kept = wire::KeptOptions {
+        changed_rules,
         default_ttl: options.default_ttl.is_none(),
         require_preconditions: options.require_preconditions.is_none(),
     };
-    put_info(call, with_options(current, options)?, Some(kept)).await
+    put_info(call, info, Some(kept)).await
 }
 
 async fn put_info(

@@ -88,7 +88,11 @@ fn patches_made_from_the_same_map_are_merged_from_format_3_on() {
                 require_preconditions: !sets_ttl,
                 ..Default::default()
             });
-            let kept = Some(wire::KeptOptions { default_ttl: !sets_ttl, require_preconditions: sets_ttl });
+            let kept = Some(wire::KeptOptions {
+                default_ttl: !sets_ttl,
+                require_preconditions: sets_ttl,
+                ..Default::default()
+            });
             apply(
                 &mut catalog,
                 command(Change::PutCollection(wire::PutCollectionRequest { collection, kept })),
@@ -98,6 +102,29 @@ fn patches_made_from_the_same_map_are_merged_from_format_3_on() {
         let info = patch("users", false).collection.unwrap();
         assert_eq!((info.default_ttl_ms, info.require_preconditions), (merged_ttl, true));
         assert_eq!(patch("deleted", true).changed, format < 3);
+    }
+}
+
+#[test]
+fn changes_of_different_rules_are_merged_from_format_8_on() {
+    for (format, left) in [(7, vec!["a", "c"]), (8, vec!["b", "c"])] {
+        let mut catalog = initialized();
+        catalog.map.as_mut().unwrap().format = format;
+        let mut change = |changed: &str, names: &[&str]| {
+            let rules = names.iter().map(|name| (name.to_string(), format!("{name} > 0")));
+            let rules = Some(std::collections::BTreeMap::from_iter(rules).into());
+            let collection =
+                Some(wire::CollectionInfo { name: "users".to_owned(), rules, ..Default::default() });
+            let kept =
+                Some(wire::KeptOptions { changed_rules: vec![changed.to_owned()], ..Default::default() });
+            let put = Change::PutCollection(wire::PutCollectionRequest { collection, kept });
+            apply(&mut catalog, command(put)).collection.unwrap()
+        };
+        change("a", &["a"]);
+        // All three were made from the map that has only `a`.
+        change("b", &["a", "b"]);
+        change("a", &[]);
+        assert_eq!(change("c", &["a", "c"]).rules.unwrap().names, left);
     }
 }
 

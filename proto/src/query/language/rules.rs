@@ -177,6 +177,22 @@ impl wire::Rules {
             .map(|((name, condition), format)| (name.as_str(), (condition.as_str(), format)))
     }
 
+    /// `current`, with the rules named in `changed` as they are here. Those that are not here are removed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn over(&self, current: Option<&Self>, changed: &[String]) -> Self {
+        let is_changed = |name: &str| changed.iter().any(|one| one == name);
+        let kept = current.into_iter().flat_map(Self::definitions).filter(|(name, _)| !is_changed(name));
+        let all: BTreeMap<_, _> =
+            kept.chain(self.definitions().filter(|(name, _)| is_changed(name))).collect();
+        let formats: Vec<u32> = all.values().map(|&(_, format)| format).collect();
+        Self {
+            names: all.keys().map(|&name| name.to_owned()).collect(),
+            conditions: all.values().map(|&(condition, _)| condition.to_owned()).collect(),
+            defined_in: if formats.iter().any(|&format| format > 0) { formats } else { Vec::new() },
+        }
+    }
+
     /// Gives the rules the meaning of the cluster's `format`, except those that `current` already has.
     #[doc(hidden)]
     pub fn define_in(&mut self, format: u32, current: Option<&Self>) {

@@ -42,6 +42,23 @@ pub struct CollectionPatch {
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<BTreeMap<String, String>>))]
     pub rules: Option<Option<BTreeMap<String, String>>>,
+    /// Sets these rules, or with `null` removes them, and keeps the others. A request cannot also have `rules`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rule_changes: BTreeMap<String, Option<String>>,
+}
+
+impl CollectionPatch {
+    /// Sets `rules` to what its `rule_changes` make of the `current` ones.
+    #[doc(hidden)]
+    pub fn resolve_rules(&mut self, mut current: BTreeMap<String, String>) {
+        for (name, condition) in &self.rule_changes {
+            match condition {
+                Some(condition) => current.insert(name.clone(), condition.clone()),
+                None => current.remove(name),
+            };
+        }
+        self.rules = Some(Some(current));
+    }
 }
 
 fn present_object<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
