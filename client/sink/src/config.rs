@@ -55,6 +55,8 @@ pub struct Kafka {
     #[serde(default)]
     pub tombstones: bool,
     #[serde(default)]
+    pub allow_compaction: bool,
+    #[serde(default)]
     pub tls: bool,
     pub ca: Option<Spanned<PathBuf>>,
     pub sasl: Option<Sasl>,

@@ -5,7 +5,7 @@
 //! need Kafka 3.9.
 //!
 //! The producer is not idempotent. A request that timed out can still be stored after a newer record of the
-//! same key, and compaction then keeps the older event.
+//! same key, and compaction then keeps the older event. So the sink refuses a compacted topic unless it is allowed to.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,21 +24,24 @@ use crate::Outage;
 use crate::config::{self, Config};
 
 mod broker;
+mod compaction;
 mod connection;
 mod record;
 #[cfg(test)]
 mod tests;
 
 use broker::{Broker, Failure};
+use compaction::Compaction;
 use connection::{Address, Dialer};
 
-/// Reading the metadata again picks up new partitions.
+/// Reading the metadata again picks up new partitions, and a change of the topic's compaction.
 const METADATA_AGE_MAX: Duration = Duration::from_secs(300);
 
 pub struct Kafka {
     bootstrap: Vec<Address>,
     topic: String,
     tombstones: bool,
+    allow_compaction: bool,
     dialer: Dialer,
     lookup: Mutex<Option<Arc<Lookup>>>,
     /// They outlive a lookup, so that one partition's failure leaves the other connections open.
@@ -48,11 +51,14 @@ pub struct Kafka {
 /// Concurrent deliveries share one request for metadata, and its error.
 struct Lookup {
     began: Instant,
-    leaders: OnceCell<Result<Leaders, String>>,
+    topic: OnceCell<Result<Topic, String>>,
 }
 
-/// By partition.
-type Leaders = Vec<Option<Arc<Broker>>>;
+struct Topic {
+    /// By partition. Never empty.
+    leaders: Vec<Option<Arc<Broker>>>,
+    compaction: Compaction,
+}
 
 impl Kafka {
     pub fn new(file: &Config, table: &config::Kafka) -> Result<Self> {
@@ -82,15 +88,23 @@ impl Kafka {
         let tls = table.tls.then(|| file.tls(table.ca.as_ref()).map(Arc::new)).transpose()?;
         let sasl = table.sasl.as_ref().map(|table| sasl(file, table)).transpose()?;
         let (tombstones, dialer) = (table.tombstones, Dialer { tls, sasl, timeout: table.timeout.0 });
-        Ok(Self { bootstrap, topic, tombstones, dialer, lookup: Mutex::default(), brokers: Mutex::default() })
+        Ok(Self {
+            bootstrap,
+            topic,
+            tombstones,
+            allow_compaction: table.allow_compaction,
+            dialer,
+            lookup: Mutex::default(),
+            brokers: Mutex::default(),
+        })
     }
 
     pub async fn deliver(&self, change: &Change<Json>, event: &str) -> Result<()> {
         let record = || record::of(change, event, self.tombstones);
-        let mut result = self.produce(record()?).await;
+        let mut result = self.produce(record()?, change.sort.is_some()).await;
         // A routine change needs neither a pause nor a warning.
         if matches!(result, Err(Failure::Moved(_))) {
-            result = self.produce(record()?).await;
+            result = self.produce(record()?, change.sort.is_some()).await;
         }
         result.map_err(|failure| match failure {
             Failure::Moved(cause) | Failure::Outage(cause) => Outage(cause).into(),
@@ -98,16 +112,38 @@ impl Kafka {
         })
     }
 
-    async fn produce(&self, record: Record) -> Result<(), Failure> {
+    /// Why the topic could lose an event, which may be that of an item in a sorted collection.
+    fn danger(&self, compaction: Compaction, is_item: bool) -> Option<String> {
+        let reason = match compaction {
+            Compaction::On if is_item => {
+                "is compacted, which would keep only one item of each id; set its cleanup.policy to delete"
+            }
+            Compaction::On if !self.allow_compaction => {
+                "is compacted, so a late duplicate could replace a newer event; set its cleanup.policy to delete, \
+                 or accept that with `allow-compaction = true`"
+            }
+            Compaction::Unknown if !self.allow_compaction => {
+                "may be compacted, which can lose events; let this user DescribeConfigs on it, or set \
+                 `allow-compaction = true`"
+            }
+            Compaction::Off | Compaction::On | Compaction::Unknown => return None,
+        };
+        Some(format!("topic {} {reason}", self.topic))
+    }
+
+    async fn produce(&self, record: Record, is_item: bool) -> Result<(), Failure> {
         let lookup = {
             let mut current = self.lookup.lock();
             current.take_if(|lookup| lookup.began.elapsed() > METADATA_AGE_MAX);
-            let new = || Arc::new(Lookup { began: Instant::now(), leaders: OnceCell::new() });
+            let new = || Arc::new(Lookup { began: Instant::now(), topic: OnceCell::new() });
             Arc::clone(current.get_or_insert_with(new))
         };
-        let find = async || Box::pin(self.leaders()).await.map_err(|error| format!("{error:#}"));
-        let result = match lookup.leaders.get_or_init(find).await {
-            Ok(leaders) => {
+        let find = async || Box::pin(self.describe()).await.map_err(|error| format!("{error:#}"));
+        let result = match lookup.topic.get_or_init(find).await {
+            Ok(topic) if let Some(danger) = self.danger(topic.compaction, is_item) => {
+                Err(Failure::Outage(danger))
+            }
+            Ok(Topic { leaders, .. }) => {
                 let partition = record::partition(record.key.as_deref().unwrap_or_default(), leaders.len());
                 match leaders.get(partition).and_then(Option::as_ref) {
                     Some(leader) => leader.produce(&self.dialer, &self.topic, partition as i32, record).await,
@@ -125,9 +161,8 @@ impl Kafka {
         result
     }
 
-    /// Never empty.
-    async fn leaders(&self) -> Result<Leaders> {
-        let metadata = self.metadata().await?;
+    async fn describe(&self) -> Result<Topic> {
+        let (metadata, compaction) = self.metadata().await?;
         let topic =
             metadata.topics.iter().find(|topic| topic.name.0 == self.topic && !topic.partitions.is_empty());
         let topic = topic.with_context(|| {
@@ -143,18 +178,22 @@ impl Kafka {
         }
         let mut partitions: Vec<_> = topic.partitions.iter().collect();
         partitions.sort_by_key(|partition| partition.partition_index.0);
-        Ok(partitions.iter().map(|partition| by_id.get(&partition.leader_id.0).cloned()).collect())
+        let leaders = partitions.iter().map(|partition| by_id.get(&partition.leader_id.0).cloned());
+        Ok(Topic { leaders: leaders.collect(), compaction })
     }
 
     /// From the first of `brokers` to answer, so that a silent one delays nothing.
-    async fn metadata(&self) -> Result<MetadataResponse> {
+    async fn metadata(&self) -> Result<(MetadataResponse, Compaction)> {
         let mut requests = Vec::new();
         for address in &self.bootstrap {
             requests.push(Box::pin(async move {
                 let connection = self.dialer.connect(address).await?;
                 // Naming the topic could create it.
                 let request = MetadataRequest { topics: None, allow_auto_topic_creation: None };
-                self.dialer.in_time(address, connection.request(request)).await
+                let metadata = self.dialer.in_time(address, connection.request(request)).await?;
+                let compaction =
+                    self.dialer.in_time(address, compaction::of(&connection, &self.topic)).await?;
+                anyhow::Ok((metadata, compaction))
             }));
         }
         Ok(futures::future::select_ok(requests).await?.0)

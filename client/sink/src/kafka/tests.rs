@@ -17,6 +17,7 @@ const PRODUCE: i16 = 0;
 const METADATA: i16 = 3;
 const SASL_HANDSHAKE: i16 = 17;
 const API_VERSIONS: i16 = 18;
+const DESCRIBE_CONFIGS: i16 = 32;
 const SASL_AUTHENTICATE: i16 = 36;
 const PARTITIONS: i32 = 3;
 
@@ -26,6 +27,8 @@ struct Cluster {
     ports: Vec<u16>,
     leader: usize,
     throttle_ms: i32,
+    /// The topic's cleanup policy, `delete` by default, or the error in its place.
+    policy: Option<Result<&'static str, Code>>,
     batch_bytes_max: Option<usize>,
     /// The response to each batch that has this key.
     refusal: Option<(&'static str, Code)>,
@@ -62,7 +65,8 @@ fn array(items: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
 
 /// Version 3 of the response, which offers one version of each other request.
 fn versions() -> Vec<u8> {
-    let offers = [(PRODUCE, 3), (METADATA, 4), (SASL_HANDSHAKE, 1), (SASL_AUTHENTICATE, 0)];
+    let offers =
+        [(PRODUCE, 3), (METADATA, 4), (SASL_HANDSHAKE, 1), (DESCRIBE_CONFIGS, 1), (SASL_AUTHENTICATE, 0)];
     let offers = offers.map(|(api, version)| [short(api), short(version), short(version), vec![0]].concat());
     [short(0), vec![offers.len() as u8 + 1], offers.concat(), int(0), vec![0]].concat()
 }
@@ -82,6 +86,14 @@ impl Cluster {
             |index| [short(0), int(index), leader.clone(), replicas.clone(), replicas.clone()].concat();
         let topic = [short(0), text("t"), vec![0], array((0..PARTITIONS).rev().map(partition))].concat();
         [int(0), array(brokers), text("cluster"), int(0), array([topic])].concat()
+    }
+
+    fn describe(&self) -> Vec<u8> {
+        let policy = self.policy.unwrap_or(Ok("delete"));
+        let settings =
+            policy.map(|policy| [text("cleanup.policy"), text(policy), vec![0, 1, 0], int(0)].concat());
+        let topic = [short(Int16::from(policy.err()).0), text(""), vec![2], text("t"), array(settings)];
+        [int(0), array([topic.concat()])].concat()
     }
 
     fn produce(&mut self, broker: usize, input: &mut Input) -> Vec<u8> {
@@ -127,6 +139,7 @@ async fn serve(mut stream: TcpStream, broker: usize, cluster: Arc<Mutex<Cluster>
             API_VERSIONS => versions(),
             SASL_HANDSHAKE => [short(0), array([text("PLAIN")])].concat(),
             SASL_AUTHENTICATE => authenticate(input),
+            DESCRIBE_CONFIGS => cluster.lock().describe(),
             METADATA => cluster.lock().metadata(),
             _ => {
                 let mut cluster = cluster.lock();
@@ -162,6 +175,7 @@ impl Setup {
             bootstrap: vec![("127.0.0.1".to_owned(), cluster.lock().ports[1])],
             topic: "t".to_owned(),
             tombstones: false,
+            allow_compaction: false,
             dialer: Dialer { tls: None, sasl: None, timeout: Duration::from_secs(120) },
             lookup: Mutex::default(),
             brokers: Mutex::default(),
@@ -237,6 +251,25 @@ async fn a_wrong_password_or_topic_is_named() {
     assert!(setup.deliver(&[1]).await[0].starts_with("outage: Kafka has no topic absent"));
     setup.kafka.topic = "t".to_owned();
     assert_eq!(setup.deliver(&[1]).await, [""; 0]);
+    setup.check_stored_once(1);
+}
+
+#[tokio::test]
+async fn a_topic_that_may_be_compacted_gets_nothing_unless_that_is_allowed_and_never_an_item() {
+    let mut setup = Setup::start(Cluster::default()).await;
+    for (policy, cause) in
+        [(Err(Code::TopicAuthorizationFailed), "DescribeConfigs"), (Ok("compact,delete"), "is compacted")]
+    {
+        setup.cluster.lock().policy = Some(policy);
+        let error = setup.deliver(&[1]).await.remove(0);
+        assert!(error.starts_with("outage") && error.contains(cause), "{error}");
+    }
+    setup.kafka.allow_compaction = true;
+    assert_eq!(setup.deliver(&[1]).await, [""; 0]);
+    let item =
+        r#"{"type":"borough.document.created","id":"e","source":"s","partitionkey":"1","sortkey":"a"}"#;
+    let error = setup.kafka.deliver(&serde_json::from_str(item).unwrap(), item).await.unwrap_err();
+    assert!(error.is::<Outage>() && error.to_string().contains("only one item"), "{error}");
     setup.check_stored_once(1);
 }
 
