@@ -361,6 +361,15 @@ tests:
       - expr: count(ALERTS{alertname="BacklogGrows", severity="warning", alertstate="firing"})
         eval_time: 21m
         exp_samples: [{labels: '{}', value: 1}]
+  - name: BacklogHalfFull (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_conditions{kind="backlog_filling"}', values: '1x200'}
+    alert_rule_test: [{eval_time: 30s, alertname: BacklogHalfFull, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="BacklogHalfFull", severity="warning", alertstate="firing"})
+        eval_time: 120s
+        exp_samples: [{labels: '{}', value: 1}]
   - name: EventsDropped, although a seek follows at once (page)
     interval: 30s
     input_series:

@@ -119,6 +119,13 @@ groups:
         annotations:
           summary: A subscription's workers have stopped or do not keep up
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-growing-backlog'
+      - alert: BacklogHalfFull
+        expr: max(borough_cluster_conditions{kind="backlog_filling"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A subscription's backlog is at least half full, and once it is full, writes get 503 or events are dropped
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-growing-backlog'
       - alert: EventsDropped
         # A seek resets the gauge, so a worker that seeks by itself must not hide the loss.
         expr: max(max_over_time(borough_subscription_missing_events[5m])) > 0
