@@ -151,7 +151,7 @@ class Table:
         for name in "rows", "many":
             self.admin("PUT", f"/admin/v1/collections/{name}/indexes/n", by_number)
         for name in "jobs", "large-jobs":
-            self.admin("PUT", f"/admin/v1/subscriptions/{name}", {"collection": name})
+            self.admin("PUT", f"/admin/v1/subscriptions/{name}", {"collection": name, "retryDelay": "0s"})
         documents = {"large": self.large, "text": self.text, "dense": self.dense, "indexed": self.tagged[0]}
         for name, document in documents.items():
             self.put_all(name, [{"put": document}])

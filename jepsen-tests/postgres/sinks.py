@@ -10,7 +10,7 @@ from servers import Borough, Process, wait_until
 def subscribe(borough: Borough, name: str, **options: object) -> None:
     """Creates a collection and a subscription of the same name."""
     borough.api("PUT", f"/admin/v1/collections/{name}", options)
-    borough.api("PUT", f"/admin/v1/subscriptions/{name}", {"collection": name, "whenFull": "refuse"})
+    borough.api("PUT", f"/admin/v1/subscriptions/{name}", {"collection": name, "retryDelay": "0s"})
 
 
 def sink(url: str, name: str, mode: str, more: str = "", table: str = "") -> str:

@@ -61,7 +61,7 @@ pub(super) async fn prepare(http: &Http) -> Result<Shared> {
     }
     http.put(&indexes::path(COLLECTION, BLOCKED_INDEX), &index("serial", true)).expect(202).await?;
     for name in [BUSY, IDLE] {
-        let options = json!({"collection": COLLECTION, "whenFull": "refuse"});
+        let options = json!({"collection": COLLECTION, "retryDelay": "0s"});
         http.put(&format!("/admin/v1/subscriptions/{name}"), &options).expect(201).await?;
     }
     let page = http.get(&format!("/v1/{COLLECTION}:watch")).expect(200).await?.json()?;

@@ -22,7 +22,7 @@ pub async fn prepare(http: &Http, has_timers: bool) -> anyhow::Result<()> {
     for collection in [NAME, "queue-dead"] {
         http.create_collection(collection, &json!({"sortKey": true})).await?;
     }
-    let options = json!({"collection": NAME, "maxAttempts": MAX_ATTEMPTS, "deadLetters": "queue-dead", "whenFull": "refuse"});
+    let options = json!({"collection": NAME, "maxAttempts": MAX_ATTEMPTS, "deadLetters": "queue-dead", "retryDelay": "0s"});
     http.put(SUBSCRIPTION, &options).header("borough-timeout-ms", "10000").expect(201).await.map(drop)
 }
 

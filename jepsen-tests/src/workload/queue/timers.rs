@@ -19,7 +19,7 @@ const AHEAD_MS_MAX: u64 = 1500;
 
 pub async fn prepare(http: &Http) -> anyhow::Result<()> {
     http.create_collection(NAME, &json!({})).await?;
-    let options = json!({"collection": NAME, "notBefore": "runAt"});
+    let options = json!({"collection": NAME, "notBefore": "runAt", "retryDelay": "0s"});
     http.put(SUBSCRIPTION, &options).header("borough-timeout-ms", "10000").expect(201).await.map(drop)
 }
 

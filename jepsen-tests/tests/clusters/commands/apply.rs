@@ -37,8 +37,8 @@ types = ["created"]
 maxAttempts = 3
 deadLetters = "failed"
 retryDelay = "1.500s"
-whenFull = "refuse"
-whenIdle = "keep"
+whenFull = "drop"
+whenIdle = "drop"
 consumers = ["worker"]
 "#;
 
@@ -99,7 +99,7 @@ async fn changes(http: &Http) -> Result<()> {
     check_eq!(printed(http, "apply --dump --prefix b-", "").await?, changed);
 
     let emptied = "[collections.articles]\nchanges = false\ndefaultTtl = false\nmaxBytes = false\nmaxPartitionBytes = false";
-    printed(http, "apply - --prefix b- --prune", emptied).await?;
+    printed(http, "apply - --prefix b- --prune --keep-backlogs=false", emptied).await?;
     let left = printed(http, "apply --dump --prefix b-", "").await?;
     let is_pruned = left.starts_with("[collections.articles]\n\n") && !left.contains("mailer");
     ensure!(is_pruned && left.contains("byTime"), "{left}");

@@ -23,7 +23,8 @@ const IDS: usize = 20;
 /// A cluster with the subscription `out` on `users`.
 async fn start() -> Result<Cluster> {
     let cluster = Cluster::start(Options { nodes: 1, replicas: 1, shards: 2, ..Options::steady() }).await?;
-    cluster.http().put("/admin/v1/subscriptions/out", &json!({"collection": "users"})).expect(201).await?;
+    let options = json!({"collection": "users", "retryDelay": "0s"});
+    cluster.http().put("/admin/v1/subscriptions/out", &options).expect(201).await?;
     Ok(cluster)
 }
 

@@ -48,6 +48,7 @@ async fn contract() -> Result<()> {
     cases.run("redriving", Box::pin(jobs::redrive(http))).await;
     cases.run("a full backlog drops", limits::drops(&cluster)).await;
     cases.run("a full backlog refuses", limits::refuses(http)).await;
+    cases.run("a full backlog admits removals", Box::pin(limits::removals(http))).await;
     cases.run("idle pulls", delivery::idle(&cluster)).await;
     cases.run("fairness, and a shard that is down", limits::shards(&mut cluster)).await;
     cases.finish().with_context(|| cluster.logs(10))?;
@@ -69,6 +70,10 @@ impl<'a> Queue<'a> {
             http.create_collection(dead, &json!({"sortKey": true})).await?;
         }
         options["collection"] = name.into();
+        // Tests need not wait for retries.
+        if options["retryDelay"].is_null() {
+            options["retryDelay"] = "0s".into();
+        }
         let queue = Self::at(http, name);
         http.put(&queue.path, &options).expect(201).await?;
         Ok(queue)

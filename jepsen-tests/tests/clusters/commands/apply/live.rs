@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 use super::printed;
 use crate::commands::transfer::borough;
 
-const DEPLOY: &str = "apply - --prune --keep-backlogs";
+const DEPLOY: &str = "apply - --prune";
+const DISCARD: &str = "apply - --prune --keep-backlogs=false";
 
 pub async fn backlogs(http: &Http) -> Result<()> {
     let file =
@@ -37,12 +38,12 @@ pub async fn backlogs(http: &Http) -> Result<()> {
 
     let (renamed, loss) =
         (file("new"), "deleting subscription old discards 3 events, including 2 waiting jobs");
-    borough(http, "apply - --prune --dry-run", &renamed, 0).await?.says(loss)?;
+    borough(http, &format!("{DISCARD} --dry-run"), &renamed, 0).await?.says(loss)?;
     for command in [DEPLOY, "apply - --prune --keep-backlogs --dry-run"] {
         borough(http, command, &renamed, 1).await?.says(loss)?;
     }
     http.get("/admin/v1/subscriptions/new").expect(404).await?;
-    let pruned = borough(http, "apply - --prune", &renamed, 0).await?.says(loss)?.out;
+    let pruned = borough(http, DISCARD, &renamed, 0).await?.says(loss)?.out;
     ensure!(pruned.contains("keep subscription shop.due (a migration's way back"), "{pruned}");
     for (name, status) in [("old", 404), ("other.due", 404), ("shop.due", 200), ("new", 200)] {
         http.get(&format!("/admin/v1/subscriptions/{name}")).expect(status).await?;

@@ -57,6 +57,7 @@ pub async fn bad_input(http: &Http) -> Result<()> {
         (define("deadLetters", json!("users")), 409, "sortKey"),
         (define("whenFull", json!("block")), 400, "refuse"),
         (define("whenIdle", json!("48h")), 400, "keep"),
+        (define("whenIdle", json!("drop")), 400, "--when-full drop"),
         (define("retryDelay", json!("2h")), 400, "3600s"),
         (define("consumers", json!([])), 400, "null"),
         (define("consumers", json!(vec!["a"; 33])), 400, "1 to 32"),
@@ -108,40 +109,42 @@ pub async fn bad_input(http: &Http) -> Result<()> {
 }
 
 pub async fn commands(http: &Http) -> Result<()> {
-    let create = "subscription create cli --collection users --type deleted,created --when-full refuse";
+    let create = "subscription create cli --collection users --type deleted,created";
     borough(http, create, "", 0).await?;
     http.put("/v1/users/1", &json!({})).expect(201).await?;
     for (line, expected) in [
         ("list", r#""name":"cli","collection":"users","types":["created","deleted"]"#),
-        ("show cli", r#""whenFull":"refuse","backlog":{"events":1,"#),
+        ("show cli", r#""retryDelay":"1s","whenFull":"refuse","backlog":{"events":1,"#),
         ("seek cli", r#""events":1,"#),
         ("seek cli --time now", r#""events":0,"#),
     ] {
         let out = borough(http, &format!("subscription {line}"), "", 0).await?.out;
         ensure!(out.contains(expected), "{line}: {out}");
     }
-    borough(http, "subscription create cli --collection users", "", 0).await?.says("now drops its oldest")?;
-    for (flags, is_kept, warns) in [
-        ("", false, true),
-        (" --when-idle keep", true, false),
-        ("", true, false),
-        (" --when-idle drop", false, false),
+    http.create_collection("cli-dead", &json!({"sortKey": true})).await?;
+    let mut expected = http.get("/admin/v1/subscriptions/cli").expect(200).await?.json()?;
+    for (flags, changes) in [
+        ("--dead-letters cli-dead --max-attempts 2", json!({"deadLetters": "cli-dead", "maxAttempts": 2})),
+        ("--when-full drop", json!({"whenFull": "drop", "whenIdle": "keep"})),
+        ("--when-idle drop", json!({"whenIdle": null})),
+        ("--retry-delay 0s", json!({"retryDelay": "0s"})),
+        ("--max-attempts 3", json!({"maxAttempts": 3})),
+        ("--no-dead-letters", json!({"deadLetters": null, "maxAttempts": null})),
+        ("--all-types", json!({"types": ["created", "replaced", "merged", "deleted", "expired"]})),
     ] {
-        let ran = borough(http, &format!("subscription create cli --collection users{flags}"), "", 0).await?;
-        check_eq!(
-            (ran.out.contains(r#""whenIdle":"keep""#), ran.err.contains("--when-idle keep")),
-            (is_kept, warns)
-        );
-        ensure!(!ran.out.contains("warnings"), "{}", ran.out);
+        let out =
+            borough(http, &format!("subscription create cli --collection users {flags}"), "", 0).await?.out;
+        let shown: Value = serde_json::from_str(&out)?;
+        for option in ["types", "deadLetters", "maxAttempts", "retryDelay", "whenFull", "whenIdle"] {
+            if let Some(changed) = changes.get(option) {
+                expected[option] = changed.clone();
+            }
+            check_eq!(&shown[option], &expected[option], "{option} after {flags}");
+        }
     }
-    for (choice, shown) in [(json!("keep"), json!("keep")), (Value::Null, Value::Null)] {
-        let options = json!({"collection": "users", "whenIdle": choice});
-        let status = http.put("/admin/v1/subscriptions/cli", &options).expect(200).await?.json()?;
-        check_eq!(
-            json!([status["whenIdle"], status["warnings"].is_array()]),
-            json!([shown, shown.is_null()])
-        );
-    }
+    let file = "[subscriptions.cli]\ncollection = 'users'";
+    let applied = borough(http, "apply -", file, 0).await?.out;
+    ensure!(applied.contains(r#"whenIdle = "drop""#) && applied.ends_with("no changes\n"), "{applied}");
     http.put("/v1/users/1", &json!({})).expect(200).await?;
     let deleted = borough(http, "subscription delete cli", "", 0).await?.says("unacknowledged events: 1")?;
     ensure!(deleted.out.is_empty(), "{}", deleted.out);

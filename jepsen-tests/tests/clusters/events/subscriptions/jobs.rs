@@ -82,15 +82,31 @@ pub async fn delayed(cluster: &Cluster) -> Result<()> {
 }
 
 pub async fn unreadable_times(http: &Http) -> Result<()> {
-    let queue = Queue::new(http, "vague", json!({"notBefore": "n"})).await?;
-    let times =
-        [json!("soon"), json!(60), json!(null), json!("2999-01-01 09:00+01"), json!(32_472_144_000_000_u64)];
+    let queue = Queue::new(http, "vague", json!({})).await?;
+    queue.add("old", "soon").await?;
+    queue.acknowledge(&queue.take(1).await?).await?;
+    http.put(&queue.path, &json!({"collection": "vague", "notBefore": "n"})).expect(200).await?;
+    let times = [json!(null), json!("2999-01-01 09:00+01"), json!(32_472_144_000_000_u64)];
     for (id, time) in times.into_iter().enumerate() {
         queue.add(&id.to_string(), time).await?;
     }
-    check_eq!(queue.acknowledge(&queue.take(3).await?).await?, [200; 3]);
+    let put = |id: &str, time: Value| json!({"collection": "vague", "id": id, "put": {"n": time}});
+    let ops = [put("a", json!(null)), put("b", json!(null)), put("c", json!(null)), put("d", json!(60))];
+    for write in [
+        http.put("/v1/vague/new", &json!({"n": "2099-03-01 09:00 CET"})),
+        http.patch("/v1/vague/1", &json!({"n": "03/01/2031"})),
+        http.post("/v1/vague/1:update", &json!({"set": {"n": "2031-02-30T09:00:00Z"}})),
+        http.post("/v1:transact", &json!({"ops": ops})),
+    ] {
+        let problem = write.expect(400).await?.problem(400)?;
+        ensure!(problem.detail.contains(r#"subscription "vague" cannot read "n""#), "{problem:?}");
+    }
+    check_eq!(queue.acknowledge(&queue.take(1).await?).await?, [200]);
+    check_eq!(queue.backlog("events").await?, 0);
+    // A seek replays the document that is older than the option.
+    queue.seek(json!({"time": "oldest"})).await?;
     let operator = Operator::at(http.base());
-    let found = operator.finds("2 jobs of subscription vague").await?;
+    let found = operator.finds("1 job of subscription vague").await?;
     operator.follow(&found.fix, "subscription seek", &[]).await?;
     operator.passes("jobs").await?;
     check_eq!(queue.backlog("waiting").await?, 2);

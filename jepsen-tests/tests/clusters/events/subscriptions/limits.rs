@@ -11,6 +11,7 @@ use jepsen_tests::wait::until;
 use serde_json::json;
 
 use super::{HELD_BYTES_MAX, Queue, numbers};
+use crate::commands::transfer::borough;
 use crate::slow::remedies::Operator;
 
 /// Four of these fill a backlog.
@@ -20,15 +21,11 @@ pub fn large(n: u8) -> String {
 
 pub async fn drops(cluster: &Cluster) -> Result<()> {
     let http = &cluster.http();
-    let queue = Queue::new(http, "abandoned", json!({})).await?;
+    let queue = Queue::new(http, "abandoned", json!({"whenFull": "drop"})).await?;
     let operator = Operator::at(http.base());
+    let found = operator.finds("subscription abandoned drops its oldest jobs").await?;
     for n in 0..5 {
         queue.add("a", large(n)).await?;
-        if n == 2 {
-            let found = operator.finds("subscription abandoned drops its oldest jobs").await?;
-            ensure!(found.fix.contains("--when-full refuse"), "{found:?}");
-            check_eq!(queue.backlog("missing").await?, 0);
-        }
     }
     queue.wait_at_most("bytes", HELD_BYTES_MAX / 2).await?;
     let problem = queue.call("pull", json!({"wait": "20s"})).refused(ProblemKind::POSITION_EXPIRED).await?;
@@ -42,6 +39,7 @@ pub async fn drops(cluster: &Cluster) -> Result<()> {
     let before = metric(cluster, "borough_subscription_backlog_events").await?;
     queue.seek(json!({"time": "now"})).await?;
     check_eq!(metric(cluster, "borough_subscription_backlog_events").await?, before - 3.0);
+    operator.follow(&found.fix, "subscription create", &[("COLLECTION", "abandoned")]).await?;
     operator.passes("jobs").await
 }
 
@@ -54,14 +52,17 @@ pub async fn metric(cluster: &Cluster, name: &str) -> Result<f64> {
 }
 
 pub async fn refuses(http: &Http) -> Result<()> {
-    let queue =
-        Queue::new(http, "full", json!({"whenFull": "refuse", "types": ["created", "replaced"]})).await?;
-    let neighbour = Queue::new(http, "neighbour", json!({"whenFull": "refuse"})).await?;
+    let queue = Queue::new(http, "full", json!({})).await?;
+    let neighbour = Queue::new(http, "neighbour", json!({})).await?;
+    let operator = Operator::at(http.base());
     for n in 0..4 {
         queue.add("a", large(n)).await?;
+        if n == 1 {
+            operator.finds("the backlog of subscription full is 5").await?;
+        }
     }
     let problem = http.put("/v1/full/a", &json!({})).refused(ProblemKind::CHANGES_FULL).await?;
-    ensure!(problem.detail.contains("subscription \"full\""), "{problem:?}");
+    ensure!(problem.detail.contains("`borough subscription delete full`"), "{problem:?}");
     // Whether the full shard coordinates or participates, nothing is applied.
     let mut ops: Vec<_> =
         ["a", "b", "c", "d", "e", "f"].map(|id| json!({"collection": "full", "id": id, "put": {}})).into();
@@ -71,11 +72,39 @@ pub async fn refuses(http: &Http) -> Result<()> {
     }
     http.delete("/v1/full/a").expect(204).await?;
     neighbour.add("a", 1).await?;
-    check_eq!(queue.backlog("events").await?, 4);
+    check_eq!(queue.backlog("events").await?, 5);
     let items = queue.take(4).await?;
     ensure!(numbers(&items) == [0, 1, 2, 3].map(large), "events were lost");
     queue.acknowledge(&items).await?;
     queue.add("a", 1).await
+}
+
+pub async fn removals(http: &Http) -> Result<()> {
+    let queue = Queue::at(http, "stuck");
+    let file = "[collections.owners]\nsortKey = true\n[collections.stuck]\nsortKey = true\n\
+                references.owner = { field = 'owner', to = 'owners', onDelete = 'unset' }\n\
+                [subscriptions.stuck]\ncollection = 'stuck'";
+    borough(http, "apply -", file, 0).await?;
+    http.put("/v1/owners/a/ada", &json!({})).expect(201).await?;
+    http.put("/v1/stuck/a/owned", &json!({"owner": "ada"})).expect(201).await?;
+    for n in 0..3 {
+        http.put(&format!("/v1/stuck/a/{n}"), &json!({"n": large(n)})).expect(201).await?;
+    }
+    http.put("/v1/stuck/a/brief?ttl=0.5s", &json!({"n": large(3)})).expect(201).await?;
+    http.put("/v1/stuck/a/more", &json!({})).refused(ProblemKind::CHANGES_FULL).await?;
+    http.delete("/v1/owners/a/ada").expect(204).await?;
+    http.delete("/v1/stuck/a/0").expect(204).await?;
+    until(HEAL_LIMIT, "the events of five writes, an unset, a deletion and an expiry", || async {
+        check_eq!(queue.backlog("events").await?, 8);
+        Ok(())
+    })
+    .await?;
+    let operator = Operator::at(http.base());
+    let found = operator.finds("the backlog of subscription stuck is full").await?;
+    http.post("/v1/stuck/a:deleteAll", &json!({"erase": true})).expect(200).await?;
+    http.get("/v1/stuck/a/1").expect(404).await?;
+    operator.follow(&found.fix, "subscription delete", &[]).await?;
+    operator.passes("jobs").await
 }
 
 pub async fn shards(cluster: &mut Cluster) -> Result<()> {

@@ -239,12 +239,16 @@ async fn careless_router(cluster: &Cluster, port: &Port, prometheus: &mut Promet
 async fn abandoned_subscription(cluster: &Cluster, prometheus: &mut Prometheus) -> Result<()> {
     let http = cluster.http();
     http.create_collection("jobs", &json!({})).await?;
-    http.put("/admin/v1/subscriptions/jobs", &json!({"collection": "jobs"})).expect(201).await?;
+    let options = json!({"collection": "jobs", "whenFull": "drop"});
+    http.put("/admin/v1/subscriptions/jobs", &options).expect(201).await?;
     http.put("/v1/jobs/1", &json!({})).expect(201).await?;
     prometheus.expect(&["BacklogGrows"]).await?;
     // Four of these fill the backlog.
     for digit in 0..5 {
         http.put("/v1/jobs/1", &json!({"n": digit.to_string().repeat(600_000)})).expect(200).await?;
+        if digit == 1 {
+            prometheus.expect(&["BacklogHalfFull"]).await?;
+        }
     }
     prometheus.expect(&["EventsDropped"]).await?;
     http.delete("/admin/v1/collections/jobs").expect(204).await.map(drop)

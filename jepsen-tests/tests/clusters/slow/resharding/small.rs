@@ -22,7 +22,7 @@ async fn one_shard_has_the_room_of_eight_and_its_splits_drop_nothing() -> Result
     let options = Options { nodes: 1, replicas: 1, shards: 1, start_small: true, env, ..Options::default() };
     let mut cluster = Box::pin(Cluster::start(options)).await?;
     let http = &cluster.http();
-    let queue = Queue::new(http, "jobs", json!({})).await?;
+    let queue = Queue::new(http, "jobs", json!({"whenFull": "drop"})).await?;
     let token = &record(http, "jobs").await?;
     // One id gets almost 300 kB of records and of backlog. The only shard has room for 512 KiB of each, but half
     // of the hashes for only 256 KiB.

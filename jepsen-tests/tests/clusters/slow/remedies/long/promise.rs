@@ -242,8 +242,10 @@ async fn harmless(trial: &mut Trial<'_>) -> Result<()> {
     put("/admin/v1/collections/twins/indexes/main", unique, 202).await?;
     let mistaken = json!({"fields": [{"field": "emails[].address", "array": true}], "unique": true});
     put("/admin/v1/collections/accounts/indexes/main", mistaken, 202).await?;
-    put("/admin/v1/subscriptions/run", json!({"collection": "jobs", "notBefore": "at"}), 201).await?;
+    put("/admin/v1/subscriptions/run", json!({"collection": "jobs"}), 201).await?;
     put("/v1/jobs/1", json!({"at": "soon"}), 201).await?;
+    put("/admin/v1/subscriptions/run", json!({"collection": "jobs", "notBefore": "at"}), 200).await?;
+    http.post("/admin/v1/subscriptions/run:seek", &json!({"time": "oldest"})).expect(200).await?;
     tokens::create_aged(&trial.cluster, "old", 89).await?;
     tokens::create_aged(&trial.cluster, "early", -1).await?;
     let kinds = [

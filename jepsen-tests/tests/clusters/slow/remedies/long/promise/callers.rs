@@ -9,7 +9,7 @@ use super::Trial;
 use crate::api::retries::{FREE_BYTES, refused_caller};
 use crate::events::subscriptions::Queue;
 
-pub const JOBS: &[Kind] = &[Kind::JOBS_HELD_BACK, Kind::JOBS_AT_RISK];
+pub const JOBS: &[Kind] = &[Kind::JOBS_HELD_BACK, Kind::JOBS_AT_RISK, Kind::BACKLOG_FILLING];
 pub const KEYS: &[Kind] = &[Kind::KEYS_REFUSED];
 const HELD_BYTES_MAX: usize = 4 << 20;
 
@@ -21,7 +21,7 @@ async fn jobs_that_pile_up() -> Result<()> {
     let mut trial = Trial::led_by_last(3, 3, &settings, &mut untested).await?;
     let http = &trial.cluster.http();
     let stalled = Queue::new(http, "stalled", json!({})).await?;
-    let full = Queue::new(http, "full", json!({})).await?;
+    let full = Queue::new(http, "full", json!({"whenFull": "drop"})).await?;
     for batch in 0..11 {
         let put = |n| json!({"put": {"id": format!("{batch}-{n}"), "document": {}}});
         let writes: Vec<_> = (0..100).map(put).collect();
