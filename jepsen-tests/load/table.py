@@ -358,7 +358,7 @@ class Table:
         def with_leases(method: str, members: dict[str, str]) -> Route:
             def prepare() -> list[Request]:
                 self.admin("DELETE", "/admin/v1/subscriptions/leased", also=[404])
-                self.admin("PUT", "/admin/v1/subscriptions/leased", {"collection": "scratch"})
+                self.admin("PUT", "/admin/v1/subscriptions/leased", {"collection": "scratch", "whenFull": "drop"})
                 self.put_all("scratch", [{"id": str(n), "put": {}} for n in range(self.most(1000))])
                 pulled = self.admin("POST", "/v1/scratch:pull", {"subscription": "leased", "max": 1000, "lease": "1h"})
                 ids = [job["ackId"] for job in pulled["items"]]
