@@ -27,7 +27,8 @@ mod worker;
 
 /// A worker's handle to a subscription; made by [`Client::subscription`](crate::Client::subscription).
 /// It needs a router, also if the client's data goes directly to nodes. Its token needs the `read` right on the
-/// subscription's collection, and must be among the subscription's `consumers` if that names any.
+/// subscription's collection, and must be among the subscription's `consumers`. If that names none, a stored token that
+/// also has `write` will do.
 #[derive(Debug, Clone)]
 pub struct Subscription {
     core: Core,

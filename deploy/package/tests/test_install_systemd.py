@@ -230,7 +230,7 @@ END""")
         primary.machine.start(["nginx", "-c", "/etc/hook.conf", "-g", "daemon off;"])
         primary.admin("""
             borough collection create users
-            borough subscription create crm --collection users
+            borough subscription create crm --collection users --consumer crm
             borough put users 1 '{"name":"Ada"}'
         """)
         primary.shell("head -c 32 /dev/urandom | base64 >crm.secret")

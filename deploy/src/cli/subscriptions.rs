@@ -92,7 +92,7 @@ pub struct CreateSubscriptionArgs {
     /// Raises the cluster to data format 3, like `borough cluster upgrade`.
     #[arg(long = "consumer", value_name = "NAME", value_delimiter = ',')]
     pub consumers: Vec<String>,
-    /// Remove the list of consumers, so that every token that may read the collection can pull
+    /// Remove the list of consumers, so that every stored token that may read and write the collection can pull
     #[arg(long, conflicts_with = "consumers")]
     pub any_consumer: bool,
     /// Delay each document's event until the time in this field: RFC 3339 or Unix time.

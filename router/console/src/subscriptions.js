@@ -34,7 +34,7 @@ function showOptions({ name, collection, types, maxAttempts, deadLetters, retryD
     "Dead letters": deadLetters ?? "None",
     "When full": whenFull === "drop" ? "Drop the oldest events" : "Refuse writes",
     "Without workers": whenFull === "drop" && whenIdle !== "keep" ? "Drop events after 24 hours" : "Keep events",
-    Consumers: consumers?.join(", ") ?? "Every token that may read the collection",
+    Consumers: consumers?.join(", ") ?? "Tokens that may read and write the collection",
   }));
 }
 

@@ -203,6 +203,13 @@ impl<'a> Caller<'a> {
         })
     }
 
+    /// Whether it may write all ids of `collection`.
+    pub fn writes_every_id(self, collection: &str) -> bool {
+        self.0.is_none_or(|principal| {
+            principal.granting(Right::Write, Some(collection)).any(|grant| grant.partition.is_none())
+        })
+    }
+
     /// The only id that it may write in `collection`, if there is exactly one.
     pub fn own_partition(self, collection: &str) -> Option<&'a str> {
         let mut partitions =
@@ -219,17 +226,33 @@ impl<'a> Caller<'a> {
         }
     }
 
-    /// Checks that the caller is one of the consumers of `subscription`, if that names any.
+    /// Checks that the caller may take the jobs of `subscription`, which follows `collection`. It must be one of the
+    /// consumers. If none is named, it must be a stored token that may write the whole collection.
     ///
     /// # Errors
     /// 403.
-    pub fn may_consume(self, subscription: &SubscriptionInfo) -> Result<(), Denied> {
-        let (Some(principal), Some(consumers)) = (self.0, &subscription.consumers) else { return Ok(()) };
-        if consumers.names.iter().any(|name| principal.is_consumer(name)) {
+    pub fn may_consume(self, subscription: &SubscriptionInfo, collection: &str) -> Result<(), Denied> {
+        let Some(principal) = self.0 else { return Ok(()) };
+        let is_stored = matches!(principal.source, Source::File | Source::Catalog);
+        let (allowed, why) = match &subscription.consumers {
+            Some(consumers) if !consumers.names.is_empty() => {
+                (consumers.names.iter().any(|name| principal.is_consumer(name)), "")
+            }
+            Some(_) | None if is_stored => {
+                (self.writes_every_id(collection), ", and may not write its collection")
+            }
+            Some(_) | None => (false, ""),
+        };
+        if allowed {
             return Ok(());
         }
-        let detail =
-            format!("token {:?} is not a consumer of subscription {:?}", principal.name, subscription.name);
+        let (token, name) = (&principal.name, &subscription.name);
+        let prefix = if is_stored { "" } else { "jwt:" };
+        let detail = format!(
+            "token {token:?} is not a consumer of subscription {name:?}{why}; to let it take jobs, run `borough \
+             subscription create {name} --collection {collection} --consumer {prefix}{token}`, with a --consumer \
+             for each other worker too"
+        );
         Err(Denied { reason: Reason::Right, detail, needed: Some(Right::Read) })
     }
 

@@ -80,7 +80,8 @@ fn redrive() {}
 
 /// Lease events
 ///
-/// Needs a token with `read` on the whole collection, and among the subscription's `consumers` if it names any.
+/// Needs `read` on the whole collection. The token must be among the subscription's `consumers`. If that names none, it
+/// must be a stored token, not a JWT, that also has `write` on the whole collection.
 /// Anonymous grants do not count. 410 means that events were dropped, and lasts until a seek.
 #[utoipa::path(post, path = "/v1/{collection}:pull", operation_id = "pull", tag = "subscriptions",
     params(OfSource, Timeout),

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use borough_proto::token::digest;
-use borough_proto::wire::SubscriptionInfo;
+use borough_proto::wire::{Consumers, SubscriptionInfo};
 
 use super::{Reply, World};
 use crate::config::{AuthConfig, Config, RateLimitConfig, TokenConfig};
@@ -124,7 +124,9 @@ async fn only_a_writer_raises_the_format_with_a_lease_option(world: &World) {
             map.epoch += 1;
             map.format = format;
             let (name, collection) = ("work".to_owned(), map.collections[0].id);
-            map.subscriptions = vec![SubscriptionInfo { id: 1, name, collection, ..Default::default() }];
+            let consumers = Some(Consumers { names: vec!["reader".to_owned(), "both".to_owned()] });
+            map.subscriptions =
+                vec![SubscriptionInfo { id: 1, name, collection, consumers, ..Default::default() }];
         });
         let epoch = world.node.map.borrow().epoch;
         world.see_epoch(epoch).await;

@@ -35,7 +35,7 @@ enum Need {
     AnyToken,
     Read,
     ReadAll,
-    /// Like `ReadAll`, but anonymous grants do not give it.
+    /// A stored token that reads and writes the whole collection.
     Consume,
     Write,
     /// `Read` and `Write`.
@@ -159,7 +159,12 @@ async fn callers(admin: &Shell) -> Result<Vec<Caller>> {
         ("own", user(json!({"role": "member"})), &[AnyToken, Read, Write]),
         ("other", user(json!({"role": "member", "sub": "4"})), &[AnyToken]),
         ("other editor", user(json!({"role": ["member", "editor"], "sub": "420"})), &[AnyToken, Write]),
-        ("reader", token("a --right read").await?, &[AnyToken, Read, ReadAll, Consume]),
+        ("reader", token("a --right read").await?, &[AnyToken, Read, ReadAll]),
+        (
+            "application",
+            token("j --right read,write").await?,
+            &[AnyToken, Read, ReadAll, Write, WriteAll, Consume],
+        ),
         ("writer", token("b --right write").await?, &[AnyToken, Write, WriteAll]),
         ("other collection", token("c --right read,write --collection orders").await?, &[AnyToken]),
         (

@@ -12,6 +12,10 @@ use super::{LIMIT, Shell, bearer, one_node, router_with};
 
 const SEARCH: &str = "/admin/v1/subscriptions/search";
 const GRANTS: &str = "when = { role = 'worker' }
+[[auth.jwt.grants]]
+when = { role = 'editor' }
+rights = ['read', 'write']
+collections = ['products']
 [[auth.anonymous]]
 collections = ['products']
 watch = false
@@ -41,6 +45,7 @@ async fn only_consumers_take_events_and_anonymous_grants_can_exclude_feeds() -> 
     let routers = Routers { open, guarded: &router.http, admin };
     routers.anonymous_grants_do_not_consume().await?;
     routers.feeds_can_be_closed().await?;
+    routers.only_stored_writers_need_no_naming().await?;
     routers.consumers_are_named().await
 }
 
@@ -118,6 +123,20 @@ impl Routers<'_> {
         Ok(())
     }
 
+    async fn only_stored_writers_need_no_naming(&self) -> Result<()> {
+        let viewer = self.token("viewer --right read").await?;
+        let [worker, editor] = ["worker", "editor"].map(|role| hs256(&json!({"role": role})));
+        for (token, name) in [(&viewer, "viewer"), (&worker, "jwt:42"), (&editor, "jwt:42")] {
+            self.work(Some(token), "search", 403).await?;
+            let pull = self.guarded.post("/v1/products:pull", &json!({"subscription": "search"}));
+            let refused = by(Some(token), pull).expect(403).await?.json()?;
+            let step = format!("subscription create search --collection products --consumer {name}`");
+            assert!(refused["detail"].to_string().contains(&step), "{refused}");
+        }
+        assert_eq!(self.shown().await?["backlog"]["leased"], 0);
+        Ok(())
+    }
+
     /// A pull that is waiting during `change` ends with `status`.
     async fn waiting_pull_ends(
         &self,
@@ -172,6 +191,8 @@ impl Routers<'_> {
 
         self.admin.ok(&format!("{create} --any-consumer")).await?;
         assert_eq!(self.shown().await?.get("consumers"), None);
-        self.work(Some(&indexer), "search", 200).await
+        let application = self.token("application --right read,write --collection products").await?;
+        self.work(Some(&indexer), "search", 403).await?;
+        self.work(Some(&application), "search", 200).await
     }
 }

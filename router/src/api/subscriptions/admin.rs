@@ -191,7 +191,7 @@ fn consumers(names: Option<&[String]>) -> Result<wire::Consumers, Refusal> {
     let Some(names) = names else { return Ok(wire::Consumers::default()) };
     if !(1..=CONSUMERS_MAX).contains(&names.len()) {
         let rule = format!(
-            "must have 1 to {CONSUMERS_MAX} names, or be null for every token that may read the collection"
+            "must have 1 to {CONSUMERS_MAX} names, or be null for every token that may read and write the collection"
         );
         return Err(invalid("consumers", &rule).limit(CONSUMERS_MAX));
     }

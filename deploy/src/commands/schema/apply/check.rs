@@ -150,7 +150,7 @@ fn subscription_mistake(name: &str, options: &Members, merged: &Definitions) -> 
         return Some(format!("a collection can have at most {COLLECTION_SUBSCRIPTIONS_MAX} subscriptions"));
     }
     if !(1..=CONSUMERS_MAX).contains(&consumers) {
-        return Some(format!("consumers must have 1 to {CONSUMERS_MAX} names, or be false for any token"));
+        return Some(format!("consumers must have 1 to {CONSUMERS_MAX} names, or be false to name none"));
     }
     match (text(options, "deadLetters"), attempts) {
         (_, Some(0)) => Some("maxAttempts must be at least 1".to_owned()),

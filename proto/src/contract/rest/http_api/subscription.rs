@@ -102,7 +102,7 @@ pub struct SubscriptionStatus {
     /// Absent: `drop`, unless `whenFull` is `refuse`, which keeps all events.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub when_idle: Option<WhenIdle>,
-    /// Absent: every token that may read the collection.
+    /// Absent: every stored token that may read and write the collection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub consumers: Option<Vec<String>>,
     /// Absent: events are delivered at once.

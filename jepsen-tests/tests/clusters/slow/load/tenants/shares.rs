@@ -25,7 +25,7 @@ pub async fn watches(cluster: &Cluster) -> Result<()> {
     let create = cluster.router.http.put("/admin/v1/subscriptions/idle", &subscription);
     create.header("borough-timeout-ms", "30000").expect(201).await?;
     let greedy = token(&cluster.http(), "greedy --right read").await?;
-    let modest = token(&cluster.http(), "modest --right read").await?;
+    let modest = token(&cluster.http(), "modest --right read,write").await?;
     let router =
         Router::start_with(cluster.dir(), "four", &cluster.seeds(), &["--set=limits.watches-max=4"]).await?;
     let (http, mut streams) = (&router.http, Vec::new());
