@@ -26,7 +26,7 @@ import meaning
 import variants
 from cluster import Response, call, dev
 from exact import dumps, loads
-from expected import Expected, Result, expect
+from expected import Expected, Groups, Result, expect
 from generate import Generator
 from ids import with_ids
 from model import Collection, Document, Index, Junction, Key, Query, Time, comparisons, filter_text, order_text, steps
@@ -54,7 +54,7 @@ COVERED = [
     *["aggregate", "group", "distinct", "select count", "select sum", "select avg", "select min", "select max"],
     *["paged across a split", "paged across a merge", "sorted across a split", "aggregate during a split"],
     *["paged by id", "ordered partition", "one partition", "key range", "without an index", "with one index"],
-    *["reported id", "right spelling shown", "corruptions noticed"],
+    *["reported id", "right spelling shown", "number as text refused", "order alone", "corruptions noticed"],
 ]
 
 
@@ -230,6 +230,7 @@ def kinds(query: Query) -> set[str]:
         "quoted member": any(isinstance(step, str) and "." in step for step in path_steps),
         "descending": is_sorted(query) and any(field.descending for field in query.order),
         "sorted with skip": is_sorted(query) and query.skip,
+        "order alone": query.order and not (query.filter or query.scan or query.partition),
         "distinct": query.group and not query.select,
     }
     found = {query.route, *query.aims, *(t.operator for t in terms), *(f"select {m.function}" for m in query.select)}
@@ -258,6 +259,9 @@ class Report:
             advice = re.sub(r"\](\[\])+", "]", error.json().get("detail", ""))
             if query.misspelling and kind == "bad-parameter" and f" {query.misspelling[0]}" in advice:
                 self.seen["right spelling shown"] += 1
+                return None
+            if kind == "bad-parameter" and isinstance(expected, Groups) and expected.is_refused_by(advice):
+                self.seen["number as text refused"] += 1
                 return None
             if query.refusable and reader.pages == 0 and kind in refusals:
                 self.seen["refused"] += 1

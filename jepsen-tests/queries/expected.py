@@ -84,11 +84,21 @@ class Groups:
             row["skipped"] = {f"v{n}": count for n, count in enumerate(row["skipped"]) if count != number("0")}
             row["group"] = {by.path: right for by, right in zip(query.group, row["group"], strict=True)}
         self.ranks = [row["rank"] for row in self.rows]
+        # As a refusal names them.
+        self.mistyped = [
+            "document " + "/".join(dumps(part) for part in key if part)
+            for key in loads(sql(meaning.numbers_as_text(query)))
+        ]
+
+    def is_refused_by(self, detail: str) -> bool:
+        return any(f"{document} has a number written as text" in detail for document in self.mistyped)
 
     def fault(self, result: Result) -> str | None:
         def fits(found: Document, right: dict[str, list[object]]) -> bool:
             return found.keys() == right.keys() and all(found[name] in right[name] for name in right)
 
+        if self.mistyped:
+            return f"{self.mistyped[0]} has a number written as text, which must be refused"
         if len(result.groups) != len(self.rows):
             return f"{len(result.groups)} groups, not {len(self.rows)}"
         left = list(self.rows)

@@ -203,7 +203,7 @@ class Generator:
         if self.chance(0.5):
             order = tuple(replace(field, descending=not field.descending) for field in order)
 
-        # An index leaves out documents that have none of its fields, or no element in its array.
+        # A test for null narrows nothing, and an index leaves out documents without an element in its array.
         narrowed = any(None not in term.values for term in terms)
         refusable = not (narrowed or (not terms and order)) or any(field.array for field in free)
         operands: list[Filter] = [*terms, *patterns, *index.where]
@@ -220,9 +220,6 @@ class Generator:
             aims.append("partial index")
         if operands:
             refusable = refusable or not narrowed or (route != "query" and bool(aims))
-        elif refusable and order and route == "query":
-            # Whether a document without that field is left out would depend on the plan.
-            operands.append(Comparison(order[0].path, "!=", (None,)))
         if route == "query" and self.chance(0.5):
             operands += [self.filter(2) for _ in range(random.randint(1, 2))]
             refusable = refusable or not narrowed

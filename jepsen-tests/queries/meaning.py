@@ -23,6 +23,8 @@ SCHEMA = r"""
     CREATE TABLE documents (collection text, id text, sort text, document jsonb);
     CREATE INDEX ON documents (collection)"""
 INTEGER = "(0|-?[1-9][0-9]*)"
+# What may stand between and around the digits of a number that is written as text.
+DECORATION = r"[\s.,_'$€£¥%]"
 # Borough's order of types, which is not that of `jsonb`.
 TYPES = "ARRAY['null', 'boolean', 'number', 'string', 'array', 'object']"
 
@@ -169,8 +171,6 @@ def matches(query: Query) -> str:
             conditions.append(f'sort COLLATE "C" {operator} {text(bound)}')
     if query.filter is not None:
         conditions.append(f"({condition(query.filter)})")
-    elif query.order and not query.scan and query.partition is None:
-        conditions.append(f"jsonb_typeof({value_at(query.order[0].path)}) <> 'null'")
     return f"documents WHERE {' AND '.join(conditions)}"
 
 
@@ -211,6 +211,14 @@ def skipped(selected: Measure) -> str:
         return "0"
     kind = f"jsonb_typeof({value_at(selected.field.path)})"
     return f"(SELECT count(*) FROM unnest(members) document WHERE {kind} NOT IN ('number', 'null'))"
+
+
+def numbers_as_text(query: Query) -> str:
+    """Selects a JSON array with the keys of the matches for which a sum or a mean must be refused."""
+    summed = [measure.field.path for measure in query.select if measure.field and measure.function in ("sum", "avg")]
+    bare = [f"regexp_replace({typed(value_at(path), 'string')}, {text(DECORATION)}, '', 'g')" for path in summed]
+    tests = " OR ".join(f"{value} ~ '^[+-]?[0-9]+([eE][+-]?[0-9]+)?$'" for value in bare) or "false"
+    return f"SELECT to_jsonb(ARRAY(SELECT ARRAY[id, sort] FROM {matches(query)} AND ({tests})))"
 
 
 def aggregate(query: Query) -> str:

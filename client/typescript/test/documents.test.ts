@@ -337,6 +337,9 @@ test("patterns, times, types and paths select, sort and group, and users' text s
   assert.ok(groups.every(({ skipped }) => !skipped));
   const [titles] = await events.aggregate({ select: { title: { sum: "title" } }, scan: true });
   assert.deepEqual([titles?.values.title, titles?.skipped?.title], [null, 3]);
+  await events.put("text", { title: "1250.50" } as never);
+  await assert.rejects(events.aggregate({ select: { title: { sum: "title" } } }), /document "text" .* title IS NUMBER/);
+  await events.delete("text");
 
   const warned = mock.method(console, "warn", () => {});
   const quoted = { where: { open: "true" as never }, scan: true };

@@ -70,7 +70,7 @@ impl Shard {
         now_ms: u64,
         wait: Wait,
     ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
-        if scan.index == 0 && !scan.size {
+        if (scan.index == 0 && !scan.size) || scan.checks_coverage {
             self.machine.counted.lock().insert(scan.collection);
         }
         let (collection, partition) = (scan.collection, scan.partition.clone().filter(|_| scan.size));

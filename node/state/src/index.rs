@@ -1,6 +1,7 @@
 //! A shard's indexes and document counts. Definitions are part of its state, so that apply never reads the map (I5).
 
 pub mod audit;
+mod coverage;
 mod inherit;
 mod misfits;
 mod query;

@@ -161,7 +161,7 @@ pub const AGGREGATE_NAME_BYTES_MAX: usize = 160;
 pub const GROUPS_MAX: usize = 10_000;
 /// Their memory, and also their JSON.
 pub const AGGREGATE_BYTES_MAX: usize = 16 << 20;
-/// Longest JSON of a value that an aggregate groups by or compares.
+/// Longest JSON of a value that `min` or `max` compares.
 pub const AGGREGATE_VALUE_BYTES_MAX: usize = 16 << 10;
 /// What one document may add to the groups of its array's elements. Each repeats the document's other values.
 pub const ELEMENT_GROUPS_BYTES_MAX: usize = 1 << 20;

@@ -86,7 +86,12 @@ pub(super) fn add(
     }
     let (state, round) = (IndexState::Building.into(), u32::from(map.has(Feature::BuildRounds)));
     let index_name = name(map, &wanted).filter(|_| map.has(Feature::NamedBuilds)).unwrap_or_default();
-    let keeps_nulls = wanted.partition_scope && wanted.reference.is_none() && map.has(Feature::NullRows);
+    let keeps_nulls = wanted.reference.is_none()
+        && if wanted.partition_scope {
+            map.has(Feature::NullRows)
+        } else {
+            map.has(Feature::CollectionNullRows) && wanted.condition.is_empty() && !wanted.has_words()
+        };
     let orders_ids = wanted.may_order_ids(map);
     // Its targets are still being installed. The end of their restore starts another check.
     let is_held = map.restores.iter().any(|restore| references::awaits(&wanted, restore));

@@ -151,6 +151,26 @@ fn collections_keep_their_ids_and_sort_key() {
 }
 
 /// Three nodes, four shards and the meta group with one replica each on node 1.
+#[test]
+fn a_new_index_keeps_nulls_from_format_8_unless_it_is_partial() {
+    for (format, condition, keeps_nulls) in [(7, "", false), (8, "", true), (8, "due != null", false)] {
+        let mut catalog = initialized();
+        catalog.map.as_mut().unwrap().format = format;
+        let collection = Some(wire::CollectionInfo { name: "tasks".to_owned(), ..Default::default() });
+        let put = Change::PutCollection(wire::PutCollectionRequest { collection, kept: None });
+        let index = Some(wire::IndexInfo {
+            collection: apply(&mut catalog, command(put)).collection.unwrap().id,
+            name: "byDue".to_owned(),
+            fields: vec![wire::IndexField { path: "due".to_owned(), ..Default::default() }],
+            condition: condition.to_owned(),
+            defined_in: format,
+            ..Default::default()
+        });
+        apply(&mut catalog, command(Change::Index(wire::IndexChange { index, ..Default::default() })));
+        assert_eq!(catalog.map.unwrap().indexes[0].keeps_nulls, keeps_nulls, "{format} {condition}");
+    }
+}
+
 fn three_nodes() -> wire::Catalog {
     let mut catalog = initialized();
     apply(&mut catalog, command(Change::Join(join("second", 0))));

@@ -3,13 +3,13 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_proto::wire;
+use borough_proto::wire::{self, Coverage};
 use bytes::Bytes;
 use prost::Message;
 
 use super::rows::RowRecord;
 use super::total::{Step, Total};
-use super::{Indexes, Merge, Selector, Tallies};
+use super::{Indexes, Merge, Selector, Tallies, number};
 use crate::documents::read;
 use crate::documents::record::Record;
 use crate::documents::size::document_bytes;
@@ -152,6 +152,12 @@ impl Cursor {
             }
             return Ok(is_complete);
         }
+        if self.scan.checks_coverage {
+            let coverage = self.coverage(view, indexes, tallies, budget)?;
+            self.reply.set_coverage(coverage);
+            self.entries = self.entries.saturating_add(budget);
+            return Ok(coverage != Coverage::Counting || self.entries >= COUNTED_MAX);
+        }
         if let Some(total) = &mut self.total {
             match total.advance(view, indexes)? {
                 Step::Found(count) => {
@@ -189,6 +195,26 @@ impl Cursor {
             }
         }
         Ok(self.ranges.is_empty())
+    }
+
+    /// Takes one step of comparing the rows in the scan's range with the documents of its collection.
+    fn coverage<V: View + ?Sized>(
+        &self,
+        view: &V,
+        indexes: &Indexes,
+        tallies: &Tallies,
+        budget: usize,
+    ) -> Result<Coverage, StoreError> {
+        let collection = self.scan.collection;
+        match self.ranges.as_slice() {
+            [(Bound::Included(from), Bound::Excluded(to))]
+                if self.scan.index != 0 && indexes.is_built(collection, collection) =>
+            {
+                let documents = number(view.get(&keys::scoped(keys::COUNT, collection, &[]))?)?;
+                tallies.whole.compare(view, from.clone()..to.clone(), documents, budget)
+            }
+            _ => Ok(Coverage::Incomplete),
+        }
     }
 
     /// Reads entry by entry, and returns the key at which it has stopped.

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
 
+use super::coverage::RowCounts;
 use super::is_row;
 use super::rows::RowRecord;
 use crate::store::{Batch, StoreError};
@@ -30,9 +31,12 @@ const BYTES_MAX: usize = 256 << 10;
 /// The size of a stretch besides its keys.
 const STRETCH_BYTES: usize = 96;
 
-/// The known stretches of one space.
+/// The known stretches of one space, and the counts of whole indexes.
 #[derive(Debug, Default)]
-pub struct Tallies(Mutex<Stretches>);
+pub struct Tallies {
+    stretches: Mutex<Stretches>,
+    pub(super) whole: RowCounts,
+}
 
 #[derive(Debug, Default)]
 struct Stretches {
@@ -73,7 +77,7 @@ impl Tallies {
         now_ms: u64,
         rows_max: usize,
     ) -> Result<Counted, StoreError> {
-        let (known, Range { start, mut end }) = self.0.lock().add_up(range.clone(), now_ms);
+        let (known, Range { start, mut end }) = self.stretches.lock().add_up(range.clone(), now_ms);
         let mut counted = Counted { rows: known, ..Counted::default() };
         if start >= end {
             return Ok(counted);
@@ -99,7 +103,7 @@ impl Tallies {
         if rows >= ROWS_MIN && valid_until_ms > now_ms {
             // Copies, since the keys may be slices of much larger buffers.
             let stretch = Stretch { end: Bytes::copy_from_slice(&end), rows, valid_until_ms, changes: 0 };
-            self.0.lock().insert(Bytes::copy_from_slice(&start), stretch);
+            self.stretches.lock().insert(Bytes::copy_from_slice(&start), stretch);
         }
         counted.rest = (end < range.end).then_some(end);
         Ok(counted)
@@ -107,7 +111,8 @@ impl Tallies {
 
     /// Follows a batch that is about to be applied to `view`, and changes each key at most once.
     pub fn before_batch<V: View + ?Sized>(&self, view: &V, batch: &Batch) {
-        let mut stretches = self.0.lock();
+        self.whole.before_batch(view, batch);
+        let mut stretches = self.stretches.lock();
         for (key, value) in batch.changes.iter().filter(|(key, _)| is_row(key)) {
             let before = stretches.by_start.range_mut::<Bytes, _>(..=key).next_back();
             if let Some((start, stretch)) = before.filter(|(_, stretch)| *key < stretch.end)

@@ -143,7 +143,6 @@ impl Aggregate {
             request: wire::Aggregate {
                 group_by: self.group_by.iter().map(|field| group(field)).collect(),
                 measures: measures.collect(),
-                may_leave_out: true,
             },
             group_by: self.group_by.clone(),
             outputs: self.outputs.clone(),

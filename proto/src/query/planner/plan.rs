@@ -27,7 +27,6 @@ pub struct Plan {
     /// Set when the query names one unique value, whose claim leads to the document.
     pub claim: Option<wire::DocumentKey>,
     pub(crate) text_times: Vec<crate::query::search::TextTime>,
-    pub(crate) omission: Option<crate::query::search::Omission>,
     /// Ties page tokens to the query.
     fingerprint: u64,
 }
@@ -71,7 +70,7 @@ impl Plan {
         let mut prefix = partition.map(row::partition_prefix).unwrap_or_default();
         let (mut start, mut end) = (prefix.clone(), after(&prefix));
         if criteria.comparisons.is_empty() && !index.keeps_nulls {
-            // Only some of the documents without the first field have a row, so leave out all of them.
+            // Only some of the documents without the first field have a row. Such a plan only continues a page token.
             start = after(&extended(&prefix, &Value::Null, false));
         }
         let mut lookup = index.unique && partition.is_none() && shape.equal.len() == index.fields.len();
@@ -103,7 +102,6 @@ impl Plan {
             fingerprint: xxh3_64_with_seed(&end, xxh3_64_with_seed(&start, seed)),
             claim: lookup.then(|| row::claim_key(index, "", &prefix)),
             text_times: Vec::new(),
-            omission: None,
             index: index.clone(),
             partition: partition.map(str::to_owned),
             reverse: shape.reverse,

@@ -140,7 +140,7 @@ pub struct Selection {
     pub(crate) guard: Option<Guard>,
     /// The filter has named the partitions, and the request has not. Only on the first page.
     pub(crate) is_partition_inferred: bool,
-    /// The documents that the index may leave out. Set only on the first page.
+    /// The documents that the index may lack. Set only on the first page, and only with `sorted_instead`.
     pub(crate) omission: Option<Omission>,
     /// The first page as it would be ordered otherwise, in case this one leaves out documents or costs too much.
     pub(crate) sorted_instead: Option<Box<Selection>>,
@@ -290,6 +290,7 @@ impl Search {
         // An index that keeps nulls loses no match, and the alternative is to read and sort the whole partition.
         let saves_sort = |fit: &Fit<'_>| {
             fit.index.keeps_nulls
+                && fit.index.partition_scope
                 && !is_in_key_order
                 && (continued == Some(fit.index.id) || scope.narrowed().is_none())
         };
@@ -309,6 +310,7 @@ impl Search {
                 continued == Some(fit.index.id),
                 fit.merit(),
                 orders_times,
+                self.filter.is_none() && fit.index.keeps_nulls,
             ))
         })
     }

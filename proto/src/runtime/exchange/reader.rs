@@ -13,6 +13,7 @@ use crate::{ClusterMap, ShardId, wire};
 
 mod aggregate;
 mod expand;
+mod omission;
 mod own_ids;
 mod pace;
 mod query;

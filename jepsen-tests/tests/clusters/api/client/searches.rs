@@ -34,6 +34,9 @@ pub async fn run(client: &Client, way: &str) -> Result<()> {
     let select = [("n", Aggregation::sum("n")), ("t", Aggregation::avg("text"))];
     let expected = json!([{"group": {}, "values": {"n": 3, "t": null}, "skipped": {"t": 3}}]);
     check_eq!(serde_json::to_value(all.clone().aggregate(&[], &select).await?)?, expected);
+    let amounts = [("sum", Aggregation::sum("id"))];
+    let refused = all.clone().aggregate(&[], &amounts).await.err().context("text was summed")?;
+    ensure!(refused.to_string().contains("id IS NUMBER"), "{refused}");
 
     let edit = Edit::new().set(&path(["hits", "a.b"]), &Value::Null);
     check_eq!(all.clone().range("n", 1..).update_many(edit).no_ttl().await?, 2);

@@ -1,6 +1,7 @@
 //! `:aggregate`, and the shapes of the queries that scan.
 
 use anyhow::{Context as _, Result, ensure};
+use borough_proto::error::ProblemType;
 use borough_proto::limits::{AGGREGATE_VALUE_BYTES_MAX, GROUPS_MAX};
 use borough_proto::problem::ProblemKind;
 use jepsen_tests::check_eq;
@@ -35,15 +36,14 @@ pub async fn of_articles(http: &Http) -> Result<()> {
     Ok(())
 }
 
-/// A value that is too large costs only its own group, and a document with too many groups is named.
+/// A large value has its group, and a document with too many groups is named.
 async fn one_document(http: &Http) -> Result<()> {
     http.create_collection("labelled", &json!({})).await?;
     let large = "x".repeat(AGGREGATE_VALUE_BYTES_MAX);
     load(http, "labelled", [json!({"tags": ["a"]}), json!({"tags": ["a", large]})]).await?;
     let by_tag = json!({"groupBy": [".tags[]"], "select": {"n": {"count": true}}});
-    let reply = http.post("/v1/labelled:aggregate", &by_tag).expect(200).await?.json()?;
-    check_eq!(reply["items"], json!([{"group": {".tags[]": "a"}, "values": {"n": 2}}]));
-    ensure!(reply["warnings"][0].as_str().is_some_and(|text| text.contains(r#"document "1""#)), "{reply}");
+    let group = |tag: &str, n: u64| json!({"group": {".tags[]": tag}, "values": {"n": n}});
+    check_eq!(items(http, "labelled", &by_tag).await?, json!([group("a", 2), group(&large, 1)]));
 
     http.put("/v1/labelled/wide", &json!({"tags": Vec::from_iter(0..GROUPS_MAX)})).expect(201).await?;
     let problem = http.post("/v1/labelled:aggregate", &by_tag).refused(ProblemKind::QUERY_TOO_COSTLY).await?;
@@ -72,12 +72,21 @@ async fn in_partition(http: &Http) -> Result<()> {
     check_eq!(items(http, "receipts/a", &body).await?[0]["values"], json!({"last": "2", "sum": 0.3}));
 
     for key in ["a/3", "c/1"] {
-        http.put(&format!("/v1/receipts/{key}"), &json!({"total": "9.99"})).expect(201).await?;
+        http.put(&format!("/v1/receipts/{key}"), &json!({"total": "n/a"})).expect(201).await?;
     }
     check_eq!(items(http, "receipts/a", &body).await?[0]["skipped"], json!({"sum": 1}));
     let printed = borough(http, "aggregate receipts --select t=sum:total", "", 0).await?;
     let printed = printed.says("warning: t skipped 2 values that are not numbers")?;
     check_eq!(printed.out, "{\"group\":{},\"values\":{\"t\":5.3},\"skipped\":{\"t\":2}}\n");
+
+    http.put("/v1/receipts/b/2", &json!({"total": "9.99"})).expect(201).await?;
+    let mut mean = json!({"select": {"mean": {"avg": "total"}}});
+    let detail =
+        http.post("/v1/receipts/b:aggregate", &mean).refused(ProblemType::BadParameter).await?.detail;
+    ensure!(detail.contains(r#"document "b"/"2""#) && detail.contains("total IS NUMBER"), "{detail}");
+    borough(http, "aggregate receipts --select sum:total", "", 1).await?.says("total IS NUMBER")?;
+    mean["filter"] = json!("total IS NUMBER");
+    check_eq!(items(http, "receipts/b", &mean).await?[0]["values"], json!({"mean": 5}));
     Ok(())
 }
 

@@ -99,7 +99,7 @@ pub async fn nulls(http: &Http) -> Result<()> {
     load(http, "sparse", [on(None), on(Some(1 << 53)), on(Some((1 << 53) + 1)), json!({"n": 1}), json!({})])
         .await?;
     for (query, ids) in [
-        ("orderBy=flags.on", &["0", "1", "2"][..]),
+        ("orderBy=flags.on", &["4", "3", "0", "1", "2"][..]),
         ("flags.on=true&filter=n<9007199254740993", &["1"]),
         ("flags.on=true&filter=n=null", &["0"]),
         ("filter=flags.on=null AND n>0", &["3"]),

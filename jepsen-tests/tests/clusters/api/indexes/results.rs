@@ -3,8 +3,9 @@
 use anyhow::{Result, ensure};
 use borough_proto::error::ProblemType;
 use borough_proto::problem::ProblemKind;
+use futures::TryStreamExt as _;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::indexes;
+use jepsen_tests::cluster::{Cluster, indexes};
 use jepsen_tests::http::Http;
 use serde_json::{Value, json};
 
@@ -131,17 +132,37 @@ async fn one_tenant_stores_ids(http: &Http) -> Result<()> {
     Ok(())
 }
 
-pub async fn omissions(http: &Http) -> Result<()> {
-    indexed(http, "wares", &json!({"fields": [{"field": "price", "type": "number"}]})).await?;
-    load(http, "wares", (0..300).map(|price| json!({"price": price}))).await?;
-    let mut body = json!({"orderBy": "price", "pageSize": 2, "strict": true});
-    check_eq!(query(http, "wares", &body).await?["warnings"], Value::Null);
-    http.put("/v1/wares/free", &json!({})).expect(201).await?;
-    let posted = query(http, "wares", &body).await?["warnings"].clone();
-    ensure!(posted.to_string().contains("leaves out"), "{posted}");
-    check_eq!(read(http, "/v1/wares?orderBy=price", "warnings").await?, posted);
-    body["filter"] = json!("price != null");
-    check_eq!(query(http, "wares", &body).await?["warnings"], Value::Null);
+/// Documents without the ordered field come first, on every way to a query, and cost no sort.
+pub async fn missing_fields(cluster: &Cluster) -> Result<()> {
+    let http = &cluster.http();
+    let due = |n: u64| if n == 0 { json!({}) } else { json!({"due": (n > 2).then_some(n)}) };
+    let dues = |documents: &[Value]| Vec::from_iter(documents.iter().map(|one| one["due"].as_u64()));
+    let ascending = dues(&Vec::from_iter((0..10).map(due)));
+    let descending = Vec::from_iter(ascending.iter().rev().copied());
+    for scope in ["collection", "global"] {
+        let name = &format!("dues-{scope}");
+        let index = json!({"fields": [{"field": "due", "type": "number"}], "scope": scope, "unique": true});
+        http.create_collection(name, &json!({})).await?;
+        load(http, name, (0..10).map(due)).await?;
+        indexes::create(http, name, "byDue", &index).await?;
+        for (order_by, expected) in [("due", &ascending), ("due desc", &descending)] {
+            let mut body = json!({"orderBy": order_by, "pageSize": 2, "totalSize": true, "explain": true});
+            let posted = pages(http, name, body.clone()).await?;
+            check_eq!(&dues(&Vec::from_iter(posted.iter().map(|item| item["document"].clone()))), expected);
+            let listed = walk(http, &format!("/v1/{name}?orderBy={order_by}&pageSize=2"), "due").await?;
+            check_eq!(&Vec::from_iter(listed.iter().map(Value::as_u64)), expected);
+            body["skip"] = json!(9);
+            let last = query(http, name, &body).await?;
+            check_eq!((members(&last, "id").len(), &last["totalSize"]), (1, &json!(10)));
+            ensure!(last["plan"]["index"] == "byDue" && last["plan"]["sorted"] != true, "{last}");
+        }
+        let client = http.rust_client().direct(cluster.seeds()).build()?;
+        let direct = client.collection::<Value>(name).search().order_by("due").page_size(2).stream();
+        let direct: Vec<_> = direct.map_ok(|item| item.value).try_collect().await?;
+        check_eq!(dues(&direct), ascending);
+        // Later cases back up and check every collection.
+        http.delete(&format!("/admin/v1/collections/{name}")).expect(204).await?;
+    }
     Ok(())
 }
 

@@ -38,7 +38,7 @@ async fn contract() -> Result<()> {
     cases.run("nodes sort, and read ids and branches", super::sorting::articles(http)).await;
     cases.run("partial and new indexes", super::sorting::partial_and_new_indexes(http)).await;
     cases.run("an index or a range changes only a partition's cost", super::results::partitions(http)).await;
-    cases.run("an order that leaves out documents says so", super::results::omissions(http)).await;
+    cases.run("an order removes no document", Box::pin(super::results::missing_fields(cluster))).await;
     cases.run("ids have one order, however they are stored", super::results::ids(http)).await;
     cases.run("a feed reads little more than its page", feed(http)).await;
     cases.run("a node merges its shards, from a cache that follows writes", super::cost::run(cluster)).await;
@@ -174,7 +174,7 @@ async fn in_urls(http: &Http) -> Result<()> {
 async fn refusals(http: &Http) -> Result<()> {
     for (body, advice) in [
         (json!({"filter": "draft != true"}), "\"scan\": true"),
-        // An index that is read for its order alone would lose the matches that have no score or no time.
+        // With a filter, an index is read for its order alone only if every match has that field.
         (json!({"filter": "draft != true", "orderBy": "score desc"}), r#"add the condition "score" != null"#),
         (json!({"filter": "author IN (null, \"a1\")", "orderBy": "time"}), r#""time" != null"#),
         (json!({"filter": "tags = \"t2\""}), "tags:VALUE"),

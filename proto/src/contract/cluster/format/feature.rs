@@ -89,6 +89,8 @@ pub enum Feature {
     VersionedDefinitions,
     /// A new index with partition scope also has rows for the documents that lack all of its fields.
     NullRows,
+    /// So has a new index of a whole collection, unless it is partial.
+    CollectionNullRows,
 
     // Changes and subscriptions
     /// Change records, and the holds that keep them.
@@ -281,7 +283,9 @@ impl Feature {
             | Self::InheritedReserves
             | Self::DroppedResponses
             | Self::PartitionRestore => V7,
-            Self::CheckedJobTimes | Self::SharedReferrers | Self::RuleChanges => V8,
+            Self::CheckedJobTimes | Self::SharedReferrers | Self::RuleChanges | Self::CollectionNullRows => {
+                V8
+            }
         }
     }
 
@@ -384,6 +388,7 @@ pub(crate) const GAINS: [(u32, &[&str]); 6] = [
     (
         V8,
         &[
+            "new indexes that also order the documents without their fields",
             "cascades that delete no document with other targets",
             "changing rules through several routers at once",
             "refusing every write that gives a delayed job an unreadable time",

@@ -100,7 +100,7 @@ impl Aggregation {
         Self { count: Some(true), ..Self::default() }
     }
 
-    /// The exact sum of the numbers in `field`.
+    /// The exact sum of the numbers in `field`. A number that is written as text fails the request, as in a mean.
     pub fn sum(field: impl Into<String>) -> Self {
         Self { sum: Some(field.into()), ..Self::default() }
     }
@@ -144,7 +144,7 @@ pub struct AggregateItem {
     /// The result for each name in `select`.
     #[cfg_attr(feature = "openapi", schema(value_type = crate::openapi::Document))]
     pub values: BTreeMap<String, Box<RawValue>>,
-    /// For each sum or mean that left out values other than null, such as the string `"9.99"`: how many.
+    /// For each sum or mean that left out values other than null, such as the string `"n/a"`: how many.
     /// The count is null if a node of release 0.4 may have left out some.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub skipped: BTreeMap<String, Option<u64>>,

@@ -10,8 +10,8 @@ use serde_json::value::RawValue;
 
 use super::sum;
 use crate::limits::{
-    AGGREGATE_SELECT_MAX, AGGREGATE_VALUE_BYTES_MAX, ELEMENT_GROUPS_BYTES_MAX, GROUP_FIELDS_MAX,
-    SUM_PLACES_MAX,
+    AGGREGATE_SELECT_MAX, AGGREGATE_VALUE_BYTES_MAX, DOCUMENT_BYTES_MAX, ELEMENT_GROUPS_BYTES_MAX,
+    GROUP_FIELDS_MAX, SUM_PLACES_MAX,
 };
 use crate::query::Invalid;
 use crate::query::filter::within;
@@ -31,6 +31,14 @@ const ELEMENT_PASSES: usize = 16;
 /// If there are too many groups, the refusal names a document that is in at least this many.
 const WIDE_GROUPS_MIN: usize = 100;
 
+/// Why a document could not be added.
+#[derive(Debug, Clone)]
+struct Refusal {
+    detail: String,
+    /// Otherwise it is past a limit.
+    is_mistyped: bool,
+}
+
 /// Partial results, in the order of their keys.
 #[derive(Debug, Clone)]
 pub struct Groups {
@@ -39,10 +47,8 @@ pub struct Groups {
     array: Option<usize>,
     groups: BTreeMap<Bytes, AggregateGroup>,
     bytes: usize,
-    /// Why a document could not be added.
-    refusal: Option<String>,
+    refusal: Option<Refusal>,
     /// See [`wire::AggregateGroups`].
-    left_out: Option<wire::DocumentCount>,
     widest: Option<wire::DocumentCount>,
     /// The current document's key, kept to reuse its memory.
     key: Vec<u8>,
@@ -57,7 +63,6 @@ impl Groups {
             groups: BTreeMap::new(),
             bytes: 0,
             refusal: None,
-            left_out: None,
             widest: None,
             key: Vec::new(),
         }
@@ -113,11 +118,6 @@ impl Groups {
 
     /// `found` is what the document has at each of [`Self::paths`].
     pub fn add(&mut self, document: Source<'_>, found: &[Found<'_>]) {
-        let grouped = found.iter().take(self.request.group_by.len()).enumerate();
-        let mut values = grouped.filter(|&(position, _)| self.array != Some(position));
-        if values.any(|(_, found)| matches!(found, Found::Value(json) if self.request.leaves_out(json))) {
-            return self.leave_out(document);
-        }
         let added = match self.array {
             Some(array) => self.add_elements(array, document, found),
             None => self.try_add(document, found),
@@ -127,21 +127,8 @@ impl Groups {
         }
     }
 
-    fn leave_out(&mut self, document: Source<'_>) {
-        self.note(Some(wire::DocumentCount { document: document.label(), count: 1 }), None);
-    }
-
-    /// Merges in a count of documents that were left out, and a document that is in many groups.
-    pub(crate) fn note(
-        &mut self,
-        left_out: Option<wire::DocumentCount>,
-        widest: Option<wire::DocumentCount>,
-    ) {
-        let add = |one: wire::DocumentCount, other: wire::DocumentCount| wire::DocumentCount {
-            document: one.document.min(other.document),
-            count: one.count.saturating_add(other.count),
-        };
-        self.left_out = self.left_out.take().into_iter().chain(left_out).reduce(add);
+    /// Merges in a document that is in many groups.
+    pub(crate) fn note(&mut self, widest: Option<wire::DocumentCount>) {
         self.widest = self.widest.take().into_iter().chain(widest).max_by_key(|wide| wide.count);
     }
 
@@ -151,7 +138,7 @@ impl Groups {
         array: usize,
         document: Source<'_>,
         found: &[Found<'_>],
-    ) -> Result<(), String> {
+    ) -> Result<(), Refusal> {
         let Self { request, key: encoded, .. } = self;
         let (Some(key), Some(&whole)) = (request.group_by.get(array), found.get(array)) else {
             return Ok(());
@@ -164,15 +151,10 @@ impl Groups {
             }
         }
         let (mut distinct, mut bytes) = (BTreeMap::<Vec<u8>, &str>::new(), 0);
-        let mut has_large = false;
         for json in path::elements(whole, &key.path).unwrap_or_default() {
-            if request.leaves_out(json) {
-                has_large = true;
-                continue;
-            }
             let element = Field { key, document, found: Found::Value(json) };
             encoded.clear();
-            element.encode(encoded)?;
+            element.encode(encoded);
             if let Some(kept) = distinct.get_mut(encoded.as_slice()) {
                 *kept = json.min(*kept);
                 continue;
@@ -183,17 +165,10 @@ impl Groups {
             }
             distinct.insert(encoded.clone(), json);
         }
-        if has_large {
-            self.leave_out(document);
-        }
         if distinct.len() >= WIDE_GROUPS_MIN {
-            self.note(
-                None,
-                Some(wire::DocumentCount { document: document.label(), count: distinct.len() as u64 }),
-            );
+            self.note(Some(wire::DocumentCount { document: document.label(), count: distinct.len() as u64 }));
         }
-        let (mut values, null) =
-            (found.to_vec(), (distinct.is_empty() && !has_large).then_some(Found::Nothing));
+        let (mut values, null) = (found.to_vec(), distinct.is_empty().then_some(Found::Nothing));
         for element in distinct.into_values().map(Found::Value).chain(null) {
             if let Some(value) = values.get_mut(array) {
                 *value = element;
@@ -203,13 +178,20 @@ impl Groups {
         Ok(())
     }
 
-    fn try_add(&mut self, document: Source<'_>, found: &[Found<'_>]) -> Result<(), String> {
+    fn try_add(&mut self, document: Source<'_>, found: &[Found<'_>]) -> Result<(), Refusal> {
         let Self { request, groups, bytes, key, .. } = self;
         let (grouped, measured) = found.split_at_checked(request.group_by.len()).unwrap_or_default();
         let fields =
             || request.group_by.iter().zip(grouped).map(|(key, &found)| Field { key, document, found });
         key.clear();
-        fields().try_for_each(|field| field.encode(key))?;
+        let mut left = DOCUMENT_BYTES_MAX;
+        for field in fields() {
+            // Only paths that overlap can take more than their document.
+            left = left
+                .checked_sub(field.stored().len())
+                .ok_or_else(|| field.refusal(&format!("a group of more than {DOCUMENT_BYTES_MAX} bytes")))?;
+            field.encode(key);
+        }
         let group = match groups.get_mut(key.as_slice()) {
             Some(group) => group,
             None => {
@@ -264,19 +246,13 @@ impl Groups {
     pub fn take(&mut self) -> wire::AggregateGroups {
         self.bytes = 0;
         let groups = std::mem::take(&mut self.groups).into_values().collect();
+        let refusal = self.refusal.take();
         wire::AggregateGroups {
             groups,
-            refusal: self.refusal.take(),
-            left_out: self.left_out.take(),
+            is_mistyped: refusal.as_ref().is_some_and(|refusal| refusal.is_mistyped),
+            refusal: refusal.map(|refusal| refusal.detail),
             widest: self.widest.take(),
         }
-    }
-}
-
-impl wire::Aggregate {
-    /// Whether the group of this value is left out. That makes no other group wrong, so it needs no refusal.
-    fn leaves_out(&self, json: &str) -> bool {
-        self.may_leave_out && json.len() > AGGREGATE_VALUE_BYTES_MAX
     }
 }
 
@@ -297,17 +273,18 @@ impl<'a> Field<'a> {
         }
     }
 
-    fn encode(&self, out: &mut Vec<u8>) -> Result<(), String> {
-        let json = if let Found::Value(json) = self.found { json } else { "" };
-        if json.len() > AGGREGATE_VALUE_BYTES_MAX {
-            return Err(self.refusal(&format!("more than {AGGREGATE_VALUE_BYTES_MAX} bytes")));
-        }
+    /// Empty if the body has nothing there.
+    fn stored(&self) -> &'a str {
+        if let Found::Value(json) = self.found { json } else { "" }
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        let json = self.stored();
         self.key.encode(self.document, self.found, out);
         // In a sort, all arrays tie, as do all objects and all strings with an unpaired surrogate.
         if json.starts_with(['[', '{']) || (json.contains("\\u") && Value::from_json(json).is_none()) {
             encode_contents(json, DEPTH_MAX, out);
         }
-        Ok(())
     }
 
     fn add_to(
@@ -315,7 +292,7 @@ impl<'a> Field<'a> {
         value: &mut PartialValue,
         kind: MeasureKind,
         buffer: &mut Vec<u8>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Refusal> {
         let json = self.json();
         match kind {
             MeasureKind::Sum if json.starts_with(|first: char| first == '-' || first.is_ascii_digit()) => {
@@ -323,10 +300,14 @@ impl<'a> Field<'a> {
                     self.refusal(&format!("a number with digits over {SUM_PLACES_MAX} places from the point"))
                 })?;
             }
+            MeasureKind::Sum if sum::is_number_as_text(&json) => return Err(self.mistyped()),
             MeasureKind::Sum if json != "null" => value.skipped = value.skipped.map(|count| count + 1),
             MeasureKind::Min | MeasureKind::Max if json != "null" => {
+                if json.len() > AGGREGATE_VALUE_BYTES_MAX {
+                    return Err(self.refusal(&format!("more than {AGGREGATE_VALUE_BYTES_MAX} bytes")));
+                }
                 buffer.clear();
-                self.encode(buffer)?;
+                self.encode(buffer);
                 offer(value, kind, buffer, &json);
             }
             MeasureKind::Sum | MeasureKind::Min | MeasureKind::Max => {}
@@ -334,8 +315,20 @@ impl<'a> Field<'a> {
         Ok(())
     }
 
-    fn refusal(&self, what: &str) -> String {
-        format!("{} has {what} in {:?}; leave it out with a filter", self.document.label(), self.key.path)
+    fn refusal(&self, what: &str) -> Refusal {
+        let (document, path) = (self.document.label(), &self.key.path);
+        let detail = format!("{document} has {what} in {path:?}; leave it out with a filter");
+        Refusal { detail, is_mistyped: false }
+    }
+
+    fn mistyped(&self) -> Refusal {
+        let (document, path) = (self.document.label(), &self.key.path);
+        let detail = format!(
+            "{document} has a number written as text in {path:?}, which sum and avg cannot add; store it as a number, \
+             or to leave such documents out, add the condition {} IS NUMBER to the filter",
+            path::parsable(path)
+        );
+        Refusal { detail, is_mistyped: true }
     }
 }
 

@@ -5,10 +5,26 @@
 
 use crate::decimal::Decimal;
 use crate::limits::{NUMBER_DIGITS_MAX, SUM_PLACES_MAX};
+use crate::query::value::Value;
 use crate::wire::PartialValue;
 
 const LIMB_DIGITS: i32 = 9;
 const LIMB: i128 = 1_000_000_000;
+/// What people write between and around the digits of an amount.
+const DECORATIONS: &str = ".,_'$€£¥%";
+/// So many other characters decide whether a string is a number.
+const EXAMINED_CHARACTERS: usize = 64;
+
+/// Whether `json` is a string such as `"12.5"`, `"1e3"` or `"$1,250.50"`, which a sum must not silently leave out.
+pub(super) fn is_number_as_text(json: &str) -> bool {
+    let Some(Value::Text(text)) = json.starts_with('"').then(|| Value::from_json(json)).flatten() else {
+        return false;
+    };
+    let bare = text.chars().filter(|&letter| !letter.is_whitespace() && !DECORATIONS.contains(letter));
+    let bare: String = bare.take(EXAMINED_CHARACTERS).collect();
+    // Without a digit, it would be `inf` or `nan`.
+    bare.contains(|letter: char| letter.is_ascii_digit()) && bare.parse::<f64>().is_ok()
+}
 
 /// Adds a JSON number. `None` if it has a digit beyond [`SUM_PLACES_MAX`].
 pub(super) fn add(sum: &mut PartialValue, number: &str) -> Option<()> {

@@ -157,25 +157,38 @@ fn the_groups_of_one_document_are_bounded() {
 }
 
 #[test]
-fn a_large_value_costs_only_its_own_group() {
-    let large = "x".repeat(crate::limits::AGGREGATE_VALUE_BYTES_MAX);
-    let documents = [
-        json!({"k": "a", "tags": ["a", large]}),
-        json!({"k": large, "tags": ["a"]}),
-        json!({"k": "a", "tags": [large]}),
-    ]
-    .map(|document| document.to_string());
+fn a_large_value_has_its_group() {
+    let large = "x".repeat(900_000);
+    let documents =
+        [json!({"k": "a", "tags": ["a", large]}), json!({"k": large, "tags": ["a"]}), json!({"k": [large]})]
+            .map(|document| document.to_string());
     let documents = documents.each_ref().map(String::as_str);
-    for (group_by, count, left_out) in
-        [(json!(["k"]), 2, 1), (json!([".tags[]"]), 2, 2), (json!(["k", ".tags[]"]), 1, 3)]
-    {
-        let mut plan = plan(json!({"groupBy": group_by})).unwrap();
-        let found = reply(&plan, &documents);
-        assert_eq!(found.groups.iter().map(|group| group.count).collect::<Vec<_>>(), [count], "{group_by}");
-        assert_eq!((found.refusal, found.left_out.unwrap().count), (None, left_out), "{group_by}");
-        // An older router would not tell its caller what is missing.
-        plan.request.may_leave_out = false;
-        assert!(reply(&plan, &documents).refusal.is_some(), "{group_by}");
+    for (group_by, counts) in [
+        (json!(["k"]), vec![1, 1, 1]),
+        (json!([".tags[]"]), vec![1, 2, 1]),
+        (json!(["k", ".tags[]"]), vec![1, 1, 1, 1]),
+    ] {
+        let found = reply(&plan(json!({"groupBy": group_by})).unwrap(), &documents);
+        assert_eq!(found.refusal, None, "{group_by}");
+        assert_eq!(found.groups.iter().map(|group| group.count).collect::<Vec<_>>(), counts, "{group_by}");
+    }
+    assert!(reply(&plan(json!({"groupBy": ["k", ".k[0]"]})).unwrap(), &documents).refusal.is_some());
+}
+
+#[test]
+fn sums_and_means_refuse_a_number_written_as_text() {
+    let numbers = ["1250.50", "-3", "+.5", "007", "1E3", " 12 ", "1.250,50 €", "-$1,000", "5%"];
+    let others = ["", "n/a", "-", "NaN", "inf", "2026-03-01", "12 apples", "v1"];
+    for function in ["sum", "avg"] {
+        let plan = plan(json!({"select": {"s": {function: "n"}}})).unwrap();
+        for text in numbers.into_iter().chain(others) {
+            let found = reply(&plan, &[r#"{"n":1}"#, json!({"n": text}).to_string().as_str()]);
+            let is_explained = found
+                .refusal
+                .map(|detail| detail.starts_with(r#"document "d""#) && detail.contains(" n IS NUMBER"));
+            assert_eq!(is_explained, numbers.contains(&text).then_some(true), "{text}");
+            assert_eq!(found.is_mistyped, numbers.contains(&text), "{text}");
+        }
     }
 }
 
@@ -195,7 +208,7 @@ fn values_skip_what_they_cannot_use_and_times_compare_as_instants() {
     let documents = [
         r#"{"n":1, "at":"2026-03-01T09:00:00+02:00"}"#,
         r#"{"n":2.5, "at":"2026-03-01T08:00:00Z"}"#,
-        r#"{"n":"7", "at":null}"#,
+        r#"{"n":"x", "at":null}"#,
         "{}",
     ];
     let select = json!({
@@ -203,7 +216,7 @@ fn values_skip_what_they_cannot_use_and_times_compare_as_instants() {
         "f": {"sum": "at"}, "g": {"max": "absent"}, "h": {"max": "id"},
     });
     let values =
-        r#""a":3.5,"b":1.75,"c":1,"d":"7","e":"2026-03-01T09:00:00+02:00","f":null,"g":null,"h":"d""#;
+        r#""a":3.5,"b":1.75,"c":1,"d":"x","e":"2026-03-01T09:00:00+02:00","f":null,"g":null,"h":"d""#;
     assert_eq!(
         items(json!({"select": select}), &documents),
         [format!(r#"{{"group":{{}},"values":{{{values}}},"skipped":{{"a":1,"b":1,"f":2}}}}"#)]
@@ -213,7 +226,7 @@ fn values_skip_what_they_cannot_use_and_times_compare_as_instants() {
 #[test]
 fn each_group_counts_the_values_that_its_sums_skip() {
     let documents = [
-        r#"{"k":1,"n":"9.99"}"#,
+        r#"{"k":1,"n":"n/a"}"#,
         r#"{"k":2,"n":null}"#,
         r#"{"k":1,"n":true}"#,
         r#"{"k":1,"n":-4}"#,
@@ -231,7 +244,7 @@ fn each_group_counts_the_values_that_its_sums_skip() {
 #[test]
 fn what_an_older_node_skips_is_unknown_unless_it_had_only_numbers() {
     let plan = plan(json!({"select": {"s": {"sum": "n"}}})).unwrap();
-    let (number, text) = (r#"{"n":1}"#, r#"{"n":"1"}"#);
+    let (number, text) = (r#"{"n":1}"#, r#"{"n":"one"}"#);
     for (document, expected) in [(number, Some(1)), (text, None), ("{}", None)] {
         let mut older = reply(&plan, &[number, document]).groups.remove(0);
         older.values[0].skipped = None;

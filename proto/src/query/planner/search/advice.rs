@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use super::Omission;
 use super::fit::Fit;
 use super::scope::Scope;
 use super::terms::{Key, Relation, Term, Terms};
@@ -121,6 +122,15 @@ pub(super) fn remedy(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     if scope.misorders_ids(terms, index) && scope.search.request.scan != Some(true) {
         return None;
     }
+    let lacks_documents = scope.search.filter.is_none() && Omission::of(scope.collection, index).is_some();
+    if let Some(first) = index.fields.first().filter(|_| lacks_documents && !scope.search.reads_by_key()) {
+        let (name, path) = (&index.name, json!(first.path));
+        return Some(format!(
+            "cannot use index {name}, which an earlier release made without the documents that lack {path}; to leave \
+             those out, add the filter {path} != null, or to include them, run `borough cluster upgrade` and create the \
+             index again under another name"
+        ));
+    }
     let needed = match (index.state() == IndexState::Ready, scope.search.request.scan == Some(true)) {
         (false, _) => "when that is ready",
         (true, true) => "without \"scan\"",
@@ -141,7 +151,7 @@ fn missing(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
         let (path, index) = (&terms.order.first()?.path, ideal(scope, terms));
         Fit::new(&index, terms)?;
         Some(format!(
-            "{}, and since that may lack documents without {path:?}, add the condition {} != null",
+            "{}, and add the condition {} != null, which leaves out the documents without that field",
             definition(scope, &index),
             json!(path)
         ))

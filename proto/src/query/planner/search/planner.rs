@@ -10,7 +10,7 @@
 //! 4. **A sort in the nodes**, of the matches from any source in `scope.rs`. With only an index on `status`, the query
 //!    above reads the open documents, and sorts them by `total`.
 //!
-//! Otherwise the query is refused with the index that it needs.
+//! Otherwise the query is refused with the index that it needs. An older index may lack documents: see `omission.rs`.
 //!
 //! Every page is planned anew, and an index may have become ready since the last one. A position in one plan means
 //! nothing in another, so the page token names what the first page has read, and later pages keep to that.
@@ -145,11 +145,19 @@ impl<'a> Planner<'a> {
             let may_scan = search.reads_by_key() || self.scope.partition.is_some() || search.filter.is_none();
             return may_scan.then_some(KeyOrder { reverse: false });
         }
+        if self.continues_sort_of_all() {
+            return None;
+        }
         self.sort_key_order.filter(|_| !self.terms.bounds_sort_by_number() || self.continued == Some(BY_KEY))
     }
 
     fn continues_without_index(&self) -> bool {
         matches!(self.continued, Some(BY_KEY | SORTED))
+    }
+
+    /// Whether the first page has sorted all documents, as it does if its index lacks some.
+    fn continues_sort_of_all(&self) -> bool {
+        self.search.filter.is_none() && self.continued == Some(SORTED)
     }
 
     fn read_index(&self, fit: Fit<'a>) -> Result<Selection, FullProblem> {
@@ -177,6 +185,10 @@ impl<'a> Planner<'a> {
         self.scope.selection(access, &[])
     }
 
+    fn read_all(&self) -> Selection {
+        self.scope.selection(Access::Scan { reverse: false }, &[])
+    }
+
     /// `None` if nothing finds the matches, or the query must not be sorted.
     fn read_and_sort(&self) -> Option<Selection> {
         // A misspelled order such as `-created` would leave the documents unsorted.
@@ -185,6 +197,7 @@ impl<'a> Planner<'a> {
         }
         let found = match self.scope.unordered() {
             Some(found) => found,
+            None if self.continues_sort_of_all() => self.read_all(),
             None => {
                 // An index that has times in the order of their text can still provide the matches.
                 let fit = self.search.best(&self.scope, &self.terms, None).filter(is_ready)?;
@@ -222,14 +235,18 @@ impl<'a> Planner<'a> {
 
     /// Another plan for the first page, in case `selection` leaves out documents or costs too much.
     fn fallback(&self, selection: &Selection, by_key: Option<KeyOrder>) -> Option<Selection> {
+        if selection.omission.is_some() {
+            let advice = advice::remedy(&self.scope, &self.terms);
+            return Some(Selection { advice, ..self.scope.sorted(self.read_all()) });
+        }
         // Too many items to sort still come in the order of their keys.
         if let Some(KeyOrder { reverse }) = self.sort_key_order
             && selection.sorts()
         {
             return Some(self.scope.selection(Access::Scan { reverse }, &[]));
         }
-        // A sort leaves out nothing, and may read more rows than `skip` or `totalSize` may read in an index.
-        let sort_may_help = selection.omission.is_some() || selection.skip > 0 || selection.total_size;
+        // A sort may read more rows than `skip` or `totalSize` may read in an index.
+        let sort_may_help = selection.skip > 0 || selection.total_size;
         let is_ordered_by_index = selection.index.is_some() && selection.sort.is_none() && by_key.is_none();
         if !sort_may_help || !is_ordered_by_index {
             return None;

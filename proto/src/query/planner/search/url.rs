@@ -75,8 +75,13 @@ impl UrlPlan {
     ) -> Result<Self, FullProblem> {
         let url = Url { map, collection, partition, filter, order_by, equal };
         let resume = |mut plan: Self| token.map_or(Ok(()), |token| plan.resume(token)).map(|()| plan);
+        let released = url.released_plan();
+        if token.is_none() && released.as_ref().is_ok_and(|plan| url.may_omit(plan)) {
+            let search = Search { is_in_url: true, ..url.search(String::new(), None)? };
+            return Ok(Self::Query(Box::new(search.plan(map, collection, partition)?)));
+        }
         // A token may be older than the index that now serves the whole filter. The planner of `:query` continues it.
-        url.released_plan().and_then(resume).or_else(|refusal| url.query_plan(token, refusal))
+        released.and_then(resume).or_else(|refusal| url.query_plan(token, refusal))
     }
 
     /// Plans a count, which prefers keys to an index that serves only a part of the filter.
@@ -153,13 +158,21 @@ impl Url<'_> {
         })
     }
 
+    /// Whether `plan` reads a whole index that may lack documents. Only a `:query` can make up for those.
+    fn may_omit(&self, plan: &UrlPlan) -> bool {
+        let index = match plan {
+            UrlPlan::Range(plan) => Some(&plan.index),
+            UrlPlan::Selection(selection) | UrlPlan::Query(selection) => selection.index.as_ref(),
+        };
+        self.filter.trim().is_empty()
+            && self.equal.is_empty()
+            && index.is_some_and(|index| Omission::of(self.collection, index).is_some())
+    }
+
     fn single_range(&self) -> Result<UrlPlan, FullProblem> {
         let criteria = self.criteria()?;
         let mut plan = Plan::new(self.map, self.collection, self.partition, &criteria)?;
         plan.text_times = text_times::of_range(&criteria, &plan.index);
-        if criteria.comparisons.is_empty() {
-            plan.omission = Omission::of(self.collection, &plan.index);
-        }
         Ok(UrlPlan::Range(Box::new(plan)))
     }
 

@@ -10,7 +10,7 @@ use crate::error::ProblemType;
 use crate::exchange::memory::Limit;
 use crate::format::Feature;
 use crate::http_api::{AggregateItem, AggregateReply};
-use crate::limits::{AGGREGATE_BYTES_MAX, AGGREGATE_VALUE_BYTES_MAX, GROUPS_MAX};
+use crate::limits::{AGGREGATE_BYTES_MAX, GROUPS_MAX};
 use crate::problem::{FullProblem, ProblemKind};
 use crate::query::Invalid;
 use crate::query::aggregate::{AggregatePlan, Groups};
@@ -44,9 +44,13 @@ impl<C: ReadContext> Reader<'_, C> {
             for reply in replies {
                 let part = *reply.groups.ok_or_else(|| too_old(ShardId(0)))?;
                 if let Some(detail) = part.refusal {
-                    return Ok(Err(FullProblem::new(ProblemKind::QUERY_TOO_COSTLY, detail)));
+                    return Ok(Err(if part.is_mistyped {
+                        FullProblem::invalid(ProblemType::BadParameter, Invalid::new("select", detail))
+                    } else {
+                        FullProblem::new(ProblemKind::QUERY_TOO_COSTLY, detail)
+                    }));
                 }
-                groups.note(part.left_out, part.widest);
+                groups.note(part.widest);
                 part.groups.into_iter().for_each(|group| groups.merge(group));
                 if groups.count() > GROUPS_MAX {
                     return Ok(Err(too_large(GROUPS_MAX, "groups", groups.take().widest)));
@@ -69,8 +73,8 @@ impl<C: ReadContext> Reader<'_, C> {
             Ok(warnings) => warnings,
             Err(problem) => return Ok(Err(problem)),
         };
-        let wire::AggregateGroups { mut groups, left_out, widest, .. } = groups.take();
-        warnings.extend(doubt.into_iter().chain(left_out.map(explain_left_out)));
+        let wire::AggregateGroups { mut groups, widest, .. } = groups.take();
+        warnings.extend(doubt);
         for invalid in plan.numbers_as_text(&groups) {
             if plan.selection.is_strict {
                 return Ok(Err(FullProblem::invalid(ProblemType::BadParameter, invalid)));
@@ -109,13 +113,6 @@ impl<C: ReadContext> Reader<'_, C> {
 fn json_bytes(item: &AggregateItem) -> usize {
     let members = item.group.iter().chain(&item.values).map(|(name, value)| name.len() + value.get().len());
     members.chain(item.skipped.keys().map(String::len)).sum()
-}
-
-fn explain_left_out(wire::DocumentCount { document, count }: wire::DocumentCount) -> String {
-    let others = if count > 1 { format!(" and {} more", count - 1) } else { String::new() };
-    format!(
-        "the result lacks the groups of values over {AGGREGATE_VALUE_BYTES_MAX} bytes, which are in {document}{others}"
-    )
 }
 
 fn too_large(limit: usize, what: &str, widest: Option<wire::DocumentCount>) -> FullProblem {

@@ -1,15 +1,11 @@
-//! Reads a few documents, or counts them, to tell whether a plan misses matches that a scan would find.
+//! Reads a few documents, to tell whether a plan misses matches that a scan would find.
 //!
-//! A plan that is ordered by an index misses the documents without the ordered field, and `own_ids.rs` has another case.
-//! A scan to find out would cost more than the query, so these checks are bounded in rows and time, and may have no answer.
+//! A scan to find out would cost more than the query, so a sample is bounded in rows and time, and may have no answer.
 
 use tokio::time::{Instant, timeout_at};
 
 use super::{ReadContext, Reader};
-use crate::limits::QUERY_ROWS_MAX;
-use crate::query::Expression;
 use crate::query::row::partition_prefix;
-use crate::query::search::{Omission, UrlPlan};
 use crate::{ShardId, wire};
 
 /// A sample divides these rows among the shards, so that it costs about as much as a page.
@@ -27,44 +23,6 @@ pub(super) struct Sample {
 }
 
 impl<C: ReadContext> Reader<'_, C> {
-    /// The warnings for the first page of a query that was given as URL parameters. They include `doubt`.
-    pub(super) async fn page_warnings(
-        &mut self,
-        plan: &UrlPlan,
-        has_matches: bool,
-        doubt: Option<String>,
-    ) -> Vec<String> {
-        let mut warnings = self.warnings(plan, has_matches).await;
-        warnings.extend(doubt);
-        let (collection, partition, omission) = match plan {
-            UrlPlan::Range(plan) => (plan.index.collection, &plan.partition, &plan.omission),
-            UrlPlan::Selection(plan) | UrlPlan::Query(plan) => {
-                (plan.scan.collection, &plan.partition, &plan.omission)
-            }
-        };
-        if let Some(omission) = omission
-            && Box::pin(self.omits(collection, partition.as_deref(), omission)).await != Some(false)
-        {
-            warnings.push(omission.warning.clone());
-        }
-        warnings
-    }
-
-    /// Whether there is a document that `omission` leaves out. `None` if it would cost too much to tell.
-    pub(super) async fn omits(
-        &mut self,
-        collection: u32,
-        partition: Option<&str>,
-        omission: &Omission,
-    ) -> Option<bool> {
-        self.check_nodes(Expression::parse(&omission.filter).ok()?.format()).ok()?;
-        if partition.is_some() {
-            return self.finds_in_sample(collection, partition, omission.filter.clone()).await;
-        }
-        let until = self.sample_deadline();
-        timeout_at(until, Box::pin(self.lacks_rows(collection, omission))).await.ok()?
-    }
-
     /// Whether a document meets `filter`. `None` if a sample cannot tell.
     pub(super) async fn finds_in_sample(
         &mut self,
@@ -78,17 +36,6 @@ impl<C: ReadContext> Reader<'_, C> {
         let shards = self.shards(partition).ok()?;
         let sample = self.read_sample(collection, &shards, select).await?;
         if sample.matches.is_empty() { sample.is_complete.then_some(false) } else { Some(true) }
-    }
-
-    /// Whether the collection has more documents than the index orders. Shards store the first number, and remember most
-    /// of the second between counts. A concurrent write can make either answer wrong, which affects only a warning.
-    async fn lacks_rows(&mut self, collection: u32, omission: &Omission) -> Option<bool> {
-        let documents = self.count(collection, None).await.ok()?;
-        if documents > u64::from(QUERY_ROWS_MAX) {
-            return None;
-        }
-        let shards = self.shards(None).ok()?;
-        Some(self.sum(shards, (*omission.rows).clone()).await.ok()? < documents)
     }
 
     fn sample_deadline(&self) -> Instant {

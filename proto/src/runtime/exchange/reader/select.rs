@@ -233,8 +233,11 @@ impl<C: ReadContext> Reader<'_, C> {
             }
         };
         let has_matches = !found.documents.is_empty();
-        let warnings =
-            if is_first { self.page_warnings(&plan, has_matches, doubt).await } else { Vec::new() };
+        let mut warnings = Vec::new();
+        if is_first {
+            warnings = self.warnings(&plan, has_matches).await;
+            warnings.extend(doubt);
+        }
         Ok(Ok(Selected { found, warnings, ..Selected::default() }))
     }
 
@@ -341,20 +344,12 @@ impl<C: ReadContext> Reader<'_, C> {
         &mut self,
         selection: &Selection,
     ) -> Result<Result<Selected, FullProblem>, ForwardError> {
-        let (collection, partition) = (selection.scan.collection, selection.partition.as_deref());
-        let mut omission = selection.omission.as_ref();
-        if let Some(possible) = omission {
-            let omits = Box::pin(self.omits(collection, partition, possible)).await;
-            if let (Some(true), Some(sorted)) = (omits, selection.sorted_instead.as_deref()) {
-                return Box::pin(self.select_as_planned(sorted)).await;
-            }
-            omission = omission.filter(|_| omits != Some(false));
+        if let Some((omission, sorted)) = selection.omission.as_ref().zip(selection.sorted_instead.as_deref())
+            && Box::pin(self.may_omit(selection, omission)).await?
+        {
+            return Box::pin(self.select_as_planned(sorted)).await;
         }
         let mut result = self.select_as_planned(selection).await?;
-        if let (Ok(selected), Some(omission)) = (&mut result, omission) {
-            // Not even `strict` refuses it, because programs rely on the omission.
-            selected.warnings.push(omission.warning.clone());
-        }
         let is_too_costly =
             |problem: &FullProblem| ProblemKind::of(problem) == Some(ProblemKind::QUERY_TOO_COSTLY);
         if let Some(sorted) = selection.sorted_instead.as_deref()

@@ -139,3 +139,27 @@ fn a_url_never_scans_and_its_refusals_keep_their_types() {
         assert!(problem.detail.contains(advice), "{query}: {}", problem.detail);
     }
 }
+
+#[test]
+fn an_order_falls_back_on_a_sort_of_all_documents_unless_an_index_keeps_nulls() {
+    let older = map(None);
+    for query in ["orderBy=sku", "orderBy=tenant desc, price desc"] {
+        let first = as_query(&older, query);
+        let sorted = first.sorted_instead.as_deref().unwrap();
+        assert!(first.omission.is_some() && sorted.scans() && sorted.sorts(), "{query}");
+        let advice = sorted.advice.as_deref().unwrap();
+        assert!(advice.contains("!= null") && advice.contains("cluster upgrade"), "{advice}");
+        for chosen in [&*first, sorted] {
+            let next = as_query(&older, &format!("{query}&pageToken={}", chosen.token(b"rank")));
+            assert_eq!((next.explain(), next.after.as_deref()), (chosen.explain(), Some(&b"rank"[..])));
+            assert!(next.omission.is_none(), "{query}");
+        }
+    }
+
+    let mut renewed = map(Some(IndexDefinition::new([IndexField::string("sku")]))).wire().clone();
+    renewed.indexes[2].keeps_nulls = true;
+    let renewed = ClusterMap::try_from(renewed).unwrap();
+    let first = as_query(&renewed, "orderBy=sku");
+    assert!(first.scan.index == 3 && first.scan.start.is_empty() && first.omission.is_none());
+    assert_eq!(as_query(&renewed, &format!("orderBy=sku&pageToken={}", first.token(b"rank"))).scan.index, 3);
+}
