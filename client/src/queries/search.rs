@@ -234,9 +234,9 @@ impl<T> Search<T> {
         self
     }
 
-    /// Whether a likely mistake fails with [`Error::Invalid`], in place of a warning. By default, only
-    /// [`Self::delete_many`] refuses those that make more documents match. If it is true, writes also refuse a field
-    /// that no document has, if documents match for lacking it.
+    /// With `true`, every likely mistake fails with [`Error::Invalid`], and with `false`, none does. It is true for
+    /// [`Self::update_many`] and [`Self::delete_many`]. By default, a read fails for a mistake that an index or a reference
+    /// proves, or if nothing matches and the documents hold another type.
     pub fn strict(mut self, strict: bool) -> Self {
         self.request.strict = Some(strict);
         self
@@ -304,13 +304,14 @@ impl<T> Search<T> {
         Ok(request)
     }
 
-    /// Applies `edit` to every match. Without conditions, it needs a partition or [`Self::scan`].
+    /// Applies `edit` to every match. It refuses what [`Self::delete_many`] does, but may test a field that it
+    /// changes before any document has it.
     pub fn update_many(self, edit: Edit) -> WriteMany {
         WriteMany::new(self, Some(edit))
     }
 
-    /// Deletes every match. Without conditions, it needs a partition or [`Self::scan`]. It refuses a likely mistake that
-    /// makes more documents match, such as `_id != "1"`, unless [`Self::strict`] is false.
+    /// Deletes every match. Without conditions, it needs a partition or [`Self::scan`]. It refuses a likely mistake,
+    /// such as the misspelled `stauts != "paid"`, unless [`Self::strict`] is false.
     pub fn delete_many(self) -> WriteMany {
         WriteMany::new(self, None)
     }

@@ -47,6 +47,7 @@ impl WriteMany {
         search.request.expand = None;
         search.request.any_order = true;
         search.request.deletes = edit.is_none();
+        search.request.strict.get_or_insert(true);
         // A follower could leave out recent documents.
         (search.call.session, search.call.max_stale) = (None, None);
         Self { search, edit, ttl: None }
@@ -65,9 +66,12 @@ impl WriteMany {
     }
 
     fn start(self) -> Result<Progress> {
-        let Self { search, edit, ttl } = self;
+        let Self { mut search, edit, ttl } = self;
         let condition = search.condition()?;
         let update = edit.map(|edit| edit.request(&search.call)).transpose()?;
+        if let (Some(update), Some(condition)) = (&update, &condition) {
+            search.request.changes = changed_paths(update, condition);
+        }
         let fault = match &update {
             _ if condition.is_none() && !search.names_its_scope() => {
                 Some("without a condition, every document would change; call `scan` to allow that")
@@ -95,6 +99,25 @@ impl WriteMany {
             }),
         }
     }
+}
+
+/// The paths that `update` changes. A merge patch may be too large for a header, so only the names in `condition` count.
+fn changed_paths(update: &UpdateRequest, condition: &str) -> Vec<String> {
+    let arrays = [&update.append, &update.add_to_set, &update.remove].into_iter().flat_map(|own| own.keys());
+    let mut paths: Vec<_> = update.set.keys().chain(update.add.keys()).chain(arrays).cloned().collect();
+    let patch: Option<Value> = update.merge.as_ref().and_then(|patch| serde_json::from_str(patch.get()).ok());
+    let mut open: Vec<(Vec<&str>, &Value)> = patch.iter().map(|patch| (Vec::new(), patch)).collect();
+    while let Some((names, value)) = open.pop() {
+        match value.as_object().filter(|members| !members.is_empty()) {
+            Some(members) => {
+                for (name, value) in members.iter().filter(|(name, _)| condition.contains(name.as_str())) {
+                    open.push(([names.as_slice(), &[name.as_str()]].concat(), value));
+                }
+            }
+            None => paths.push(crate::path(names)),
+        }
+    }
+    paths
 }
 
 impl IntoFuture for WriteMany {
@@ -136,6 +159,11 @@ fn key_of(found: &Doc<Value>) -> ItemKey {
     ItemKey { id: found.id.clone(), sort: found.sort.clone() }
 }
 
+/// The search for documents that it has found before. Those that showed its filter to be right may be gone by now.
+fn repeated(search: &Search<Value>) -> Search<Value> {
+    search.clone().strict(false)
+}
+
 /// Whether a deletion may succeed once the documents that refer to its own are gone.
 fn is_due_to_referrers(error: &Error) -> bool {
     let kinds =
@@ -169,7 +197,7 @@ impl Progress {
 
     /// Goes through the pages of the search. With `only_outdated`, it stops once no outdated document is left.
     async fn pass(&mut self, only_outdated: bool) -> Result<()> {
-        let mut next = Some(self.search.clone());
+        let mut next = Some(if only_outdated { repeated(&self.search) } else { self.search.clone() });
         while let Some(search) = next.filter(|_| !only_outdated || !self.outdated.is_empty()) {
             let token = Box::pin(self.finish_page(&search, only_outdated)).await?;
             next = token.map(|token| search.page_token(token));
@@ -196,7 +224,7 @@ impl Progress {
                 self.stopped_at = Some(key);
                 return Err(conflict);
             }
-            (page, only_outdated) = (Box::pin(search.clone().page()).await?, true);
+            (page, only_outdated) = (Box::pin(repeated(search).page()).await?, true);
         }
     }
 

@@ -150,8 +150,9 @@ pub async fn count(call: &Call<'_>, info: &CollectionInfo) -> Result<Response, R
     let plan = if query.needs_index() { Some(planner.plan().await?) } else { None };
     let map = call.map().await?;
     let mut reader = reader(call, &map);
-    let count = reader.count_with_warnings(info.id, plan.as_ref()).await;
-    let count = count.map_err(|error| if plan.is_some() { planner.explain(error) } else { error.into() })?;
+    let count = reader.count_matches(info.id, plan.as_ref()).await;
+    let count =
+        count.map_err(|error| if plan.is_some() { planner.explain(error) } else { error.into() })??;
     let mut response = json_value(StatusCode::OK, &count);
     reader.context.trace.write(response.headers_mut());
     Ok(response)

@@ -233,7 +233,8 @@ pub struct Freshness {
 pub struct AnyOrder {
     /// `any-order`: allow matches to come more than once, which makes the pages of an `OR` without `orderBy` cheaper.
     /// `handling=strict`: `strict` is true unless the body sets it.
-    /// `deletion`: without `strict`, refuse a likely mistake that makes more documents match, such as `_id != "1"`.
+    /// `deletion`: the matches will be deleted, which also makes `strict` the default.
+    /// `changes=a&b.c`: these percent-encoded paths will be updated, so a strict filter may test them before any document has them.
     #[param(rename = "Prefer", required = false)]
     prefer: String,
 }

@@ -98,8 +98,8 @@ impl Direct {
         let info = way.any_collection(collection).await?;
         let plan = |map: &ClusterMap| UrlPlan::for_count(map, &info, filter, &[]);
         let plan = if filter.trim().is_empty() { None } else { Some(way.plan(plan).await?) };
-        let reply = way.reader().count_with_warnings(info.id, plan.as_ref()).await;
-        let reply = reply.map_err(|error| way.failed(error))?;
+        let reply = way.reader().count_matches(info.id, plan.as_ref()).await;
+        let reply = reply.map_err(|error| way.failed(error))?.map_err(|problem| call.refused(problem))?;
         crate::queries::search::log(&reply.warnings);
         Ok(reply.count)
     }

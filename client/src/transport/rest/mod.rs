@@ -277,17 +277,20 @@ impl Rest {
         mut request: QueryRequest,
     ) -> Result<QueryPage> {
         // Writes by filter must work through older routers, which refuse an unknown member.
-        let preferences = request.any_order.then(|| match request.strict.take() {
-            Some(true) if request.deletes => "any-order, handling=strict, deletion",
-            Some(true) => "any-order, handling=strict",
-            None if request.deletes => "any-order, deletion",
-            Some(false) | None => "any-order",
+        let preferences = request.any_order.then(|| {
+            let changes: Vec<_> = request.changes.iter().map(|path| encoded(path).to_string()).collect();
+            match request.strict.take() {
+                Some(false) => "any-order".to_owned(),
+                _ if request.deletes => "any-order, handling=strict, deletion".to_owned(),
+                _ => format!("any-order, handling=strict, changes={}", changes.join("&")),
+            }
         });
         let id = partition.map(|id| format!("/{}", encoded(id))).unwrap_or_default();
         let mut out = read(call, Method::POST, format!("/v1/{collection}{id}:query"))
             .json(body(&call.operation, &request)?);
-        if let Some(preferences) = preferences {
-            out = out.header(HeaderName::from_static("prefer"), HeaderValue::from_static(preferences));
+        // Percent-encoded text is a valid header.
+        if let Some(preferences) = preferences.and_then(|text| HeaderValue::try_from(text).ok()) {
+            out = out.header(HeaderName::from_static("prefer"), preferences);
         }
         decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)
     }

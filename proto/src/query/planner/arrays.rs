@@ -1,6 +1,6 @@
 //! Finds comparisons of an indexed array with a single value. They give the same result for every document, so
-//! `hiddenFrom != "kim"` would let everything pass. Writes and definitions are refused for them. Queries get a warning
-//! from their documents instead, as they do without the index.
+//! `hiddenFrom != "kim"` would let everything pass. Writes and definitions are refused for them here, and queries in
+//! `search/proofs.rs`.
 
 use crate::ClusterMap;
 use crate::query::Expression;

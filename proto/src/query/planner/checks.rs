@@ -13,7 +13,7 @@
 //! certain mistake stays one, but a read gets only a warning for it if other documents have the literal name.
 //!
 //! The planner makes a [`PathCheck`] for each path. Each node updates its copy with [`PathCheck::observe`], and sends it
-//! back. `exchange/reader/select/paths.rs` decides on the merged copies. A path with a leading dot is never checked.
+//! back. `exchange/reader/select/paths.rs` decides on the merged copies. A path with a leading dot is taken as it is meant.
 
 use crate::query::path::mistakes::{self, Meant};
 use crate::query::path::{self, Found, Lookup};
@@ -53,12 +53,20 @@ impl PathCheck {
     }
 
     /// Notes what a document has `found` at the path. `tested` has all paths of the filter.
-    pub(crate) fn observe(&mut self, document: &Lookup<'_, '_>, found: Found<'_>, tested: &[&str]) {
+    pub(crate) fn observe<'a>(&mut self, document: &Lookup<'a, '_>, found: Found<'a>, tested: &[&str]) {
         debug_assert!(self.is_open(), "the check of {:?} has its verdict already", self.path);
         if self.excludes_value && !self.has_null && found == Found::Nothing {
             self.has_null = is_null(document, &self.path);
         }
-        if let Found::Value(json) = found {
+        if path::has_each(&self.path) {
+            // What was found is the array, and not what the rest of the path names in its elements.
+            let mut has_value = false;
+            document.elements(&self.path, found, |json| {
+                has_value |= json != "null";
+                !has_value
+            });
+            self.is_present |= has_value;
+        } else if let Found::Value(json) = found {
             self.observe_type(json);
             self.observe_shape(document, json, tested);
         } else if let Some(advice) = path::misread(document, &self.path).and_then(|hint| hint.words()) {
@@ -96,13 +104,17 @@ impl PathCheck {
         match (self.used(), elements) {
             // An empty array is no evidence either way.
             (PathUse::OneValue, Some(rest)) if rest.trim_start().starts_with(']') => {}
-            (PathUse::OneValue, Some(_)) => self.advice = arrays::explain(path),
+            (PathUse::OneValue, Some(_)) => (self.advice, self.is_misshapen) = (arrays::explain(path), true),
             (PathUse::OneValue, None) if json.starts_with('{') && !tests_member() => {
-                if self.advice.is_empty() {
-                    self.advice = mistakes::explain_object(document, path).unwrap_or_default();
+                if !self.is_misshapen
+                    && let Some(advice) = mistakes::explain_object(document, path)
+                {
+                    (self.advice, self.is_misshapen) = (advice, true);
                 }
             }
-            (PathUse::Elements, None) => self.advice = arrays::explain_single(path),
+            (PathUse::Elements, None) => {
+                (self.advice, self.is_misshapen) = (arrays::explain_single(path), true)
+            }
             _ => self.is_present = true,
         }
     }
@@ -118,6 +130,8 @@ impl PathCheck {
         }
         self.is_expression =
             meant == Meant::Expression && !self.is_in_query() && mistakes::has_marks(&self.path);
+        self.is_misshapen =
+            found == Found::NoObject && mistakes::through_array(document, &self.path).is_some();
         self.advice = meant.explain(&self.path);
     }
 
@@ -134,6 +148,9 @@ impl PathCheck {
         if may_search && let Some(similar) = mistakes::similar(document, path, self.is_qualified) {
             return Some(similar);
         }
+        if may_search && self.finds_typos && meant.is_none() {
+            return mistakes::mistyped(document, path);
+        }
         if meant.is_none() && self.used() == PathUse::Sum {
             return mistakes::in_sum(document, path);
         }
@@ -145,10 +162,17 @@ impl PathCheck {
         self.is_certain || (!self.is_present && !self.advice.is_empty())
     }
 
+    /// Whether a document has shown that the path is right. A null shows that only for its name.
+    pub(crate) fn is_known(&self) -> bool {
+        self.is_present || (self.has_null && !self.is_misshapen)
+    }
+
     /// The filter for documents that have the path in the way that it is used.
     pub(crate) fn presence(&self) -> String {
         let path = serde_json::Value::from(self.path.as_str());
         match self.used() {
+            // No filter asks whether any element has a field. This one matches nothing, so the check sees every document.
+            _ if path::has_each(&self.path) => format!("{path} IS NUMBER"),
             PathUse::AnyValue | PathUse::Sum => format!("{path} != null"),
             PathUse::OneValue => format!("{path} != null AND {path} IS NOT ARRAY AND {path} IS NOT OBJECT"),
             PathUse::Elements => format!("{path} IS ARRAY"),
@@ -173,8 +197,10 @@ impl PathCheck {
                 own.kind = other.kind;
                 own.time = other.time;
             }
-            // The first advice stays, unless later advice is certain.
-            if !own.is_certain && (other.is_certain || own.advice.is_empty()) {
+            // The first advice stays, unless later advice has better evidence.
+            let is_better = other.is_certain || (other.is_misshapen && !own.is_misshapen);
+            if !own.is_certain && (is_better || own.advice.is_empty()) {
+                own.is_misshapen = other.is_misshapen;
                 own.advice = other.advice;
                 own.is_certain = other.is_certain;
                 own.is_expression = other.is_expression;

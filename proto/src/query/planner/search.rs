@@ -15,6 +15,7 @@ mod keys;
 mod masked;
 mod omission;
 mod planner;
+mod proofs;
 #[cfg(feature = "exchange")]
 mod ranked;
 mod scope;
@@ -44,13 +45,14 @@ pub(crate) use self::key_doubt::KeyDoubt;
 pub(crate) use self::omission::Omission;
 #[cfg(feature = "exchange")]
 pub(crate) use self::sort::{Best, rounded_up};
-pub(crate) use self::text_times::{TextTime, looks_like_time};
+pub(crate) use self::text_times::TextTime;
 pub use self::url::UrlPlan;
 
 use self::fit::Fit;
 use self::guard::Guard;
 use self::scope::Scope;
 use self::terms::{Key, Terms, only_branch};
+use self::text_times::looks_like_time;
 use self::turns::Turn;
 use self::words::{BY_MATCH, MATCH};
 use crate::ClusterMap;
@@ -127,16 +129,21 @@ pub struct Selection {
     /// See [`QueryPlan::stricter_than_if`].
     is_stricter_than_if: bool,
     pub(crate) doubts: Vec<Doubt>,
+    /// Only those that the documents must confirm.
     pub(crate) joins: Vec<Join>,
+    /// A mistake that a definition proves. Only a lenient query gets this far with one.
+    pub(crate) proven: Option<Invalid>,
     /// See [`key_doubt::quoted_numbers`].
     pub(crate) quoted_numbers: Vec<IdBound>,
     pub(crate) text_times: Vec<TextTime>,
     pub(crate) key_doubt: Option<Box<KeyDoubt>>,
-    /// A likely mistake is refused, and not only reported.
+    /// Every likely mistake is refused, and not only reported.
     pub(crate) is_strict: bool,
+    /// None is.
+    pub(crate) is_lenient: bool,
     /// The matches will be written.
     pub(crate) is_write: bool,
-    /// Set if the matches will be written, and a likely mistake that makes more documents match is refused.
+    /// Set if the matches will be written, and a likely mistake is refused.
     pub(crate) guard: Option<Guard>,
     /// The filter has named the partitions, and the request has not. Only on the first page.
     pub(crate) is_partition_inferred: bool,
@@ -158,10 +165,14 @@ fn bad(invalid: Invalid) -> FullProblem {
     FullProblem::invalid(ProblemType::BadParameter, invalid)
 }
 
-/// Writes by filter ask only for keys. A migration that runs again must find nothing, although its filter no longer suits
-/// the documents, so such a query is doubted only for a guess that would make it match more.
-fn asks_only_for_keys(request: &QueryRequest) -> bool {
-    request.fields.as_ref().is_some_and(Vec::is_empty) && request.total_size != Some(true)
+/// The refusal of a likely mistake. It says how to run the query anyway.
+pub(crate) fn refuse_mistake(mut invalid: Invalid, is_write: bool) -> FullProblem {
+    invalid.detail += if is_write {
+        ". To write anyway, pass strict: false"
+    } else {
+        ". To read anyway, pass strict: false to :query or :aggregate"
+    };
+    bad(invalid)
 }
 
 impl Search {
@@ -190,8 +201,7 @@ impl Search {
             let invalid = Invalid::new("pageSize", format!("must be a number from 1 to {PAGE_SIZE_MAX}"));
             return Err(bad(invalid.limit(PAGE_SIZE_MAX as usize)));
         }
-        let mut checks =
-            filter.as_ref().map(|filter| filter.checks(asks_only_for_keys(&request))).unwrap_or_default();
+        let mut checks = filter.as_ref().map(Expression::checks).unwrap_or_default();
         for check in &mut checks {
             check.excludes_value &= guard::is_write(&request);
         }
@@ -214,6 +224,22 @@ impl Search {
     /// Makes the search read its filter as a rule or an index would.
     pub(crate) fn into_definition(self) -> Self {
         Self { is_definition: true, ..self }
+    }
+
+    /// Whether a likely mistake gets at most a warning. Clients ask for `strict` in an update, unless it is turned off.
+    fn is_lenient(&self) -> bool {
+        let request = &self.request;
+        self.is_definition || !request.strict.unwrap_or(request.deletes || !guard::is_write(request))
+    }
+
+    /// Refuses a mistake that a definition proves.
+    fn check_definitions(&self, scope: &Scope<'_>) -> Result<(), FullProblem> {
+        match proofs::first(scope) {
+            Some(invalid) if !self.is_lenient() => {
+                Err(refuse_mistake(invalid, guard::is_write(&self.request)))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Also checks this path of the request against the matches.
@@ -244,10 +270,7 @@ impl Search {
         planned.map_err(|mut problem| {
             // The index that it asks for would stay empty.
             if ProblemKind::of(&problem) == Some(ProblemKind::NO_INDEX)
-                && let Some(join) = self
-                    .joins(map, collection.id)
-                    .iter()
-                    .find(|join| join.unless_stored.is_none() && !join.is_tolerated)
+                && let Some(join) = self.joins(map, collection.id).first()
             {
                 problem.base.detail = format!("{}. However, {}", problem.base.detail, join.invalid.detail);
             }
@@ -270,15 +293,18 @@ impl Search {
             // The earlier pages of a write may have had no time.
             if token.is_none() || selection.is_write {
                 let written = self.filter.as_ref().unwrap_or(filter);
-                selection.text_times = text_times::of(written, filter, asks_only_for_keys(&self.request));
+                selection.text_times = text_times::of(written, filter);
             }
         }
         if token.is_none() {
             selection.joins = self.joins(scope.map, scope.collection.id);
+            selection.joins.retain(|join| join.by_name.is_some());
+            selection.proven = self.is_lenient().then(|| proofs::first(scope)).flatten();
             selection.quoted_numbers = key_doubt::quoted_numbers(scope);
         }
         selection.key_doubt = KeyDoubt::of(scope, selection).map(Box::new);
         selection.is_strict = self.request.strict == Some(true);
+        selection.is_lenient = self.is_lenient();
         selection.guard_write(self, scope);
     }
 
@@ -357,10 +383,12 @@ impl Selection {
             is_stricter_than_if: false,
             doubts: Vec::new(),
             joins: Vec::new(),
+            proven: None,
             quoted_numbers: Vec::new(),
             text_times: Vec::new(),
             key_doubt: None,
             is_strict: false,
+            is_lenient: false,
             is_write: false,
             guard: None,
             is_partition_inferred: false,

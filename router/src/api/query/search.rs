@@ -12,6 +12,7 @@ use borough_proto::query::search::Search;
 use borough_proto::wire::{self, CollectionInfo};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::StatusCode;
+use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 
 use super::{Planner, reader};
@@ -39,7 +40,12 @@ pub async fn query(
             "deletion" => request.deletes = true,
             // Older routers ignore a preference, but refuse an unknown member.
             "handling=strict" => request.strict = request.strict.or(Some(true)),
-            _ => {}
+            other => {
+                let paths = other.strip_prefix("changes=").into_iter().flat_map(|list| list.split('&'));
+                request
+                    .changes
+                    .extend(paths.map(|path| percent_decode_str(path).decode_utf8_lossy().into_owned()));
+            }
         }
     }
     let explain = request.explain == Some(true);

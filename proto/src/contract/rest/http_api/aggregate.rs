@@ -35,7 +35,7 @@ pub struct AggregateRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub scan: Option<bool>,
-    /// Refuses a likely mistake with 400, in place of a warning.
+    /// `true` refuses every likely mistake with 400, and `false` only warns, as in a query.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub strict: Option<bool>,

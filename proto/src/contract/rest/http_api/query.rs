@@ -65,7 +65,8 @@ pub struct QueryRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub explain: Option<bool>,
-    /// Refuses a likely mistake with 400, in place of a warning. `Prefer: handling=strict` makes it the default.
+    /// `true` refuses every likely mistake with 400, and `false` only warns. By default, a mistake is refused if an index
+    /// or a reference proves it, or if nothing matches and the documents hold another type.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub strict: Option<bool>,
@@ -74,10 +75,14 @@ pub struct QueryRequest {
     #[doc(hidden)]
     #[serde(skip)]
     pub any_order: bool,
-    /// The matches will be deleted. Unless `strict` is set, a likely mistake that makes more of them is refused.
+    /// The matches will be deleted. That makes `strict` true unless it is set.
     #[doc(hidden)]
     #[serde(skip)]
     pub deletes: bool,
+    /// The paths that will be changed in the matches. The filter may test them although no document has them.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub changes: Vec<String>,
 }
 
 /// Other databases take an object here, so the error has an example.

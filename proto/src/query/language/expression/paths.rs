@@ -4,10 +4,8 @@ use super::words::SearchUse;
 use super::{Expression, Node, Source, Test, WordSearch};
 use crate::format::Feature;
 use crate::query::arrays::is_has;
-use crate::query::filter::Operator;
 use crate::query::path::mistakes;
 use crate::query::path::{self, Found, Lookup, PerPath};
-use crate::query::search::looks_like_time;
 use crate::query::value::Value;
 use crate::wire::{Hint, PathCheck, PathUse};
 
@@ -117,20 +115,16 @@ impl Expression {
         passed.map(|(_, field)| field.path.clone()).collect()
     }
 
-    /// What nodes must check if it is the filter of a query. `is_lenient` leaves out the guesses about a path whose
-    /// mistake could only lose matches.
-    pub(crate) fn checks(&self, is_lenient: bool) -> Vec<PathCheck> {
+    /// What nodes must check if it is the filter of a query.
+    pub(crate) fn checks(&self) -> Vec<PathCheck> {
         let tests = self.signed_tests();
         let check = |position: usize, path: &str| {
             let (mut compares, mut searches, mut tests_type) = (false, false, false);
-            let (mut bounds_time, mut excludes_value) = (false, self.excludes_words(position));
+            let mut excludes_value = self.excludes_words(position);
             for &(_, test, is_negated) in tests.iter().filter(|(field, ..)| *field == position) {
                 compares |= test.needs_single_value();
                 searches |= is_has(test);
                 tests_type |= matches!(test, Test::Is(_));
-                // A bound that is spelled unlike the stored times can hold for all of them.
-                bounds_time |= matches!(test, Test::Compare(operator, Value::Text(text))
-                    if *operator != Operator::Equal && looks_like_time(text));
                 excludes_value |= if is_negated {
                     test.needs_single_value() || !accepts_null(test)
                 } else {
@@ -144,8 +138,7 @@ impl Expression {
                 (false, false, false) if path == "_id" => return None,
                 _ => PathUse::AnyValue,
             };
-            let check = PathCheck { excludes_value, ..PathCheck::of(path, "filter", used)? };
-            (!is_lenient || excludes_value || bounds_time || path::has_subscript(path)).then_some(check)
+            Some(PathCheck { excludes_value, ..PathCheck::of(path, "filter", used)? })
         };
         let plain = self.fields.iter().enumerate().filter(|(_, field)| !field.is_extended);
         plain.filter_map(|(position, field)| check(position, &field.path)).collect()

@@ -12,6 +12,7 @@ const PARTS_MAX: usize = 6;
 /// Only the first names of an object are searched for a similar one.
 const NAMES_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 64;
+const TYPO_BYTES_MIN: usize = 5;
 const NO_EXPRESSIONS: &str = "Borough computes no expressions, so name one field, such as address.city, and store \
      a computed value in a field of its own";
 const FROM_END: &str = "no position counts from the end, so store the last element in a field of its own";
@@ -238,8 +239,42 @@ pub(crate) fn is_alike(one: &str, other: &str) -> bool {
     one.starts_with('-') == other.starts_with('-') && letters(one).eq(letters(other))
 }
 
-/// The steps to a member of the document whose names are like those of `path`.
+/// The field that the document has in place of `stauts`, `staus` or `statuss`.
+pub(crate) fn mistyped(document: &Lookup<'_, '_>, path: &str) -> Option<Meant> {
+    let meant = resembling(document, path, |own, name| own == name || is_typo(own, name))?;
+    (meant != steps(path)).then(|| Meant::of(&meant))
+}
+
+/// Whether one letter is missing, added, wrong or swapped with the next. Short or numbered names often differ so by design.
+fn is_typo(one: &str, other: &str) -> bool {
+    let (mut one, mut other) = (one.as_bytes(), other.as_bytes());
+    if one.len().max(other.len()) < TYPO_BYTES_MIN {
+        return false;
+    }
+    while let ([left, lefts @ ..], [right, rights @ ..]) = (one, other)
+        && left == right
+    {
+        (one, other) = (lefts, rights);
+    }
+    while let ([lefts @ .., left], [rights @ .., right]) = (one, other)
+        && left == right
+    {
+        (one, other) = (lefts, rights);
+    }
+    let is_swap = one.len() == 2 && one.iter().eq(other.iter().rev());
+    (is_swap || one.len().max(other.len()) == 1) && one.iter().chain(other).all(u8::is_ascii_lowercase)
+}
+
 fn recased(document: &Lookup<'_, '_>, path: &str) -> Option<Vec<Step<'static>>> {
+    resembling(document, path, is_alike)
+}
+
+/// The steps to a member of the document whose names are like those of `path`.
+fn resembling(
+    document: &Lookup<'_, '_>,
+    path: &str,
+    is_alike: fn(&str, &str) -> bool,
+) -> Option<Vec<Step<'static>>> {
     let mut found: Vec<Step<'static>> = Vec::new();
     for name in path.splitn(PARTS_MAX, '.') {
         let alike = document.names(&found).take(NAMES_MAX).filter(|own| is_alike(own, name));
@@ -470,6 +505,20 @@ mod tests {
             }
         }
         for path in ["price", "a.price", "author.price", "prices", "price/cost", "$ref", "$"] {
+            assert_eq!(of(path), None, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_typing_error_shows_its_spelling() {
+        let body = br#"{"status":1,"line1":1,"paid":1,"owner":{"email":1},"deletedBy":1}"#;
+        let of = |path: &str| mistyped(&Lookup::new(body, &Work::unlimited()), path);
+        for (paths, meant) in [("stauts; staus; statuss; statos", "status"), ("ownr.emial", "owner.email")] {
+            for path in paths.split("; ") {
+                assert_eq!(of(path), Some(Meant::Path(meant.to_owned())), "{path}");
+            }
+        }
+        for path in ["status", "state", "line2", "said", "deletedAt", "owner.phone"] {
             assert_eq!(of(path), None, "{path}");
         }
     }

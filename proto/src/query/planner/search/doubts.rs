@@ -6,18 +6,20 @@
 //! - **The wrong type**: `age > "18"` for numbers, or `active = 1` for booleans.
 //! - **Another language's wildcard**: `name LIKE "a*"` for `name LIKE "a%"`.
 //!
-//! The filter alone cannot tell, because `age` may well be a string. So this file only lists the possible mistakes, each
-//! as a [`Doubt`] with two filters that let the documents decide. For `age > "18"`, the mistake is confirmed if no
-//! document meets `age IS STRING` and some document meets `age IS NUMBER`. A query that suits its documents therefore
-//! gets no warning.
+//! The filter alone cannot tell, because `age` may well be a string. Unless an index does (`proofs.rs`), this file only
+//! lists the possible mistakes, each as a [`Doubt`] with two filters that let the documents decide. For `age > "18"`, the mistake is confirmed if no
+//! document meets `age IS STRING` and some document meets `age IS NUMBER`. A query that suits its documents is therefore
+//! never doubted.
 //!
 //! `exchange/reader/select/paths.rs` runs those filters, and then warns or refuses.
 
 use serde_json::json;
 
 use super::scope::Scope;
+use super::{guard, proofs};
 use crate::http_api::FieldType;
-use crate::query::expression::Test;
+use crate::query::arrays::is_has;
+use crate::query::expression::{Node, Test};
 use crate::query::filter::Operator;
 use crate::query::value::Value;
 use crate::query::{Expression, spelling};
@@ -34,24 +36,17 @@ const FOREIGN_WILDCARDS: [char; 4] = ['*', '?', '^', '$'];
 #[derive(Debug, Clone)]
 #[cfg_attr(not(feature = "exchange"), allow(dead_code))]
 pub(crate) struct Doubt {
-    /// If set, the filters need to run only once the query has met another type in that field.
-    pub expected: Option<ExpectedType>,
-    /// A filter for the documents that suit the comparison as it is written. `None` if an index rules them out.
-    pub written: Option<String>,
+    pub path: String,
+    /// The type that the comparison expects. If set, the filters need to run only once the query has met another.
+    pub expected: Option<FieldKind>,
+    /// A filter for the documents that suit the comparison as it is written.
+    pub written: String,
     /// A filter for the documents that the corrected comparison would treat differently.
     pub meant: String,
     /// The message, which shows the correction.
     pub detail: String,
     /// The comparison is negated, so the mistake makes the filter match more.
     pub is_negated: bool,
-}
-
-/// The type that a comparison expects in a field.
-#[derive(Debug, Clone)]
-#[cfg_attr(not(feature = "exchange"), allow(dead_code))]
-pub(crate) struct ExpectedType {
-    pub path: String,
-    pub kind: FieldKind,
 }
 
 /// One test of a filter, which only values of one type can pass.
@@ -72,14 +67,9 @@ struct Alternative {
 
 /// The possible mistakes in `filter`, in the order of its comparisons.
 pub(super) fn of(scope: &Scope<'_>, filter: &Expression) -> Vec<Doubt> {
-    let asks_only_for_keys = super::asks_only_for_keys(&scope.search.request);
-    let all_tests = filter.tests();
+    let request = &scope.search.request;
     let mut doubts = Vec::new();
     for (position, test, is_negated) in filter.signed_tests() {
-        // Such a query, which every write by filter sends, is questioned only where a mistake would make it match more.
-        if asks_only_for_keys && !is_negated {
-            continue;
-        }
         // Programs use `ILIKE` to look up what a user has typed.
         if matches!(test, Test::Like(pattern) if pattern.is_folded) {
             continue;
@@ -88,11 +78,31 @@ pub(super) fn of(scope: &Scope<'_>, filter: &Expression) -> Vec<Doubt> {
         let Some(kind) = kind_of(test) else { continue };
         let comparison = Comparison { path: field.path.as_str(), test, kind, is_negated };
         doubts.extend(comparison.wildcard_doubt());
-        if !comparison.allows_several_types(&all_tests) {
-            doubts.extend(comparison.type_doubts(scope));
+        let path = comparison.path;
+        if proofs::definitions(scope, path).next().is_none() && !allows_other_types(filter, path, test) {
+            let widens_write = is_negated && guard::is_write(request) && !guard::changes(request, path);
+            doubts.extend(comparison.type_doubts(widens_write));
         }
     }
     doubts
+}
+
+/// Whether another type than `test` expects at `path` would be no surprise. A key compares as a string and as a number,
+/// and a filter that tests the field for its type, or offers an alternative for another, knows what it holds.
+pub(super) fn allows_other_types(filter: &Expression, path: &str, test: &Test) -> bool {
+    let is_own = |term: &&Node| matches!(term, Node::Test(_, own) if std::ptr::eq(own, test));
+    let is_bound = |test: &Test| matches!(test, Test::Compare(operator, _) if *operator != Operator::Equal);
+    let is_alternative = |other: &Test| {
+        let differs = match other {
+            Test::Has(value) if is_has(test) => !matches!(test, Test::Has(own) if own.kind() == value.kind()),
+            _ if is_has(other) => !is_has(test),
+            _ => kind_of(other).is_some_and(|kind| Some(kind) != kind_of(test)),
+        };
+        differs && is_bound(other) == is_bound(test) && !filter.root.terms().iter().any(is_own)
+    };
+    let allows = |other: &Test| matches!(other, Test::Is(_)) || is_alternative(other);
+    matches!(path, "id" | "sort")
+        || filter.tests().into_iter().any(|(own, other)| own == path && allows(other))
 }
 
 impl Comparison<'_> {
@@ -112,8 +122,9 @@ impl Comparison<'_> {
         let field = json!(self.path);
         let corrected = json!(corrected);
         Some(Doubt {
+            path: self.path.to_owned(),
             expected: None,
-            written: Some(format!(r#"{field} LIKE "%{wildcard}%""#)),
+            written: format!(r#"{field} LIKE "%{wildcard}%""#),
             meant: format!("{field} LIKE {corrected}"),
             detail: format!(
                 r"{wildcard} is no wildcard; write the pattern as {corrected}, or \\{wildcard} to match it"
@@ -122,35 +133,26 @@ impl Comparison<'_> {
         })
     }
 
-    /// Whether another type in the field would be no surprise. A key compares as a string and as a number, and a filter
-    /// that tests the field for its type, or for several types, knows what it holds.
-    fn allows_several_types(&self, all_tests: &[(&str, &Test)]) -> bool {
-        let is_key = matches!(self.path, "id" | "sort");
-        let allows_other =
-            |test: &Test| matches!(test, Test::Is(_)) || kind_of(test).is_some_and(|kind| kind != self.kind);
-        is_key || all_tests.iter().any(|&(path, test)| path == self.path && allows_other(test))
-    }
-
-    /// One for each other type that the field may have.
-    fn type_doubts(&self, scope: &Scope<'_>) -> Vec<Doubt> {
-        let indexed_kind = scope.field(&[], self.path).map(|field| match field.kind() {
-            FieldKind::Timestamp => FieldKind::String,
-            kind => kind,
-        });
-        if indexed_kind == Some(self.kind) {
-            return Vec::new();
-        }
-        // An index enforces its type, so only without one can a document suit the comparison.
-        let may_suit = indexed_kind.is_none();
-        let field = json!(self.path);
+    /// One for each other type that the field may have. A test such as `active != "yes"` suggests none, but still must
+    /// not let a write change every document.
+    fn type_doubts(&self, widens_write: bool) -> Vec<Doubt> {
+        let (field, kind) = (json!(self.path), FieldType::from(self.kind));
         let doubt = |alternative: Alternative| Doubt {
-            expected: may_suit.then(|| ExpectedType { path: self.path.to_owned(), kind: self.kind }),
-            written: may_suit.then(|| format!("{field} IS {}", FieldType::from(self.kind))),
+            path: self.path.to_owned(),
+            expected: Some(self.kind),
+            written: format!("{field} IS {kind}"),
             meant: format!("{field} {}", alternative.test),
             detail: alternative.detail,
             is_negated: self.is_negated,
         };
-        self.alternatives().into_iter().map(doubt).collect()
+        let any_other = widens_write.then(|| Alternative {
+            test: "!= null".to_owned(),
+            detail: format!(
+                "{:?} is no {kind} in the documents; compare it with a value of their type",
+                self.path
+            ),
+        });
+        self.alternatives().into_iter().chain(any_other).map(doubt).collect()
     }
 
     fn alternatives(&self) -> Vec<Alternative> {
@@ -206,7 +208,7 @@ fn values(test: &Test) -> impl Iterator<Item = &Value<'static>> {
 }
 
 /// The one type of single values that can pass `test`.
-fn kind_of(test: &Test) -> Option<FieldKind> {
+pub(super) fn kind_of(test: &Test) -> Option<FieldKind> {
     if matches!(test, Test::Time(_) | Test::Like(_)) {
         return test.needs_single_value().then_some(FieldKind::String);
     }
@@ -221,6 +223,12 @@ fn literal(value: &Value<'_>) -> Option<String> {
         Value::Number(number) => number.fits_counter().then(|| number.to_string()),
         Value::Null | Value::Text(_) => None,
     }
+}
+
+/// The JSON of the value of this type that `value` was probably meant as.
+pub(super) fn converted(value: &Value<'_>, kind: FieldKind) -> Option<String> {
+    let has_kind = |json: &String| Value::from_json(json).is_some_and(|own| own.kind() == Some(kind));
+    requoted(value).into_iter().chain(as_flag(value)).find(has_kind)
 }
 
 /// `18` for `"18"` and `true` for `"True"`, and `"18"` for `18`.

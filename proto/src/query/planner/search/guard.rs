@@ -1,15 +1,18 @@
 //! Stops a write by filter that would change more documents than its author meant.
 //!
-//! A query with a mistaken filter gets a warning, but a deletion cannot be undone. So a **guarded** write is refused
-//! for every likely mistake that makes it match more. This file adds two that concern only writes:
+//! A write cannot be undone. So unless `strict` is false, it is **guarded**: it is refused for every likely mistake.
+//! This file adds two that concern only writes:
 //!
-//! - **A field that no document has.** `stauts != "open"` matches every document. Only `strict: true` checks this.
+//! - **A field that no document has.** `stauts != "open"` matches every document. `expired = true` matches none, and is
+//!   what a cleanup looks like when it runs again, so it is refused only if the documents have a similar name. A field that
+//!   an index or a reference names is no misspelling. Nor is one that the update changes, as in a backfill.
 //! - **An old key in a copied item.** A read adds `id` and `sort` to an item's body. If a program stores that body under
 //!   the sort key `2a`, it still says `"sort": "1a"`. Filters test the stored field, so deleting `sort = "1a"` to remove
 //!   the original would remove the copy too.
 
+use super::joins::names;
 use super::scope::Scope;
-use super::{Search, Selection, asks_only_for_keys};
+use super::{Search, Selection};
 use crate::decimal::Decimal;
 use crate::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use crate::http_api::QueryRequest;
@@ -23,12 +26,16 @@ use crate::wire;
 /// With these flags, a condition sees an item's key in `id` and `sort`, and not what the item stores there.
 const ADDS_KEY: u32 = DOCUMENT_ADD_ID | DOCUMENT_ADD_SORT;
 
-/// Belongs to a write that is refused for every likely mistake which makes it match more.
+/// Belongs to a write that is refused for every likely mistake.
 #[derive(Debug, Clone, Default)]
 #[cfg_attr(not(feature = "exchange"), allow(dead_code))]
 pub(crate) struct Guard {
     /// The paths that some document must have, because documents match for lacking them.
     pub required: Vec<String>,
+    /// The paths of the filter that the write changes.
+    pub changed: Vec<String>,
+    /// Before a later page, the write may have changed the documents that suited its filter.
+    pub is_later_page: bool,
     key_tests: Vec<KeyTest>,
 }
 
@@ -52,18 +59,47 @@ pub(super) fn is_write(request: &QueryRequest) -> bool {
     request.deletes || (request.any_order && asks_only_for_keys(request))
 }
 
+fn asks_only_for_keys(request: &QueryRequest) -> bool {
+    request.fields.as_ref().is_some_and(Vec::is_empty) && request.total_size != Some(true)
+}
+
+/// Whether the write changes the field at `path`, a field inside it, or one around it.
+pub(super) fn changes(request: &QueryRequest, path: &str) -> bool {
+    let tested = names(path);
+    let mut changed = request.changes.iter().map(|own| names(own));
+    changed.any(|own| !own.is_empty() && (own.starts_with(&tested) || tested.starts_with(&own)))
+}
+
+/// The paths that the collection's indexes and references name.
+fn declared(scope: &Scope<'_>) -> Vec<String> {
+    let (map, collection) = (scope.map, scope.collection.id);
+    let mut paths = Vec::new();
+    for index in map.indexes_of(collection).chain(map.references_of(collection)) {
+        paths.extend(index.fields.iter().map(|field| field.path.clone()));
+        let condition = Expression::parse(&index.condition).into_iter().flat_map(|parsed| parsed.fields);
+        paths.extend(condition.map(|field| field.path));
+    }
+    paths
+}
+
 impl Selection {
-    /// Guards a deletion unless `strict` is false, and an update if it is true.
     pub(super) fn guard_write(&mut self, search: &Search, scope: &Scope<'_>) {
         let request = &search.request;
         let Some(filter) = &search.filter else { return };
-        if !is_write(request) || !request.strict.unwrap_or(request.deletes) {
+        if !is_write(request) || search.is_lenient() {
             return;
         }
-        let mut guard = Guard::default();
-        // Earlier pages may have deleted the documents that had a field.
-        if request.strict == Some(true) && request.page_token.is_none() {
+        let tested = filter.fields.iter().map(|field| &field.path);
+        let changed = tested.filter(|path| changes(request, path)).cloned().collect();
+        let mut guard = Guard { changed, is_later_page: request.page_token.is_some(), ..Guard::default() };
+        if !guard.is_later_page {
+            let known = [declared(scope), guard.changed.clone(), vec!["id".to_owned()]].concat();
             guard.required = filter.paths_passed_by_null();
+            guard.required.retain(|path| !known.contains(path));
+            let branches = self.branches.iter_mut().map(|branch| &mut branch.select);
+            for check in branches.chain([&mut self.select]).flat_map(|select| &mut select.checks) {
+                check.finds_typos = !known.contains(&check.path);
+            }
         }
         if scope.collection.sort_key && asks_only_for_keys(request) {
             // Within one partition, a test of `id` can only be meant for the items' own. If the filter has named the

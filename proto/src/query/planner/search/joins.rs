@@ -22,14 +22,20 @@ pub(crate) struct Join {
     pub path: String,
     /// Set if the path starts with the reference's name, and not its field. Documents may have a field of that name too,
     /// and then there is no mistake.
-    pub unless_stored: Option<String>,
+    pub by_name: Option<ByName>,
     pub invalid: Invalid,
-    /// The query may be meant as it is, so only `strict` refuses it.
-    pub is_tolerated: bool,
+}
+
+/// A reference whose name differs from its field.
+#[derive(Debug, Clone)]
+#[cfg_attr(not(feature = "exchange"), allow(dead_code))]
+pub(crate) struct ByName {
+    pub name: String,
+    pub field: String,
 }
 
 /// The names in a path, without its subscripts.
-fn names(path: &str) -> Vec<Cow<'_, str>> {
+pub(super) fn names(path: &str) -> Vec<Cow<'_, str>> {
     let name = |step| if let Step::Member(name) = step { Some(name) } else { None };
     path::steps(path).into_iter().filter_map(name).collect()
 }
@@ -55,16 +61,18 @@ impl Join {
         };
         let reference = by_field.or_else(by_name)?;
         let detail = format!(
-            "{path:?} continues past the reference {:?}, but only expand reads a target's fields, so it counts as \
+            "{path:?} continues past the reference {:?}, but only expand reads a target's fields, so it is always \
              null; find the targets first and test {:?} for their keys, or copy the field into these documents",
             reference.name,
             reference.reference_path()
         );
         Some(Self {
             path: path.to_owned(),
-            unless_stored: by_field.is_none().then(|| reference.name.clone()),
+            by_name: by_field.is_none().then(|| ByName {
+                name: reference.name.clone(),
+                field: reference.reference_path().to_owned(),
+            }),
             invalid: Invalid::new(member, detail),
-            is_tolerated: false,
         })
     }
 }
@@ -76,12 +84,11 @@ impl Search {
         let ordered = self.order.iter().map(|key| (&key.path, "orderBy"));
         let aggregated = self.aggregated.iter().map(|(path, member)| (path, member.as_str()));
         let paths = tested.chain(ordered).chain(aggregated);
-        let joins = paths.filter_map(|(path, member)| Join::of(map, collection, path, member));
-        joins.chain(self.own_unset(map, collection)).collect()
+        paths.filter_map(|(path, member)| Join::of(map, collection, path, member)).collect()
     }
 
-    /// The warning for a deletion whose filter tests a reference that the deletion itself unsets.
-    fn own_unset(&self, map: &ClusterMap, collection: u32) -> Option<Join> {
+    /// Explains a deletion whose filter tests a reference that the deletion itself unsets.
+    pub(super) fn own_unset(&self, map: &ClusterMap, collection: u32) -> Option<Invalid> {
         let filter = self.filter.as_ref().filter(|_| self.request.deletes)?;
         let terms = Terms::new(Some(filter), &[]);
         let reference = map.references_of(collection).find(|one| {
@@ -95,11 +102,11 @@ impl Search {
                 && filter.fields.iter().any(|field| field.path == path)
                 && !names_one
         })?;
-        let path = reference.reference_path().to_owned();
+        let path = reference.reference_path();
         let detail = format!(
             "deleting a match unsets {path:?} in its children, which then stop or start matching; select the documents \
              by another field, or list them first and delete them by key"
         );
-        Some(Join { path, unless_stored: None, invalid: Invalid::new("filter", detail), is_tolerated: true })
+        Some(Invalid::new("filter", detail))
     }
 }

@@ -56,6 +56,7 @@ impl Search {
         }
         let timed = self.with_times(map, collection, partition).map_err(bad)?;
         let scope = Scope::new(timed.as_ref().unwrap_or(self), map, collection, partition);
+        self.check_definitions(&scope)?;
         let terms = Terms::new(scope.search.filter.as_ref(), &self.order);
         let token = self.request.page_token.as_deref();
         let continued = token.and_then(decode).map(|decoded| decoded.index);

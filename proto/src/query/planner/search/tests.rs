@@ -25,7 +25,7 @@ fn in_url(filter: &str, order_by: &str) -> Result<UrlPlan, FullProblem> {
 }
 
 #[test]
-fn comparing_an_indexed_array_with_a_value_stops_a_write_but_no_query() {
+fn comparing_an_indexed_array_with_a_value_stops_a_write_or_a_query() {
     let (ready, building) = (map(IndexState::Ready), map(IndexState::Building));
     let wrong = r#"tags NOT IN ("kim"); tags != "kim"; tags = "kim"; NOT tags > "a"; tags:"a" AND tags != "b"
         (a = 1 OR tags IN (null, "kim"))"#;
@@ -38,9 +38,12 @@ fn comparing_an_indexed_array_with_a_value_stops_a_write_but_no_query() {
             let explained = refusal.map(|problem| (problem.status, problem.detail.contains("tags:VALUE")));
             assert_eq!(explained, is_refused.then_some((400, true)), "{condition}");
             assert!(check_conditions(&building, std::slice::from_ref(&op)).is_ok(), "{condition}");
-            let narrowed = posted(&ready, &format!(r#"board = "x" AND {condition}"#), "", false).unwrap();
-            assert!(!narrowed.select.filter.is_empty(), "{condition}");
-            assert!(posted(&ready, condition, "", true).is_ok(), "{condition}");
+            let narrowed = posted(&ready, &format!(r#"board = "x" AND {condition}"#), "", false);
+            for query in [narrowed, posted(&ready, condition, "", true)] {
+                let explained = query.err().map(|problem| problem.detail.contains("tags:VALUE"));
+                assert_eq!(explained, is_refused.then_some(true), "{condition}");
+            }
+            assert!(posted(&building, condition, "", true).is_ok(), "{condition}");
         }
     }
     assert!(posted(&ready, "", "tags", true).unwrap().sorts());
@@ -210,27 +213,92 @@ fn each_query_gets_the_cheapest_plan_that_finds_all_matches() {
 }
 
 #[test]
-fn a_write_by_filter_is_doubted_only_where_a_mistake_would_match_more() {
-    // Whether it has checks or doubts as a query, and as a query for keys.
-    for (filter, expected) in [
-        (r#"active = "true""#, [true, false]),
-        (r#"labels:"x" OR NOT a != 1"#, [true, false]),
-        ("a.b != null", [true, false]),
-        ("a.b = null", [true, true]),
-        (r#"active != "true""#, [true, true]),
-        (r#"labels NOT IN ("x", null)"#, [true, true]),
-        ("items[0].qty = 1", [true, true]),
-        ("_id = null OR _id != null", [false, false]),
-        (r#".title ILIKE "Ad?" OR .phone ILIKE "%55%""#, [false, false]),
+fn a_mistake_that_a_definition_proves_is_refused_unless_strict_is_false() {
+    let index = |field: IndexField| wire::IndexInfo::from(IndexDefinition::new([field]));
+    let author = wire::IndexInfo {
+        reference: Some(wire::Reference::default()),
+        ..index(IndexField::string("author"))
+    };
+    let partial = IndexDefinition::new([IndexField::number("size")]).only_where("kind = 1").into();
+    let fields = [
+        IndexField::number("age"),
+        IndexField::boolean("on"),
+        IndexField::timestamp("at"),
+        IndexField::number("ids").array(),
+        IndexField::boolean("author.known"),
+    ];
+    let map = current(fields.map(index).into_iter().chain([author, partial]));
+    for (filter, order_by, advice) in [
+        (r#"age > "18""#, "", Some("write the value as 18")),
+        (r#"age > 1 AND age < "30""#, "", Some("write the value as 30")),
+        (r#"age > 1 AND age != "30""#, "", Some("write the value as 30")),
+        (r#"age NOT IN ("x")"#, "", Some("compare it with a number")),
+        ("on != 1", "", Some("write the value as true")),
+        ("at > 1700000000", "", Some("TIMESTAMP")),
+        (r#"at > "01/05/2024""#, "", Some("the year first")),
+        (r#"ids:"7""#, "", Some("write the value as 7")),
+        ("age:7", "", Some("age = VALUE")),
+        (r#"kind = 1 AND size = "1""#, "", Some("write the value as 1")),
+        ("author.active = true", "", Some("find the targets first")),
+        ("author.known = true", "", Some("find the targets first")),
+        ("age = 1", "author.name", Some("find the targets first")),
+        (r#"size = "1""#, "", None),
+        (r#"age = 18 OR age = "18""#, "", None),
+        (r#"age > "18" AND age IS STRING"#, "", None),
+        (r#"age != null AND at > "2024-01" AND ids:7 AND author = "ada""#, "", None),
     ] {
-        let found = [vec!["$.a".to_owned()], Vec::new()].map(|fields| {
-            let (filter, fields) = (Some(filter.to_owned()), Some(fields));
-            let search =
-                Search::new(QueryRequest { filter, fields, scan: Some(true), ..Default::default() }).unwrap();
-            let selection = search.plan(&varied(), &wire::CollectionInfo::default(), None).unwrap();
-            !selection.select.checks.is_empty() || !selection.doubts.is_empty()
-        });
-        assert_eq!(found, expected, "{filter}");
+        let plan = |strict: Option<bool>| {
+            planned(
+                &map,
+                None,
+                json!({"filter": filter, "orderBy": order_by, "scan": true, "strict": strict}),
+            )
+        };
+        let details = [
+            plan(None).err().map(|problem| problem.detail.clone()),
+            plan(Some(false)).unwrap().proven.map(|invalid| invalid.detail),
+        ];
+        for detail in details {
+            assert_eq!(detail.is_some(), advice.is_some(), "{filter}: {detail:?}");
+            assert!(detail.unwrap_or_default().contains(advice.unwrap_or_default()), "{filter}");
+        }
+        if advice.is_some() {
+            let in_url = UrlPlan::new(&map, &wire::CollectionInfo::default(), None, (filter, order_by, &[]));
+            assert_eq!(in_url.unwrap_err().status, 400, "{filter}");
+        }
+    }
+}
+
+#[test]
+fn a_write_needs_the_fields_that_it_neither_changes_nor_finds_declared() {
+    let map = current([IndexDefinition::new([IndexField::string("a")]).only_where("b = null").into()]);
+    let filter = r#"a = null AND b = null AND c.d = null AND c.e = null AND f = null AND g.h != 1 AND i = 1 AND id != "x""#;
+    let update = QueryRequest {
+        filter: Some(filter.to_owned()),
+        fields: Some(Vec::new()),
+        scan: Some(true),
+        strict: Some(true),
+        any_order: true,
+        changes: [r#".["c"].d"#, "f.x", "g", ""].map(str::to_owned).to_vec(),
+        ..Default::default()
+    };
+    let selection = Search::new(update).unwrap().plan(&map, &wire::CollectionInfo::default(), None).unwrap();
+    assert_eq!(selection.guard.unwrap().required, ["c.e"]);
+}
+
+#[test]
+fn a_query_for_keys_is_doubted_like_any_other() {
+    for (filter, expected) in [
+        (r#"active = "true""#, true),
+        (r#"labels:"x" OR NOT a != 1"#, true),
+        ("a.b != null", true),
+        ("items[0].qty = 1", true),
+        ("_id = null OR _id != null", false),
+        (r#".title ILIKE "Ad?" OR .phone ILIKE "%55%""#, false),
+    ] {
+        let selection =
+            planned(&varied(), None, json!({"filter": filter, "fields": [], "scan": true})).unwrap();
+        assert_eq!(!selection.select.checks.is_empty() || !selection.doubts.is_empty(), expected, "{filter}");
     }
 }
 

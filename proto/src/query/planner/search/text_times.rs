@@ -1,5 +1,7 @@
 //! Times that a filter compares as text, or with a whole day, such as `at > "01/05/2024"` or `at = "2024-01-05"`.
-//! One stored time decides, so that a right filter costs no scan.
+//! Only a stored time with another spelling raises the doubt, so a right filter costs no scan.
+
+use serde_json::json;
 
 use crate::query::Expression;
 use crate::query::expression::Test;
@@ -21,12 +23,11 @@ pub(crate) struct TextTime {
     /// It is `=` or `IN`, so a match shows that it suits the documents.
     pub is_lookup: bool,
     /// The planner has added `TIMESTAMP`.
-    is_timed: bool,
+    pub is_timed: bool,
 }
 
-/// Those of the filter as it was `written`, which the planner has turned into `timed`. `is_lenient` keeps only
-/// bounds, `!=` and `NOT IN`, which can match more.
-pub(super) fn of(written: &Expression, timed: &Expression, is_lenient: bool) -> Vec<TextTime> {
+/// Those of the filter as it was `written`, which the planner has turned into `timed`.
+pub(super) fn of(written: &Expression, timed: &Expression) -> Vec<TextTime> {
     let time = |(field, test, is_negated): (usize, &Test, bool)| {
         let (is_bound, value) = match test {
             Test::Compare(operator, value) => (*operator != Operator::Equal, value),
@@ -35,7 +36,7 @@ pub(super) fn of(written: &Expression, timed: &Expression, is_lenient: bool) -> 
         };
         let Value::Text(text) = value else { return None };
         let is_lookup = !is_bound && !is_negated;
-        if (is_lenient && is_lookup) || !looks_like_time(text) {
+        if !looks_like_time(text) {
             return None;
         }
         let path = written.fields.get(field)?.path.clone();
@@ -61,7 +62,7 @@ pub(super) fn of_range(criteria: &Criteria<'_>, index: &IndexInfo) -> Vec<TextTi
 }
 
 /// Also `20240105`, and `01/05/2024`, whose order of day and month is unknown.
-pub(crate) fn looks_like_time(text: &str) -> bool {
+pub(super) fn looks_like_time(text: &str) -> bool {
     let is_date = |date: u32| {
         (1900..2100).contains(&(date / 10_000)) && matches!((date / 100 % 100, date % 100), (1..=12, 1..=31))
     };
@@ -92,6 +93,22 @@ impl TextTime {
     /// Whether it would be a mistake for times in RFC 3339.
     pub fn is_unusual(&self) -> bool {
         self.advice("2000-01-01T01:00:00Z").is_some()
+    }
+
+    /// A filter for the documents that spell the field as this text does, and so show that it is meant.
+    pub fn written(&self) -> String {
+        let is_plain = |next: char| !next.is_ascii_digit() && !matches!(next, '%' | '\\');
+        let shape = self.text.chars().take(DATE_BYTES).map(|next| if is_plain(next) { next } else { '_' });
+        let mut pattern: String = shape.collect();
+        if self.text.len() >= DATE_BYTES || (self.is_bound && pattern.contains(|next: char| next != '_')) {
+            pattern.push('%');
+        }
+        let (field, pattern) = (json!(self.path), json!(pattern));
+        if self.is_bound && !starts_with_year(&self.text) {
+            // The text of such times is not in their order.
+            return format!("{field} LIKE {pattern} AND {field} IS NOT TIMESTAMP");
+        }
+        format!("{field} LIKE {pattern}")
     }
 
     /// What to write instead, if the field holds times such as `stored`. It shows nothing of that one.
@@ -151,8 +168,13 @@ mod tests {
             (r#"at = "2024-01-06T10:00:00Z" OR at = TIMESTAMP "2024-01-05""#, iso, None),
         ] {
             let parsed = Expression::parse(filter).unwrap();
-            let advice = of(&parsed, &parsed, false).iter().find_map(|time| time.advice(stored));
+            let advice = of(&parsed, &parsed).iter().find_map(|time| time.advice(stored));
             assert_eq!(advice.is_some(), expected.is_some(), "{filter} on {stored}");
+            for time in of(&parsed, &parsed).iter().filter(|_| expected.is_some()) {
+                let written = Expression::parse(&time.written()).unwrap();
+                let is_met = |at: &str| written.matches(json!({"at": at}).to_string().as_bytes());
+                assert!(!is_met(stored) && is_met(&time.text), "{}", time.written());
+            }
             assert!(advice.unwrap_or_default().contains(expected.unwrap_or_default()), "{filter}");
         }
     }

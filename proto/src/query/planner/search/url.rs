@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::scope::Scope;
 use super::terms::Terms;
-use super::{Omission, Search, Selection, advice, bad, text_times};
+use super::{Join, Omission, Search, Selection, advice, bad, text_times};
 use crate::error::ProblemType;
 use crate::http_api::QueryRequest;
 use crate::limits::FILTER_BYTES_MAX;
@@ -172,6 +172,13 @@ impl Url<'_> {
     fn single_range(&self) -> Result<UrlPlan, FullProblem> {
         let criteria = self.criteria()?;
         let mut plan = Plan::new(self.map, self.collection, self.partition, &criteria)?;
+        // The planner of `:query` refuses it, and says why.
+        let mut fields = plan.index.fields.iter();
+        if let Some(join) =
+            fields.find_map(|field| Join::of(self.map, self.collection.id, &field.path, "filter"))
+        {
+            return Err(bad(join.invalid));
+        }
         plan.text_times = text_times::of_range(&criteria, &plan.index);
         Ok(UrlPlan::Range(Box::new(plan)))
     }

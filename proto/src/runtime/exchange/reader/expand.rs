@@ -10,8 +10,8 @@
 //!    keys than a `:batchGet`. Another follows only while the response has room (I8).
 //! 4. Reserve the memory for the JSON of the referrers that fit, and write it.
 //!
-//! One user can store a document that names more than a response holds. It must not cost the others their results, so
-//! a page gives it nulls and a warning, and a batch refuses only that item.
+//! One user can store a document that names more than a response holds. A batch then refuses only that item. A page ends
+//! before it, and the refusal of the next names it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -215,8 +215,8 @@ impl<C: ReadContext> Reader<'_, C> {
         }
     }
 
-    /// The JSON of each item's `expanded` in a page, which ends early at a limit. A document that no page could hold
-    /// gets a page of its own, with nulls and a warning.
+    /// The JSON of each item's `expanded` in a page, which ends early at a limit. If it cannot end there, the problem
+    /// names the document.
     ///
     /// # Errors
     /// The first error of a shard.
@@ -226,7 +226,7 @@ impl<C: ReadContext> Reader<'_, C> {
         selected: &mut Selected,
         expansion: &Expansion,
     ) -> Result<Result<Vec<Option<Bytes>>, FullProblem>, ForwardError> {
-        let Selected { found, tokens, warnings, .. } = selected;
+        let Selected { found, tokens, .. } = selected;
         let mut referrers = Vec::with_capacity(found.documents.len());
         for document in &found.documents {
             referrers.push(Referrer { document: Some(document), expansion: Some(expansion) });
@@ -235,28 +235,26 @@ impl<C: ReadContext> Reader<'_, C> {
         if expanded.len() < referrers.len() {
             // No token fits between long values that start alike, so those items must share a page.
             let has_token = |&position: &usize| tokens.get(position).is_some_and(Option::is_some);
-            let last = (0..expanded.len()).rfind(has_token);
-            let last = last.or_else(|| (expanded.len()..referrers.len()).find(has_token));
-            let count = last.map_or(referrers.len(), |last| last + 1);
-            if let Some([first, others @ ..]) = referrers.get(expanded.len()..count) {
-                let cause = match refusal {
-                    Some(Excess { problem, is_lasting: false, .. }) => {
-                        return Ok(Err(problem));
+            let Some(last) = (0..expanded.len()).rfind(has_token) else {
+                let next = referrers.get(expanded.len()).copied();
+                return Ok(Err(match (refusal, next) {
+                    // Waiting for the rate limit would not help.
+                    (Some(Excess { problem, is_lasting: true, .. }), Some(next))
+                        if !is_too_costly(&problem) =>
+                    {
+                        next.too_costly(self.context.batches_max().saturating_mul(BATCH_ITEMS_MAX), "targets")
                     }
-                    Some(Excess { problem, .. }) => problem.detail.clone(),
-                    None => {
-                        "the page is full, and cannot end between long values that start alike".to_owned()
+                    (Some(Excess { problem, .. }), _) => problem,
+                    (None, _) => {
+                        let detail = "the page is full, and cannot end between long values that start alike; order by a \
+                                      shorter field, or expand fewer references or fields";
+                        FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, Invalid::new("expand", detail))
                     }
-                };
-                let more =
-                    if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-                warnings.push(format!("the targets of {}{more} are shown as null: {cause}", first.label()));
-            }
-            expanded.resize(count, Some(nulls(expansion)));
-            if count < found.documents.len() {
-                found.documents.truncate(count);
-                found.next_page_token = last.and_then(|last| tokens.get_mut(last)?.take());
-            }
+                }));
+            };
+            expanded.truncate(last + 1);
+            found.documents.truncate(last + 1);
+            found.next_page_token = tokens.get_mut(last).and_then(Option::take);
         }
         if let Some(fields) = expansion.own_fields.as_deref() {
             let wanted: Vec<_> = std::iter::repeat(fields).zip(&mut found.documents).collect();
@@ -466,12 +464,6 @@ impl<C: ReadContext> Reader<'_, C> {
 /// Unlike a rate limit, such a refusal does not pass with time.
 fn is_too_costly(problem: &FullProblem) -> bool {
     ProblemKind::of(problem) == Some(ProblemKind::QUERY_TOO_COSTLY)
-}
-
-/// An `expanded` in which every reference is null. Clients expect a member for each one that they have asked for.
-fn nulls(expansion: &Expansion) -> Bytes {
-    let members: Vec<_> = expansion.links.iter().map(|link| format!("\"{}\":null", link.info.name)).collect();
-    format!("{{{}}}", members.join(",")).into()
 }
 
 /// An item whose keys may be looked for on another thread.

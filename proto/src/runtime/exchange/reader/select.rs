@@ -233,12 +233,11 @@ impl<C: ReadContext> Reader<'_, C> {
             }
         };
         let has_matches = !found.documents.is_empty();
-        let mut warnings = Vec::new();
-        if is_first {
-            warnings = self.warnings(&plan, has_matches).await;
+        let reviewed = if is_first { self.review_url(&plan, has_matches).await? } else { Ok(Vec::new()) };
+        Ok(reviewed.map(|mut warnings| {
             warnings.extend(doubt);
-        }
-        Ok(Ok(Selected { found, warnings, ..Selected::default() }))
+            Selected { found, warnings, ..Selected::default() }
+        }))
     }
 
     /// A page of a [`UrlPlan::Selection`], and the warning if its filter may also match outside its partition.
@@ -261,7 +260,8 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok((found, doubt))
     }
 
-    /// Counts the matches of a query that was given as URL parameters. Only the deadline bounds the count.
+    /// Counts the matches of a query that was given as URL parameters, or refuses a mistake in it. Only the deadline
+    /// bounds the count.
     ///
     /// # Errors
     /// Those of [`Self::count`].
@@ -269,20 +269,7 @@ impl<C: ReadContext> Reader<'_, C> {
         &mut self,
         collection: u32,
         plan: Option<&UrlPlan>,
-    ) -> Result<u64, ForwardError> {
-        Ok(self.count_with_warnings(collection, plan).await?.count)
-    }
-
-    /// Like [`Self::count_matches`], with the likely mistakes in the query.
-    ///
-    /// # Errors
-    /// Those of [`Self::count`].
-    #[doc(hidden)]
-    pub async fn count_with_warnings(
-        &mut self,
-        collection: u32,
-        plan: Option<&UrlPlan>,
-    ) -> Result<CountReply, ForwardError> {
+    ) -> Result<Result<CountReply, FullProblem>, ForwardError> {
         let mut doubt = None;
         let count = match plan {
             None => self.count(collection, None).await,
@@ -292,9 +279,10 @@ impl<C: ReadContext> Reader<'_, C> {
                     let (count, checks) = Box::pin(self.count_documents(selection)).await?;
                     let doubt = self.check_own_ids(selection, count > 0).await?;
                     let reviewed = self.review(selection, &checks, count > 0).await?;
-                    let mut warnings = reviewed.map_err(|problem| invalid(&problem))?;
-                    warnings.extend(doubt);
-                    return Ok(CountReply { count, warnings });
+                    return Ok(reviewed.map(|mut warnings| {
+                        warnings.extend(doubt);
+                        CountReply { count, warnings }
+                    }));
                 };
                 self.check_nodes(Feature::Queries.format())?;
                 let scan =
@@ -305,10 +293,12 @@ impl<C: ReadContext> Reader<'_, C> {
             }
         };
         let count = count?;
-        let mut warnings =
-            if let Some(plan) = plan { self.warnings(plan, count > 0).await } else { Vec::new() };
-        warnings.extend(doubt);
-        Ok(CountReply { count, warnings })
+        let reviewed =
+            if let Some(plan) = plan { self.review_url(plan, count > 0).await? } else { Ok(Vec::new()) };
+        Ok(reviewed.map(|mut warnings| {
+            warnings.extend(doubt);
+            CountReply { count, warnings }
+        }))
     }
 
     /// Counts matches that the nodes must test one by one. Also returns what those documents show about the paths.

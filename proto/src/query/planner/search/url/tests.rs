@@ -96,19 +96,22 @@ fn a_time_in_quotes_is_no_mistyped_value() {
 }
 
 #[test]
-fn a_refusal_that_names_an_unfit_index_stays_no_index() {
+fn a_refusal_names_an_unfit_index() {
     let tags = json!({"fields": [{"field": "tags", "array": true}]});
     let open = json!({"fields": [{"field": "owner"}], "where": r#"state="open""#});
-    for (index, query) in [
-        (&tags, r#"filter=tags>"x"&orderBy=price"#),
-        (&tags, "tags=x"),
-        (&tags, "tenant=a&tags=x"),
-        (&open, r#"filter=owner>"a" AND rank>1"#),
-        (&open, "owner=b&state=closed"),
+    let (mistyped, partial) =
+        ((ProblemKind::from(ProblemType::BadParameter), "tags:VALUE"), (ProblemKind::NO_INDEX, "state"));
+    for (index, query, (kind, advice)) in [
+        (&tags, r#"filter=tags>"x"&orderBy=price"#, mistyped),
+        (&tags, "tags=x", mistyped),
+        (&tags, "tenant=a&tags=x", mistyped),
+        (&open, r#"filter=owner>"a" AND rank>1"#, partial),
+        (&open, "owner=b&state=closed", partial),
     ] {
         let map = map(Some(serde_json::from_value(index.clone()).unwrap()));
         let problem = plan(&map, None, query).unwrap_err();
-        assert_eq!(ProblemKind::of(&problem), Some(ProblemKind::NO_INDEX), "{query}: {}", problem.detail);
+        assert_eq!(ProblemKind::of(&problem), Some(kind), "{query}: {}", problem.detail);
+        assert!(problem.detail.contains(advice), "{query}: {}", problem.detail);
     }
 }
 

@@ -1,6 +1,8 @@
 //! Decides on the paths that a query's nodes have found suspect, and on its doubtful comparisons.
 //!
-//! A page may hold only documents that lack a field, so the collection is searched before a name is called a mistake.
+//! A page may hold only odd documents, so the collection or the partition is searched for one that suits the query
+//! before anything is called a mistake. A confirmed mistake is refused in a guarded write and with `strict`. Otherwise it is
+//! refused only if nothing has matched and the documents hold another kind of value, and else it gets a warning.
 
 use serde_json::json;
 use tokio::time::{Instant, timeout};
@@ -14,7 +16,7 @@ use crate::http_api::QueryRequest;
 use crate::problem::FullProblem;
 use crate::query::Invalid;
 use crate::query::expression::IdBound;
-use crate::query::search::{Doubt, Join, KeyDoubt, Search, Selection, UrlPlan};
+use crate::query::search::{Doubt, Join, KeyDoubt, Search, Selection, UrlPlan, refuse_mistake};
 use crate::wire::{Document, PathCheck, PathUse};
 
 /// Each doubt or time may cost two scans. A guarded write tries them all, as far as its filter's size and its deadline allow.
@@ -25,6 +27,8 @@ const SUSPECTS_MAX: usize = 4;
 const SAMPLED_IDS: u32 = 200;
 /// A finished query waits this part of its remaining time for warnings, which may need shards that it did not.
 const ADVICE_PART: u32 = 4;
+/// A thorough search starts no further page after this part of the remaining time.
+const SEARCH_PART: u32 = 2;
 
 /// A query that has run.
 #[derive(Clone, Copy)]
@@ -41,14 +45,41 @@ impl Reviewed<'_> {
     fn is_guarded(self) -> bool {
         self.selection.guard.is_some() && (self.has_matches || self.has_more)
     }
+
+    /// Before a later page, the caller may have deleted the documents that suited the query.
+    fn is_first(self) -> bool {
+        self.selection.after.is_none()
+            && self.selection.guard.as_ref().is_none_or(|guard| !guard.is_later_page)
+    }
+
+    /// Whether any likely mistake in the field at `path` is refused. A migration that runs again no longer suits the
+    /// fields that it changes.
+    fn is_strict_about(self, path: &str) -> bool {
+        self.is_first()
+            && match &self.selection.guard {
+                Some(guard) => !guard.changed.iter().any(|changed| changed == path),
+                None => self.selection.is_strict,
+            }
+    }
+
+    /// Whether it is refused for comparing that field with another kind of value than the documents hold. A mistake that
+    /// `widens` a write is refused on every page, because the earlier ones may have lacked the field.
+    fn refuses_mismatch(self, path: &str, widens: bool) -> bool {
+        let is_default = !self.selection.is_lenient && !self.selection.is_write;
+        self.is_strict_about(path)
+            || (widens && self.is_guarded())
+            || (is_default && self.is_first() && !self.has_matches)
+    }
+
+    /// Whether a refusal needs a search of more than one page, because the query goes further itself or will write.
+    fn is_thorough(self) -> bool {
+        self.has_more || self.selection.guard.is_some()
+    }
 }
 
 /// The refusal for a guess, which may be wrong.
-fn overridable(selection: &Selection, mut invalid: Invalid) -> FullProblem {
-    if selection.guard.is_some() {
-        invalid.detail += ". To write anyway, pass strict: false";
-    }
-    FullProblem::invalid(ProblemType::BadParameter, invalid)
+fn overridable(selection: &Selection, invalid: Invalid) -> FullProblem {
+    refuse_mistake(invalid, selection.is_write)
 }
 
 impl Selected {
@@ -67,8 +98,7 @@ impl Selected {
 }
 
 impl<C: ReadContext> Reader<'_, C> {
-    /// The warnings about a query that has run, or its refusal. A right program may meet any of the guesses, so only
-    /// `strict` refuses them all.
+    /// The warnings about a query that has run, or its refusal.
     pub(in crate::runtime::exchange::reader) async fn review(
         &mut self,
         selection: &Selection,
@@ -91,13 +121,13 @@ impl<C: ReadContext> Reader<'_, C> {
 
     async fn judge(&mut self, query: Reviewed<'_>) -> Result<Result<Vec<String>, FullProblem>, ForwardError> {
         let Reviewed { selection, checks, .. } = query;
-        let is_lenient = selection.guard.is_none() && !selection.is_write && !selection.is_strict;
+        let is_plain_read = !selection.is_write && !selection.is_strict;
         let mut misread = Vec::new();
         for check in
             checks.iter().filter(|check| check.is_suspect() && (check.is_certain || check.is_expression))
         {
             // If others have the literal name, one user's array must not make their queries fail.
-            if (check.is_certain && !is_lenient) || !Box::pin(self.is_present(selection, check)).await? {
+            if (check.is_certain && !is_plain_read) || !Box::pin(self.is_present(selection, check)).await? {
                 return Ok(Err(FullProblem::invalid(ProblemType::BadParameter, check.invalid())));
             }
             misread.extend(check.is_certain.then(|| check.invalid()));
@@ -108,9 +138,7 @@ impl<C: ReadContext> Reader<'_, C> {
             || !selection.joins.is_empty()
             || !selection.quoted_numbers.is_empty()
             || !selection.text_times.is_empty();
-        // Before a later page, the caller may have deleted the documents that suited the query. A write is still
-        // checked there, because the first page may have had no document with the field that was meant.
-        let is_first = selection.after.is_none();
+        let is_first = query.is_first();
         if may_guess && (is_first || query.is_guarded()) {
             Box::pin(self.guess(query, true, &mut guesses)).await?;
         }
@@ -120,19 +148,23 @@ impl<C: ReadContext> Reader<'_, C> {
         if let Some(invalid) = guesses.drain(..).next() {
             return Ok(Err(overridable(selection, invalid)));
         }
-        if may_guess && (is_first || (selection.is_write && query.has_matches)) {
+        if may_guess && is_first {
             // The query has its result, which a slow or failed search for advice must not take away.
             let wait = self.deadline.saturating_duration_since(Instant::now()) / ADVICE_PART;
             let _ = Box::pin(timeout(wait, self.guess(query, false, &mut guesses))).await;
         }
-        let mut warnings: Vec<_> = misread.into_iter().chain(guesses).map(|invalid| invalid.detail).collect();
+        let mistakes = misread.into_iter().chain(selection.proven.clone()).chain(guesses);
+        let mut warnings: Vec<_> = mistakes.map(|invalid| invalid.detail).collect();
         warnings.dedup();
         Ok(Ok(warnings))
     }
 
-    /// The likely mistakes in a query that an index has served whole. It reads documents only for a doubtful value.
-    #[doc(hidden)]
-    pub async fn warnings(&mut self, plan: &UrlPlan, has_matches: bool) -> Vec<String> {
+    /// Like [`Self::review`], for a query that was given as URL parameters.
+    pub(in crate::runtime::exchange::reader) async fn review_url(
+        &mut self,
+        plan: &UrlPlan,
+        has_matches: bool,
+    ) -> Result<Result<Vec<String>, FullProblem>, ForwardError> {
         let reviewed = match plan {
             UrlPlan::Range(plan) if plan.text_times.is_empty() => Ok(Ok(Vec::new())),
             UrlPlan::Range(plan) => {
@@ -147,19 +179,13 @@ impl<C: ReadContext> Reader<'_, C> {
                 Box::pin(self.review(selection, &selection.select.checks, has_matches)).await
             }
         };
-        let mut warnings = reviewed.ok().and_then(Result::ok).unwrap_or_default();
-        match plan {
-            UrlPlan::Range(plan) => {
-                let fields = plan.index.fields.iter();
-                let joins = fields
-                    .filter_map(|field| Join::of(self.map, plan.index.collection, &field.path, "filter"));
-                warnings.extend(joins.map(|join| join.invalid.detail));
-            }
-            UrlPlan::Selection(selection) | UrlPlan::Query(selection) => {
-                warnings.extend(Box::pin(self.doubt_order(selection, &[])).await);
-            }
+        let mut reviewed = reviewed?;
+        if let (Ok(warnings), UrlPlan::Selection(selection) | UrlPlan::Query(selection)) =
+            (&mut reviewed, plan)
+        {
+            warnings.extend(Box::pin(self.doubt_order(selection, &[])).await);
         }
-        warnings
+        Ok(reviewed)
     }
 
     /// Warns if a page's order by key may disagree with the bounds of a filter.
@@ -225,35 +251,28 @@ impl<C: ReadContext> Reader<'_, C> {
         None
     }
 
-    /// Like [`Self::guess`], for the paths that continue past a reference.
-    async fn guess_joins(
-        &mut self,
-        query: Reviewed<'_>,
-        refusing: bool,
-        guesses: &mut Vec<Invalid>,
-    ) -> Result<(), ForwardError> {
+    /// The first path that continues past the name of a reference, if documents have its field and none has that name.
+    async fn guess_join(&mut self, query: Reviewed<'_>) -> Result<Option<Invalid>, ForwardError> {
         let Reviewed { selection, checks, .. } = query;
         // Each name is searched for once, and a collection has few references.
         let mut searched = Vec::new();
-        for Join { path, unless_stored, invalid, is_tolerated } in &selection.joins {
-            let is_guarded = query.is_guarded() || (selection.guard.is_some() && unless_stored.is_none());
-            if refusing != (selection.is_strict || (is_guarded && !is_tolerated)) {
+        for Join { path, by_name, invalid } in &selection.joins {
+            let Some(reference) = by_name else { continue };
+            if searched.contains(&&reference.name)
+                || checks.iter().any(|check| check.path == *path && check.is_present)
+            {
                 continue;
             }
-            if let Some(name) = unless_stored {
-                if searched.contains(&name)
-                    || checks.iter().any(|check| check.path == *path && check.is_present)
-                {
-                    continue;
-                }
-                searched.push(name);
-                if self.exists(selection, &format!("{} != null", json!(name))).await? == Some(true) {
-                    continue;
-                }
+            searched.push(&reference.name);
+            let [named, held] =
+                [&reference.name, &reference.field].map(|own| format!("{} != null", json!(own)));
+            if self.finds(selection, &named, query.is_thorough()).await? != Some(true)
+                && self.exists(selection, &held).await? != Some(false)
+            {
+                return Ok(Some(invalid.clone()));
             }
-            guesses.push(invalid.clone());
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Some documents of the collection or partition, with only their ids. A page cannot show those that a bound has left out.
@@ -270,23 +289,54 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(self.probe(selection.scan.collection, selection.partition.as_deref(), check).await?.is_present)
     }
 
+    /// Whether a document has the path of `check`. `None` if that takes too long to tell. With `is_anywhere`, another
+    /// partition may have it, if the caller may read them all.
+    async fn finds_path(
+        &mut self,
+        query: Reviewed<'_>,
+        check: &PathCheck,
+        is_anywhere: bool,
+    ) -> Result<Option<bool>, ForwardError> {
+        let (collection, partition) = (query.selection.scan.collection, query.selection.partition.as_deref());
+        let info = self.map.collection_by_id(CollectionId(collection));
+        let reads_all = info.is_some_and(|info| self.context.readable_ids(&info.name).is_none());
+        let whole = (is_anywhere && partition.is_some() && reads_all).then_some(None);
+        // A member that is null shows a write that its name is right.
+        let check = PathCheck { excludes_value: query.selection.is_write, ..check.clone() };
+        let mut found = None;
+        for partition in std::iter::once(partition).chain(whole) {
+            let Some(mut planned) = self.plan_one(collection, partition, &check.presence(), true) else {
+                break;
+            };
+            planned.select.checks = vec![check.clone()];
+            found = Box::pin(self.search(&planned, query.is_thorough())).await?;
+            if found != Some(false) {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
     /// Explains the first path that the guard requires and no document has.
     async fn unknown_field(&mut self, query: Reviewed<'_>) -> Result<Option<Invalid>, ForwardError> {
         let Reviewed { selection, checks, .. } = query;
         let Some(guard) = &selection.guard else { return Ok(None) };
-        let is_known = |check: &PathCheck| check.is_present || check.has_null;
         for path in &guard.required {
-            if checks.iter().any(|check| check.path == *path && is_known(check)) {
+            if checks.iter().any(|check| check.path == *path && check.is_known()) {
                 continue;
             }
-            let (member, partition) = ("filter".to_owned(), selection.partition.as_deref());
-            let check =
-                PathCheck { path: path.clone(), member, excludes_value: true, ..PathCheck::default() };
-            if !is_known(&self.probe(selection.scan.collection, partition, &check).await?) {
-                let detail =
-                    format!("no document was found with {path:?}, and the filter matches those that lack it");
-                return Ok(Some(Invalid::new("filter", detail)));
-            }
+            let check = PathCheck { path: path.clone(), member: "filter".to_owned(), ..PathCheck::default() };
+            let remedy = match self.finds_path(query, &check, true).await? {
+                Some(true) => continue,
+                Some(false) => "check its spelling",
+                None => {
+                    "check its spelling, or if it is rare, raise the timeout so that all documents are searched"
+                }
+            };
+            let detail = format!(
+                "no document was found with {path:?}, and the filter matches those that lack it; {remedy}"
+            );
+            return Ok(Some(Invalid::new("filter", detail)));
         }
         Ok(None)
     }
@@ -299,65 +349,85 @@ impl<C: ReadContext> Reader<'_, C> {
         guesses: &mut Vec<Invalid>,
     ) -> Result<(), ForwardError> {
         let Reviewed { selection, checks, has_matches, has_more } = query;
-        let (is_strict, is_guarded) = (selection.is_strict && selection.after.is_none(), query.is_guarded());
-        let is_due = |widens: bool| refusing == (is_strict || (is_guarded && widens));
-        let (guards_write, is_first) = (refusing && is_guarded, selection.after.is_none());
+        let is_strict = selection.is_strict && selection.after.is_none();
+        let (guards_write, is_thorough) = (refusing && query.is_guarded(), refusing && query.is_thorough());
         let (collection, partition) = (selection.scan.collection, selection.partition.as_deref());
-        Box::pin(self.guess_joins(query, refusing, guesses)).await?;
-        let mut searches_left = if guards_write { usize::MAX } else { SEARCHES_MAX };
+        if refusing != selection.is_lenient {
+            guesses.extend(Box::pin(self.guess_join(query)).await?);
+        }
+        let is_refused = |check: &PathCheck| {
+            if check.is_misshapen && check.member == "filter" {
+                query.refuses_mismatch(&check.path, check.excludes_value)
+            } else {
+                query.is_strict_about(&check.path)
+            }
+        };
+        // An update is no mistake for the fields that it changes.
+        let is_due = |is_refused: bool| refusing == is_refused && (refusing || selection.guard.is_none());
         for check in checks
             .iter()
             .filter(|check| check.is_suspect() && !check.is_certain && !check.is_expression)
-            .filter(|check| is_due(check.excludes_value))
+            .filter(|check| is_due(is_refused(check)))
             .take(if guards_write { checks.len() } else { SUSPECTS_MAX })
         {
-            let is_present = if refusing || is_first {
-                Box::pin(self.is_present(selection, check)).await?
-            } else {
-                // A scan for each page would slow a long write down too much for a warning.
-                Box::pin(self.finds_in_sample(collection, partition, check.presence())).await == Some(true)
-            };
-            if !is_present {
+            // Such a mistake changes too few documents, so any reason to believe the name will do.
+            let is_harmless = selection.guard.is_some() && !check.excludes_value && !check.is_misshapen;
+            if !self.finds_path(query, check, is_harmless).await?.unwrap_or(is_harmless) {
                 guesses.push(check.invalid());
             }
         }
+        let mut searches_left = if guards_write { usize::MAX } else { SEARCHES_MAX };
         for time in &selection.text_times {
             let is_own = |check: &&PathCheck| check.path == time.path && check.used() == PathUse::OneValue;
-            let Some(check) = checks.iter().find(is_own).filter(|_| is_due(!time.is_lookup)) else {
+            let is_refused = if time.is_timed && time.is_lookup {
+                // It asks for midnight, which may be meant.
+                query.is_strict_about(&time.path)
+            } else {
+                query.refuses_mismatch(&time.path, !time.is_lookup)
+            };
+            let Some(check) = checks.iter().find(is_own).filter(|_| is_due(is_refused) && searches_left > 0)
+            else {
                 continue;
             };
             let is_suited = time.is_lookup && has_matches;
-            let may_search = is_first && searches_left > 0 && check.kind.is_none();
-            let stored = if may_search && !is_suited && time.is_unusual() {
+            let stored = if query.is_first() && check.kind.is_none() && !is_suited && time.is_unusual() {
                 searches_left -= 1;
                 Box::pin(self.probe(collection, partition, check)).await?.time
             } else {
                 check.time.clone()
             };
             let Some(detail) = time.advice(&stored).filter(|_| !stored.is_empty()) else { continue };
-            guesses.push(Invalid::new("filter", detail));
+            searches_left = searches_left.saturating_sub(1);
+            if self.finds(selection, &time.written(), is_thorough).await? != Some(true) {
+                guesses.push(Invalid::new("filter", detail));
+            }
         }
-        for Doubt { expected, written, meant, detail, is_negated } in &selection.doubts {
-            let is_raised = expected.as_ref().is_none_or(|expected| {
+        // A comparison has a doubt for each type that it may have meant, and one search ends them all.
+        let mut judged: Option<(&str, bool)> = None;
+        for Doubt { path, expected, written, meant, detail, is_negated } in &selection.doubts {
+            let is_raised = expected.is_none_or(|expected| {
                 // Later pages have no doubts, so a write cannot wait for them to show the field's type.
                 let differs = |check: &PathCheck| match check.kind {
-                    Some(_) => check.kind() != expected.kind,
+                    Some(_) => check.kind() != expected,
                     None => selection.is_write && has_more,
                 };
-                checks.iter().any(|check| check.path == expected.path && differs(check))
+                checks.iter().any(|check| check.path == *path && differs(check))
             });
-            if !is_raised || !is_due(*is_negated) || searches_left == 0 {
+            if !is_raised || !is_due(query.refuses_mismatch(path, *is_negated)) || searches_left == 0 {
                 continue;
             }
             searches_left -= 1;
-            // A collection that is too large to search must not lose the guard.
-            if let Some(written) = written
-                && Box::pin(self.exists(selection, written)).await?.unwrap_or(!guards_write)
-            {
-                continue;
-            }
-            if Box::pin(self.exists(selection, meant)).await? == Some(true) {
+            let is_suited = match judged {
+                Some((filter, is_suited)) if filter == written.as_str() => is_suited,
+                // A collection that is too large to search must not lose the refusal.
+                _ => self.finds(selection, written, is_thorough).await?.unwrap_or(!refusing),
+            };
+            judged = Some((written.as_str(), is_suited));
+            if !is_suited && self.finds(selection, meant, is_thorough).await? == Some(true) {
                 guesses.push(Invalid::new("filter", detail));
+                if refusing {
+                    return Ok(());
+                }
             }
         }
         if refusing == is_strict && !selection.quoted_numbers.is_empty() {
@@ -368,17 +438,44 @@ impl<C: ReadContext> Reader<'_, C> {
 
     /// Whether a document in the collection or partition of `selection` meets `filter`. `None` if one page cannot tell.
     async fn exists(&mut self, selection: &Selection, filter: &str) -> Result<Option<bool>, ForwardError> {
+        self.finds(selection, filter, false).await
+    }
+
+    /// The same, but a thorough search reads further pages while there is time.
+    async fn finds(
+        &mut self,
+        selection: &Selection,
+        filter: &str,
+        is_thorough: bool,
+    ) -> Result<Option<bool>, ForwardError> {
         let plan =
             |scan| self.plan_one(selection.scan.collection, selection.partition.as_deref(), filter, scan);
         let planned = plan(false).filter(|planned| planned.sort.is_none()).or_else(|| plan(true));
         // The query itself may run on older nodes than this one can.
-        let Some(planned) = planned.filter(|planned| self.check_nodes(planned.format).is_ok()) else {
+        let Some(mut planned) = planned.filter(|planned| self.check_nodes(planned.format).is_ok()) else {
             return Ok(None);
         };
-        let mut run = Run { homes: self.homes_of_ids(&planned)?, ..Run::new(&planned) };
-        let found = self.page_after(&mut run, None).await?;
-        let exists = !found.documents.is_empty();
-        Ok((exists || found.next_page_token.is_none()).then_some(exists))
+        planned.select.checks.clear();
+        Box::pin(self.search(&planned, is_thorough)).await
+    }
+
+    /// Whether `planned` has a match, or meets a document that has the path of its check.
+    async fn search(&mut self, planned: &Selection, is_thorough: bool) -> Result<Option<bool>, ForwardError> {
+        let until = Instant::now() + self.deadline.saturating_duration_since(Instant::now()) / SEARCH_PART;
+        let (mut run, mut after) = (Run { homes: self.homes_of_ids(planned)?, ..Run::new(planned) }, None);
+        loop {
+            let page = self.merge(&mut run, after, 1, false).await?;
+            if page.count > 0 || run.checks.iter().any(PathCheck::is_known) {
+                return Ok(Some(true));
+            }
+            if page.after.is_none() {
+                return Ok(Some(false));
+            }
+            if !is_thorough || Instant::now() >= until {
+                return Ok(None);
+            }
+            after = page.after;
+        }
     }
 
     /// The query for one key.
@@ -394,6 +491,7 @@ impl<C: ReadContext> Reader<'_, C> {
             scan: Some(scan),
             page_size: Some(1),
             fields: Some(Vec::new()),
+            strict: Some(false),
             ..QueryRequest::default()
         };
         let info = self.map.collection_by_id(CollectionId(collection))?;
@@ -429,8 +527,7 @@ impl<C: ReadContext> Reader<'_, C> {
         let request = QueryRequest {
             filter: Some(condition.to_owned()),
             scan: Some(true),
-            // A query for keys alone is doubted less.
-            fields: Some(vec!["id".to_owned()]),
+            fields: Some(Vec::new()),
             ..QueryRequest::default()
         };
         let planned = self.map.collection_by_id(CollectionId(collection)).and_then(|info| {
@@ -453,6 +550,7 @@ impl<C: ReadContext> Reader<'_, C> {
         let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
         let has_matches = !self.page_after(&mut run, None).await?.documents.is_empty();
         guesses.extend(run.checks.iter().filter(|check| check.is_certain).map(PathCheck::invalid));
+        guesses.extend(selection.proven.clone());
         let query = Reviewed { selection, checks: &run.checks, has_matches, has_more: false };
         Box::pin(self.guess(query, false, guesses)).await
     }
