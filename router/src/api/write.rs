@@ -4,6 +4,7 @@ pub mod batch_write;
 mod cascades;
 pub mod delete_all;
 mod exact_expiry;
+mod own_id;
 pub mod transact;
 
 use axum::body::Body;
@@ -142,6 +143,7 @@ async fn send(call: &Call<'_>, mut unit: wire::Unit, named: &Named<'_>) -> Resul
     let shard = {
         let map = call.map().await?;
         check_ttls(&map, &unit.ops)?;
+        own_id::authorize(call.caller, &map, &unit.ops, |refusal, _| refusal)?;
         cascades::authorize(call, &map, &mut unit, |refusal, _| refusal)?;
         shard_of(&map, named.id)?
     };

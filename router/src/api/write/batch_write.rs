@@ -12,7 +12,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::future::join_all;
 use http::StatusCode;
 
-use super::{cascades, exact_expiry};
+use super::{cascades, exact_expiry, own_id};
 use crate::api::call::Call;
 use crate::api::read::batch_get::{check_count, put_problem};
 use crate::auth::Right;
@@ -44,8 +44,17 @@ pub async fn batch_write(
         }
         allowed.map_err(|refusal| refusal.within(&format!("writes[{position}].{kind}")))?;
     }
-    let plan = || Batch::new(&map, info, request.writes, key.as_ref().map(|key| (key, &*body)));
-    let mut batch = check_request(body.len(), call.deadline, plan).await?;
+    let plan = || -> Result<_, Refusal> {
+        let batch = Batch::new(&map, info, request.writes, key.as_ref().map(|key| (key, &*body)));
+        for (position, unit) in
+            batch.parts.values().flat_map(|(positions, units)| positions.iter().zip(units))
+        {
+            let locate = |refusal: Refusal, _: usize| refusal.within(&format!("writes[{position}]"));
+            own_id::authorize(call.caller, &map, &unit.ops, locate)?;
+        }
+        Ok(batch)
+    };
+    let mut batch = check_request(body.len(), call.deadline, plan).await??;
     // Its documents have been copied, and the writes may take long.
     drop(body);
     for (positions, units) in batch.parts.values_mut() {

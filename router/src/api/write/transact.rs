@@ -14,7 +14,7 @@ use borough_proto::write::transaction::{Transaction, resolve_ids};
 use http::{HeaderValue, StatusCode};
 
 use super::batch_write::render;
-use super::cascades;
+use super::{cascades, own_id};
 use crate::api::call::{Call, shard_of};
 use crate::api::read::batch_get::check_count_within;
 use crate::api::read::snapshot;
@@ -42,14 +42,18 @@ pub async fn transact(
         return Box::pin(snapshot::read(call, &map, &requested)).await;
     }
     let key = call.key()?;
-    let plan = || Transaction::new(&map, requested, partition, key.as_ref().map(|key| (key, &*body)));
+    let locate = |refusal: Refusal, position: usize| refusal.detail(&format!("ops[{position}]")).op(position);
+    let plan = || -> Result<_, Refusal> {
+        let transaction =
+            Transaction::new(&map, requested, partition, key.as_ref().map(|key| (key, &*body)))?;
+        own_id::authorize(call.caller, &map, &transaction.unit.ops, locate)?;
+        Ok(transaction)
+    };
     let mut transaction = check_request(body.len(), call.deadline, plan).await??;
     // Its documents have been copied, and the write may take long.
     drop(body);
     let mut unit = std::mem::take(&mut transaction.unit);
-    cascades::authorize(call, &map, &mut unit, |refusal, position| {
-        refusal.detail(&format!("ops[{position}]")).op(position)
-    })?;
+    cascades::authorize(call, &map, &mut unit, locate)?;
     let (collection, id) = unit.ops.first().map_or((0, ""), |op| (op.collection, &op.id));
     let shard = shard_of(&map, id)?;
     call.claim(collection, transaction.claim.take()).await?;
