@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use borough_node::RunError;
+use nix::sys::stat::{Mode, umask};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -57,6 +58,8 @@ pub async fn node(
             data_dir.display()
         )));
     }
+    // Where the data directory itself cannot be made private, new files in it still are.
+    umask(Mode::S_IRWXG | Mode::S_IRWXO);
     earlier_settings::compare(&settings);
     let NodeSettings { node: config, router, advertise, .. } = settings;
     if let Some(router) = router {

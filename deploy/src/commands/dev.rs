@@ -206,6 +206,7 @@ fn secure_ready_message(cluster: &LocalCluster, secure: &Secure) -> String {
 
 fn claim(dir: &Path) -> Result<File> {
     git::create_ignored(dir).with_context(|| format!("create {}", dir.display()))?;
+    borough_node::identity::make_private(dir).with_context(|| format!("make {} private", dir.display()))?;
     lock(dir)
 }
 
@@ -339,6 +340,15 @@ mod tests {
         assert!(error.contains("--data-dir"), "{error}");
         drop(held);
         lock(dir.path()).unwrap();
+    }
+
+    #[test]
+    fn the_directory_is_private() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
+        claim(dir.path()).unwrap();
+        assert_eq!(dir.path().metadata().unwrap().permissions().mode() & 0o777, 0o700);
     }
 
     #[test]

@@ -23,8 +23,9 @@
 //! | `certificates.bin` | The known certificates, on a node with TLS |
 //! | `LOCK`, `runtime.json` | The running process's lock, id and addresses |
 
-use std::fs::{self, File};
-use std::io::Write;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -79,6 +80,45 @@ pub fn is_unused(path: &Path) -> bool {
     File::open(path.join(LOCK)).is_ok_and(|lock| lock.try_lock_shared().is_ok())
 }
 
+/// Closes the data directory `dir` to other users. A directory that is shared like `/tmp`, or belongs to another user
+/// like some volumes, stays as it is, and the data in it is closed instead.
+///
+/// # Errors
+/// When a mode cannot be read, or cannot be changed for another reason than a lack of permission.
+pub fn make_private(dir: &Path) -> io::Result<()> {
+    const STICKY: u32 = 0o1000;
+    if fs::metadata(dir)?.permissions().mode() & STICKY == 0 && close_to_others(dir)? {
+        return Ok(());
+    }
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        if matches!(&*name, LOG_DIR | ENGINE_DIR | "map.bin") || name.starts_with("damaged-") {
+            close_to_others(&entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// False if this user may not change the mode.
+fn close_to_others(path: &Path) -> io::Result<bool> {
+    let mode = fs::metadata(path)?.permissions().mode() & 0o7777;
+    let private = mode & !0o077;
+    if private == mode {
+        return Ok(true);
+    }
+    match fs::set_permissions(path, Permissions::from_mode(private)) {
+        Ok(()) => Ok(true),
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) =>
+        {
+            Ok(false)
+        }
+        Err(error) => Err(error),
+    }
+}
+
 /// Where the running node listens, for tools on the same machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Runtime {
@@ -115,7 +155,7 @@ impl Drop for Lock {
 }
 
 impl DataDir {
-    /// Creates the directory if need be and locks it.
+    /// Creates the directory if need be, locks it and makes it private.
     ///
     /// # Errors
     /// [`DataDirError`] when another process has it or it cannot be written.
@@ -123,12 +163,13 @@ impl DataDir {
         let fail = |detail: String| DataDirError { path: path.to_owned(), detail };
         fs::create_dir_all(path).map_err(|error| fail(format!("create it: {error}")))?;
         let lock = Lock(Arc::new(Keeper::lock(path).map_err(fail)?));
+        make_private(path).map_err(|error| fail(format!("make it private: {error}")))?;
         lock.0.keep(&path.join(INCARNATION));
         lock.0.keep(&path.join(IDENTITY));
         let mut dir = Self { path: path.to_owned(), lock, incarnation: String::new() };
         dir.incarnation = match fs::read_to_string(path.join(INCARNATION)) {
             Ok(text) => text.trim().to_owned(),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let made = uuid::Uuid::new_v4().to_string();
                 dir.write(INCARNATION, made.as_bytes())?;
                 made
@@ -171,7 +212,7 @@ impl DataDir {
     pub fn identity(&self) -> Result<Option<Identity>, DataDirError> {
         let text = match fs::read(self.path.join(IDENTITY)) {
             Ok(text) => text,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(self.error(format!("read {IDENTITY}: {error}"))),
         };
         serde_json::from_slice(&text).map(Some).map_err(|error| {
@@ -214,7 +255,7 @@ impl DataDir {
         self.keeper().keep(&self.path.join(name));
         match fs::read(self.path.join(name)) {
             Ok(bytes) => Ok(Some(bytes)),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(self.error(format!("read {name}: {error}"))),
         }
     }
@@ -225,7 +266,7 @@ impl DataDir {
     /// [`DataDirError`] when it cannot be written.
     pub fn write(&self, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
         let new = self.path.join(format!("{name}.new"));
-        let write = || -> std::io::Result<()> {
+        let write = || -> io::Result<()> {
             let mut file = File::create(&new)?;
             file.write_all(bytes)?;
             file.sync_all()?;
@@ -245,6 +286,20 @@ impl DataDir {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_existing_directory_becomes_private_or_else_its_data_does() {
+        let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o7777;
+        for (before, expected) in [(0o755, (0o700, 0o755)), (0o1777, (0o1777, 0o700))] {
+            let temp = tempfile::tempdir().unwrap();
+            let log = temp.path().join(LOG_DIR);
+            fs::create_dir(&log).unwrap();
+            fs::set_permissions(&log, Permissions::from_mode(0o755)).unwrap();
+            fs::set_permissions(temp.path(), Permissions::from_mode(before)).unwrap();
+            DataDir::open(temp.path()).unwrap();
+            assert_eq!((mode(temp.path()), mode(&log)), expected);
+        }
+    }
 
     #[test]
     fn a_directory_in_use_is_refused_and_keeps_its_incarnation() {

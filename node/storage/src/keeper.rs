@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata, TryLockError};
 use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -203,7 +203,7 @@ impl Keeper {
 
     /// Durably creates `dir`, which is the data directory or inside it.
     fn create_dirs(&self, dir: &Path) -> io::Result<()> {
-        fs::create_dir_all(dir)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         let created = dir.ancestors().take_while(|dir| dir.starts_with(&self.root));
         let mut parents = created.filter_map(Path::parent).filter(|parent| !parent.as_os_str().is_empty());
         parents.try_for_each(|parent| File::open(parent)?.sync_all())
