@@ -26,17 +26,17 @@ services:
     build:
       context: ../..
       dockerfile: deploy/docker/Dockerfile
-    environment: {BOROUGH_ADVERTISE: "node-1:7070", BOROUGH_ZONE: a, BOROUGH_ROUTER__ADVERTISE: "http://127.0.0.1:8080"}
+    environment: {BOROUGH_INSECURE: "true", BOROUGH_ADVERTISE: "node-1:7070", BOROUGH_ZONE: a, BOROUGH_ROUTER__ADVERTISE: "http://127.0.0.1:8080"}
     ports: ["127.0.0.1:8080:8080"]
     volumes: ["node-1:/var/lib/borough"]
   node-2:
     <<: *node
-    environment: {BOROUGH_ADVERTISE: "node-2:7070", BOROUGH_ZONE: b, BOROUGH_ROUTER__ADVERTISE: "http://127.0.0.1:8081"}
+    environment: {BOROUGH_INSECURE: "true", BOROUGH_ADVERTISE: "node-2:7070", BOROUGH_ZONE: b, BOROUGH_ROUTER__ADVERTISE: "http://127.0.0.1:8081"}
     ports: ["127.0.0.1:8081:8080"]
     volumes: ["node-2:/var/lib/borough"]
   node-3:
     <<: *node
-    environment: {BOROUGH_ADVERTISE: "node-3:7070", BOROUGH_ZONE: c, BOROUGH_ROUTER__ADVERTISE: "http://127.0.0.1:8082"}
+    environment: {BOROUGH_INSECURE: "true", BOROUGH_ADVERTISE: "node-3:7070", BOROUGH_ZONE: c, BOROUGH_ROUTER__ADVERTISE: "http://127.0.0.1:8082"}
     ports: ["127.0.0.1:8082:8080"]
     volumes: ["node-3:/var/lib/borough"]
 

@@ -17,6 +17,8 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   # The image's own user. Volumes from releases 0.1 and 0.2 belong to root; see docs/reference/compatibility.md.
   user: ${CONTAINER_USER:-65532}
+  # Only this stack's containers and the host can connect.
+  environment: {BOROUGH_INSECURE: "true"}
 
 # A node with much data is not unhealthy while it opens it.
 x-node-health: &node-health {start_period: 12h}

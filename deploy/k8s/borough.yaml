@@ -79,6 +79,8 @@ spec:
             - --join=borough-node-0.borough-node.borough.svc:7070,borough-node-1.borough-node.borough.svc:7070,borough-node-2.borough-node.borough.svc:7070
             - --log-format=json
           env:
+            # No TLS or tokens. overlays/tls has both, and removes this.
+            - {name: BOROUGH_INSECURE, value: "true"}
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
@@ -265,6 +267,10 @@ spec:
             # Keep serving until proxies have removed the pod. With drain-timeout (20 s), this fits in the grace period.
             - --set=drain-delay=15s
           env:
+            # No TLS or tokens. overlays/tls has both, and removes this.
+            - {name: BOROUGH_INSECURE, value: "true"}
+            # The names of the Service, which a router without tokens would refuse.
+            - {name: BOROUGH_ALLOWED_HOSTS, value: "borough.borough,borough.borough.svc,borough.borough.svc.cluster.local"}
             - name: BOROUGH_THREADS
               valueFrom:
                 resourceFieldRef: {resource: requests.cpu}

@@ -90,6 +90,9 @@ pub struct Config {
     /// Whether a machine of `borough serve` takes renewals of its certificates and, with the CA's key, signs them.
     #[garde(skip)]
     pub renew_certificates: bool,
+    /// Lets other machines connect without TLS, and to an embedded router without tokens.
+    #[garde(skip)]
+    pub insecure: bool,
     /// Mutual TLS between nodes, routers and direct clients.
     #[garde(skip)]
     pub cluster_tls: ClusterTlsConfig,
@@ -217,6 +220,7 @@ impl Default for Config {
             scrub_period: Duration::from_secs(24 * 3600),
             purge_period: Duration::ZERO,
             renew_certificates: true,
+            insecure: false,
             cluster_tls: ClusterTlsConfig::default(),
             log: LogConfig::default(),
             raft: RaftConfig::default(),

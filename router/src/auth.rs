@@ -24,6 +24,7 @@ mod jwt;
 mod key_source;
 mod keys;
 pub mod rules;
+pub mod web_pages;
 
 pub use caller::{Caller, Ids, Principal, Source};
 pub use denied::{Denied, Reason};

@@ -17,6 +17,7 @@ mod key_location;
 mod security;
 
 pub(crate) use key_location::Location;
+use security::host_name;
 pub use security::{AnonymousConfig, CorsConfig, GrantConfig, JwtConfig, TlsConfig};
 
 const SHA256_OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
@@ -74,6 +75,12 @@ pub struct Config {
     #[serde(with = "humantime_serde")]
     #[garde(skip)]
     pub drain_timeout: Duration,
+    /// Lets other machines connect without TLS or tokens.
+    #[garde(skip)]
+    pub insecure: bool,
+    /// The names with a dot under which the router serves while it requires no tokens.
+    #[garde(inner(custom(host_name)))]
+    pub allowed_hosts: Vec<String>,
     #[garde(dive)]
     pub auth: AuthConfig,
     #[garde(skip)]
@@ -206,6 +213,8 @@ impl Default for Config {
             log_slow_after: Duration::from_secs(1),
             drain_delay: None,
             drain_timeout: Duration::from_secs(20),
+            insecure: false,
+            allowed_hosts: Vec::new(),
             auth: AuthConfig::default(),
             tls: TlsConfig::default(),
             cluster_tls: ClusterTlsConfig::default(),

@@ -81,7 +81,7 @@ pub enum Need {
     WriteInBody,
     /// Either of the two.
     ReadOrWriteInBody,
-    /// Like `Read`, but anonymous grants with `watch = false` do not count.
+    /// Like `Read`, but anonymous grants count only with `watch = true`.
     Watch,
     /// Like `Read`, but no anonymous grant counts. The handler must check the subscription in the body.
     Consume,

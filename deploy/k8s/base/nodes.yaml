@@ -67,6 +67,8 @@ spec:
             - --join=borough-node-0.borough-node.borough.svc:7070,borough-node-1.borough-node.borough.svc:7070,borough-node-2.borough-node.borough.svc:7070
             - --log-format=json
           env:
+            # No TLS or tokens. overlays/tls has both, and removes this.
+            - {name: BOROUGH_INSECURE, value: "true"}
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}

@@ -53,6 +53,10 @@ spec:
             # Keep serving until proxies have removed the pod. With drain-timeout (20 s), this fits in the grace period.
             - --set=drain-delay=15s
           env:
+            # No TLS or tokens. overlays/tls has both, and removes this.
+            - {name: BOROUGH_INSECURE, value: "true"}
+            # The names of the Service, which a router without tokens would refuse.
+            - {name: BOROUGH_ALLOWED_HOSTS, value: "borough.borough,borough.borough.svc,borough.borough.svc.cluster.local"}
             - name: BOROUGH_THREADS
               valueFrom:
                 resourceFieldRef: {resource: requests.cpu}

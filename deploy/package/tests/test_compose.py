@@ -84,7 +84,7 @@ class Open(Stack):
 
         step("add and remove a node")
         with cluster.under_load():
-            container = ["--detach", "--name=node-4", "--network=borough_default", "borough"]
+            container = ["-d", "--name=node-4", "--network=borough_default", "--env=BOROUGH_INSECURE=true", "borough"]
             listen = ["--listen=0.0.0.0:7070", "--advertise=node-4:7070", "--data-dir=/var/lib/borough"]
             run(DOCKER, "run", *container, "node", *listen, "--zone=a", "--join=node-1:7070")
             eventually(lambda: self.assertGreater(sum(node["replicas"] for node in cluster.members()[3:]), 0))

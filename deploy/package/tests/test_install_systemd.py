@@ -188,7 +188,7 @@ END""")
         server.machine.write("/etc/borough/old.secret", "s" * 40)
         issuer = '[[auth.jwt]]\nissuer = "test"\naudience = "shop"\nsecret-file = "/etc/borough/old.secret"\n'
         with server.machine.path("/etc/borough/router.toml").open("a") as settings:
-            settings.write(f'{issuer}[[auth.jwt.grants]]\nrights = ["read"]\n')
+            settings.write(f'{issuer}[[auth.jwt.grants]]\nrights = ["read"]\ncollections = ["users"]\n')
         self.check_reload(server, "router", "/etc/borough/old.secret", "chmod 600", "JWT keys: ")
         server.shell("""
             sudo mv /etc/borough/{old,new}.secret

@@ -104,7 +104,8 @@ class Kubernetes(unittest.TestCase):
 
     def the_single_overlay_serves(self) -> None:
         apply("overlays/single")
-        cluster = Cluster(f"{service_address('borough')}:8080")
+        write(Path("/etc/hosts"), f"127.0.0.1 localhost\n{service_address('borough')} borough.borough.svc\n")
+        cluster = Cluster("borough.borough.svc:8080")
         cluster.first_use(nodes=1)
         cluster.read_back()
         kubectl("delete", "statefulset,deployment,job,pvc", "--all", "--cascade=foreground")

@@ -45,6 +45,11 @@ class Manifests(unittest.TestCase):
                 built_in.flush()
                 run("kubernetes-validate", "--strict", built_in.name)
 
+    def test_only_overlays_without_tls_are_insecure(self) -> None:
+        for folder in (K8S / "base", *(K8S / "overlays").iterdir()):
+            manifests = run("kubectl", "kustomize", folder)
+            self.assertEqual(manifests.count("BOROUGH_INSECURE"), 0 if "CLUSTER_TLS" in manifests else 2, folder.name)
+
     def test_base_equals_the_single_file(self) -> None:
         base = run("kubectl", "kustomize", K8S / "base")
         self.assertCountEqual(yaml.safe_load_all(base), yaml.safe_load_all((K8S / "borough.yaml").read_text()))

@@ -91,9 +91,7 @@ pub struct NodeArgs {
 }
 
 #[derive(Debug, Clone, Args)]
-#[command(
-    after_help = "Example:\n  borough router --listen 0.0.0.0:8080 --nodes 10.0.0.1:7070,10.0.0.2:7070"
-)]
+#[command(after_help = "Example:\n  borough router --config router.toml --nodes 10.0.0.1:7070,10.0.0.2:7070")]
 pub struct RouterArgs {
     /// HOST:PORT for the API, /livez, /readyz and /metrics [default: 127.0.0.1:8080]
     #[arg(long, value_name = "ADDR")]

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use borough_node::config::memory;
 use borough_proto::exchange::local::OWN_ADDRESS;
+use borough_proto::listen::browsers::host_of;
 use figment::value::{Dict, Tag, Value};
 
 use super::{
@@ -16,7 +17,7 @@ use super::{
 const SECTION: &str = "router";
 pub(super) const PREFIX: &str = "router.";
 /// A router's settings that the node decides for both.
-const OF_THE_NODE: [&str; 7] = [
+const OF_THE_NODE: [&str; 8] = [
     "nodes",
     "zone",
     "outbound-address",
@@ -24,6 +25,7 @@ const OF_THE_NODE: [&str; 7] = [
     "cpu-affinity",
     "memory-budget-bytes",
     "cluster-tls",
+    "insecure",
 ];
 /// With less memory than this, the router's default limits shrink in proportion.
 const AMPLE_MEMORY_BYTES: u64 = 4 << 30;
@@ -121,6 +123,13 @@ fn load(base: &[Flag], sources: &Sources, memory: Option<u64>) -> Result<NodeSet
     // A source may have set the whole section.
     node.fit_buffers(|key| origins.keys().any(|given| key.starts_with(given.as_str())));
     follow(&mut router, &node, memory, |key| given.iter().any(|given| given == key));
+    // `Borough-Leader` sends clients to this name.
+    let announced = match &advertise {
+        Advertise::Auto => Some(node.advertise.as_str()).filter(|address| !address.is_empty()),
+        Advertise::Url(url) => url.split_once("://").map(|(_, authority)| authority),
+        Advertise::Never => None,
+    };
+    router.allowed_hosts.extend(announced.map(|authority| host_of(authority).to_owned()));
     let given = with_absolute_path(origins, sources.file.as_deref());
     Ok(NodeSettings { node, router: is_on.then_some(router), advertise, given })
 }
@@ -181,6 +190,7 @@ fn follow(
     router.zone.clone_from(&node.zone);
     router.outbound_address.clone_from(&node.outbound_address);
     router.cluster_tls.clone_from(&node.cluster_tls);
+    router.insecure = node.insecure;
     if !is_given("threads") {
         router.threads = node.threads;
     }

@@ -356,6 +356,7 @@ fn the_section_router_configures_an_embedded_router() {
     assert_eq!((node.limits.requests_max, router.limits.requests_max), (100, 16_384));
     assert_eq!([router.request_timeout, router.drain_timeout].map(|time| time.as_secs()), [4, 6]);
     assert_eq!(router.cors.origins, ["*"]);
+    assert_eq!(router.allowed_hosts, ["db1.example"]);
     assert_eq!((router.limits.connections_max, router.limits.body_bytes_max), (8192, 100 << 20));
 }
 

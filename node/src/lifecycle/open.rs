@@ -76,7 +76,7 @@ pub(super) async fn check(
     }
     let admitted = identity.as_ref().and_then(|identity| Run::recorded(&stored, identity.node));
     let lineage = runs::next(dir, admitted, config.take_identity)?;
-    super::security::check_guarded(config, &stored)?;
+    super::security::check_exposure(config, &stored)?;
     let mut channel = ChannelSettings { connector, ..config.channel() };
     let tls = ClusterTls::enable(&mut channel, &config.cluster_tls, Role::Node);
     let tls = tls.map_err(|error| {

@@ -1,4 +1,4 @@
-//! Accepts TLS connections, and keeps a node of a guarded cluster from running without TLS.
+//! Accepts TLS connections, and keeps a node that other machines can reach from running without TLS.
 
 use std::io;
 use std::net::SocketAddr;
@@ -33,15 +33,18 @@ const REFUSED_BYTES: usize = (32 << 10) + REFUSED_CALLS_MAX as usize * (16 << 10
 
 pub(super) type Accepted = Stream<Arc<Peer>>;
 
-/// Fails if `map` is guarded and other machines could reach this node without TLS.
-pub(super) fn check_guarded(config: &Config, map: &ClusterMap) -> Result<(), RunError> {
-    if !(map.security().guarded && config.is_exposed()) {
-        return Ok(());
-    }
+/// Fails if other machines could reach this node without TLS, unless it is `insecure` and `map` is not guarded.
+pub(super) fn check_exposure(config: &Config, map: &ClusterMap) -> Result<(), RunError> {
+    let way_out = match (map.security().guarded, config.insecure) {
+        _ if !config.is_exposed() => return Ok(()),
+        (false, true) => return Ok(()),
+        (false, false) => "To run without TLS on a trusted network, set insecure = true",
+        (true, _) => "This cluster is guarded, so insecure = true does not apply",
+    };
     let rule =
         if config.cluster_tls.mode == Mode::Auto { "cert: must be set" } else { "mode: must be \"require\"" };
     Err(RunError::Security(format!(
-        "cluster-tls.{rule}, as listen = {} can be reached from other machines and this cluster is guarded",
+        "cluster-tls.{rule}, as listen = {} can be reached from other machines. {way_out}",
         config.listen
     )))
 }
@@ -53,7 +56,7 @@ pub(super) async fn watch(node: &Arc<Node>) -> RunError {
     if exposed {
         tracing::warn!(
             listen = %node.config.listen,
-            "TLS is not required: anybody on this network can read and change everything; see `borough cluster secure --help`"
+            "insecure = true: anybody on this network can read and change everything"
         );
     }
     if let Some(tls) = node.tls.clone() {
@@ -67,7 +70,7 @@ pub(super) async fn watch(node: &Arc<Node>) -> RunError {
         if let Some(tls) = &node.tls {
             tls.learn_revocations(&map);
         }
-        if let Err(error) = check_guarded(&node.config, &map) {
+        if let Err(error) = check_exposure(&node.config, &map) {
             return error;
         }
         // The node owns the sender, so the channel never closes.

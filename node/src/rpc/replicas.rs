@@ -8,11 +8,13 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use axum::extract::{Query, State};
-use axum::http::{StatusCode, header};
+use axum::extract::{Query, Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use borough_proto::listen::browsers::{foreign_host, host_of, is_from_other_site};
 use borough_proto::replicas::{ContentHash, IndexCheck, ReplicaList, ReplicaReport, Role};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
@@ -47,7 +49,23 @@ pub fn routes(node: Arc<Node>) -> Router {
     Router::new()
         .route("/debug/replicas", get(list))
         .route("/debug/indexes", get(check_indexes))
+        .route_layer(from_fn_with_state(replicas.clone(), refuse_web_pages))
         .with_state(replicas)
+}
+
+/// Keeps another site's page from starting these scans, or reading their results, through an operator's browser.
+async fn refuse_web_pages(State(replicas): State<Replicas>, request: Request, next: Next) -> Response {
+    if is_foreign(request.headers(), &replicas.node.config.advertise) {
+        let why = "this page is not for other sites; ask at the node's IP address or advertised name\n";
+        return (StatusCode::FORBIDDEN, why).into_response();
+    }
+    next.run(request).await
+}
+
+fn is_foreign(headers: &HeaderMap, advertise: &str) -> bool {
+    let header = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
+    let own = [host_of(advertise).to_owned()];
+    is_from_other_site(header) || header("host").is_some_and(|host| foreign_host(host, &own).is_some())
 }
 
 async fn list(State(replicas): State<Replicas>, Query(wanted): Query<Wanted>) -> Response {

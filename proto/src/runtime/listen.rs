@@ -10,6 +10,8 @@ use tokio::time::Instant;
 use tracing::warn;
 
 #[doc(hidden)]
+pub mod browsers;
+#[doc(hidden)]
 pub mod lobby;
 #[doc(hidden)]
 pub mod pages;

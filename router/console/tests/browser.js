@@ -2,6 +2,8 @@
 /** @import { Browser, Locator, Page } from "playwright-core" */
 import assert from "node:assert/strict";
 import { execSync } from "node:child_process";
+import { once } from "node:events";
+import { createServer } from "node:http";
 import { after, before } from "node:test";
 import { chromium } from "playwright-core";
 import { Cluster, TARGET, TOKEN } from "./cluster.js";
@@ -14,12 +16,20 @@ export function setUp(options) {
   const cluster = new Cluster();
   before(async () => {
     const executablePath = process.env.CHROMIUM ?? execSync("command -v chromium").toString().trim();
-    const args = ["--disable-gpu", "--disable-quic", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"];
+    const hosts = "MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1";
+    const args = ["--disable-gpu", "--disable-quic", `--host-resolver-rules=${hosts}`];
     browser = await chromium.launch({ executablePath, args });
     await cluster.start(options);
   });
   after(() => Promise.all([browser?.close(), cluster.stop()]));
   return cluster;
+}
+
+/** Starts another site, and returns its origin. */
+export async function serveEmptyPage() {
+  const server = createServer((_, response) => response.end("<!doctype html><title>App</title>")).unref();
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  return `http://127.0.0.1:${/** @type {import("node:net").AddressInfo} */ (server.address()).port}`;
 }
 
 /** Opens the console. @param {import("node:test").TestContext} test @param {Cluster} cluster */

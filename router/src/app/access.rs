@@ -1,4 +1,4 @@
-//! The check that every request passes before its body is read, and the warning about an unprotected port.
+//! The check that every request passes before its body is read, and the refusal to serve an unprotected port.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,13 +10,15 @@ use http::request::Parts;
 use tokio::time::Instant;
 
 use super::App;
-use crate::auth::{Caller, Denied, Principal, Source, rules};
+use crate::auth::{Caller, Denied, Principal, Source, rules, web_pages};
 use crate::http::headers;
 use crate::http::refusal::Refusal;
 use crate::routes::Spec;
 
 /// After this long without a map, an admin call asks the nodes for the cause.
 const FIRST_MAP_USUALLY: Duration = Duration::from_millis(500);
+/// The pause between attempts to learn whether the cluster requires tokens by now.
+const CONFIRM_RETRY: Duration = Duration::from_secs(1);
 
 impl App {
     /// Identifies the caller and checks the route's rule. `None` for an unknown caller while tokens are not required.
@@ -40,6 +42,7 @@ impl App {
         let required = self.requires_tokens();
         let admit = || head.extensions.get::<Seat>().map(Seat::admit);
         if !required && watch.topology().map().epoch() > 0 {
+            web_pages::check(&head.headers, &self.security.cors.load(), &self.config.allowed_hosts)?;
             admit();
         }
         if !required && !head.headers.contains_key(AUTHORIZATION) {
@@ -66,7 +69,12 @@ impl App {
         Ok(Some(principal))
     }
 
+    /// A router that must have tokens serves nobody without one, also while it has yet to find that it must stop.
     pub fn requires_tokens(&self) -> bool {
+        self.config.must_have_tokens() || self.tokens_are_on()
+    }
+
+    fn tokens_are_on(&self) -> bool {
         self.config.tokens_required
             || self.security.auth.load().config.is_on()
             || self.forwarder.watch().topology().map().security().tokens_required
@@ -106,28 +114,38 @@ impl App {
         denied.into()
     }
 
-    /// Warns if the REST port is unprotected. Returns only if the first map forbids that, with the reason.
+    /// Returns only if the cluster's settings forbid this router to serve its port, with the reason.
     pub async fn check_exposure(&self) -> String {
         let (listen, exposed) = (self.config.listen, self.config.is_exposed());
         borough_proto::metrics::recorder::note_exposure(exposed);
         let watch = self.forwarder.watch();
         let mut epochs = watch.epochs();
         drop(epochs.wait_for(|&epoch| epoch > 0).await);
-        let forbidden = || exposed && watch.map().security().guarded;
-        let reason = format!(
-            "tls.cert: must be set, as listen = {listen} can be reached from other machines and this cluster is \
-             guarded; where a proxy ends TLS, set tls.behind-proxy = true"
-        );
-        if forbidden() {
+        let lacks_tls = || self.config.lacks_tls(watch.map().security().guarded);
+        if let Some(reason) = lacks_tls() {
             return reason;
         }
+        // The first map may be from before tokens were required.
+        while self.config.must_have_tokens() && !self.tokens_are_on() {
+            let now = Instant::now();
+            if self.catalog.catch_up(now, now + self.config.request_timeout).await.is_err() {
+                tokio::time::sleep(CONFIRM_RETRY).await;
+            } else if !self.tokens_are_on() {
+                return format!(
+                    "auth: tokens must be required, as listen = {listen} can be reached from other machines; add \
+                     auth.tokens, or run `borough auth require` through a router on 127.0.0.1. To run without tokens \
+                     on a trusted network, set insecure = true"
+                );
+            }
+        }
         if borough_proto::tls::is_reachable(listen) && !self.requires_tokens() {
-            tracing::warn!(%listen, "tokens are not required: anybody on this network can read and change everything; see `borough cluster secure --help`");
+            tracing::warn!(%listen, "insecure = true: anybody on this network can read and change everything");
         } else if exposed {
-            tracing::warn!(%listen, "TLS is off: tokens and documents travel in clear text; set tls.cert, or tls.behind-proxy");
+            tracing::warn!(%listen, "insecure = true: tokens and documents travel in clear text");
         }
         // Securing a cluster must not take its running routers down.
-        if epochs.wait_for(|_| forbidden()).await.is_ok() {
+        drop(epochs.wait_for(|_| lacks_tls().is_some()).await);
+        if let Some(reason) = lacks_tls() {
             tracing::error!("this router will not start again: {reason}");
         }
         std::future::pending().await

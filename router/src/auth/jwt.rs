@@ -211,7 +211,9 @@ fn granted(grant: &GrantConfig, claims: &Value) -> Option<Grant> {
     let own_claim = grant.own_claim.as_deref().unwrap_or("sub");
     let partition = if grant.own { Some(id_in(claim(claims, own_claim)?)?) } else { None };
     let applies = grant.when.iter().all(|(name, wanted)| has(claims, name, wanted));
-    applies.then(|| Grant::new(grant.rights.clone(), grant.collections.clone(), partition))
+    applies.then(|| {
+        Grant::new(grant.rights.clone(), grant.named_collections().map(<[String]>::to_vec), partition)
+    })
 }
 
 /// Other numbers than 64-bit integers are rounded when they are parsed, and could name another user's id.

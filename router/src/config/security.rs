@@ -9,6 +9,9 @@ use serde_json::Value;
 
 use super::{Config, Location, collection, not_empty, right};
 
+/// Stands alone in a grant's `collections`.
+const ALL_COLLECTIONS: &str = "*";
+
 /// TLS on the REST port.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
@@ -68,8 +71,8 @@ pub struct GrantConfig {
     /// `read`, `write`, `admin`, `monitor`, `backup`, `schema`.
     #[garde(custom(not_empty), inner(custom(right)))]
     pub rights: Vec<String>,
-    /// All collections when absent.
-    #[garde(inner(custom(not_empty), inner(custom(collection))))]
+    /// Required with `read` or `write`. `["*"]` means all, including later ones.
+    #[garde(inner(custom(granted_collections)))]
     pub collections: Option<Vec<String>>,
     /// Only documents whose id is the token's `sub`.
     #[garde(skip)]
@@ -80,13 +83,23 @@ pub struct GrantConfig {
 }
 
 impl GrantConfig {
+    /// The collections that it covers. `None` if it covers all.
+    pub(crate) fn named_collections(&self) -> Option<&[String]> {
+        self.collections.as_deref().filter(|names| *names != [ALL_COLLECTIONS])
+    }
+
     fn fault(&self) -> Option<String> {
         let wide = borough_proto::token::cluster_wide(&self.rights);
-        Some(if self.own && self.collections.is_none() {
-            "collections: must be set with own = true".to_owned()
+        let reaches_documents = self.rights.iter().any(|right| matches!(right.as_str(), "read" | "write"));
+        Some(if self.own && self.named_collections().is_none() {
+            "collections: must be set to names with own = true".to_owned()
+        } else if reaches_documents && self.collections.is_none() {
+            "collections: must be set with the right \"read\" or \"write\"; list the collections, or write [\"*\"] for \
+             all, including those created later"
+                .to_owned()
         } else if self.own_claim.is_some() && !self.own {
             "own-claim: needs own = true".to_owned()
-        } else if let Some(right) = wide.filter(|_| self.collections.is_some()) {
+        } else if let Some(right) = wide.filter(|_| self.named_collections().is_some()) {
             format!("collections: the right {right:?} cannot be restricted to collections")
         } else if let Some(right) = wide.filter(|_| self.when.is_empty()) {
             format!("when: must be set with the right {right:?}, or every user would have it")
@@ -99,8 +112,16 @@ impl GrantConfig {
     }
 }
 
+fn granted_collections(names: &[String], (): &()) -> garde::Result {
+    if names == [ALL_COLLECTIONS] {
+        return Ok(());
+    }
+    not_empty(names, &())?;
+    names.iter().try_for_each(|name| collection(name, &()))
+}
+
 /// Reads without a token.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Validate)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, Validate)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct AnonymousConfig {
     /// The collections that everybody may read.
@@ -111,12 +132,6 @@ pub struct AnonymousConfig {
     pub watch: bool,
 }
 
-impl Default for AnonymousConfig {
-    fn default() -> Self {
-        Self { collections: Vec::new(), watch: true }
-    }
-}
-
 /// Requests from web pages of other origins.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, Validate)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
@@ -124,6 +139,12 @@ pub struct CorsConfig {
     /// Origins such as `https://app.example.com`, or `*` for all.
     #[garde(inner(custom(origin)))]
     pub origins: Vec<String>,
+}
+
+impl CorsConfig {
+    pub(crate) fn allows(&self, origin: &[u8]) -> bool {
+        self.origins.iter().any(|own| own == "*" || own.as_bytes().eq_ignore_ascii_case(origin))
+    }
 }
 
 fn origin(text: &str, (): &()) -> garde::Result {
@@ -143,7 +164,56 @@ fn origin(text: &str, (): &()) -> garde::Result {
     ))
 }
 
+pub(super) fn host_name(text: &str, (): &()) -> garde::Result {
+    if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)) {
+        return Ok(());
+    }
+    Err(garde::Error::new("must be a name such as db.example.com, without a scheme, port or wildcard"))
+}
+
+/// Two issuers may give different people the same `sub`, who would then share their documents. `own-claim` says that
+/// the operator has chosen what identifies an owner.
+fn shared_owner_faults(issuers: &[JwtConfig]) -> Vec<String> {
+    let (mut first_owners, mut faults) = (BTreeMap::new(), Vec::new());
+    for (number, jwt) in issuers.iter().enumerate() {
+        for (at, grant) in jwt.grants.iter().enumerate().filter(|(_, grant)| grant.own) {
+            let is_chosen = grant.own_claim.is_some();
+            for name in grant.collections.iter().flatten() {
+                let (issuer, was_chosen) = *first_owners.entry(name).or_insert((&jwt.issuer, is_chosen));
+                if *issuer != jwt.issuer && !(is_chosen && was_chosen) {
+                    faults.push(format!(
+                        "auth.jwt[{number}].grants[{at}].collections: users of {issuer:?} also own documents in \
+                         {name:?}, and two people may have the same sub; use another collection, or set own-claim in \
+                         both grants to a claim that is unique across the issuers, which may be \"sub\""
+                    ));
+                }
+            }
+        }
+    }
+    faults
+}
+
 impl Config {
+    /// Whether other machines can reach the REST port, so that it may serve only with tokens.
+    pub(crate) fn must_have_tokens(&self) -> bool {
+        !self.insecure && borough_proto::tls::is_reachable(self.listen)
+    }
+
+    /// Why the router must not serve plain HTTP, if that is so.
+    pub(crate) fn lacks_tls(&self, guarded: bool) -> Option<String> {
+        let way_out = match (guarded, self.insecure) {
+            _ if !self.is_exposed() => return None,
+            (false, true) => return None,
+            (false, false) => "To run without TLS on a trusted network, set insecure = true",
+            (true, _) => "This cluster is guarded, so insecure = true does not apply",
+        };
+        Some(format!(
+            "tls.cert: must be set, as listen = {} can be reached from other machines; where a proxy ends TLS, set \
+             tls.behind-proxy = true. {way_out}",
+            self.listen
+        ))
+    }
+
     /// Whether other machines can reach the REST port without TLS.
     pub(crate) fn is_exposed(&self) -> bool {
         borough_proto::tls::is_reachable(self.listen) && !self.tls.is_on() && !self.tls.behind_proxy
@@ -156,6 +226,7 @@ impl Config {
             (false, false) => faults.push("tls.cert: must be set with tls.key".to_owned()),
             (true, false) | (false, true) => {}
         }
+        faults.extend(shared_owner_faults(&self.auth.jwt));
         let mut seen = BTreeMap::new();
         for (number, jwt) in self.auth.jwt.iter().enumerate() {
             let key = format!("auth.jwt[{number}]");

@@ -28,12 +28,7 @@ impl Cors {
         if config.origins.is_empty() {
             return None;
         }
-        let allowed = |origin: &&HeaderValue| {
-            config
-                .origins
-                .iter()
-                .any(|own| own == "*" || own.as_bytes().eq_ignore_ascii_case(origin.as_bytes()))
-        };
+        let allowed = |origin: &&HeaderValue| config.allows(origin.as_bytes());
         let headers = request.headers();
         Some(Self {
             origin: headers.get(header::ORIGIN).filter(allowed).cloned(),

@@ -144,6 +144,9 @@ fn start(
     source: Option<SettingsSource>,
     shutdown: CancellationToken,
 ) -> Result<(SocketAddr, Handle, Serving), RunError> {
+    if let Some(reason) = config.lacks_tls(false) {
+        return Err(RunError::Security(reason));
+    }
     let addr = config.listen;
     let tcp = Listener::bind(addr).map_err(|source| RunError::Bind { addr, source })?;
     let bound = tcp.local_addr();

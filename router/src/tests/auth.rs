@@ -269,3 +269,25 @@ async fn without_tokens_nobody_is_asked_for_one() {
     }
     assert_eq!(world.get("/admin/v1/cluster").await.status, 200);
 }
+
+#[tokio::test]
+async fn without_tokens_other_sites_are_refused() {
+    let mut open = Config { allowed_hosts: vec!["db.example".to_owned()], ..Config::default() };
+    open.cors.origins = vec!["https://app.example".to_owned()];
+    let (open, closed) = (World::with(open).await, World::with(config()).await);
+    for (header, status, setting) in [
+        (("origin", "https://other.example"), 403, "cors.origins"),
+        (("origin", "http://x:3000"), 403, "cors.origins"),
+        (("host", "other.example:8080"), 403, "allowed-hosts"),
+        (("origin", "http://x"), 201, ""),
+        (("origin", "https://app.example"), 200, ""),
+        (("host", "db.example:8080"), 200, ""),
+    ] {
+        let reply = open.send("PUT", "/v1/users/a", &[header], DOCUMENT).await;
+        assert_eq!(reply.status, status, "{header:?}: {reply:?}");
+        assert!(reply.json().to_string().contains(setting), "{reply:?}");
+        assert_eq!(open.send("GET", "/livez", &[header], "").await.status, 200);
+        let with_token = [header, ("authorization", "Bearer reader-token")];
+        assert_eq!(closed.send("GET", "/v1/users/a", &with_token, "").await.status, 404);
+    }
+}

@@ -14,6 +14,7 @@ spec:
       containers:
         - name: node
           env:
+            - {name: BOROUGH_INSECURE, $patch: delete}
             - {name: BOROUGH_CLUSTER_TLS__CA, value: /etc/borough/ca.crt}
             - {name: BOROUGH_CLUSTER_TLS__CERT, value: /etc/borough/tls.crt}
             - {name: BOROUGH_CLUSTER_TLS__KEY, value: /etc/borough/tls.key}
@@ -33,6 +34,7 @@ spec:
       containers:
         - name: router
           env:
+            - {name: BOROUGH_INSECURE, $patch: delete}
             - {name: BOROUGH_CLUSTER_TLS__CA, value: /etc/borough/ca.crt}
             - {name: BOROUGH_CLUSTER_TLS__CERT, value: /etc/borough/tls.crt}
             - {name: BOROUGH_CLUSTER_TLS__KEY, value: /etc/borough/tls.key}

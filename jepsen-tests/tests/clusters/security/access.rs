@@ -24,6 +24,7 @@ when = { role = "on-call" }
 rights = ["monitor"]
 [[auth.anonymous]]
 collections = ["products", "reviews"]
+watch = true
 "#;
 
 /// What an operation needs. `Read` and `Write` are for the id 42.
@@ -265,7 +266,55 @@ async fn a_user_stays_in_their_own_partition() -> Result<()> {
     let ops = ["42", "43"].map(|id| json!({"collection": "users", "id": id, "delete": true}));
     assert_eq!(own(http.post("/v1:transact", &json!({"ops": ops}))).expect(403).await?.json()?["op"], 1);
     own(http.get("/v1/users/42")).expect(200).await?;
+    Box::pin(an_item_cannot_name_another_user(&cluster.http(), http)).await?;
     Box::pin(a_deletion_needs_the_rights_of_its_cascades(&cluster.http(), http)).await
+}
+
+async fn an_item_cannot_name_another_user(open: &Http, http: &Http) -> Result<()> {
+    const ITEM: &str = "/v1/posts/42/a";
+    let own = |call| by("42", &["member"], call);
+    let update = |body: &Value| http.post(&format!("{ITEM}:update"), body);
+    let patch = |body: &Value| http.patch(ITEM, body);
+    let (other, mut refused) = (json!({"id": "43"}), Vec::new());
+    for document in [&other, &json!({"id": 43}), &json!({"id": ["43"]})] {
+        let write = json!({"put": {"id": "42", "sort": "a", "document": document}});
+        let op = json!({"collection": "posts", "id": "42", "sort": "a", "put": document});
+        let own_op = json!({"collection": "posts", "sort": "a", "put": document});
+        refused.extend([
+            http.put(ITEM, document),
+            patch(document),
+            http.post("/v1/posts:batchWrite", &json!({"writes": [write]})),
+            http.post("/v1:transact", &json!({"ops": [op]})),
+            http.post("/v1/partitions/42:transact", &json!({"ops": [own_op]})),
+        ]);
+    }
+    refused.push(http.post(&format!("{ITEM}:add"), &json!({"add": {"id": 43}})));
+    for body in [
+        json!({"merge": other}),
+        json!({"set": other}),
+        json!({"set": {".[\"id\"]": "43"}}),
+        json!({"set": {"id.of": "42"}}),
+        json!({"add": {"id": 1}}),
+        json!({"append": {"id": ["43"]}}),
+        json!({"orCreate": {"document": other}}),
+    ] {
+        refused.push(update(&body));
+    }
+    for call in refused {
+        let answer = own(call).expect(403).await?.to_string();
+        assert!(answer.contains("another name"), "{answer}");
+    }
+    assert_eq!(open.document(ITEM).await?, Some(json!({"id": "42", "sort": "a"})));
+    // A caller who may write every id may also give an item an id of its own.
+    by("42", &["editor"], http.put(ITEM, &other)).expect(200).await?;
+    for call in [
+        patch(&json!({"id": null})),
+        http.put(ITEM, &json!({"id": 42})),
+        update(&json!({"set": {"id": "42", "author.id": "43"}})),
+    ] {
+        own(call).expect(200).await?;
+    }
+    Ok(())
 }
 
 /// The user 42 has the post `a`, and may not write `reviews`.

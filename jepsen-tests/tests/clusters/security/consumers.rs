@@ -18,9 +18,9 @@ rights = ['read', 'write']
 collections = ['products']
 [[auth.anonymous]]
 collections = ['products']
-watch = false
 [[auth.anonymous]]
 collections = ['news']
+watch = true
 ";
 
 /// One router that requires no tokens, and one that does.

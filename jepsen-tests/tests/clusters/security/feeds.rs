@@ -5,7 +5,7 @@ use borough_proto::token::now_ms;
 use jepsen_tests::http::Method;
 use serde_json::json;
 
-use super::jwt::{READ, hs256, shared_secret_issuer};
+use super::jwt::{READ_OWN, hs256, shared_secret_issuer};
 use super::{Shell, bearer, one_node, router_with};
 use crate::events::watch::record;
 use crate::events::watch::streams::{SSE, Stream};
@@ -19,7 +19,7 @@ async fn a_stream_shows_only_what_its_token_may_read_and_ends_with_it() -> Resul
     record(open, "users").await?;
     record(open, "private").await?;
     let service = bearer(&shell.ok("token create feed --right read --collection private").await?);
-    let grants = format!("{READ}collections = ['users']\nown = true\n[cors]\norigins = ['{}']", ORIGIN.1);
+    let grants = format!("{READ_OWN}[cors]\norigins = ['{}']", ORIGIN.1);
     let router = router_with(&cluster, &(shared_secret_issuer(cluster.dir())? + &grants)).await?;
     let (http, user) = (&router.http, bearer(&hs256(&json!({}))));
     let stream = async |path: &str, token: &str| {

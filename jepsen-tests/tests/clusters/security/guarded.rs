@@ -1,4 +1,5 @@
-//! Servers that listen on all addresses: an open cluster warns, and a guarded one refuses. Callers use only loopback.
+//! Servers that listen on all addresses: without TLS they need `insecure`, which a guarded cluster ignores.
+//! Callers use only loopback.
 
 use std::path::Path;
 
@@ -10,6 +11,8 @@ use jepsen_tests::wait::until;
 
 use super::{LIMIT, Shell, cluster_tls, logged, metric, rest_tls, words};
 use crate::slow::remedies::Operator;
+
+const INSECURE: &str = "--set=insecure=true";
 
 fn node_line(dir: &Path, port: &Port) -> String {
     format!(
@@ -38,12 +41,17 @@ async fn start_router(dir: &Path, line: &str) -> Result<(Process, String)> {
 }
 
 #[tokio::test]
-async fn a_script_that_creates_a_cluster_without_tls_only_gets_warnings() -> Result<()> {
+async fn servers_without_tls_or_tokens_start_only_if_they_are_insecure() -> Result<()> {
     for flag in ["", "--insecure"] {
         let (dir, port) = (tempfile::tempdir()?, Port::pick()?);
-        let (mut node, admin) = start_node(dir.path(), &node_line(dir.path(), &port)).await?;
-        let (router, url) =
-            start_router(dir.path(), &format!("router --listen 0.0.0.0:0 --nodes {}", port.addr())).await?;
+        let plain_node = node_line(dir.path(), &port);
+        let plain_router = format!("router --listen 0.0.0.0:0 --nodes {}", port.addr());
+        let embedded = plain_node.replace("0.0.0.0", "127.0.0.1") + " --router-listen 0.0.0.0:0";
+        for line in [&plain_node, &plain_router, &embedded] {
+            Shell::default().exits(line, 78, "set insecure = true").await?;
+        }
+        let (mut node, admin) = start_node(dir.path(), &format!("{plain_node} {INSECURE}")).await?;
+        let (router, url) = start_router(dir.path(), &format!("{plain_router} {INSECURE}")).await?;
         Http::new(&url)?
             .get("/admin/v1/collections")
             .header("borough-timeout-ms", "1000")
@@ -61,6 +69,8 @@ async fn a_script_that_creates_a_cluster_without_tls_only_gets_warnings() -> Res
             logged(server, "anybody on this network can read and change everything", 1).await?;
             assert_eq!(metric(addr, "borough_exposed").await?, 1.0);
         }
+        let proxied = format!("{plain_router} --set=tls.behind-proxy=true");
+        Shell::default().exits(&proxied, 78, "tokens must be required").await?;
         let token = shell.ok("token create ops --right admin").await?;
         let shell = shell.with("BOROUGH_TOKEN", &token);
         shell.exits("cluster secure", 1, "this router would not start").await?;
@@ -78,7 +88,7 @@ async fn secure(dir: &Path, port: &Port, token: &str, remedy: &str) -> Result<()
     let shell = Shell::with_certificates(dir).await?.with("BOROUGH_TOKEN", token);
     let _node = start_node(dir, &format!("{} {}", node_line(dir, port), cluster_tls(dir, "node"))).await?;
     let router = format!("router --listen 0.0.0.0:0 --nodes {} {}", port.addr(), cluster_tls(dir, "router"));
-    let (_router, url) = start_router(dir, &format!("{router} {}", rest_tls(dir))).await?;
+    let (_router, url) = start_router(dir, &format!("{router} {} {INSECURE}", rest_tls(dir))).await?;
     let operator = Operator { env: shell.with("BOROUGH_ROUTER", url).0 };
     operator.passes("status").await?;
     operator.follow(remedy, "cluster secure", &[]).await?;
@@ -102,6 +112,7 @@ async fn a_cluster_created_with_tls_refuses_servers_without_it() -> Result<()> {
 
     let router = format!("router --listen 0.0.0.0:0 --nodes {addr} {}", cluster_tls(dir, "router"));
     shell.exits(&router, 78, "tls.cert: must be set").await?;
+    shell.exits(&format!("{router} {INSECURE}"), 78, "This cluster is guarded").await?;
     for flags in ["--set=tls.behind-proxy=true".to_owned(), rest_tls(dir)] {
         let (_router, url) = start_router(dir, &format!("{router} {flags}")).await?;
         let shell = shell.with("BOROUGH_ROUTER", &url);
@@ -124,10 +135,16 @@ async fn a_cluster_created_with_tls_refuses_servers_without_it() -> Result<()> {
 
     let other = Port::pick()?;
     shell
-        .exits(&format!("{} --join {addr}", node_line(&dir.join("new"), &other)), 78, "requires TLS")
+        .exits(
+            &format!("{} {INSECURE} --join {addr}", node_line(&dir.join("new"), &other)),
+            78,
+            "requires TLS",
+        )
         .await?;
     node.terminate(LIMIT).await?;
-    shell.exits(&node_line(dir, &port), 78, "cluster-tls.cert: must be set").await?;
+    shell
+        .exits(&format!("{} {INSECURE}", node_line(dir, &port)), 78, "cluster-tls.cert: must be set")
+        .await?;
     shell.exits(&format!("{with_tls} --set=cluster-tls.mode=prefer"), 78, "cluster-tls.mode").await?;
     Ok(())
 }

@@ -21,7 +21,8 @@ use super::{Shell, bearer, becomes, logged, metric, one_node, process, router_wi
 
 pub const SECRET: &str = "MARKER-shared-secret-of-32-bytes-or-more";
 const ISSUER: &str = "[[auth.jwt]]\nissuer = 'issuer'\naudience = 'shop'\n";
-pub const READ: &str = "[[auth.jwt.grants]]\nrights = ['read']\n";
+pub const READ: &str = "[[auth.jwt.grants]]\nrights = ['read']\ncollections = ['*']\n";
+pub const READ_OWN: &str = "[[auth.jwt.grants]]\nrights = ['read']\ncollections = ['users']\nown = true\n";
 /// A key and a token signed with OpenSSL. ring cannot generate RSA keys.
 const RS256: &str = include_str!("rs256.json");
 /// A key set, and tokens that PyJWT signed with its keys.
@@ -270,6 +271,14 @@ async fn unsafe_settings_are_refused_at_startup() -> Result<()> {
         (issuer.clone(), "at least 32 bytes"),
         (ISSUER.to_owned(), "exactly one of jwks and secret-file"),
         (format!("{issuer}{READ}own = true"), "collections: must be set"),
+        (format!("{issuer}[[auth.jwt.grants]]\nrights = ['read']"), "list the collections"),
+        (
+            format!("{issuer}[[auth.jwt.grants]]\nrights = ['write']\nwhen = {{ a = 1 }}"),
+            "list the collections",
+        ),
+        (issuer.clone() + &READ.replace("'*'", "'*', 'users'"), "not a valid collection name"),
+        (format!("{issuer}{READ_OWN}{}{READ_OWN}", issuer.replace("'issuer'", "'other'")), "the same sub"),
+        ("allowed-hosts = ['db.example.com:8080']".to_owned(), "without a scheme, port or wildcard"),
         (format!("{issuer}{READ}own-claim = 'org'"), "needs own = true"),
         (format!("{issuer}[[auth.jwt.grants]]\nrights = ['admin']"), "when: must be set"),
         ("[[auth.anonymous]]".to_owned(), "must not be empty"),

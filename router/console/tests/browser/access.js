@@ -1,16 +1,8 @@
 // Signing in, tokens and their rights, and CORS from pages on other origins.
 import assert from "node:assert/strict";
-import { once } from "node:events";
-import { createServer } from "node:http";
 import { test } from "node:test";
-import { browser, setUp, visit } from "../browser.js";
+import { browser, serveEmptyPage, setUp, visit } from "../browser.js";
 import { AUTH, TOKEN } from "../cluster.js";
-
-async function serveEmptyPage() {
-  const server = createServer((_, response) => response.end("<!doctype html><title>App</title>")).unref();
-  await once(server.listen(0, "127.0.0.1"), "listening");
-  return `http://127.0.0.1:${/** @type {import("node:net").AddressInfo} */ (server.address()).port}`;
-}
 
 const [allowed, foreign] = [await serveEmptyPage(), await serveEmptyPage()];
 const cluster = setUp({ env: { ...AUTH, BOROUGH_CORS__ORIGINS: allowed } });

@@ -229,6 +229,7 @@ async fn careless_router(cluster: &Cluster, port: &Port, prometheus: &mut Promet
     let listen = port.addr().replace("127.0.0.1", "0.0.0.0");
     let mut args =
         vec!["router".to_owned(), format!("--listen={listen}"), format!("--nodes={}", nobody.addr())];
+    args.push("--set=insecure=true".to_owned());
     for (key, file) in [("ca", "ca.crt"), ("cert", "router.crt"), ("key", "router.key")] {
         args.push(format!("--set=cluster-tls.{key}={dir}/{file}"));
     }
